@@ -22,18 +22,27 @@ use crate::members::MAX_MEMBERS;
 /// The level of a cluster that never had another.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The highest level that this build knows.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 
 /// From which on owners are placed by marks.
 const MARKS_LEVEL: u32 = 2;
+/// From which on a change is held to its author's rights, and to the flag, as they are when it takes effect.
+const RECHECK_LEVEL: u32 = 3;
+/// From which on the founder of a cluster is not noted as let in by somebody.
+const FOUNDER_LEVEL: u32 = 3;
 
 /// What each level brings, in one sentence.
-pub const FEATURE_LEVELS: [(u32, &str); 2] = [
+pub const FEATURE_LEVELS: [(u32, &str); 3] = [
     (FIRST_FEATURE_LEVEL, "everything up to release 0.1"),
     (
         2,
         "owners are placed over the members by marks of who is up (cluster.liveness); backups are noted in the log \
          (cluster.note_backup); clusters that were restored from one",
+    ),
+    (
+        3,
+        "a scheduled change is judged by its author's token and its flag as they are when it is due; changing what a tripped \
+         flag serves takes the role operate; the founder is noted as let in by nobody",
     ),
 ];
 
@@ -77,6 +86,16 @@ impl State {
     #[must_use]
     pub fn may_hold_marks(&self) -> bool {
         self.feature_level() >= MARKS_LEVEL
+    }
+
+    /// Whether a change is held to its author's rights, and to the flag, as they are when it takes effect.
+    pub(crate) fn rechecks(&self) -> bool {
+        self.feature_level() >= RECHECK_LEVEL
+    }
+
+    /// Whether the founder is told from the members that were let in.
+    pub(crate) fn knows_founder(&self) -> bool {
+        self.feature_level() >= FOUNDER_LEVEL
     }
 
     /// A state that knows levels up to `level_max` only, as an older build would.

@@ -15,8 +15,8 @@ pub enum UpgradeCommand {
     #[command(
         after_help = "A rolling upgrade: learners, then voters, the leader last, one at a time; then the level.
   featureops upgrade plan                 # repeated after each step
-  featureops upgrade raise --to 2 --dry-run
-  featureops upgrade raise --to 2"
+  featureops upgrade raise --to 3 --dry-run
+  featureops upgrade raise --to 3"
     )]
     Plan,
     /// Raise the cluster's feature level: from then on the log may hold what it brings. There is no way back.

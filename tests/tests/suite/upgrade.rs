@@ -1,7 +1,7 @@
 //! A rolling upgrade of three processes under load: the level is raised when every member knows it and not before, nothing
 //! acknowledged is lost, no evaluation fails on a node that runs, and who does not know the level stays out.
 //!
-//! The older release is the build that `FEATUREOPS_OLDER_BIN` names, which knows the first level only. Without it, it is this one with
+//! The older release is the build that `FEATUREOPS_OLDER_BIN` names, which knows fewer levels. Without it, it is this one with
 //! `feature_level_max`: it says and takes what an older one would. What it takes it applies as this one does: that is the promise of a
 //! level, and every release keeps it by choosing by the level whatever it changes.
 
@@ -33,7 +33,7 @@ fn install(site: &mut Site, release: Release) {
         (Some(older), Release::Older) => site.run_by(Path::new(&older)),
         (Some(_), Release::Newer) => site.run_by(binary::featureops()),
         (None, Release::Older) => site.set(OLD, "1"),
-        (None, Release::Newer) => site.set(OLD, "2"),
+        (None, Release::Newer) => site.set(OLD, "3"),
     }
 }
 
@@ -154,17 +154,14 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             patiently(site, &["flag", "get", EXPERIMENT, "--environment", "production"]).await;
         }
         let planned = plan(&sites[1]);
-        assert_eq!(
-            (&planned["featureLevel"], &planned["featureLevelMax"]),
-            (&1.into(), &1.into()),
-            "{planned:#}"
-        );
+        let older = planned["featureLevel"].as_u64().unwrap();
+        assert!(older < 3 && planned["featureLevelMax"] == older, "{planned:#}");
         let file = sites[0].beside("first.fobackup");
         let folder = file.to_str().unwrap().to_owned();
         patiently(&sites[0], &["backup", "create", &folder]).await;
         let audit = sites[0].ask(&["audit", "list", "-o", "json"]).unwrap();
         let noted = audit.matches("FEATURE_LEVEL_TOO_LOW").count();
-        assert_eq!(noted, 1, "the note of the backup waits for its level: {audit}");
+        assert_eq!(noted, usize::from(older < 2), "the note of the backup waits for its level: {audit}");
 
         let watch = Watch::start(&sites);
         let ports: Vec<u16> = sites[..3].iter().map(|site| site.port).collect();
@@ -175,8 +172,8 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             // Who follows first, the leader last.
             let leads = leader(&sites[..3], None).await;
             let at = left.iter().copied().find(|at| *at != leads).unwrap_or(leads);
-            let why = sites[2].ask(&["upgrade", "raise", "--to", "2"]).unwrap_err();
-            assert!(why.contains("not every member knows feature level 2"), "{why}");
+            let why = sites[2].ask(&["upgrade", "raise", "--to", "3"]).unwrap_err();
+            assert!(why.contains("not every member knows feature level 3"), "{why}");
             for old in &left {
                 assert!(why.contains(&format!("node {} ", old + 1)), "{why}");
             }
@@ -198,10 +195,10 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             left.retain(|old| *old != at);
         }
         let planned = plan(&sites[0]);
-        assert!(planned["steps"][0].as_str().unwrap().contains("raise --to 2"), "{planned:#}");
-        sites[1].ask(&["upgrade", "raise", "--to", "2", "--dry-run"]).unwrap();
-        assert_eq!(plan(&sites[0])["featureLevel"], 1);
-        patiently(&sites[1], &["upgrade", "raise", "--to", "2"]).await;
+        assert!(planned["steps"][0].as_str().unwrap().contains("raise --to 3"), "{planned:#}");
+        sites[1].ask(&["upgrade", "raise", "--to", "3", "--dry-run"]).unwrap();
+        assert_eq!(plan(&sites[0])["featureLevel"], older);
+        patiently(&sites[1], &["upgrade", "raise", "--to", "3"]).await;
         patiently(&sites[2], &["backup", "create", sites[0].beside("second.fobackup").to_str().unwrap()])
             .await;
         let known = load.end().await;
@@ -217,10 +214,10 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             let faults = check::settled(&site.client(), &known).await;
             assert!(faults.is_empty(), "node at {}: {faults:#?}", site.port);
             let planned = plan(site);
-            assert_eq!(planned["featureLevel"], 2, "{planned:#}");
+            assert_eq!(planned["featureLevel"], 3, "{planned:#}");
             assert!(planned["steps"].as_array().is_none_or(Vec::is_empty), "{planned:#}");
             let audit = site.ask(&["audit", "list", "--limit", "300", "-o", "json"]).unwrap();
-            assert!(audit.contains("cluster.raise_level") && audit.contains("from 1 to 2"));
+            assert!(audit.contains("cluster.raise_level") && audit.contains(&format!("from {older} to 3")));
             assert!(audit.contains("sha256"), "the second backup is noted");
         }
 
@@ -229,20 +226,23 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
         let begin = Instant::now();
         loop {
             let status = sites[3].ask(&["cluster", "status"]).unwrap();
-            if status.contains("is at feature level 2, and this build") {
+            if status.contains("is at feature level 3, and this build") {
                 break;
             }
             assert!(begin.elapsed() < PATIENCE, "{status}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let why = sites[0].ask(&["cluster", "add-learner", "4", &peers[3]]).unwrap_err();
-        assert!(why.contains("node 4") && why.contains("knows feature levels up to 1"), "{why}");
+        assert!(
+            why.contains("node 4") && why.contains(&format!("knows feature levels up to {older}")),
+            "{why}"
+        );
         drop(late);
         for at in [2, 0] {
             assert!(nodes[at].take().unwrap().drain().await.unwrap().success());
             install(&mut sites[at], Release::Older);
             let ended = sites[at].start_unready().await.unwrap_err();
-            assert!(ended.output.contains("the cluster is at feature level 2"), "{ended}");
+            assert!(ended.output.contains("the cluster is at feature level 3"), "{ended}");
             install(&mut sites[at], Release::Newer);
             nodes[at] =
                 Some(sites[at].start().await.unwrap_or_else(|ended| panic!("node {}: {ended}", at + 1)));

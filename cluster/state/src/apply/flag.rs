@@ -142,7 +142,7 @@ impl State {
         };
         if record.trip.is_some() && record.definition.as_ref().and_then(safe) != safe(definition) {
             ctx.require_human("changing what a tripped flag serves")?;
-            if !self.may(&ctx.principal, Role::Operate, key) {
+            if self.rechecks() && !self.may(&ctx.principal, Role::Operate, key) {
                 let message = "the flag is tripped and serves this to everybody: to change it takes the role operate, as resuming does";
                 return refuse(ErrorCode::NotPermitted, "flag.safe_variant", ctx.caller(), message);
             }

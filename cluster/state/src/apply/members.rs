@@ -37,7 +37,7 @@ impl State {
             }
             told.push(change(found(noted.node).map(member).as_ref(), noted));
             // Who votes when nobody was noted yet founded the cluster: whoever lets the next one in did not let it in. Who founds it by hand asks.
-            let founds = before.is_empty() && noted.voter && c.asked.is_empty();
+            let founds = self.knows_founder() && before.is_empty() && noted.voter && c.asked.is_empty();
             let by = if founds { &founding } else { &ctx.principal };
             self.members.members.push(MemberRecord {
                 member: Some(noted.clone()),

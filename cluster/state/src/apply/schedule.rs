@@ -201,6 +201,9 @@ impl State {
 
     /// Refuses what rests on another flag or environment than those of now.
     fn check_seen(&self, record: &ScheduleRecord, c: &ExecuteSchedule) -> Result<(), Refusal> {
+        if !self.rechecks() {
+            return Ok(());
+        }
         let present = self.environments.get(&record.environment).map(AsRef::as_ref);
         check_etag(&c.environment_etag, &environments::etag(present))?;
         let flag = self.flags.get(&parse(&flag_name(&flag_of(record)), Collection::Flags)?);
@@ -216,7 +219,9 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         let (flag, name) = (flag_of(record), flag_name(&flag_of(record)));
-        if !self.may(&author.principal, Role::Edit, &flag) {
+        if !self.rechecks() {
+            self.check_verified(author)?;
+        } else if !self.may(&author.principal, Role::Edit, &flag) {
             let message = match author.principal.verified {
                 true => "the author's token was revoked or has expired, or may not edit this flag any more",
                 false => "it was scheduled before this cluster had tokens: schedule it again with one",

@@ -14,9 +14,7 @@ fn by(kind: principal::Kind, id: &str) -> Principal {
 /// At the level from which on the log may hold marks.
 fn leveled() -> Driver {
     let mut driver = Driver::new();
-    let said = log::MemberLevel { node: 1, release: String::new(), feature_level: FEATURE_LEVEL };
-    let raise = log::RaiseLevel { feature_level: FEATURE_LEVEL, members: vec![said] };
-    driver.done(entry::Command::RaiseLevel(raise));
+    driver.raise(FEATURE_LEVEL);
     driver
 }
 

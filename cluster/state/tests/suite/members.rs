@@ -87,3 +87,14 @@ fn agents_and_what_is_out_of_bounds_are_refused() {
     }
     assert_eq!((driver.state.members_index(), driver.state.members().len()), (0, 0));
 }
+
+#[test]
+fn whoever_lets_the_second_node_in_did_not_let_the_founder_in() {
+    for (feature_level, founder_by) in [(2, "ada"), (3, "membership")] {
+        let mut driver = Driver::new();
+        driver.raise(feature_level);
+        driver.command(note(9, &[member(1, true), member(2, false)]));
+        let names = driver.state.members().iter().map(|record| record.changed_by.clone().unwrap().id);
+        assert_eq!(names.collect::<Vec<_>>(), [founder_by, "ada"]);
+    }
+}

@@ -227,6 +227,11 @@ fn the_leader_says_what_cannot_compile() {
     let command =
         ExecuteSchedule { name: NAME.to_owned(), failure: failure.clone(), etag, ..Default::default() };
     let other = ExecuteSchedule { etag: "d999".to_owned(), ..command.clone() };
+    d.raise(2);
+    let mut older = Driver { state: d.state.clone(), log: d.log.clone(), effects: Vec::new(), ..d };
+    done(older.command_as(system(), entry::Command::ExecuteSchedule(other.clone())));
+    assert_eq!(state_of(&older, "s").0, Phase::Failed, "as the release before applies it");
+    d.raise(3);
     assert_eq!(refusal(d.command_as(system(), entry::Command::ExecuteSchedule(other))).code, "ETAG_MISMATCH");
     assert_eq!(
         state_of(&d, "s").0,

@@ -95,21 +95,30 @@ fn a_token_that_is_gone_acts_no_more_by_a_node_that_lags_nor_by_what_it_schedule
     assert!(!d.state.flag("production", "checkout").unwrap().archived);
 }
 
-#[test]
-fn what_was_scheduled_takes_what_its_author_may_when_it_is_due() {
+/// With flags and an admin named root.
+fn furnished_at(feature_level: u32) -> Driver {
     let mut d = Driver::new();
+    d.raise(feature_level);
     d.furnish();
     d.done(create(token("root", &[Role::Admin])));
+    d
+}
+
+#[test]
+fn what_was_scheduled_takes_what_its_author_may_when_it_is_due() {
     let (root, anna) = (|| verified(human("root")), || verified(human("anna")));
     let elsewhere = Token { environments: vec!["staging".into()], ..token("anna", &[Role::Edit]) };
     let other_flags = Token { flag_prefix: "search-".into(), ..token("anna", &[Role::Edit]) };
     let cases = [
-        (token("anna", &[Role::View, Role::Approve]), true),
-        (elsewhere, true),
-        (other_flags, true),
-        (token("anna", &[Role::Edit]), false),
+        (3, token("anna", &[Role::View, Role::Approve]), true),
+        (3, elsewhere.clone(), true),
+        (3, other_flags, true),
+        (3, token("anna", &[Role::Edit]), false),
+        // As the release before applies it, which may be another member's.
+        (2, elsewhere, false),
     ];
-    for (number, (later, is_refused)) in cases.into_iter().enumerate() {
+    for (number, (feature_level, later, is_refused)) in cases.into_iter().enumerate() {
+        let mut d = furnished_at(feature_level);
         done(d.command_as(root(), create(token("anna", &[Role::Edit]))));
         let name = format!("environments/production/schedules/s{number}");
         let schedule = v1::Schedule {
@@ -129,15 +138,21 @@ fn what_was_scheduled_takes_what_its_author_may_when_it_is_due() {
         d.command_as(system(), entry::Command::ExecuteSchedule(execute));
         let found = d.state.schedule("production", &format!("s{number}")).unwrap();
         assert_eq!(found.reason.contains("the author's token"), is_refused, "{number}: {found:?}");
-        done(d.command_as(root(), revoke("anna")));
+        assert_eq!(d.state.flag("production", "checkout").unwrap().archived, !is_refused, "{number}");
     }
 }
 
 #[test]
 fn what_a_tripped_flag_serves_is_changed_by_whoever_may_resume_it() {
-    let mut d = Driver::new();
-    d.furnish();
-    d.done(create(token("root", &[Role::Admin])));
+    let refused = refusal(change_what_is_served_under_a_trip(3, "editor"));
+    assert_eq!((refused.code.as_str(), refused.field.as_str()), ("NOT_PERMITTED", "flag.safe_variant"));
+    done(change_what_is_served_under_a_trip(3, "operator"));
+    // What the release before acknowledged stands when its log is applied again.
+    done(change_what_is_served_under_a_trip(2, "editor"));
+}
+
+fn change_what_is_served_under_a_trip(feature_level: u32, who: &str) -> log::Reply {
+    let mut d = furnished_at(feature_level);
     for (id, role) in [("editor", Role::Edit), ("operator", Role::Operate)] {
         done(d.command_as(verified(human("root")), create(token(id, &[Role::Edit, role]))));
     }
@@ -147,10 +162,8 @@ fn what_a_tripped_flag_serves_is_changed_by_whoever_may_resume_it() {
     let held = d.state.flag("production", "checkout").unwrap();
     let other = held.variants.keys().find(|variant| Some(*variant) != held.safe_variant.as_ref()).cloned();
     let flag = v1::Flag { safe_variant: other, ..held };
-    let set = || entry::Command::SetFlag(log::SetFlag { flag: Some(flag.clone()), etag: String::new() });
-    let refused = refusal(d.command_as(verified(human("editor")), set()));
-    assert_eq!((refused.code.as_str(), refused.field.as_str()), ("NOT_PERMITTED", "flag.safe_variant"));
-    done(d.command_as(verified(human("operator")), set()));
+    let set = log::SetFlag { flag: Some(flag), etag: String::new() };
+    d.command_as(verified(human(who)), entry::Command::SetFlag(set))
 }
 
 #[test]

@@ -32,6 +32,12 @@ impl Driver {
         driver
     }
 
+    /// Raises the feature level of a cluster that has no members but node 1.
+    pub fn raise(&mut self, feature_level: u32) {
+        let members = vec![log::MemberLevel { node: 1, release: String::new(), feature_level }];
+        self.done(entry::Command::RaiseLevel(log::RaiseLevel { feature_level, members }));
+    }
+
     pub fn propose(&mut self, entry: Entry) -> Reply {
         let bytes = entry.encode_to_vec();
         let position = self.log.len() as u64 + 1;
