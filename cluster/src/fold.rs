@@ -103,6 +103,11 @@ pub trait Fold: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Whether nothing was defined yet that clients could rest on.
+    fn is_unused(&self) -> bool {
+        false
+    }
+
     /// The highest feature level that this build's fold knows.
     fn feature_level_max(&self) -> u32 {
         0

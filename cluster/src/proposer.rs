@@ -269,9 +269,11 @@ impl<F: Fold> Proposer<F> {
 
     /// Why nothing should be written here, if it should not: this node is alone in a cluster that began empty, and members of another one have
     /// called it from the beginning. So it is with a member whose folder was emptied, and that was started without asking to join. It is the
-    /// callers' word only: of a cluster that has been there for a while it is not believed.
+    /// callers' word only: of a cluster that has been there for a while it is not believed, unless nothing was ever defined there,
+    /// as when such a member was only started once more.
     pub(crate) fn strayed(&self) -> Option<String> {
-        let called = self.peers().estranged(true)?;
+        let unused = || self.peers().estranged(false).filter(|_| self.shared().read(Fold::is_unused));
+        let called = self.peers().estranged(true).or_else(unused)?;
         let is_alone = self.members().len() <= 1 && !self.shared().read(Fold::is_restored);
         is_alone.then(|| {
             format!("{called}. What is written here would be lost with it: `featureops doctor` on this node says the way out")

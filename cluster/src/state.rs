@@ -126,6 +126,10 @@ impl Fold for State {
         self.restored().is_some()
     }
 
+    fn is_unused(&self) -> bool {
+        self.environments().is_empty()
+    }
+
     fn feature_level_max(&self) -> u32 {
         Self::feature_level_max(self)
     }

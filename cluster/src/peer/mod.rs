@@ -413,7 +413,9 @@ impl Peers {
         let at_ms = self.monotonic_ms();
         let mut strangers = self.0.strangers.lock();
         let begins = own.life.number <= 1 && at_ms.saturating_sub(self.0.began_ms) <= AT_ONCE_MS;
-        let is_at_once = strangers.as_ref().map_or(begins, |before| before.is_at_once);
+        // After a pause it is anybody's word again: it must not halt a cluster that has been in use since.
+        let unbroken = strangers.as_ref().filter(|before| at_ms.saturating_sub(before.at_ms) < SAY_AGAIN_MS);
+        let is_at_once = unbroken.map_or(begins, |before| before.is_at_once);
         *strangers = Some(Strangers { text, at_ms, is_at_once });
     }
 

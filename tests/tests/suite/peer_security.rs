@@ -404,9 +404,19 @@ fn an_emptied_first_node_that_makes_a_cluster_of_its_own_is_not_ready_and_says_w
         let said = first.ask(&["doctor"]).unwrap_err();
         assert!(said.contains("--join"), "{said}");
         // What is written there would be lost: it takes nothing, and lets nobody in who asks it before the cluster's members.
-        let written =
-            first.ask(&["flag", "set", "ghost", "--type", "boolean", "--variant", "on=true"]).unwrap_err();
-        assert!(written.contains("would be lost"), "{written}");
+        let takes_nothing = || {
+            let written = first.ask(&["flag", "set", "ghost", "--type", "boolean", "--variant", "on=true"]);
+            assert!(written.as_ref().is_err_and(|why| why.contains("would be lost")), "{written:?}");
+        };
+        takes_nothing();
+        // Whoever finds a node not ready starts it again.
+        drop(one.drain().await);
+        let one = first.start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
+        until("it is called again", || {
+            first.ask(&["doctor"]).is_err_and(|said| said.contains("cluster of its own"))
+        })
+        .await;
+        takes_nothing();
         let saved = first.beside("ghost.fobackup");
         first.ask(&["backup", "create", saved.to_str().unwrap()]).unwrap();
         let asked = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}")).join(",");
