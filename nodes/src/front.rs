@@ -224,6 +224,8 @@ impl Front {
             return Err(no_state());
         }
         if self.connection.is_spare() && streams(uri.path()) && uri.path() != STREAM_BACKUP {
+            // Clients that try again and again would else hold every spare place for its whole time, ahead of the probes.
+            self.connection.ask_to_leave();
             return Err(Box::new(turned_away(&refusal::no_place(), uri.path(), headers)));
         }
         let rule = rules::of(uri.path());

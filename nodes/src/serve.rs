@@ -171,6 +171,7 @@ async fn greeted(
             }
             Ok(Err(_)) | Err(_) => None,
         },
+        () = front.connection().asked_to_leave() => None,
         () = drained(drain) => None,
     }
 }

@@ -433,8 +433,20 @@ async fn a_node_whose_places_are_all_taken_by_streams_still_answers_a_probe() {
         tail.head().await.unwrap();
         streams.push((peer, tail));
     }
+    // Were each to keep its spare place for the two seconds that it may, they would take fifty.
+    let crowd = async {
+        let mut refused = Vec::new();
+        for _ in 0..400 {
+            let mut peer = Peer::connect(&world).await;
+            assert_eq!(
+                asked(&mut peer, TAIL, &[]).await.status().await,
+                Some(Code::ResourceExhausted as i32)
+            );
+            refused.push(peer);
+        }
+    };
+    timeout(PATIENCE, crowd).await.expect("whoever was refused a stream makes room");
     let mut beyond = Peer::connect(&world).await;
-    assert_eq!(asked(&mut beyond, TAIL, &[]).await.status().await, Some(Code::ResourceExhausted as i32));
     let message = evaluate("checkout", "ada").encode_to_vec();
     assert_eq!(asked(&mut beyond, EVALUATE, &message).await.status().await, Some(0));
     for _ in 0..30 {
