@@ -43,8 +43,8 @@ pub struct Folder {
     path: PathBuf,
     /// It was opened before in this process: the disk failed since, and what its cache shows may not be on it.
     doubtful: Arc<AtomicBool>,
-    /// The incarnation of what was opened then: what lies there later must be the same.
-    opened: Arc<OnceLock<u64>>,
+    /// Node and incarnation of what was opened then: what lies there later must be the same.
+    opened: Arc<OnceLock<(u64, u64)>>,
     /// A restore opens it, which others must not.
     restores: bool,
 }
@@ -179,11 +179,14 @@ impl Folder {
     }
 
     /// Refuses to open anew, for the same node, what is not there or another folder: a disk may be mounted again, or its files be moved.
-    fn check_same(&self, node: u64) -> Result<(), OpenError> {
-        let Some(opened) = self.opened.get() else { return Ok(()) };
-        match self.marks_of(node)? {
-            Some(reading) if reading.mark.incarnation == *opened => Ok(()),
-            _ => Err(OpenError::Gone { folder: self.path.display().to_string() }),
+    fn check_same(&self) -> Result<(), OpenError> {
+        let Some(&(node, incarnation)) = self.opened.get() else { return Ok(()) };
+        match self.marks_of(node) {
+            Ok(Some(reading)) if reading.mark.incarnation == incarnation => Ok(()),
+            Ok(_) | Err(OpenError::OtherNode { .. }) => {
+                Err(OpenError::Gone { folder: self.path.display().to_string() })
+            }
+            Err(error) => Err(error),
         }
     }
 
@@ -291,7 +294,7 @@ impl Storage for Folder {
         let log_path = self.path.join("log");
         let values_path = self.path.join("values");
         let marks_path = self.path.join("marks");
-        self.check_same(node)?;
+        self.check_same()?;
         make_folder(&self.path)?;
         self.check_whole()?;
         let lock = self.lock()?;
@@ -337,7 +340,7 @@ impl Storage for Folder {
             }
         }
         .map_err(|error| OpenError::io(marks_path.display(), error))?;
-        self.opened.get_or_init(|| marks.current().incarnation);
+        self.opened.get_or_init(|| (node, marks.current().incarnation));
         let marks: Arc<dyn Marks> = Arc::new(marks);
         Ok(Disk { log: Arc::new(log), values: Arc::new(values), marks, hold: Box::new(lock) })
     }
@@ -375,6 +378,10 @@ impl Storage for Folder {
     }
 
     fn probe(&self, room: u64) -> io::Result<()> {
+        // A bare mount point, or another's folder, is not ours to write into: opening says what is wrong.
+        if matches!(self.check_same(), Err(OpenError::Gone { .. })) {
+            return Ok(());
+        }
         let path = self.path.join("probe");
         let write = || {
             let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path)?;

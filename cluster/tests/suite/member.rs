@@ -264,6 +264,9 @@ fn a_folder_that_is_gone_is_waited_for_and_none_is_made_in_its_place() {
     // Another one lies there.
     drop(Folder::new(&path).open(1, 9).unwrap());
     assert!(matches!(folder.open(1, 8), Err(OpenError::Gone { .. })));
+    // That nothing can be written there says nothing of the folder that is waited for.
+    std::fs::create_dir(path.join("probe")).unwrap();
+    folder.probe(0).unwrap();
     std::fs::remove_dir_all(&path).unwrap();
     std::fs::rename(&aside, &path).unwrap();
     assert_eq!(folder.open(1, 8).unwrap().marks.current().incarnation, 7);
