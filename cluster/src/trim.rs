@@ -37,7 +37,7 @@ pub(crate) async fn trim<F: Fold>(proposer: Proposer<F>) {
                 _ = closing.wait_for(|closing| *closing) => return,
                 known = proposer.scoped(known) => known,
             };
-            is_known = known.is_ok();
+            is_known = known.inspect_err(|error| tracing::debug!(error = %error, "log not purged")).is_ok();
         }
         if let Some(upto) = due.purge.filter(|_| is_known)
             && let Err(error) = proposer.scoped(proposer.raft().trigger().purge_log(upto)).await

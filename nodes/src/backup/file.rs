@@ -135,7 +135,7 @@ impl Drop for Draft {
 /// Gives a file its name, unless there is one of that name by now.
 fn place(beside: &Path, path: &Path) -> io::Result<()> {
     match std::fs::hard_link(beside, path) {
-        // What is left under the other name goes at the next attempt.
+        // The backup is there, whether its other name goes or not.
         Ok(()) => drop(std::fs::remove_file(beside)),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
         // A file system without links. A name that nobody had is taken first: a rename would replace any file.

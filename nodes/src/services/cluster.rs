@@ -227,7 +227,8 @@ impl Clusters {
                 members.filter(|member| member.node == mark.node).map(|member| member.incarnation).next()
             })
         };
-        if known().is_none() {
+        self.0.accepts_writes()?;
+        if known().is_none() && !validate_only {
             // It may have joined a moment ago.
             self.note_rest().await;
         }

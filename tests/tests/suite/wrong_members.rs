@@ -89,7 +89,9 @@ fn a_node_without_flags_says_why_and_hears_a_late_question_out() {
             body.len()
         );
         // A machine that stood still for as long as the node waits proves nothing: it is asked again.
+        let begin = Instant::now();
         let mut late = loop {
+            assert!(begin.elapsed() < PATIENCE, "the machine stood still at every attempt");
             let mut late = TcpStream::connect(("127.0.0.1", site.port)).await.unwrap();
             let asked = Instant::now();
             late.write_all(head.as_bytes()).await.unwrap();
