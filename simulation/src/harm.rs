@@ -69,8 +69,10 @@ pub enum Step {
     HangOwners(bool),
     /// So many evaluations come at once.
     Flood(u64),
-    /// The disk ails so.
+    /// The disk ails so, beside what else it has.
     Ail(Ailment),
+    /// What that did is taken back.
+    Cure(Ailment),
     /// The wall clock is so far ahead.
     Clock(i64),
     /// The wall clock runs so many parts per million fast.
@@ -135,15 +137,13 @@ pub fn steps(schedule: &[ScheduledFault], machines: u64) -> Vec<(u64, u64, Step)
             }
             Fault::SlowDisk { factor, for_ms } => {
                 let slow = Ailment { slowness: factor, ..Ailment::default() };
-                both(for_ms, Step::Ail(slow), Step::Ail(Ailment::default()));
+                both(for_ms, Step::Ail(slow), Step::Cure(slow));
             }
             Fault::FullDisk { for_ms } => {
-                add(0, Step::Ail(Ailment { full: true, ..Ailment::default() }));
-                recover(for_ms, &mut add);
+                fail(Ailment { full: true, ..Ailment::default() }, for_ms, &mut add);
             }
             Fault::FailingSync { for_ms } => {
-                add(0, Step::Ail(Ailment { sync_fails: true, ..Ailment::default() }));
-                recover(for_ms, &mut add);
+                fail(Ailment { sync_fails: true, ..Ailment::default() }, for_ms, &mut add);
             }
             Fault::Clock { ahead_ms } => add(0, Step::Clock(ahead_ms)),
             Fault::Drift { ppm } => add(0, Step::Drift(ppm)),
@@ -179,13 +179,14 @@ pub fn is_felt(machines: &[Machine], scheduled: &ScheduledFault) -> bool {
     }
 }
 
-/// The disk is good again; for every second measure the machine loses power first, else the node is left to itself.
-fn recover(for_ms: u64, add: &mut impl FnMut(u64, Step)) {
+/// The disk fails and is good again; for every second measure the machine loses power first, else the node is left to itself.
+fn fail(ailment: Ailment, for_ms: u64, add: &mut impl FnMut(u64, Step)) {
+    add(0, Step::Ail(ailment));
     if for_ms.is_multiple_of(2) {
         add(for_ms, Step::Crash);
         add(for_ms.saturating_add(100), Step::Start);
     }
-    add(for_ms, Step::Ail(Ailment::default()));
+    add(for_ms, Step::Cure(ailment));
 }
 
 /// What faults are done to.
@@ -198,6 +199,8 @@ pub struct Harm<'a> {
     pub latency_max_ms: u64,
     /// Machines that stand still.
     pub standing: BTreeSet<u64>,
+    /// What lies on disks, by the number of the machine: faults overlap, and each takes back its own only.
+    pub ailments: Vec<(u64, Ailment)>,
     /// Where it is told.
     pub trace: &'a Trace,
     /// Requests that arrive once more.
@@ -291,7 +294,7 @@ impl Harm<'_> {
             }
             Step::Lose(per_mille) => {
                 for other in self.peers(number) {
-                    sim.set_link_fail_rate(name, other.as_str(), f64::from(per_mille) / 1_000.0);
+                    self.wires.lose(sim, name, &other, per_mille);
                 }
             }
             Step::Slow(max_ms) => {
@@ -318,15 +321,36 @@ impl Harm<'_> {
             Step::FailOwner => machine.owners.fail(),
             Step::HangOwners(hang) => machine.owners.set_hang(hang),
             Step::Flood(calls) => machine.life.ask_for_flood(calls),
-            Step::Ail(ailment) => machine.disk.ail(ailment),
+            Step::Ail(ailment) => {
+                self.ailments.push((number, ailment));
+                self.afflict(&machine);
+            }
+            Step::Cure(ailment) => {
+                if let Some(at) = self.ailments.iter().position(|held| *held == (number, ailment)) {
+                    self.ailments.remove(at);
+                }
+                self.afflict(&machine);
+            }
             Step::Clock(ahead_ms) => machine.clock.set_ahead_ms(ahead_ms, now_ms),
             Step::Drift(ppm) => machine.clock.set_drift_ppm(ppm, now_ms),
         }
         self.trace.note("fault", &text);
     }
 
+    /// Gives a disk all that lies on it. One that was planted to lie goes on lying.
+    fn afflict(&self, machine: &Machine) {
+        let own = self.ailments.iter().filter(|(number, _)| *number == machine.number);
+        let own = own.map(|(_, ailment)| ailment);
+        machine.disk.ail(Ailment {
+            full: own.clone().any(|ailment| ailment.full),
+            sync_fails: own.clone().any(|ailment| ailment.sync_fails),
+            slowness: own.map(|ailment| ailment.slowness).max().unwrap_or(0),
+            sync_lies: machine.disk.ailment().sync_lies,
+        });
+    }
+
     /// A machine stands still, or moves again. Its timers run on, for they are the simulator's; nothing of them is seen outside.
-    fn stand(&mut self, sim: &turmoil::Sim<'_>, machine: &Machine, stands: bool, now_ms: u64) {
+    fn stand(&mut self, sim: &mut turmoil::Sim<'_>, machine: &Machine, stands: bool, now_ms: u64) {
         let changes =
             if stands { self.standing.insert(machine.number) } else { self.standing.remove(&machine.number) };
         if !changes {
@@ -346,14 +370,17 @@ impl Harm<'_> {
     }
 
     /// Everything whole again. With `restart` every machine loses power once more; else a node whose disk had failed must find
-    /// its way by itself. A disk that was planted to lie goes on lying.
-    pub fn heal(&mut self, sim: &mut turmoil::Sim<'_>, restart: bool, lies: bool, now_ms: u64) {
+    /// its way by itself.
+    pub fn heal(&mut self, sim: &mut turmoil::Sim<'_>, restart: bool, now_ms: u64) {
         let machines: Vec<Machine> = self.machines.to_vec();
         for machine in &machines {
             self.stand(sim, machine, false, now_ms);
         }
         self.late.set(0);
         self.wires.heal(sim);
+        for (number, ailment) in self.ailments.clone() {
+            self.perform(sim, number, Step::Cure(ailment), now_ms);
+        }
         for machine in &machines {
             let mut step = |step| self.perform(sim, machine.number, step, now_ms);
             if machines.len() > 1 {
@@ -371,7 +398,6 @@ impl Harm<'_> {
             if damaged {
                 step(Step::Empty);
             }
-            step(Step::Ail(Ailment { sync_lies: lies, ..Ailment::default() }));
             step(Step::Start);
         }
     }

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 struct Way {
     cuts: u32,
     clogs: u32,
+    lost_per_mille: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -35,21 +36,21 @@ pub struct Wires {
 
 impl Wires {
     /// Messages from one host to another are lost from now on; one more reason for it.
-    pub fn cut(&mut self, sim: &turmoil::Sim<'_>, from: &str, to: &str) {
+    pub fn cut(&mut self, sim: &mut turmoil::Sim<'_>, from: &str, to: &str) {
         let way = self.way(from, to);
         way.cuts = way.cuts.saturating_add(1);
         self.settle(sim, from, to);
     }
 
     /// One reason less.
-    pub fn mend(&mut self, sim: &turmoil::Sim<'_>, from: &str, to: &str) {
+    pub fn mend(&mut self, sim: &mut turmoil::Sim<'_>, from: &str, to: &str) {
         let way = self.way(from, to);
         way.cuts = way.cuts.saturating_sub(1);
         self.settle(sim, from, to);
     }
 
     /// Messages between two hosts wait from now on; one more reason for it.
-    pub fn clog(&mut self, sim: &turmoil::Sim<'_>, one: &str, other: &str) {
+    pub fn clog(&mut self, sim: &mut turmoil::Sim<'_>, one: &str, other: &str) {
         for (from, to) in [(one, other), (other, one)] {
             let way = self.way(from, to);
             way.clogs = way.clogs.saturating_add(1);
@@ -58,7 +59,7 @@ impl Wires {
     }
 
     /// One reason less.
-    pub fn unclog(&mut self, sim: &turmoil::Sim<'_>, one: &str, other: &str) {
+    pub fn unclog(&mut self, sim: &mut turmoil::Sim<'_>, one: &str, other: &str) {
         for (from, to) in [(one, other), (other, one)] {
             let way = self.way(from, to);
             way.clogs = way.clogs.saturating_sub(1);
@@ -66,8 +67,16 @@ impl Wires {
         self.settle(sim, one, other);
     }
 
+    /// Of a thousand messages between two hosts so many are lost from now on.
+    pub fn lose(&mut self, sim: &mut turmoil::Sim<'_>, one: &str, other: &str, per_mille: u32) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.way(from, to).lost_per_mille = per_mille;
+        }
+        self.settle(sim, one, other);
+    }
+
     /// Every wire is whole.
-    pub fn heal(&mut self, sim: &turmoil::Sim<'_>) {
+    pub fn heal(&mut self, sim: &mut turmoil::Sim<'_>) {
         let pairs: Vec<(String, String)> = self.states.keys().cloned().collect();
         self.ways.clear();
         for (one, other) in pairs {
@@ -109,9 +118,13 @@ impl Wires {
         }
     }
 
-    fn settle(&mut self, sim: &turmoil::Sim<'_>, one: &str, other: &str) {
+    fn settle(&mut self, sim: &mut turmoil::Sim<'_>, one: &str, other: &str) {
         let (one, other) = if one < other { (one, other) } else { (other, one) };
         let wanted = (self.wanted(one, other), self.wanted(other, one));
+        // turmoil loses a message by cutting both ways and mending both, which would mend a cut of one way, too.
+        let lost =
+            if wanted == (State::Whole, State::Whole) { self.way(one, other).lost_per_mille } else { 0 };
+        sim.set_link_fail_rate(one, other, f64::from(lost) / 1_000.0);
         let pair = (one.to_owned(), other.to_owned());
         let before = self.states.insert(pair, wanted).unwrap_or_default();
         if before == wanted {

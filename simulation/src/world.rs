@@ -237,6 +237,7 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
         wires: Wires::default(),
         latency_max_ms: plan.latency_max_ms,
         standing: BTreeSet::new(),
+        ailments: Vec::new(),
         trace,
         late: world.late.clone(),
     };
@@ -276,13 +277,12 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
             while schedule.front().is_some_and(|(at, _, _)| *at <= now_ms)
                 && let Some((_, number, step)) = schedule.pop_front()
             {
-                harm.perform(&mut sim, number, keep_plant(plan, step), now_ms);
+                harm.perform(&mut sim, number, step, now_ms);
             }
             plant_live(world, now_ms);
         } else if !healed {
             healed = true;
-            let lies = plan.plant == Some(Plant::DroppedSync);
-            harm.heal(&mut sim, plan.restarts, lies, now_ms);
+            harm.heal(&mut sim, plan.restarts, now_ms);
             world.stage.enter(Stage::Healed);
         }
         if plan.machines > 1 {
@@ -314,17 +314,6 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
             Ok(true) => return (now_ms, None),
             Err(error) => return (now_ms, Some(error.to_string())),
         }
-    }
-}
-
-/// A disk that lies goes on lying through every other ailment.
-fn keep_plant(plan: &Plan, step: Step) -> Step {
-    match step {
-        Step::Ail(ailment) => {
-            let sync_lies = plan.plant == Some(Plant::DroppedSync);
-            Step::Ail(Ailment { sync_lies, ..ailment })
-        }
-        step => step,
     }
 }
 
