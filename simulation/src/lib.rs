@@ -10,6 +10,7 @@ pub mod chronicle;
 pub mod defect;
 pub mod dice;
 pub mod disk;
+pub mod effect;
 pub mod faults;
 pub mod fence;
 pub mod file;

@@ -7,6 +7,7 @@ use std::fmt;
 
 use crate::aim::{Aim, Moment};
 use crate::dice::Dice;
+use crate::effect::Effect;
 use crate::faults::{Fault, LEADER, ScheduledFault};
 pub use crate::planted::{Place, Plant};
 
@@ -143,8 +144,8 @@ pub struct Plan {
     pub visitors: u64,
     /// Units that services evaluate for.
     pub units: u64,
-    /// Whether the treatment makes errors, so that owners have something to trip.
-    pub harm: bool,
+    /// What the treatment does to units.
+    pub effect: Effect,
     /// Simulated time under faults.
     pub faults_ms: u64,
     /// Simulated time after all is healed, in which service is demanded.
@@ -240,7 +241,7 @@ impl Plan {
             services: dice.between(1, 4),
             visitors: 1,
             units: dice.between(20, 400),
-            harm: dice.percent(40),
+            effect: Effect::of(seed, dice.percent(40)),
             faults_ms,
             healed_ms: 6_000,
             tick_ms: if Dice::new(seed, "tick").percent(FINE_PERCENT) { 1 } else { TICK_MS },
@@ -434,7 +435,7 @@ impl fmt::Display for Plan {
                 "  {keeps} entries kept behind a snapshot, a change of the cluster every {churn} ms at most"
             )?;
         }
-        writeln!(f, "  units {}, treatment does harm: {}", self.units, self.harm)?;
+        writeln!(f, "  units {}, {}", self.units, self.effect)?;
         writeln!(f, "  under faults {} ms, healed {} ms", self.faults_ms, self.healed_ms)?;
         writeln!(
             f,

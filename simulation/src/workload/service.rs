@@ -194,9 +194,9 @@ impl Service {
             });
             self.unanswered.push_back(Batch { body, record });
         }
-        // Treatment clicks more: owners have something to find.
+        let (effect, now_ms) = (self.world.plan.effect, now_micros() / 1_000);
         let treated = answer.variant.as_deref() == Some("treatment");
-        if treated && self.world.plan.harm && self.dice.percent(60) {
+        if treated && effect.harms(now_ms) && self.dice.percent(60) {
             self.outcomes.push(v1::Outcome {
                 metric: errors(flag),
                 unit: unit.to_owned(),
@@ -204,7 +204,7 @@ impl Service {
                 ..v1::Outcome::default()
             });
         }
-        if self.dice.percent(if treated { 60 } else { 30 }) {
+        if self.dice.percent(effect.clicks_percent(treated, now_ms)) {
             let receipt = if self.dice.percent(50) { answer.receipt.clone() } else { String::new() };
             for metric in [converted(flag), clicks(flag)] {
                 let late = self.dice.percent(5);
