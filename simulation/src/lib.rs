@@ -15,6 +15,7 @@ pub mod faults;
 pub mod fence;
 pub mod file;
 pub mod folds;
+pub mod generation;
 pub mod harm;
 pub mod history;
 pub mod house;

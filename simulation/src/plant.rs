@@ -41,12 +41,6 @@ pub fn plant(plan: &Plan, seen: &mut Seen) -> bool {
             evaluated.answer.variant = Some(if control { "treatment" } else { "control" }.to_owned());
             true
         }
-        Some(Plant::OpenGeneration) => {
-            let mut resumed = seen.refolded.iter_mut().flat_map(|(_, log)| &mut log.resumed);
-            let Some(first) = resumed.next() else { return false };
-            first.resumed = first.tripped;
-            true
-        }
         Some(Plant::SilentUnderAilment) => {
             let quiet = crate::checks::ailing_windows(plan, seen);
             let before = seen.evaluations.len();

@@ -11,7 +11,7 @@ pub enum Plant {
     TreatmentUnderTrip,
     /// A client's record of an evaluation that returned its receipt shows another arm.
     FlippedArm,
-    /// An experiment is recorded as going on in the generation in which it was tripped.
+    /// The fold leaves the generation open at a trip.
     OpenGeneration,
     /// A node's digest is recorded wrong after a restart.
     WrongDigest,
@@ -170,7 +170,9 @@ impl Plant {
             | Self::VoteForgotten
             | Self::EarlyAck
             | Self::MinorityCommit => Place::World,
-            Self::FenceSkipped | Self::EpochIgnored | Self::RequestForgotten => Place::Reading,
+            Self::FenceSkipped | Self::EpochIgnored | Self::RequestForgotten | Self::OpenGeneration => {
+                Place::Reading
+            }
             _ => Place::Record,
         }
     }

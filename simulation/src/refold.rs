@@ -16,6 +16,7 @@ use prost::Message;
 
 use crate::fence::Unfenced;
 use crate::folds::{Fold, Unfolded};
+use crate::generation::{is_closed, left_open};
 use crate::plan::Plant;
 use crate::workload::{ENVIRONMENT, EXPERIMENTS};
 
@@ -160,6 +161,8 @@ pub struct Resumed {
     pub experiment: &'static str,
     /// Generation in which it was tripped.
     pub tripped: u32,
+    /// Whether the trip closed that one.
+    pub closed: bool,
     /// Generation in which it goes on.
     pub resumed: u32,
 }
@@ -196,17 +199,17 @@ fn advised(position: u64, entry: &Entry, reply: &Reply) -> Option<Advised> {
 }
 
 /// Notes which experiments went on after a trip with the entry at `position`; `tripped` holds those that have not.
-fn resumed(state: &State, position: u64, tripped: &mut BTreeMap<&'static str, u32>) -> Vec<Resumed> {
+fn resumed(state: &State, position: u64, tripped: &mut BTreeMap<&'static str, (u32, bool)>) -> Vec<Resumed> {
     let mut found = Vec::new();
     for key in EXPERIMENTS.iter().copied() {
         let Some(experiment) = state.experiment(ENVIRONMENT, key) else { continue };
         let generation = experiment.allocation.as_ref().map_or(0, |allocation| allocation.generation);
         if experiment.state() == Phase::Tripped {
-            tripped.entry(key).or_insert(generation);
-        } else if let Some(before) = tripped.remove(key)
+            tripped.entry(key).or_insert_with(|| (generation, is_closed(state, key)));
+        } else if let Some((before, closed)) = tripped.remove(key)
             && matches!(experiment.state(), Phase::Running | Phase::Paused)
         {
-            found.push(Resumed { position, experiment: key, tripped: before, resumed: generation });
+            found.push(Resumed { position, experiment: key, tripped: before, closed, resumed: generation });
         }
     }
     found
@@ -336,6 +339,9 @@ pub fn refold(
             }
             Some(Command::Tick(_)) | None => {}
             Some(_) => {
+                if plant == Some(Plant::OpenGeneration) {
+                    state = left_open(&state).unwrap_or(state);
+                }
                 refolded.resumed.extend(resumed(&state, entry.position.index, &mut tripped));
                 refolded.budgeted.extend(budgeted(&state, entry.position.index, &mut shares));
             }

@@ -35,9 +35,11 @@ pub fn safe(_: &Plan, seen: &Seen) -> Finding {
 /// H4t: an experiment goes on in another generation than that in which it was tripped, so that no receipt from before brings an arm back.
 pub fn generations(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
-    for resumed in seen.refolded.first().map(|(_, log)| log.resumed.as_slice()).unwrap_or_default() {
-        finding.case(resumed.resumed > resumed.tripped, || {
-            let Resumed { position, experiment, tripped, resumed } = resumed;
+    let all = seen.refolded.first().map(|(_, log)| log.resumed.as_slice()).unwrap_or_default();
+    for Resumed { position, experiment, tripped, closed, resumed } in all {
+        finding
+            .case(*closed, || format!("{experiment} was tripped in generation {tripped}, which stayed open"));
+        finding.case(resumed > tripped, || {
             format!(
                 "{experiment} was tripped in generation {tripped}, and went on at {position} in {resumed}"
             )
