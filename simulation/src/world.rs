@@ -59,7 +59,7 @@ pub struct Outcome {
     pub simulated_ms: u64,
     /// A defect was to be planted, and this world has no place for it: it proves nothing of the defect.
     pub is_unplanted: bool,
-    /// Findings, in the order of the checkers.
+    /// Findings, in the order of the checkers that were asked.
     pub findings: Vec<(&'static str, &'static str, Finding)>,
     /// How often what is rare and matters came.
     pub marks: Marks,
@@ -133,13 +133,11 @@ fn inhabit(plan: Plan, ambient: &dyn Ambient, trace: &Trace) -> Outcome {
     if is_unplanted {
         trace.note("plant", "found no place");
     }
-    let judge = |(id, title, check): &(&'static str, &'static str, checks::Check)| {
-        let asked = checks::is_asked(id, &world.plan);
-        (*id, *title, if asked { check(&world.plan, &seen) } else { Finding::default() })
-    };
-    let findings: Vec<_> = checks::ALL.iter().map(judge).collect();
+    let asked = checks::ALL.iter().filter(|(id, _, _)| checks::is_asked(id, &world.plan));
+    let findings: Vec<_> = asked.map(|(id, title, check)| (*id, *title, check(&world.plan, &seen))).collect();
     for (id, _, finding) in &findings {
-        trace.note("finding", format!("{id} looked at {} {:?}", finding.looked, finding.violations));
+        let kind = if finding.violations.is_empty() { "checked" } else { "finding" };
+        trace.note(kind, format!("{id} looked at {} {:?}", finding.looked, finding.violations));
     }
     trace.note("marks", format!("{marks:?}"));
     let (digest, events) = trace.digest();

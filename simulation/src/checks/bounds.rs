@@ -1,9 +1,11 @@
 //! Q1: what the nodes say of their own bounds, and that none of their parts stands still.
 
+use std::collections::BTreeSet;
+
 use featureops_proto::v1::node_health::Check;
 
 use super::Finding;
-use crate::faults::Fault;
+use crate::faults::{Fault, LEADER};
 use crate::history::Seen;
 use crate::plan::Plan;
 
@@ -41,7 +43,13 @@ pub fn is_explained(plan: &Plan, check: &Check) -> bool {
                 .faults
                 .iter()
                 .filter(|scheduled| matches!(scheduled.fault, Fault::Clock { ahead_ms } if ahead_ms > 0));
-            check.detail.contains("ahead of") && ahead.count() >= if plan.machines > 1 { 2 } else { 1 }
+            // Whoever leads may be another machine each time.
+            let clocks: BTreeSet<(u64, u64)> = ahead
+                .map(|scheduled| {
+                    (scheduled.machine, if scheduled.machine == LEADER { scheduled.at_ms } else { 0 })
+                })
+                .collect();
+            check.detail.contains("ahead of") && clocks.len() >= if plan.machines > 1 { 2 } else { 1 }
         }
         // Somebody left ledgers no room: they are nearly full, and take exposures no more.
         "ledger" | "exposures" => plan.brim.is_some(),

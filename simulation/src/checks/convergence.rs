@@ -28,6 +28,8 @@ pub fn served(plan: &Plan, seen: &Seen) -> Finding {
         return finding;
     }
     for (machine, settled) in &seen.settled {
+        finding
+            .case(position(settled) > 0, || format!("machine {machine} does not say where in the log it is"));
         for failure in &settled.failures {
             finding.case(false, || format!("machine {machine}: {failure}"));
         }

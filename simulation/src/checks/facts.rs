@@ -12,7 +12,8 @@ pub fn repeats(plan: &Plan, seen: &Seen) -> Finding {
     for report in &seen.reports {
         let name = format!("batch {} {}", report.producer, report.sequence);
         let Some((first, later)) = report.answers.split_first() else {
-            finding.case(report.refused.is_some(), || {
+            // Where the fold stopped, nobody owes an answer.
+            finding.case(report.refused.is_some() || plan.stops(), || {
                 format!("{name} was never answered in {} sends", report.sends)
             });
             continue;

@@ -63,7 +63,7 @@ pub fn tripped_at(seen: &Seen, flag: &str, version: u64) -> bool {
 /// What must hold in a world whose fold stopped, too: nobody writes there any more, and nobody is asked at the end.
 const WITHOUT_WRITES: &[&str] = &[
     "I", "R2", "R3", "R4", "H1c", "H1r", "H2", "H3", "H4", "H4t", "H5", "H5a", "H5n", "H5s", "H5v", "H6",
-    "H8", "O3", "S1", "V",
+    "H8", "F1", "G1", "G2", "H1", "O3", "S1", "V",
 ];
 
 /// Whether a property is asked of a world.

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 
+use featureops_simulation::checks;
 use featureops_simulation::trace::{Echo, Trace};
 use featureops_simulation::world::{Outcome, run};
 
@@ -67,6 +68,11 @@ pub fn one(asked: &Run) -> io::Result<bool> {
 fn told(outcome: &Outcome, took_ms: u64) {
     for (id, title, finding) in &outcome.findings {
         println!("  {id:<4} {title}: looked at {}, violations {}", finding.looked, finding.violations.len());
+    }
+    for (id, title, _) in checks::ALL {
+        if outcome.findings.iter().all(|(asked, _, _)| asked != id) {
+            println!("  {id:<4} {title}: not asked where the fold is stopped");
+        }
     }
     print!("{}", outcome.marks);
     let kinds: Vec<String> = outcome.faults.iter().map(|(kind, times)| format!("{kind} {times}")).collect();

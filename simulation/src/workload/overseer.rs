@@ -8,8 +8,11 @@ use featureops::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_proto::v1;
 
 use super::{ENVIRONMENT, Stage, World};
+use crate::caller::Answer;
 use crate::dice::Dice;
+use crate::history::{CommandOutcome, Commanded};
 use crate::late::until_answered;
+use crate::trace::now_micros;
 
 /// Sets budgets until the world closes.
 pub async fn run(world: World) -> turmoil::Result {
@@ -33,7 +36,18 @@ pub async fn run(world: World) -> turmoil::Result {
         let act = |channel, request| async move {
             AdministrationServiceClient::new(channel).set_oversight(request).await
         };
-        until_answered(Some(&world), &mut caller, "budget", &request, act).await;
+        let asked = now_micros();
+        if let (Answer::Ok(_), _) = until_answered(Some(&world), &mut caller, "budget", &request, act).await {
+            let command = Commanded {
+                asked,
+                answered: now_micros(),
+                request: request.request_id,
+                verb: "budget",
+                flag: String::new(),
+                outcome: CommandOutcome::Done(None),
+            };
+            world.history.write(|seen| seen.commands.push(command));
+        }
     }
     Ok(())
 }
