@@ -22,6 +22,11 @@ static ELAPSED_NANOS: AtomicU64 = AtomicU64::new(0);
 /// The moment at which every world begins: 2026-01-01T00:00:00Z.
 const EPOCH_SECONDS: u64 = 1_767_225_600;
 
+/// Processor time that one simulated second may take, and the checkers after the last.
+const STILL_SECONDS_MAX: libc::time_t = 300;
+/// The signal that ends a process beyond it.
+pub const STOOD_STILL: libc::c_int = libc::SIGVTALRM;
+
 /// The handle the world turns its clock with.
 pub struct Process;
 
@@ -34,8 +39,25 @@ impl Ambient for Process {
 
     fn turn(&self, elapsed: Duration) {
         let nanos = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
-        ELAPSED_NANOS.store(nanos, Ordering::SeqCst);
+        let before = Duration::from_nanos(ELAPSED_NANOS.swap(nanos, Ordering::SeqCst));
+        if before.is_zero() || before.as_secs() != elapsed.as_secs() {
+            wind_watchdog();
+        }
     }
+}
+
+/// A task that never yields keeps simulated time, and so every bound of a world, from going on. Processor time goes on all the same.
+fn wind_watchdog() {
+    let after = |tv_sec| libc::timeval { tv_sec, tv_usec: 0 };
+    let timer = libc::itimerval { it_interval: after(0), it_value: after(STILL_SECONDS_MAX) };
+    // SAFETY: the kernel reads one itimerval, which outlives the call, and writes none.
+    unsafe { libc::setitimer(libc::ITIMER_VIRTUAL, &raw const timer, std::ptr::null_mut()) };
+}
+
+/// The process ends quietly when whoever reads its output is gone, as `head` is soon.
+pub fn end_with_reader() {
+    // SAFETY: no handler is installed; the signal does what it does to any process.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
 }
 
 /// Local time is UTC from here on: a library writes it into its log, and so into every trace. Called first of all.

@@ -99,6 +99,8 @@ enum Command {
     },
 }
 
+/// Exit code for what could not be done at all; a world that fails has 1.
+const CANNOT: u8 = 2;
 /// Worlds of one sweep.
 const SEEDS_MAX: u64 = 1_000_000;
 
@@ -227,6 +229,7 @@ fn plant(name: &str) -> Result<Plant, String> {
 
 fn main() -> ExitCode {
     ambient::in_utc();
+    ambient::end_with_reader();
     let done = match Line::parse().command {
         Command::Run(run) => command::run::one(&run),
         Command::Sweep { seeds, jobs, kind, few } => command::sweep::many(seeds, jobs, kind, few),
@@ -246,7 +249,7 @@ fn main() -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("{error}");
-            ExitCode::from(2)
+            ExitCode::from(CANNOT)
         }
     }
 }

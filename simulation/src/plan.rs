@@ -90,11 +90,7 @@ impl fmt::Display for Brim {
             "  ledgers at the brim: {} sums an experiment, {} over all, {} units, {} crossed (0: as ever)",
             self.experiment_sums, self.sums, self.experiment_units, self.experiment_crossed
         )?;
-        writeln!(f, "  a crowd of {} units, {} events a batch", self.crowd, self.events_max)?;
-        for aim in &self.aims {
-            writeln!(f, "  {aim}")?;
-        }
-        Ok(())
+        writeln!(f, "  a crowd of {} units, {} events a batch", self.crowd, self.events_max)
     }
 }
 
@@ -447,12 +443,17 @@ impl fmt::Display for Plan {
             "  snapshot every {} entries or {} bytes, repeats {} %",
             self.snapshot_every_entries, self.snapshot_every_bytes, self.repeats_percent
         )?;
-        writeln!(f, "  restarted when healed: {}", self.restarts)?;
+        writeln!(
+            f,
+            "  restarted when healed: {}, begins as an older release: {}",
+            self.restarts, self.upgrades
+        )?;
         writeln!(f, "  autonomy A{}, plant {}", self.autonomy, self.plant.map_or("none", Plant::name))?;
         if let Some(brim) = &self.brim {
             write!(f, "{brim}")?;
         }
-        self.faults.iter().try_for_each(|scheduled| writeln!(f, "  {scheduled}"))
+        let places = (0..).filter(|at| self.kept.as_ref().is_none_or(|kept| kept.contains(at)));
+        self.told_faults().iter().zip(places).try_for_each(|(fault, at)| writeln!(f, "  {at}: {fault}"))
     }
 }
 

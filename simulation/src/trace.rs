@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,9 +91,9 @@ impl Trace {
         kept.events = kept.events.saturating_add(1);
         match &mut kept.echo {
             Echo::Nowhere => {}
-            Echo::Stderr => eprintln!("{line}"),
+            // A panic here would wait for the trace, to be noted in it.
+            Echo::Stderr => drop(writeln!(std::io::stderr(), "{line}")),
             Echo::Lines(file) => {
-                use std::io::Write as _;
                 let event = serde_json::json!({ "at_us": micros, "kind": kind, "text": text });
                 if let Err(error) = writeln!(file, "{event}") {
                     // Full, most likely. The world goes on as it would.

@@ -72,6 +72,12 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// Every property holds, in the world that was asked for.
+    #[must_use]
+    pub fn passes(&self) -> bool {
+        !self.is_unplanted && self.violations().next().is_none()
+    }
+
     /// Every violation, with its property.
     pub fn violations(&self) -> impl Iterator<Item = (&'static str, &String)> {
         self.findings

@@ -71,3 +71,33 @@ fn every_planted_defect_is_found() {
     let (output, text) = simulate(&["plants", "--within", "200"]);
     assert!(output.status.success(), "{text}");
 }
+
+/// Runs a line of the shell in which `$0` is the simulator.
+fn shell(line: &str) -> Output {
+    Command::new("sh").args(["-c", line, env!("CARGO_BIN_EXE_featureops-sim")]).output().unwrap()
+}
+
+#[test]
+fn a_world_whose_process_dies_fails_and_is_named() {
+    for words in ["sweep --few --seeds 1..2", "shrink --seed 1"] {
+        let output = shell(&format!("ulimit -c 0; ulimit -t 1; \"$0\" {words} --seconds 3600"));
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            output.status.code() == Some(1) && text.contains("END") && text.contains("run --seed 1 "),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_trace_ends_with_its_reader() {
+    let output = shell("timeout 60 sh -c '\"$0\" run --seed 7 --digest --trace 2>&1 | head -n 1' \"$0\"");
+    assert!(output.status.success() && !output.stdout.is_empty(), "{output:?}");
+}
+
+#[test]
+fn a_defect_of_several_nodes_is_not_planted_in_one() {
+    let (output, _) = simulate(&["sweep", "--seeds", "1..2", "--nodes", "1", "--plant", "no-dedup"]);
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("say 3 or 5"), "{output:?}");
+}

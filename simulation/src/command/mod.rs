@@ -11,6 +11,7 @@ pub mod sweep;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,10 +19,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use featureops_simulation::plan::Plan;
 use parking_lot::Mutex;
 
-use crate::{Kind, Places};
+use crate::{CANNOT, Kind, Places, ambient};
 
 /// glibc's allocator keeps what it has: a world makes and drops whole nodes, and their pages would be cleared again each time.
 const ALLOCATOR: &str = "glibc.malloc.mmap_threshold=1073741824:glibc.malloc.trim_threshold=4294967296:glibc.malloc.top_pad=33554432";
+
+/// What is said of a defect that was not planted.
+const UNPLANTED: &str = "this world has no place for the defect: it proves nothing of it; another seed may";
 
 /// This program, to live through a world in a process of its own.
 fn child(seed: u64, kind: Kind) -> io::Result<Command> {
@@ -38,6 +42,28 @@ fn child(seed: u64, kind: Kind) -> io::Result<Command> {
         command.args(["--seconds", &seconds.to_string()]);
     }
     Ok(command)
+}
+
+/// Runs a [`child`]: whether its world passed, and what it printed. A process that dies is a violation like any other, to be told and shrunk.
+fn live(child: &mut Command) -> io::Result<(bool, String)> {
+    let output = child.output()?;
+    let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let said = String::from_utf8_lossy(&output.stderr);
+    if output.status.code() == Some(i32::from(CANNOT)) {
+        return Err(io::Error::other(said.trim()));
+    }
+    if digest_of(&text).is_none() {
+        let why = match output.status.signal() {
+            Some(ambient::STOOD_STILL) => "simulated time stood still".to_owned(),
+            _ => output.status.to_string(),
+        };
+        let words: Vec<_> = child.get_args().map(|word| word.to_string_lossy()).collect();
+        text += &format!(
+            "violation END: `featureops-sim {}` did not come to its end: {why}\n{said}",
+            words.join(" ")
+        );
+    }
+    Ok((output.status.success(), text))
 }
 
 /// Works on each item, on so many at once, until one fails. The answers come in the items' order.
@@ -74,6 +100,10 @@ fn of_file(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
 /// The plan of a world, with these of its faults alone.
 fn planned(seed: u64, kind: Kind, faults: Option<&Places>) -> io::Result<Plan> {
     let mut plan = kind.plan(seed);
+    if let Some(plant) = kind.plant.filter(|plant| plant.is_of_clusters() && plan.machines == 1) {
+        let name = plant.name();
+        return Err(io::Error::other(format!("--nodes 1: {name} is a defect of several nodes; say 3 or 5")));
+    }
     let Some(Places(kept)) = faults else { return Ok(plan) };
     let known = plan.told_faults().len();
     if let Some(beyond) = kept.iter().find(|at| **at >= known) {

@@ -4,7 +4,7 @@ use std::io;
 
 use featureops_simulation::plan::{Place, Plant};
 
-use super::{child, side_by_side};
+use super::{child, live, side_by_side};
 use crate::{Kind, ambient};
 
 /// Looks for every defect, or for one. True: each was found within so many seeds, by one of its checkers.
@@ -30,8 +30,8 @@ pub fn found(only: Option<Plant>, within: u64, seconds: Option<u64>, jobs: u32) 
 fn look_for(plant: Plant, name: &str, by: &[&str], within: u64, seconds: Option<u64>) -> io::Result<bool> {
     let began = ambient::machine_micros();
     for seed in 1..=within {
-        let output = child(seed, Kind { plant: Some(plant), seconds, ..Kind::default() })?.output()?;
-        let text = String::from_utf8_lossy(&output.stdout);
+        let (passed, text) =
+            live(&mut child(seed, Kind { plant: Some(plant), seconds, ..Kind::default() })?)?;
         let finder = by.iter().find(|id| text.contains(&format!("violation {id}:")));
         if let Some(finder) = finder {
             // Whoever reads of a failure must be able to live through it again.
@@ -40,7 +40,7 @@ fn look_for(plant: Plant, name: &str, by: &[&str], within: u64, seconds: Option<
                 again.contains(&format!("--seed {seed} ")) && again.contains(&format!("--plant {name}"));
             let took_ms = ambient::machine_micros().saturating_sub(began) / 1_000;
             println!("{name}: found by {finder} after {seed} seeds, {took_ms} ms");
-            return Ok(!output.status.success() && says_how);
+            return Ok(!passed && says_how);
         }
     }
     println!("{name}: NOT FOUND in {within} seeds by any of {by:?}");

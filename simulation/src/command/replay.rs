@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
 
-use super::{child, digest_of, of_file, side_by_side};
+use super::{child, digest_of, live, of_file, side_by_side};
 use crate::Kind;
 
 /// One world a line: the seed, the digest or `-`, and what was wrong when a world of this seed failed.
@@ -25,7 +25,7 @@ fn read(line: &'static str) -> io::Result<Known> {
     Ok(Known { seed, digest: words.next().unwrap_or("-"), cause: words.next().unwrap_or("") })
 }
 
-/// Lives through them. True: all hold every property, and tell the digest that is committed.
+/// Lives through them. True: all hold every property, and tell the digest that is committed unless it is renewed.
 ///
 /// # Errors
 /// A process cannot be started, the list cannot be read, or its renewed form not be written.
@@ -44,16 +44,15 @@ pub fn known(only: Option<u64>, renew: Option<&Path>, jobs: u32) -> io::Result<b
         OpenOptions::new().append(true).create(true).open(path).map_err(of_file(path))?;
     }
     let lived = side_by_side(&worlds, jobs, |known| {
-        let output = child(known.seed, Kind::default())?.output()?;
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let (passed, text) = live(&mut child(known.seed, Kind::default())?)?;
         let digest = digest_of(&text).unwrap_or("none").to_owned();
         let is_same = known.digest == "-" || known.digest == digest;
         let other = if is_same { String::new() } else { format!(", committed was {}", known.digest) };
         println!("seed {}: digest {digest}{other}; {}", known.seed, known.cause);
-        if !output.status.success() {
+        if !passed {
             println!("{text}");
         }
-        Ok((digest, is_same, output.status.success()))
+        Ok((digest, is_same, passed))
     })?;
     let is_same = lived.iter().all(|(_, is_same, _)| *is_same);
     if let Some(path) = renew {
@@ -69,5 +68,5 @@ pub fn known(only: Option<u64>, renew: Option<&Path>, jobs: u32) -> io::Result<b
              `replay --renew simulation/seeds/known.txt`"
         );
     }
-    Ok(is_same && lived.iter().all(|(_, _, holds)| *holds))
+    Ok((is_same || renew.is_some()) && lived.iter().all(|(_, _, holds)| *holds))
 }

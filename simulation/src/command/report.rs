@@ -2,13 +2,13 @@
 
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 
 use featureops_simulation::trace::{Echo, Trace};
 use featureops_simulation::world::{Outcome, run};
 
-use super::{of_file, planned};
+use super::{UNPLANTED, of_file, planned};
 use crate::{Kind, Places, ambient};
 
 /// Width of a second, height of a row, and room for the names, in pixels.
@@ -23,15 +23,17 @@ const NAMES: u64 = 90;
 pub fn drawn(seed: u64, kind: Kind, faults: Option<&Places>, out: &Path) -> io::Result<bool> {
     let plan = planned(seed, kind, faults)?;
     // Before a world is lived through: can it be written? What is there stays until there is something new.
-    let mut file =
-        OpenOptions::new().write(true).create(true).truncate(false).open(out).map_err(of_file(out))?;
+    OpenOptions::new().write(true).create(true).truncate(false).open(out).map_err(of_file(out))?;
     let (options, machines) = (plan.to_string(), plan.all_machines());
     let outcome = run(plan, &ambient::Process, Trace::new(Echo::Nowhere), tracing::Level::INFO);
     let page = page(seed, &options, machines, &outcome);
-    file.set_len(0).and_then(|()| file.write_all(page.as_bytes())).map_err(of_file(out))?;
+    std::fs::write(out, page).map_err(of_file(out))?;
     let (events, violations) = (outcome.landmarks.len(), outcome.violations().count());
     println!("{}: {events} events of the world of seed {seed}, {violations} violations", out.display());
-    Ok(violations == 0)
+    if outcome.is_unplanted {
+        println!("{UNPLANTED}");
+    }
+    Ok(outcome.passes())
 }
 
 fn escaped(text: &str) -> String {

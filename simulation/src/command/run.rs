@@ -7,7 +7,7 @@ use featureops_simulation::checks;
 use featureops_simulation::trace::{Echo, Trace};
 use featureops_simulation::world::{Outcome, run};
 
-use super::{of_file, planned};
+use super::{UNPLANTED, of_file, planned};
 use crate::{Run, ambient};
 
 /// Violations shown.
@@ -37,7 +37,7 @@ pub fn one(asked: &Run) -> io::Result<bool> {
     let took_ms = ambient::machine_micros().saturating_sub(began) / 1_000;
     if asked.digest {
         println!("{:016x}", outcome.digest);
-        return Ok(outcome.violations().next().is_none());
+        return Ok(outcome.passes());
     }
     told(&outcome, took_ms);
     let violations: Vec<_> = outcome.violations().collect();
@@ -45,7 +45,7 @@ pub fn one(asked: &Run) -> io::Result<bool> {
         println!("violation {id}: {text}");
     }
     if outcome.is_unplanted {
-        println!("this world has no place for the defect: it proves nothing of it; another seed may");
+        println!("{UNPLANTED}");
         return Ok(false);
     }
     if violations.is_empty() {

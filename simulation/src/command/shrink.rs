@@ -1,4 +1,4 @@
-//! Fewer faults that still make a world fail: halves, quarters, ... single ones are left out while it fails by the same property
+//! Fewer faults that still make a world fail: all, halves, quarters, ... single ones are left out while it fails by the same property
 //! (delta debugging; Zeller and Hildebrandt 2002, the part that removes).
 
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use std::io;
 
 use featureops_simulation::plan::told_places;
 
-use super::child;
+use super::{UNPLANTED, child, live};
 use crate::Kind;
 
 /// Worlds lived through at most.
@@ -20,14 +20,19 @@ pub fn least(seed: u64, kind: Kind) -> io::Result<bool> {
     let plan = kind.plan(seed);
     let faults = plan.told_faults();
     let mut kept: Vec<usize> = (0..faults.len()).collect();
-    let wanted = violated(seed, kind, &kept)?;
+    let text = told(seed, kind, &kept)?;
+    if text.contains(UNPLANTED) {
+        println!("{UNPLANTED}");
+        return Ok(false);
+    }
+    let wanted = violated(&text);
     let Some(first) = wanted.iter().next() else {
         println!("seed {seed} holds every property: there is nothing to shrink");
         return Ok(true);
     };
     println!("seed {seed} fails by {first} with {} faults", kept.len());
     let mut worlds = 1_usize;
-    let mut part = kept.len().div_ceil(2);
+    let mut part = kept.len();
     while part > 0 {
         let mut from = 0;
         while from < kept.len() && worlds < WORLDS_MAX {
@@ -38,7 +43,7 @@ pub fn least(seed: u64, kind: Kind) -> io::Result<bool> {
                 .map(|(_, fault)| *fault)
                 .collect();
             worlds = worlds.saturating_add(1);
-            if violated(seed, kind, &without)?.contains(first) {
+            if violated(&told(seed, kind, &without)?).contains(first) {
                 println!("  {} faults still do", without.len());
                 kept = without;
             } else {
@@ -54,10 +59,12 @@ pub fn least(seed: u64, kind: Kind) -> io::Result<bool> {
     Ok(false)
 }
 
-/// The properties that a world with these faults alone violates.
-fn violated(seed: u64, kind: Kind, kept: &[usize]) -> io::Result<BTreeSet<String>> {
-    let output = child(seed, kind)?.args(["--faults", &told_places(kept)]).output()?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    let id = |line: &str| Some(line.strip_prefix("violation ")?.split(':').next()?.to_owned());
-    Ok(text.lines().filter_map(id).collect())
+/// What a world with these faults alone prints.
+fn told(seed: u64, kind: Kind, kept: &[usize]) -> io::Result<String> {
+    live(child(seed, kind)?.args(["--faults", &told_places(kept)])).map(|(_, text)| text)
+}
+
+/// The properties that it names as violated.
+fn violated(text: &str) -> BTreeSet<&str> {
+    text.lines().filter_map(|line| line.strip_prefix("violation ")?.split(':').next()).collect()
 }

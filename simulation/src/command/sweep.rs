@@ -5,7 +5,7 @@ use std::io;
 
 use parking_lot::Mutex;
 
-use super::{child, side_by_side};
+use super::{child, live, side_by_side};
 use crate::{Kind, ambient};
 
 /// What the children printed, added up.
@@ -81,12 +81,12 @@ pub fn many((from, to): (u64, u64), jobs: u32, kind: Kind, few: bool) -> io::Res
     let seeds: Vec<u64> = (from..to).collect();
     let worlds = seeds.len();
     side_by_side(&seeds, jobs, |seed| {
-        let output = child(*seed, kind)?.output()?;
+        let (passed, text) = live(&mut child(*seed, kind)?)?;
         let mut sums = sums.lock();
-        sums.take(&String::from_utf8_lossy(&output.stdout));
-        if !output.status.success() {
+        sums.take(&text);
+        if !passed {
             sums.failed.insert(*seed);
-            println!("{}", String::from_utf8_lossy(&output.stdout));
+            println!("{text}");
         }
         if sums.worlds.is_multiple_of(100) {
             eprintln!("{} of {worlds} worlds, failed {:?}", sums.worlds, sums.failed);
@@ -109,11 +109,13 @@ pub fn many((from, to): (u64, u64), jobs: u32, kind: Kind, few: bool) -> io::Res
     }
     let kinds: Vec<String> = sums.faults.iter().map(|(kind, times)| format!("{kind} {times}")).collect();
     println!("faults: {}", kinds.join(", "));
-    println!(
-        "each world {} s or more, under {} kinds of faults or more",
-        sums.shortest_ms / 1_000,
-        sums.fewest_kinds
-    );
+    if sums.simulated_ms > 0 {
+        println!(
+            "each world {} s or more, under {} kinds of faults or more",
+            sums.shortest_ms / 1_000,
+            sums.fewest_kinds
+        );
+    }
     let took_ms = ambient::machine_micros().saturating_sub(began) / 1_000;
     println!(
         "{worlds} worlds, {} events, {} s simulated in {} s of processes, {took_ms} ms; failed {:?}",

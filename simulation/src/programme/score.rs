@@ -217,7 +217,7 @@ impl Score {
         let _ = writeln!(
             text,
             "{} facts, each counted; {} decisions, {} of them refused, {} replayed to the bit; {} log entries\n\
-             {} looks at weights, floors, trips and every invariant of the fold: nothing found",
+             {} looks at weights, floors and trips, and at each team's end at every invariant of the fold: nothing found",
             self.facts, self.decisions, self.refused, self.replayed, self.entries, self.checks
         );
         text

@@ -147,7 +147,11 @@ impl Steward {
         Q: Clone,
         R: Future<Output = Result<Response<v1::Cluster>, Status>>,
     {
-        self.caller.call(what, request, act).await
+        let answer = self.caller.call(what, request, act).await;
+        if matches!(answer, Answer::Ok(_)) {
+            self.world.trace.note("steward", what);
+        }
+        answer
     }
 
     /// Does what is next. True: everybody who should vote does, as the leader itself says, and nothing is under way.
