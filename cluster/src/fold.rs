@@ -98,6 +98,11 @@ pub trait Fold: Clone + Send + Sync + 'static {
         0
     }
 
+    /// The time that ticks have brought it to, in milliseconds since 1970.
+    fn log_time_ms(&self) -> i64 {
+        0
+    }
+
     /// Whether the cluster began with another one's backup.
     fn is_restored(&self) -> bool {
         false

@@ -122,6 +122,10 @@ impl Fold for State {
         Self::feature_level(self)
     }
 
+    fn log_time_ms(&self) -> i64 {
+        Self::log_time_ms(self)
+    }
+
     fn is_restored(&self) -> bool {
         self.restored().is_some()
     }

@@ -8,6 +8,9 @@
 //! voters' clocks, which it hears with every answer to its entries, and at most 5 s before it. Without the latter a leader an
 //! hour behind would stamp what is past already: log time would stand, and every fact of now be ahead of it.
 //!
+//! Of an even number of clocks the lower of the middle two counts, unless the log has long passed it: so it is with one clock behind
+//! and one node of three away. Nothing says that the upper one is right, so log time then goes on by the time that passes, up to that one.
+//!
 //! A leader's first tick catches up an outage in one step. Facts wait for it ([`LogTime`]): judged by the time
 //! before the outage, each would look far ahead of the log. So it is tried again soon.
 
@@ -118,9 +121,37 @@ impl Trusted {
     }
 }
 
-/// The earliest and the latest time that the voters' clocks allow: their lower median, less the bound and more. `None` while
-/// fewer than a majority of them were heard, which a new leader soon has, and one that was cut off has no more.
-fn allowed_ms<F: Fold>(proposer: &Proposer<F>, own_ms: i64) -> Option<(i64, i64)> {
+/// Log time, carried on by the monotonic clock from when it last changed.
+#[derive(Default)]
+struct Carried {
+    log_ms: i64,
+    at_ms: u64,
+}
+
+impl Carried {
+    fn now_ms(&mut self, log_ms: i64, monotonic_ms: u64) -> i64 {
+        if log_ms > self.log_ms {
+            *self = Self { log_ms, at_ms: monotonic_ms };
+        }
+        self.log_ms.saturating_add_unsigned(monotonic_ms.saturating_sub(self.at_ms))
+    }
+}
+
+/// The earliest and the latest time that sorted clocks allow: their lower median, less the bound and more; or the time that was carried on,
+/// where that lies far above it.
+fn around_median(clocks: &[i64], carried_ms: i64, bound: i64) -> Option<(i64, i64)> {
+    let (lower, upper) = (clocks.get(clocks.len().checked_sub(1)? / 2)?, clocks.get(clocks.len() / 2)?);
+    let (carried_ms, latest_ms) = (carried_ms.min(*upper), lower.saturating_add(bound));
+    // A leader that is ahead stamps at the bound: only what lies well beyond it speaks against the median.
+    Some(match carried_ms > latest_ms.saturating_add(bound) {
+        true => (carried_ms, carried_ms),
+        false => (lower.saturating_sub(bound), latest_ms),
+    })
+}
+
+/// The earliest and the latest time that the voters' clocks allow. `None` while fewer than a majority of them were heard, which a new
+/// leader soon has, and one that was cut off has no more.
+fn allowed_ms<F: Fold>(proposer: &Proposer<F>, own_ms: i64, carried_ms: i64) -> Option<(i64, i64)> {
     let (own, peers) = (proposer.options().node, proposer.peers());
     let voters: Vec<u64> = proposer.raft().voter_ids().collect();
     if voters == [own] {
@@ -137,9 +168,8 @@ fn allowed_ms<F: Fold>(proposer: &Proposer<F>, own_ms: i64) -> Option<(i64, i64)
     };
     let mut clocks: Vec<i64> = voters.iter().filter_map(clock).collect();
     clocks.sort_unstable();
-    let median = clocks.get(clocks.len().saturating_sub(1) / 2)?;
     let bound = i64::try_from(proposer.options().clock_off_ms_max).unwrap_or(i64::MAX);
-    (clocks.len() > voters.len() / 2).then(|| (median.saturating_sub(bound), median.saturating_add(bound)))
+    around_median(&clocks, carried_ms, bound).filter(|_| clocks.len() > voters.len() / 2)
 }
 
 /// Ticks while this node leads, until it ends.
@@ -151,6 +181,7 @@ pub(crate) async fn tick<F: Fold>(
     let mut closing = proposer.closing();
     let mut leaders = proposer.raft().server_metrics();
     let mut clock = Trusted::new(clock);
+    let mut carried = Carried::default();
     let every_ms = proposer.options().tick_ms.max(1);
     // The first tick that arrives after a start may step the log's time: the fold takes it whole and audits it. A node that
     // has followed a leader since knows that there was time.
@@ -171,7 +202,8 @@ pub(crate) async fn tick<F: Fold>(
             let metrics = leaders.borrow_watched();
             (metrics.vote.leader_id.term, metrics.current_leader)
         };
-        let now_ms = clock.now_ms();
+        let (now_ms, at_ms) = (clock.now_ms(), clock.watch.clock.monotonic_ms());
+        let carried_ms = carried.now_ms(proposer.shared().read(Fold::log_time_ms), at_ms);
         if !proposer.raft().is_leader() {
             let elsewhere = leader.is_some_and(|leader| leader != proposer.options().node);
             after_restart &= !elsewhere;
@@ -182,7 +214,8 @@ pub(crate) async fn tick<F: Fold>(
         if first {
             log_time.send_replace(LogTime::Behind);
         }
-        let Some((earliest_ms, latest_ms)) = allowed_ms(&proposer, clock.watch.clock.unix_ms()) else {
+        let Some((earliest_ms, latest_ms)) = allowed_ms(&proposer, clock.watch.clock.unix_ms(), carried_ms)
+        else {
             continue;
         };
         let off = now_ms > latest_ms || now_ms < earliest_ms;
@@ -196,6 +229,10 @@ pub(crate) async fn tick<F: Fold>(
         }
         told &= off;
         let tick = Tick { now_ms: now_ms.min(latest_ms).max(earliest_ms), after_restart };
+        // From when it is stamped, not from when it is seen in the log: a tick's time would be lost at every tick.
+        if tick.now_ms > carried.log_ms {
+            carried = Carried { log_ms: tick.now_ms, at_ms };
+        }
         let tick = Entry { command: Some(Command::Tick(tick)), ..Entry::default() };
         match proposer.write(Bytes::from(tick.encode_to_vec())).await {
             Ok(_) if first => {
@@ -222,4 +259,20 @@ fn ticks(every_ms: u64) -> Interval {
     let mut interval = tokio::time::interval(Duration::from_millis(every_ms));
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_two_clocks_neither_holds_log_time_nor_runs_away_with_it() {
+        let allowed = |clocks: &[i64], carried_ms| around_median(clocks, carried_ms, 5).unwrap();
+        assert_eq!(allowed(&[-3_600, 0], -1), (-1, -1), "one is behind");
+        assert_eq!(allowed(&[-3_600, 0], 50), (0, 0), "no further than the other one");
+        assert_eq!(allowed(&[0, 3_600], 6), (-5, 5), "one is ahead");
+        assert_eq!(allowed(&[-3_600, 3_600], 0), (0, 0), "both are wrong");
+        assert_eq!(allowed(&[0, 1], -86_400), (-5, 5), "an outage is caught up");
+        assert_eq!(allowed(&[0, 0, 3_600], 3_600), (-5, 5), "a majority is believed");
+    }
 }

@@ -391,6 +391,12 @@ async fn a_leader_whose_clock_is_behind_does_not_hold_the_others_time() {
     let last = wrong.read(|toy| toy.ticks.last().unwrap().0);
     let true_ms = machines[0].clock.unix_ms();
     assert!((true_ms - 10_000..=true_ms).contains(&last), "{} ms behind", true_ms - last);
+    // With one node away it is one clock against one, once that node's is forgotten after ten seconds.
+    clusters[2].shutdown().await;
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    let true_ms = machines[0].clock.unix_ms();
+    eventually("log time goes on", || wrong.read(featureops_cluster::fold::Fold::log_time_ms) > true_ms)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

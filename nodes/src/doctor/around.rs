@@ -180,7 +180,7 @@ fn clock_finding(members: &[Surveyed]) -> Finding {
             0 | 1 => "no other member answers".to_owned(),
             _ => format!("within {most} ms of this one's"),
         },
-        "log time is the leader's: mend the clocks (NTP), for it jumps when another one leads",
+        "mend the clocks (NTP): log time follows what most of them say, and never goes back",
     )
 }
 

@@ -43,6 +43,10 @@ impl Fold for Toy {
         Ok(Reply { result: Some(reply::Result::Done(done)) })
     }
 
+    fn log_time_ms(&self) -> i64 {
+        self.ticks.iter().map(|(now_ms, _)| *now_ms).max().unwrap_or(0)
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (position, entry) in self.entries.iter() {
