@@ -223,6 +223,10 @@ impl Front {
         if is_blank && rests_on_state(uri.path()) {
             return Err(no_state());
         }
+        // Clients that were told of no flags would drop those that they have.
+        if let Some(why) = self.host.emptied().filter(|_| evaluates(uri.path())) {
+            return Err(Box::new(turned_away(&refusal::no_state(Some(&why)), uri.path(), headers)));
+        }
         if self.connection.is_spare() && streams(uri.path()) && uri.path() != STREAM_BACKUP {
             // Clients that try again and again would else hold every spare place for its whole time, ahead of the probes.
             self.connection.ask_to_leave();
@@ -452,6 +456,10 @@ fn rests_on_state(path: &str) -> bool {
         Some(method) => !ABOUT_NODE.contains(&method),
         None => ["/flagd.", "/ofrep/", "/v1/"].iter().any(|front| path.starts_with(front)),
     }
+}
+
+fn evaluates(path: &str) -> bool {
+    ["/featureops.v1.EvaluationService/", "/flagd.", "/ofrep/"].iter().any(|front| path.starts_with(front))
 }
 
 /// A refusal in the form that the caller speaks.

@@ -133,6 +133,14 @@ impl Host {
         self.publisher.load().snapshot.position() < self.arrival.load(Ordering::Acquire)
     }
 
+    /// Why it has no flags, where it has none because it is an emptied member that founded a cluster of its own. Where there are flags it
+    /// takes no lock.
+    #[must_use]
+    pub fn emptied(&self) -> Option<String> {
+        let has_none = self.publisher.load().snapshot.environments().next().is_none();
+        has_none.then(|| self.replica.member().strayed()).flatten()
+    }
+
     /// Proposes a command, waits until it is applied and published here, and reads the answer from State.
     ///
     /// # Errors

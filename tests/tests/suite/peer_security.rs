@@ -417,6 +417,13 @@ fn an_emptied_first_node_that_makes_a_cluster_of_its_own_is_not_ready_and_says_w
         })
         .await;
         takes_nothing();
+        let request = featureops_proto::v1::EvaluateRequest {
+            environment: "production".into(),
+            flag: "ghost".into(),
+            ..Default::default()
+        };
+        let refused = first.client().evaluation.evaluate(request).await.unwrap_err();
+        assert!(refused.message().contains("no flags yet"), "clients keep what they have: {refused:?}");
         let saved = first.beside("ghost.fobackup");
         first.ask(&["backup", "create", saved.to_str().unwrap()]).unwrap();
         let asked = [ports[0], ports[1]].map(|port| format!("127.0.0.1:{port}")).join(",");
