@@ -26,6 +26,8 @@ pub const FEATURE_LEVEL: u32 = 3;
 
 /// From which on owners are placed by marks.
 const MARKS_LEVEL: u32 = 2;
+/// From which on a cluster may be one that was restored.
+pub(crate) const RESTORED_LEVEL: u32 = 2;
 /// From which on a change is held to its author's rights, and to the flag, as they are when it takes effect.
 const RECHECK_LEVEL: u32 = 3;
 /// From which on the founder of a cluster is not noted as let in by somebody.

@@ -15,6 +15,7 @@ use featureops_proto::v1::{Principal, principal};
 
 use crate::State;
 use crate::apply::{Context, checked_key};
+use crate::feature_levels::RESTORED_LEVEL;
 
 /// Receipt keys that verify at once: the new one, and that of the cluster before.
 const LIVE_KEYS: usize = 2;
@@ -97,7 +98,8 @@ impl State {
         self.receipt_keys.truncate(LIVE_KEYS);
         self.members = MembersRecord::default();
         self.liveness.clear();
-        self.feature_level = self.feature_level_max();
+        // No higher than it must be: a backup of before an upgrade is the way back from it.
+        self.feature_level = self.feature_level().max(RESTORED_LEVEL);
         let owned: Vec<u32> =
             self.experiments.values().filter(|held| held.owner.is_some()).map(|held| held.number).collect();
         for number in owned {

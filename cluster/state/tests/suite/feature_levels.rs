@@ -166,7 +166,7 @@ fn a_restored_state_keeps_what_was_counted_and_ends_what_acts() {
     assert!(restored.liveness().is_empty());
     assert!(restored.members().is_empty() && restored.members_index() == 0);
     assert_eq!((restored.cluster(), restored.log_time_ms()), ("another", driver.state.log_time_ms()));
-    assert_eq!(restored.feature_level(), FEATURE_LEVEL);
+    assert_eq!(restored.feature_level(), 2, "that of the backup");
     let ids: Vec<u32> = restored.receipt_keys().iter().map(|key| key.id).collect();
     assert_eq!(ids, [2, 1]);
     assert_eq!((restored.receipts_until(1), restored.receipts_until(2)), (Some(position), None));
