@@ -75,7 +75,14 @@ async fn ask<F: Fold>(proposer: &Proposer<F>, target: &Target, surveyed: Surveye
     let (wall_ms, from_ms) = (peers.clock_ms(), peers.monotonic_ms());
     let said = peers.hello(target, Duration::from_millis(ASK_MS_MAX)).await;
     let answer_ms = peers.monotonic_ms().saturating_sub(from_ms);
+    let own_key_id = peers.keyring().key().map(|key| key.id());
     match said {
+        // This question takes no proof; all of raft's do.
+        Ok(said) if said.peer_key_id != 0 && own_key_id.is_some_and(|own| own != said.peer_key_id) => {
+            let fault = "its peer key is not this node's, and neither believes the other: stop the one that differs from most members, \
+                         and copy peer.key from another's data folder";
+            Surveyed { answer_ms, fault: Some(fault.to_owned()), ..surveyed }
+        }
         Ok(said) => Surveyed {
             release: said.release,
             feature_level_max: said.feature_level_max.max(1),

@@ -254,7 +254,10 @@ async fn fetch(session: &Session, digest: bool) -> Result<Cluster, Failure> {
 fn needed_by_majority(cluster: &Cluster, node: u64) -> Option<String> {
     let voters: Vec<&v1::Member> =
         cluster.members.iter().filter(|member| member.role() != member::Role::Learner).collect();
-    let is_up = |member: &&&v1::Member| !matches!(member.mark(), member::Mark::Down | member::Mark::Left);
+    // A mark comes some seconds after the first call that failed.
+    let is_up = |member: &&&v1::Member| {
+        member.fault.is_empty() && !matches!(member.mark(), member::Mark::Down | member::Mark::Left)
+    };
     let others = voters.iter().filter(is_up).filter(|member| member.node != node).count();
     let needed = voters.len() / 2 + 1;
     let votes = voters.iter().any(|member| member.node == node);
@@ -275,19 +278,14 @@ async fn drained(session: &Session, node: u64, wait: Duration, cluster: Cluster)
     };
     loop {
         if owns(&cluster) == 0 && cluster.leader != node && cluster.leader != 0 {
+            let done = format!("node {node} owns nothing and does not lead");
+            // A script stops the node when this ends well.
+            if let Some(why) = needed_by_majority(&cluster, node) {
+                let undo = format!("it stays drained until: featureops cluster drain {node} --undo");
+                return Err(Failure::new(Exit::Refused, format!("{done}, but {why}")).note(undo));
+            }
             return session.show(&cluster, |page| {
-                match needed_by_majority(&cluster, node) {
-                    Some(why) => {
-                        page.line(
-                            Tone::Bad,
-                            format!("node {node} owns nothing and does not lead, but {why}"),
-                        );
-                    }
-                    None => page.line(
-                        Tone::Good,
-                        format!("node {node} owns nothing and does not lead; it may be stopped"),
-                    ),
-                }
+                page.line(Tone::Good, format!("{done}; it may be stopped"));
                 members(page, &cluster);
             });
         }

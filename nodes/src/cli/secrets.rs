@@ -51,6 +51,11 @@ impl Token {
     /// # Errors
     /// The file cannot be read, or holds no token.
     pub fn of_file(path: &Path) -> Result<Self, Failure> {
+        if path.to_string_lossy().starts_with("fo_") && !path.exists() {
+            return Err(Failure::usage(
+                "the token file is not there, and its name looks like a token: that goes into FEATUREOPS_TOKEN",
+            ));
+        }
         let text = read_bounded(path, TOKEN_FILE_BYTES_MAX)
             .map_err(|error| Failure::usage(format!("token file {}: {error}", path.display())))?;
         Self::read(&text)

@@ -46,7 +46,7 @@ fn ends_text(end_ms: i64, now_ms: i64) -> (i64, String) {
     (
         days,
         match days < 0 {
-            true => format!("ended {text}, {} days ago", days.saturating_neg()),
+            true => format!("ended {text}, {} days ago", now_ms.saturating_sub(end_ms) / DAY_MS),
             false => format!("ends {text}, in {days} days"),
         },
     )

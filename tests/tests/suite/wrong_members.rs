@@ -333,3 +333,21 @@ fn a_snapshot_whose_bytes_change_on_the_way_is_taken_again_until_it_is_whole() {
         way.unwrap().abort();
     });
 }
+
+#[test]
+fn a_member_with_another_peer_key_is_named_and_no_other_voter_may_be_stopped() {
+    runtime().block_on(async {
+        let mut trio = Several::default();
+        for _ in 1..=3 {
+            trio.grow(|_| {}).await;
+        }
+        trio.nodes.remove(&3).unwrap().kill();
+        std::fs::write(trio.site(3).data.join("peer.key"), [7; 32]).unwrap();
+        let _third = trio.site(3).start_unready().await.unwrap();
+        let says = |words: &[&str]| trio.site(1).ask(words).unwrap_or_else(|why| why);
+        until("the doctor names the key", || says(&["doctor"]).contains("its peer key is not this node's"))
+            .await;
+        let drain = || trio.site(1).ask(&["cluster", "drain", "2"]);
+        until("a drain ends badly", || drain().is_err_and(|why| why.contains("are needed to write"))).await;
+    });
+}
