@@ -17,6 +17,7 @@ use featureops_state::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 use crate::access::Anonymous;
 use crate::access::secret::PREFIX;
 use crate::fronts::settings::{self, Settings};
+use crate::limits::Limits;
 use crate::nearest::nearest;
 use crate::tls;
 use crate::tls::peers;
@@ -36,51 +37,6 @@ pub enum LogFormat {
     Text,
     /// One JSON object a line.
     Json,
-}
-
-/// Bounds of what one node takes on. Each stands for a queue, a map or a buffer somewhere.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Limits {
-    /// Connections served at once; further ones take the place of an idle one, or are served for a moment, or wait in the kernel's backlog.
-    pub connections: usize,
-    /// A connection without a request for so long may be closed when another wants its place. No setting.
-    pub connection_idle: Duration,
-    /// Streams in flight on one HTTP/2 connection.
-    pub streams_per_connection: u32,
-    /// Bytes of one request's headers.
-    pub header_bytes: u32,
-    /// Bytes of one request message.
-    pub request_bytes: usize,
-    /// Bytes of all request messages in flight together; beyond it requests are refused.
-    pub request_bytes_in_flight: usize,
-    /// Longest time a unary request may take, whatever its own deadline says.
-    pub request_timeout: Duration,
-    /// (experiment, generation, arm, unit) entries that are known to be committed.
-    pub exposure_cache: usize,
-    /// Implied exposures waiting for the log; beyond it they are lost, and counted as lost.
-    pub exposure_queue: usize,
-    /// Commands a second of one token.
-    pub writes_per_second: u32,
-    /// Requests with facts a second of one token.
-    pub fact_requests_per_second: u32,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            connections: 1_024,
-            connection_idle: Duration::from_secs(10),
-            streams_per_connection: 256,
-            header_bytes: 16 << 10,
-            request_bytes: 4 << 20,
-            request_bytes_in_flight: 256 << 20,
-            request_timeout: Duration::from_secs(30),
-            exposure_cache: 1 << 20,
-            exposure_queue: 1 << 16,
-            writes_per_second: 100,
-            fact_requests_per_second: 10_000,
-        }
-    }
 }
 
 /// A token that lets this node into a cluster.

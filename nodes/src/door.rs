@@ -30,21 +30,14 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::covariates;
 use crate::dimensions;
 use crate::fixed_point::Unscalable;
+use crate::limits::{ATTRIBUTE_BYTES_MAX, ATTRIBUTES_MAX, EVENTS_MAX, PRODUCER_BYTES_MAX};
 use crate::publisher::Published;
 use crate::refusal;
 
-/// Events of one batch.
-pub const EVENTS_MAX: usize = 4_096;
 /// Bytes of a unit's key.
 pub const UNIT_BYTES_MAX: usize = featureops_evaluation::limits::MAX_UNIT_BYTES;
 /// Bytes of any other key (metric, experiment, variant).
 pub const KEY_BYTES_MAX: usize = 1_024;
-/// Bytes of a producer's name.
-pub const PRODUCER_BYTES_MAX: usize = 128;
-/// Attributes of one event.
-pub const ATTRIBUTES_MAX: usize = 64;
-/// Encoded bytes of one event's attributes.
-pub const ATTRIBUTE_BYTES_MAX: usize = 8 << 10;
 
 /// What the door knows while it looks at a batch.
 pub struct Door<'a> {

@@ -28,15 +28,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::limits::{EXPOSURE_BATCH_MAX, EXPOSURE_BATCHES_MAX};
 use crate::observation::Observation;
 use crate::refusal::Failure;
 
-/// Exposures of one batch.
-pub const BATCH_MAX: usize = 512;
 /// Longest wait of an exposure for others to share its batch.
 pub const BATCH_WAIT: Duration = Duration::from_millis(5);
-/// Batches without an answer at once; far below a producer's window of 4,096.
-const IN_FLIGHT_MAX: usize = 16;
 /// Pause before a batch is sent again; doubles up to the second.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
@@ -301,7 +298,7 @@ impl Sender {
     pub async fn run(mut self) {
         let mut sequence = 0u64;
         let mut in_flight = JoinSet::new();
-        let mut gathered = Vec::with_capacity(BATCH_MAX);
+        let mut gathered = Vec::with_capacity(EXPOSURE_BATCH_MAX);
         while self.gather(&mut gathered).await {
             // One environment a batch; the rest of the round follows with the next sequence.
             gathered.sort_by(|one: &Waiting, two: &Waiting| one.environment.cmp(&two.environment));
@@ -312,7 +309,7 @@ impl Sender {
                 sequence = sequence.saturating_add(1);
                 let batch = self.batch(&environment, sequence, chunk);
                 let exposed: Vec<Exposed> = chunk.iter().map(|waiting| waiting.exposed).collect();
-                while in_flight.len() >= IN_FLIGHT_MAX {
+                while in_flight.len() >= EXPOSURE_BATCHES_MAX {
                     in_flight.join_next().await;
                 }
                 in_flight.spawn(send(Arc::clone(&self.exposures), Arc::clone(&self.log), batch, exposed));
@@ -323,12 +320,12 @@ impl Sender {
     }
 
     async fn gather(&mut self, gathered: &mut Vec<Waiting>) -> bool {
-        if self.queue.recv_many(gathered, BATCH_MAX).await == 0 {
+        if self.queue.recv_many(gathered, EXPOSURE_BATCH_MAX).await == 0 {
             return false;
         }
         let until = Instant::now() + BATCH_WAIT;
-        while gathered.len() < BATCH_MAX {
-            let room = BATCH_MAX - gathered.len();
+        while gathered.len() < EXPOSURE_BATCH_MAX {
+            let room = EXPOSURE_BATCH_MAX - gathered.len();
             match tokio::time::timeout_at(until, self.queue.recv_many(gathered, room)).await {
                 Ok(1..) => {}
                 Ok(0) | Err(_) => break,

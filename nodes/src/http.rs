@@ -30,9 +30,12 @@ use crate::flagd::sync::v1::flag_sync_service_server::FlagSyncServiceServer;
 use crate::front::{Front, Straight};
 use crate::fronts::evaluation_v1::EvaluationV1;
 use crate::fronts::evaluation_v2::EvaluationV2;
+use crate::fronts::ofrep;
 use crate::fronts::sync::Sync;
-use crate::fronts::{REQUEST_BYTES_MAX, ofrep};
 use crate::host::Host;
+use crate::limits::{
+    ALARM_BYTES_MAX, EVALUATION_BYTES_MAX, FLAGD_REQUEST_BYTES_MAX, SMALL_BYTES_MAX, SYNC_BYTES_MAX,
+};
 use crate::reply::{is_grpc, unknown_method};
 use crate::rpc::administration_service_server::AdministrationServiceServer;
 use crate::rpc::backup_service_server::BackupServiceServer;
@@ -71,12 +74,6 @@ use crate::services::token::Tokens;
 use crate::services::upgrade::Upgrades;
 use crate::webhook;
 
-/// Bytes of one message about evaluation: a context and two names.
-const EVALUATION_BYTES_MAX: usize = 256 << 10;
-/// Bytes of one message about metrics, experiments, layers, schedules, decisions, ledgers and administration.
-const SMALL_BYTES_MAX: usize = 1 << 20;
-/// Bytes of one message that asks for a set of flags: a name and a selector.
-const SYNC_BYTES_MAX: usize = 64 << 10;
 /// Names by which gRPC health is asked.
 const SERVICES: &[&str] = &[
     "",
@@ -125,8 +122,8 @@ pub struct Ways {
 pub fn ways(host: &Arc<Host>, health: &HealthReporter) -> Result<Ways, String> {
     let v1 = v1::service_server::ServiceServer::new(EvaluationV1(Arc::clone(host)));
     let v2 = v2::service_server::ServiceServer::new(EvaluationV2(Arc::clone(host)));
-    let v1 = v1.max_decoding_message_size(REQUEST_BYTES_MAX);
-    let v2 = v2.max_decoding_message_size(REQUEST_BYTES_MAX);
+    let v1 = v1.max_decoding_message_size(FLAGD_REQUEST_BYTES_MAX);
+    let v2 = v2.max_decoding_message_size(FLAGD_REQUEST_BYTES_MAX);
     let flagd = Straight { own: None, v1: Some(v1.clone()), v2: Some(v2.clone()) };
     let sync =
         || FlagSyncServiceServer::new(Sync(Arc::clone(host))).max_decoding_message_size(SYNC_BYTES_MAX);
@@ -221,7 +218,7 @@ fn front(
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
-        .route("/v1/alarms", post(webhook::alarm).layer(DefaultBodyLimit::max(webhook::BYTES_MAX)))
+        .route("/v1/alarms", post(webhook::alarm).layer(DefaultBodyLimit::max(ALARM_BYTES_MAX)))
         .with_state(Arc::clone(host));
     let router = grpc.merge(plain).merge(ofrep::routes(host)).fallback(nothing_here);
     Ok(Front::new(Arc::clone(host), Straight { own: Some(evaluation), ..flagd }, router))

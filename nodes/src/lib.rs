@@ -32,6 +32,7 @@ pub mod http;
 pub mod hygiene;
 pub mod identity;
 pub mod insights;
+pub mod limits;
 pub mod log_clock;
 pub mod membership;
 pub mod meter;

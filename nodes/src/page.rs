@@ -9,14 +9,11 @@ use prost::Message;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::limits::{PAGE_BYTES_MAX, PAGE_SIZE_MAX};
 use crate::refusal;
 
 /// Entries of a page when the caller names no size.
 pub const SIZE_DEFAULT: usize = 100;
-/// Most entries of a page; a larger wish is cut to it.
-pub const SIZE_MAX: usize = 1_000;
-/// Encoded bytes after which a page ends. An entry alone may be larger: then it is the page.
-pub const BYTES_MAX: usize = 1 << 20;
 /// Entries that are read at once.
 const STEP: usize = 16;
 /// Longest token, in characters.
@@ -40,7 +37,7 @@ impl Page {
     pub fn of(size: i32, token: &str, scope: &[&str]) -> Result<Self, Status> {
         let size = match usize::try_from(size) {
             Ok(0) => SIZE_DEFAULT,
-            Ok(size) => size.min(SIZE_MAX),
+            Ok(size) => size.min(PAGE_SIZE_MAX),
             Err(_) => return Err(refusal::invalid("page_size", size, "must be 0 to 1,000; 0 means 100")),
         };
         let scope = xxh3_64(scope.join("\u{0}").as_bytes());
@@ -104,7 +101,7 @@ impl Page {
         let (mut shown, mut bytes) = (Vec::new(), 0_usize);
         for entry in entries {
             bytes = bytes.saturating_add(entry.encoded_len());
-            if shown.len() >= self.size || (bytes > BYTES_MAX && !shown.is_empty()) {
+            if shown.len() >= self.size || (bytes > PAGE_BYTES_MAX && !shown.is_empty()) {
                 let token = shown.last().map(|last| self.token(&key(last))).unwrap_or_default();
                 return (shown, token);
             }
@@ -144,7 +141,13 @@ mod tests {
         assert_eq!(walked(&[], 5), [[""; 0]]);
         // Bytes end a page too; what alone is too large is a page.
         let large = |length: usize| "x".repeat(length);
-        let all = [large(9), large(BYTES_MAX - 99), large(BYTES_MAX + 9), large(BYTES_MAX / 2), large(3)];
+        let all = [
+            large(9),
+            large(PAGE_BYTES_MAX - 99),
+            large(PAGE_BYTES_MAX + 9),
+            large(PAGE_BYTES_MAX / 2),
+            large(3),
+        ];
         let all: Vec<String> = all.iter().enumerate().map(|(n, text)| format!("{n}{text}")).collect();
         let pages = walked(&all, 100);
         assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [2, 1, 2]);
@@ -187,6 +190,6 @@ mod tests {
         }
         assert!(Page::of(1, &"0".repeat(100_000), &[]).is_err());
         assert!(Page::of(-1, "", &[]).is_err());
-        assert_eq!(Page::of(1_000_000, "", &[]).unwrap().size, SIZE_MAX);
+        assert_eq!(Page::of(1_000_000, "", &[]).unwrap().size, PAGE_SIZE_MAX);
     }
 }

@@ -14,9 +14,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::budget::Connection;
+use crate::limits::SPARE_PLACES;
 
-/// Places beyond the bound.
-const SPARE: usize = 16;
 /// So long a connection has one of them before it is asked to leave.
 pub const SPARE_TIME: Duration = Duration::from_secs(2);
 /// Time for an idle connection to make room, before a newcomer gets a spare place.
@@ -46,7 +45,7 @@ pub struct Places {
 impl Places {
     /// So many, and the spare ones.
     pub fn new(bound: usize, idle: Duration) -> Self {
-        let (free, spare) = (Arc::new(Semaphore::new(bound)), Arc::new(Semaphore::new(SPARE)));
+        let (free, spare) = (Arc::new(Semaphore::new(bound)), Arc::new(Semaphore::new(SPARE_PLACES)));
         Self { bound, free, spare, idle, said: None }
     }
 

@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::budget::Connection;
-use crate::config::Limits;
 use crate::front::Front;
+use crate::limits::{CONNECTION_WINDOW, HEADER_TIMEOUT, Limits, PROTOCOL_TIMEOUT, STREAM_WINDOW};
 use crate::observation::Observation;
 use crate::outgoing::Tasks;
 use crate::parting::Parting;
@@ -26,21 +26,8 @@ use crate::tls::Tls;
 
 /// A connection is pinged after this time without traffic, and closed when the answer takes as long.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
-/// A peer that has not said by then which protocol it speaks is hung up on: it would hold a place for nothing.
-const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// What HTTP/2 begins with. As long as nothing else came, no protocol is chosen and no other timeout runs.
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Time for the headers of one HTTP/1.1 request.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes that a peer may send before they are read, on one stream and on one connection.
-///
-/// Both together decide who is cut off for small frames. h2 (0.4, `DataFrameBudget`) counts each unread DATA frame of
-/// fewer than 256 bytes as 256 less its bytes, and closes the connection at half of its window. A stream of facts that waits for
-/// the log is not read; one event a message is a frame of 21 bytes at the very least (a head of 5, and every name one
-/// letter), and of 50 and more with names as people give them. So a whole stream window counts 32 KiB / 21 * 235 = 358 KiB, or
-/// 132 KiB at 50 bytes: two streams or seven may stand still at once, and as many as there are if they are read.
-const STREAM_WINDOW: u32 = 32 << 10;
-const CONNECTION_WINDOW: u32 = 2 << 20;
 /// Time for a connection that leaves to say goodbye, beside what it answers.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after the operating system could not hand over a connection (out of file descriptors).

@@ -17,12 +17,10 @@ use tonic_types::StatusExt as _;
 use crate::access::grant::{check, granted};
 use crate::caller;
 use crate::host::Host;
+use crate::limits::ALARM_BYTES_MAX;
 use crate::reply::{SEND_JSON, is_json, json, refused};
 use crate::sent::Sent;
 use crate::services::administration::raise_alarm;
-
-/// Bytes of a body.
-pub const BYTES_MAX: usize = 64 << 10;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,7 +72,7 @@ pub async fn alarm(
     let body = match body {
         Ok(body) => body,
         Err(rejection) if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-            let message = format!("body: has more than {BYTES_MAX} bytes");
+            let message = format!("body: has more than {ALARM_BYTES_MAX} bytes");
             return refused(StatusCode::PAYLOAD_TOO_LARGE, "TOO_LARGE".to_owned(), message);
         }
         Err(rejection) => {

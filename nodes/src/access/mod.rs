@@ -30,7 +30,7 @@ use featureops_state::State;
 use parking_lot::Mutex;
 use tonic::Status;
 
-use crate::config::Limits;
+use crate::limits::Limits;
 use crate::refusal;
 use grant::Grant;
 use rates::{Bucket, Peers, Rate};

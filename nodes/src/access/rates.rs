@@ -4,12 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-/// Wrong tokens a second that one address may show.
-const WRONG_A_SECOND: u32 = 5;
-/// Addresses that are remembered for them.
-const PEERS_MAX: usize = 4_096;
-/// Seconds' worth that a bucket holds.
-const BURST_SECONDS: u64 = 2;
+use crate::limits::{ADDRESSES_MAX, BURST_SECONDS, WRONG_TOKENS_A_SECOND};
 
 /// So many a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,16 +68,16 @@ impl Peers {
     /// There is none now.
     pub fn take(&mut self, peer: IpAddr, now_ms: u64) -> Result<(), Duration> {
         let peer = network(peer);
-        if self.0.len() >= PEERS_MAX && !self.0.contains_key(&peer) {
+        if self.0.len() >= ADDRESSES_MAX && !self.0.contains_key(&peer) {
             // Whose bucket is full again is as good as new.
             self.0.retain(|_, held| {
                 held.at_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < BURST_SECONDS * 1_000)
             });
-            if self.0.len() >= PEERS_MAX {
+            if self.0.len() >= ADDRESSES_MAX {
                 return Err(Duration::from_secs(BURST_SECONDS));
             }
         }
-        self.0.entry(peer).or_default().take(Rate(WRONG_A_SECOND), now_ms)
+        self.0.entry(peer).or_default().take(Rate(WRONG_TOKENS_A_SECOND), now_ms)
     }
 }
 
@@ -118,13 +113,13 @@ mod tests {
     fn addresses_are_bounded_and_a_network_counts_as_one() {
         let mut peers = Peers::default();
         let home = |n: u128| IpAddr::V6(Ipv6Addr::from_bits((0x2001_0db8 << 96) | n));
-        for n in 0..u128::from(2 * WRONG_A_SECOND) {
+        for n in 0..u128::from(2 * WRONG_TOKENS_A_SECOND) {
             peers.take(home(n), 0).unwrap();
         }
         assert!(peers.take(home(99), 0).is_err());
-        for n in 0..2 * PEERS_MAX as u32 {
+        for n in 0..2 * ADDRESSES_MAX as u32 {
             let _ = peers.take(IpAddr::V4(std::net::Ipv4Addr::from_bits(n)), 1);
-            assert!(peers.0.len() <= PEERS_MAX);
+            assert!(peers.0.len() <= ADDRESSES_MAX);
         }
         let other = IpAddr::from([9, 9, 9, 9]);
         assert!(peers.take(other, 1).is_err() && peers.take(other, 10_000).is_ok());

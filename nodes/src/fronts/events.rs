@@ -26,12 +26,11 @@ use tonic::Status;
 use crate::fronts::changes::{Change, Follower};
 use crate::fronts::outcome::bad_selector;
 use crate::host::Host;
+use crate::limits::EVENT_KEYS_MAX;
 use crate::services::{Streamed, until_drain};
 
 /// Silence after which a sign of life is sent.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(20);
-/// Keys of one message: clients take 4 MiB of it by default, and a key has 128 bytes at most.
-const KEYS_MAX: usize = 10_000;
 
 /// One message of the stream, before a version writes it.
 pub struct Event {
@@ -59,7 +58,7 @@ impl Event {
             let data = Some(Struct { fields: [("flags".to_owned(), flags)].into() });
             Self { name: "configuration_change", data }
         };
-        changes.chunks(KEYS_MAX).map(message).collect()
+        changes.chunks(EVENT_KEYS_MAX).map(message).collect()
     }
 }
 
@@ -129,7 +128,7 @@ mod tests {
     #[test]
     fn many_keys_come_in_several_messages_and_none_is_lost() {
         let changes: BTreeMap<_, _> =
-            (0..KEYS_MAX * 2 + 1).map(|n| (format!("flag-{n}"), Change::Update)).collect();
+            (0..EVENT_KEYS_MAX * 2 + 1).map(|n| (format!("flag-{n}"), Change::Update)).collect();
         let events = Event::changes(&changes);
         assert_eq!(events.len(), 3);
         let keys = events.iter().flat_map(|event| {

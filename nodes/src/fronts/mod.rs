@@ -45,8 +45,6 @@ use crate::publisher::Published;
 use crate::slice::Walk;
 use crate::view::View;
 
-/// Bytes of one request, as flagd bounds it.
-pub const REQUEST_BYTES_MAX: usize = 1_000_000;
 /// In the metadata of a tripped flag's answer: why it is what it is.
 const REASON_ATTRIBUTE: &str = "featureopsReason";
 

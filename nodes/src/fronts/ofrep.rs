@@ -32,8 +32,9 @@ use crate::fronts::json::{Json, Object, object};
 use crate::fronts::outcome::{self, Failure, Outcome, selector_fault};
 use crate::fronts::selector::Scope;
 use crate::fronts::sse::{self, EVENTS, INACTIVITY_DELAY_S, Version};
-use crate::fronts::{REQUEST_BYTES_MAX, resolve, resolve_all};
+use crate::fronts::{resolve, resolve_all};
 use crate::host::Host;
+use crate::limits::FLAGD_REQUEST_BYTES_MAX;
 use crate::reply::{self, json};
 
 /// Seconds after which a client that was turned away may come again.
@@ -320,12 +321,12 @@ pub(super) async fn read(body: Body) -> Result<Vec<u8>, Refusal> {
                 details: format!("the body was not read: {error}"),
             },
         })?;
-        if bytes.len() + frame.len() > REQUEST_BYTES_MAX {
+        if bytes.len() + frame.len() > FLAGD_REQUEST_BYTES_MAX {
             return Err(Refusal {
                 status: StatusCode::PAYLOAD_TOO_LARGE,
                 code: None,
                 details: format!(
-                    "the body has more than {REQUEST_BYTES_MAX} bytes: send the attributes that rules look at"
+                    "the body has more than {FLAGD_REQUEST_BYTES_MAX} bytes: send the attributes that rules look at"
                 ),
             });
         }

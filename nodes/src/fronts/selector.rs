@@ -23,12 +23,11 @@ use tonic::Status;
 
 use crate::access::grant::Grant;
 use crate::fronts::settings::Settings;
+use crate::limits::SELECTOR_BYTES_MAX;
 use crate::publisher::Published;
 
 /// The header, in gRPC and HTTP alike.
 pub const HEADER: &str = "flagd-selector";
-/// Longest selector, in bytes.
-const SELECTOR_BYTES_MAX: usize = 1_024;
 const SOURCE: &str = "source";
 const FLAG_SET_ID: &str = "flagSetId";
 

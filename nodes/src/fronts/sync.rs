@@ -32,11 +32,10 @@ use crate::fronts::events::{expired, expiry};
 use crate::fronts::outcome::bad_selector;
 use crate::fronts::selector::Scope;
 use crate::host::Host;
+use crate::limits::SYNC_SCOPES_MAX;
 use crate::publisher::{Published, READ_MAX};
 use crate::services::{Streamed, until_drain};
 
-/// Scopes whose documents are kept.
-const SCOPES_MAX: usize = 64;
 /// What clients of gRPC take in one message by default.
 const CLIENT_BYTES_DEFAULT: usize = 4 << 20;
 
@@ -69,7 +68,7 @@ impl Documents {
     ) -> Result<Arc<str>, Status> {
         let place = {
             let mut made = self.made.lock();
-            if made.len() >= SCOPES_MAX && !made.contains_key(scope) {
+            if made.len() >= SYNC_SCOPES_MAX && !made.contains_key(scope) {
                 // What streams still follow is made again at the next change: dear, and right.
                 made.pop_first();
             }

@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status};
 
 use crate::doctor;
 use crate::host::{Host, Write};
+use crate::limits::TAIL_QUEUE;
 use crate::page::Page;
 use crate::refusal;
 use crate::rpc::administration_service_server::AdministrationService;
@@ -26,8 +27,6 @@ use crate::services::{Streamed, name, required, text, until_drain};
 
 /// Audit records read in one go.
 const AUDIT_READ_MAX: usize = 256;
-/// Records that wait for a slow tail.
-const TAIL_QUEUE: usize = 256;
 /// Most freeze windows of an environment.
 const FREEZES_MAX: usize = 64;
 

@@ -20,13 +20,11 @@ use tonic::{Request, Response, Status};
 use crate::backup::cut::Cutter;
 use crate::backup::{FORMAT, Sum, encoded};
 use crate::host::{Host, Write};
+use crate::limits::BACKUP_FRAMES_MAX;
 use crate::refusal::{self, Failure};
 use crate::rpc::backup_service_server::BackupService;
 use crate::sent::sent;
 use crate::services::{Streamed, person, required, until_end};
-
-/// Frames that wait for whoever takes them.
-const FRAMES_MAX: usize = 4;
 
 /// The service.
 pub struct Backups(pub Arc<Host>);
@@ -84,7 +82,7 @@ impl BackupService for Backups {
             unit_key_id: state.unit_key_id(),
             has_unit_key: key.is_some(),
         };
-        let (sender, receiver) = mpsc::channel(FRAMES_MAX);
+        let (sender, receiver) = mpsc::channel(BACKUP_FRAMES_MAX);
         tracing::info!(position = head.position, with_unit_key, "a backup is streamed");
         tokio::spawn(stream(Arc::clone(&host), state, head, key, sender, permit));
         Ok(Response::new(until_end(&self.0, ReceiverStream::new(receiver))))

@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status};
 
 use crate::access::grant::granted;
 use crate::host::{Host, Write};
+use crate::limits::EXPORT_BYTES_MAX;
 use crate::page::Page;
 use crate::publisher::{READ_MAX, read_pages};
 use crate::refusal;
@@ -33,8 +34,6 @@ use crate::services::{promotion, required};
 
 /// Where a flagd document has its shared rules; no rule is called so.
 const EVALUATORS: &str = "$evaluators";
-/// Bytes of the flags of one export.
-const EXPORT_BYTES_MAX: usize = 128 << 20;
 
 /// The service.
 pub struct Environments(pub Arc<Host>);

@@ -20,11 +20,10 @@ use crate::budget::Account;
 use crate::door::{Door, answer};
 use crate::freshness;
 use crate::host::Host;
+use crate::limits::STREAM_IN_FLIGHT_MAX;
 use crate::refusal::{self, clip};
 use crate::rpc::fact_service_server::FactService;
 
-/// Batches of one stream that wait for the log at once.
-const STREAM_IN_FLIGHT_MAX: usize = 64;
 /// Refused batches that a stream's answer names.
 const REFUSED_MAX: usize = 100;
 

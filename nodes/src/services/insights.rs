@@ -22,14 +22,13 @@ use crate::freshness;
 use crate::host::Host;
 use crate::insights::draft::check;
 use crate::insights::{Material, Print, inside, question};
+use crate::limits::WATCHES_MAX;
 use crate::refusal;
 use crate::rpc::insights_server::Insights;
 use crate::services::{Streamed, name, until_drain};
 
 /// Shortest time between two answers of one watch.
 const WATCH_INTERVAL: Duration = Duration::from_secs(3);
-/// Watches of one node: beyond them a client hears that it may ask once.
-const WATCHES_MAX: usize = 512;
 /// What the front asks the cluster for, too, before the first answer.
 const PATH: &str = "/featureops.v1.Insights/AnalyzeExperiment";
 

@@ -38,12 +38,8 @@ use tonic::{Request, Status};
 
 use crate::access::grant::granted;
 use crate::host::Host;
+use crate::limits::{REQUEST_ID_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::refusal;
-
-/// Longest request id, in bytes.
-const REQUEST_ID_BYTES_MAX: usize = 128;
-/// Longest reason, note or source of a command, in bytes.
-const TEXT_BYTES_MAX: usize = 2_048;
 
 /// A response that streams.
 pub type Streamed<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;

@@ -32,17 +32,14 @@ use super::{
     Identity, LOOK_INTERVAL, certificates, client_config, not_after_ms, outlasts, roots, server_config, text,
 };
 
+use crate::limits::{GREETINGS_MAX, GREETINGS_OF_ONE_MAX};
+
 /// Spoken by nodes with nodes only: a client that took the port for another is told so by TLS itself.
 const ALPN: &[u8] = b"featureops-peer/1";
 /// What the listener says once it has taken a certificate.
 const TAKEN: u8 = 1;
 /// Longest greeting.
 const GREETING_MAX: Duration = Duration::from_secs(5);
-/// Greetings at once; who comes beyond them waits in the kernel's backlog.
-const GREETINGS_MAX: usize = 64;
-/// Greetings of one address at once; what it makes beyond them is hung up on, and a node connects again. So no address holds all
-/// of [`GREETINGS_MAX`].
-const GREETINGS_OF_ONE_MAX: usize = 8;
 /// The same reason of the same address is said once in this time, in milliseconds.
 const SAY_AGAIN_MS: u64 = 30_000;
 /// Addresses and reasons that are remembered.
