@@ -12,6 +12,7 @@ use super::page::{Cell, Page, Tone};
 use super::render::{count_text, word_of};
 use super::session::{RequestArgs, Session, WriteArgs, principal_text, rehearsed, verb};
 use super::span::moment_text;
+use super::upgrade::fetch_plan;
 use crate::rpc::cluster_service_client::ClusterServiceClient;
 
 /// Between two looks at a member that drains.
@@ -82,7 +83,7 @@ Any node that runs may be asked: --server names one, when the usual one is down.
         /// Let it take owners and the lead again.
         #[arg(long)]
         undo: bool,
-        /// Longest wait for its owners and its lead to be elsewhere, in seconds.
+        /// Longest wait for its owners and its lead to be elsewhere, and for the others to be a majority without it, in seconds.
         #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(0..=3_600))]
         wait: u64,
         #[command(flatten)]
@@ -251,12 +252,13 @@ async fn fetch(session: &Session, digest: bool) -> Result<Cluster, Failure> {
 }
 
 /// Why a voter must not be stopped although it has nothing to do: the others that are up are no majority.
-fn needed_by_majority(cluster: &Cluster, node: u64) -> Option<String> {
+fn needed_by_majority(cluster: &Cluster, asked: &[v1::UpgradeMember], node: u64) -> Option<String> {
     let voters: Vec<&v1::Member> =
         cluster.members.iter().filter(|member| member.role() != member::Role::Learner).collect();
-    // A mark comes some seconds after the first call that failed.
+    // A mark comes some seconds after a node's end, so it must also answer now.
     let is_up = |member: &&&v1::Member| {
-        member.fault.is_empty() && !matches!(member.mark(), member::Mark::Down | member::Mark::Left)
+        asked.iter().any(|asked| asked.node == member.node && asked.fault.is_empty())
+            && !matches!(member.mark(), member::Mark::Down | member::Mark::Left)
     };
     let others = voters.iter().filter(is_up).filter(|member| member.node != node).count();
     let needed = voters.len() / 2 + 1;
@@ -269,7 +271,7 @@ fn needed_by_majority(cluster: &Cluster, node: u64) -> Option<String> {
     })
 }
 
-/// Waits until a drained member owns nothing and does not lead.
+/// Waits until a drained member owns nothing, does not lead, and is not needed for a majority: a script stops it when this ends well.
 async fn drained(session: &Session, node: u64, wait: Duration, cluster: Cluster) -> Result<(), Failure> {
     let until = Instant::now() + wait;
     let mut cluster = cluster;
@@ -279,17 +281,18 @@ async fn drained(session: &Session, node: u64, wait: Duration, cluster: Cluster)
     loop {
         if owns(&cluster) == 0 && cluster.leader != node && cluster.leader != 0 {
             let done = format!("node {node} owns nothing and does not lead");
-            // A script stops the node when this ends well.
-            if let Some(why) = needed_by_majority(&cluster, node) {
+            let Some(why) = needed_by_majority(&cluster, &fetch_plan(session).await?.members, node) else {
+                return session.show(&cluster, |page| {
+                    page.line(Tone::Good, format!("{done}; it may be stopped"));
+                    members(page, &cluster);
+                });
+            };
+            // In a rolling restart the one before is marked as up some seconds after its start.
+            if Instant::now() >= until {
                 let undo = format!("it stays drained until: featureops cluster drain {node} --undo");
                 return Err(Failure::new(Exit::Refused, format!("{done}, but {why}")).note(undo));
             }
-            return session.show(&cluster, |page| {
-                page.line(Tone::Good, format!("{done}; it may be stopped"));
-                members(page, &cluster);
-            });
-        }
-        if Instant::now() >= until {
+        } else if Instant::now() >= until {
             let leads = if cluster.leader == node { ", and leads" } else { "" };
             let owners = owns(&cluster);
             return Err(Failure::new(

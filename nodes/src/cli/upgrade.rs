@@ -32,12 +32,7 @@ pub enum UpgradeCommand {
 pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failure> {
     match command {
         UpgradeCommand::Plan => {
-            let plan = session
-                .client
-                .read(v1::GetUpgradePlanRequest {}, |channel, request| async move {
-                    UpgradeServiceClient::new(channel).get_upgrade_plan(request).await
-                })
-                .await?;
+            let plan = fetch_plan(session).await?;
             session.show(&plan, |page| describe(page, &plan))
         }
         UpgradeCommand::Raise { to, request } => {
@@ -59,6 +54,13 @@ pub async fn run(session: &Session, command: UpgradeCommand) -> Result<(), Failu
             })
         }
     }
+}
+
+/// The plan, for which the node asks every member now.
+pub(super) async fn fetch_plan(session: &Session) -> Result<v1::UpgradePlan, Failure> {
+    let act =
+        |channel, request| async move { UpgradeServiceClient::new(channel).get_upgrade_plan(request).await };
+    session.client.read(v1::GetUpgradePlanRequest {}, act).await
 }
 
 fn describe(page: &mut Page, plan: &v1::UpgradePlan) {

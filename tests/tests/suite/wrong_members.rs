@@ -347,7 +347,7 @@ fn a_member_with_another_peer_key_is_named_and_no_other_voter_may_be_stopped() {
         let says = |words: &[&str]| trio.site(1).ask(words).unwrap_or_else(|why| why);
         until("the doctor names the key", || says(&["doctor"]).contains("its peer key is not this node's"))
             .await;
-        let drain = || trio.site(1).ask(&["cluster", "drain", "2"]);
+        let drain = || trio.site(1).ask(&["cluster", "drain", "2", "--wait", "1"]);
         until("a drain ends badly", || drain().is_err_and(|why| why.contains("are needed to write"))).await;
     });
 }
