@@ -218,7 +218,10 @@ pub(crate) async fn tick<F: Fold>(
         else {
             continue;
         };
-        let off = now_ms > latest_ms || now_ms < earliest_ms;
+        let stamp_ms = now_ms.min(latest_ms).max(earliest_ms);
+        // Time that is carried on leaves no room around it, and lags a right clock a little.
+        let slack_ms = if earliest_ms == latest_ms { proposer.options().clock_off_ms_max } else { 0 };
+        let off = stamp_ms.abs_diff(now_ms) > slack_ms;
         if off && !std::mem::replace(&mut told, true) {
             tracing::warn!(
                 now_ms,
@@ -228,7 +231,7 @@ pub(crate) async fn tick<F: Fold>(
             );
         }
         told &= off;
-        let tick = Tick { now_ms: now_ms.min(latest_ms).max(earliest_ms), after_restart };
+        let tick = Tick { now_ms: stamp_ms, after_restart };
         // From when it is stamped, not from when it is seen in the log: a tick's time would be lost at every tick.
         if tick.now_ms > carried.log_ms {
             carried = Carried { log_ms: tick.now_ms, at_ms };

@@ -458,6 +458,7 @@ fn rests_on_state(path: &str) -> bool {
     }
 }
 
+/// Whether it asks for flags or their answers, by any protocol.
 fn evaluates(path: &str) -> bool {
     ["/featureops.v1.EvaluationService/", "/flagd.", "/ofrep/"].iter().any(|front| path.starts_with(front))
 }

@@ -66,6 +66,7 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// letter), and of 50 and more with names as people give them. So a whole stream window counts 32 KiB / 21 * 235 = 358 KiB, or
 /// 132 KiB at 50 bytes: two streams or seven may stand still at once, and as many as there are if they are read.
 pub const STREAM_WINDOW: u32 = 32 << 10;
+/// See [`STREAM_WINDOW`].
 pub const CONNECTION_WINDOW: u32 = 2 << 20;
 /// TLS greetings of the peer port at once; who comes beyond them waits in the kernel's backlog.
 pub const GREETINGS_MAX: usize = 64;
@@ -129,7 +130,7 @@ pub const EXPORT_BYTES_MAX: usize = 128 << 20;
 /// Frames of a backup that wait for whoever takes them.
 pub const BACKUP_FRAMES_MAX: usize = 4;
 /// Records of the audit that wait for a slow tail.
-pub const TAIL_QUEUE: usize = 256;
+pub const TAIL_QUEUE_MAX: usize = 256;
 /// Analyses that are watched on one node: beyond them a client hears that it may ask once.
 pub const WATCHES_MAX: usize = 512;
 /// Scopes of flagd's sync whose documents are kept.

@@ -127,9 +127,9 @@ fn unproven(caller: &Caller, own: &Identity) -> String {
     };
     let whose = if caller.proof.is_empty() { String::new() } else { format!(" node {}", own.node) };
     format!(
-        "node {} {what}{whose}; copy peer.key (mode 0600) from the data folder of node {} or of another member into that of node \
-         {}, or let it join again with an empty folder",
-        caller.node, own.node, caller.node
+        "node {} {what}{whose}; copy peer.key (mode 0600) as most members have it into the data folder of the node that lacks \
+         it, or let that one join again with an empty folder",
+        caller.node
     )
 }
 

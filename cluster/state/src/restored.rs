@@ -1,7 +1,7 @@
 //! A state that founds another cluster: what of the one before stays, and what must end.
 //!
 //! ```text
-//!   stays    flags, experiments, ledgers, producers' windows, requests, tokens, audit chain, log time
+//!   stays    flags, experiments, ledgers, producers' windows, requests, tokens, audit chain, log time, the feature level (2 at least)
 //!   ends     membership (the new node is alone), owners (every epoch rises, nobody owns), the key that seals receipts
 //!   bounded  receipts of the cluster before: those given from a state up to the one taken over count, later ones do not
 //! ```

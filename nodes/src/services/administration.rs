@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 use crate::doctor;
 use crate::host::{Host, Write};
-use crate::limits::TAIL_QUEUE;
+use crate::limits::TAIL_QUEUE_MAX;
 use crate::page::Page;
 use crate::refusal;
 use crate::rpc::administration_service_server::AdministrationService;
@@ -244,7 +244,7 @@ impl AdministrationService for Administration {
             0 => last.saturating_add(1),
             from => from,
         };
-        let (sender, receiver) = mpsc::channel(TAIL_QUEUE);
+        let (sender, receiver) = mpsc::channel(TAIL_QUEUE_MAX);
         // The published position moves with every applied effect, so it rings for new records too.
         let mut positions = host.publisher.positions();
         tokio::spawn(async move {
