@@ -31,15 +31,17 @@ use crate::access::grant::Grant;
 use crate::access::{self, Admitted, Now, rules};
 use crate::budget::{Account, Connection};
 use crate::flagd::evaluation::{v1, v2};
-use crate::freshness::{self, ABOUT_NODE};
+use crate::freshness;
 use crate::fronts::evaluation_v1::EvaluationV1;
 use crate::fronts::evaluation_v2::EvaluationV2;
 use crate::fronts::selector::Called;
-use crate::fronts::sse::EVENTS;
 use crate::fronts::{connect, cors, ofrep};
 use crate::host::Host;
 use crate::meter::{Form, Metered, meter};
 use crate::outgoing::{Lasting, Outgoing};
+use crate::paths::{
+    BULK, CALLER_STREAMS, HOLDING, STREAM_BACKUP, evaluates, is_method, rests_on_state, streams,
+};
 use crate::refusal;
 use crate::reply::{is_grpc, refused, unknown_method};
 use crate::rpc::evaluation_service_server::EvaluationServiceServer;
@@ -47,53 +49,6 @@ use crate::services::evaluation::Evaluations;
 use crate::telemetry;
 use crate::tls::Tls;
 use crate::webhook;
-
-/// Methods whose answer may take as long as the caller wants: they stream, one way or both.
-const STREAMING: &[&str] = &[
-    "/featureops.v1.AdministrationService/TailAudit",
-    "/featureops.v1.BackupService/StreamBackup",
-    "/featureops.v1.EvaluationService/EvaluateStream",
-    "/featureops.v1.ExperimentService/WatchExperimentStatus",
-    "/featureops.v1.Insights/AnalyzeExperiment",
-    "/featureops.v1.FactService/StreamFacts",
-    "/grpc.health.v1.Health/Watch",
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-    "/flagd.evaluation.v1.Service/EventStream",
-    "/flagd.evaluation.v2.Service/EventStream",
-    "/flagd.sync.v1.FlagSyncService/SyncFlags",
-    EVENTS,
-];
-
-/// Those of them whose caller streams.
-const CALLER_STREAMS: &[&str] = &[
-    "/featureops.v1.EvaluationService/EvaluateStream",
-    STREAM_FACTS,
-    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
-];
-
-/// Methods that bring much at once, and may wait while others go first.
-const BULK: &[&str] = &[
-    "/featureops.v1.EnvironmentService/ImportFlags",
-    "/featureops.v1.FactService/ReportExposures",
-    "/featureops.v1.FactService/ReportOutcomes",
-    "/featureops.v1.SegmentService/UpdateSegmentUnits",
-    STREAM_FACTS,
-];
-
-/// Its answer takes as long as a backup does, and is worth nothing unless it is whole.
-const STREAM_BACKUP: &str = "/featureops.v1.BackupService/StreamBackup";
-
-/// Methods that hold more than their request: batches that wait for the log, and answers about all flags while they are made.
-const HOLDING: &[&str] = &[
-    STREAM_FACTS,
-    "/featureops.v1.EvaluationService/EvaluateAll",
-    "/flagd.evaluation.v1.Service/ResolveAll",
-    "/ofrep/v1/evaluate/flags",
-    "/ofrep/v1/evaluate/flags/",
-];
-const STREAM_FACTS: &str = "/featureops.v1.FactService/StreamFacts";
 
 /// As much of a refused request's body is read, so long.
 const PASSED_OVER_MAX: usize = 64 << 10;
@@ -450,19 +405,6 @@ fn open(host: &Arc<Host>, path: &str) -> Lasting {
     })
 }
 
-/// Whether an answer rests on the cluster's state, or lets in by its tokens: all but what is about this node, or lets it into a cluster.
-fn rests_on_state(path: &str) -> bool {
-    match path.strip_prefix("/featureops.v1.") {
-        Some(method) => !ABOUT_NODE.contains(&method),
-        None => ["/flagd.", "/ofrep/", "/v1/"].iter().any(|front| path.starts_with(front)),
-    }
-}
-
-/// Whether it asks for flags or their answers, by any protocol.
-fn evaluates(path: &str) -> bool {
-    ["/featureops.v1.EvaluationService/", "/flagd.", "/ofrep/"].iter().any(|front| path.starts_with(front))
-}
-
 /// A refusal in the form that the caller speaks.
 fn turned_away(status: &Status, path: &str, headers: &HeaderMap) -> Response<Body> {
     if is_grpc(headers) {
@@ -508,11 +450,6 @@ fn plain_evaluation<B>(request: &Request<B>) -> Option<Plain> {
         (V2, method) if resolves(method) => Some(Plain::V2),
         _ => None,
     }
-}
-
-/// A gRPC method's path: its service has a package.
-fn is_method(path: &str) -> bool {
-    path.split('/').nth(1).is_some_and(|service| service.contains('.'))
 }
 
 fn only_post() -> Response<Body> {
@@ -582,10 +519,6 @@ fn is_loopback(authority: &Authority) -> bool {
         || address.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-fn streams(path: &str) -> bool {
-    STREAMING.contains(&path)
-}
-
 /// `8 digits at most, then H, M, S, m, u or n`, as gRPC says it.
 fn timeout_of(value: &HeaderValue) -> Option<Duration> {
     let text = value.to_str().ok()?;
@@ -641,29 +574,6 @@ mod tests {
         for odd in ["", "S", "5", "-5S", "123456789S", "5x", "5 S"] {
             assert_eq!(of(odd), None, "{odd}");
         }
-    }
-
-    #[test]
-    fn every_method_that_streams_is_known_to() {
-        let descriptors = prost_types::FileDescriptorSet::decode(featureops_proto::DESCRIPTORS).unwrap();
-        let (mut methods, mut about_node) = (0, 0);
-        for file in &descriptors.file {
-            for service in &file.service {
-                for method in &service.method {
-                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    assert_eq!(
-                        streams(&path),
-                        method.client_streaming() || method.server_streaming(),
-                        "{path}"
-                    );
-                    assert_eq!(CALLER_STREAMS.contains(&path.as_str()), method.client_streaming(), "{path}");
-                    methods += 1;
-                    about_node += usize::from(!rests_on_state(&path));
-                }
-            }
-        }
-        assert!(methods > 30);
-        assert_eq!(about_node, ABOUT_NODE.len(), "each of them is a method");
     }
 
     #[test]

@@ -43,6 +43,7 @@ pub mod outgoing;
 pub mod owners;
 pub mod page;
 pub mod parting;
+mod paths;
 pub mod peer_key;
 pub mod placement;
 pub mod places;
