@@ -91,7 +91,7 @@ impl From<Failure> for Status {
                 Code::Unavailable,
                 "HALTED",
                 format!(
-                    "{detail}; nothing was written, evaluation goes on: see /readyz?verbose or 'featureops doctor'"
+                    "{detail}; nothing was written, evaluation goes on from what flags it has: see /readyz?verbose or 'featureops doctor'"
                 ),
             ),
             Failure::TooLarge(detail) => (
