@@ -161,12 +161,25 @@ impl Site {
     /// # Panics
     /// The binary cannot be run.
     pub fn ask(&self, arguments: &[&str]) -> Result<String, String> {
+        let ended = self.asked(arguments);
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        if ended.status.success() { Ok(text(&ended.stdout)) } else { Err(text(&ended.stderr)) }
+    }
+
+    /// The doctor's table of checks, also when one of them fails.
+    ///
+    /// # Panics
+    /// The binary cannot be run.
+    #[must_use]
+    pub fn diagnosis(&self) -> String {
+        String::from_utf8_lossy(&self.asked(&["doctor"]).stdout).into_owned()
+    }
+
+    fn asked(&self, arguments: &[&str]) -> std::process::Output {
         let server = format!("http://127.0.0.1:{}", self.port);
         let mut command = self.command();
         command.args(arguments).args(["--server", &server]);
-        let ended = within(command, COMMAND_PATIENCE);
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if ended.status.success() { Ok(text(&ended.stdout)) } else { Err(text(&ended.stderr)) }
+        within(command, COMMAND_PATIENCE)
     }
 
     /// A port that is free now, for what the node listens on besides.

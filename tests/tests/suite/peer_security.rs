@@ -412,10 +412,7 @@ fn an_emptied_first_node_that_makes_a_cluster_of_its_own_is_not_ready_and_says_w
         // Whoever finds a node not ready starts it again.
         drop(one.drain().await);
         let one = first.start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
-        until("it is called again", || {
-            first.ask(&["doctor"]).is_err_and(|said| said.contains("cluster of its own"))
-        })
-        .await;
+        until("it is called again", || first.diagnosis().contains("cluster of its own")).await;
         takes_nothing();
         let request = featureops_proto::v1::EvaluateRequest {
             environment: "production".into(),

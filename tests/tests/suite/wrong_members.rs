@@ -344,9 +344,10 @@ fn a_member_with_another_peer_key_is_named_and_no_other_voter_may_be_stopped() {
         trio.nodes.remove(&3).unwrap().kill();
         std::fs::write(trio.site(3).data.join("peer.key"), [7; 32]).unwrap();
         let _third = trio.site(3).start_unready().await.unwrap();
-        let says = |words: &[&str]| trio.site(1).ask(words).unwrap_or_else(|why| why);
-        until("the doctor names the key", || says(&["doctor"]).contains("its peer key is not this node's"))
-            .await;
+        until("the doctor names the key", || {
+            trio.site(1).diagnosis().contains("its peer key is not this node's")
+        })
+        .await;
         let drain = || trio.site(1).ask(&["cluster", "drain", "2", "--wait", "1"]);
         until("a drain ends badly", || drain().is_err_and(|why| why.contains("are needed to write"))).await;
     });
