@@ -363,6 +363,7 @@ impl Handle {
         let (upto, delay) = {
             let mut platter = self.disk.0.lock();
             let slowness = u64::from(platter.ailment.slowness.max(1));
+            platter.noticed.slow_syncs = platter.noticed.slow_syncs.saturating_add(u64::from(slowness > 1));
             let delay = platter.dice.between(SYNC_MICROS_MIN, SYNC_MICROS_MAX).saturating_mul(slowness);
             let upto = match which {
                 Which::Entries => platter.entries.written,

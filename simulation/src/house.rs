@@ -69,7 +69,9 @@ pub async fn node(machine: Machine, world: World) -> turmoil::Result {
         let config = config_of(&machine, &world);
         let (disk, began) = (machine.life.emptied(), now_micros());
         let hinders = || machine.life.stands() || machine.disk.ailment() != Ailment::default();
-        let (hindered, stood) = (hinders(), machine.life.times_stood());
+        // What comes and goes within a start is seen at neither end of it.
+        let delays = || (machine.life.times_stood(), machine.disk.noticed().slow_syncs);
+        let (hindered, delays_before) = (hinders(), delays());
         let refuses = || machine.disk.ailment().full || machine.disk.ailment().sync_fails;
         // A disk may be well again at the very moment at which the start ends.
         let refused = refuses();
@@ -83,7 +85,7 @@ pub async fn node(machine: Machine, world: World) -> turmoil::Result {
                     losses: machine.disk.noticed().losses.len(),
                     began,
                     served: now_micros(),
-                    hindered: hindered || hinders() || stood != machine.life.times_stood(),
+                    hindered: hindered || hinders() || delays_before != delays(),
                 };
                 world.history.write(|seen| seen.starts.push(started));
                 if machine.disk.is_flipped() {

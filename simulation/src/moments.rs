@@ -112,6 +112,8 @@ pub struct Opened {
 /// What one disk noticed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Noticed {
+    /// Syncs that an ailment made slow.
+    pub slow_syncs: u64,
     /// Losses of power under a node.
     pub losses: Vec<Lost>,
     /// Nodes that opened it.
