@@ -3,29 +3,14 @@
 use prost::Message as _;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = [
-        "featureops/v1/flag.proto",
-        "featureops/v1/environment.proto",
-        "featureops/v1/schedule.proto",
-        "featureops/v1/metric.proto",
-        "featureops/v1/experiment.proto",
-        "featureops/v1/layer.proto",
-        "featureops/v1/evaluation.proto",
-        "featureops/v1/facts.proto",
-        "featureops/v1/segment.proto",
-        "featureops/v1/insights.proto",
-        "featureops/v1/ledger.proto",
-        "featureops/v1/decision.proto",
-        "featureops/v1/administration.proto",
-        "featureops/v1/token.proto",
-        "featureops/v1/cluster.proto",
-        "featureops/v1/backup.proto",
-        "featureops/v1/upgrade.proto",
-        "featureops/log/v1/ledger.proto",
-        "featureops/log/v1/liveness.proto",
-        "featureops/log/v1/log.proto",
-        "featureops/log/v1/snapshot.proto",
-    ];
+    let mut files = Vec::new();
+    for folder in ["featureops/v1", "featureops/log/v1"] {
+        for entry in std::fs::read_dir(folder)? {
+            files.push(entry?.path());
+        }
+    }
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
+    files.sort();
     println!("cargo:rerun-if-changed=featureops");
     let descriptors = protox::compile(files, ["."])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);

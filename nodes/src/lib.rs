@@ -1,93 +1,57 @@
-//! The process: serves, publishes snapshots, observes; and the command line.
-//!
-//! ```text
-//!   clients ── serve, front ─> services ──> host ──> replica ──> log, fold          cluster/
-//!                                │            ▲          │
-//!                             door (facts)    │       effects ──> publisher ──> Published (ArcSwap)
-//!                                │            │          └──────> owners ──> actors
-//!                             exposures ──────┘
-//! ```
-//!
-//! See README.md for what is deliberately absent.
+//! The public Rust paths of featureops. The code lives in the crates beside this folder.
 
-pub mod access;
-pub mod backup;
-pub mod budget;
-pub mod caller;
-pub mod cli;
-pub mod config;
-pub mod covariates;
-pub mod dimensions;
-pub mod doctor;
-pub mod door;
-pub mod exposition;
-pub mod exposures;
-pub mod face;
-pub mod fixed_point;
-pub mod freshness;
-pub mod front;
-pub mod fronts;
-pub mod host;
-pub mod http;
-pub mod hygiene;
-pub mod identity;
-pub mod insights;
-pub mod limits;
-pub mod log_clock;
-pub mod membership;
-pub mod meter;
-pub mod nearest;
-pub mod node;
-pub mod observation;
-pub mod outgoing;
-pub mod owners;
-pub mod page;
-pub mod parting;
-mod paths;
-pub mod peer_key;
-pub mod placement;
-pub mod places;
-pub mod publisher;
-pub mod recovery;
-pub mod refusal;
-pub mod registry;
-pub mod replica;
-pub mod reply;
-pub mod schedules;
-pub mod sent;
-pub mod serve;
-pub mod services;
-pub mod slice;
-pub mod status;
-pub mod telemetry;
-pub mod tls;
-pub mod unit_key;
-pub mod view;
-pub mod vital;
-pub mod webhook;
-
-/// Service stubs generated from `proto/`; the messages are `featureops_proto::v1`.
-#[allow(clippy::all, clippy::pedantic, clippy::disallowed_types, missing_docs)]
-pub mod rpc {
-    include!(concat!(env!("OUT_DIR"), "/featureops.v1.rs"));
-}
-
-/// flagd's messages and services, generated from `proto/flagd`.
-#[allow(clippy::all, clippy::pedantic, clippy::disallowed_types, missing_docs)]
-pub mod flagd {
-    pub mod evaluation {
-        pub mod v1 {
-            include!(concat!(env!("OUT_DIR"), "/flagd.evaluation.v1.rs"));
-        }
-        pub mod v2 {
-            include!(concat!(env!("OUT_DIR"), "/flagd.evaluation.v2.rs"));
-        }
-    }
-    pub mod sync {
-        pub mod v1 {
-            include!(concat!(env!("OUT_DIR"), "/flagd.sync.v1.rs"));
-        }
-    }
-    /// For reflection.
-    pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/flagd.bin"));
-}
+pub use featureops_api::{flagd, rpc};
+pub use featureops_cli as cli;
+pub use featureops_server::access;
+pub use featureops_server::access::caller;
+pub use featureops_server::access::recovery;
+pub use featureops_server::backup;
+pub use featureops_server::config;
+pub use featureops_server::fronts;
+pub use featureops_server::host;
+pub use featureops_server::ingest::covariates;
+pub use featureops_server::ingest::dimensions;
+pub use featureops_server::ingest::exposures;
+pub use featureops_server::ingest::fixed_point;
+pub use featureops_server::ingest::validation as door;
+pub use featureops_server::ingest::webhook;
+pub use featureops_server::insights;
+pub use featureops_server::insights::hygiene;
+pub use featureops_server::insights::status;
+pub use featureops_server::limits;
+pub use featureops_server::node;
+pub use featureops_server::observe::doctor;
+pub use featureops_server::observe::exposition;
+pub use featureops_server::observe::observation;
+pub use featureops_server::observe::telemetry;
+pub use featureops_server::publish::fingerprint as face;
+pub use featureops_server::publish::membership;
+pub use featureops_server::publish::publisher;
+pub use featureops_server::publish::registry;
+pub use featureops_server::publish::view;
+pub use featureops_server::refusal;
+pub use featureops_server::replication::freshness;
+pub use featureops_server::replication::identity;
+pub use featureops_server::replication::log_clock;
+pub use featureops_server::replication::peer_key;
+pub use featureops_server::replication::replica;
+pub use featureops_server::replication::unit_key;
+pub use featureops_server::services;
+pub use featureops_server::services::page;
+pub use featureops_server::services::sent;
+pub use featureops_server::tasks::owners;
+pub use featureops_server::tasks::placement;
+pub use featureops_server::tasks::schedules;
+pub use featureops_server::tasks::vital;
+pub use featureops_server::transport::budget;
+pub use featureops_server::transport::draining as parting;
+pub use featureops_server::transport::http;
+pub use featureops_server::transport::meter;
+pub use featureops_server::transport::middleware as front;
+pub use featureops_server::transport::outgoing;
+pub use featureops_server::transport::reply;
+pub use featureops_server::transport::serve;
+pub use featureops_server::transport::slice;
+pub use featureops_server::transport::slots as places;
+pub use featureops_server::transport::tls;
+pub use featureops_text::nearest;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use featureops::config::NodeConfig;
-use featureops::node::Node;
+use featureops_server::config::NodeConfig;
+use featureops_server::node::Node;
 
 use crate::caller::PORT;
 use crate::disk::Ailment;

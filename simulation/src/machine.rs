@@ -7,10 +7,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
-use featureops::unit_key::{KEY_BYTES, UnitKeyStore};
 use featureops_cluster::environment::{Clock, Entropy, Environment};
 use featureops_cluster::{PeerKey, PeerKeyStore, PeerKeys};
 use featureops_evaluation::UnitKey;
+use featureops_server::replication::unit_key::{KEY_BYTES, UnitKeyStore};
 use parking_lot::Mutex;
 
 use crate::dice::Dice;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use featureops::unit_key::UnitKeyStore;
+use featureops_server::replication::unit_key::UnitKeyStore;
 use featureops_state::FIRST_FEATURE_LEVEL;
 
 use crate::Ambient;

@@ -14,11 +14,11 @@
 
 use std::collections::BTreeMap;
 
-use featureops::owners::frozen_view;
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action as Said, Config, Event, Owner};
 use featureops_proto::log::{self, Batch, ExposureFact, OutcomeFact, OwnerStamp, assign_owners, entry};
 use featureops_proto::{ErrorCode, v1};
+use featureops_server::tasks::owners::frozen_view;
 use featureops_simulation::programme::fold::Fold;
 use stateright::{Checker as _, Model, Property};
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use featureops::rpc::administration_service_client::AdministrationServiceClient;
-use featureops::rpc::decision_service_client::DecisionServiceClient;
-use featureops::rpc::evaluation_service_client::EvaluationServiceClient;
-use featureops::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops::rpc::fact_service_client::FactServiceClient;
-use featureops::rpc::flag_service_client::FlagServiceClient;
-use featureops::rpc::metric_service_client::MetricServiceClient;
+use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::rpc::decision_service_client::DecisionServiceClient;
+use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
+use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::rpc::fact_service_client::FactServiceClient;
+use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 

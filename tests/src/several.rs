@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use featureops::rpc::cluster_service_client::ClusterServiceClient;
+use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
 use featureops_proto::v1::{EvaluateRequest, GetClusterRequest};
 use serde_json::Value;
 use tokio::task::JoinSet;

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 
-use featureops::owners::{frozen_view, replay};
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, Owner};
 use featureops_proto::log::resolve_decision::Resolution;
@@ -16,6 +15,7 @@ use featureops_proto::log::{self, Batch, ExposureFact, OutcomeFact, assign_owner
 use featureops_proto::v1::decision::{Action as Kind, Status};
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::{ErrorCode, v1};
+use featureops_server::tasks::owners::{frozen_view, replay};
 
 use super::fold::{Fault, Fold};
 use super::score::{Score, Trip};

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use featureops::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_proto::v1;
 
 use super::{EXPERIMENTS, Stage, World, experiment_name};

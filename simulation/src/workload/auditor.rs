@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use featureops::rpc::administration_service_client::AdministrationServiceClient;
-use featureops::rpc::decision_service_client::DecisionServiceClient;
-use featureops::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops::rpc::flag_service_client::FlagServiceClient;
-use featureops::rpc::schedule_service_client::ScheduleServiceClient;
+use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::rpc::decision_service_client::DecisionServiceClient;
+use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::rpc::schedule_service_client::ScheduleServiceClient;
 use featureops_proto::v1;
 use featureops_proto::v1::node_health::Check;
 

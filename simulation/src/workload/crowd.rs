@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use featureops::rpc::administration_service_client::AdministrationServiceClient;
-use featureops::rpc::fact_service_client::FactServiceClient;
+use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::rpc::fact_service_client::FactServiceClient;
 use featureops_proto::v1;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};

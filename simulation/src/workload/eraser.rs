@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use featureops::rpc::fact_service_client::FactServiceClient;
-use featureops::rpc::ledger_service_client::LedgerServiceClient;
+use featureops_api::rpc::fact_service_client::FactServiceClient;
+use featureops_api::rpc::ledger_service_client::LedgerServiceClient;
 use featureops_proto::v1;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use featureops::rpc::evaluation_service_client::EvaluationServiceClient;
+use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 use featureops_proto::v1;
 
 use super::{ENVIRONMENT, PLAIN_FLAG, Stage, World, text};

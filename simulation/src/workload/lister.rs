@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use featureops::rpc::segment_service_client::SegmentServiceClient;
+use featureops_api::rpc::segment_service_client::SegmentServiceClient;
 use featureops_proto::{Collection, Name, v1};
 
 use super::{ENVIRONMENT, Stage, World, text};

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use featureops::rpc::administration_service_client::AdministrationServiceClient;
-use featureops::rpc::decision_service_client::DecisionServiceClient;
-use featureops::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops::rpc::flag_service_client::FlagServiceClient;
-use featureops::rpc::layer_service_client::LayerServiceClient;
-use featureops::rpc::metric_service_client::MetricServiceClient;
-use featureops::rpc::schedule_service_client::ScheduleServiceClient;
+use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::rpc::decision_service_client::DecisionServiceClient;
+use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::rpc::layer_service_client::LayerServiceClient;
+use featureops_api::rpc::metric_service_client::MetricServiceClient;
+use featureops_api::rpc::schedule_service_client::ScheduleServiceClient;
 use featureops_proto::v1::{
     self,
     metric::{Direction, Kind},

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use featureops::rpc::administration_service_client::AdministrationServiceClient;
+use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_proto::v1;
 
 use super::{ENVIRONMENT, Stage, World};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use featureops::rpc::cluster_service_client::ClusterServiceClient;
-use featureops::rpc::evaluation_service_client::EvaluationServiceClient;
+use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
+use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 use featureops_proto::v1;
 
 use super::{ENVIRONMENT, EXPERIMENTS, Stage, World, text};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use featureops::rpc::evaluation_service_client::EvaluationServiceClient;
-use featureops::rpc::fact_service_client::FactServiceClient;
+use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
+use featureops_api::rpc::fact_service_client::FactServiceClient;
 use featureops_proto::v1;
 
 use super::{ENVIRONMENT, EXPERIMENTS, PLAIN_FLAG, Stage, World, clicks, converted, errors, text};

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use featureops::rpc::cluster_service_client::ClusterServiceClient;
-use featureops::rpc::upgrade_service_client::UpgradeServiceClient;
+use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
+use featureops_api::rpc::upgrade_service_client::UpgradeServiceClient;
 use featureops_proto::v1::{self, member::Role};
 use featureops_state::{FEATURE_LEVEL, FIRST_FEATURE_LEVEL};
 use tonic::transport::Channel;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use featureops::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_proto::v1;
 
 use super::{EXPERIMENTS, PLAIN_FLAG, Stage, World, flag_name};

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use featureops::webhook::read;
+use featureops_server::ingest::webhook::read;
 use featureops_proto::{Collection, Name};
 use libfuzzer_sys::fuzz_target;
 

@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use featureops::door::Door;
-use featureops::publisher::Published;
+use featureops_server::ingest::validation::Door;
+use featureops_server::publish::publisher::Published;
 use featureops_evaluation::{Key, UnitKey};
 use featureops_proto::v1::{Arm, Experiment, FactBatch, Metric, experiment};
 use libfuzzer_sys::fuzz_target;

@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use featureops::fronts::json::Object;
-use featureops::fronts::ofrep::context;
+use featureops_server::fronts::json::Object;
+use featureops_server::fronts::ofrep::context;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use featureops::page::Page;
+use featureops_server::services::page::Page;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {

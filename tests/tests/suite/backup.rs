@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use featureops::backup::file::{Draft, check};
 use featureops_proto::v1::backup_frame::Frame;
 use featureops_proto::v1::{
     BackupFrame, BackupHead, EvaluateRequest, Exposure, Outcome, ReportExposuresRequest, ReportFactsResponse,
     ReportOutcomesRequest, Verdict,
 };
+use featureops_server::backup::file::{Draft, check};
 use featureops_tests::chance::Chance;
 use featureops_tests::client::Client;
 use featureops_tests::line::within;
@@ -278,7 +278,7 @@ fn what_is_not_exactly_a_backup_is_refused_by_name_and_nothing_is_written() {
             .unwrap();
             let tail = check(&with, &mut |_| Ok(())).unwrap().tail.unwrap();
             let mut draft = Draft::begin(&broken).unwrap();
-            let mut sum = featureops::backup::Sum::default();
+            let mut sum = featureops_server::backup::Sum::default();
             for mut frame in frames {
                 if let Frame::Head(head) = &mut frame {
                     change(head);

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use featureops::rpc::cluster_service_client::ClusterServiceClient;
+use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
 use featureops_proto::v1::{
     Arm, CreateExperimentRequest, Decision, Experiment, Exposure, Flag, GetClusterRequest,
     GetExperimentStatusRequest, GetFlagRequest, Guardrail, ListDecisionsRequest, Metric, Outcome,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use featureops::rpc::cluster_service_client::ClusterServiceClient;
+use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
 use featureops_proto::v1::{
     Arm, AutonomyLevel, Cluster, CreateExperimentRequest, Decision, EvaluateRequest, Experiment, Exposure,
     Flag, GetClusterRequest, ListDecisionsRequest, Metric, Outcome, ReplayDecisionRequest,

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use featureops::owners::frozen_view;
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, Owner};
 use featureops_evaluation::bucket_of;
@@ -14,6 +13,7 @@ use featureops_proto::log::{self, Entry, entry, reply};
 use featureops_proto::v1::decision::{Action as Kind, Status};
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{self, AutonomyLevel, principal};
+use featureops_server::tasks::owners::frozen_view;
 use featureops_state::State;
 use prost::Message as _;
 

@@ -1,0 +1,140 @@
+//! Whether an arm is like control in all that no arm can have changed before it was seen: how many units have no value, the covariates, the
+//! spread over segments. Where it is not, what is compared is not alike.
+
+use featureops_decision::analysis::arm::{Arm, Part};
+use featureops_decision::analysis::effect::{Scale, effect, effect_with};
+use featureops_decision::analysis::frequentist::{Side, welch};
+use featureops_decision::blocks::CROSSED_SHARE_MAX;
+use featureops_decision::hygiene::Finding;
+use featureops_decision::sample_ratio::same_shares;
+
+use super::metrics::Kind;
+use super::sums::Sums;
+use super::words::{count, ln_p_text, p_text};
+use crate::input::{Layout, Read};
+
+/// Units of a segment below which it is looked at with others as small.
+const SEGMENT_UNITS: u64 = 20;
+
+/// All findings; `threshold` as of the sample ratio.
+pub fn balance(read: &Read, layout: &Layout, threshold: f64) -> Vec<Finding> {
+    let Some((control, treatments)) = read.whole.split_first() else { return Vec::new() };
+    let mut found = Vec::new();
+    for (at, (arm, own)) in read.arms.iter().skip(1).zip(treatments).enumerate() {
+        let pair = Pair { layout, control, own, arm, threshold, arms: treatments.len() };
+        found.extend(pair.missing());
+        found.extend(pair.covariates());
+        found.extend(pair.segments(&read.segments, at + 1));
+    }
+    found
+}
+
+/// An arm beside control.
+struct Pair<'a> {
+    layout: &'a Layout,
+    control: &'a Sums,
+    own: &'a Sums,
+    arm: &'a str,
+    threshold: f64,
+    arms: usize,
+}
+
+impl Pair<'_> {
+    /// Whether a difference is beyond chance, with so many tests of every arm; and how large it is.
+    fn differs(&self, sides: (&Arm, &Arm), tests: usize) -> Option<(f64, f64)> {
+        let difference = effect_with(sides.0, sides.1, Scale::Absolute, 0.0).ok()?;
+        let ln_p = welch(&difference, 0.0, 0.05, Side::Both).ln_p;
+        let bound = self.threshold / (tests * self.arms).max(1) as f64;
+        (ln_p < bound.ln()).then_some((ln_p, difference.estimate.abs()))
+    }
+
+    fn finding(&self, id: &'static str, text: String, blocks: bool) -> Finding {
+        Finding { id, text, blocks, arm: Some(self.arm.to_owned()) }
+    }
+
+    /// Metrics whose values are missing in one arm more than in the other. It blocks for the primary metric, unless some units have no
+    /// value by their nature.
+    fn missing(&self) -> Vec<Finding> {
+        let metrics = &self.layout.metrics;
+        let missing = |sums: &Sums, at: usize| {
+            let units = sums.units as f64;
+            let none = (units - sums.cells.get(at)?.units()).clamp(0.0, units);
+            Some((none, Arm::Single(Part::proportion(units, none))))
+        };
+        let one = |at: usize| {
+            let metric = metrics.get(at)?;
+            if matches!(metric.kind, Kind::Ratio(_)) {
+                // A unit without either part of a ratio adds nothing to it.
+                return None;
+            }
+            let ((before, control), (none, own)) = (missing(self.control, at)?, missing(self.own, at)?);
+            let (ln_p, apart) = self.differs((&control, &own), metrics.len())?;
+            let text = format!(
+                "{} has no value for {} units of {} and {} of {} (p = {}): what is left of them cannot be compared; where none means 0, \
+                 write 0",
+                metric.name,
+                count(before as u64),
+                self.layout.control,
+                count(none as u64),
+                self.arm,
+                ln_p_text(ln_p)
+            );
+            let blocks = at == 0 && apart > CROSSED_SHARE_MAX && !matches!(metric.kind, Kind::Quantile(_));
+            Some(self.finding("unevenly_missing", text, blocks))
+        };
+        (0..metrics.len()).filter_map(one).collect()
+    }
+
+    /// Covariates that differ: they were known too late, and hold a part of the effect.
+    fn covariates(&self) -> Vec<Finding> {
+        let Some(metric) = self.layout.metrics.iter().position(|metric| metric.kind.adjusts()) else {
+            return Vec::new();
+        };
+        let part = |sums: &Sums, at: usize| Some(Arm::Single(sums.cells.get(metric)?.covariate(at)?));
+        let one = |(at, name): (usize, &String)| {
+            let (control, own) = (part(self.control, at)?, part(self.own, at)?);
+            // Of constants there is nothing to say.
+            effect(&control, &own, Scale::Absolute).ok()?;
+            let (ln_p, _) = self.differs((&control, &own), self.layout.covariates.len())?;
+            let text = format!(
+                "covariate {name} differs between {} and {} (p = {}): it was not known before the exposure, or units were lost; leave \
+                 it out",
+                self.arm,
+                self.layout.control,
+                ln_p_text(ln_p)
+            );
+            Some(self.finding("unbalanced_covariate", text, true))
+        };
+        self.layout.covariates.iter().enumerate().filter_map(one).collect()
+    }
+
+    /// Segment columns over which the arms' units are spread unlike: the arm itself moved them, and every segment compares unlike units.
+    fn segments(&self, segments: &[(String, String, Vec<Sums>)], at: usize) -> Vec<Finding> {
+        let columns = &self.layout.segments;
+        let one = |column: &String| {
+            let (mut control, mut own, mut rest) = (Vec::new(), Vec::new(), (0, 0));
+            for (_, _, arms) in segments.iter().filter(|(name, _, _)| name == column) {
+                let (before, here) = (arms.first()?.units, arms.get(at)?.units);
+                if before + here < SEGMENT_UNITS {
+                    rest = (rest.0 + before, rest.1 + here);
+                } else {
+                    control.push(before);
+                    own.push(here);
+                }
+            }
+            control.push(rest.0);
+            own.push(rest.1);
+            let p = same_shares(&control, &own)?;
+            let text = format!(
+                "the units of {} are spread over the values of {column} unlike those of {} (p = {}): the arm itself moved them there, so \
+                 its segments compare unlike units; name a column that was known before the exposure",
+                self.arm,
+                self.layout.control,
+                p_text(p)
+            );
+            let bound = self.threshold / (columns.len() * self.arms).max(1) as f64;
+            (p < bound).then(|| self.finding("unbalanced_segment", text, false))
+        };
+        columns.iter().filter_map(one).collect()
+    }
+}

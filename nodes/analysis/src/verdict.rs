@@ -1,0 +1,331 @@
+//! What to do with each arm, in sentences that carry their numbers. The first metric is the primary one; the criteria are
+//! `featureops_decision`'s (`analysis/ruling.rs`).
+
+use featureops_decision::analysis::ruling::{Evidence, Guarded, Ruling, believed, rule};
+use serde_json::{Value, json};
+
+use super::Method;
+use super::compare::Line;
+use super::report::Report;
+use super::rivals::{Rival, rival};
+use super::tester::{Scaled, Tester};
+use super::words::{Effect, count, effect, p_of, p_text, part, silence, value};
+use featureops_text::format::percent_text;
+
+/// A sentence and the numbers it was made from.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Sentence {
+    pub text: String,
+    /// Ids of results.
+    pub statistics: Vec<String>,
+}
+
+/// What to do with an arm.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Verdict {
+    pub arm: String,
+    /// `ship`, `kill`, `iterate`, `keep_running` or `blocked`.
+    pub decision: &'static str,
+    /// Why, and what else there is to know.
+    pub sentences: Vec<Sentence>,
+}
+
+impl Verdict {
+    /// As JSON.
+    #[must_use]
+    pub fn json(&self) -> Value {
+        json!({
+            "arm": self.arm,
+            "decision": self.decision,
+            "narrative": self.sentences.iter().map(|sentence| json!({
+                "text": sentence.text, "statistics": sentence.statistics,
+            })).collect::<Vec<_>>(),
+        })
+    }
+}
+
+/// Units that no comparison has.
+const UNITS_EVER: f64 = 1e9;
+
+/// p below which values of a segment column are said to differ.
+const DIFFERENT: f64 = 0.05;
+
+/// `p = .01`, or what stands for it.
+fn certainty(scaled: &Scaled, method: Method) -> String {
+    match &scaled.belief {
+        Some(belief) => format!("chance to win {}", part(belief.chance_to_win)),
+        // Its interval knows of the other looks, p does not.
+        None if method == Method::Obf => format!("p = {} at one look", p_of(scaled)),
+        None => format!("p = {}", p_of(scaled)),
+    }
+}
+
+/// `+1.23 % (95 % interval +0.10 % to +2.30 %, p = .01)`.
+fn found((shown, scaled): &(Effect, &Scaled), report: &Report<'_>) -> String {
+    let level = (1.0 - report.alpha) * 100.0;
+    let certainty = certainty(scaled, report.method);
+    let unit = if shown.absolute { " absolute" } else { "" };
+    format!("{}{unit} ({level} % interval {}, {certainty})", shown.estimate, shown.interval)
+}
+
+/// A verdict for every arm but control.
+#[must_use]
+pub fn decide(report: &Report<'_>, tester: &Tester) -> Vec<Verdict> {
+    let mut all: Vec<(&str, Vec<&Line<'_>>)> = Vec::new();
+    for (arm, _) in report.arms.iter().skip(1) {
+        let own = report.lines.iter().filter(|line| line.segment.is_none() && line.arm == *arm);
+        all.push((*arm, own.collect()));
+    }
+    // The first metric is the primary one.
+    let primaries = all.iter().filter_map(|(_, lines)| Some((*lines.first()?, lines)));
+    let shipped: Vec<&Line<'_>> = primaries
+        .filter(|(primary, lines)| ruling(report, primary, &guards(lines), None) == Ruling::Better)
+        .map(|(primary, _)| primary)
+        .collect();
+    all.iter().map(|(arm, lines)| verdict(report, arm, lines, &shipped, tester)).collect()
+}
+
+fn guards<'a, 'b>(lines: &[&'b Line<'a>]) -> Vec<&'b Line<'a>> {
+    lines.iter().copied().filter(|line| line.metric.guardrail.is_some()).collect()
+}
+
+/// What a metric did, as a sentence.
+fn movement(line: &Line<'_>, report: &Report<'_>) -> String {
+    let name = &line.metric.name;
+    let shown = match effect(line) {
+        Ok(shown) => shown,
+        Err(_) => {
+            return format!(
+                "{}: no effect on {name} can be told: {}.",
+                line.arm,
+                silence(line, report.control())
+            );
+        }
+    };
+    let does = match (line.direction(), line.metric.lower_is_better) {
+        (0, _) => format!("shows no clear effect on {name}"),
+        (1, false) | (-1, true) => format!("raises {name}"),
+        _ => format!("lowers {name}"),
+    };
+    let (from, to) = (value(line.metric, line.control_mean), value(line.metric, line.treatment_mean));
+    let before = match (line.unadjusted.is_some(), report.prior) {
+        (true, true) => ", after covariates and the prior",
+        (true, false) => ", after covariates",
+        (false, true) => ", after the prior",
+        (false, false) => "",
+    };
+    // While events are few one of lift and difference may exclude 0 and the other not: the difference decides.
+    let doubt = match &line.absolute {
+        Ok(absolute) if !shown.0.absolute && shown.1.side() != absolute.side() => {
+            let is = if absolute.side() == 0 { "may be" } else { "is beyond" };
+            format!("; the difference itself {is} chance ({})", certainty(absolute, report.method))
+        }
+        _ => String::new(),
+    };
+    format!("{} {does}, from {from} to {to}: {}{before}{doubt}.", line.arm, found(&shown, report))
+}
+
+fn verdict(
+    report: &Report<'_>,
+    arm: &str,
+    lines: &[&Line<'_>],
+    shipped: &[&Line<'_>],
+    tester: &Tester,
+) -> Verdict {
+    let mut sentences = Vec::new();
+    let mut say = |text: String, statistics: &[&str]| {
+        let statistics = statistics.iter().map(|id| (*id).to_owned()).collect();
+        sentences.push(Sentence { text, statistics });
+    };
+    let Some(primary) = lines.first() else {
+        return Verdict { arm: arm.to_owned(), decision: "blocked", sentences };
+    };
+    let rival = rival(primary, shipped, tester);
+    let decision = decision(report, primary, &guards(lines), rival.as_ref(), &mut say);
+    let worse = |line: &&&Line<'_>| line.direction() < 0 && line.believed && line.metric.guardrail.is_none();
+    if let ("ship", Some(worse)) = (decision, lines.iter().skip(1).find(worse)) {
+        let text = format!(
+            "But {0} got worse, by more than chance: if that matters, name it with --guardrail {0}=MARGIN.",
+            worse.metric.name
+        );
+        say(text, &[&worse.id()]);
+    }
+    // Why nothing can be told of the primary metric stands in the decision, when that is to wait.
+    let said = decision == "keep_running" && primary.absolute.is_err();
+    let told = lines.iter().skip(usize::from(said));
+    for line in told {
+        let guard = line.guard.zip(line.metric.guardrail).map_or_else(String::new, |(guard, margin)| {
+            let p = guard.p.map_or_else(|| "by its interval".to_owned(), |p| format!("p = {}", p_text(p)));
+            let margin = part(margin);
+            match guard.kept {
+                true if line.direction() > 0 || line.absolute.is_err() => String::new(),
+                true => format!(" It is worse by less than {margin} ({p})."),
+                false => format!(" That it is worse by less than {margin} is not shown ({p})."),
+            }
+        });
+        say(format!("{}{guard}", movement(line, report)), &[&line.id()]);
+    }
+    let lift = primary.lift_after_selection().map(percent_text);
+    // Where next to nothing is taken off there is nothing to say.
+    let shown = effect(primary).map(|(shown, _)| shown.estimate).ok();
+    if let ("ship", Some(lift)) = (decision, lift.filter(|lift| Some(lift) != shown.as_ref())) {
+        let text = format!(
+            "A winner looks larger than it is: once it is counted in that it was noticed for that, {lift} is the best guess."
+        );
+        say(text, &[&primary.id()]);
+    }
+    for own in report.differences.iter().filter(|own| own.arm == arm && own.adjusted_p < DIFFERENT) {
+        let text = format!(
+            "Exploratory: the lift of {} differs between values of {} (p = {} among all such tests); test that in a run of its own.",
+            own.metric,
+            own.column,
+            p_text(own.adjusted_p)
+        );
+        say(text, &[&own.id()]);
+    }
+    Verdict { arm: arm.to_owned(), decision, sentences }
+}
+
+fn ruling(
+    report: &Report<'_>,
+    primary: &Line<'_>,
+    guards: &[&Line<'_>],
+    rival: Option<&Rival<'_>>,
+) -> Ruling {
+    let guarded = |line: &&Line<'_>| Guarded {
+        direction: line.direction(),
+        kept: line.guard.is_some_and(|guard| guard.kept),
+    };
+    let units = primary.control_units + primary.treatment_units;
+    let reached = report.horizon.is_some_and(|horizon| units >= horizon as f64);
+    rule(&Evidence {
+        blocked: report.blocked(Some(primary.arm)).is_some(),
+        primary: primary.direction(),
+        believed: believed_among_arms(report, primary),
+        beaten: rival.is_some_and(|rival| rival.clearly && !rival.leads),
+        guards: &guards.iter().map(guarded).collect::<Vec<_>>(),
+        power: primary.power.map(|(power, _)| power),
+        exhausted: report.over || (reached && report.method != Method::Sequential),
+    })
+}
+
+fn decision(
+    report: &Report<'_>,
+    primary: &Line<'_>,
+    guards: &[&Line<'_>],
+    rival: Option<&Rival<'_>>,
+    say: &mut impl FnMut(String, &[&str]),
+) -> &'static str {
+    let wait = if report.over { "Undecided" } else { "Keep running" };
+    let name = |line: &Line<'_>| line.metric.name.clone();
+    let guard = |at: usize| guards.get(at).map(|line| (name(line), line.id())).unwrap_or_default();
+    let (own, id) = (name(primary), primary.id());
+    let matters = part(report.mde);
+    let power = part(primary.power.map_or(0.0, |(power, _)| power));
+    match ruling(report, primary, guards, rival) {
+        Ruling::Blocked => {
+            if let Some(finding) = report.blocked(Some(primary.arm)) {
+                say(format!("Blocked: {}.", finding.text), &[finding.id]);
+            }
+            "blocked"
+        }
+        Ruling::Harmed(at) => {
+            let (guardrail, harmed) = guard(at);
+            say(format!("Kill: the guardrail {guardrail} got worse, by more than chance."), &[&harmed]);
+            "kill"
+        }
+        Ruling::Worse => {
+            say(format!("Kill: {own} got worse, by more than chance."), &[&id]);
+            "kill"
+        }
+        Ruling::ByChance => {
+            let arms = report.arms.len().saturating_sub(1);
+            let text = format!(
+                "{wait}: {own} looks better, but one of {arms} arms does so by chance too often (Holm)."
+            );
+            say(text, &[&id]);
+            "keep_running"
+        }
+        Ruling::Unguarded(at) => {
+            let (guardrail, open) = guard(at);
+            let text = format!(
+                "{wait}: {own} got better, but the guardrail {guardrail} is not yet shown to stay within its margin."
+            );
+            say(text, &[&id, &open]);
+            "keep_running"
+        }
+        Ruling::Beaten => {
+            let (arm, apart) = rival.map(|rival| (rival.arm, rival.text(primary.metric))).unwrap_or_default();
+            let text =
+                format!("Kill: {own} got better, but {arm} makes it better still ({apart}); ship that.");
+            say(text, &[&id, &format!("{own}.{arm}")]);
+            "kill"
+        }
+        Ruling::Better => {
+            let guards = if guards.is_empty() { "" } else { ", and no guardrail speaks against it" };
+            let beside = rival.map_or_else(String::new, |rival| {
+                let (arm, apart) = (rival.arm, rival.text(primary.metric));
+                if rival.clearly {
+                    format!(" It beats {arm}, too ({apart}).")
+                } else {
+                    format!(" Whether it or {arm} is better is open ({apart}).")
+                }
+            });
+            say(format!("Ship: {own} got better, by more than chance{guards}.{beside}"), &[&id]);
+            "ship"
+        }
+        Ruling::Unmeasured => {
+            let text = format!("{wait}: {own} tells nothing: {}.", silence(primary, report.control()));
+            say(text, &[&id]);
+            "keep_running"
+        }
+        Ruling::Powered => {
+            let text = format!(
+                "Iterate: a change of {matters} would have been found with a chance of {power}, and none was; try something bolder."
+            );
+            say(text, &[&id]);
+            "iterate"
+        }
+        Ruling::Exhausted => {
+            let why = if report.over {
+                "it is over".to_owned()
+            } else {
+                format!("the horizon of {} units is reached", count(report.horizon.unwrap_or_default()))
+            };
+            let text = format!(
+                "Iterate: {why} and nothing is decided: a change of {matters} would have been found with a chance of {power} only; plan \
+                 more units, or something bolder."
+            );
+            say(text, &[&id]);
+            "iterate"
+        }
+        Ruling::Underpowered => {
+            let more =
+                primary.power.and_then(|(_, more)| more).filter(|more| *more < UNITS_EVER).map_or_else(
+                    || "more units than this comparison will ever see".to_owned(),
+                    |more| format!("{} more units", count(more.ceil() as u64)),
+                );
+            let text = format!(
+                "Keep running: nothing found, and the power for {matters} is {power}; 80 % take {more}."
+            );
+            say(text, &[&id]);
+            "keep_running"
+        }
+    }
+}
+
+/// A belief is no test; it stands as it is.
+fn believed_among_arms(report: &Report<'_>, primary: &Line<'_>) -> bool {
+    if report.method == Method::Bayes {
+        return true;
+    }
+    let rivals: Vec<&Line<'_>> = report
+        .lines
+        .iter()
+        .filter(|line| line.segment.is_none() && line.metric.name == primary.metric.name)
+        .collect();
+    // Spending boundaries are judged by their intervals; their share of the error is not that of the plain p.
+    let alpha = if report.method == Method::Obf && rivals.len() < 2 { 1.0 } else { report.alpha };
+    let p: Vec<f64> = rivals.iter().map(|line| line.ln_p().exp()).collect();
+    rivals.iter().position(|line| line.arm == primary.arm).is_some_and(|own| believed(&p, own, alpha))
+}

@@ -1,0 +1,31 @@
+//! Generates the service stubs. Our own messages are `featureops_proto`'s; flagd's are generated here, for only its fronts
+//! speak them.
+
+use std::path::PathBuf;
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo:rerun-if-changed=../../proto/featureops");
+    println!("cargo:rerun-if-changed=../../proto/flagd");
+    let entries = std::fs::read_dir("../../proto/featureops/v1")?;
+    let mut files = entries.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
+    files.sort();
+    let descriptors = protox::compile(files, ["../../proto"])?;
+    tonic_prost_build::configure()
+        .build_transport(true)
+        .extern_path(".featureops.v1", "::featureops_proto::v1")
+        .compile_fds(descriptors)?;
+
+    let files = ["evaluation/v1/evaluation", "evaluation/v2/evaluation", "sync/v1/sync"]
+        .map(|name| format!("flagd/{name}.proto"));
+    let mut compiler = protox::Compiler::new(["../../proto"])?;
+    compiler.include_imports(true).open_files(files)?;
+    // For reflection.
+    let out = PathBuf::from(std::env::var("OUT_DIR")?);
+    std::fs::write(out.join("flagd.bin"), compiler.encode_file_descriptor_set())?;
+    tonic_prost_build::configure()
+        .build_transport(true)
+        .btree_map(".")
+        .compile_fds(compiler.file_descriptor_set())?;
+    Ok(())
+}

@@ -1,0 +1,27 @@
+//! Generated gRPC clients and servers for the native API and for flagd.
+
+/// Service stubs generated from `proto/`; the messages are `featureops_proto::v1`.
+#[allow(clippy::all, clippy::pedantic, clippy::disallowed_types, missing_docs)]
+pub mod rpc {
+    include!(concat!(env!("OUT_DIR"), "/featureops.v1.rs"));
+}
+
+/// flagd's messages and services, generated from `proto/flagd`.
+#[allow(clippy::all, clippy::pedantic, clippy::disallowed_types, missing_docs)]
+pub mod flagd {
+    pub mod evaluation {
+        pub mod v1 {
+            include!(concat!(env!("OUT_DIR"), "/flagd.evaluation.v1.rs"));
+        }
+        pub mod v2 {
+            include!(concat!(env!("OUT_DIR"), "/flagd.evaluation.v2.rs"));
+        }
+    }
+    pub mod sync {
+        pub mod v1 {
+            include!(concat!(env!("OUT_DIR"), "/flagd.sync.v1.rs"));
+        }
+    }
+    /// For reflection.
+    pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/flagd.bin"));
+}

@@ -1,0 +1,219 @@
+//! `experiment analyze`: a running experiment on the page of a file's analysis, and the segments that stand out in its sample.
+
+use clap::{Args, ValueEnum};
+use featureops_decision::analysis::bayes::Prior;
+use featureops_proto::Collection::Experiments;
+use featureops_proto::v1;
+use featureops_proto::v1::analyze_experiment_request::Method as Asked;
+
+use crate::analyze::show::table;
+use crate::analyze::{only_where_used, p_text, parse_prior};
+use crate::failure::Failure;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, digits, key_of, part_text, shell_word, word_of};
+use crate::session::Session;
+use featureops_api::rpc::insights_client::InsightsClient;
+use featureops_server::insights::message::{days_text, metrics_of, report_of};
+use featureops_text::span::moment_text;
+
+/// How an effect is tested. Of a file there is one more, which needs each unit by itself.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Method {
+    /// One look at a size fixed beforehand (Welch's t).
+    Fixed,
+    /// Looks at any time: a confidence sequence, tightest at --horizon units.
+    Sequential,
+    /// O'Brien-Fleming spending of the error up to --horizon units, with --look for each earlier look.
+    Obf,
+    /// A belief: normal posterior with --prior, or flat.
+    Bayes,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops experiment analyze checkout-test
+  featureops experiment analyze checkout-test --method fixed -o json
+  featureops experiment analyze checkout-test --segments --watch
+
+Ship: the primary metric is better, believed among all arms, and no guardrail may be worse than its margin. Kill: it or a guardrail is
+worse, or another arm is better still. Iterate: an effect that matters would have been found, or no more units come. Blocked: the data
+contradict their own plan.")]
+pub struct AnalyzeArgs {
+    key: String,
+    /// How effects are tested; looking again and again takes sequential or obf.
+    #[arg(long, value_enum, default_value = "sequential")]
+    method: Method,
+    /// Error of the intervals and of the decisions.
+    #[arg(long, default_value_t = 0.05)]
+    alpha: f64,
+    /// Smallest relative lift that would matter.
+    #[arg(long, value_name = "LIFT", default_value_t = 0.02)]
+    mde: f64,
+    /// Units planned over both arms of a comparison [default: their share of the experiment's].
+    #[arg(long, value_name = "UNITS")]
+    horizon: Option<u64>,
+    /// Units at an earlier look, for obf. Repeatable.
+    #[arg(long, value_name = "UNITS")]
+    look: Vec<u64>,
+    /// MEAN,SD of the belief about the relative lift, for bayes [default: flat].
+    #[arg(long, value_name = "MEAN,SD", value_parser = parse_prior)]
+    prior: Option<Prior>,
+    /// Below this p units contradict the weights, and nothing is decided.
+    #[arg(long, value_name = "P", default_value_t = 0.001)]
+    srm_threshold: f64,
+    /// Look for segments in which the effect differs, of an experiment that declares dimensions. Exploratory.
+    #[arg(long)]
+    segments: bool,
+    /// Show it again when the numbers have changed, until interrupted.
+    #[arg(long)]
+    watch: bool,
+}
+
+pub async fn run(session: &Session, args: AnalyzeArgs) -> Result<(), Failure> {
+    // 0 asks for the default, so whoever writes it is told here.
+    for (name, value) in
+        [("--alpha", args.alpha), ("--mde", args.mde), ("--srm-threshold", args.srm_threshold)]
+    {
+        if value.is_nan() || value <= 0.0 {
+            return Err(Failure::usage(format!("{name} is {value}; it must lie above 0")));
+        }
+    }
+    only_where_used(
+        (args.prior.is_some(), matches!(args.method, Method::Bayes)),
+        (!args.look.is_empty(), matches!(args.method, Method::Obf)),
+    )?;
+    let watch = args.watch;
+    let request = v1::AnalyzeExperimentRequest {
+        name: session.name(Experiments, &args.key)?,
+        method: match args.method {
+            Method::Fixed => Asked::Fixed,
+            Method::Sequential => Asked::Sequential,
+            Method::Obf => Asked::ObrienFleming,
+            Method::Bayes => Asked::Bayesian,
+        }
+        .into(),
+        alpha: args.alpha,
+        minimum_effect: args.mde,
+        horizon: args.horizon.unwrap_or_default(),
+        earlier_looks: args.look,
+        prior: args.prior.map(|prior| v1::LiftPrior { mean: prior.mean, standard_deviation: prior.sd }),
+        sample_ratio_threshold: args.srm_threshold,
+        watch,
+        segments: args.segments,
+    };
+    let mut stream = session
+        .client
+        .stream(request, |channel, request| async move {
+            InsightsClient::new(channel).analyze_experiment(request).await
+        })
+        .await?;
+    if watch {
+        return session.follow(stream, describe).await;
+    }
+    match stream.message().await {
+        Ok(Some(analysis)) => session.show(&analysis, |page| describe(page, &analysis)),
+        Ok(None) => Ok(()),
+        Err(status) => Err(session.client.stream_failure(&status)),
+    }
+}
+
+fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
+    let state = word_of(analysis.state().as_str_name(), "STATE_");
+    page.line(
+        Tone::Strong,
+        format!(
+            "{} is {state}, log time {}",
+            key_of(&analysis.name),
+            moment_text(analysis.log_time.as_ref())
+        ),
+    );
+    if analysis.stale {
+        page.line(Tone::Warn, "the cluster has no leader: this node may lack what others have");
+    }
+    page.blank();
+    table(page, &report_of(analysis, &metrics_of(analysis)));
+    if let Some(search) = &analysis.segments {
+        segments(page, search);
+    }
+}
+
+/// The page of a search for segments; with what would confirm each, where that is known.
+pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
+    page.heading("Segments that stand out (exploratory: believe none without a run of its own)");
+    if !search.findings.is_empty() {
+        page.line(Tone::Faint, format!("differences of {}, in its own unit", search.metric));
+    }
+    if !search.unavailable.is_empty() {
+        page.line(Tone::Warn, &search.unavailable);
+        return;
+    }
+    let conditions = |finding: &v1::SegmentFinding| {
+        let one = |condition: &v1::SegmentCondition| {
+            let value = if condition.value.is_empty() { "(absent)" } else { &condition.value };
+            format!("{} = {value}", condition.attribute)
+        };
+        finding.conditions.iter().map(one).collect::<Vec<_>>().join(" and ")
+    };
+    let rows = search.findings.iter().map(|finding| {
+        vec![
+            Cell::new(conditions(finding)),
+            Cell::new(&finding.variant),
+            Cell::number(part_text(finding.share)),
+            Cell::number(format!("{} ± {}", digits(finding.effect, 3), digits(finding.standard_error, 2))),
+            Cell::number(digits(finding.others_effect, 3)),
+            Cell::number(p_text(finding.adjusted_p_value)),
+        ]
+    });
+    let none = format!(
+        "none of {} segments of {} sampled units",
+        count_text(search.candidates),
+        count_text(search.units)
+    );
+    page.table(
+        &["SEGMENT", "ARM", "SHARE", "DIFFERENCE ± SE", "ELSEWHERE", "P (ALL)"],
+        rows.collect(),
+        &none,
+    );
+    for finding in &search.findings {
+        let Some(confirmation) = &finding.confirmation else { continue };
+        let takes = confirmation.duration.as_ref().map(|left| format!(", {}", days_text(left)));
+        page.heading(&format!(
+            "To confirm {}: {} units{}",
+            conditions(finding),
+            count_text(confirmation.units),
+            takes.unwrap_or_default()
+        ));
+        let Some(experiment) = &confirmation.experiment else { continue };
+        // To be pasted into a shell, and made of what services sent.
+        let rules: Vec<String> =
+            confirmation.rules.iter().map(|rule| format!("--rule {}", shell_word(rule))).collect();
+        let flag = shell_word(&experiment.flag);
+        page.line(
+            Tone::Plain,
+            format!(
+                "featureops flag set {flag} --update {}   # before the flag's other rules",
+                rules.join(" ")
+            ),
+        );
+        let arms: Vec<String> = experiment
+            .arms
+            .iter()
+            .map(|arm| format!("--arm {0} --established {0}", shell_word(&arm.variant)))
+            .collect();
+        page.line(
+            Tone::Plain,
+            format!(
+                "featureops experiment create {} --flag {flag} {} --primary-metric {} --policy fixed --planned-units {}",
+                shell_word(key_of(&experiment.name)),
+                arms.join(" "),
+                shell_word(&experiment.primary_metric),
+                experiment.planned_units
+            ),
+        );
+        // Its size is that of one look.
+        let key = shell_word(key_of(&experiment.name));
+        let text =
+            format!("featureops experiment analyze {key} --method fixed   # once, when its units are there");
+        page.line(Tone::Plain, text);
+    }
+}

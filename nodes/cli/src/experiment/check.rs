@@ -1,0 +1,60 @@
+//! `experiment check`: what somebody should look at before an experiment starts.
+
+use clap::Args;
+use featureops_proto::Collection::Experiments;
+use featureops_proto::v1;
+
+use crate::failure::Failure;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, key_of};
+use crate::session::Session;
+use featureops_api::rpc::insights_client::InsightsClient;
+use featureops_server::insights::message::days_text;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  featureops experiment check checkout-test --mde .05
+  featureops experiment start checkout-test
+
+Nothing in the list keeps an experiment from its start.")]
+pub struct CheckArgs {
+    key: String,
+    /// Smallest relative lift that would matter.
+    #[arg(long, value_name = "LIFT", default_value_t = 0.02)]
+    mde: f64,
+}
+
+pub async fn run(session: &Session, args: CheckArgs) -> Result<(), Failure> {
+    if args.mde.is_nan() || args.mde <= 0.0 {
+        return Err(Failure::usage(format!("--mde is {}; it must lie above 0", args.mde)));
+    }
+    let request =
+        v1::CheckExperimentRequest { name: session.name(Experiments, &args.key)?, minimum_effect: args.mde };
+    let check = session
+        .client
+        .read(request, |channel, request| async move {
+            InsightsClient::new(channel).check_experiment(request).await
+        })
+        .await?;
+    session.show(&check, |page| describe(page, &check))
+}
+
+fn describe(page: &mut Page, check: &v1::ExperimentCheck) {
+    let rows = check.points.iter().map(|point| {
+        let (word, tone) = if point.open { ("look", Tone::Warn) } else { ("fine", Tone::Good) };
+        vec![Cell::new(word).tone(tone), Cell::new(&point.id), Cell::new(&point.text)]
+    });
+    page.table(&["", "POINT", "WHAT IS KNOWN"], rows.collect(), "nothing to check");
+    if !check.guardrails.is_empty() {
+        let metrics = check.guardrails.join(", ");
+        page.line(Tone::Plain, format!("other experiments here are guarded by: {metrics}"));
+    }
+    if check.units > 0 {
+        let days = check.duration.as_ref().map(|days| format!(", {}", days_text(days))).unwrap_or_default();
+        let by = key_of(&check.measured_by);
+        page.line(
+            Tone::Plain,
+            format!("size: {} units{days}, by what {by} measured", count_text(check.units)),
+        );
+    }
+}

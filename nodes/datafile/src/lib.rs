@@ -1,0 +1,11 @@
+//! Reads users' data files as streams.
+
+pub mod columns;
+pub mod count;
+pub mod numbers;
+pub mod progress;
+pub mod reader;
+pub mod reading;
+pub mod records;
+pub mod tally;
+pub mod units;

@@ -1,0 +1,4 @@
+//! SVG charts.
+
+pub mod effects;
+pub mod svg;

@@ -1,0 +1,24 @@
+//! The featureops node: serves the API, publishes evaluation snapshots and hosts the actors.
+//!
+//! ```text
+//!   clients -> transport -> services, fronts -> ingest -> replication -> log, state machine
+//!                                 ^                                          |
+//!                                 +------------- publish <--- effects -------+--> tasks -> actors
+//! ```
+
+pub mod access;
+pub mod backup;
+pub mod config;
+pub mod fronts;
+pub mod host;
+pub mod ingest;
+pub mod insights;
+pub mod limits;
+pub mod node;
+pub mod observe;
+pub mod publish;
+pub mod refusal;
+pub mod replication;
+pub mod services;
+pub mod tasks;
+pub mod transport;

@@ -1,0 +1,68 @@
+//! The node's certificates: whether they are used, of whom they are, and when they end.
+
+use featureops_proto::timestamp_if_set;
+
+use super::{DAY_MS, Finding};
+use crate::transport::tls::Tls;
+use crate::transport::tls::peers::PeerTls;
+
+/// Days that a certificate should still be good for.
+const DAYS_MIN: i64 = 14;
+
+/// Whether this node's certificate is of the name under which others dial it, and when it and those that it was shown end.
+pub fn between_nodes(tls: &PeerTls, advertised: &str, now_ms: i64) -> Finding {
+    let own = ("this node's".to_owned(), tls.expires_ms());
+    let shown = tls.shown().into_iter().map(|(address, end_ms)| (format!("that of {address}"), Some(end_ms)));
+    let all: Vec<(String, Option<i64>)> = std::iter::once(own).chain(shown).collect();
+    let told = |(whose, end_ms): &(String, Option<i64>)| match end_ms {
+        Some(end_ms) => format!("{whose} {}", ends_text(*end_ms, now_ms).1),
+        None => format!("when {whose} ends cannot be read"),
+    };
+    let is_soon = |(_, end_ms): &&(String, Option<i64>)| {
+        end_ms.is_some_and(|end_ms| ends_text(end_ms, now_ms).0 < DAYS_MIN)
+    };
+    let soon: Vec<String> = all.iter().filter(is_soon).map(told).collect();
+    let unused = tls.fault().map(|why| format!("the files are not used, those before them are: {why}"));
+    let misnamed = tls.lacks_name(advertised).map(|host| {
+        format!(
+            "this node's is not for '{host}', where the others dial it: they hang up, the leader among them"
+        )
+    });
+    let faults: Vec<String> = unused.into_iter().chain(misnamed).chain(soon).collect();
+    Finding::new(
+        "peer certificate",
+        false,
+        (!faults.is_empty()).then(|| faults.join("; ")),
+        all.iter().map(told).collect::<Vec<_>>().join("; "),
+        "put new files in the place of peer_tls.cert and peer_tls.key of that node, with the host where it is dialed (advertise, else \
+         peer_listen) in subjectAltName: it takes them within seconds, or on SIGHUP",
+    )
+}
+
+/// In how many days that is, and in words.
+fn ends_text(end_ms: i64, now_ms: i64) -> (i64, String) {
+    let days = end_ms.saturating_sub(now_ms).div_euclid(DAY_MS);
+    let text = timestamp_if_set(end_ms).map(|time| time.to_string()).unwrap_or_default();
+    (
+        days,
+        match days < 0 {
+            true => format!("ended {text}, {} days ago", now_ms.saturating_sub(end_ms) / DAY_MS),
+            false => format!("ends {text}, in {days} days"),
+        },
+    )
+}
+
+/// When the listeners' certificate ends.
+pub fn of_listeners(tls: &Tls, now_ms: i64) -> Finding {
+    let ends = tls.expires_ms().map(|end_ms| ends_text(end_ms, now_ms));
+    let fault = tls.fault().map(|why| format!("the files are not used, those before them are: {why}"));
+    let soon = ends.as_ref().filter(|(days, _)| *days < DAYS_MIN).map(|(_, text)| text.clone());
+    let detail = ends.map_or_else(|| "in use; when it ends cannot be read".to_owned(), |(_, text)| text);
+    Finding::new(
+        "certificate",
+        false,
+        fault.or(soon),
+        detail,
+        "put new files in the place of tls.cert and tls.key: the node takes them within seconds, or on SIGHUP",
+    )
+}

@@ -1,0 +1,7 @@
+//! Builds the immutable snapshots that evaluation reads.
+
+pub mod fingerprint;
+pub mod membership;
+pub mod publisher;
+pub mod registry;
+pub mod view;

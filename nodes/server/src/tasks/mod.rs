@@ -1,0 +1,6 @@
+//! Background work: owner actors, their placement, and schedules.
+
+pub mod owners;
+pub mod placement;
+pub mod schedules;
+pub mod vital;

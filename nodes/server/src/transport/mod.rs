@@ -1,0 +1,14 @@
+//! Connections, TLS, routing and request limits.
+
+pub mod budget;
+pub mod draining;
+pub mod http;
+pub mod meter;
+pub mod middleware;
+pub mod outgoing;
+pub(crate) mod paths;
+pub mod reply;
+pub mod serve;
+pub mod slice;
+pub mod slots;
+pub mod tls;

@@ -1,0 +1,133 @@
+//! Numbers, values and names formatted for people.
+
+use crate::json::{Json, value};
+
+/// A value as JSON, as it stands in a rule's text.
+#[must_use]
+pub fn value_text(value: &prost_types::Value) -> String {
+    serde_json::to_string(&Json(value)).unwrap_or_default()
+}
+
+/// JSON as a protobuf value.
+#[must_use]
+pub fn value_of_json(json: &serde_json::Value) -> prost_types::Value {
+    value(json.clone())
+}
+
+/// Six significant digits without noise: `0.190183`, `51.3417`, `1.2e-9`.
+#[must_use]
+pub fn number_text(number: f64) -> String {
+    if number.is_finite() { digits(number, 6) } else { "-".to_owned() }
+}
+
+/// So many significant digits, without noise behind them.
+#[must_use]
+pub fn digits(value: f64, significant: i32) -> String {
+    if value == 0.0 {
+        return "0".to_owned();
+    }
+    if !value.is_finite() {
+        return "unbounded".to_owned();
+    }
+    let magnitude = value.abs().log10().floor() as i32;
+    if !(-5..15).contains(&magnitude) {
+        return format!("{value:.*e}", (significant - 1).max(0) as usize);
+    }
+    let decimals = (significant - 1 - magnitude).clamp(0, 12) as usize;
+    let text = format!("{value:.decimals$}");
+    if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
+}
+
+/// A word as a shell takes it, whatever it holds.
+#[must_use]
+pub fn shell_word(text: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/' | ':' | '=' | ',');
+    if !text.is_empty() && text.chars().all(plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', "'\\''"))
+}
+
+/// Basis points as a percentage: 2500 → `25 %`.
+#[must_use]
+pub fn share_text(basis_points: u32) -> String {
+    let whole = basis_points / 100;
+    match basis_points % 100 {
+        0 => format!("{whole} %"),
+        part if part % 10 == 0 => format!("{whole}.{} %", part / 10),
+        part => format!("{whole}.{part:02} %"),
+    }
+}
+
+/// A percentage as basis points: 12.34 × 100 is 1233.9999…, and what is within a millionth of an integer was meant as one.
+#[must_use]
+pub fn basis_points_of_percent(percent: f64) -> f64 {
+    let scaled = percent * 100.0;
+    if (scaled - scaled.round()).abs() < 1e-6 { scaled.round() } else { scaled }
+}
+
+/// A relative change as a signed percentage: 0.0123 → `+1.23 %`; what rounds to nothing has no sign of less.
+#[must_use]
+pub fn percent_text(fraction: f64) -> String {
+    let text = format!("{:+.2} %", fraction * 100.0);
+    if text == "-0.00 %" { "+0.00 %".to_owned() } else { text }
+}
+
+/// A part of a whole: 0.0123 → `1.23 %`.
+#[must_use]
+pub fn part_text(fraction: f64) -> String {
+    format!("{:.2} %", fraction * 100.0)
+}
+
+/// 12345678 → `12,345,678`.
+#[must_use]
+pub fn count_text(count: u64) -> String {
+    let digits = count.to_string();
+    let mut text = String::new();
+    for (place, digit) in digits.chars().enumerate() {
+        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// The last segment of a resource name: what people type.
+#[must_use]
+pub fn key_of(name: &str) -> &str {
+    name.rsplit('/').next().unwrap_or(name)
+}
+
+/// An enum's proto name in small letters with spaces: `VALUE_TYPE_BOOLEAN` → `boolean`.
+#[must_use]
+pub fn word_of(name: &str, prefix: &str) -> String {
+    name.strip_prefix(prefix).unwrap_or(name).to_ascii_lowercase().replace('_', " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_read_well() {
+        for (number, text) in [
+            (0.190_182_7, "0.190183"),
+            (51.341_7, "51.3417"),
+            (0.0, "0"),
+            (-3.0, "-3"),
+            (1_234_567.0, "1234567"),
+            (1.2e-9, "1.20000e-9"),
+            (f64::NAN, "-"),
+        ] {
+            assert_eq!(number_text(number), text);
+        }
+        assert_eq!(
+            (share_text(2_500), share_text(1_250), share_text(1_234)),
+            ("25 %".into(), "12.5 %".into(), "12.34 %".into())
+        );
+        assert_eq!(count_text(12_345_678), "12,345,678");
+        assert_eq!(percent_text(-0.0123), "-1.23 %");
+        assert_eq!(percent_text(-0.000_01), "+0.00 %");
+    }
+}

@@ -1,0 +1,7 @@
+//! Parses and formats what people type and read: rules, durations, numbers and JSON values.
+
+pub mod format;
+pub mod json;
+pub mod nearest;
+pub mod rule;
+pub mod span;
