@@ -22,7 +22,7 @@ use crate::members::MAX_MEMBERS;
 /// The level of a cluster that never had another.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The highest level that this build knows.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 
 /// From which on owners are placed by marks.
 const MARKS_LEVEL: u32 = 2;
@@ -34,7 +34,7 @@ const RECHECK_LEVEL: u32 = 3;
 const FOUNDER_LEVEL: u32 = 3;
 
 /// What each level brings, in one sentence.
-pub const FEATURE_LEVELS: [(u32, &str); 3] = [
+pub const FEATURE_LEVELS: [(u32, &str); 4] = [
     (FIRST_FEATURE_LEVEL, "everything up to release 0.1"),
     (
         2,
@@ -45,6 +45,11 @@ pub const FEATURE_LEVELS: [(u32, &str); 3] = [
         3,
         "a scheduled change is judged by its author's token and its flag as they are when it is due; changing what a tripped \
          flag serves takes the role operate; the founder is noted as let in by nobody",
+    ),
+    (
+        4,
+        "users count once, for the arm of their first exposure; sticky assignment; automatic promotion; experiment \
+         summaries, usage counts and models; confirmation of clock jumps",
     ),
 ];
 
