@@ -36,10 +36,7 @@ fn one_seed_is_one_world_and_another_seed_another() {
 }
 
 #[test]
-#[cfg_attr(
-    debug_assertions,
-    ignore = "minutes of worlds without optimisation: cargo test --release -p simulation, or FEATUREOPS_SIM"
-)]
+#[ignore = "run by .ci/long"]
 fn a_few_seeds_hold_every_property() {
     let (output, text) = simulate(&["sweep", "--seeds", "0..8", "--few"]);
     assert!(output.status.success(), "{text}");
@@ -47,10 +44,7 @@ fn a_few_seeds_hold_every_property() {
 
 /// What is rare and matters, in a few seeds: a sweep that never meets a fold proves nothing about folds.
 #[test]
-#[cfg_attr(
-    debug_assertions,
-    ignore = "minutes of worlds without optimisation: cargo test --release -p simulation, or FEATUREOPS_SIM"
-)]
+#[ignore = "run by .ci/long"]
 fn a_few_seeds_meet_every_hard_moment_of_a_ledger() {
     let (output, text) = simulate(&["sweep", "--seeds", "16..24", "--nodes", "1", "--few"]);
     assert!(output.status.success(), "{text}");
@@ -63,10 +57,7 @@ fn a_few_seeds_meet_every_hard_moment_of_a_ledger() {
 
 /// Each is found by a checker that is for it: one that cannot fail proves nothing.
 #[test]
-#[cfg_attr(
-    debug_assertions,
-    ignore = "minutes of worlds without optimisation: cargo test --release -p simulation, or FEATUREOPS_SIM"
-)]
+#[ignore = "run by .ci/long"]
 fn every_planted_defect_is_found() {
     let (output, text) = simulate(&["plants", "--within", "200"]);
     assert!(output.status.success(), "{text}");

@@ -32,6 +32,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument(
         "--tokens", action="store_true", help="servers ask for tokens: commands, OFREP and the node's own API show one"
     )
+    parser.add_argument("--no-rust", action="store_true", help="do not build the Rust clients; for --install and examples")
     parser.add_argument("--list", action="store_true", help="show each run's scenarios and what it leaves out, and end")
     parser.add_argument("--install", action="store_true", help="install the clients and the suite, and end")
     parsed = parser.parse_args()
@@ -57,7 +58,7 @@ def main(options: argparse.Namespace) -> int:
         runs.show(testbed)
         return 0
     folder = installation.node()
-    rust = installation.rust()
+    rust = None if options.no_rust else installation.rust()
     if options.install:
         return 0
     binary = find_binary(options.binary, installation.ROOT)
@@ -66,8 +67,9 @@ def main(options: argparse.Namespace) -> int:
     languages = {
         "python": Python(),
         "node": Child("node", ["node", "runner.mjs"], folder),
-        "rust": Child("rust", [str(rust)], rust.parent),
     }
+    if rust:
+        languages["rust"] = Child("rust", [str(rust)], rust.parent)
     server.tokens = options.tokens
     what = options.what or ["suite", "parity", "examples", "large", "failover"]
     faults = 0

@@ -13,7 +13,7 @@ const LOCAL: &str = "DNS:localhost,IP:127.0.0.1";
 pub fn has_openssl() -> bool {
     let there = Command::new("openssl").arg("version").output().is_ok_and(|ended| ended.status.success());
     if !there {
-        println!("skipped: there is no openssl command to make certificates with");
+        featureops_testkit::skip("there is no openssl command to make certificates with");
     }
     there
 }

@@ -52,15 +52,16 @@ pub fn featureops() -> &'static Path {
             "debug" => "dev",
             other => other,
         };
+        // Selected as `cargo test --workspace` selects it; `cargo build` would compile dependencies with other features.
         cargo(&[
-            "build",
+            "test",
+            "--no-run",
             "--quiet",
             "--manifest-path",
             manifest.to_str().unwrap(),
-            "--package",
-            "featureops",
-            "--bin",
-            "featureops",
+            "--workspace",
+            "--test",
+            "released_paths",
             "--profile",
             profile,
             "--target-dir",

@@ -221,9 +221,9 @@ impl Network {
         match Self::make(hosts) {
             Ok(network) => Some(network),
             Err(why) => {
-                println!(
-                    "skipped: networks cannot be made here, which takes root, ip and TAP devices: {why}"
-                );
+                featureops_testkit::skip(format!(
+                    "networks cannot be made here, which takes root, ip and TAP devices: {why}"
+                ));
                 None
             }
         }

@@ -1,4 +1,4 @@
-//! Worlds that are known: seeds that failed once, whose digests are committed.
+//! Worlds that are known: seeds that failed once.
 
 use std::fs::OpenOptions;
 use std::io;

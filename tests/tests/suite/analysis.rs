@@ -1,7 +1,6 @@
 //! The analysis of files, as a person uses it: no server, real files, every way a file can be wrong.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use featureops_tests::binary;
@@ -39,11 +38,6 @@ impl Desk {
         assert_eq!(ended.status.code(), Some(2), "{arguments:?}: {said}");
         assert!(said.contains(word), "{arguments:?}: no '{word}' in {said}");
     }
-}
-
-fn data_sets() -> PathBuf {
-    std::env::var_os("TEST_DATA_SETS")
-        .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../shared/data"), PathBuf::from)
 }
 
 pub fn close(ours: &Value, theirs: f64, tolerance: f64) {
@@ -331,11 +325,7 @@ fn shares_sizes_and_durations() {
 
 #[test]
 fn golden_numbers_are_within_their_tolerance() {
-    let folder = data_sets().join("golden");
-    if !folder.is_dir() {
-        println!("skipped: no golden data at {}", folder.display());
-        return;
-    }
+    let Some(folder) = featureops_testkit::shared_data("golden") else { return };
     let desk = Desk::new();
     let all = desk.json(&["analyze", "--golden", folder.to_str().unwrap()]);
     assert_eq!(all["outside"], serde_json::json!([]));
@@ -353,11 +343,7 @@ fn golden_numbers_are_within_their_tolerance() {
 
 #[test]
 fn a_published_experiment() {
-    let file = data_sets().join("experiments/cookie_cats.csv");
-    if !file.is_file() {
-        println!("skipped: no {}", file.display());
-        return;
-    }
+    let Some(file) = featureops_testkit::shared_data("experiments/cookie_cats.csv") else { return };
     let desk = Desk::new();
     let file = file.to_str().unwrap();
     let arguments = [

@@ -14,6 +14,7 @@ use featureops_proto::v1::{
     ReportOutcomesRequest, Verdict,
 };
 use featureops_server::backup::file::{Draft, check};
+use featureops_testkit::count as tier;
 use featureops_tests::chance::Chance;
 use featureops_tests::client::Client;
 use featureops_tests::line::within;
@@ -240,7 +241,7 @@ async fn two_backups(site: &Site) -> (PathBuf, PathBuf) {
 
 #[test]
 fn what_is_not_exactly_a_backup_is_refused_by_name_and_nothing_is_written() {
-    let (flips, seed) = (count("FEATUREOPS_FLIPS", 40), count("FEATUREOPS_SEED", 1));
+    let (flips, seed) = (count("FEATUREOPS_FLIPS", tier(8, 40)), count("FEATUREOPS_SEED", 1));
     runtime().block_on(async {
         let site = Site::new();
         let (with, without) = two_backups(&site).await;
@@ -366,7 +367,7 @@ fn a_disk_without_room_leaves_no_half_file_and_no_folder_that_looks_whole() {
 
 #[test]
 fn a_restore_that_is_killed_is_begun_again_or_says_that_it_did_not_end() {
-    let (kills, seed) = (count("FEATUREOPS_RESTORE_KILLS", 12), count("FEATUREOPS_SEED", 1));
+    let (kills, seed) = (count("FEATUREOPS_RESTORE_KILLS", tier(3, 12)), count("FEATUREOPS_SEED", 1));
     runtime().block_on(async {
         let site = Site::new();
         let (with, _) = two_backups(&site).await;

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use featureops_proto::v1::{Exposure, ReportExposuresRequest};
+use featureops_testkit::count as tier;
 use featureops_tests::chance::Chance;
 use featureops_tests::load::{ARMS, ENVIRONMENT, EXPERIMENT, Known, Load, prepare};
 use featureops_tests::site::Site;
@@ -134,7 +135,7 @@ async fn try_one(site: &Site, original: &Path, flip: &Flip, known: &Known) -> Ou
 
 #[test]
 fn a_flipped_bit_is_refused_or_harmless() {
-    let (number, seed) = (count("FEATUREOPS_FLIPS", 200), count("FEATUREOPS_SEED", 1));
+    let (number, seed) = (count("FEATUREOPS_FLIPS", tier(12, 200)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_FLIPS={number} FEATUREOPS_SEED={seed}");
     runtime().block_on(async {
         let (original, known) = make().await;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use featureops_proto::v1::EvaluateRequest;
+use featureops_testkit::count as tier;
 use featureops_tests::chance::Chance;
 use featureops_tests::client::Client;
 use featureops_tests::load::{ENVIRONMENT, EXPERIMENT, Known, Load, prepare};
@@ -44,7 +45,7 @@ async fn all_settle(several: &Several, load: Load, watch: Watch) -> (Known, BTre
 
 #[test]
 fn a_leader_is_killed_held_and_ended_and_nothing_acknowledged_is_lost_or_doubled() {
-    let (rounds, seed) = (count("FEATUREOPS_ROUNDS", 6), count("FEATUREOPS_SEED", 1));
+    let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(3, 6)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_ROUNDS={rounds} FEATUREOPS_SEED={seed}");
     let mut chance = Chance::new(seed);
     runtime().block_on(async {
@@ -96,7 +97,7 @@ fn a_leader_is_killed_held_and_ended_and_nothing_acknowledged_is_lost_or_doubled
 
 #[test]
 fn a_leader_that_is_killed_and_back_at_once_leaves_one_log() {
-    let (rounds, seed) = (count("FEATUREOPS_ROUNDS", 12), count("FEATUREOPS_SEED", 1));
+    let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(2, 12)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_ROUNDS={rounds} FEATUREOPS_SEED={seed}");
     let mut chance = Chance::new(seed);
     runtime().block_on(async {

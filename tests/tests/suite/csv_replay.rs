@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Output;
 use std::time::Instant;
 
@@ -238,13 +238,8 @@ fn a_generated_file() {
 
 #[test]
 fn cookie_cats() {
-    let folder = std::env::var_os("TEST_DATA_SETS")
-        .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../shared/data"), PathBuf::from);
-    let file = folder.join("experiments/cookie_cats.csv");
-    let Ok(text) = std::fs::read_to_string(&file) else {
-        println!("skipped: no file at {}", file.display());
-        return;
-    };
+    let Some(file) = featureops_testkit::shared_data("experiments/cookie_cats.csv") else { return };
+    let text = std::fs::read_to_string(&file).unwrap();
     runtime().block_on(async {
         let site = Site::new();
         let node = site.start().await.unwrap_or_else(|ended| panic!("start: {ended}"));

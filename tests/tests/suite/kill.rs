@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use featureops_testkit::count as tier;
 use featureops_tests::chance::Chance;
 use featureops_tests::load::{Load, prepare};
 use featureops_tests::site::Site;
@@ -13,7 +14,7 @@ use featureops_tests::{check, count, runtime};
 
 #[test]
 fn acknowledged_once_means_there_once() {
-    let (kills, seed) = (count("FEATUREOPS_KILLS", 50), count("FEATUREOPS_SEED", 1));
+    let (kills, seed) = (count("FEATUREOPS_KILLS", tier(5, 50)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_KILLS={kills} FEATUREOPS_SEED={seed}");
     let mut chance = Chance::new(seed);
     runtime().block_on(async {

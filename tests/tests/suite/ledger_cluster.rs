@@ -13,6 +13,7 @@ use featureops_proto::v1::{
     ReplayDecisionRequest, ReportExposuresRequest, ReportFactsResponse, ReportOutcomesRequest,
     SetFlagRequest, SetMetricRequest, StartExperimentRequest, ValueType, decision, experiment, metric,
 };
+use featureops_testkit::count as tier;
 use featureops_tests::chance::Chance;
 use featureops_tests::client::{Client, answered, repeatable};
 use featureops_tests::load::{ARMS, ENVIRONMENT, EXPERIMENT, Load, prepare};
@@ -49,7 +50,7 @@ const BATCHES: u64 = 12;
 
 #[test]
 fn a_batch_whose_answer_was_lost_is_told_to_another_node_and_counts_once() {
-    let (rounds, seed) = (count("FEATUREOPS_ROUNDS", 6), count("FEATUREOPS_SEED", 1));
+    let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(2, 6)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_ROUNDS={rounds} FEATUREOPS_SEED={seed}");
     let mut chance = Chance::new(seed);
     runtime().block_on(async {
@@ -335,7 +336,7 @@ async fn owners_run(several: &Several, experiments: u64) -> BTreeMap<u64, u32> {
 
 #[test]
 fn owners_that_move_while_they_decide_decide_once_and_on_all_that_was_told() {
-    let (rounds, seed) = (count("FEATUREOPS_ROUNDS", 3), count("FEATUREOPS_SEED", 1));
+    let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(1, 3)), count("FEATUREOPS_SEED", 1));
     let mut chance = Chance::new(seed);
     runtime().block_on(async {
         let mut trio = Several::start(3).await;

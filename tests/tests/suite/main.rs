@@ -19,6 +19,7 @@ mod bit_flips;
 mod cluster;
 mod collector;
 mod command_line;
+mod compatibility;
 mod copied_folders;
 mod csv_replay;
 mod facts_client;

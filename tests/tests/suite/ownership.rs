@@ -13,6 +13,7 @@ use featureops_proto::v1::{
     ReportExposuresRequest, ReportOutcomesRequest, SetFlagRequest, SetMetricRequest, StartExperimentRequest,
     TailAuditRequest, ValueType, member::Mark, metric,
 };
+use featureops_testkit::count as tier;
 use featureops_tests::client::Client;
 use featureops_tests::line::{COMMAND_PATIENCE, within};
 use featureops_tests::load::ENVIRONMENT;
@@ -197,7 +198,7 @@ async fn experiment(client: &Client, number: u64) {
 
 #[test]
 fn owners_spread_over_five_nodes_and_leave_a_killed_one_and_a_killed_leader() {
-    let many = count("FEATUREOPS_EXPERIMENTS", 1_000);
+    let many = count("FEATUREOPS_EXPERIMENTS", tier(60, 1_000));
     runtime().block_on(async {
         let mut five = Nodes::start(5).await;
         experiments(&Client::new(five.site(1).port), many).await;

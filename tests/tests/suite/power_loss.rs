@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use featureops_testkit::count as tier;
 use featureops_tests::chance::Chance;
 use featureops_tests::load::{Load, prepare};
 use featureops_tests::mirror::Mirror;
@@ -20,7 +21,7 @@ fn site() -> (Site, Mirror) {
 
 #[test]
 fn acknowledged_survives_the_power() {
-    let (kills, seed) = (count("FEATUREOPS_POWER_LOSSES", 20), count("FEATUREOPS_SEED", 1));
+    let (kills, seed) = (count("FEATUREOPS_POWER_LOSSES", tier(4, 20)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_POWER_LOSSES={kills} FEATUREOPS_SEED={seed}");
     let mut chance = Chance::new(seed);
     runtime().block_on(async {

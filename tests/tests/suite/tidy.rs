@@ -64,7 +64,7 @@ fn dependencies_run_downward() {
             assert!(!listed.contains(*name), "{package} lists {name}");
         }
     };
-    let rooms = ["featureops", "featureops-actors", "featureops-cluster", "simulation"];
+    let rooms = ["featureops-server", "featureops-actors", "featureops-cluster", "simulation"];
     never("featureops-state", &rooms);
     never("featureops-evaluation", &rooms);
     never("featureops-decision", &rooms);
@@ -72,17 +72,27 @@ fn dependencies_run_downward() {
     never("featureops-decision", &["featureops-state", "featureops-evaluation"]);
     never(
         "featureops-cluster",
-        &["ractor", "featureops-actors", "featureops-decision", "featureops-evaluation", "featureops"],
+        &["ractor", "featureops-actors", "featureops-decision", "featureops-evaluation", "featureops-server"],
     );
     never(
         "featureops-actors",
-        &["statrs", "linfa", "sled", "tonic", "featureops-state", "featureops-cluster", "featureops"],
+        &["statrs", "linfa", "sled", "tonic", "featureops-state", "featureops-cluster", "featureops-server"],
     );
     never(
         "featureops-client",
-        &["featureops", "featureops-state", "featureops-cluster", "featureops-evaluation"],
+        &["featureops-server", "featureops-state", "featureops-cluster", "featureops-evaluation"],
     );
-    never("featureops", &["simulation", "statrs", "sled", "openraft"]);
+    never("featureops-server", &["simulation", "statrs", "sled", "openraft"]);
+    never("featureops-cli", &["simulation", "statrs", "sled", "openraft"]);
+}
+
+#[test]
+fn editing_the_command_line_rebuilds_neither_the_server_nor_the_simulator() {
+    for package in ["featureops-server", "simulation", "featureops-tests"] {
+        let all = resolved(package);
+        assert!(all.contains("featureops-api"), "{package}: the tree was not read");
+        assert!(!all.contains("featureops-cli"), "{package} depends on the command line");
+    }
 }
 
 fn tracked() -> Vec<PathBuf> {

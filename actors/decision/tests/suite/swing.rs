@@ -249,7 +249,10 @@ fn rates(world: World, runs: u64) -> (f64, f64, f64) {
 }
 
 fn runs() -> u64 {
-    std::env::var("FEATUREOPS_RUNS").ok().and_then(|text| text.parse().ok()).unwrap_or(400)
+    std::env::var("FEATUREOPS_RUNS")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(featureops_testkit::count(40, 400))
 }
 
 #[test]
@@ -298,13 +301,10 @@ fn harmless_arms_neither_trip_nor_win_after_the_fold() {
 }
 
 /// A quarter of a million units in two weeks: intervals are narrow enough to show what merged hours confound. Merging the
-/// shortest neighbours instead of the most alike lets more of it through. Long: only with FEATUREOPS_LONG.
+/// shortest neighbours instead of the most alike lets more of it through.
 #[test]
+#[ignore = "run by .ci/long"]
 fn many_units_show_what_merged_hours_hide() {
-    if !is_long() {
-        println!("skipped: FEATUREOPS_LONG is not set");
-        return;
-    }
     let world = World { units_per_step: 250, ..AA };
     let (trips, winners, missed) = rates(world, runs());
     assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);

@@ -428,7 +428,7 @@ fn conditions() -> Json {
 #[test]
 fn the_python_engine_serves_what_the_server_serves() {
     let Some(python) = std::env::var_os("FEATUREOPS_PYTHON") else {
-        println!("skipped: FEATUREOPS_PYTHON names no interpreter with openfeature-flagd-core");
+        featureops_testkit::skip("FEATUREOPS_PYTHON names no interpreter with openfeature-flagd-core");
         return;
     };
     let command = || {
@@ -447,7 +447,7 @@ fn the_python_engine_serves_what_the_server_serves() {
 #[test]
 fn the_node_engine_serves_what_the_server_serves() {
     let Ok(modules) = std::env::var("FEATUREOPS_NODE_MODULES") else {
-        println!("skipped: FEATUREOPS_NODE_MODULES names no folder with @openfeature/flagd-core");
+        featureops_testkit::skip("FEATUREOPS_NODE_MODULES names no folder with @openfeature/flagd-core");
         return;
     };
     let command = || {

@@ -324,8 +324,8 @@ fn testbed() -> Option<PathBuf> {
 #[test]
 fn the_public_suites_flags_come_out_as_they_went_in() {
     let Some(testbed) = testbed() else {
-        println!(
-            "skipped: no flagd-testbed; `cargo fetch` open-feature-flagd 0.3.0 or set FEATUREOPS_TESTBED"
+        featureops_testkit::skip(
+            "no flagd-testbed; `cargo fetch` open-feature-flagd 0.3.0 or set FEATUREOPS_TESTBED",
         );
         return;
     };

@@ -252,7 +252,7 @@ fn run(snapshot: &Snapshot, features: &[PathBuf], version: FractionalVersion) ->
 #[test]
 fn every_evaluation_scenario_passes_in_both_generations() {
     let Some(testbed) = testbed() else {
-        println!("skipped: no public suite; set FEATUREOPS_TESTBED to flagd-testbed");
+        featureops_testkit::skip("no public suite; set FEATUREOPS_TESTBED to flagd-testbed");
         return;
     };
     let mut evaluator: Vec<_> = std::fs::read_dir(testbed.join("evaluator/gherkin"))

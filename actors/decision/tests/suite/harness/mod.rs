@@ -1,26 +1,16 @@
 //! Inputs as the ledger would freeze them, and where golden numbers are found.
 
-use std::path::PathBuf;
-
 use featureops_proto::v1;
 
 /// A golden file as JSON; `None`, said aloud, when the data is not here.
 pub fn golden(name: &str) -> Option<serde_json::Value> {
-    let root = std::env::var_os("TEST_DATA_SETS").map_or_else(
-        || PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../shared/data"),
-        PathBuf::from,
-    );
-    let path = root.join("golden").join(name);
-    let Ok(text) = std::fs::read_to_string(&path) else {
-        println!("skipped: no golden data at {}", path.display());
-        return None;
-    };
+    let text = std::fs::read_to_string(featureops_testkit::shared_data(&format!("golden/{name}"))?).unwrap();
     Some(serde_json::from_str(&text).unwrap())
 }
 
 /// Whether more is to be run than there is time for in every change (`FEATUREOPS_LONG`).
 pub fn is_long() -> bool {
-    std::env::var_os("FEATUREOPS_LONG").is_some()
+    featureops_testkit::long()
 }
 
 /// So many runs, or five times as many.
