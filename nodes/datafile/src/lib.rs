@@ -6,6 +6,6 @@ pub mod numbers;
 pub mod progress;
 pub mod reader;
 pub mod reading;
-pub mod records;
+mod records;
 pub mod tally;
 pub mod units;

@@ -182,7 +182,8 @@ mod tests {
         let layout = Layout {
             arm: "arm".to_owned(),
             control: "a".to_owned(),
-            metrics: parse(&metrics.map(ToOwned::to_owned), &[], &[], &[]).unwrap(),
+            metrics: featureops_analysis::metrics::parse(&metrics.map(ToOwned::to_owned), &[], &[], &[])
+                .unwrap(),
             unit: Some("user".to_owned()),
             covariates: vec!["be\"fore".to_owned()],
             segments: vec!["country".to_owned()],

@@ -71,7 +71,6 @@ struct Placed {
 }
 
 /// As [`parse_named_rule`]; `default_id` names it unless the text does.
-#[cfg(test)]
 pub fn parse_rule(text: &str, default_id: &str) -> Result<v1::Rule, RuleError> {
     parse_named_rule(text)
         .map(|(id, rule)| v1::Rule { id: id.unwrap_or_else(|| default_id.to_owned()), ..rule })

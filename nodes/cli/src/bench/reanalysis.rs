@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::Plan;
 use super::report::{Bar, Figure};
-use crate::analyze::{AnalyzeArgs, Read, Report, read_file};
+use crate::analyze::{AnalyzeArgs, Layout, Read, Report, read_file};
 use crate::failure::Failure;
 use crate::session::progress;
 

@@ -99,6 +99,7 @@ pub fn server_config(
     client_roots: Option<RootCertStore>,
     protocols: &[&[u8]],
 ) -> Result<ServerConfig, String> {
+    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds without CMake")]
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
@@ -122,6 +123,7 @@ pub fn server_config(
 /// # Errors
 /// As [`server_config`].
 pub fn client_config(roots: RootCertStore, identity: Option<&Identity>) -> Result<ClientConfig, String> {
+    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds without CMake")]
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
