@@ -121,7 +121,11 @@ pub fn environment_of(parent: &str) -> Result<&str, NameError> {
     }
 }
 
-fn check_id(id: &str) -> Result<(), NameError> {
+/// Checks one segment of a resource name.
+///
+/// # Errors
+/// It is empty, too long, or has a character that is not allowed.
+pub fn check_id(id: &str) -> Result<(), NameError> {
     let ok = !id.is_empty()
         && id.len() <= MAX_ID_BYTES
         && id.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-' | b':'));

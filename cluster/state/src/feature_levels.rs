@@ -18,6 +18,7 @@ use featureops_proto::{ErrorCode, log};
 
 use crate::State;
 use crate::members::MAX_MEMBERS;
+use crate::store::STORE_LEVEL;
 
 /// The level of a cluster that never had another.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
@@ -53,12 +54,51 @@ pub const FEATURE_LEVELS: [(u32, &str); 4] = [
     ),
 ];
 
-/// The level from which on the log may hold a command: the one table. What is not named is of the first.
+/// The feature level that a command needs. There is no default, so a new command does not compile without one.
 const fn needed(kind: &C) -> u32 {
     match kind {
         C::NoteBackup(_) => 2,
         C::NoteLiveness(_) => MARKS_LEVEL,
-        _ => FIRST_FEATURE_LEVEL,
+        C::PutRecord(_) | C::DeleteRecord(_) | C::PutBlobChunk(_) | C::AddAggregates(_) => STORE_LEVEL,
+        C::Initialize(_)
+        | C::Tick(_)
+        | C::Ingest(_)
+        | C::SetFlag(_)
+        | C::ArchiveFlag(_)
+        | C::RevertFlag(_)
+        | C::SetMetric(_)
+        | C::CreateExperiment(_)
+        | C::StartExperiment(_)
+        | C::PauseExperiment(_)
+        | C::StopExperiment(_)
+        | C::SetAllocation(_)
+        | C::SubmitDecision(_)
+        | C::ResolveDecision(_)
+        | C::TripFlag(_)
+        | C::ResumeFlag(_)
+        | C::SetOversight(_)
+        | C::SetFlagAutonomy(_)
+        | C::AssignOwners(_)
+        | C::RotateReceiptKey(_)
+        | C::SetEnvironment(_)
+        | C::ImportFlags(_)
+        | C::SetSegment(_)
+        | C::DeleteSegment(_)
+        | C::UpdateSegmentUnits(_)
+        | C::SetLayer(_)
+        | C::DeleteLayer(_)
+        | C::SetHoldout(_)
+        | C::DeleteHoldout(_)
+        | C::SetLayerShare(_)
+        | C::CreateSchedule(_)
+        | C::CancelSchedule(_)
+        | C::ExecuteSchedule(_)
+        | C::SetBudgets(_)
+        | C::EraseUnit(_)
+        | C::CreateToken(_)
+        | C::RevokeToken(_)
+        | C::NoteMembers(_)
+        | C::RaiseLevel(_) => FIRST_FEATURE_LEVEL,
     }
 }
 
@@ -135,6 +175,14 @@ impl State {
     /// What stops this build at a command that leads beyond the levels it knows.
     pub(crate) fn beyond(&self, kind: &C) -> Option<String> {
         check_known(brought(kind), self.feature_level_max()).err()
+    }
+
+    /// Checks a command before it is proposed: members that run an older release could not decode it.
+    ///
+    /// # Errors
+    /// The cluster's feature level is too low for it.
+    pub fn check_feature_level_of(&self, command: &C) -> Result<(), Refusal> {
+        self.check_level(command, crate::apply::described(command).0)
     }
 
     /// Refuses what the cluster's level does not allow yet.

@@ -50,6 +50,7 @@ mod shares;
 mod snapshot;
 mod state;
 mod sticky;
+pub mod store;
 mod tokens;
 mod view;
 

@@ -2,6 +2,7 @@
 //! and a chunk that did not change need not be sent again.
 
 mod ledger_parts;
+mod store;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -141,6 +142,7 @@ impl State {
             }
         }
         self.ledger_parts(&mut sections);
+        self.store.write_sections(&mut sections);
         sections.sort_by(|a, b| a.name.cmp(&b.name));
         sections
     }
@@ -307,6 +309,7 @@ impl State {
         state.budgets = header.budgets;
         state.restore_clusters(sections)?;
         state.restore_ledger_parts(sections)?;
+        state.store = crate::store::Store::from_sections(sections)?;
         state.derive();
         Ok(state)
     }

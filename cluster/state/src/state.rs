@@ -130,6 +130,7 @@ pub struct State {
     pub(crate) occupants: Occupants,
     pub(crate) schedules: Schedules,
     pub(crate) tokens: Tokens,
+    pub(crate) store: crate::store::Store,
     /// As they were noted last.
     pub(crate) members: featureops_proto::log::MembersRecord,
     /// 0: the first.

@@ -226,6 +226,9 @@ impl Host {
     /// # Errors
     /// The fold refused, or there was no answer.
     pub async fn propose(&self, entry: &Entry) -> Result<(u64, Done), Status> {
+        if let Some(command) = &entry.command {
+            self.replica.check_feature_level(command).await?;
+        }
         let span = tracing::debug_span!("propose");
         let proposed = self.replica.propose(entry.encode_to_vec());
         let (position, reply) = match tracing::Instrument::instrument(proposed, span).await {

@@ -20,5 +20,6 @@ pub mod publish;
 pub mod refusal;
 pub mod replication;
 pub mod services;
+pub mod store;
 pub mod tasks;
 pub mod transport;

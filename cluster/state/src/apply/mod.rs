@@ -97,7 +97,7 @@ impl From<Done> for Outcome {
 }
 
 /// What took effect, as it now stands.
-fn done(name: &str, version: u64, etag: String) -> Done {
+pub fn done(name: &str, version: u64, etag: String) -> Done {
     Done { name: name.to_owned(), version, etag, took_effect: true, ..Done::default() }
 }
 
@@ -243,7 +243,9 @@ impl State {
             }
         };
         let is_mismatch = code == ErrorCode::EtagMismatch.as_str();
-        self.record(&ctx, action, resource, detail, code, effects);
+        if !self.is_unaudited(command) {
+            self.record(&ctx, action, resource, detail, code, effects);
+        }
         // Whoever read again comes with another etag under the same id: this is no answer to keep, either.
         if !is_mismatch {
             let kept = environment::kept_reply(&reply);
@@ -303,6 +305,10 @@ impl State {
             C::CancelSchedule(c) => self.cancel_schedule(ctx, c),
             C::ExecuteSchedule(c) => self.execute_schedule(ctx, c, effects),
             C::EraseUnit(c) => self.erase_unit(ctx, c, effects),
+            C::PutRecord(c) => self.put_record(ctx, c),
+            C::DeleteRecord(c) => self.delete_record(ctx, c),
+            C::PutBlobChunk(c) => self.put_blob_chunk(ctx, c),
+            C::AddAggregates(c) => self.add_aggregates(ctx, c),
             C::CreateToken(c) => self.create_token(ctx, c, effects),
             C::RevokeToken(c) => self.revoke_token(ctx, c, effects),
             C::NoteMembers(c) => self.note_members(ctx, c),
@@ -391,7 +397,7 @@ pub fn flag_name(key: &Key) -> String {
 }
 
 /// Verb and object, as the audit names them.
-fn described(kind: &entry::Command) -> (&'static str, String) {
+pub fn described(kind: &entry::Command) -> (&'static str, String) {
     use entry::Command as C;
     match kind {
         C::Initialize(c) => ("cluster.initialize", c.cluster.clone()),
@@ -445,6 +451,10 @@ fn described(kind: &entry::Command) -> (&'static str, String) {
         C::CancelSchedule(c) => ("schedule.cancel", c.name.clone()),
         C::ExecuteSchedule(c) => ("schedule.execute", c.name.clone()),
         C::EraseUnit(c) => ("unit.erase", c.parent.clone()),
+        C::PutRecord(c) => ("record.put", c.name.clone()),
+        C::DeleteRecord(c) => ("record.delete", c.name.clone()),
+        C::PutBlobChunk(c) => ("blob.put", c.digest.clone()),
+        C::AddAggregates(c) => ("aggregate.add", c.kind.clone()),
         C::CreateToken(c) => ("token.create", token::resource_of(c)),
         C::RevokeToken(c) => ("token.revoke", c.name.clone()),
         C::NoteMembers(_) => ("cluster.members", String::new()),

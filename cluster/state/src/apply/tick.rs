@@ -47,6 +47,7 @@ impl State {
         self.expire_waiting(now_ms);
         self.close_windows(now_ms);
         self.producers.sweep(now_ms);
+        self.expire_stored(before);
     }
 
     /// Log time has entered another minute: what lies before it is sealed in every series.

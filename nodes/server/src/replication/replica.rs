@@ -1,7 +1,7 @@
 //! The replica: this node's copy of the state and its way into the log. Alone proposes and reads.
 
 use featureops_cluster::{Health, Member, ProposeError};
-use featureops_proto::log::{Batch, BatchReply, Reply};
+use featureops_proto::log::{Batch, BatchReply, Reply, entry};
 use featureops_state::State;
 use tracing::Instrument as _;
 
@@ -33,6 +33,20 @@ impl Replica {
     /// There was no answer, or this node does not lead.
     pub async fn propose_here(&self, entry: Vec<u8>) -> Result<(u64, Reply), Failure> {
         self.0.propose_here(entry.into()).await.map_err(failure)
+    }
+
+    /// Keeps a command out of the log while members may run a release that cannot decode it.
+    ///
+    /// # Errors
+    /// The cluster's feature level is too low for the command.
+    pub async fn check_feature_level(&self, command: &entry::Command) -> Result<(), tonic::Status> {
+        let check = || self.read(|state| state.check_feature_level_of(command));
+        if check().is_ok() {
+            return Ok(());
+        }
+        // This replica may not have applied a recent raise yet.
+        self.current().await?;
+        check().map_err(|error| crate::refusal::refused(&error))
     }
 
     /// Refuses as a write would be refused now.

@@ -98,9 +98,19 @@ impl Page {
         entries: impl Iterator<Item = T>,
         key: impl Fn(&T) -> String,
     ) -> (Vec<T>, String) {
+        self.cut_by(entries, key, Message::encoded_len)
+    }
+
+    /// As [`Page::cut`], for entries whose encoded size is given by `size`.
+    pub fn cut_by<T>(
+        &self,
+        entries: impl Iterator<Item = T>,
+        key: impl Fn(&T) -> String,
+        size: impl Fn(&T) -> usize,
+    ) -> (Vec<T>, String) {
         let (mut shown, mut bytes) = (Vec::new(), 0_usize);
         for entry in entries {
-            bytes = bytes.saturating_add(entry.encoded_len());
+            bytes = bytes.saturating_add(size(&entry));
             if shown.len() >= self.size || (bytes > PAGE_BYTES_MAX && !shown.is_empty()) {
                 let token = shown.last().map(|last| self.token(&key(last))).unwrap_or_default();
                 return (shown, token);

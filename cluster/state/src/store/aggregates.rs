@@ -1,0 +1,214 @@
+//! Aggregates: numbers merged per series and period, with bounded cardinality and retention.
+//!
+//! Storage is by period, so a write after a snapshot copies only the current period and expiry drops whole periods.
+//! Values are finite doubles added in log order, which gives the same bits on every replica. Counts are exact up to 2^53.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
+
+use featureops_proto::ErrorCode;
+use featureops_proto::log::{AddAggregates, AggregatePoint, BatchReply, Done, Refusal};
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Store;
+use super::kinds::AGGREGATES;
+use crate::State;
+use crate::apply::{Context, Outcome, done, refuse};
+use crate::producers::Admission;
+
+/// Maximum number of points in one command.
+pub const MAX_BATCH_POINTS: usize = 2_048;
+/// Maximum size of all labels of one series.
+pub const MAX_LABEL_BYTES: usize = 1_024;
+const MAX_LABELS: usize = 32;
+/// How far ahead of log time a point may be.
+const MAX_EARLY_MS: i64 = 300_000;
+
+/// How two values of a column are combined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Merge {
+    Sum,
+    Min,
+    Max,
+}
+
+/// A family of series. Register it in `store/kinds.rs`.
+#[derive(Debug)]
+pub struct AggregateKind {
+    pub name: &'static str,
+    /// The feature level from which it can be written.
+    pub level: u32,
+    pub columns: &'static [Merge],
+    /// Length of a period. Periods are aligned to the Unix epoch.
+    pub period_ms: i64,
+    /// Number of periods kept, including the current one.
+    pub periods: i64,
+    /// Maximum series in one period. Points of further series are dropped and counted.
+    pub max_series: usize,
+    /// Maximum points over all periods. Beyond it the oldest period is dropped early.
+    pub max_points: usize,
+}
+
+impl AggregateKind {
+    /// The start of the period that contains a time.
+    #[must_use]
+    pub const fn period_of(&self, time_ms: i64) -> i64 {
+        time_ms.saturating_sub(time_ms.rem_euclid(self.period_ms))
+    }
+
+    /// Whether the labels are within their limits and there is one finite value per column.
+    #[must_use]
+    pub fn accepts(&self, labels: &[String], values: &[f64]) -> bool {
+        labels.len() <= MAX_LABELS
+            && labels.iter().map(String::len).sum::<usize>() <= MAX_LABEL_BYTES
+            && values.len() == self.columns.len()
+            && values.iter().all(|value| value.is_finite())
+    }
+
+    /// Merges `values` into `totals`. Sums saturate.
+    pub fn merge(&self, totals: &mut [f64], values: &[f64]) {
+        for ((total, &value), column) in totals.iter_mut().zip(values).zip(self.columns) {
+            // `f64::min` and `f64::max` may return either of 0.0 and -0.0, depending on the platform.
+            *total = match column {
+                Merge::Sum => (*total + value).clamp(f64::MIN, f64::MAX),
+                Merge::Min if value < *total => value,
+                Merge::Max if value > *total => value,
+                Merge::Min | Merge::Max => *total,
+            };
+        }
+    }
+
+    const fn oldest_period(&self, now_ms: i64) -> i64 {
+        self.period_of(now_ms).saturating_sub((self.periods - 1) * self.period_ms)
+    }
+}
+
+/// The values of one series in one period.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Point<'a> {
+    pub labels: &'a [String],
+    /// Start of the period.
+    pub start_ms: i64,
+    pub values: &'a [f64],
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Period {
+    pub series: BTreeMap<Arc<[String]>, Box<[f64]>>,
+    pub dropped: u64,
+}
+
+impl Store {
+    pub fn period_mut(&mut self, kind: &AggregateKind, start_ms: i64) -> &mut Period {
+        Arc::make_mut(self.aggregates.entry(kind.name).or_default().entry(start_ms).or_default())
+    }
+
+    pub fn add_point(&mut self, kind: &AggregateKind, start_ms: i64, point: &AggregatePoint) {
+        let labels = point.labels.as_slice();
+        let period = self.period_mut(kind, start_ms);
+        if let Some(totals) = period.series.get_mut(labels) {
+            kind.merge(totals, &point.values);
+        } else if period.series.len() >= kind.max_series {
+            period.dropped = period.dropped.saturating_add(1);
+        } else {
+            let labels = self.previous_labels(kind, start_ms, labels).unwrap_or_else(|| labels.into());
+            self.period_mut(kind, start_ms).series.insert(labels, point.values.as_slice().into());
+        }
+    }
+
+    /// Consecutive periods of a series share one copy of its labels.
+    fn previous_labels(
+        &self,
+        kind: &AggregateKind,
+        start_ms: i64,
+        labels: &[String],
+    ) -> Option<Arc<[String]>> {
+        let (_, previous) = self.aggregates.get(kind.name)?.range(..start_ms).next_back()?;
+        previous.series.get_key_value(labels).map(|(labels, _)| Arc::clone(labels))
+    }
+
+    fn limit_points(&mut self, kind: &AggregateKind) {
+        let Some(periods) = self.aggregates.get_mut(kind.name) else { return };
+        let mut points: usize = periods.values().map(|period| period.series.len()).sum();
+        while points > kind.max_points
+            && let Some((_, oldest)) = periods.pop_first()
+        {
+            points -= oldest.series.len();
+        }
+    }
+
+    pub(super) fn expire_aggregates(&mut self, now_ms: i64) {
+        for kind in AGGREGATES {
+            if let Some(periods) = self.aggregates.get_mut(kind.name) {
+                while periods
+                    .first_key_value()
+                    .is_some_and(|(start_ms, _)| *start_ms < kind.oldest_period(now_ms))
+                {
+                    periods.pop_first();
+                }
+            }
+        }
+    }
+}
+
+impl State {
+    /// The points whose labels start with `prefix`, from the period containing `since_ms` on, by period and then labels.
+    #[must_use]
+    pub fn aggregates(&self, kind: &AggregateKind, prefix: &[&str], since_ms: i64) -> Vec<Point<'_>> {
+        let Some(periods) = self.store.aggregates.get(kind.name) else { return Vec::new() };
+        let prefix: Vec<String> = prefix.iter().map(|&label| label.to_owned()).collect();
+        let mut points = Vec::new();
+        for (&start_ms, period) in periods.range(kind.period_of(since_ms)..) {
+            let series = period.series.range::<[String], _>((Included(prefix.as_slice()), Unbounded));
+            let matching = series.take_while(|(labels, _)| labels.starts_with(&prefix));
+            points.extend(matching.map(|(labels, values)| Point { labels, start_ms, values }));
+        }
+        points
+    }
+
+    /// The start of every stored period, oldest first, with the number of points it dropped at `max_series`.
+    /// Before the first period, and in one that dropped points, a missing series does not mean zero.
+    #[must_use]
+    pub fn aggregate_periods(&self, kind: &AggregateKind) -> Vec<(i64, u64)> {
+        let periods = self.store.aggregates.get(kind.name).into_iter().flatten();
+        periods.map(|(start_ms, period)| (*start_ms, period.dropped)).collect()
+    }
+
+    pub(crate) fn add_aggregates(
+        &mut self,
+        ctx: &Context,
+        batch: &AddAggregates,
+    ) -> Result<Outcome, Refusal> {
+        let level = self.feature_level();
+        let Some(kind) = AGGREGATES.iter().find(|kind| kind.name == batch.kind && kind.level <= level) else {
+            let message =
+                format!("feature level {level} has no such aggregate; see 'featureops upgrade plan'");
+            return refuse(ErrorCode::FeatureLevelTooLow, "kind", &batch.kind, message);
+        };
+        if batch.points.len() > MAX_BATCH_POINTS
+            || !batch.points.iter().all(|point| kind.accepts(&point.labels, &point.values))
+        {
+            let message = format!(
+                "send at most {MAX_BATCH_POINTS} points, each with {} finite values and at most {MAX_LABELS} labels of \
+                 {MAX_LABEL_BYTES} bytes in total",
+                kind.columns.len()
+            );
+            return refuse(ErrorCode::InvalidArgument, "points", batch.points.len(), message);
+        }
+        let hash = xxh3_64(&batch.encode_to_vec());
+        match self.producers.admit(&batch.producer, batch.sequence, hash) {
+            Admission::New => {}
+            Admission::Answered(_) => return Ok(Done::default().into()),
+            Admission::Refused(refusal) => return Err(refusal),
+        }
+        self.producers.remember(&batch.producer, batch.sequence, hash, &BatchReply::default(), ctx.now_ms);
+        let retained = kind.oldest_period(ctx.now_ms)..=ctx.now_ms.saturating_add(MAX_EARLY_MS);
+        for point in batch.points.iter().filter(|point| retained.contains(&point.time_ms)) {
+            self.store.add_point(kind, kind.period_of(point.time_ms), point);
+        }
+        self.store.limit_points(kind);
+        Ok(done(kind.name, 0, String::new()).into())
+    }
+}

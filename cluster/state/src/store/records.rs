@@ -1,0 +1,207 @@
+//! Records: one table per collection. Values stay encoded, so replicas hold the same bytes whatever fields they know.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use featureops_proto::ErrorCode;
+use featureops_proto::log::{DeleteRecord, PutRecord, Refusal, StoredRecord};
+
+use super::Store;
+use super::kinds::RECORDS;
+use super::resource::{ABSENT, Change, RecordKind, Resource, Stored, WhenFull, split_name};
+use crate::State;
+use crate::apply::{Context, Outcome, done, refuse};
+use crate::flags::{above, check_etag};
+use crate::state::{Key, key};
+
+/// Records of one collection that one tick may expire.
+const EXPIRED_PER_TICK: usize = 1_024;
+
+#[derive(Debug, Clone, Default)]
+pub struct Table {
+    by_key: BTreeMap<Key, Arc<StoredRecord>>,
+    /// An entry writes one record, so positions are unique.
+    by_position: BTreeMap<u64, Arc<StoredRecord>>,
+}
+
+impl Table {
+    /// Least recently written first.
+    pub fn oldest_first(&self) -> impl Iterator<Item = &StoredRecord> {
+        self.by_position.values().map(AsRef::as_ref)
+    }
+
+    pub fn insert(&mut self, record: StoredRecord) {
+        let (id, record) = (key(&record.environment, &record.id), Arc::new(record));
+        self.remove(&id);
+        self.by_position.insert(record.position, Arc::clone(&record));
+        self.by_key.insert(id, record);
+    }
+
+    fn remove(&mut self, id: &Key) {
+        if let Some(record) = self.by_key.remove(id) {
+            self.by_position.remove(&record.position);
+        }
+    }
+
+    fn remove_oldest(&mut self) {
+        if let Some((_, record)) = self.by_position.pop_first() {
+            self.by_key.remove(&key(&record.environment, &record.id));
+        }
+    }
+}
+
+impl Store {
+    pub fn table_mut(&mut self, collection: &'static str) -> &mut Table {
+        Arc::make_mut(self.tables.entry(collection).or_default())
+    }
+
+    pub fn get(&self, collection: &str, id: &Key) -> Option<&StoredRecord> {
+        self.tables.get(collection)?.by_key.get(id).map(AsRef::as_ref)
+    }
+
+    fn count(&self, collection: &str) -> usize {
+        self.tables.get(collection).map_or(0, |table| table.by_key.len())
+    }
+
+    pub(super) fn expire_records(&mut self, now_ms: i64) {
+        for kind in RECORDS {
+            let (Some(retention_ms), Some(table)) = (kind.retention_ms, self.tables.get_mut(kind.collection))
+            else {
+                continue;
+            };
+            let is_expired = |record: &&StoredRecord| record.update_ms.saturating_add(retention_ms) <= now_ms;
+            let expired = table.oldest_first().take(EXPIRED_PER_TICK).take_while(is_expired).count();
+            for _ in 0..expired {
+                Arc::make_mut(table).remove_oldest();
+            }
+        }
+    }
+}
+
+impl State {
+    /// One record.
+    #[must_use]
+    pub fn stored<R: Resource>(&self, environment: &str, id: &str) -> Option<Stored<R>> {
+        decode(self.store.get(R::COLLECTION, &key(environment, id))?)
+    }
+
+    /// The records of an environment whose id sorts after `after`, by id. Each is decoded when it is reached.
+    pub fn stored_in<'a, R: Resource>(
+        &'a self,
+        environment: &'a str,
+        after: &'a str,
+    ) -> impl Iterator<Item = Stored<R>> {
+        let table = self.store.tables.get(R::COLLECTION).into_iter();
+        table
+            .flat_map(move |table| above(&table.by_key, environment, after))
+            .filter_map(|record| decode(record))
+    }
+
+    /// The records of all environments, least recently written first.
+    pub fn all_stored<R: Resource>(&self) -> impl Iterator<Item = Stored<R>> {
+        let table = self.store.tables.get(R::COLLECTION).into_iter();
+        table.flat_map(|table| table.oldest_first()).filter_map(decode)
+    }
+
+    /// The number of records in a collection.
+    #[must_use]
+    pub fn stored_count<R: Resource>(&self) -> usize {
+        self.store.count(R::COLLECTION)
+    }
+
+    /// A collection of a later level gets the same answer as an unknown one, because older replicas cannot tell them apart.
+    pub(super) fn locate_record(&self, name: &str) -> Result<(&'static RecordKind, Key), Refusal> {
+        let (environment, collection, id) = split_name(name)?;
+        let level = self.feature_level();
+        let Some(kind) = RECORDS.iter().find(|kind| kind.collection == collection && kind.level <= level)
+        else {
+            let message = format!("feature level {level} has no {collection}; see 'featureops upgrade plan'");
+            return refuse(ErrorCode::FeatureLevelTooLow, "name", name, message);
+        };
+        Ok((kind, key(environment, id)))
+    }
+
+    pub(crate) fn put_record(&mut self, ctx: &Context, put: &PutRecord) -> Result<Outcome, Refusal> {
+        let (kind, id) = self.locate_record(&put.name)?;
+        if put.value.len() > kind.max_bytes {
+            let message = format!("has {} bytes; the limit is {}", put.value.len(), kind.max_bytes);
+            return refuse(ErrorCode::InvalidArgument, "name", &put.name, message);
+        }
+        let blobs = self.check_record(ctx, kind, &id, &put.etag, Some(&put.value))?;
+        if let Some(missing) = blobs.iter().find(|digest| self.blob(digest).is_none()) {
+            return refuse(ErrorCode::NotFound, "blob", missing, "upload the blob before the record");
+        }
+        let old = self.store.get(kind.collection, &id);
+        let is_full = old.is_none() && self.store.count(kind.collection) >= kind.max_records;
+        if is_full && kind.when_full == WhenFull::Reject {
+            let message = format!("the limit of {} {} is reached", kind.max_records, kind.collection);
+            return refuse(ErrorCode::LimitReached, "name", &put.name, message);
+        }
+        let record = StoredRecord {
+            environment: id.0,
+            id: id.1,
+            value: put.value.clone(),
+            version: old.map_or(1, |old| old.version.saturating_add(1)),
+            position: ctx.position,
+            create_ms: old.map_or(ctx.now_ms, |old| old.create_ms),
+            update_ms: ctx.now_ms,
+            blobs,
+        };
+        let done = done(&put.name, record.version, etag(&record));
+        let table = self.store.table_mut(kind.collection);
+        if is_full {
+            table.remove_oldest();
+        }
+        table.insert(record);
+        Ok(Outcome { detail: format!("version {}", done.version), done, touched: Vec::new() })
+    }
+
+    pub(crate) fn delete_record(&mut self, ctx: &Context, delete: &DeleteRecord) -> Result<Outcome, Refusal> {
+        let (kind, id) = self.locate_record(&delete.name)?;
+        if self.store.get(kind.collection, &id).is_none() {
+            return refuse(ErrorCode::NotFound, "name", &delete.name, "does not exist");
+        }
+        self.check_record(ctx, kind, &id, &delete.etag, None)?;
+        self.store.table_mut(kind.collection).remove(&id);
+        Ok(done(&delete.name, 0, ABSENT.to_owned()).into())
+    }
+
+    fn check_record(
+        &self,
+        ctx: &Context,
+        kind: &RecordKind,
+        id: &Key,
+        expected_etag: &str,
+        new: Option<&[u8]>,
+    ) -> Result<Vec<String>, Refusal> {
+        let old = self.store.get(kind.collection, id);
+        check_etag(expected_etag, &old.map_or_else(|| ABSENT.to_owned(), etag))?;
+        let old = old.map(|old| old.value.as_slice());
+        (kind.check)(&Change {
+            state: self,
+            principal: &ctx.principal,
+            environment: &id.0,
+            id: &id.1,
+            old,
+            new,
+        })
+    }
+}
+
+/// Derived from the position, so a record that is deleted and created again never repeats an etag.
+fn etag(record: &StoredRecord) -> String {
+    format!("r{}", record.position)
+}
+
+/// Values are checked when they are written or restored, so this does not fail for the collection's own type.
+fn decode<R: Resource>(record: &StoredRecord) -> Option<Stored<R>> {
+    Some(Stored {
+        environment: record.environment.clone(),
+        id: record.id.clone(),
+        value: R::decode(record.value.as_slice()).ok()?,
+        version: record.version,
+        etag: etag(record),
+        create_ms: record.create_ms,
+        update_ms: record.update_ms,
+    })
+}

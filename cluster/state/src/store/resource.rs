@@ -1,0 +1,181 @@
+//! What a kind of record declares, and the names and commands derived from that.
+
+use featureops_proto::log::entry::Command;
+use featureops_proto::log::{DeleteRecord, PutRecord, Refusal};
+use featureops_proto::v1::Principal;
+use featureops_proto::{ErrorCode, check_id};
+use prost::Message;
+
+use crate::State;
+use crate::apply::refuse;
+
+/// The environment of cluster-wide records.
+pub const CLUSTER: &str = "";
+/// The etag of a record that does not exist. A write with it only creates.
+pub const ABSENT: &str = "r0";
+
+/// A protobuf message that is stored as a record. Register it in `store/kinds.rs`.
+pub trait Resource: Message + Default {
+    /// The collection in `environments/{environment}/{collection}/{id}`.
+    const COLLECTION: &'static str;
+    /// The feature level from which it can be written.
+    const LEVEL: u32;
+    /// Maximum number of records over all environments.
+    const MAX_RECORDS: usize;
+    /// Maximum encoded size of one record.
+    const MAX_BYTES: usize;
+    /// What happens to a new record at `MAX_RECORDS`.
+    const WHEN_FULL: WhenFull = WhenFull::Reject;
+    /// How long a record is kept after its last write. `None` keeps it until it is deleted.
+    const RETENTION_MS: Option<i64> = None;
+    /// Whether the nodes' own writes are audited. Writes by people and agents always are.
+    const AUDIT_SYSTEM_WRITES: bool = false;
+
+    /// Checks a write or a deletion. Runs on every replica, so it must be deterministic.
+    ///
+    /// # Errors
+    /// The change is not allowed.
+    fn validate(_change: &Change<'_, Self>) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    /// Digests of the blobs that this record keeps alive. They must be uploaded first.
+    fn blobs(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
+
+/// What a full collection does with a new record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WhenFull {
+    /// Rejects it with `LIMIT_REACHED`.
+    Reject,
+    /// Drops the least recently written record.
+    DropOldest,
+}
+
+/// A proposed write or deletion.
+pub struct Change<'a, R: ?Sized> {
+    /// The state before the change.
+    pub state: &'a State,
+    pub principal: &'a Principal,
+    pub environment: &'a str,
+    pub id: &'a str,
+    /// `None` on creation.
+    pub old: Option<&'a R>,
+    /// `None` on deletion.
+    pub new: Option<&'a R>,
+}
+
+/// A record with its metadata.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Stored<R> {
+    pub environment: String,
+    pub id: String,
+    pub value: R,
+    /// Number of writes since its creation.
+    pub version: u64,
+    pub etag: String,
+    pub create_ms: i64,
+    pub update_ms: i64,
+}
+
+/// Validates an encoded change and returns the blobs that the new value refers to.
+type Check = fn(&Change<'_, [u8]>) -> Result<Vec<String>, Refusal>;
+
+/// A [`Resource`] without its type.
+pub struct RecordKind {
+    pub collection: &'static str,
+    pub level: u32,
+    pub max_records: usize,
+    pub max_bytes: usize,
+    pub when_full: WhenFull,
+    pub retention_ms: Option<i64>,
+    pub audit_system_writes: bool,
+    pub check: Check,
+    pub decodes: fn(&[u8]) -> bool,
+}
+
+impl RecordKind {
+    pub const fn of<R: Resource>() -> Self {
+        Self {
+            collection: R::COLLECTION,
+            level: R::LEVEL,
+            max_records: R::MAX_RECORDS,
+            max_bytes: R::MAX_BYTES,
+            when_full: R::WHEN_FULL,
+            retention_ms: R::RETENTION_MS,
+            audit_system_writes: R::AUDIT_SYSTEM_WRITES,
+            check: check::<R>,
+            decodes: |bytes| R::decode(bytes).is_ok(),
+        }
+    }
+}
+
+fn check<R: Resource>(change: &Change<'_, [u8]>) -> Result<Vec<String>, Refusal> {
+    let Change { state, principal, environment, id, old, new } = *change;
+    let (Ok(old), Ok(new)) = (old.map(R::decode).transpose(), new.map(R::decode).transpose()) else {
+        return refuse(
+            ErrorCode::InvalidArgument,
+            "value",
+            "",
+            format!("is not a record of {}", R::COLLECTION),
+        );
+    };
+    R::validate(&Change { state, principal, environment, id, old: old.as_ref(), new: new.as_ref() })?;
+    Ok(new.as_ref().map(R::blobs).unwrap_or_default())
+}
+
+/// The resource name of a record.
+#[must_use]
+pub fn record_name<R: Resource>(environment: &str, id: &str) -> String {
+    match environment {
+        CLUSTER => format!("{}/{id}", R::COLLECTION),
+        _ => format!("environments/{environment}/{}/{id}", R::COLLECTION),
+    }
+}
+
+/// The environment and id in a record's name.
+///
+/// # Errors
+/// The name is malformed or belongs to another collection.
+pub fn parse_record_name<R: Resource>(name: &str) -> Result<(&str, &str), Refusal> {
+    match split_name(name)? {
+        (environment, collection, id) if collection == R::COLLECTION => Ok((environment, id)),
+        _ => refuse(
+            ErrorCode::InvalidArgument,
+            "name",
+            name,
+            format!("the collection must be {}", R::COLLECTION),
+        ),
+    }
+}
+
+/// Environment, collection and id.
+pub(super) fn split_name(name: &str) -> Result<(&str, &str, &str), Refusal> {
+    let parts: Vec<&str> = name.splitn(5, '/').collect();
+    for part in &parts {
+        check_id(part).map_err(|error| Refusal::new(ErrorCode::InvalidArgument, "name", name, error))?;
+    }
+    match *parts.as_slice() {
+        ["environments", environment, collection, id] => Ok((environment, collection, id)),
+        [collection, id] => Ok((CLUSTER, collection, id)),
+        _ => {
+            let message = "must have the form environments/{environment}/{collection}/{id}";
+            refuse(ErrorCode::InvalidArgument, "name", name, message)
+        }
+    }
+}
+
+/// The command that creates or replaces a record. An empty etag skips the concurrency check.
+#[must_use]
+pub fn put_record<R: Resource>(environment: &str, id: &str, value: &R, etag: &str) -> Command {
+    let name = record_name::<R>(environment, id);
+    Command::PutRecord(PutRecord { name, value: value.encode_to_vec(), etag: etag.to_owned() })
+}
+
+/// The command that deletes a record.
+#[must_use]
+pub fn delete_record<R: Resource>(environment: &str, id: &str, etag: &str) -> Command {
+    Command::DeleteRecord(DeleteRecord { name: record_name::<R>(environment, id), etag: etag.to_owned() })
+}
