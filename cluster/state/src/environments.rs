@@ -101,8 +101,7 @@ impl State {
 
     /// An experiment by which traffic is bucketed in the environment now, or will be again when a person resumes it.
     pub(crate) fn bucketing_experiment(&self, environment: &str) -> Option<&str> {
-        self.experiments
-            .values()
+        self.unarchived_experiments()
             .find(|record| {
                 record.environment == environment
                     && matches!(record.state(), Phase::Running | Phase::Paused | Phase::Tripped)

@@ -73,8 +73,7 @@ impl State {
     /// Experiments whose owner may decide, by number.
     #[must_use]
     pub fn running_experiments(&self) -> Vec<Owned> {
-        self.experiments
-            .values()
+        self.unarchived_experiments()
             .filter(|record| record.state() == Phase::Running)
             .map(|record| {
                 let (node, epoch) = record.owner.as_ref().map_or((0, 0), |owner| (owner.node, owner.epoch));

@@ -1,38 +1,34 @@
 //! The state at rest: named sections, each the same bytes on every replica, so that a digest over them compares states
 //! and a chunk that did not change need not be sent again.
 
+mod ledger;
 mod ledger_parts;
+mod shards;
 mod store;
 mod stream;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use featureops_proto::log::{
-    ClustersRecord, EnvironmentRecord, ExperimentRecord, FlagHistoryRecord, FlagRecord, FrozenRecord,
-    HeaderRecord, HeldRecord, HoldoutRecord, LayerRecord, LedgerRecord, LivenessRecord, MarkRecord,
-    MembersRecord, MetricRecord, OversightRecord, ProducerRecord, RequestRecord, ScheduleRecord,
-    SegmentRecord, SegmentUnitsRecord, ShardRecord, SideRecord, TokenRecord,
+    EnvironmentRecord, ExperimentRecord, FlagHistoryRecord, FlagRecord, HeaderRecord, HeldRecord,
+    HoldoutRecord, LayerRecord, LivenessRecord, MembersRecord, MetricRecord, OversightRecord, ProducerRecord,
+    RequestRecord, ScheduleRecord, SegmentRecord, SegmentUnitsRecord, TokenRecord,
 };
 use featureops_proto::v1::{self, AuditRecord, Decision, FlagVersionRecord};
 use featureops_proto::{Collection, Name};
 use prost::Message;
-use prost::encoding::{decode_varint, encode_varint};
 
 use crate::State;
 use crate::audit::Audit;
 use crate::clock::LogClock;
-use crate::experiments::shape_of;
 use crate::feature_levels::{FEATURE_LEVEL, FIRST_FEATURE_LEVEL, check_known};
-use crate::ledger::{
-    Cell, Clusters, Held, LEAST_KEPT, Ledger, Marks, PACKED_FROM, Row, Rows, SHARDS, Shape, Shard, Side,
-    Strata, Stratum, pack, unpack,
-};
+use crate::ledger::Held;
 use crate::prerequisites::links;
 use crate::segments::{Units, hashes_of, links_of_flag};
-use crate::state::{Frozen, Key, key};
-use crate::view::kept_parts;
+use crate::state::{Key, key};
+use ledger::clusters_record;
 
 pub use stream::{SectionDigest, SectionStream};
 
@@ -177,32 +173,6 @@ impl State {
         }
     }
 
-    fn ledger_record(&self, number: u32, ledger: &Ledger) -> LedgerRecord {
-        LedgerRecord {
-            experiment: number,
-            base_minute: ledger.base_minute,
-            rows: ledger.rows,
-            crossed: ledger.crossed,
-            marked: ledger.marks.all().to_vec(),
-            fresh_marks: ledger
-                .marks
-                .fresh()
-                .into_iter()
-                .map(|(since_ms, unit, arm)| MarkRecord { unit, since_ms, arm: u32::from(arm) })
-                .collect(),
-            lost: ledger.lost,
-            verdicts: ledger.verdicts.clone(),
-            strata: ledger.strata.messages(0, None),
-            dirty: ledger.dirty,
-            released: ledger.released,
-            frozen: self.frozen.get(&number).into_iter().flatten().map(frozen_record).collect(),
-            folded: ledger.clusters.folded(),
-            kept_parts: kept_parts(ledger.kept),
-            thinned: ledger.thinned,
-            covariates_missing: ledger.missing.clone(),
-        }
-    }
-
     /// Restores a state.
     ///
     /// # Errors
@@ -341,116 +311,11 @@ impl State {
         }
     }
 
-    /// A ledger's header sorts before its shards.
-    fn restore_ledger(&mut self, section: &Section) -> Result<(), SnapshotError> {
-        if section.name.matches('/').count() == 1 {
-            for record in records::<LedgerRecord>(section)? {
-                let number = record.experiment;
-                let Some(experiment) = self.experiments.get(&number) else {
-                    return Err(error(&section.name, "no such experiment"));
-                };
-                let strata = record.frozen.iter().flat_map(|frozen| &frozen.strata).chain(&record.strata);
-                if !strata.into_iter().all(|stratum| in_range(record.base_minute, stratum)) {
-                    return Err(error(&section.name, "a stratum ends beyond all time"));
-                }
-                let shape = shape_of(experiment);
-                let kept = kept_of(record.kept_parts)
-                    .ok_or_else(|| error(&section.name, "kept parts are 16, 32, 64, 128, or all"))?;
-                let frozen = record.frozen.iter().map(|f| frozen_of(f, &shape)).collect::<Option<_>>();
-                let frozen: VecDeque<Frozen> =
-                    frozen.ok_or_else(|| error(&section.name, "a freeze's kept parts are out of range"))?;
-                if !frozen.is_empty() {
-                    self.frozen.insert(number, frozen);
-                }
-                let mut ledger = Ledger::new(record.base_minute, shape.clone());
-                if !record.released {
-                    self.begin_parts(experiment, &mut ledger);
-                }
-                ledger.rows = record.rows;
-                ledger.crossed = record.crossed;
-                let fresh = record.fresh_marks.iter().map(|m| (m.since_ms, m.unit, m.arm as u8));
-                ledger.marks = Marks::restore(record.marked, fresh);
-                ledger.lost = record.lost;
-                ledger.verdicts = record.verdicts;
-                ledger.dirty = record.dirty;
-                ledger.released = record.released;
-                ledger.kept = kept;
-                ledger.thinned = record.thinned;
-                if record.covariates_missing.len() != shape.covariates {
-                    return Err(error(&section.name, "counts other covariates than its experiment"));
-                }
-                ledger.missing = record.covariates_missing;
-                ledger.strata = Arc::new(strata_of(&record.strata, &shape, record.folded));
-                ledger.clusters = Arc::new(Clusters::of_strata(&shape, 0, record.folded));
-                if !ledger.released {
-                    self.rows = self
-                        .rows
-                        .checked_add(ledger.rows)
-                        .ok_or_else(|| error(&section.name, "more rows than can be"))?;
-                }
-                self.ledgers.insert(number, ledger);
-            }
-            return Ok(());
-        }
-        for record in records::<ShardRecord>(section)? {
-            let shard = self
-                .ledgers
-                .get_mut(&record.experiment)
-                .and_then(|ledger| ledger.shards.get_mut(record.shard as usize))
-                .ok_or_else(|| error(&section.name, "no such shard"))?;
-            fill(Arc::make_mut(shard), &record).ok_or_else(|| error(&section.name, "rows are cut short"))?;
-        }
-        Ok(())
-    }
-
-    /// Counts what the shards hold, and takes the sums of folded ledgers in.
-    fn restore_clusters(&mut self, sections: &[Section]) -> Result<(), SnapshotError> {
-        let most = self.budgets().experiment_sums;
-        for (number, ledger) in &mut self.ledgers {
-            let folded = ledger.clusters.folded();
-            ledger.recount(folded);
-            self.entries += ledger.entries;
-            if ledger.entries > most {
-                self.heavy.insert(*number);
-            }
-        }
-        let mut folded: BTreeSet<u32> = self
-            .ledgers
-            .iter()
-            .filter(|(_, ledger)| ledger.clusters.folded() && !ledger.released)
-            .map(|(number, _)| *number)
-            .collect();
-        for section in sections.iter().filter(|section| section.name.starts_with("clusters/")) {
-            for record in records::<ClustersRecord>(section)? {
-                let ledger = self
-                    .ledgers
-                    .get_mut(&record.experiment)
-                    .filter(|ledger| ledger.clusters.folded())
-                    .ok_or_else(|| error(&section.name, "no such folded ledger"))?;
-                folded.remove(&record.experiment);
-                if record.sums.len() != ledger.strata.all().len() {
-                    return Err(error(&section.name, "sums of other strata than the ledger's"));
-                }
-                let clusters = Arc::make_mut(&mut ledger.clusters);
-                for (at, bytes) in record.sums.iter().enumerate() {
-                    zigzags(bytes)
-                        .and_then(|sums| clusters.restore_sums(at, &sums))
-                        .ok_or_else(|| error(&section.name, "sums are cut short"))?;
-                }
-            }
-        }
-        // Its moments say that sums are held by cluster: without them every later one would count from nothing.
-        match folded.first() {
-            None => Ok(()),
-            Some(number) => {
-                Err(error(&format!("clusters/{number:010}"), "missing, and the ledger's sums are folded"))
-            }
-        }
-    }
-
     /// What follows from the records: layers' occupants, routes, and when those of ended experiments close.
     fn derive(&mut self) {
-        let all: Vec<Arc<ExperimentRecord>> = self.experiments.values().cloned().collect();
+        self.index_unarchived();
+        let all: Vec<Arc<ExperimentRecord>> =
+            self.unarchived.iter().filter_map(|number| self.experiments.get(number)).cloned().collect();
         for record in all.iter().filter(|r| !r.generations.is_empty()) {
             self.occupy(record);
             self.open_routes(record);
@@ -507,183 +372,4 @@ fn held_record(held: &Held) -> HeldRecord {
         position: held.position,
         joined: held.joined,
     }
-}
-
-fn frozen_record(frozen: &Frozen) -> FrozenRecord {
-    FrozenRecord {
-        position: frozen.position,
-        log_time_ms: frozen.log_time_ms,
-        strata: frozen.strata.messages(0, None),
-        marked: frozen.marked.clone(),
-        crossed: frozen.crossed,
-        lost: frozen.lost,
-        rows: frozen.rows,
-        sample_ratio: frozen.sample_ratio.clone(),
-        kept_parts: kept_parts(frozen.kept),
-        thinned: frozen.thinned,
-    }
-}
-
-fn frozen_of(record: &FrozenRecord, shape: &Shape) -> Option<Frozen> {
-    let folded = record.strata.iter().flat_map(|s| &s.arms).any(|arm| arm.clusters > 0);
-    Some(Frozen {
-        position: record.position,
-        log_time_ms: record.log_time_ms,
-        strata: Arc::new(strata_of(&record.strata, shape, folded)),
-        marked: record.marked.clone(),
-        crossed: record.crossed,
-        lost: record.lost,
-        rows: record.rows,
-        sample_ratio: record.sample_ratio.clone(),
-        kept: kept_of(record.kept_parts)?,
-        thinned: record.thinned,
-    })
-}
-
-fn kept_of(parts: u32) -> Option<usize> {
-    let kept = if parts == 0 { SHARDS } else { parts as usize };
-    ((LEAST_KEPT..=SHARDS).contains(&kept) && kept.is_power_of_two()).then_some(kept)
-}
-
-fn clusters_record(experiment: u32, ledger: &Ledger) -> ClustersRecord {
-    let sums = ledger.clusters.sums().map(|sums| {
-        let mut bytes = Vec::new();
-        for sum in sums {
-            put_signed(sum, &mut bytes);
-        }
-        bytes
-    });
-    ClustersRecord { experiment, sums: sums.collect() }
-}
-
-/// A number that may be negative, as a zigzag varint.
-fn put_signed(value: i64, bytes: &mut Vec<u8>) {
-    encode_varint(((value << 1) ^ (value >> 63)) as u64, bytes);
-}
-
-fn take_signed(bytes: &mut &[u8]) -> Option<i64> {
-    let zigzag = decode_varint(bytes).ok()?;
-    Some((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
-}
-
-fn zigzags(mut bytes: &[u8]) -> Option<Vec<i64>> {
-    let mut values = Vec::new();
-    while !bytes.is_empty() {
-        values.push(take_signed(&mut bytes)?);
-    }
-    Some(values)
-}
-
-/// Its end has a minute, and its generation a number.
-fn in_range(base_minute: u32, stratum: &v1::Stratum) -> bool {
-    let end = stratum.start_minute.checked_add(stratum.minutes);
-    end.and_then(|end| end.checked_add(base_minute)).is_some() && u8::try_from(stratum.generation).is_ok()
-}
-
-fn strata_of(messages: &[v1::Stratum], shape: &Shape, folded: bool) -> Strata {
-    let all = messages
-        .iter()
-        .map(|s| Stratum {
-            generation: s.generation as u8,
-            start: s.start_minute,
-            minutes: s.minutes,
-            cells: s.arms.iter().map(|arm| Cell::restore(arm, folded)).collect(),
-        })
-        .collect();
-    Strata::restore(all, shape.arms, shape.slots.len(), shape.pairs.len())
-}
-
-/// Rows rise by hash, so their differences are short varints; so do sums by (hash, arm).
-fn shard_record(experiment: u32, at: usize, shard: &Shard) -> ShardRecord {
-    let mut rows = Vec::new();
-    let mut packed_rows = Vec::new();
-    if shard.rows.len() >= PACKED_FROM {
-        packed_rows = pack(&shard.rows.iter().collect::<Vec<_>>());
-    }
-    let mut last = 0;
-    for row in shard.rows.iter().filter(|_| packed_rows.is_empty()) {
-        encode_varint(row.hash - last, &mut rows);
-        last = row.hash;
-        encode_varint(u64::from(row.seen), &mut rows);
-        let tail = (u64::from(row.minute) << 11)
-            | (u64::from(row.arm) << 6)
-            | (u64::from(row.generation - 1) << 1)
-            | u64::from(row.crossed);
-        encode_varint(tail, &mut rows);
-    }
-    let entries = shard
-        .entries
-        .iter()
-        .map(|table| {
-            let mut bytes = Vec::new();
-            let mut last = 0;
-            for (hash, arm, value) in table.iter() {
-                encode_varint(((hash - last) << 5) | u64::from(arm), &mut bytes);
-                last = hash;
-                put_signed(value, &mut bytes);
-            }
-            bytes
-        })
-        .collect();
-    let side = shard
-        .side
-        .iter()
-        .map(|(hash, side)| SideRecord {
-            hash: *hash,
-            arm: u32::from(side.arm),
-            minute: side.minute,
-            generation: u32::from(side.generation),
-            seen: u32::from(side.seen),
-            twice: side.twice,
-        })
-        .collect();
-    ShardRecord { experiment, shard: at as u32, rows, entries, side, packed_rows }
-}
-
-fn fill(shard: &mut Shard, record: &ShardRecord) -> Option<()> {
-    let mut bytes = record.rows.as_slice();
-    let mut rows = Vec::new();
-    let mut hash = 0u64;
-    while !bytes.is_empty() {
-        hash = hash.checked_add(decode_varint(&mut bytes).ok()?)?;
-        let seen = u16::try_from(decode_varint(&mut bytes).ok()?).ok()?;
-        let tail = decode_varint(&mut bytes).ok()?;
-        rows.push(Row {
-            hash,
-            seen,
-            minute: u32::try_from(tail >> 11).ok()?,
-            arm: ((tail >> 6) & 31) as u8,
-            generation: ((tail >> 1) & 31) as u8 + 1,
-            crossed: tail & 1 == 1,
-        });
-    }
-    if !record.packed_rows.is_empty() {
-        if !rows.is_empty() {
-            return None;
-        }
-        rows = unpack(&record.packed_rows)?;
-    }
-    shard.rows = Rows::of(&rows)?;
-    for (table, bytes) in shard.entries.iter_mut().zip(&record.entries) {
-        let mut bytes = bytes.as_slice();
-        let mut hash = 0u64;
-        while !bytes.is_empty() {
-            let packed = decode_varint(&mut bytes).ok()?;
-            hash = hash.checked_add(packed >> 5)?;
-            table.put(hash, (packed & 31) as u8, take_signed(&mut bytes)?);
-        }
-    }
-    for side in &record.side {
-        shard.side.insert(
-            side.hash,
-            Side {
-                arm: side.arm as u8,
-                minute: side.minute,
-                generation: side.generation as u8,
-                seen: side.seen as u16,
-                twice: side.twice,
-            },
-        );
-    }
-    Some(())
 }

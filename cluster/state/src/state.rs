@@ -33,7 +33,7 @@ pub const MAX_FLAGS: usize = 100_000;
 pub const MAX_OVERSIGHTS: usize = 1_000;
 /// Metrics over all environments.
 pub const MAX_METRICS: usize = 100_000;
-/// Experiments over all environments, ended ones among them.
+/// Experiments over all environments, not counting archived ones.
 pub const MAX_EXPERIMENTS: usize = 100_000;
 /// Experiments that may use a metric at once.
 pub const MAX_ROUTES: usize = 64;
@@ -99,6 +99,8 @@ pub struct State {
     pub(crate) metric_keys: BTreeMap<u32, Key>,
     pub(crate) experiments: BTreeMap<u32, Arc<ExperimentRecord>>,
     pub(crate) experiment_numbers: BTreeMap<Key, u32>,
+    /// Numbers of the experiments without a final summary. Derived from `experiments` and `store`.
+    pub(crate) unarchived: BTreeSet<u32>,
     pub(crate) ledgers: BTreeMap<u32, Ledger>,
     /// The last freezes, oldest first; a decision rests on one of them.
     pub(crate) frozen: BTreeMap<u32, VecDeque<Frozen>>,

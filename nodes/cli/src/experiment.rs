@@ -5,6 +5,7 @@ pub mod check;
 pub mod ramp;
 pub mod series;
 pub mod status;
+pub mod summary;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -64,6 +65,9 @@ pub enum ExperimentCommand {
     },
     /// Say what somebody should look at before it starts: hypothesis, guardrails, size, duration.
     Check(check::CheckArgs),
+    /// Show the stored results of ended experiments.
+    #[command(subcommand)]
+    Summary(summary::SummaryCommand),
     /// Show what the arms' differences are worth, and what to do: as `featureops analyze` does of a file.
     Analyze(analyze::AnalyzeArgs),
     /// Show what arrived in each sealed minute or hour.
@@ -249,6 +253,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
         }
         ExperimentCommand::Status { key, watch } => status::run(session, &key, watch).await,
         ExperimentCommand::Check(args) => check::run(session, args).await,
+        ExperimentCommand::Summary(command) => summary::run(session, command).await,
         ExperimentCommand::Analyze(args) => analyze::run(session, args).await,
         ExperimentCommand::Series(args) => series::series(session, args).await,
         ExperimentCommand::Sample(args) => series::sample(session, args).await,

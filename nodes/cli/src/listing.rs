@@ -41,6 +41,7 @@ listings!(
     ListAuditResponse.records: AuditRecord,
     ListDecisionsResponse.decisions: Decision,
     ListEnvironmentsResponse.environments: Environment,
+    ListExperimentSummariesResponse.summaries: ExperimentSummary,
     ListExperimentsResponse.experiments: Experiment,
     ListFlagVersionsResponse.versions: FlagVersionRecord,
     ListFlagsResponse.flags: Flag,

@@ -51,6 +51,8 @@ named!(
     ExperimentSample,
     ExperimentSeries,
     ExperimentStatus,
+    ExperimentSummary,
+    ListExperimentSummariesResponse,
     ExplainResponse,
     Flag,
     Holdout,

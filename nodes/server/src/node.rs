@@ -358,6 +358,7 @@ impl Node {
         tasks.spawn(vital.watched("publisher", publisher.run(Arc::new(replica.clone()))));
         tasks.spawn(vital.watched("exposures", sender.run()));
         tasks.spawn(vital.watched("schedules", schedules::run(replica.clone(), due)));
+        tasks.spawn(vital.watched("summaries", crate::tasks::summaries::run(Arc::clone(&host))));
         if peer_address.is_some() {
             let clock = Arc::clone(&environment.clock);
             let placing = placement::run(replica.clone(), clock, Arc::clone(&bell));

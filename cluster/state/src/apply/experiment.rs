@@ -23,7 +23,7 @@ use crate::ledger::Ledger;
 use crate::metrics::{late_limit_ms, window_minutes};
 use crate::oversight::default_levels;
 use crate::ramps;
-use crate::state::{Key, MAX_EXPERIMENTS, MAX_ROUTES, Route, key};
+use crate::state::{Key, MAX_ROUTES, Route, key};
 
 /// Guardrails and secondary metrics of one experiment.
 const MAX_METRICS: usize = 32;
@@ -47,13 +47,8 @@ impl State {
         if self.experiment_numbers.contains_key(&id) {
             return refuse(ErrorCode::AlreadyExists, "experiment.name", &given.name, "choose another id");
         }
-        if self.experiments.len() >= MAX_EXPERIMENTS {
-            return refuse(
-                ErrorCode::LimitReached,
-                "experiment",
-                &given.name,
-                format!("{MAX_EXPERIMENTS} are kept"),
-            );
+        if let Some(limit) = self.experiment_limit_reached() {
+            return refuse(ErrorCode::LimitReached, "experiment", &given.name, format!("{limit} are kept"));
         }
         self.check_definition(&id, given)?;
         self.check_placement(&id.0, given)?;
@@ -105,6 +100,7 @@ impl State {
         };
         self.experiments.insert(number, Arc::new(record));
         self.experiment_numbers.insert(id, number);
+        self.unarchived.insert(number);
         Ok(self.experiment_done(number, effects))
     }
 
@@ -382,14 +378,8 @@ impl State {
             }
         }
         let still = self.routes.values().flatten().any(|route| route.experiment == number);
-        if !still && let Some(ledger) = self.ledgers.get_mut(&number) {
-            if !ledger.released {
-                self.rows -= ledger.rows;
-                self.entries -= ledger.entries;
-                ledger.release();
-            }
-            self.heavy.remove(&number);
-            self.frozen.remove(&number);
+        if !still && !self.summary_needs_sample(number) {
+            self.release_ledger(number);
         }
     }
 

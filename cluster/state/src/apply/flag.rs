@@ -151,7 +151,7 @@ impl State {
                 return refuse(ErrorCode::Tripped, "flag.safe_variant", "", message);
             }
         }
-        let live = self.experiments.values().filter(|e| {
+        let live = self.unarchived_experiments().filter(|e| {
             e.environment == key.0
                 && e.definition.as_ref().is_some_and(|d| d.flag == key.1)
                 && e.state() != Phase::Stopped

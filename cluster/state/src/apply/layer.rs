@@ -160,7 +160,7 @@ impl State {
         name: &str,
         uses: impl Fn(&ExperimentRecord) -> bool,
     ) -> Result<(), Refusal> {
-        let mut experiments = self.experiments.values().filter(|e| e.environment == environment);
+        let mut experiments = self.unarchived_experiments().filter(|e| e.environment == environment);
         match experiments.find(|e| e.state() != Phase::Stopped && uses(e)) {
             None => Ok(()),
             Some(experiment) => {

@@ -116,7 +116,7 @@ impl State {
             record.end_ms == 0 && record.owner.as_ref().is_some_and(|owner| owner.node == node)
         };
         let owned: Vec<u32> =
-            self.experiments.values().filter(|record| owns(record)).map(|record| record.number).collect();
+            self.unarchived_experiments().filter(|record| owns(record)).map(|record| record.number).collect();
         owned.iter().filter(|number| self.assign_owner(**number, node, None, effects)).count()
     }
 

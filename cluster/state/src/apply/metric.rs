@@ -149,7 +149,7 @@ impl State {
     fn check_meaning(&self, record: &MetricRecord, next: &Metric) -> Result<(), Refusal> {
         let Some(now) = &record.definition else { return Ok(()) };
         // A draft has taken over what the metric means; an ended experiment counts until its windows close.
-        let used = self.experiments.values().any(|e| {
+        let used = self.unarchived_experiments().any(|e| {
             e.environment == record.environment
                 && (e.end_ms == 0
                     || self

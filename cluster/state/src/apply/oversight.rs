@@ -51,7 +51,7 @@ impl State {
         };
         self.oversight.insert(environment.to_owned(), Arc::new(record));
         // Owners whose limits changed look again, also when no fact comes.
-        let here = self.experiments.values().filter(|held| held.environment == environment);
+        let here = self.unarchived_experiments().filter(|held| held.environment == environment);
         let numbers: Vec<u32> = here.map(|held| held.number).collect();
         for number in numbers {
             if let Some(ledger) = self.ledgers.get_mut(&number).filter(|ledger| !ledger.released) {
@@ -75,7 +75,7 @@ impl State {
                 "0 to 10000",
             );
         }
-        for record in self.experiments.values().filter(|e| e.environment == environment) {
+        for record in self.unarchived_experiments().filter(|e| e.environment == environment) {
             let Some(definition) = &record.definition else { continue };
             let new = new_share(definition, &weights_of(&record.runs, definition.arms.len()));
             if new > budget && matches!(record.state(), Phase::Running | Phase::Paused | Phase::Tripped) {

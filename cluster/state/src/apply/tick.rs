@@ -56,8 +56,10 @@ impl State {
         if before_ms / 60_000 == self.clock.now_ms() / 60_000 {
             return;
         }
-        for ledger in self.ledgers.values_mut() {
-            ledger.series.seal(minute);
+        for number in &self.unarchived {
+            if let Some(ledger) = self.ledgers.get_mut(number) {
+                ledger.series.seal(minute);
+            }
         }
     }
 
@@ -82,8 +84,7 @@ impl State {
 
     fn freeze(&mut self, before_ms: i64, now_ms: i64, effects: &mut Vec<Effect>) {
         let running: Vec<(u32, bool, bool)> = self
-            .experiments
-            .values()
+            .unarchived_experiments()
             .filter(|record| record.state() == Phase::Running)
             .map(|record| {
                 let held = ramps::hold_ends_within(record, before_ms, now_ms);

@@ -21,7 +21,7 @@ pub fn check(state: &State) -> Result<(), String> {
     let largest = many.map(|history| bytes(&history.versions)).max().unwrap_or(0);
     most("bytes of a flag's history", largest as u64, crate::flags::MAX_HISTORY_BYTES as u64)?;
     most("metrics", state.metrics.len() as u64, crate::state::MAX_METRICS as u64)?;
-    most("experiments", state.experiments.len() as u64, crate::state::MAX_EXPERIMENTS as u64)?;
+    most("experiments", state.unarchived.len() as u64, crate::state::MAX_EXPERIMENTS as u64)?;
     most("segments", state.segments.len() as u64, crate::segments::MAX_SEGMENTS_OVER_ALL as u64)?;
     let listed: u64 = state.segment_units.values().map(crate::segments::Units::len).sum();
     if listed != state.listed_units {

@@ -3,7 +3,8 @@
 
 use std::iter::Peekable;
 
-use super::{Section, section, shard_record};
+use super::shards::shard_record;
+use super::{Section, section};
 use crate::State;
 
 /// The digest of a state, from its sections in their order.

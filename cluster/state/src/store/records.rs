@@ -138,8 +138,8 @@ impl State {
             return refuse(ErrorCode::LimitReached, "name", &put.name, message);
         }
         let record = StoredRecord {
-            environment: id.0,
-            id: id.1,
+            environment: id.0.clone(),
+            id: id.1.clone(),
             value: put.value.clone(),
             version: old.map_or(1, |old| old.version.saturating_add(1)),
             position: ctx.position,
@@ -153,6 +153,7 @@ impl State {
             table.remove_oldest();
         }
         table.insert(record);
+        (kind.after_write)(self, &id.0, &id.1);
         Ok(Outcome { detail: format!("version {}", done.version), done, touched: Vec::new() })
     }
 

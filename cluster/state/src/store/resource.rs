@@ -39,6 +39,9 @@ pub trait Resource: Message + Default {
         Ok(())
     }
 
+    /// Updates state that is derived from a record after it was written.
+    fn after_write(_state: &mut State, _environment: &str, _id: &str) {}
+
     /// Digests of the blobs that this record keeps alive. They must be uploaded first.
     fn blobs(&self) -> Vec<String> {
         Vec::new()
@@ -93,6 +96,7 @@ pub struct RecordKind {
     pub retention_ms: Option<i64>,
     pub audit_system_writes: bool,
     pub check: Check,
+    pub after_write: fn(&mut State, &str, &str),
     pub decodes: fn(&[u8]) -> bool,
 }
 
@@ -107,6 +111,7 @@ impl RecordKind {
             retention_ms: R::RETENTION_MS,
             audit_system_writes: R::AUDIT_SYSTEM_WRITES,
             check: check::<R>,
+            after_write: R::after_write,
             decodes: |bytes| R::decode(bytes).is_ok(),
         }
     }

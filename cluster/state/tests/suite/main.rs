@@ -36,4 +36,5 @@ mod segments;
 mod series;
 mod shares;
 mod sticky;
+mod summaries;
 mod tokens;

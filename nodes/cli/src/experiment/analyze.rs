@@ -117,7 +117,7 @@ pub async fn run(session: &Session, args: AnalyzeArgs) -> Result<(), Failure> {
     }
 }
 
-fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
+pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
     let state = word_of(analysis.state().as_str_name(), "STATE_");
     page.line(
         Tone::Strong,

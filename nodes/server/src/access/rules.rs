@@ -251,6 +251,13 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         ],
     ),
     (
+        "featureops.v1.SummaryService",
+        &[
+            ("GetExperimentSummary", view(Names(&["name"]), Flags::Left)),
+            ("ListExperimentSummaries", view(Names(&["parent"]), Flags::Left)),
+        ],
+    ),
+    (
         "featureops.v1.LedgerService",
         &[
             ("GetExperimentSeries", view(Names(&["name"]), ByName)),

@@ -28,6 +28,7 @@ mod promotion;
 pub mod schedule;
 pub mod segment;
 pub mod sent;
+pub mod summary;
 pub mod token;
 pub mod upgrade;
 

@@ -3,4 +3,5 @@
 pub mod owners;
 pub mod placement;
 pub mod schedules;
+pub mod summaries;
 pub mod vital;

@@ -50,6 +50,7 @@ use crate::services::ledger::Ledgers;
 use crate::services::metric::Metrics;
 use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
+use crate::services::summary::Summaries;
 use crate::services::token::Tokens;
 use crate::services::upgrade::Upgrades;
 use crate::transport::middleware::{Front, Straight};
@@ -71,6 +72,7 @@ use featureops_api::rpc::ledger_service_server::LedgerServiceServer;
 use featureops_api::rpc::metric_service_server::MetricServiceServer;
 use featureops_api::rpc::schedule_service_server::ScheduleServiceServer;
 use featureops_api::rpc::segment_service_server::SegmentServiceServer;
+use featureops_api::rpc::summary_service_server::SummaryServiceServer;
 use featureops_api::rpc::token_service_server::TokenServiceServer;
 use featureops_api::rpc::upgrade_service_server::UpgradeServiceServer;
 
@@ -87,6 +89,7 @@ const SERVICES: &[&str] = &[
     <LayerServiceServer<Layers> as NamedService>::NAME,
     <LedgerServiceServer<Ledgers> as NamedService>::NAME,
     <InsightsServer<Analyses> as NamedService>::NAME,
+    <SummaryServiceServer<Summaries> as NamedService>::NAME,
     <DecisionServiceServer<Decisions> as NamedService>::NAME,
     <ScheduleServiceServer<Schedules> as NamedService>::NAME,
     <AdministrationServiceServer<Administration> as NamedService>::NAME,
@@ -195,6 +198,7 @@ fn front(
         .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
         .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
+        .add_service(SummaryServiceServer::new(Summaries(host.clone())).max_decoding_message_size(small))
         .add_service(DecisionServiceServer::new(Decisions(host.clone())).max_decoding_message_size(small))
         .add_service(ScheduleServiceServer::new(Schedules(host.clone())).max_decoding_message_size(small))
         .add_service(

@@ -9,6 +9,7 @@ mod ledger;
 mod records;
 mod replies;
 mod sections;
+mod store;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

@@ -86,3 +86,28 @@ pub fn decision() -> v1::Decision {
         resolve_note: text("no"),
     }
 }
+
+/// A decision on such moments.
+pub fn decision_thinned() -> v1::Decision {
+    let strata = ledger_folded().strata;
+    let inputs =
+        v1::DecisionInputs { strata, kept_parts: 128, thinned_units: 390, ..v1::DecisionInputs::default() };
+    v1::Decision { inputs: Some(inputs), ..v1::Decision::default() }
+}
+
+pub fn decision_ramp() -> v1::Decision {
+    v1::Decision {
+        policy: text("ramp/1"),
+        inputs: Some(v1::DecisionInputs {
+            ramp_steps: ramp_steps(),
+            allocated_ms: 1_780_272_120_500,
+            ..v1::DecisionInputs::default()
+        }),
+        ..v1::Decision::default()
+    }
+}
+
+pub fn decision_shares() -> v1::Decision {
+    let inputs = v1::DecisionInputs { sample_ratio: Some(sample_ratio()), ..v1::DecisionInputs::default() };
+    v1::Decision { inputs: Some(inputs), ..v1::Decision::default() }
+}

@@ -1,0 +1,159 @@
+//! Snapshot records of flags and their environments, segments and schedules.
+
+use super::*;
+
+/// The definition as a client may set it; what is output only is kept beside it.
+pub fn flag_definition() -> v1::Flag {
+    let split = v1::Split {
+        variants: vec![
+            v1::WeightedVariant { variant: text("blue"), weight_basis_points: 2_500 },
+            v1::WeightedVariant { variant: text("red"), weight_basis_points: 7_500 },
+        ],
+        ..v1::Split::default()
+    };
+    let condition = |operator: v1::condition::Operator, values| v1::Condition {
+        attribute: text("country"),
+        operator: operator as i32,
+        values,
+    };
+    v1::Flag {
+        name: text(FLAG),
+        r#type: v1::ValueType::String as i32,
+        variants: BTreeMap::from([(text("blue"), value("#00f")), (text("red"), value("#f00"))]),
+        default_variant: Some(text("blue")),
+        safe_variant: Some(text("blue")),
+        rules: vec![
+            v1::Rule {
+                id: text("eu"),
+                conditions: vec![
+                    condition(v1::condition::Operator::In, vec![value("DE"), value("FR")]),
+                    condition(v1::condition::Operator::Exists, Vec::new()),
+                ],
+                serve: Some(v1::rule::Serve::Variant(text("blue"))),
+            },
+            v1::Rule { id: text("rest"), conditions: Vec::new(), serve: Some(v1::rule::Serve::Split(split)) },
+        ],
+        disabled: true,
+        description: text("the button"),
+        owner: text("shop"),
+        tags: vec![text("web"), text("q3")],
+        stale_after_seconds: 600,
+        ..v1::Flag::default()
+    }
+}
+
+pub fn flag() -> FlagRecord {
+    FlagRecord {
+        environment: text(ENVIRONMENT),
+        flag: text("checkout"),
+        definition: Some(flag_definition()),
+        flag_version: 7,
+        definition_version: 5,
+        archived: true,
+        create_ms: 1_780_272_000_000,
+        update_ms: 1_780_272_060_000,
+        trip: Some(v1::Trip {
+            reason: text("smoke"),
+            time: Some(at(1_780_272_060)),
+            principal: Some(ada()),
+            decision: text(DECISION),
+        }),
+        autonomy: Some(levels()),
+        experiment: 3,
+        cool_down_until_ms: 1_780_272_120_000,
+    }
+}
+
+pub fn environment() -> EnvironmentRecord {
+    EnvironmentRecord {
+        environment: text(ENVIRONMENT),
+        definition: Some(crate::golden::entries::environment()),
+        version: 3,
+        update_ms: 1_780_272_060_000,
+    }
+}
+
+pub fn schedule() -> ScheduleRecord {
+    let changed = v1::Flag { default_variant: Some(text("red")), ..v1::Flag::default() };
+    let paths = vec![text("default_variant")];
+    ScheduleRecord {
+        environment: text(ENVIRONMENT),
+        schedule: text("launch"),
+        definition: Some(v1::Schedule {
+            flag: text("checkout"),
+            time: Some(at(1_780_272_120)),
+            description: text("the launch"),
+            action: Some(v1::schedule::Action::Change(v1::ScheduledChange {
+                flag: Some(changed),
+                update_mask: Some(prost_types::FieldMask { paths }),
+            })),
+            ..v1::Schedule::default()
+        }),
+        state: v1::schedule::State::Failed as i32,
+        reason: text("flag.default_variant: not among the flag's variants"),
+        author: Some(ada()),
+        flag_version: 7,
+        create_ms: 1_780_272_000_000,
+        finish_ms: 1_780_272_120_500,
+        finish_position: 41,
+        version: 2,
+    }
+}
+
+pub fn flag_history() -> FlagHistoryRecord {
+    let set = v1::FlagVersionRecord {
+        flag_version: 1,
+        change: text("set"),
+        principal: Some(ada()),
+        time: Some(at(1_780_272_000)),
+        definition: Some(flag_definition()),
+        decision: String::new(),
+    };
+    let trip = v1::FlagVersionRecord {
+        flag_version: 2,
+        change: text("trip"),
+        principal: Some(ada()),
+        time: Some(at(1_780_272_060)),
+        definition: None,
+        decision: text(DECISION),
+    };
+    FlagHistoryRecord {
+        environment: text(ENVIRONMENT),
+        flag: text("checkout"),
+        versions: vec![set.encode_to_vec().into(), trip.encode_to_vec().into()],
+        ..FlagHistoryRecord::default()
+    }
+}
+
+/// A split that keeps its map.
+pub fn flag_sticky() -> FlagRecord {
+    let entry =
+        |variant, weight_basis_points| v1::WeightedVariant { variant: text(variant), weight_basis_points };
+    let runs = [(0, 2_000), (1, 7_000), (0, 1_000)].map(|(arm, length)| v1::Run { arm, length });
+    let split = v1::Split {
+        variants: vec![entry("blue", 3_000), entry("red", 7_000)],
+        sticky: true,
+        runs: runs.into(),
+    };
+    let rule =
+        v1::Rule { id: text("all"), conditions: Vec::new(), serve: Some(v1::rule::Serve::Split(split)) };
+    FlagRecord { definition: Some(v1::Flag { rules: vec![rule], ..flag_definition() }), ..flag() }
+}
+
+pub fn segment() -> SegmentRecord {
+    SegmentRecord {
+        environment: text(ENVIRONMENT),
+        segment: text("staff"),
+        definition: Some(crate::golden::entries::segment()),
+        version: 4,
+        definition_version: 2,
+        units_version: 3,
+        create_ms: 1_780_272_000_000,
+        update_ms: 1_780_272_060_000,
+    }
+}
+
+/// The bytes inside are another matter: `sections.rs` reads them.
+pub fn segment_units() -> SegmentUnitsRecord {
+    SegmentUnitsRecord { environment: text(ENVIRONMENT), segment: text("staff"), units: vec![1, 2, 3] }
+}

@@ -1,0 +1,101 @@
+//! `experiment summary get|list`: the stored results of ended experiments.
+
+use clap::Subcommand;
+use featureops_api::rpc::summary_service_client::SummaryServiceClient;
+use featureops_proto::v1;
+use featureops_text::span::moment_text;
+
+use crate::failure::Failure;
+use crate::listing::{MAX_LISTED, listed};
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, key_of, word_of};
+use crate::session::Session;
+
+#[derive(Debug, Subcommand)]
+pub enum SummaryCommand {
+    /// Show an ended experiment's design, effects, verdicts and segments.
+    #[command(after_help = "Example:\n  featureops experiment summary get checkout-test")]
+    Get {
+        /// The experiment's key.
+        key: String,
+    },
+    /// List ended experiments with their verdicts.
+    #[command(after_help = "Example:\n  featureops experiment summary list --flag checkout")]
+    List {
+        /// Only experiments on this flag.
+        #[arg(long, value_name = "KEY")]
+        flag: Option<String>,
+    },
+}
+
+pub async fn run(session: &Session, command: SummaryCommand) -> Result<(), Failure> {
+    match command {
+        SummaryCommand::Get { key } => get(session, key).await,
+        SummaryCommand::List { flag } => list(session, flag.unwrap_or_default()).await,
+    }
+}
+
+async fn get(session: &Session, key: String) -> Result<(), Failure> {
+    let name = if key.contains('/') { key } else { format!("{}/summaries/{key}", session.parent()) };
+    let call = |channel, request| async move {
+        SummaryServiceClient::new(channel).get_experiment_summary(request).await
+    };
+    let summary = session.client.read(v1::GetExperimentSummaryRequest { name }, call).await?;
+    session.show(&summary, |page| describe(page, &summary))
+}
+
+async fn list(session: &Session, flag: String) -> Result<(), Failure> {
+    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
+        let request = v1::ListExperimentSummariesRequest {
+            parent: session.parent(),
+            page_size,
+            page_token,
+            flag: flag.clone(),
+        };
+        let call = |channel, request| async move {
+            SummaryServiceClient::new(channel).list_experiment_summaries(request).await
+        };
+        session.client.read(request, call).await
+    })
+    .await?;
+    session.show(&all, |page| {
+        let headings = ["EXPERIMENT", "FLAG", "ENDED", "USERS", "VERDICTS", "SERVED", "SUMMARY"];
+        page.table(&headings, all.summaries.iter().map(row).collect(), "no summaries yet");
+    })
+}
+
+fn row(summary: &v1::ExperimentSummary) -> Vec<Cell> {
+    let experiment = summary.experiment.clone().unwrap_or_default();
+    let analysis = summary.analysis.clone().unwrap_or_default();
+    let verdict = |arm: &v1::ArmDecision| {
+        format!("{}: {}", arm.variant, word_of(arm.verdict().as_str_name(), "VERDICT_"))
+    };
+    vec![
+        Cell::new(key_of(&summary.name)),
+        Cell::new(&experiment.flag),
+        Cell::new(moment_text(experiment.end_time.as_ref())),
+        Cell::number(count_text(analysis.arms.iter().map(|arm| arm.units).sum())),
+        Cell::new(analysis.decisions.iter().map(verdict).collect::<Vec<_>>().join(", ")),
+        Cell::new(&summary.served_variant),
+        Cell::new(if summary.archived { "final" } else { "provisional" }),
+    ]
+}
+
+fn describe(page: &mut Page, summary: &v1::ExperimentSummary) {
+    let experiment = summary.experiment.clone().unwrap_or_default();
+    let status = if summary.archived { "final" } else { "provisional until the attribution windows close" };
+    page.facts([
+        ("summary", status.to_owned()),
+        ("policy", word_of(experiment.policy().as_str_name(), "POLICY_")),
+        ("flag", experiment.flag),
+        ("hypothesis", experiment.hypothesis),
+        ("started", moment_text(experiment.start_time.as_ref())),
+        ("ended", moment_text(experiment.end_time.as_ref())),
+        ("served", summary.served_variant.clone()),
+    ]);
+    page.blank();
+    match &summary.analysis {
+        Some(analysis) => super::analyze::describe(page, analysis),
+        None => page.line(Tone::Warn, format!("no analysis: {}", summary.analysis_unavailable)),
+    }
+}

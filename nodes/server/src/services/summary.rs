@@ -1,0 +1,50 @@
+//! Reads the summaries of ended experiments.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::summary_service_server::SummaryService;
+use featureops_proto::environment_of;
+use featureops_proto::v1::{
+    ExperimentSummary, GetExperimentSummaryRequest, ListExperimentSummariesRequest,
+    ListExperimentSummariesResponse,
+};
+use tonic::{Request, Response, Status};
+
+use crate::access::grant::{check, granted};
+use crate::host::Host;
+use crate::{refusal, store};
+
+/// The service.
+pub struct Summaries(pub Arc<Host>);
+
+#[tonic::async_trait]
+impl SummaryService for Summaries {
+    async fn get_experiment_summary(
+        &self,
+        request: Request<GetExperimentSummaryRequest>,
+    ) -> Result<Response<ExperimentSummary>, Status> {
+        let summary = store::get(&self.0.replica, &request.get_ref().name)?;
+        check(granted(request.extensions()), &summary.environment, flag_of(&summary.value))?;
+        Ok(Response::new(summary.value))
+    }
+
+    async fn list_experiment_summaries(
+        &self,
+        request: Request<ListExperimentSummariesRequest>,
+    ) -> Result<Response<ListExperimentSummariesResponse>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let keep = |summary: &ExperimentSummary| {
+            let flag = flag_of(summary);
+            (request.flag.is_empty() || request.flag == flag)
+                && granted(&extensions).is_none_or(|grant| grant.covers_flag(flag))
+        };
+        let (summaries, next_page_token) =
+            store::list(&self.0.replica, environment, request.page_size, &request.page_token, keep)?;
+        Ok(Response::new(ListExperimentSummariesResponse { summaries, next_page_token }))
+    }
+}
+
+fn flag_of(summary: &ExperimentSummary) -> &str {
+    summary.experiment.as_ref().map_or("", |experiment| &experiment.flag)
+}
