@@ -87,7 +87,8 @@ pub struct ServeArgs {
     /// A header added to the context, over both. Repeatable.
     #[arg(long, value_name = "HEADER=KEY")]
     context_from_header: Vec<String>,
-    /// A web page's origin whose scripts may evaluate, as https://shop.example; * for all. Repeatable [default: none].
+    /// A web page's origin whose scripts may evaluate flags and report events, as https://shop.example; * lets all evaluate.
+    /// Repeatable [default: none].
     #[arg(long, value_name = "ORIGIN")]
     cors_origin: Vec<String>,
     /// How long an event or sync stream may last, as 10m.

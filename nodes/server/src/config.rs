@@ -270,7 +270,7 @@ pub const KEYS: &[Key] = keys! {
     "plain_text", "true listens beyond loopback without TLS, behind a proxy that speaks it" => plain_text = settings::truth;
     "feature_level_max", "the highest feature level that this node takes part in, as an older release would: for trying an upgrade out"
         => feature_level_max = level;
-    "cors_origins", "web pages whose scripts may evaluate by flagd's protocols and OFREP, as https://shop.example; * for all"
+    "cors_origins", "web pages whose scripts may evaluate flags and report events, as https://shop.example; * lets all evaluate"
         => fronts.cors_origins = settings::origins;
     "context_values", "added to every flagd and OFREP context over the caller's own, as region=eu,tier=2"
         => fronts.context_values = settings::context_values;

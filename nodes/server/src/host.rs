@@ -19,6 +19,7 @@ use crate::access::Access;
 use crate::access::caller;
 use crate::access::grant::Grant;
 use crate::fronts::Fronts;
+use crate::ingest::anonymous::AnonymousProducer;
 use crate::ingest::exposures::{Exposures, FactLog};
 use crate::limits::Limits;
 use crate::observe::observation::{Observation, Proposed};
@@ -55,6 +56,8 @@ pub struct Host {
     pub log_clock: LogClock,
     /// Those who wait until this node knows what is current.
     pub barrier: Barrier,
+    /// Numbers event batches that arrive without a producer.
+    pub anonymous: AnonymousProducer,
     /// Implied exposures.
     pub exposures: Arc<Exposures>,
     /// By which units are hashed; facts are refused without it. A node that joins gets it later.

@@ -27,6 +27,7 @@ use crate::config::NodeConfig;
 use crate::fronts::Fronts;
 use crate::fronts::settings::Ports;
 use crate::host::{AWAY, Host, ReplicaFacts};
+use crate::ingest::anonymous::AnonymousProducer;
 use crate::ingest::exposures::Exposures;
 use crate::observe::doctor;
 use crate::observe::observation::Observation;
@@ -318,6 +319,7 @@ impl Node {
                 environment.clock.monotonic_ms(),
             ),
             barrier: Barrier::default(),
+            anonymous: AnonymousProducer::default(),
             exposures,
             unit_key: unit_key.map_or_else(OnceLock::new, OnceLock::from),
             keys,

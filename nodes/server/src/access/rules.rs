@@ -317,7 +317,7 @@ pub fn of(path: &str) -> Option<&'static Rule> {
         return Some(&PUBLIC);
     }
     match path {
-        "/livez" | "/readyz" | "/healthz" => Some(&PUBLIC),
+        "/livez" | "/readyz" | "/healthz" | "/openapi.json" => Some(&PUBLIC),
         "/metrics" => Some(&METRICS),
         "/v1/alarms" => Some(&ALARM),
         _ if path.starts_with("/ofrep/v1/") => Some(&EVALUATE),

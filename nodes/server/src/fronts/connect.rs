@@ -111,7 +111,8 @@ impl<T> Told<T> for Option<T> {
 async fn resolved(host: Arc<Host>, request: Request<Body>) -> Result<Json, Status> {
     let asked = Asked::read(request).await?;
     let path = asked.path.clone();
-    let unknown = || Status::unimplemented("no such method, or one that streams: ask by gRPC or gRPC-web");
+    let unknown =
+        || Status::unimplemented("no such method, or one that streams: send application/connect+json");
     let (value, variant, reason, metadata): (Option<Json>, Option<String>, String, Option<Struct>) =
         match method(&path) {
             Some((V1, method)) => {
@@ -240,7 +241,7 @@ impl Asked {
 }
 
 /// A code as Connect says it, and its status of HTTP.
-const fn said(code: Code) -> (StatusCode, &'static str) {
+pub(crate) const fn said(code: Code) -> (StatusCode, &'static str) {
     match code {
         Code::Ok | Code::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
         Code::Cancelled => (StatusCode::REQUEST_TIMEOUT, "canceled"),

@@ -1,10 +1,16 @@
-//! Web pages of other sites: which of them may evaluate from a browser, by flagd's evaluation services and by OFREP.
+//! Which web pages of other origins may evaluate flags and report events.
 //!
-//! Nobody else's page may, unless its origin is named: evaluation may need no token, and may imply an exposure.
-//! Writes, facts and everything else stay closed to pages whatever is named.
+//! By default none may: evaluation may need no token, and may imply an exposure. `*` allows evaluation only; reporting
+//! events takes a listed origin. Management methods are closed to all other origins.
 
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use tonic::Status;
 use tonic::body::Body;
+
+use crate::refusal;
+
+/// The path prefix of the methods that report events.
+const REPORT: &str = "/featureops.v1.FactService/Report";
 
 /// What these clients send beside what a browser always may.
 const ALLOWED: HeaderValue = HeaderValue::from_static(
@@ -25,11 +31,31 @@ pub fn admitted<B>(origins: &[String], request: &Request<B>) -> Option<HeaderVal
         return None;
     }
     let origin = request.headers().get(header::ORIGIN)?;
-    if origins.iter().any(|named| named == "*") {
+    if origins.iter().any(|named| named == "*") && !request.uri().path().starts_with(REPORT) {
         return Some(ANY);
     }
     let text = origin.to_str().ok()?;
     origins.iter().any(|named| named.eq_ignore_ascii_case(text)).then(|| origin.clone())
+}
+
+/// Rejects a request from a page that is neither served by `host` nor allowed, in case a browser skips the preflight.
+pub(crate) fn check_origin<B>(
+    origins: &[String],
+    request: &Request<B>,
+    host: Option<&str>,
+) -> Result<(), Status> {
+    let Some(origin) = request.headers().get(header::ORIGIN) else { return Ok(()) };
+    let origin = origin.to_str().unwrap_or_default();
+    let is_own =
+        origin.split_once("://").zip(host).is_some_and(|((_, name), host)| name.eq_ignore_ascii_case(host));
+    if is_own || admitted(origins, request).is_some() {
+        return Ok(());
+    }
+    let message = format!(
+        "pages from '{}' may not call this method; an origin listed with --cors-origin may evaluate flags and report events",
+        refusal::clip(origin)
+    );
+    Err(refusal::permission_denied("FOREIGN_ORIGIN", message))
 }
 
 /// Whether answers of a path depend on the page that asks.
@@ -39,9 +65,15 @@ pub fn varies(origins: &[String], path: &str) -> bool {
 
 /// Whether a path is one that pages may be let in to.
 fn is_open(path: &str) -> bool {
-    ["/ofrep/v1/", "/flagd.evaluation.v1.Service/", "/flagd.evaluation.v2.Service/"]
-        .iter()
-        .any(|open| path.starts_with(open))
+    [
+        "/ofrep/v1/",
+        "/flagd.evaluation.v1.Service/",
+        "/flagd.evaluation.v2.Service/",
+        "/featureops.v1.EvaluationService/Evaluate",
+        REPORT,
+    ]
+    .iter()
+    .any(|open| path.starts_with(open))
 }
 
 /// Whether a browser asks what a page may do before it lets it.

@@ -50,9 +50,14 @@ impl Facts {
     ///
     /// # Errors
     /// The batch was refused as a whole, or there was no answer.
-    pub async fn take(&self, batch: FactBatch) -> Result<ReportFactsResponse, Status> {
+    pub async fn take(&self, mut batch: FactBatch) -> Result<ReportFactsResponse, Status> {
         let host = &self.0;
         host.accepts_writes()?;
+        let is_anonymous = batch.producer.is_empty() && batch.sequence == 0;
+        if is_anonymous {
+            // Placeholders for validation; the batch is numbered when it is recorded.
+            (batch.producer, batch.sequence) = ("anonymous".to_owned(), 1);
+        }
         let (mut admitted, mut unusable) = self.admit(&batch)?;
         // What this node does not know may have been set on another one a moment ago: no event is lost for that.
         if names_unknown(&admitted) && Box::pin(freshness::publish(host)).await? {
@@ -66,6 +71,7 @@ impl Facts {
         let answered = nothing.then(|| host.replica.read(|state| state.unrecorded(&admitted))).flatten();
         let reply = match answered {
             Some(reply) => reply,
+            None if is_anonymous => host.anonymous.record(host, admitted).await?,
             None => host.replica.record(admitted).await?,
         };
         if let Some(refusal) = &reply.refusal {

@@ -1,7 +1,8 @@
 //! Everything on one port: gRPC, gRPC-web, and the plain HTTP of operators and monitors.
 //!
 //! ```text
-//!   /featureops.v1.*/..  /grpc.*/..      gRPC (HTTP/2) and gRPC-web (HTTP/1.1 too)
+//!   /featureops.v1.*/..  /grpc.*/..      gRPC (HTTP/2), gRPC-web and JSON (HTTP/1.1 too)
+//!   /openapi.json                        description of the JSON API
 //!   /livez  /readyz[?verbose]            for orchestrators
 //!   /metrics                             Prometheus text
 //!   /v1/alarms                           webhook of an outside monitor
@@ -219,6 +220,7 @@ fn front(
     let scoped = axum::middleware::from_fn_with_state(Arc::clone(host), scope::check);
     let grpc = grpc.layer(scoped).layer(tonic_web::GrpcWebLayer::new());
     let plain = Router::new()
+        .route("/openapi.json", get(super::json::openapi::serve))
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
@@ -234,7 +236,7 @@ async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {
     }
     (
         StatusCode::NOT_FOUND,
-        "not found; there are /livez, /readyz?verbose, /metrics, /v1/alarms, /ofrep/v1 and gRPC\n",
+        "not found; there are /livez, /readyz?verbose, /metrics, /openapi.json, /v1/alarms, /ofrep/v1 and gRPC\n",
     )
         .into_response()
 }

@@ -24,7 +24,6 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::server::NamedService;
-use tonic_types::StatusExt as _;
 use tower::{Service as _, ServiceExt as _};
 
 use crate::access::grant::Grant;
@@ -40,12 +39,13 @@ use crate::refusal;
 use crate::replication::freshness;
 use crate::services::evaluation::Evaluations;
 use crate::transport::budget::{Account, Connection};
+use crate::transport::json::{self, Call};
 use crate::transport::meter::{Form, Metered, meter};
 use crate::transport::outgoing::{Lasting, Outgoing};
 use crate::transport::paths::{
     BULK, CALLER_STREAMS, HOLDING, STREAM_BACKUP, evaluates, is_method, rests_on_state, streams,
 };
-use crate::transport::reply::{is_grpc, refused, unknown_method};
+use crate::transport::reply::{add_error_headers, is_grpc, refused, unknown_method};
 use crate::transport::tls::Tls;
 use featureops_api::flagd::evaluation::{v1, v2};
 use featureops_api::rpc::evaluation_service_server::EvaluationServiceServer;
@@ -116,6 +116,7 @@ impl Front {
     }
 
     async fn answer(self, mut request: Request<Incoming>, account: Arc<Account>) -> Response<Outgoing> {
+        let json = Call::begin(&mut request);
         let streams = streams(request.uri().path());
         let allowed = allowed(request.headers(), streams, self.host.limits.request_timeout);
         // Of a stream the caller's deadline holds to its end; of all else the answer is made at once.
@@ -128,10 +129,10 @@ impl Front {
             if page.is_some() && cors::is_preflight(&request) && self.foreign(&request).is_none() {
                 cors::preflight()
             } else {
-                match self.admit(&mut request) {
+                match self.admit(&mut request, json.as_ref()) {
                     Err(refusal) => {
-                        if !is_grpc(request.headers()) {
-                            pass_over(request.into_body()).await;
+                        if json.is_some() || !is_grpc(request.headers()) {
+                            pass_over(axum::body::Body::new(request.into_body())).await;
                         }
                         *refusal
                     }
@@ -142,7 +143,7 @@ impl Front {
                             Some(grant) if grant.principal().is_some() => Some(standing(&self.host, grant)),
                             Some(_) => None,
                         };
-                        let answered = self.answer_within(allowed, streams, request, &account);
+                        let answered = self.answer_within(allowed, streams, json.as_ref(), request, &account);
                         match lasts.take() {
                             None => answered.await,
                             Some(mut until) => tokio::select! {
@@ -156,6 +157,9 @@ impl Front {
                     }
                 }
             };
+        if let Some(call) = json {
+            response = Box::pin(call.json_response(response)).await;
+        }
         if varies {
             // Whoever asks: a cache must not hand one page what another one was told.
             response.headers_mut().append(header::VARY, HeaderValue::from_static("origin"));
@@ -167,7 +171,11 @@ impl Front {
     }
 
     /// Lets a request in, in whose name it comes put into its extensions; or says why not.
-    fn admit(&self, request: &mut Request<Incoming>) -> Result<Option<Arc<Grant>>, Box<Response<Body>>> {
+    fn admit(
+        &self,
+        request: &mut Request<Incoming>,
+        json: Option<&Call>,
+    ) -> Result<Option<Arc<Grant>>, Box<Response<Body>>> {
         let (uri, headers) = (request.uri(), request.headers());
         // Before anybody is judged by tokens that are those of long ago.
         let is_blank = self.host.is_blank();
@@ -205,11 +213,16 @@ impl Front {
         {
             return Err(Box::new(foreign));
         }
+        if json.is_some_and(Call::is_native) && grant.as_ref().is_none_or(|grant| grant.principal().is_none())
+        {
+            cors::check_origin(&self.host.fronts.settings.cors_origins, request, called(request))
+                .map_err(|status| Box::new(status.into_http()))?;
+        }
         // What no rule is for is not there, whoever asks.
         if rule.is_none() && grant.is_some() {
             let path = request.uri().path();
             let gone = match is_grpc(request.headers()) || is_method(path) {
-                true => unknown_method(path),
+                true => json::reject_unsupported(request).unwrap_or_else(|| unknown_method(path)),
                 false => refused(StatusCode::NOT_FOUND, "NOT_FOUND".to_owned(), "not found".to_owned())
                     .map(Body::new),
             };
@@ -230,6 +243,7 @@ impl Front {
         self,
         allowed: Option<Duration>,
         streams: bool,
+        json: Option<&Call>,
         mut request: Request<Incoming>,
         account: &Arc<Account>,
     ) -> Response<Body> {
@@ -248,13 +262,13 @@ impl Front {
         }
         let (parts, body) = request.into_parts();
         // Text has no frames that could be followed: what may come in it is one message.
-        let form = match (streams, in_text) {
+        let form = match (streams, in_text || json.is_some()) {
             (false, _) => Form::Whole,
             (true, false) => Form::Messages(longest),
             (true, true) => Form::Slow(longest),
         };
         let body = meter(body, account, form);
-        let response = self.route(Request::from_parts(parts, body));
+        let response = self.route(Request::from_parts(parts, body), json);
         let response = match allowed {
             None => response.await,
             // It has passed, whatever could still be answered at once.
@@ -274,7 +288,10 @@ impl Front {
         &self.connection
     }
 
-    async fn route(mut self, request: Request<Metered<Incoming>>) -> Response<Body> {
+    async fn route(mut self, request: Request<Metered<Incoming>>, json: Option<&Call>) -> Response<Body> {
+        if let Some(call) = json {
+            return Box::pin(self.route_json(call, request.map(axum::body::Body::new))).await;
+        }
         let Straight { own, v1, v2 } = &mut self.straight;
         let answered = match (plain_evaluation(&request), own, v1, v2) {
             (Some(Plain::Own), Some(own), _, _) => own.call(request).await,
@@ -287,7 +304,7 @@ impl Front {
             (None, _, Some(_), _) if connect::is_of_other_type(&request) => {
                 return connect::other_type().map(Body::new);
             }
-            _ => return self.through_router(request).await,
+            _ => return self.through_router(request.map(axum::body::Body::new)).await,
         };
         match answered {
             Ok(response) => response,
@@ -295,12 +312,22 @@ impl Front {
         }
     }
 
-    async fn through_router(self, request: Request<Metered<Incoming>>) -> Response<Body> {
+    async fn route_json(self, call: &Call, request: Request<axum::body::Body>) -> Response<Body> {
+        match call.grpc_request(&self.host, request).await {
+            Ok(request) => self.through_router(request).await,
+            Err(status) => status.into_http(),
+        }
+    }
+
+    async fn through_router(self, request: Request<axum::body::Body>) -> Response<Body> {
         let uri = request.uri().clone();
         if request.method() != Method::POST && is_method(uri.path()) {
             return only_post();
         }
-        let request = request.map(axum::body::Body::new);
+        if let Some(rejection) = json::reject_unsupported(&request) {
+            pass_over(request.into_body()).await;
+            return rejection;
+        }
         let current = freshness::reach(&self.host, uri.path()).await;
         // It was let in by the tokens that this node knew before.
         let grant = request.extensions().get::<Arc<Grant>>().map(AsRef::as_ref);
@@ -375,7 +402,7 @@ impl hyper::service::Service<Request<Incoming>> for Front {
 
 /// Reads a short body to its end. An answer before that ends the stream early, which some clients (curl 7.88 among them) take for a broken one
 /// and show nothing of it.
-async fn pass_over(mut body: Incoming) {
+async fn pass_over(mut body: axum::body::Body) {
     let read = async {
         let mut bytes = 0_usize;
         while bytes <= PASSED_OVER_MAX
@@ -412,13 +439,7 @@ fn turned_away(status: &Status, path: &str, headers: &HeaderMap) -> Response<Bod
     }
     let mut response =
         if path.starts_with("/ofrep/") { ofrep::turned_away(status) } else { webhook::plain(status) };
-    let headers = response.headers_mut();
-    if status.code() == tonic::Code::Unauthenticated {
-        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-    }
-    if let Some(wait) = status.get_details_retry_info().and_then(|info| info.retry_delay) {
-        headers.insert(header::RETRY_AFTER, HeaderValue::from(wait.as_millis().div_ceil(1_000) as u64));
-    }
+    add_error_headers(response.headers_mut(), status);
     response.map(Body::new)
 }
 

@@ -3,6 +3,7 @@
 pub mod budget;
 pub mod draining;
 pub mod http;
+mod json;
 pub mod meter;
 pub mod middleware;
 pub mod outgoing;

@@ -25,6 +25,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::transport::budget::{Account, Connection};
+use crate::transport::json::Framing;
 use crate::transport::reply::is_native_grpc;
 
 /// Bytes that are handed over at once: one frame of HTTP/2.
@@ -37,6 +38,8 @@ pub struct Outgoing {
     rest: Bytes,
     account: Arc<Account>,
     grpc: bool,
+    /// Set if the body is a stream of JSON messages.
+    json: Option<Framing>,
     ended: bool,
     /// When a stream's caller wants no more of it.
     deadline: Option<Pin<Box<Sleep>>>,
@@ -56,8 +59,18 @@ impl Outgoing {
         lasts: Option<Lasting>,
     ) -> Response<Self> {
         let grpc = is_native_grpc(response.headers());
+        let json = response.extensions().get().copied();
         let deadline = until.map(|until| Box::pin(sleep_until(until)));
-        response.map(|body| Self { body, rest: Bytes::new(), account, grpc, ended: false, deadline, lasts })
+        response.map(|body| Self {
+            body,
+            rest: Bytes::new(),
+            account,
+            grpc,
+            json,
+            ended: false,
+            deadline,
+            lasts,
+        })
     }
 
     fn piece(&mut self) -> Frame<Piece> {
@@ -69,6 +82,12 @@ impl Outgoing {
     fn end(&mut self, status: Status) -> Result<Frame<Piece>, Status> {
         self.ended = true;
         self.body = Body::empty();
+        if let Some(end) = self.json.map(|framing| framing.end(Some(&status)))
+            && self.account.owe(end.len()).is_ok()
+        {
+            self.rest = end.into();
+            return Ok(self.piece());
+        }
         let mut trailers = HeaderMap::new();
         if self.grpc && status.add_header(&mut trailers).is_ok() {
             Ok(Frame::trailers(trailers))

@@ -4,6 +4,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use serde::Serialize;
 use tonic::Status;
+use tonic_types::StatusExt as _;
 
 use crate::refusal;
 
@@ -52,6 +53,16 @@ pub fn unknown_method(path: &str) -> axum::http::Response<tonic::body::Body> {
 #[must_use]
 pub fn refused(status: StatusCode, code: String, message: String) -> Response {
     json(status, &Refused { code, message })
+}
+
+/// Tells an HTTP client how to authenticate or when to retry.
+pub(crate) fn add_error_headers(headers: &mut HeaderMap, status: &Status) {
+    if status.code() == tonic::Code::Unauthenticated {
+        headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    if let Some(wait) = status.get_details_retry_info().and_then(|info| info.retry_delay) {
+        headers.insert(header::RETRY_AFTER, HeaderValue::from(wait.as_millis().div_ceil(1_000) as u64));
+    }
 }
 
 /// A body in JSON.

@@ -1,0 +1,31 @@
+//! A gRPC status as a Connect error.
+
+use axum::http::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use prost::Message as _;
+use serde_json::{Value, json};
+use tonic::Status;
+use tonic::body::Body;
+use tonic_types::StatusExt as _;
+
+use crate::fronts::connect;
+use crate::transport::reply;
+
+/// `reason` repeats the error code from the binary details, so that scripts need no protobuf decoder.
+pub fn to_json(status: &Status) -> Value {
+    let detail = |any: &prost_types::Any| json!({ "type": any.type_url.rsplit('/').next(), "value": STANDARD_NO_PAD.encode(&any.value) });
+    let details = tonic_types::Status::decode(status.details()).unwrap_or_default().details;
+    json!({
+        "code": connect::said(status.code()).1,
+        "message": status.message(),
+        "reason": status.get_details_error_info().map(|info| info.reason).unwrap_or_default(),
+        "details": details.iter().map(detail).collect::<Vec<_>>(),
+    })
+}
+
+pub fn response(status: &Status) -> Response<Body> {
+    let mut response = reply::json(connect::said(status.code()).0, &to_json(status));
+    reply::add_error_headers(response.headers_mut(), status);
+    response.map(Body::new)
+}

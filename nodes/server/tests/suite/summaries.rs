@@ -1,0 +1,99 @@
+//! A node summarizes and archives ended experiments, and still answers for them.
+
+use featureops_proto::v1::Experiment;
+use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::metric::{Kind, LateRule};
+use serde_json::{Value, json};
+
+use crate::json_api::{bearer, call, ok};
+use crate::world::{World, checkout, experiment, metric, reached, set};
+
+const GET: &str = "SummaryService/GetExperimentSummary";
+const LIST: &str = "SummaryService/ListExperimentSummaries";
+
+fn named(collection: &str, id: &str) -> Value {
+    json!({ "name": format!("environments/test/{collection}/{id}") })
+}
+
+async fn summary(world: &World, id: &str, archived: bool) -> Value {
+    let get = async || {
+        Some(call(world, GET, "", named("summaries", id)).await.1)
+            .filter(|found| found["archived"] == archived)
+    };
+    reached("no summary", get).await
+}
+
+/// The treatment adds 4 to the revenue of iOS users, who are half of all users.
+async fn report_traffic(world: &World) {
+    let (mut exposures, mut outcomes) = (Vec::new(), Vec::new());
+    for n in 0..2_000_usize {
+        let (unit, variant, os) = (format!("u{n}"), ["off", "on"][n % 2], ["web", "ios"][n / 2 % 2]);
+        let value = 10 + n % 5 + if (variant, os) == ("on", "ios") { 4 } else { 0 };
+        exposures.push(
+            json!({ "experiment": "button", "unit": unit, "variant": variant, "attributes": { "os": os } }),
+        );
+        outcomes.push(json!({ "metric": "revenue", "unit": unit, "value": value }));
+    }
+    ok(world, "FactService/ReportExposures", json!({ "environment": "test", "exposures": exposures })).await;
+    ok(world, "FactService/ReportOutcomes", json!({ "environment": "test", "outcomes": outcomes })).await;
+}
+
+#[tokio::test]
+async fn the_final_summary_keeps_effects_verdict_and_segments_across_a_restart() {
+    let world = World::start().await;
+    world.flags().set_flag(set(checkout())).await.unwrap();
+    let mut revenue = metric("revenue", Kind::Mean);
+    revenue.metric.as_mut().unwrap().set_late_rule(LateRule::CountUntilEnd);
+    world.metrics().set_metric(revenue).await.unwrap();
+    let (dimensions, policy) = (vec!["os".into()], Policy::Fixed.into());
+    world.create(Experiment { dimensions, policy, ..experiment("button", "checkout") }).await;
+    world.start_experiment("button").await;
+    report_traffic(&world).await;
+    let button = named("experiments", "button");
+    ok(&world, "ExperimentService/StopExperiment", json!({ "name": button["name"], "serve": "on" })).await;
+
+    let stored = summary(&world, "button", true).await;
+    let (analysis, effect) = (&stored["analysis"], &stored["analysis"]["results"][0]["absolute"]);
+    assert!((effect["estimate"].as_f64().unwrap() - 2.0).abs() < 1e-6, "{effect}");
+    // The arms have variances 2 and 6, and 1,000 users each.
+    assert!((effect["standardError"].as_f64().unwrap() - 0.008_f64.sqrt()).abs() < 1e-3, "{effect}");
+    assert_eq!(analysis["decisions"][0]["verdict"], "SHIP");
+    assert_eq!(analysis["segments"]["findings"][0]["conditions"][0]["attribute"], "os");
+    assert_eq!(stored["servedVariant"], "on");
+
+    let world = world.restart().await;
+    assert_eq!(summary(&world, "button", true).await, stored);
+    assert_eq!(
+        &ok(&world, "Insights/AnalyzeExperiment", button.clone()).await["results"][0]["absolute"],
+        effect
+    );
+    assert_eq!(ok(&world, "ExperimentService/GetExperimentStatus", button).await["rows"], "2000");
+    let listed =
+        ok(&world, "ExperimentService/ListExperiments", json!({ "parent": "environments/test" })).await;
+    assert_eq!(listed["experiments"][0]["state"], "STOPPED");
+    world.node.shutdown().await;
+}
+
+#[tokio::test]
+async fn summaries_are_paged_and_limited_to_a_tokens_flags() {
+    let world = World::start().await;
+    world.run_experiment().await;
+    world.create(experiment("draft", "checkout")).await;
+    for id in ["button", "draft"] {
+        ok(&world, "ExperimentService/StopExperiment", named("experiments", id)).await;
+    }
+    let (provisional, draft) = (summary(&world, "button", false).await, summary(&world, "draft", true).await);
+    assert_eq!(draft["analysisUnavailable"], "the experiment never started");
+    let parent = "environments/test";
+    let first = ok(&world, LIST, json!({ "parent": parent, "pageSize": 1 })).await;
+    assert_eq!(first["summaries"], json!([provisional]));
+    let second = ok(&world, LIST, json!({ "parent": parent, "pageToken": first["nextPageToken"] })).await;
+    assert_eq!(second, json!({ "summaries": [draft], "nextPageToken": "" }));
+
+    let root = bearer(&world, "", json!({ "name": "tokens/root", "roles": ["ADMIN"] })).await;
+    let other =
+        bearer(&world, &root, json!({ "name": "tokens/o", "roles": ["VIEW"], "flagPrefix": "search" })).await;
+    assert_eq!(call(&world, GET, &other, named("summaries", "button")).await.0, 403);
+    assert_eq!(call(&world, LIST, &other, json!({ "parent": parent })).await.1["summaries"], json!([]));
+    world.node.shutdown().await;
+}
