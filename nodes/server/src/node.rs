@@ -27,6 +27,7 @@ use crate::config::NodeConfig;
 use crate::fronts::Fronts;
 use crate::fronts::settings::Ports;
 use crate::host::{AWAY, Host, ReplicaFacts};
+use crate::ingest::anonymous::AnonymousProducer;
 use crate::ingest::exposures::Exposures;
 use crate::observe::doctor;
 use crate::observe::observation::Observation;
@@ -318,6 +319,7 @@ impl Node {
                 environment.clock.monotonic_ms(),
             ),
             barrier: Barrier::default(),
+            anonymous: AnonymousProducer::default(),
             exposures,
             unit_key: unit_key.map_or_else(OnceLock::new, OnceLock::from),
             keys,
@@ -358,6 +360,7 @@ impl Node {
         tasks.spawn(vital.watched("publisher", publisher.run(Arc::new(replica.clone()))));
         tasks.spawn(vital.watched("exposures", sender.run()));
         tasks.spawn(vital.watched("schedules", schedules::run(replica.clone(), due)));
+        tasks.spawn(vital.watched("summaries", crate::tasks::summaries::run(Arc::clone(&host))));
         if peer_address.is_some() {
             let clock = Arc::clone(&environment.clock);
             let placing = placement::run(replica.clone(), clock, Arc::clone(&bell));

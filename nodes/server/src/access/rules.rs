@@ -251,6 +251,13 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         ],
     ),
     (
+        "featureops.v1.SummaryService",
+        &[
+            ("GetExperimentSummary", view(Names(&["name"]), Flags::Left)),
+            ("ListExperimentSummaries", view(Names(&["parent"]), Flags::Left)),
+        ],
+    ),
+    (
         "featureops.v1.LedgerService",
         &[
             ("GetExperimentSeries", view(Names(&["name"]), ByName)),
@@ -310,7 +317,7 @@ pub fn of(path: &str) -> Option<&'static Rule> {
         return Some(&PUBLIC);
     }
     match path {
-        "/livez" | "/readyz" | "/healthz" => Some(&PUBLIC),
+        "/livez" | "/readyz" | "/healthz" | "/openapi.json" => Some(&PUBLIC),
         "/metrics" => Some(&METRICS),
         "/v1/alarms" => Some(&ALARM),
         _ if path.starts_with("/ofrep/v1/") => Some(&EVALUATE),

@@ -1,7 +1,8 @@
 //! Everything on one port: gRPC, gRPC-web, and the plain HTTP of operators and monitors.
 //!
 //! ```text
-//!   /featureops.v1.*/..  /grpc.*/..      gRPC (HTTP/2) and gRPC-web (HTTP/1.1 too)
+//!   /featureops.v1.*/..  /grpc.*/..      gRPC (HTTP/2), gRPC-web and JSON (HTTP/1.1 too)
+//!   /openapi.json                        description of the JSON API
 //!   /livez  /readyz[?verbose]            for orchestrators
 //!   /metrics                             Prometheus text
 //!   /v1/alarms                           webhook of an outside monitor
@@ -50,6 +51,7 @@ use crate::services::ledger::Ledgers;
 use crate::services::metric::Metrics;
 use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
+use crate::services::summary::Summaries;
 use crate::services::token::Tokens;
 use crate::services::upgrade::Upgrades;
 use crate::transport::middleware::{Front, Straight};
@@ -71,6 +73,7 @@ use featureops_api::rpc::ledger_service_server::LedgerServiceServer;
 use featureops_api::rpc::metric_service_server::MetricServiceServer;
 use featureops_api::rpc::schedule_service_server::ScheduleServiceServer;
 use featureops_api::rpc::segment_service_server::SegmentServiceServer;
+use featureops_api::rpc::summary_service_server::SummaryServiceServer;
 use featureops_api::rpc::token_service_server::TokenServiceServer;
 use featureops_api::rpc::upgrade_service_server::UpgradeServiceServer;
 
@@ -87,6 +90,7 @@ const SERVICES: &[&str] = &[
     <LayerServiceServer<Layers> as NamedService>::NAME,
     <LedgerServiceServer<Ledgers> as NamedService>::NAME,
     <InsightsServer<Analyses> as NamedService>::NAME,
+    <SummaryServiceServer<Summaries> as NamedService>::NAME,
     <DecisionServiceServer<Decisions> as NamedService>::NAME,
     <ScheduleServiceServer<Schedules> as NamedService>::NAME,
     <AdministrationServiceServer<Administration> as NamedService>::NAME,
@@ -195,6 +199,7 @@ fn front(
         .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
         .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
+        .add_service(SummaryServiceServer::new(Summaries(host.clone())).max_decoding_message_size(small))
         .add_service(DecisionServiceServer::new(Decisions(host.clone())).max_decoding_message_size(small))
         .add_service(ScheduleServiceServer::new(Schedules(host.clone())).max_decoding_message_size(small))
         .add_service(
@@ -215,6 +220,7 @@ fn front(
     let scoped = axum::middleware::from_fn_with_state(Arc::clone(host), scope::check);
     let grpc = grpc.layer(scoped).layer(tonic_web::GrpcWebLayer::new());
     let plain = Router::new()
+        .route("/openapi.json", get(super::json::openapi::serve))
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
@@ -230,7 +236,7 @@ async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {
     }
     (
         StatusCode::NOT_FOUND,
-        "not found; there are /livez, /readyz?verbose, /metrics, /v1/alarms, /ofrep/v1 and gRPC\n",
+        "not found; there are /livez, /readyz?verbose, /metrics, /openapi.json, /v1/alarms, /ofrep/v1 and gRPC\n",
     )
         .into_response()
 }
