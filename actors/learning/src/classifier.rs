@@ -1,0 +1,250 @@
+//! A calibrated binary classifier that explains its predictions.
+
+use linfa::ParamGuard;
+use linfa::platt_scaling::{PlattParams, platt_newton_method};
+use ndarray::{Array2, aview1};
+use serde::{Deserialize, Serialize};
+
+use crate::boosting::Forest;
+use crate::logistic::{self, Linear, sigmoid};
+use crate::model::bounded;
+use crate::{Cancel, Error, check_cancelled};
+
+const FOLDS: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Algorithm {
+    Prior,
+    Logistic,
+    Boosting,
+}
+
+impl Algorithm {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Prior => "prior",
+            Self::Logistic => "logistic",
+            Self::Boosting => "boosting",
+        }
+    }
+}
+
+/// One feature's part in a prediction.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Factor {
+    pub name: String,
+    /// In log-odds; positive raises the probability.
+    pub contribution: f64,
+    pub description: String,
+}
+
+/// A prediction problem and its prior.
+pub(crate) struct Task {
+    pub intercept: f64,
+    /// Name and prior weight. Stored models and decisions depend on this order.
+    pub features: &'static [(&'static str, f64)],
+    pub challengers: &'static [Algorithm],
+    /// What messages call all, the positive and the negative examples.
+    pub examples: &'static str,
+    pub positives: &'static str,
+    pub negatives: &'static str,
+}
+
+impl Task {
+    fn prior(&self) -> Linear {
+        Linear { intercept: self.intercept, weights: self.features.iter().map(|(_, w)| *w).collect() }
+    }
+}
+
+pub(crate) struct Example {
+    pub day: i64,
+    pub features: Vec<f64>,
+    pub label: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Scorer {
+    Prior(Linear),
+    Logistic(Linear),
+    Boosting(Forest),
+}
+
+impl Scorer {
+    fn fit(task: &Task, algorithm: Algorithm, examples: &[&Example], cancel: Cancel) -> Result<Self, Error> {
+        check_cancelled(cancel)?;
+        let prior = task.prior();
+        let labels: Vec<bool> = examples.iter().map(|example| example.label).collect();
+        let matrix = |values: Vec<f64>, extra: usize| {
+            Array2::from_shape_vec((examples.len(), task.features.len() + extra), values)
+                .map_err(|error| Error::Training(error.to_string()))
+        };
+        match algorithm {
+            Algorithm::Prior => Ok(Self::Prior(prior)),
+            Algorithm::Boosting => {
+                let rows = matrix(examples.iter().flat_map(|e| &e.features).copied().collect(), 0)?;
+                Forest::fit(&rows, &labels, &prior.weights).map(Self::Boosting)
+            }
+            Algorithm::Logistic => {
+                // With the prior's score as an extra column, a feature that never varied in training
+                // keeps a weight in proportion to its prior.
+                let values = examples
+                    .iter()
+                    .flat_map(|e| e.features.iter().copied().chain([prior.log_odds(&e.features)]));
+                let mut linear = logistic::fit(&matrix(values.collect(), 1)?, &labels, cancel)?;
+                let trust = linear.weights.pop().unwrap_or_default();
+                linear.intercept += trust * prior.intercept;
+                for (weight, prior) in linear.weights.iter_mut().zip(&prior.weights) {
+                    *weight += trust * prior;
+                }
+                Ok(Self::Logistic(linear))
+            }
+        }
+    }
+
+    fn log_odds(&self, features: &[f64]) -> f64 {
+        match self {
+            Self::Prior(linear) | Self::Logistic(linear) => linear.log_odds(features),
+            Self::Boosting(forest) => forest.log_odds(features, |_, _| ()),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Classifier {
+    scorer: Scorer,
+    /// The calibrated log-odds are `slope * score + offset`.
+    slope: f64,
+    offset: f64,
+    pub examples: usize,
+    /// Each feature's mean absolute contribution in training; for a prior, its absolute weight.
+    pub importances: Vec<f64>,
+}
+
+impl Classifier {
+    pub fn prior(task: &Task) -> Self {
+        let importances = task.features.iter().map(|(_, weight)| weight.abs()).collect();
+        Self { scorer: Scorer::Prior(task.prior()), slope: 1.0, offset: 0.0, examples: 0, importances }
+    }
+
+    /// Fits on all examples and calibrates on out-of-fold scores.
+    pub fn fit(
+        task: &Task,
+        algorithm: Algorithm,
+        examples: &[Example],
+        cancel: Cancel,
+    ) -> Result<Self, Error> {
+        let mut examples: Vec<&Example> = examples.iter().collect();
+        // Sorting by label gives every fold its share of each class.
+        examples.sort_by_key(|example| example.label);
+        let (mut scores, mut labels) = (Vec::new(), Vec::new());
+        for fold in 0..FOLDS {
+            let others = examples.iter().enumerate().filter(|(at, _)| at % FOLDS != fold).map(|(_, e)| *e);
+            let scorer = Scorer::fit(task, algorithm, &others.collect::<Vec<_>>(), cancel)?;
+            for example in examples.iter().skip(fold).step_by(FOLDS) {
+                scores.push(scorer.log_odds(&example.features));
+                labels.push(example.label);
+            }
+        }
+        let (slope, offset) = calibrate(&scores, &labels).unwrap_or((1.0, 0.0));
+        let scorer = Scorer::fit(task, algorithm, &examples, cancel)?;
+        let fitted = Self { scorer, slope, offset, examples: examples.len(), importances: Vec::new() };
+        let mut importances = vec![0.0; task.features.len()];
+        for example in &examples {
+            for (mean, contribution) in importances.iter_mut().zip(fitted.contributions(&example.features)) {
+                *mean += contribution.abs() / examples.len() as f64;
+            }
+        }
+        Ok(Self { importances, ..fitted })
+    }
+
+    pub fn algorithm(&self) -> Algorithm {
+        match self.scorer {
+            Scorer::Prior(_) => Algorithm::Prior,
+            Scorer::Logistic(_) => Algorithm::Logistic,
+            Scorer::Boosting(_) => Algorithm::Boosting,
+        }
+    }
+
+    pub fn probability(&self, features: &[f64]) -> f64 {
+        sigmoid(self.slope * self.scorer.log_odds(features) + self.offset)
+    }
+
+    fn contributions(&self, features: &[f64]) -> Vec<f64> {
+        match &self.scorer {
+            Scorer::Prior(linear) | Scorer::Logistic(linear) => {
+                linear.weights.iter().zip(features).map(|(w, x)| self.slope * w * x).collect()
+            }
+            Scorer::Boosting(forest) => {
+                let mut sums = vec![0.0; features.len()];
+                forest.log_odds(features, |feature, change| {
+                    if let Some(sum) = sums.get_mut(feature) {
+                        *sum += self.slope * change;
+                    }
+                });
+                sums
+            }
+        }
+    }
+
+    /// The probability and its factors, largest first.
+    pub fn explain(&self, task: &Task, features: Vec<Feature>) -> (f64, Vec<Factor>) {
+        let values = Feature::values(&features);
+        let mut factors = Vec::new();
+        for (((name, _), feature), contribution) in
+            task.features.iter().zip(features).zip(self.contributions(&values))
+        {
+            if contribution.abs() >= 0.005 {
+                factors.push(Factor { name: (*name).into(), contribution, description: feature.description });
+            }
+        }
+        factors.sort_by(|a, b| b.contribution.abs().total_cmp(&a.contribution.abs()));
+        (self.probability(&values), factors)
+    }
+
+    pub fn is_valid(&self, task: &Task) -> bool {
+        let width = task.features.len();
+        let valid = |values: &[f64]| values.len() == width && values.iter().copied().all(bounded);
+        let scorer = match &self.scorer {
+            Scorer::Prior(linear) | Scorer::Logistic(linear) => {
+                bounded(linear.intercept) && valid(&linear.weights)
+            }
+            Scorer::Boosting(forest) => forest.is_valid(width),
+        };
+        scorer && bounded(self.slope) && bounded(self.offset) && valid(&self.importances)
+    }
+}
+
+/// Platt scaling as slope and offset, or `None` if it does not converge.
+fn calibrate(scores: &[f64], labels: &[bool]) -> Option<(f64, f64)> {
+    let parameters = PlattParams::<f64, ()>::default().check().ok()?;
+    let (a, b) = platt_newton_method(aview1(scores), aview1(labels), &parameters).ok()?;
+    let positives = labels.iter().filter(|label| **label).count() as f64;
+    // Scores that rank backwards carry no information, so the base rate replaces them.
+    Some(if a < 0.0 { (-a, -b) } else { (0.0, (positives / (labels.len() as f64 - positives)).ln()) })
+}
+
+/// A feature's value and what it means for one flag or rollout.
+pub(crate) struct Feature {
+    value: f64,
+    description: String,
+}
+
+impl Feature {
+    pub fn new(value: f64, description: String) -> Self {
+        Self { value, description }
+    }
+
+    pub fn either(holds: bool, yes: &str, no: &str) -> Self {
+        Self::new(holds.into(), if holds { yes } else { no }.into())
+    }
+
+    pub fn count(count: u32, what: &str) -> Self {
+        Self::new(f64::from(count.min(100)).ln_1p(), format!("{what}: {count}"))
+    }
+
+    pub fn values(features: &[Self]) -> Vec<f64> {
+        features.iter().map(|feature| feature.value).collect()
+    }
+}

@@ -1,0 +1,247 @@
+//! Turns a flag's history into features, and into the safety rules that no model can override.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{CodeReferences, FlagHistory, FlagType};
+use crate::Algorithm;
+use crate::classifier::{Feature, Task};
+
+const RECENT_DAYS: i64 = 14;
+const SCAN_VALID_DAYS: i64 = 30;
+const KEEP_DAYS: i64 = 90;
+const SEASONAL_GAP_DAYS: i64 = 21;
+const SWITCH_WORDS: [&str; 8] =
+    ["kill", "killswitch", "disable", "emergency", "maintenance", "breaker", "failover", "fallback"];
+
+pub(crate) const SAFETY: Task = Task {
+    intercept: -3.0,
+    features: &[
+        ("fixed_value", 3.5),
+        ("days_unchanged", 2.0),
+        ("mixed_traffic", -3.0),
+        ("days_unused", 0.5),
+        ("usage_decline", 0.3),
+        ("seasonal", -4.0),
+        ("toggled", -3.0),
+        ("no_references", 5.0),
+        ("dormant_code", -2.0),
+        ("dynamic_keys", -1.0),
+        ("hidden_usage", -1.5),
+        ("operational", -3.0),
+        ("experiment", 0.5),
+        ("switch_name", -4.0),
+        ("never_rolled_out", -4.5),
+        ("age", 0.2),
+        ("owner_inactive", 0.3),
+        ("kept", -3.0),
+        ("required", -8.0),
+    ],
+    challengers: &[Algorithm::Logistic, Algorithm::Boosting],
+    examples: "archive or keep decisions",
+    positives: "archived flags",
+    negatives: "kept or restored flags",
+};
+
+pub(super) struct Evidence<'a> {
+    flag: &'a FlagHistory,
+    today: i64,
+    /// The code scan, if it is recent and not older than the flag.
+    scan: Option<&'a CodeReferences>,
+    unused_days: i64,
+    recent_variants: BTreeSet<&'a str>,
+    /// The drop in evaluations against the two weeks before, from 0 to 1.
+    decline: f64,
+    seasonal: bool,
+    toggled: bool,
+}
+
+impl<'a> Evidence<'a> {
+    pub fn new(flag: &'a FlagHistory, today: i64) -> Self {
+        let mut by_age: BTreeMap<i64, (f64, BTreeSet<&str>)> = BTreeMap::new();
+        for usage in &flag.usage {
+            for (variant, count) in usage.variants.iter().filter(|(_, count)| **count > 0) {
+                // Usage dated in the future, by a fast clock, counts as today's.
+                let (total, variants) = by_age.entry(today.saturating_sub(usage.day).max(0)).or_default();
+                *total += *count as f64;
+                variants.insert(variant);
+            }
+        }
+        let total = |from: i64| by_age.range(from..from + RECENT_DAYS).map(|(_, day)| day.0).sum::<f64>();
+        // On a quiet day a split can serve one variant by chance.
+        let mut served: Vec<_> = by_age
+            .values()
+            .filter(|(total, variants)| *total >= 20.0 && variants.len() == 1)
+            .map(|day| &day.1)
+            .collect();
+        served.dedup();
+        // A pause stops counting once the flag has been in steady use for half a year.
+        let mut gaps = by_age.keys().zip(by_age.keys().skip(1)).take(180);
+        let tracked_days = today.saturating_sub(flag.tracked_since_day.max(flag.created_day)).max(0);
+        let oldest_scan = flag.created_day.max(today.saturating_sub(SCAN_VALID_DAYS));
+        Self {
+            flag,
+            today,
+            scan: flag.code.as_ref().filter(|code| code.scan_day >= oldest_scan),
+            unused_days: by_age.keys().next().copied().unwrap_or(tracked_days),
+            recent_variants: by_age.range(..RECENT_DAYS).flat_map(|(_, day)| day.1.iter().copied()).collect(),
+            decline: (1.0 - (total(0) + 1.0) / (total(RECENT_DAYS) + 1.0)).max(0.0),
+            seasonal: gaps.any(|(later, earlier)| earlier - later > SEASONAL_GAP_DAYS),
+            toggled: served.len() > 2,
+        }
+    }
+
+    fn since(&self, day: i64) -> i64 {
+        self.today.saturating_sub(day).max(0)
+    }
+
+    fn unchanged_days(&self) -> i64 {
+        self.since(self.flag.changed_day.max(self.flag.created_day))
+    }
+
+    fn fixed(&self) -> bool {
+        self.flag.disabled || self.flag.fixed_variant.is_some()
+    }
+
+    fn evaluated(&self) -> bool {
+        !self.recent_variants.is_empty()
+    }
+
+    fn referenced(&self) -> Option<bool> {
+        self.scan.map(|scan| scan.references > 0)
+    }
+
+    fn left_the_code(&self) -> bool {
+        self.referenced() == Some(false) && !self.evaluated()
+    }
+
+    fn dynamic_keys(&self) -> bool {
+        self.scan.is_some_and(|scan| scan.references == 0 && scan.dynamic_keys > 0)
+    }
+
+    /// In the order of [`SAFETY`].
+    pub fn features(&self) -> Vec<Feature> {
+        let flag = self.flag;
+        let either = Feature::either;
+        let days = |days: i64, what: &str| {
+            Feature::new((days.min(365) as f64 / 30.0).ln_1p(), format!("Days since {what}: {days}"))
+        };
+        let fixed = match &flag.fixed_variant {
+            Some(variant) if !flag.disabled => format!("Serves `{variant}` to everybody"),
+            _ => "The flag is disabled".into(),
+        };
+        let unused = if flag.hidden_clients {
+            Feature::new(0.0, "Usage counts are incomplete".into())
+        } else {
+            days(self.unused_days, "the last evaluation or the start of counting")
+        };
+        let (gone, silent) = (self.left_the_code(), !self.evaluated());
+        let dormant = silent && !flag.hidden_clients && self.referenced() == Some(true);
+        let never_rolled_out = !gone && (flag.disabled || flag.changes <= 1);
+        let owner_inactive = flag.owner_active_day.is_some_and(|day| self.since(day) > 90);
+        let required = flag.running_experiment || flag.dependents > 0;
+        vec![
+            either(self.fixed(), &fixed, "Its rules can serve several variants"),
+            days(self.unchanged_days(), "the last change"),
+            either(
+                self.recent_variants.len() > 1,
+                "Served several variants recently",
+                "Served at most one variant recently",
+            ),
+            unused,
+            Feature::new(self.decline, format!("Evaluations fell {:.0}% in two weeks", self.decline * 100.0)),
+            either(self.seasonal, "Came back into use after a long pause", "No seasonal usage"),
+            either(self.toggled, "Was switched back and forth", "Was not switched back and forth"),
+            either(gone, "No code references and no recent evaluations", "May still be in the code"),
+            either(
+                dormant,
+                "Referenced by code that has not run recently",
+                "No known reference in idle code",
+            ),
+            either(self.dynamic_keys(), "The scan found keys built at run time", "No known dynamic keys"),
+            either(
+                silent && flag.hidden_clients,
+                "Bulk or in-process clients may be using it",
+                "Its usage is visible",
+            ),
+            either(flag.flag_type == FlagType::Operational, "Operational flag", "Not an operational flag"),
+            either(flag.flag_type == FlagType::Experiment, "Experiment flag", "Not an experiment flag"),
+            either(
+                !gone && names_a_switch(&flag.key),
+                "The key suggests a kill switch",
+                "No sign of an active kill switch",
+            ),
+            either(
+                never_rolled_out,
+                "Disabled or never changed, like a standby switch",
+                "Was rolled out or left the code",
+            ),
+            days(self.since(flag.created_day), "creation"),
+            either(
+                owner_inactive,
+                "The owner has been inactive for over 90 days",
+                "The owner is active or unknown",
+            ),
+            either(flag.kept_day.is_some(), "Was kept or restored before", "Was never kept or restored"),
+            either(required, "An experiment or another flag needs it", "No experiment or flag needs it"),
+        ]
+    }
+
+    /// Why the flag is healthy whatever the model says.
+    pub fn in_use(&self) -> Option<String> {
+        let flag = self.flag;
+        Some(if flag.running_experiment {
+            "An experiment is running on this flag".into()
+        } else if flag.kept_day.is_some_and(|day| self.since(day) < KEEP_DAYS) {
+            format!("Kept or restored in the last {KEEP_DAYS} days")
+        } else if self.unchanged_days() < RECENT_DAYS {
+            format!("Created or changed in the last {RECENT_DAYS} days")
+        } else {
+            return None;
+        })
+    }
+
+    /// A conflict between the configuration, the traffic and the code, which always needs a review.
+    pub fn contradiction(&self) -> Option<&'static str> {
+        let fixed = self.flag.fixed_variant.as_deref().filter(|_| !self.flag.disabled);
+        if fixed.is_some_and(|fixed| self.recent_variants.iter().any(|served| *served != fixed)) {
+            Some("Clients get a variant that the configuration no longer serves; check for outdated clients")
+        } else if self.evaluated() && self.referenced() == Some(false) && !self.dynamic_keys() {
+            Some("Still evaluated, but not in the scanned code; check other repositories and old releases")
+        } else {
+            None
+        }
+    }
+
+    /// Why the flag cannot be called safe to remove whatever the model says.
+    pub fn objection(&self) -> Option<&'static str> {
+        let flag = self.flag;
+        if flag.dependents > 0 {
+            Some("Other flags have it as a prerequisite")
+        } else if self.dynamic_keys() && (flag.hidden_clients || self.seasonal || self.unused_days < 30) {
+            Some("Code that builds keys at run time may still use it")
+        } else if self.left_the_code() {
+            None
+        } else if flag.flag_type == FlagType::Operational {
+            Some("Operational flags stay until a scan shows that they have left the code")
+        } else if self.seasonal {
+            Some("Usage looks seasonal, so the flag may be needed again")
+        } else if !(self.evaluated() || (flag.hidden_clients && self.scan.is_some())) {
+            Some("Zero evaluations alone do not show that a flag is unused; check its code references")
+        } else if !self.fixed() {
+            Some("Its rules can serve several variants, so no single value can replace it")
+        } else {
+            None
+        }
+    }
+}
+
+/// Matches whole words of a kebab-case, snake_case or camelCase key.
+fn names_a_switch(key: &str) -> bool {
+    let same_word = |a: &u8, b: &u8| {
+        a.is_ascii_alphabetic()
+            && b.is_ascii_alphabetic()
+            && !(a.is_ascii_lowercase() && b.is_ascii_uppercase())
+    };
+    let mut words = key.as_bytes().chunk_by(same_word);
+    words.any(|word| SWITCH_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes())))
+}

@@ -1,0 +1,224 @@
+//! Whether a flag is safe to remove, and when it is expected to become stale.
+
+mod evidence;
+mod history;
+mod lifetime;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::classifier::{Example, Feature};
+use crate::model::Parts;
+use crate::training::compete;
+use crate::{Cancel, Error, Factor, Kind, Model, Training};
+use evidence::Evidence;
+pub(crate) use evidence::SAFETY;
+pub use history::{CodeReferences, DailyUsage, FlagHistory, FlagType};
+pub(crate) use lifetime::HAZARD;
+pub use lifetime::{Lifetime, removal_probability};
+
+pub const SAFE_PROBABILITY: f64 = 0.9;
+pub const REVIEW_PROBABILITY: f64 = 0.5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Category {
+    SafeToRemove,
+    Review,
+    Healthy,
+    Exempt,
+}
+
+impl Category {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::SafeToRemove => "safe_to_remove",
+            Self::Review => "review",
+            Self::Healthy => "healthy",
+            Self::Exempt => "exempt",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Assessment {
+    pub key: String,
+    pub category: Category,
+    /// That removal is safe. The safety rules change the category, not this number.
+    pub probability: f64,
+    /// Today if the flag is safe to remove, otherwise the median removal day of similar flags.
+    /// `None` if it is exempt or that day is over 1,800 days away.
+    pub stale_day: Option<i64>,
+    pub reasons: Vec<String>,
+    pub factors: Vec<Factor>,
+    pub from_prior: bool,
+}
+
+/// # Errors
+/// If `model` is not a stale-flag model.
+pub fn assess(model: &Model, flag: &FlagHistory, today: i64) -> Result<Assessment, Error> {
+    let Parts::Stale { safety, hazard } = &model.0 else { return Err(model.wrong_kind(Kind::Stale)) };
+    let (key, from_prior) = (flag.key.clone(), model.is_prior());
+    if flag.flag_type == FlagType::Permanent {
+        let (category, reasons) = (Category::Exempt, vec!["Permanent flags are exempt".into()]);
+        return Ok(Assessment {
+            key,
+            category,
+            probability: 0.0,
+            stale_day: None,
+            reasons,
+            factors: vec![],
+            from_prior,
+        });
+    }
+    let evidence = Evidence::new(flag, today);
+    let (probability, factors) = safety.explain(&SAFETY, evidence.features());
+    let (category, rule) = if let Some(reason) = evidence.in_use() {
+        (Category::Healthy, Some(reason))
+    } else if let Some(reason) = evidence.contradiction() {
+        (Category::Review, Some(reason.into()))
+    } else {
+        let objection = evidence.objection();
+        let category = match probability {
+            SAFE_PROBABILITY.. if objection.is_none() => Category::SafeToRemove,
+            REVIEW_PROBABILITY.. => Category::Review,
+            _ => Category::Healthy,
+        };
+        (category, objection.map(String::from))
+    };
+    let supporting = factors.iter().filter(|factor| match category {
+        Category::SafeToRemove => factor.contribution > 0.0,
+        Category::Healthy => factor.contribution < 0.0,
+        _ => true,
+    });
+    let mut reasons: Vec<String> =
+        rule.into_iter().chain(supporting.take(3).map(|f| f.description.clone())).collect();
+    if reasons.is_empty() {
+        reasons.push(format!("Removal is safe for {:.0}% of similar flags", probability * 100.0));
+    }
+    let remaining = match category {
+        Category::SafeToRemove => Some(0),
+        _ => lifetime::median_remaining_days(hazard, flag.flag_type, today.saturating_sub(flag.created_day)),
+    };
+    let stale_day = remaining.map(|days| today.saturating_add(days));
+    Ok(Assessment { key, category, probability, stale_day, reasons, factors, from_prior })
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Archive,
+    Restore,
+    #[default]
+    Keep,
+}
+
+impl Action {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Archive => "archive",
+            Self::Restore => "restore",
+            Self::Keep => "keep",
+        }
+    }
+}
+
+/// A person's decision about a flag, with the evidence at that time.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Decision {
+    pub key: String,
+    pub day: i64,
+    pub action: Action,
+    /// Not read for a restore.
+    pub features: Vec<f64>,
+}
+
+impl Decision {
+    /// `flag` is the state before the action.
+    pub fn new(flag: &FlagHistory, action: Action, day: i64) -> Self {
+        Self {
+            key: flag.key.clone(),
+            day,
+            action,
+            features: Feature::values(&Evidence::new(flag, day).features()),
+        }
+    }
+}
+
+/// Keeps each flag's latest example of each outcome, so that repeating a decision adds no weight.
+fn examples(decisions: &[Decision], today: i64) -> Vec<Example> {
+    let mut ordered: Vec<&Decision> = decisions.iter().filter(|decision| decision.day <= today).collect();
+    ordered.sort_by_key(|decision| decision.day);
+    let mut latest = BTreeMap::new();
+    for decision in ordered {
+        // Hash order mixes one day's decisions, so a bulk clean-up leaves both outcomes held out.
+        let flag: [u8; 32] = Sha256::digest(&decision.key).into();
+        if decision.action != Action::Restore {
+            latest.insert((flag, decision.action == Action::Archive), decision);
+        } else if let Some(archive) = latest.remove(&(flag, true)) {
+            latest.insert((flag, false), archive);
+        }
+    }
+    latest
+        .into_iter()
+        .map(|((_, label), d)| Example { day: d.day, features: d.features.clone(), label })
+        .collect()
+}
+
+/// Challenges the probability model with `decisions` and the date model with `lifetimes`.
+/// Decisions of one day must be in the order they were made.
+///
+/// # Errors
+/// If the decisions are too few or one-sided and the date model did not improve either, or on cancellation.
+pub fn train(
+    champion: &Model,
+    decisions: &[Decision],
+    lifetimes: &[Lifetime],
+    today: i64,
+    cancel: Cancel,
+) -> Result<Training, Error> {
+    let mut model = champion.clone();
+    let Parts::Stale { safety, hazard } = &mut model.0 else { return Err(champion.wrong_kind(Kind::Stale)) };
+    let previous = hazard.clone();
+    let dates = match compete(&HAZARD, hazard, lifetime::examples(lifetimes, today), cancel) {
+        Ok(report) => (*hazard != previous).then_some(report),
+        Err(Error::NotEnoughData { .. } | Error::OneClass { .. }) => None,
+        Err(error) => return Err(error),
+    };
+    let report = match (compete(&SAFETY, safety, examples(decisions, today), cancel), dates) {
+        (Ok(report), Some(dates)) => {
+            Training { reason: format!("{} Stale dates: {}", report.reason, dates.reason), ..report }
+        }
+        (Err(error @ (Error::NotEnoughData { .. } | Error::OneClass { .. })), Some(dates)) => Training {
+            reason: format!("Stale dates: {} Probabilities are unchanged: {error}.", dates.reason),
+            ..dates
+        },
+        (result, _) => result?,
+    };
+    report.finish(champion, &model)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_relabels_the_archive_and_repeats_count_once() {
+        use Action::{Archive, Keep, Restore};
+        let log = [
+            ("a", 2, Restore),
+            ("a", 1, Archive),
+            ("b", 3, Keep),
+            ("b", 4, Keep),
+            ("a", 5, Archive),
+            ("c", 6, Restore),
+            ("a", 99, Restore),
+        ];
+        let log = log.map(|(key, day, action)| Decision { key: key.into(), day, action, features: vec![] });
+        let mut found: Vec<_> = examples(&log, 10).iter().map(|e| (e.day, e.label)).collect();
+        found.sort_unstable();
+        assert_eq!(found, [(1, false), (4, false), (5, true)]);
+    }
+}

@@ -1,0 +1,121 @@
+//! The champion/challenger rule: a model is replaced only by one that wins on held-out data.
+
+use serde::{Deserialize, Serialize};
+use statrs::statistics::Statistics;
+
+use crate::classifier::{Classifier, Example, Task};
+use crate::model::bounded;
+use crate::scores::log_loss;
+use crate::{Algorithm, Cancel, Error, Model, Scores, check_cancelled};
+
+pub const MIN_EXAMPLES: usize = 40;
+/// Training uses only this many of the newest examples.
+pub const MAX_EXAMPLES: usize = 20_000;
+/// The standard normal distribution's 95th percentile.
+pub(crate) const Z95: f64 = 1.644_853_626_951_472;
+
+/// The result of a training run. Scores are on the held-out examples.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Training {
+    /// `None` keeps the champion.
+    pub promoted: Option<Model>,
+    pub reason: String,
+    /// Includes the held-out examples.
+    pub examples: usize,
+    pub held_out: usize,
+    pub champion: Scores,
+    pub challengers: Vec<(Algorithm, Scores)>,
+}
+
+impl Training {
+    /// Promotes `model` if any of its parts replaced the champion's.
+    pub(crate) fn finish(mut self, champion: &Model, model: &Model) -> Result<Self, Error> {
+        if model != champion {
+            self.promoted = Some(Model::from_bytes(model.kind(), &model.to_bytes())?);
+        }
+        Ok(self)
+    }
+}
+
+/// Holds out the newest 30%. Winners are not refitted on them, so as history grows the champion
+/// is also judged on examples it has not seen.
+pub(crate) fn split<T>(oldest_first: &[T]) -> (&[T], &[T]) {
+    let (_, recent) = oldest_first.split_at(oldest_first.len().saturating_sub(MAX_EXAMPLES));
+    recent.split_at(recent.len() * 7 / 10)
+}
+
+/// A one-sided paired test at 5% on the challenger's reduction in loss per example.
+pub(crate) fn wins(gains: &[f64]) -> bool {
+    let mean = gains.mean();
+    mean > 0.001 && mean > Z95 * gains.std_dev() / (gains.len() as f64).sqrt()
+}
+
+/// Trains the task's challengers and replaces `champion` with the best one that wins.
+pub(crate) fn compete(
+    task: &Task,
+    champion: &mut Classifier,
+    mut examples: Vec<Example>,
+    cancel: Cancel,
+) -> Result<Training, Error> {
+    check_cancelled(cancel)?;
+    // One damaged record must not block training forever.
+    let given = examples.len();
+    examples.retain(|e| e.features.len() == task.features.len() && e.features.iter().copied().all(bounded));
+    if examples.len() < MIN_EXAMPLES {
+        return Err(Error::NotEnoughData {
+            what: task.examples,
+            found: examples.len(),
+            needed: MIN_EXAMPLES,
+        });
+    }
+    examples.sort_by_key(|example| example.day);
+    let (train, held_out) = split(&examples);
+    for (label, name) in [(true, task.positives), (false, task.negatives)] {
+        let count = |part: &[Example]| part.iter().filter(|example| example.label == label).count();
+        if count(train) < 3 || count(held_out) == 0 {
+            let missing = format!("{name} (at least 3 in the oldest 70% of the history and 1 in the rest)");
+            return Err(Error::OneClass { missing });
+        }
+    }
+    let base_rate = train.iter().map(|example| f64::from(example.label)).mean();
+    let predict = |classifier: &Classifier| -> Vec<(f64, bool)> {
+        held_out.iter().map(|example| (classifier.probability(&example.features), example.label)).collect()
+    };
+    let current = predict(champion);
+    let mut report = Training {
+        promoted: None,
+        reason: format!("No challenger was clearly better on {} held-out {}.", held_out.len(), task.examples),
+        examples: train.len() + held_out.len(),
+        held_out: held_out.len(),
+        champion: Scores::new(&current, base_rate),
+        challengers: Vec::new(),
+    };
+    let mut best = report.champion.log_loss;
+    for &algorithm in task.challengers {
+        let challenger = Classifier::fit(task, algorithm, train, cancel)?;
+        let predictions = predict(&challenger);
+        let scores = Scores::new(&predictions, base_rate);
+        let gains: Vec<f64> = current
+            .iter()
+            .zip(&predictions)
+            .map(|((old, y), (new, _))| log_loss(*old, *y) - log_loss(*new, *y))
+            .collect();
+        if scores.log_loss < best && wins(&gains) {
+            best = scores.log_loss;
+            *champion = challenger;
+            report.reason = format!(
+                "The {} challenger lowered log loss from {:.3} to {best:.3} on {} held-out {}.",
+                algorithm.as_str(),
+                report.champion.log_loss,
+                held_out.len(),
+                task.examples,
+            );
+        }
+        report.challengers.push((algorithm, scores));
+    }
+    if given > examples.len() {
+        report.reason += &format!(" Invalid records skipped: {}.", given - examples.len());
+    }
+    check_cancelled(cancel)?;
+    Ok(report)
+}
