@@ -24,7 +24,7 @@ pub(crate) const SAFETY: Task = Task {
         ("seasonal", -4.0),
         ("toggled", -3.0),
         ("no_references", 5.0),
-        ("dormant_code", -2.0),
+        ("dormant", -2.0),
         ("dynamic_keys", -1.0),
         ("hidden_usage", -1.5),
         ("operational", -3.0),
@@ -135,7 +135,7 @@ impl<'a> Evidence<'a> {
             days(self.unused_days, "the last evaluation or the start of counting")
         };
         let (gone, silent) = (self.left_the_code(), !self.evaluated());
-        let dormant = silent && !flag.hidden_clients && self.referenced() == Some(true);
+        let dormant = silent && !flag.hidden_clients && !gone;
         let never_rolled_out = !gone && (flag.disabled || flag.changes <= 1);
         let owner_inactive = flag.owner_active_day.is_some_and(|day| self.since(day) > 90);
         let required = flag.running_experiment || flag.dependents > 0;
@@ -154,8 +154,8 @@ impl<'a> Evidence<'a> {
             either(gone, "No code references and no recent evaluations", "May still be in the code"),
             either(
                 dormant,
-                "Referenced by code that has not run recently",
-                "No known reference in idle code",
+                "Not evaluated recently, but may still be in the code",
+                "No sign of rarely run code",
             ),
             either(self.dynamic_keys(), "The scan found keys built at run time", "No known dynamic keys"),
             either(

@@ -1,0 +1,10 @@
+//! Accuracy and failure handling of the models. `--nocapture` prints the documented figures.
+#![cfg(test)]
+
+mod impact;
+mod lifetimes;
+mod stale;
+mod training;
+
+const TODAY: i64 = 20_000;
+const NEVER: featureops_learning::Cancel = &|| false;

@@ -1,0 +1,148 @@
+//! Stale-flag accuracy on simulated histories, and the safety rules.
+
+use std::collections::BTreeMap;
+
+use featureops_learning::stale::{
+    self, Action, Category, CodeReferences, DailyUsage, Decision, FlagHistory, FlagType,
+};
+use featureops_learning::{Kind, Model, Scores, generate};
+use featureops_testkit::count;
+
+use crate::{NEVER, TODAY};
+
+fn precision_and_recall(flags: &[generate::SimulatedFlag], pick: impl Fn(usize) -> bool) -> (f64, f64) {
+    let count = |test: &dyn Fn(usize) -> bool| (0..flags.len()).filter(|at| test(*at)).count() as f64;
+    let right = count(&|at| pick(at) && flags[at].safe_to_remove);
+    (right / count(&pick), right / count(&|at| flags[at].safe_to_remove))
+}
+
+#[test]
+fn safe_to_remove_is_precise_and_finds_more_than_a_30_day_rule() {
+    let mut results: BTreeMap<&str, Vec<[f64; 3]>> = BTreeMap::new();
+    for seed in 0..count(1, 20) {
+        let flags = generate::flags(seed, 500, TODAY);
+        let last_use = |flag: &FlagHistory| flag.usage.last().map_or(flag.created_day, |usage| usage.day);
+        let rule = precision_and_recall(&flags, |at| TODAY - last_use(&flags[at].history) >= 30);
+        results.entry("30 days unused").or_default().push([rule.0, rule.1, f64::NAN]);
+        let prior = Model::prior(Kind::Stale);
+        let trained = |decisions| {
+            let report =
+                stale::train(&prior, &generate::decisions(seed, decisions, TODAY), &[], TODAY, NEVER);
+            report.unwrap().promoted.unwrap_or_else(|| prior.clone())
+        };
+        for (name, model) in
+            [("prior", prior.clone()), ("100 decisions", trained(100)), ("1000 decisions", trained(1000))]
+        {
+            let found: Vec<_> =
+                flags.iter().map(|flag| stale::assess(&model, &flag.history, TODAY).unwrap()).collect();
+            let (precision, recall) =
+                precision_and_recall(&flags, |at| found[at].category == Category::SafeToRemove);
+            let pairs: Vec<_> =
+                found.iter().zip(&flags).map(|(a, flag)| (a.probability, flag.safe_to_remove)).collect();
+            results.entry(name).or_default().push([
+                precision,
+                recall,
+                Scores::new(&pairs, 0.5).calibration_error,
+            ]);
+            println!(
+                "seed {seed}, {name} ({}): precision {precision:.3}, recall {recall:.3}",
+                model.algorithm().as_str()
+            );
+        }
+    }
+    let mean = |name: &str, at: usize| {
+        results[name].iter().map(|run| run[at]).sum::<f64>() / results[name].len() as f64
+    };
+    for (name, runs) in &results {
+        let lowest = runs.iter().map(|run| run[0]).fold(1.0, f64::min);
+        let [precision, recall, error] = [0, 1, 2].map(|at| mean(name, at));
+        println!(
+            "{name}: precision {precision:.3} (lowest {lowest:.3}), recall {recall:.3}, calibration error {error:.3}"
+        );
+    }
+    for name in ["prior", "100 decisions", "1000 decisions"] {
+        assert!(results[name].iter().all(|run| run[0] >= 0.95), "{name}");
+        assert!(mean(name, 1) > mean("30 days unused", 1) && mean(name, 2) < 0.1, "{name}");
+    }
+}
+
+fn launched() -> FlagHistory {
+    FlagHistory {
+        key: "skills-page".into(),
+        created_day: TODAY - 300,
+        changed_day: TODAY - 250,
+        changes: 4,
+        fixed_variant: Some("on".into()),
+        usage: (0..100)
+            .map(|ago| DailyUsage { day: TODAY - ago, variants: [("on".into(), 50)].into() })
+            .collect(),
+        ..FlagHistory::default()
+    }
+}
+
+fn scan(age: i64, references: u32, dynamic_keys: u32) -> Option<CodeReferences> {
+    Some(CodeReferences { scan_day: TODAY - age, references, dynamic_keys })
+}
+
+#[test]
+fn safety_rules_hold_against_a_model_that_approves_everything() {
+    use Category::{Exempt, Healthy, Review, SafeToRemove};
+    let mut json = serde_json::to_value(Model::prior(Kind::Stale)).unwrap();
+    json["stale"]["safety"]["offset"] = 100.into();
+    let reckless: Model = serde_json::from_value(json).unwrap();
+    let silent = || FlagHistory { usage: vec![], ..launched() };
+    for (flag, category, reason) in [
+        (launched(), SafeToRemove, "Serves `on`"),
+        (FlagHistory { code: scan(1, 0, 0), ..silent() }, SafeToRemove, "No code references"),
+        (silent(), Review, "Zero evaluations"),
+        (FlagHistory { hidden_clients: true, ..silent() }, Review, "Zero evaluations"),
+        (FlagHistory { code: scan(31, 0, 0), ..silent() }, Review, "Zero evaluations"),
+        (FlagHistory { code: scan(1, 2, 0), ..silent() }, Review, "Zero evaluations"),
+        (FlagHistory { code: scan(1, 0, 1), hidden_clients: true, ..silent() }, Review, "at run time"),
+        (FlagHistory { code: scan(1, 0, 0), ..launched() }, Review, "other repositories"),
+        (
+            FlagHistory { usage: launched().usage.into_iter().step_by(30).collect(), ..launched() },
+            Review,
+            "seasonal",
+        ),
+        (FlagHistory { fixed_variant: Some("off".into()), ..launched() }, Review, "outdated clients"),
+        (FlagHistory { fixed_variant: None, ..launched() }, Review, "several variants"),
+        (FlagHistory { dependents: 1, ..launched() }, Review, "prerequisite"),
+        (FlagHistory { flag_type: FlagType::Operational, ..launched() }, Review, "Operational"),
+        (FlagHistory { flag_type: FlagType::Permanent, ..launched() }, Exempt, "Permanent"),
+        (FlagHistory { running_experiment: true, ..launched() }, Healthy, "experiment"),
+        (FlagHistory { kept_day: Some(TODAY - 89), ..launched() }, Healthy, "Kept"),
+        (FlagHistory { created_day: i64::MIN, changed_day: i64::MAX, ..launched() }, Healthy, "changed"),
+    ] {
+        let found = stale::assess(&reckless, &flag, TODAY).unwrap();
+        assert!(found.category == category && found.reasons.concat().contains(reason), "{reason}: {found:?}");
+    }
+}
+
+#[test]
+fn kill_switch_names_match_whole_words() {
+    for (key, safe) in [("skills-page", true), ("paymentsKillSwitch", false), ("DISABLE_SEARCH", false)] {
+        let found =
+            stale::assess(&Model::prior(Kind::Stale), &FlagHistory { key: key.into(), ..launched() }, TODAY);
+        assert_eq!(found.unwrap().category == Category::SafeToRemove, safe, "{key}");
+    }
+}
+
+#[test]
+fn restores_teach_the_model_what_a_team_keeps() {
+    let experiment = || FlagHistory { flag_type: FlagType::Experiment, ..launched() };
+    let mut decisions = Vec::new();
+    for index in 0..40 {
+        let release = FlagHistory { key: format!("a{index}"), ..launched() };
+        let needed = FlagHistory { key: format!("b{index}"), ..experiment() };
+        decisions.push(Decision::new(&release, Action::Archive, TODAY));
+        decisions
+            .extend([Action::Archive, Action::Restore].map(|action| Decision::new(&needed, action, TODAY)));
+    }
+    let prior = Model::prior(Kind::Stale);
+    let model = stale::train(&prior, &decisions, &[], TODAY, NEVER).unwrap().promoted.unwrap();
+    let category = |model, flag| stale::assess(model, &flag, TODAY).unwrap().category;
+    assert_eq!(category(&prior, experiment()), Category::SafeToRemove);
+    assert_eq!(category(&model, experiment()), Category::Healthy);
+    assert_eq!(category(&model, launched()), Category::SafeToRemove);
+}
