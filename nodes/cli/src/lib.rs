@@ -43,6 +43,7 @@ mod session;
 mod settings;
 mod signals;
 mod srm;
+mod stale;
 mod token;
 mod trip;
 mod unit;
@@ -76,6 +77,9 @@ enum Command {
     /// Flags: define, read, explain, revert.
     #[command(subcommand)]
     Flag(flag::FlagCommand),
+    /// Find stale flags and remove them from code.
+    #[command(subcommand)]
+    Stale(stale::StaleCommand),
     /// Environments: what all their flags share.
     #[command(subcommand)]
     Environment(environment::EnvironmentCommand),
@@ -188,6 +192,11 @@ pub fn run() -> ExitCode {
     };
     let outcome =
         Cli::from_arg_matches(&matches).map_err(|error| Failure::usage(error.to_string())).and_then(|cli| {
+            let scans = matches.subcommand_matches("stale").and_then(clap::ArgMatches::subcommand_name)
+                == Some("scan");
+            if cli.global.output == Some(settings::Output::Sarif) && !scans {
+                return Err(Failure::usage("only `stale scan` writes SARIF; use table, json or yaml"));
+            }
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .enable_all()
                 .build()
@@ -222,6 +231,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
     let session = Session::new(Settings::resolve(&cli.global)?)?;
     match request {
         Command::Flag(command) => flag::run(&session, command).await,
+        Command::Stale(command) => stale::run(&session, command),
         Command::Environment(command) => environment::run(&session, command).await,
         Command::Segment(command) => segment::run(&session, command).await,
         Command::Schedule(command) => schedule::run(&session, command).await,

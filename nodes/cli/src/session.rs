@@ -86,7 +86,7 @@ impl Session {
     /// Prints a message in the form asked for; `table` writes the one for people.
     pub fn show<M: Named>(&self, message: &M, table: impl FnOnce(&mut Page)) -> Result<(), Failure> {
         let text = match self.settings.output {
-            Output::Json => format!("{}\n", render::json(message)?),
+            Output::Json | Output::Sarif => format!("{}\n", render::json(message)?),
             Output::Yaml => render::yaml(message)?,
             Output::Table => self.page(table),
         };
@@ -100,7 +100,7 @@ impl Session {
         table: impl FnOnce(&mut Page),
     ) -> Result<(), Failure> {
         let text = match self.settings.output {
-            Output::Json => format!("{value:#}\n"),
+            Output::Json | Output::Sarif => format!("{value:#}\n"),
             Output::Yaml => render::yaml_text(value)?,
             Output::Table => self.page(table),
         };
@@ -110,7 +110,7 @@ impl Session {
     /// Prints one message of a stream: a line of JSON, a YAML document, or what `table` writes.
     pub fn show_next<M: Named>(&self, message: &M, table: impl FnOnce(&mut Page)) -> Result<(), Failure> {
         let text = match self.settings.output {
-            Output::Json => format!("{}\n", render::json_line(message)?),
+            Output::Json | Output::Sarif => format!("{}\n", render::json_line(message)?),
             Output::Yaml => format!("---\n{}", render::yaml(message)?),
             Output::Table => self.page(table),
         };
@@ -152,7 +152,7 @@ impl Session {
     pub fn say(&self, write: impl FnOnce(&mut Page)) -> Result<(), Failure> {
         match self.settings.output {
             Output::Table => print(&self.page(write)),
-            Output::Json | Output::Yaml => Ok(()),
+            Output::Json | Output::Yaml | Output::Sarif => Ok(()),
         }
     }
 

@@ -26,6 +26,8 @@ pub enum Output {
     Json,
     /// The same as YAML.
     Yaml,
+    /// SARIF 2.1.0, for `stale scan` only.
+    Sarif,
 }
 
 /// Options that every command takes.
@@ -149,7 +151,9 @@ impl Settings {
             None => {
                 let name = text(&None, "output", "table")?;
                 Output::from_str(&name, false)
-                    .map_err(|_| Failure::usage(format!("output '{name}' is none of table, json, yaml")))?
+                    .ok()
+                    .filter(|output| *output != Output::Sarif)
+                    .ok_or_else(|| Failure::usage(format!("output '{name}' is none of table, json, yaml")))?
             }
         };
         let timeout = text(&args.request_timeout, "request_timeout", "10s")?;

@@ -17,6 +17,7 @@ mod backup;
 mod bad_machine;
 mod bit_flips;
 mod cluster;
+mod code_references;
 mod collector;
 mod command_line;
 mod compatibility;

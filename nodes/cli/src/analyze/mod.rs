@@ -230,7 +230,7 @@ pub fn print_value(
     table: impl FnOnce(&mut Page),
 ) -> Result<(), Failure> {
     let text = match output.unwrap_or(Output::Table) {
-        Output::Json => format!("{value:#}\n"),
+        Output::Json | Output::Sarif => format!("{value:#}\n"),
         Output::Yaml => yaml_text(value)?,
         Output::Table => {
             // As every command: colours where somebody sees them, and none when the reader asked for none.

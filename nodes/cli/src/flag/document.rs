@@ -100,7 +100,7 @@ pub async fn export(session: &Session) -> Result<(), Failure> {
     }
     match session.settings.output {
         // A table of a document is the document.
-        Output::Table | Output::Json => print(&written.document),
+        Output::Table | Output::Json | Output::Sarif => print(&written.document),
         Output::Yaml => {
             let parsed: serde_json::Value = serde_json::from_str(&written.document)
                 .map_err(|error| Failure::internal(format!("the export is not JSON: {error}")))?;

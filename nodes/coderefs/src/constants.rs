@@ -1,0 +1,292 @@
+//! Resolves a key expression to its string through constants, enums and imports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::names::Role;
+use crate::sdk;
+use crate::syntax::{CLASSES, Language, Node, Tree, listed, words};
+
+const MAX_ALIASES: usize = 8;
+/// Members and methods that turn an enum value or a string into its string.
+const ACCESSORS: &str =
+    "value key getKey getValue getName flagKey getFlagKey as_str as_ref to_string to_owned into";
+
+/// Where a constant or function is defined.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Origin {
+    pub path: String,
+    pub language: Language,
+    /// The class, enum or object that it is a member of.
+    pub owner: Option<String>,
+}
+
+fn folder(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
+fn without_extension(path: &str) -> &str {
+    path.rsplit_once('.')
+        .filter(|(_, end)| listed("js jsx mjs cjs ts tsx mts cts py go java rs", end))
+        .map_or(path, |(stem, _)| stem)
+}
+
+impl Origin {
+    pub fn of(name: Node<'_>) -> Self {
+        let owner = if name.parent_in("pair").is_some() {
+            let holder = name.ancestors().skip(1).find(|node| node.is("pair variable_declarator assignment"));
+            holder.and_then(Node::first)
+        } else if let Some((path, _)) =
+            name.parent().and_then(Node::member).filter(|(path, _)| path.text() != "Self")
+        {
+            Some(path).filter(|path| !path.text().ends_with("exports"))
+        } else if let Some(receiver) = name.parent().and_then(|method| method.field("receiver")) {
+            receiver.descendants().last()
+        } else {
+            name.enclosing(CLASSES).and_then(|class| class.field("name type"))
+        };
+        Self {
+            path: name.tree.path.clone(),
+            language: name.language(),
+            owner: owner.map(|node| node.text().to_owned()),
+        }
+    }
+
+    /// How well a module path written in `from` fits this file; 0 is not at all.
+    pub fn fit(&self, module: &str, from: &Tree) -> usize {
+        let file = without_extension(&self.path);
+        if from.language == Language::Script && module.starts_with('.') {
+            let mut parts = Vec::new();
+            for part in folder(&from.path).split('/').chain(without_extension(module).split('/')) {
+                match part {
+                    "" | "." => {}
+                    ".." if parts.last().is_some_and(|last| *last != "..") => drop(parts.pop()),
+                    part => parts.push(part),
+                }
+            }
+            let target = parts.join("/");
+            return 2 * usize::from(file == target)
+                + usize::from(file.starts_with(&format!("{}/", target.trim_end_matches("/index"))));
+        }
+        let module = without_extension(module);
+        let Some(last) = words(module).next_back().filter(|last| !listed("crate super self", last)) else {
+            return 1;
+        };
+        let shared = |path| words(path).rev().zip(words(module).rev()).take_while(|(a, b)| a == b).count();
+        match shared(file).max(shared(folder(file))) {
+            0 => usize::from(words(file).any(|part| part == last) || self.owner.as_deref() == Some(last)),
+            count => 2 * count + usize::from(folder(file) == folder(&from.path)),
+        }
+    }
+
+    /// How well `qualifier.name` fits this definition; 0 is not at all.
+    pub fn rank(&self, qualifier: Option<Node<'_>>, name: Node<'_>) -> usize {
+        let tree = name.tree;
+        if self.language != tree.language {
+            return 0;
+        }
+        let same_file = usize::from(self.path == tree.path);
+        let same_folder = usize::from(folder(&self.path) == folder(&tree.path));
+        let visible = |name: Node<'_>| match name.declaration() {
+            Some(declaration) => match declaration.import() {
+                Some((module, _)) => self.fit(module, tree),
+                None => same_file * usize::from(declaration.scope().id == 0 || !declaration.is_local()),
+            },
+            None if tree.language == Language::Go => same_folder,
+            None => 1 + same_folder + same_file,
+        };
+        let Some(qualifier) = qualifier else {
+            let reachable = self.owner.is_none() || matches!(tree.language, Language::Java | Language::Rust);
+            return usize::from(reachable) * visible(name);
+        };
+        if listed("this self cls Self", qualifier.text()) {
+            // A subclass may override the member, so all definitions rank the same and must agree.
+            return usize::from(self.owner.is_some());
+        }
+        let last = qualifier.member().map_or(qualifier, |(_, name)| name);
+        match (&self.owner, last.declaration().map(Node::import)) {
+            (Some(owner), _) => usize::from(owner == original_name(last)) * visible(last),
+            (None, Some(Some((module, _)))) if matches!(tree.language, Language::Script | Language::Go) => {
+                self.fit(module, tree)
+            }
+            (None, Some(Some((module, original)))) => self.fit(&format!("{module}/{original}"), tree),
+            (None, None)
+                if qualifier
+                    .descendants()
+                    .all(|part| part.declaration().is_none_or(|found| found.import().is_some())) =>
+            {
+                self.fit(qualifier.text(), tree)
+            }
+            (None, _) => 0,
+        }
+    }
+}
+
+/// The name before an import renamed it.
+pub fn original_name(name: Node<'_>) -> &str {
+    name.declaration().and_then(Node::import).map_or(name.text(), |(_, original)| original)
+}
+
+/// The candidates that share the highest rank above 0.
+pub fn best<T>(candidates: &[T], rank: impl Fn(&T) -> usize) -> Vec<&T> {
+    let highest = candidates.iter().map(&rank).max().unwrap_or(0).max(1);
+    candidates.iter().filter(|candidate| rank(candidate) == highest).collect()
+}
+
+/// The value that a name outside functions is defined with, or that a Rust `match` maps a variant to.
+pub fn defined_value(name: Node<'_>) -> Option<Node<'_>> {
+    let is_key = |node: &Node<'_>| node.string().is_some_and(|text| !text.contains(' '));
+    let parent = name.parent()?;
+    match (parent.kind(), name.slot()) {
+        ("scoped_identifier", "name") => {
+            parent.parent_in("match_pattern")?.parent()?.field("value").filter(is_key)
+        }
+        ("enum_constant", "name") => {
+            let mut keys = parent.field("arguments")?.children().filter(is_key);
+            keys.next().filter(|_| keys.next().is_none())
+        }
+        ("member_expression", "property")
+            if parent.slot() == "left" && parent.first()?.text().ends_with("exports") =>
+        {
+            parent.parent()?.field("right")
+        }
+        (_, "name" | "left" | "key") | ("field_definition", _) => {
+            name.initializer().filter(|_| !name.is_local()).map(Node::unwrapped)
+        }
+        _ => None,
+    }
+}
+
+/// The SDK call in an accessor that the OpenFeature CLI generates for Go.
+fn accessor(value: Node<'_>) -> Option<(String, sdk::Method)> {
+    let field = value.token("literal_value")?.children().find(|field| field.text().starts_with("Value:"))?;
+    let body = field.field("value")?.first()?.field("body")?.statements();
+    let call = body.first().filter(|first| first.is("return_statement"))?.first()?.only_child()?.call()?;
+    let method = sdk::method(&call)?;
+    Some((call.arguments.get(method.position)?.string()?.to_owned(), method))
+}
+
+struct Constant {
+    origin: Origin,
+    /// `None` unless it is a fixed string.
+    value: Option<String>,
+    /// The language does not prevent an assignment from another file.
+    assignable: bool,
+    accessor: Option<(String, sdk::Method)>,
+}
+
+#[derive(Default)]
+pub struct Constants {
+    by_name: BTreeMap<String, Vec<Constant>>,
+    /// Members and Go package variables that are assigned somewhere.
+    assigned: BTreeSet<(Language, String)>,
+}
+
+impl Constants {
+    pub fn add(&mut self, tree: &Tree) {
+        for node in tree.nodes().filter(|node| node.is_name() || node.slot() == "key") {
+            let name = node.string().unwrap_or(node.text());
+            if let Some(value) = defined_value(node) {
+                let holder = node.declarator().or_parent("field_declaration");
+                let fixed = || node.role() != Role::Declaration || node.never_changes();
+                let constant = Constant {
+                    origin: Origin::of(node),
+                    value: Self::default().resolve(value).filter(|_| fixed()),
+                    assignable: holder.is(
+                        "assignment var_spec pair field_declaration field_definition public_field_definition",
+                    ) && !holder.has_modifier("final"),
+                    accessor: accessor(value),
+                };
+                self.by_name.entry(name.to_owned()).or_default().push(constant);
+            }
+        }
+        for assignment in tree.nodes().filter(|node| node.kind().contains("assignment")) {
+            let Some(left) = assignment.field("left") else { continue };
+            for target in left
+                .descendants()
+                .filter(|node| *node == left || node.parent_in("expression_list pattern_list").is_some())
+            {
+                let name = match (target.member(), target.field("index subscript")) {
+                    (Some((_, name)), _) => Some(name.text()),
+                    (_, Some(index)) => index.string(),
+                    _ => (tree.language == Language::Go && target.declaration().is_none())
+                        .then(|| target.text()),
+                };
+                self.assigned.extend(name.map(|name| (tree.language, name.to_owned())));
+            }
+        }
+    }
+
+    pub fn is_assigned(&self, name: Node<'_>) -> bool {
+        self.assigned.contains(&(name.language(), name.string().unwrap_or(name.text()).to_owned()))
+    }
+
+    fn candidates(&self, qualifier: Option<Node<'_>>, name: Node<'_>) -> Vec<&Constant> {
+        let all = self.by_name.get(name.string().unwrap_or_else(|| original_name(name)));
+        best(all.map_or(&[], Vec::as_slice), |constant| constant.origin.rank(qualifier, name))
+    }
+
+    fn lookup(&self, qualifier: Option<Node<'_>>, name: Node<'_>) -> Option<String> {
+        let found = self.candidates(qualifier, name);
+        let value = &found.first()?.value;
+        value.clone().filter(|_| {
+            found.iter().all(|other| other.value == *value && !(other.assignable && self.is_assigned(name)))
+        })
+    }
+
+    pub fn accessor(&self, receiver: Node<'_>) -> Option<(String, sdk::Method)> {
+        let (package, name) = receiver.member()?;
+        let found = self.candidates(Some(package), name);
+        let accessor = &found.first()?.accessor;
+        accessor.clone().filter(|_| found.iter().all(|other| other.accessor == *accessor))
+    }
+
+    /// The string that the expression always has.
+    pub fn resolve(&self, mut node: Node<'_>) -> Option<String> {
+        for _ in 0..MAX_ALIASES {
+            node = node.unwrapped();
+            if let Some(text) = node.string() {
+                return Some(text.to_owned());
+            }
+            if let Some((qualifier, name)) = node.member() {
+                // Fields of data classes have defaults that each instance can replace.
+                let instance_field = qualifier.text() == "self" && name.text().contains(char::is_lowercase);
+                if let Some(value) = self.lookup(Some(qualifier), name).filter(|_| !instance_field) {
+                    return Some(value);
+                }
+            }
+            node = if node.is("subscript subscript_expression") {
+                return self.lookup(
+                    node.first(),
+                    node.field("index subscript").filter(|index| index.string().is_some())?,
+                );
+            } else if node.is("identifier") {
+                let Some(name) = node.declaration().filter(|name| name.import().is_none()) else {
+                    return self
+                        .lookup(None, node)
+                        .filter(|_| node.declaration().is_none_or(Node::never_changes));
+                };
+                let changes = !name.never_changes()
+                    || !name.is_local() && name.language() != Language::Script && self.is_assigned(name);
+                name.initializer().filter(|_| !changes)?
+            } else {
+                converted(node)?
+            };
+        }
+        None
+    }
+}
+
+/// The operand of a conversion to a string, as in `Flag.A.value`, `string(key)` or `&key`.
+pub fn converted(node: Node<'_>) -> Option<Node<'_>> {
+    if let Some(call) = node.call() {
+        return match (call.receiver, call.arguments.as_slice()) {
+            (Some(receiver), []) if listed(ACCESSORS, call.name.text()) => Some(receiver),
+            (None, [argument]) if call.name.text() == "string" => Some(*argument),
+            _ => None,
+        };
+    }
+    match node.member() {
+        Some((object, name)) => listed(ACCESSORS, name.text()).then_some(object),
+        None => node.field("value").filter(|_| node.is("reference_expression")),
+    }
+}

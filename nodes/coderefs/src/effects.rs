@@ -1,0 +1,70 @@
+//! Decides whether an expression can be dropped without losing a side effect.
+
+use crate::sdk;
+use crate::syntax::{Call, FUNCTIONS, Language, Node, listed, words};
+
+const EFFECTS: &str = "await await_expression yield yield_expression update_expression named_expression macro_invocation \
+    try_expression return_expression break_expression continue_expression let_condition new_expression \
+    list_comprehension set_comprehension dictionary_comprehension list_splat block";
+/// SDK and standard types and packages whose constructors and builders only build a value.
+const BUILDERS: &str = "EvaluationContext ImmutableContext MutableContext LDContext LDUser LDValue UnleashContext \
+    ContextBuilder Context ldcontext lduser ldvalue HashMap Map List Value String Vec";
+const FUNCTIONS_WITHOUT_EFFECT: &str =
+    "Some Boolean str string len bool dict isinstance useFlags useLDClient";
+const METHODS_WITHOUT_EFFECT: &str = "NewEvaluationContext NewTargetlessEvaluationContext WithContext WithFallback Background \
+    TODO Context equals isEmpty is_empty len startsWith startswith includes contains toString to_string to_owned as_str clone into";
+
+fn builds_value(call: &Call<'_>) -> bool {
+    match call.receiver {
+        Some(receiver) => {
+            receiver.call().map_or(listed(BUILDERS, receiver.text()), |inner| builds_value(&inner))
+        }
+        None => words(call.name.text()).any(|word| listed(BUILDERS, word)),
+    }
+}
+
+fn is_harmless(call: &Call<'_>) -> bool {
+    let name = call.name.text();
+    let getter = || {
+        call.name.language() == Language::Java
+            && call.arguments.is_empty()
+            && listed("getId getKey getName getEmail getUserId getInstance", name)
+    };
+    let sdk_client = || {
+        listed("getClient get_client NewClient NewDefaultClient get", name)
+            && (name != "get" || call.arguments.is_empty())
+            && sdk::suggests(call.receiver.unwrap_or(call.name), "openfeature ldclient")
+    };
+    builds_value(call)
+        || sdk_client()
+        || match call.receiver {
+            Some(_) => listed(METHODS_WITHOUT_EFFECT, name) || getter(),
+            None => listed(FUNCTIONS_WITHOUT_EFFECT, name),
+        }
+}
+
+/// The outermost parts of an expression that may have a side effect, in evaluation order.
+pub fn effects(node: Node<'_>) -> Vec<Node<'_>> {
+    if node.is(FUNCTIONS) {
+        return Vec::new();
+    }
+    let acts = match node.call() {
+        Some(call) => !is_harmless(&call),
+        None => {
+            node.is(EFFECTS)
+                || node.kind().contains("assignment")
+                || node.is("unary_expression") && node.token("delete <-").is_some()
+                || node.is("instanceof_expression") && node.field("name pattern").is_some()
+        }
+    };
+    if acts {
+        return vec![node];
+    }
+    let inner: Vec<_> = node.children().flat_map(effects).collect();
+    let conditional = node.ternary().is_some() || matches!(node.binary(), Some((_, "&&" | "||" | "??", _)));
+    if conditional && !inner.is_empty() { vec![node] } else { inner }
+}
+
+pub fn is_pure(node: Node<'_>) -> bool {
+    effects(node).is_empty()
+}

@@ -1,0 +1,234 @@
+//! Replaces one evaluation with the flag's value, including its `await`, error result and details object.
+
+use super::Rewriter;
+use super::edit::{Edit, new_line};
+use super::expressions::substitute;
+use super::value::Value;
+use crate::effects::effects;
+use crate::evaluations::{Evaluation, SERVER_SDKS, unwrapping};
+use crate::names::Role;
+use crate::scan::excerpt;
+use crate::sdk::{Method, Type};
+use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, contains_any};
+
+pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<Edit, String> {
+    let Evaluation { node, method, key_node, .. } = *evaluation;
+    if let Some(name) = evaluation.opaque {
+        let option =
+            if method.position == 0 { name.to_owned() } else { format!("{name}:{}", method.position) };
+        return Err(format!(
+            "`{name}` may do more than return the flag's value; if its calls can be dropped, pass --wrapper {option}"
+        ));
+    }
+    let value = Value::parse(rewriter.value, result_type(evaluation))?;
+    let Some(call) = node.call() else {
+        return property(node, &value).ok_or_else(|| "the flag's variable is assigned or exported".into());
+    };
+    let language = node.language();
+    if method.value == Type::Any
+        && value.number().is_some()
+        && !matches!(language, Language::Script | Language::Python)
+    {
+        return Err("the wrapper's number type is unknown".into());
+    }
+    if method.promise_on_server
+        && call.arguments.iter().enumerate().any(|(at, argument)| {
+            argument.is(FUNCTIONS) || at > 2 && call.name.text().starts_with("variation")
+        })
+    {
+        return Err("the call takes a callback".into());
+    }
+    let is_stub = |other: Node<'_>| {
+        other.call().is_some_and(|call| matches!(call.name.text(), "when" | "given" | "verify" | "EXPECT"))
+    };
+    if node.ancestors().take(2).chain(call.receiver).any(is_stub) {
+        return Err("the call sets up or verifies a mock".into());
+    }
+    if call
+        .receiver
+        .is_some_and(|receiver| node.tree.slice(receiver.start()..call.name.start()).contains("?."))
+        && (value.truth() || !node.is_tested())
+    {
+        return Err("the call is skipped when its receiver is missing (`?.`)".into());
+    }
+    let mut whole = node.or_parent(AWAITS);
+    if whole == node && !node.text().starts_with("await ") && may_be_promise(rewriter, node, method) {
+        return Err("the call may return a promise or future that is not awaited here".into());
+    }
+    if language == Language::Rust {
+        match unwrapping(whole) {
+            Some(outer) => whole = outer,
+            // The SDK's methods are asynchronous, so a call that is not awaited belongs to a client with plain results.
+            None if method.fallible && !whole.is_tested() && (whole != node || !is_only_tested(node)) => {
+                return Err("the call's Result is used, not only its value".into());
+            }
+            None => {}
+        }
+    }
+    let operands =
+        call.receiver.into_iter().chain(call.arguments).filter(|operand| !operand.contains(key_node));
+    let dropped: Vec<_> = operands.flat_map(effects).collect();
+    let hoisted = Edit::hoist(whole, &dropped).ok_or_else(|| {
+        format!(
+            "`{}` may have a side effect; move it to a variable first",
+            excerpt(dropped.first().unwrap_or(&node).text())
+        )
+    })?;
+    let targets =
+        whole.parent_in("expression_list").filter(|list| list.only_child().is_some()).and_then(Node::parent);
+    let edit = if let Some(field) = method.field {
+        details(whole, field, &value).ok_or("the code uses evaluation details, not only the value")?
+    } else if let Some(statement) =
+        targets.filter(|statement| language == Language::Go && go_targets(*statement).len() > 1)
+    {
+        go_assignment(statement, &value)
+            .ok_or("the call's results are assigned in a way that cannot be rewritten")?
+    } else if language == Language::Go
+        && method.fallible
+        && !whole.is_tested()
+        && targets.is_none_or(|statement| statement.is("return_statement"))
+    {
+        let result = whole
+            .enclosing(FUNCTIONS)
+            .and_then(|function| function.field("result"))
+            .filter(|_| targets.is_some());
+        let result = result.ok_or("the call's error result is used")?;
+        Edit::replace(whole, value.placeholder() + if result.token(",").is_some() { ", nil" } else { "" })
+    } else {
+        Edit::replace(whole, value.placeholder())
+    };
+    Ok(hoisted.and(edit))
+}
+
+fn is_only_tested(node: Node<'_>) -> bool {
+    variable_of(node).is_some_and(|name| name.uses().any(Node::is_tested))
+}
+
+/// The variable that is declared with this value and never changes.
+pub fn variable_of(value: Node<'_>) -> Option<Node<'_>> {
+    let target = value.or_parent("expression_list").parent()?.field("name left pattern")?;
+    let name = target.only_child().unwrap_or(target);
+    (name.is("identifier") && name.initializer() == Some(value) && name.never_changes()).then_some(name)
+}
+
+/// An untyped call has the type of its default value, or is Boolean if it is a condition.
+fn result_type(evaluation: &Evaluation<'_>) -> Type {
+    let default = evaluation
+        .node
+        .call()
+        .and_then(|call| call.arguments.last().copied())
+        .filter(|last| !last.contains(evaluation.key_node));
+    match (evaluation.method.value, default.and_then(Value::of)) {
+        (Type::Any, Some(Value::Boolean(_))) => Type::Boolean,
+        (Type::Any, _) if evaluation.node.or_parent(AWAITS).is_tested() => Type::Boolean,
+        (Type::Any, Some(Value::String(_))) if evaluation.node.text().contains("variation") => Type::String,
+        (known, _) => known,
+    }
+}
+
+fn may_be_promise(rewriter: &Rewriter<'_>, call: Node<'_>, method: Method) -> bool {
+    if call.language() != Language::Script {
+        return method.asynchronous;
+    }
+    if let Some(function) = call.parent_in("return_statement arrow_function").and(call.enclosing(FUNCTIONS)) {
+        if function.has_modifier("async") {
+            return false;
+        }
+        if function.field("return_type").is_some_and(|result| result.text().contains("Promise")) {
+            return true;
+        }
+    }
+    let text = &call.tree.text;
+    let on_server = contains_any(text, SERVER_SDKS)
+        || rewriter.index.uses_server_sdk
+            && !contains_any(text, "web-sdk react-sdk client-sdk")
+            && !call.is_tested()
+            && !is_only_tested(call);
+    method.asynchronous || method.promise_on_server && on_server
+}
+
+fn substitute_all(name: Node<'_>, value: &Value) -> Option<Edit> {
+    name.never_changes().then(|| name.uses().map(|read| substitute(read, value)).collect())?
+}
+
+/// A flag read from `useFlags()`, or a destructured `value`.
+fn property(node: Node<'_>, value: &Value) -> Option<Edit> {
+    if !node.is_name() {
+        return (node.role() == Role::Read).then(|| Edit::replace(node, value.placeholder()));
+    }
+    let entry = node.or_parent("pair_pattern object_assignment_pattern");
+    let pattern = entry.parent().filter(|pattern| pattern.token("rest_pattern").is_none())?;
+    if pattern.only_child().is_some() {
+        return Some(Edit::replace(pattern.parent()?, format!("{} = {}", node.text(), value.placeholder())));
+    }
+    node.is_local().then_some(substitute_all(node, value)?.and(Edit::delete_element(entry)))
+}
+
+fn details(object: Node<'_>, field: &str, value: &Value) -> Option<Edit> {
+    let read = |object: Node<'_>| {
+        let object = object.or_parent("parenthesized_expression");
+        let parent = object.parent().filter(|parent| parent.role() == Role::Read)?;
+        let name = parent
+            .field("property attribute field name subscript")
+            .filter(|_| parent.first() == Some(object))?;
+        let name = name.string().unwrap_or(name.text()).trim_start_matches("get");
+        // LaunchDarkly's Rust SDK wraps the value in an `Option`.
+        (name.eq_ignore_ascii_case(field)
+            && parent.slot() != "function"
+            && object.language() != Language::Rust)
+            .then(|| Edit::replace(parent, value.placeholder()))
+    };
+    if let Some(name) = variable_of(object).filter(|name| name.is_local()) {
+        let reads: Edit = name.uses().map(read).collect::<Option<_>>()?;
+        return (!reads.is_empty()).then(|| reads.and(Edit::replace(object, value.placeholder())));
+    }
+    read(object).or_else(|| {
+        let entry = object.parent_in("variable_declarator")?.token("object_pattern")?.only_child()?;
+        let name = entry.field("value").unwrap_or(entry);
+        (entry.field("key").unwrap_or(entry).text() == field && name.is_name())
+            .then(|| property(name, value))?
+    })
+}
+
+pub fn go_targets(statement: Node<'_>) -> Vec<Node<'_>> {
+    match statement.field("left") {
+        Some(list) => list.children().collect(),
+        None => statement.children().filter(|child| child.slot() == "name").collect(),
+    }
+}
+
+/// `value, err := call`, where the evaluation is taken to succeed.
+fn go_assignment(statement: Node<'_>, value: &Value) -> Option<Edit> {
+    let [target, error] = go_targets(statement).try_into().ok()?;
+    let declares = |name: Node<'_>| {
+        statement.is("short_var_declaration") && name.text() != "_" && name.declaration() == Some(name)
+    };
+    let assignment =
+        format!("{} {} {}", target.text(), if declares(target) { ":=" } else { "=" }, value.placeholder());
+    if error.text() == "_" {
+        return Some(Edit::replace(statement, assignment));
+    }
+    if declares(error)
+        && let Some(reads) = substitute_all(error, &Value::Null)
+    {
+        return Some(Edit::replace(statement, assignment).and(reads));
+    }
+    statement.parent_in("statement_list")?;
+    let reset = if declares(error) {
+        format!("var {} error", error.text())
+    } else {
+        format!("{} = nil", error.text())
+    };
+    let check = statement
+        .following()
+        .next()
+        .filter(|next| next.is("if_statement"))
+        .and_then(Node::first)
+        .filter(|first| first.slot() == "condition");
+    let reads = check
+        .into_iter()
+        .flat_map(Node::descendants)
+        .filter(|node| node.is("identifier") && node.text() == error.text());
+    let reads: Edit = reads.filter_map(|read| substitute(read, &Value::Null)).collect();
+    Some(Edit::replace(statement, format!("{assignment}{}{reset}", new_line(statement))).and(reads))
+}

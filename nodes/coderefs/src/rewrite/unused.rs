@@ -1,0 +1,335 @@
+//! Removes the statements, variables and imports that the rewrite left unreachable or unused.
+
+use std::collections::BTreeSet;
+
+use super::branches::delete_unreachable;
+use super::calls::go_targets;
+use super::edit::{Edit, new_line};
+use super::flow::{terminates, unreachable_after};
+use super::value::Value;
+use super::{Rewriter, Rule, unsure};
+use crate::effects::is_pure;
+use crate::names::{IMPORTS, Role};
+use crate::repository::Source;
+use crate::syntax::{FUNCTIONS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, has_word, listed};
+
+/// What was dead before the rewrite, and therefore stays.
+pub struct Baseline(BTreeSet<String>);
+
+impl Baseline {
+    pub fn of(tree: &Tree) -> Self {
+        Self(dead_code(tree).map(identity).collect())
+    }
+}
+
+/// Identifies a node across edits by its text and the functions around it.
+fn identity(node: Node<'_>) -> String {
+    let functions =
+        node.ancestors().filter(|outer| outer.is(FUNCTIONS)).filter_map(|function| function.field("name"));
+    functions.chain([node]).map(Node::text).collect::<Vec<_>>().join(" ")
+}
+
+/// Statements followed by unreachable code, unused declarations and unused Go imports.
+fn dead_code(tree: &Tree) -> impl Iterator<Item = Node<'_>> {
+    let exits = tree.nodes().filter(|node| {
+        terminates(*node)
+            && node.parent_in(STATEMENT_LISTS).is_some()
+            && unreachable_after(*node).next().is_some()
+    });
+    let names = tree.declarations().filter(|name| !name.is("package_identifier") && is_unused(*name));
+    exits.chain(names).chain(unused_go_imports(tree))
+}
+
+pub fn edits<'a>(
+    rewriter: &'a Rewriter<'_>,
+    tree: &'a Tree,
+    baseline: &'a Baseline,
+) -> impl Iterator<Item = Result<Edit, String>> {
+    std::iter::once(tree)
+        .flat_map(dead_code)
+        .filter(|node| !baseline.0.contains(&identity(*node)))
+        .filter_map(|node| {
+            if node.is("import_spec") {
+                Some(delete_declarator(node))
+            } else if !node.is_name() {
+                delete_unreachable(node)
+            } else if node.import().is_some() {
+                import(rewriter, node)
+            } else {
+                variable(rewriter, node)
+            }
+        })
+}
+
+fn is_unused(name: Node<'_>) -> bool {
+    if name.text() == "_" || name.declaration() != Some(name) {
+        return false;
+    }
+    let scope = name.scope();
+    if name.language() == Language::Go && name.is_local() {
+        return !name
+            .uses()
+            .any(|other| other.role() == Role::Read || other.parent_in("unary_expression").is_some());
+    }
+    let is_member = !name.is_local() && name.language() != Language::Script;
+    let may_refer = |other: Node<'_>| {
+        other != name
+            && scope.contains(other)
+            && if other.role() == Role::Other {
+                is_member && (other.enclosing(IMPORTS).is_none() || name.language() == Language::Rust)
+            } else {
+                !name.is_local() || other.declaration() == Some(name)
+            }
+    };
+    // Format strings, `__all__`, quoted annotations and reflection use a name without an identifier.
+    let in_string = |node: Node<'_>| {
+        node.is(STRINGS)
+            && match name.language() {
+                Language::Rust => node.text().contains('{') && has_word(node.text(), name.text()),
+                Language::Python => {
+                    !name.is_local()
+                        && (node.string() == Some(name.text())
+                            || node.enclosing("type").is_some() && has_word(node.text(), name.text()))
+                }
+                _ => false,
+            }
+    };
+    !name.tree.named(name.text()).any(may_refer)
+        && !scope.descendants().any(in_string)
+        && !["locals", "eval"]
+            .iter()
+            .flat_map(|function| name.tree.named(function))
+            .any(|call| call.slot() == "function" && scope.contains(call))
+}
+
+impl Rewriter<'_> {
+    /// The other files in the same language.
+    pub(super) fn others(&self, tree: &Tree) -> impl Iterator<Item = &Source> {
+        self.repository
+            .sources
+            .iter()
+            .filter(|source| source.path != tree.path && source.language() == Some(tree.language))
+    }
+}
+
+/// Deletes one declarator, with its statement if it is the only one.
+pub fn delete_declarator(declarator: Node<'_>) -> Result<Edit, String> {
+    let mut statement = declarator;
+    while let Some(parent) = statement.parent_in("lexical_declaration variable_declaration local_variable_declaration \
+        field_declaration constant_declaration expression_statement export_statement var_declaration var_spec_list \
+        const_declaration import_spec_list import_declaration")
+    {
+        if parent.children().any(|other| other != statement && other.kind() == statement.kind()) {
+            if parent.token(",").is_some() {
+                return Ok(Edit::delete_element(statement));
+            }
+            break;
+        }
+        statement = parent;
+    }
+    Edit::delete(statement, statement)
+}
+
+/// Deleting a Go constant changes the following ones if they count with `iota` or repeat its value.
+pub fn shifts_constants(declarator: Node<'_>) -> bool {
+    declarator.is("const_spec")
+        && declarator.following().any(|next| next.field("value").is_none() || has_word(next.text(), "iota"))
+}
+
+fn variable(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
+    let declarator = name.declarator();
+    let value = name.initializer();
+    if !name.is_local() {
+        let statement = declarator.parent()?;
+        let private = statement.has_modifier("private")
+            || name.language() == Language::Script
+                && name.scope().token("import_statement export_statement").is_some();
+        let shared = || {
+            rewriter.repository.single_file
+                || rewriter.others(name.tree).any(|source| has_word(&source.text, name.text()))
+        };
+        let exported = statement.parent_in("export_statement").is_some() || statement.has_modifier("public");
+        let of_flag = Value::of_placeholder(value?).is_some()
+            || rewriter.index.constants.resolve(value?).as_deref() == Some(rewriter.key);
+        if exported
+            || !(private && name.language() == Language::Script
+                || of_flag && (private || name.scope().id == 0 && !shared()))
+        {
+            return None;
+        }
+    }
+    // A Rust variable may own a guard that was moved into it.
+    let droppable = |value: Node<'_>| {
+        is_pure(value) && !(name.language() == Language::Rust && value.declaration().is_some())
+    };
+    let removable = value.map_or(
+        declarator.is("var_spec")
+            && declarator.children().count() == 2
+            && declarator.field("value").is_none(),
+        droppable,
+    );
+    if removable
+        && name.uses().next().is_none()
+        && !shifts_constants(declarator)
+        && declarator.parent_in("assignment for_clause").is_none()
+    {
+        if declarator.slot() == "initializer" {
+            return Some(Ok(Edit::range(declarator.start()..declarator.following().next()?.start(), "")));
+        }
+        return Some(delete_declarator(declarator));
+    }
+    (name.language() == Language::Go && name.is_local()).then(|| go_variable(name))?
+}
+
+/// Go rejects an unused variable, so one whose initializer must still run is discarded explicitly.
+fn go_variable(name: Node<'_>) -> Rule {
+    let declarator = name.declarator();
+    if !declarator.is("short_var_declaration var_spec range_clause receive_statement type_switch_statement") {
+        return None;
+    }
+    if name.uses().next().is_none() && !declarator.is("type_switch_statement") {
+        let declares_more = go_targets(declarator)
+            .into_iter()
+            .any(|other| other != name && other.text() != "_" && other.declaration() == Some(other));
+        let operator =
+            declarator.token(":=").filter(|_| !declares_more).map(|token| Edit::replace(token, "="));
+        return Some(Ok(Edit::replace(name, "_").and(operator.unwrap_or_default())));
+    }
+    let statement = declarator.or_parent("var_spec_list").or_parent("var_declaration");
+    if statement.parent_in("statement_list").is_none() || statement.is("type_switch_statement") {
+        return unsure(format!("`{}` would be unused, which Go rejects", name.text()));
+    }
+    Some(Ok(Edit::range(
+        statement.end()..statement.end(),
+        format!("{}_ = {}", new_line(statement), name.text()),
+    )))
+}
+
+/// Whether an import can matter although the file does not name it.
+fn is_used_implicitly(rewriter: &Rewriter<'_>, name: Node<'_>) -> bool {
+    let (tree, text) = (name.tree, name.text());
+    let mut others = rewriter.others(tree).filter(|source| has_word(&source.text, text));
+    match tree.language {
+        Language::Script => listed("React h jsx", text),
+        Language::Python => {
+            let module = tree.path.trim_end_matches(".py").rsplit('/').next().unwrap_or_default();
+            let imports_it = |source: &Source| {
+                source.parse().is_ok_and(|other| {
+                    other.named(text).filter_map(Node::import).any(|(from, _)| from.ends_with(module))
+                })
+            };
+            module == "__init__"
+                || name.enclosing("try_statement").is_some()
+                || others.filter(|source| source.text.contains(module)).any(|source| {
+                    source.text.contains(&format!("{module}.{text}"))
+                        || source.text.contains(&format!("{module} import *"))
+                        || imports_it(source)
+                })
+        }
+        Language::Rust => {
+            let is_type = || {
+                listed("EvaluationContext Duration Instant HashMap HashSet BTreeMap Arc", text)
+                    || rewriter.repository.sources.iter().any(|source| {
+                        ["struct", "enum"].iter().any(|kind| source.text.contains(&format!("{kind} {text} ")))
+                    })
+            };
+            let may_be_trait =
+                text.starts_with(char::is_uppercase) && text.contains(char::is_lowercase) && !is_type();
+            may_be_trait
+                || others.any(|source| {
+                    source.text.contains("\nuse super::") || source.text.starts_with("use super::")
+                })
+        }
+        Language::Java | Language::Go => false,
+    }
+}
+
+/// Whether importing a module of this repository runs statements other than declarations.
+fn runs_on_import(rewriter: &Rewriter<'_>, name: Node<'_>) -> bool {
+    let Some((module, original)) = name.import() else { return false };
+    let is_module = |source: &&Source| {
+        let origin =
+            crate::constants::Origin { path: source.path.clone(), language: name.language(), owner: None };
+        origin.fit(module, name.tree) > 1
+            || name.language() == Language::Python && source.path.ends_with(&format!("/{original}.py"))
+    };
+    rewriter.others(name.tree).filter(is_module).filter_map(|source| source.parse().ok()).any(|tree| {
+        let mut statements = tree
+            .node(0)
+            .into_iter()
+            .flat_map(Node::children)
+            .filter(|node| node.is("expression_statement"))
+            .filter_map(Node::first);
+        statements.any(|node| node.call().is_some() || node.is("await_expression"))
+    })
+}
+
+fn import(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
+    let statement = name.enclosing(IMPORTS).unwrap_or(name.declarator());
+    if is_used_implicitly(rewriter, name)
+        || statement.token("visibility_modifier").is_some()
+        || statement.enclosing("export_statement").is_some()
+    {
+        return None;
+    }
+    let binds_more = |node: Node<'_>| {
+        node.descendants().any(|other| {
+            other != name
+                && (other.is("self use_wildcard") || other.is_name() && other.role() == Role::Declaration)
+        })
+    };
+    if binds_more(statement) {
+        let element = name.ancestors().take_while(|outer| !binds_more(*outer)).last().unwrap_or(name);
+        return element.parent()?.token("rest_pattern").is_none().then(|| Ok(Edit::delete_element(element)));
+    }
+    if matches!(name.language(), Language::Script | Language::Python) && runs_on_import(rewriter, name) {
+        return Some(Ok(Edit::range(
+            statement.token("import_clause").filter(|_| statement.token("type").is_none())?.start()
+                ..statement.field("source")?.start(),
+            "",
+        )));
+    }
+    delete_declarator(statement).ok().map(Ok)
+}
+
+/// The name of an imported Go package, by convention.
+fn go_package(import: Node<'_>) -> Option<&str> {
+    if let Some(name) = import.field("name") {
+        return name.is("package_identifier").then(|| name.text());
+    }
+    let is_version = |part: &str| part.strip_prefix('v').is_some_and(|number| number.parse::<u32>().is_ok());
+    let last = import.field("path")?.string()?.rsplit('/').find(|part| !is_version(part))?;
+    last.trim_start_matches("go-").split(['.', '-']).next()
+}
+
+fn go_qualifiers(tree: &Tree) -> BTreeSet<&str> {
+    let operands =
+        tree.nodes().filter(|node| node.is("selector_expression qualified_type")).filter_map(Node::first);
+    operands
+        .filter(|name| {
+            name.is("package_identifier")
+                || name.is_name() && name.declaration().is_none_or(|found| found.import().is_some())
+        })
+        .map(Node::text)
+        .collect()
+}
+
+fn unused_go_imports(tree: &Tree) -> impl Iterator<Item = Node<'_>> {
+    let used = go_qualifiers(tree);
+    tree.nodes().filter(move |node| {
+        node.is("import_spec") && go_package(*node).is_some_and(|name| !used.contains(name))
+    })
+}
+
+/// Fails if a package whose name does not follow from its path may have lost its last use.
+pub fn check_go_imports(before: &Tree, after: &Tree) -> Result<(), String> {
+    let Some(import) = unused_go_imports(after).next() else { return Ok(()) };
+    let known: Vec<_> = before.nodes().filter(|node| node.is("import_spec")).filter_map(go_package).collect();
+    match go_qualifiers(before).difference(&go_qualifiers(after)).find(|name| !known.contains(name)) {
+        Some(name) => Err(format!(
+            "cannot tell whether `{name}` is the import {}; give that import a name",
+            import.text()
+        )),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,165 @@
+//! The evaluation methods of the OpenFeature, LaunchDarkly and Unleash SDKs.
+
+use crate::syntax::{Call, Language, Node, contains_any, listed, words};
+
+/// A function that returns a flag's value and has no other effect, written `[RECEIVER.]NAME[:POSITION]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wrapper {
+    pub(crate) receiver: Option<String>,
+    pub(crate) name: String,
+    /// Of the key among the arguments, from 0.
+    pub(crate) position: usize,
+}
+
+impl std::str::FromStr for Wrapper {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = || {
+            "expected a function name and optionally the key's position from 0, as in isOn or flags.Enabled:1"
+                .to_owned()
+        };
+        let text = text.replace("::", ".");
+        let (path, position) = text.split_once(':').unwrap_or((&text, "0"));
+        if !path.split('.').all(|part| words(part).eq([part])) {
+            return Err(invalid());
+        }
+        let mut parts = path.rsplit('.').map(str::to_owned);
+        Ok(Self {
+            name: parts.next().ok_or_else(invalid)?,
+            receiver: parts.next(),
+            position: position.parse().map_err(|_| invalid())?,
+        })
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Type {
+    Boolean,
+    String,
+    Integer,
+    Long,
+    Float,
+    Object,
+    #[default]
+    Any,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Method {
+    /// Of the key among the arguments.
+    pub position: usize,
+    pub value: Type,
+    /// The call returns an object that has the value in this field.
+    pub field: Option<&'static str>,
+    /// Returns `(value, error)` in Go or a `Result` in Rust.
+    pub fallible: bool,
+    /// Returns a promise in the JavaScript server SDKs, and a plain value in the browser SDKs.
+    pub promise_on_server: bool,
+    pub asynchronous: bool,
+}
+
+pub const FLAG_WORDS: &str = "flag feature toggle unleash launchdarkly ldclient";
+
+fn value_type(name: &str) -> Option<Type> {
+    Some(match name {
+        "bool" | "boolean" => Type::Boolean,
+        "str" | "string" => Type::String,
+        "int" | "integer" => Type::Integer,
+        "number" | "float" | "float64" | "double" => Type::Float,
+        "object" | "struct" | "json" | "jsonvalue" => Type::Object,
+        _ => return None,
+    })
+}
+
+/// Whether the name or the declaration of a receiver contains one of the hints.
+pub fn suggests(node: Node<'_>, hints: &str) -> bool {
+    let name = node.call().map(|call| call.name).or(node.member().map(|(_, name)| name)).unwrap_or(node);
+    contains_any(name.text(), hints)
+        || node
+            .call()
+            .and_then(|call| call.receiver)
+            .is_some_and(|receiver| contains_any(receiver.text(), hints))
+        || name.declaration().is_some_and(|declaration| match declaration.import() {
+            Some((module, _)) => contains_any(module, hints),
+            None => {
+                let holder =
+                    declaration.declarator().or_parent("field_declaration local_variable_declaration");
+                holder.text().split(['(', '{']).next().is_some_and(|head| contains_any(head, hints))
+            }
+        })
+}
+
+/// Recognizes an SDK call. Names that other libraries use too need a receiver that looks like a flag client.
+pub fn method(call: &Call<'_>) -> Option<Method> {
+    let (tree, count) = (call.name.tree, call.arguments.len());
+    let (go, rust) = (tree.language == Language::Go, tree.language == Language::Rust);
+    let spelled = call.name.text().replace('_', "").to_ascii_lowercase();
+    let name = spelled.trim_end_matches("async");
+    let plain = Method { asynchronous: name != spelled, ..Method::default() };
+    let on_client = || {
+        let subject = call.receiver.unwrap_or(call.name);
+        suggests(subject, FLAG_WORDS)
+            || suggests(subject, "client")
+            || words(subject.text()).any(|word| listed("ld ff", word))
+    };
+    match name {
+        "isenabled" | "isenabledstr" => {
+            return on_client().then_some(Method { value: Type::Boolean, ..plain });
+        }
+        "getvariant" | "getvariantstr" | "usevariant" => {
+            return on_client().then_some(Method { value: Type::String, field: Some("name"), ..plain });
+        }
+        "useflag" | "usesuspenseflag" if count > 1 => return Some(Method { field: Some("value"), ..plain }),
+        "useflag" => return Some(Method { value: Type::Boolean, ..plain }),
+        _ => {}
+    }
+    let field = name.contains("detail").then_some("value");
+    let promise_on_server = tree.language == Language::Script && !name.starts_with("use");
+    if let Some((prefix, suffix)) = name.split_once("variation") {
+        if !matches!(suffix, "" | "detail" | "ctx" | "detailctx") {
+            return None;
+        }
+        let value = if prefix.is_empty() && on_client() {
+            Type::Any
+        } else {
+            value_type(prefix.trim_start_matches("use"))?
+        };
+        let position = usize::from(rust && count > 2 || suffix.ends_with("ctx"));
+        return Some(Method { position, value, field, fallible: go, promise_on_server, ..plain });
+    }
+    let stem = name.trim_end_matches("details").trim_end_matches("value");
+    let widened = |value| if value == Type::Integer && (go || rust) { Type::Long } else { value };
+    if go {
+        let value = widened(value_type(stem)?);
+        let matches = count >= 3
+            && call.arguments.first()?.string().is_none()
+            && (on_client() || stem != name && count > 3)
+            && (stem != name || count > 3);
+        return matches.then_some(Method { position: 1, value, field, fallible: stem != name, ..plain });
+    }
+    let provider = stem.strip_prefix("resolve").filter(|_| rust);
+    let kind =
+        provider.or(stem.strip_prefix("get")).or_else(|| stem.strip_prefix("use")?.strip_suffix("flag"))?;
+    let value = widened(value_type(kind)?);
+    let field = field.or(provider.map(|_| "value"));
+    let matches = stem != name
+        && count >= 2
+        && (on_client()
+            || call.receiver.is_some_and(|receiver| {
+                !suggests(receiver, "config json pref setting propert")
+                    && (value == Type::Boolean || contains_any(&tree.text, "openfeature open_feature"))
+            }));
+    matches.then_some(Method { value, field, fallible: rust, promise_on_server, ..plain })
+}
+
+/// The argument that holds the key, given by position or by one of the keywords.
+pub fn key_argument<'t>(call: &Call<'t>, position: usize, keywords: &str) -> Option<Node<'t>> {
+    let mut named = call.arguments.iter().filter(|node| node.is("keyword_argument"));
+    match named.find(|node| node.first().is_some_and(|name| listed(keywords, name.text()))) {
+        Some(argument) => argument.field("value"),
+        None => call.arguments.get(position).copied().filter(|node| !node.is("keyword_argument")),
+    }
+}
+
+pub const KEY_KEYWORDS: &str = "key flag flag_key flag_name feature feature_name name";

@@ -1,0 +1,157 @@
+//! `stale scan` and `stale remove` with real Git and a real Gitea.
+
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
+
+use featureops_tests::binary::featureops;
+use serde_json::Value;
+
+const CODE: &str = "if (client.getBooleanValue('banner', false)) {\r\n  show();\r\n}\r\ndone();";
+
+fn stdout(output: Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn run(folder: &Path, line: &str) -> String {
+    let (program, arguments) = line.split_once(' ').unwrap();
+    stdout(Command::new(program).args(arguments.split(' ')).current_dir(folder).output().unwrap())
+}
+
+fn stale(folder: &Path, token: &str, line: &str) -> Output {
+    Command::new(featureops())
+        .arg("stale")
+        .args(line.split(' '))
+        .env("GITHUB_TOKEN", token)
+        .current_dir(folder)
+        .output()
+        .unwrap()
+}
+
+fn repository() -> tempfile::TempDir {
+    let root = tempfile::tempdir().unwrap();
+    std::fs::create_dir(root.path().join("web")).unwrap();
+    std::fs::write(root.path().join("web/my app.js"), CODE).unwrap();
+    for line in [
+        "init -b main",
+        "config user.name test",
+        "config user.email test@example.com",
+        "add .",
+        "commit -m Start",
+    ] {
+        run(root.path(), &format!("git {line}"));
+    }
+    root
+}
+
+#[test]
+fn scans_and_prints_a_patch_that_applies_in_a_subfolder() {
+    let root = repository();
+    let web = root.path().join("web");
+    let sarif: Value = serde_json::from_str(&stdout(stale(&web, "", "scan . -o sarif"))).unwrap();
+    assert_eq!(
+        sarif["runs"][0]["results"][0]["locations"][0]["physicalLocation"]["artifactLocation"]["uri"],
+        "my%20app.js"
+    );
+    for (line, code) in [
+        ("scan missing", 2),
+        ("remove . --flag other --value true", 3),
+        ("remove . --flag banner --value blue", 4),
+        ("remove . --flag banner --value true --pr", 2),
+    ] {
+        assert_eq!(stale(&web, "", line).status.code(), Some(code), "{line}");
+    }
+    std::fs::write(
+        web.join("patch"),
+        stdout(stale(root.path(), "", "remove web --flag banner --value true --diff")),
+    )
+    .unwrap();
+    run(&web, "git apply patch");
+    assert_eq!(std::fs::read_to_string(web.join("my app.js")).unwrap(), "show();\r\ndone();");
+}
+
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Gitea does not run as root, so a test run by root starts it as `nobody`.
+fn gitea(home: &Path, line: &str) -> Command {
+    use std::os::unix::process::CommandExt as _;
+    let mut command = Command::new("gitea");
+    command
+        .arg("--config")
+        .arg(home.join("app.ini"))
+        .args(line.split(' '))
+        .env("GITEA_WORK_DIR", home)
+        .env("HOME", home)
+        .current_dir(home);
+    if rustix::process::geteuid().is_root() {
+        run(home, "chown -R 65534:65534 .");
+        command.uid(65534).gid(65534).env("USER", "nobody");
+    }
+    command
+}
+
+#[test]
+#[ignore = "run by .ci/long"]
+fn opens_a_pull_request_on_gitea() {
+    if Command::new("gitea").arg("--version").output().is_err() {
+        return featureops_testkit::skip("gitea");
+    }
+    let (home, root) = (tempfile::tempdir().unwrap(), repository());
+    let (home, root) = (home.path(), root.path());
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let config = format!(
+        "[server]\nHTTP_ADDR=127.0.0.1\nHTTP_PORT={}\nROOT_URL=http://{address}/\nDISABLE_SSH=true\nOFFLINE_MODE=true\n\
+         [database]\nDB_TYPE=sqlite3\n[security]\nINSTALL_LOCK=true\n[cron.update_checker]\nENABLED=false\n\
+         [repository]\nENABLE_PUSH_CREATE_USER=true\nDEFAULT_PUSH_CREATE_PRIVATE=false\n",
+        address.port()
+    );
+    std::fs::write(home.join("app.ini"), config).unwrap();
+    let admin = |line| stdout(gitea(home, line).output().unwrap());
+    admin("migrate");
+    admin(
+        "admin user create --username shop --random-password --email shop@example.com --must-change-password=false",
+    );
+    let token = admin("admin user generate-access-token --username shop --scopes all --raw");
+    let token = token.lines().last().unwrap();
+    let _server = Server(gitea(home, "web").stdout(Stdio::null()).spawn().unwrap());
+    assert!((0..600).any(|_| {
+        std::thread::sleep(Duration::from_millis(100));
+        TcpStream::connect(address).is_ok()
+    }));
+    run(root, &format!("git remote add origin http://shop:{token}@{address}/shop/web.git"));
+    run(root, "git push origin main");
+    // Gitea registers a first push in the background.
+    run(
+        root,
+        &format!(
+            "curl -sf --retry 30 --retry-delay 1 --retry-all-errors http://{address}/api/v1/repos/shop/web/pulls"
+        ),
+    );
+
+    let remove = |token, value| {
+        stale(
+            root,
+            token,
+            &format!("remove web --flag banner --value {value} --pr --api-url http://{address}/api/v1"),
+        )
+    };
+    assert_eq!(remove("wrong", true).status.code(), Some(9));
+    assert_eq!(stdout(remove(token, true)), format!("http://{address}/shop/web/pulls/1\n"));
+    assert_eq!(remove(token, true).status.code(), Some(5), "the pull request exists");
+    assert_eq!(remove(token, false).status.code(), Some(5), "the branch is not overwritten");
+    let pull = format!("curl -sf http://{address}/api/v1/repos/shop/web/pulls/1");
+    assert!(run(root, &pull).contains("my app.js"));
+    assert!(run(root, &format!("{pull}.diff")).contains("+show();"));
+    assert_eq!(run(root, "git status --porcelain"), "");
+    run(root, "git commit --allow-empty -m Unpublished");
+    assert_eq!(remove(token, true).status.code(), Some(4), "local commits are not published");
+}
