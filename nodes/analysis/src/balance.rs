@@ -70,8 +70,8 @@ impl Pair<'_> {
             let ((before, control), (none, own)) = (missing(self.control, at)?, missing(self.own, at)?);
             let (ln_p, apart) = self.differs((&control, &own), metrics.len())?;
             let text = format!(
-                "{} has no value for {} units of {} and {} of {} (p = {}): what is left of them cannot be compared; where none means 0, \
-                 write 0",
+                "{} has no value for {} units of {} and {} of {} (p = {}): the remaining units are not comparable; if missing means 0, \
+                 use --missing zero",
                 metric.name,
                 count(before as u64),
                 self.layout.control,
@@ -97,8 +97,8 @@ impl Pair<'_> {
             effect(&control, &own, Scale::Absolute).ok()?;
             let (ln_p, _) = self.differs((&control, &own), self.layout.covariates.len())?;
             let text = format!(
-                "covariate {name} differs between {} and {} (p = {}): it was not known before the exposure, or units were lost; leave \
-                 it out",
+                "covariate {name} differs between {} and {} (p = {}): it was measured after exposure, or units were lost; \
+                 leave it out",
                 self.arm,
                 self.layout.control,
                 ln_p_text(ln_p)
@@ -126,8 +126,8 @@ impl Pair<'_> {
             own.push(rest.1);
             let p = same_shares(&control, &own)?;
             let text = format!(
-                "the units of {} are spread over the values of {column} unlike those of {} (p = {}): the arm itself moved them there, so \
-                 its segments compare unlike units; name a column that was known before the exposure",
+                "{} and {} have different distributions of {column} (p = {}): the treatment may affect this column, so its \
+                 segments are not comparable; use a column measured before exposure",
                 self.arm,
                 self.layout.control,
                 p_text(p)

@@ -8,7 +8,6 @@ use featureops_decision::analysis::frequentist::{Side, non_inferior, p_of};
 use featureops_decision::analysis::multiplicity::{Correction, correct, e_benjamini_hochberg};
 use featureops_decision::analysis::power::Midway;
 use featureops_decision::analysis::sequential::confidence_sequence;
-use featureops_decision::analysis::sketch::Sketch;
 use featureops_decision::analysis::winners_curse::corrected;
 use serde_json::{Value, json};
 
@@ -19,6 +18,8 @@ use super::tester::{Answer, Scaled, Tester};
 use super::{Method, Options};
 use crate::InputError;
 use crate::input::{Layout, Read};
+use crate::lift::{Variances, reconcile};
+use crate::quantiles::{self, Cap};
 
 /// A guardrail's question: is the arm worse by less than the margin?
 #[derive(Debug, Clone, Copy)]
@@ -155,7 +156,7 @@ fn check_looks(read: &Read, args: &Options) -> Result<(), InputError> {
     let both = units.next().unwrap_or(0) + units.max().unwrap_or(0);
     match args.look.iter().find(|look| **look >= both) {
         Some(look) => Err(InputError::new(format!(
-            "--look {look} is no earlier look: control and the largest other arm have {both} units now"
+            "--look {look} is not an earlier look: control and the largest other arm have {both} units now"
         ))),
         None => Ok(()),
     }
@@ -179,11 +180,7 @@ impl<'a> Comparer<'a, '_> {
         let Some((control, treatments)) = sums.split_first() else { return Ok(()) };
         for (at, metric) in self.layout.metrics.iter().enumerate() {
             let cut = match &metric.kind {
-                Kind::Winsorised(level) => {
-                    let mut sketches = sums.iter().filter_map(|arm| arm.cells.get(at)?.sketch());
-                    let first = sketches.next().cloned();
-                    first.map(|first| sketches.fold(first, Sketch::merged).ranked().at_level(*level))
-                }
+                Kind::Winsorised(level) => quantiles::cap(sums, at, *level),
                 _ => None,
             };
             for (arm, treatment) in self.read.arms.iter().skip(1).zip(treatments) {
@@ -207,19 +204,40 @@ impl<'a> Comparer<'a, '_> {
         arm: &'a str,
         segment: Option<(&'a str, &'a str)>,
         (control, treatment): (&Cell, &Cell),
-        cut: Option<f64>,
+        cut: Option<Cap>,
     ) -> Result<Line<'a>, InputError> {
-        let plain: (Arm, Arm) = (control.arm(&metric.kind, cut), treatment.arm(&metric.kind, cut));
+        let cap = cut.map(|cap| cap.value);
+        let plain = match (&metric.kind, control.sketch().zip(treatment.sketch())) {
+            (Kind::Quantile(level), Some((a, b))) => quantiles::pair(a, b, *level),
+            (kind, _) => (control.arm(kind, cap), treatment.arm(kind, cap)),
+        };
+        let flattened = cut.filter(|cap| cap.degenerate);
+        let undefined =
+            flattened.is_some() || plain.0.has_zero_denominator() || plain.1.has_zero_denominator();
+        let mean = |arm: &Arm| match flattened {
+            Some(cap) if arm.plain_mean() > cap.value - 1e-9 * (1.0 + cap.value.abs()) => cap.value,
+            _ if arm.has_zero_denominator() => f64::NAN,
+            _ => arm.plain_mean(),
+        };
         let exact = self.args.method == Method::Exact;
         let adjusted = if exact { None } else { control.adjusted(treatment, &metric.kind) };
         let (a, b) = adjusted.as_ref().unwrap_or(&plain);
-        let (relative, absolute): Answer =
-            if exact { self.tester.exact(metric, control, treatment)? } else { self.tester.test(a, b)? };
+        let (relative, absolute): Answer = if exact {
+            self.tester.exact(metric, control, treatment)?
+        } else if undefined {
+            (Err(Undefined::ZeroNegativeVariance), Err(Undefined::ZeroNegativeVariance))
+        } else {
+            self.tester.test(a, b)?
+        };
         let own_variance = absolute.as_ref().map_or(f64::INFINITY, |scaled| {
             let of = |arm: &Arm| arm.variance(scaled.effect.theta) / arm.units();
             // An arm without any event stands there with the variance of both.
             if of(a) > 0.0 { scaled.effect.variance - of(a) } else { of(b) }
         });
+        let variances =
+            Variances { treatment: own_variance, baseline: Some(plain.0.variance(0.0) / plain.0.units()) };
+        let (relative, absolute) =
+            if exact { (relative, absolute) } else { reconcile((relative, absolute), variances) };
         let (relative, absolute) =
             (relative.map(|own| own.judged(metric)), absolute.map(|own| own.judged(metric)));
         let found = relative.as_ref().ok();
@@ -230,11 +248,12 @@ impl<'a> Comparer<'a, '_> {
             segment,
             control_units: plain.0.units(),
             treatment_units: plain.1.units(),
-            control_mean: plain.0.plain_mean(),
-            treatment_mean: plain.1.plain_mean(),
+            control_mean: mean(&plain.0),
+            treatment_mean: mean(&plain.1),
             own_variance,
             unadjusted: adjusted.and_then(|_| effect(&plain.0, &plain.1, Scale::Relative).ok()),
-            guard: guard(&self.tester, self.args, metric, (&relative, &absolute), units),
+            guard: guard(&self.tester, self.args, metric, (&relative, &absolute), units)
+                .filter(|_| !undefined),
             adjusted_p: 1.0,
             believed: false,
             power: found

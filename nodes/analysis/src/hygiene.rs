@@ -10,9 +10,17 @@ use super::report::Report;
 use super::sums::Cell;
 use super::words::{count, ln_p_text, part, silence};
 use crate::input::{Layout, Read};
+use crate::metrics::Kind;
+use crate::quantiles::cap;
+use featureops_text::format::{digits, shell_word};
 
 /// Units of an arm below which intervals by the central limit promise little.
 pub const FEW_UNITS: u64 = 100;
+
+/// Nonzero values per arm below which a mostly zero metric gets a warning.
+const FEW_NONZERO: u64 = 30;
+/// An arm this many times smaller than the largest is probably a stray label.
+const STRAY_RATIO: u64 = 10;
 
 /// A finding as JSON.
 #[must_use]
@@ -27,8 +35,9 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
     let units: u64 = read.whole.iter().map(|sums| sums.units).sum();
     if let Some(ln_p) = report.ln_srm.filter(|_| report.mismatches()) {
         let text = format!(
-            "sample ratio mismatch: the arms' units do not follow the planned shares (p = {}); no effect can be trusted",
-            ln_p_text(ln_p)
+            "sample ratio mismatch: the arm sizes do not match the planned split (p = {}), so the results are unreliable; {}",
+            ln_p_text(ln_p),
+            mismatch_hint(report)
         );
         say("srm", text, true);
     }
@@ -38,8 +47,21 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
             format!("{} units ({}) were seen in two arms and left out", count(read.in_two_arms), part(share));
         say("units_in_two_arms", text, share > CROSSED_SHARE_MAX);
     }
+    for note in &read.notes {
+        say("file_format", note.clone(), false);
+    }
+    if read.in_other_arms > 0 {
+        say(
+            "rows_in_other_arms",
+            format!("rows of arms not listed in --arms, left out: {}", count(read.in_other_arms)),
+            false,
+        );
+    }
+    if read.zero_filled > 0 {
+        say("missing_values", format!("missing values counted as 0: {}", count(read.zero_filled)), false);
+    }
     if read.unfinished {
-        let text = "the last row has no line's end: if the file was cut off, its last value may be, too";
+        let text = "the file has no final line break; if it was cut off, its last value may be incomplete";
         say("unfinished_file", text.to_owned(), false);
     }
     for (id, what, rows) in
@@ -53,14 +75,40 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
         let with: f64 = read.whole.iter().filter_map(|sums| sums.cells.get(at)).map(Cell::units).sum();
         let without = units.saturating_sub(with as u64);
         if without > 0 {
-            let text = format!("{}: units without a value, left out of it: {}", metric.name, count(without));
+            let text = format!(
+                "{}: units without a value, left out: {} (--missing zero counts them as 0)",
+                metric.name,
+                count(without)
+            );
             say("missing_values", text, false);
+        }
+        if let Kind::Winsorised(level) = metric.kind
+            && let Some(cap) = cap(&read.whole, at, level)
+        {
+            let advice = if cap.degenerate {
+                ", which leaves nothing to compare; raise the level or use :mean"
+            } else {
+                ""
+            };
+            say(
+                "winsorised_cap",
+                format!("{}: the winsorizing cap is {}{advice}", metric.name, digits(cap.value, 4)),
+                false,
+            );
+        }
+        let cells = read.whole.iter().filter_map(|sums| sums.cells.get(at));
+        let rare = cells.filter(|cell| (cell.nonzero() as f64) < 0.1 * cell.units()).map(Cell::nonzero).min();
+        if let Some(nonzero) = rare.filter(|nonzero| *nonzero < FEW_NONZERO) {
+            let text = format!(
+                "{}: few values are not zero ({nonzero} in one arm), so the lift is imprecise",
+                metric.name
+            );
+            say("few_nonzero_values", text, false);
         }
     }
     for (name, without) in layout.covariates.iter().zip(&read.without_covariate) {
         if *without > 0 {
-            let text =
-                format!("covariate {name}: units without one, for which it counts as 0: {}", count(*without));
+            let text = format!("covariate {name}: missing values filled with the mean: {}", count(*without));
             say("missing_covariates", text, false);
         }
     }
@@ -69,12 +117,7 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
             say("undefined_effect", format!("{}: {}", line.id(), silence(line, &layout.control)), false);
         }
     }
-    if report.method != Method::Exact && read.whole.iter().any(|sums| sums.units < FEW_UNITS) {
-        let text = format!(
-            "an arm has fewer than {FEW_UNITS} units, where these intervals promise little; --method exact holds there"
-        );
-        say("few_units", text, false);
-    }
+    found.extend(few_units(report));
     found.extend(balance(read, layout, report.srm_threshold));
     found.extend(of_method(report));
     // What blocks is read first.
@@ -82,14 +125,41 @@ pub fn hygiene(read: &Read, layout: &Layout, report: &Report<'_>) -> Vec<Finding
     found
 }
 
+/// Names stray arms, if there are any, and the option that resolves the mismatch.
+fn mismatch_hint(report: &Report<'_>) -> String {
+    let largest = report.arms.iter().map(|(_, units)| *units).max().unwrap_or(0);
+    let (stray, kept): (Vec<_>, Vec<_>) = report
+        .arms
+        .iter()
+        .copied()
+        .partition(|(arm, units)| units * STRAY_RATIO < largest && *arm != report.control());
+    if stray.is_empty() || kept.len() < 2 {
+        return "if the split was meant to be unequal, give it with --share".to_owned();
+    }
+    let stray: Vec<String> =
+        stray.iter().map(|(arm, units)| format!("'{arm}' (n = {})", count(*units))).collect();
+    let kept: Vec<&str> = kept.iter().map(|(arm, _)| *arm).collect();
+    format!("to leave out {}, add --arms {}", stray.join(", "), shell_word(&kept.join(",")))
+}
+
+/// Warns when an arm is too small for the normal approximation.
+pub fn few_units(report: &Report<'_>) -> Option<Finding> {
+    (report.method != Method::Exact && report.arms.iter().any(|(_, units)| *units < FEW_UNITS)).then(|| {
+        let text = format!(
+            "an arm has fewer than {FEW_UNITS} units, so the intervals are approximate; `analyze FILE --method exact` is valid at any size"
+        );
+        Finding { id: "few_units", text, blocks: false, arm: None }
+    })
+}
+
 /// What a method does not guard against.
 pub fn of_method(report: &Report<'_>) -> Option<Finding> {
     let text = match report.method {
         Method::Fixed if report.horizon.is_none() => {
-            "one look at a size fixed beforehand is assumed; if you looked before, use --method sequential"
+            "this test assumes a sample size fixed in advance; if you checked the results earlier, use --method sequential"
         }
         Method::Bayes => {
-            "a posterior does not guard against looking often: with a flat prior, 20 looks reject no effect in a quarter of cases"
+            "a posterior does not correct for peeking: with a flat prior, 20 looks give about 25% false positives"
         }
         _ => return None,
     };

@@ -4,6 +4,16 @@ use crate::metrics::Metric;
 use crate::sample::Named;
 use crate::sums::Sums;
 
+/// How a missing metric value is treated.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Missing {
+    /// Leave out units that have no value.
+    #[default]
+    Skip,
+    /// Count a missing value as 0.
+    Zero,
+}
+
 /// What is to be read, and how.
 #[derive(Debug, Clone)]
 pub struct Layout {
@@ -13,9 +23,9 @@ pub struct Layout {
     pub unit: Option<String>,
     pub covariates: Vec<String>,
     pub segments: Vec<String>,
-    pub delimiter: Option<u8>,
-    /// What stands before decimals.
-    pub point: u8,
+    /// The arms to compare with control; all if empty.
+    pub arms: Vec<String>,
+    pub missing: Missing,
     pub units_max: usize,
     pub segments_max: usize,
     /// Keep a sample of the units.
@@ -39,10 +49,16 @@ pub struct Read {
     pub without_unit: u64,
     /// Units seen in two arms, left out.
     pub in_two_arms: u64,
-    /// By covariate: units without it, counted as 0.
+    /// By covariate: units without it, which get the mean.
     pub without_covariate: Vec<u64>,
     /// Where segments are looked for.
     pub sample: Option<Named>,
     /// The file's last row does not end.
     pub unfinished: bool,
+    /// Rows of arms that were not selected.
+    pub in_other_arms: u64,
+    /// Missing metric values that were counted as 0.
+    pub zero_filled: u64,
+    /// What the reader had to assume about the file.
+    pub notes: Vec<String>,
 }

@@ -117,7 +117,7 @@ pub fn parse(
             },
         };
         if name.is_empty() || column.is_empty() || metrics.iter().any(|metric| metric.name == name) {
-            return Err(wrong("needs a name of its own and a column"));
+            return Err(wrong("needs a unique name and a column"));
         }
         metrics.push(Metric {
             name: name.to_owned(),
@@ -144,7 +144,9 @@ pub fn parse(
         let (name, margin) = text.split_once('=').unwrap_or((text, "0.01"));
         let margin: f64 =
             margin.parse().ok().filter(|margin| *margin >= 0.0 && *margin < 10.0).ok_or_else(|| {
-                InputError::new(format!("--guardrail '{text}': the margin is a share, as {name}=0.01"))
+                InputError::new(format!(
+                    "--guardrail '{text}': the margin is a fraction, such as {name}=0.01"
+                ))
             })?;
         find("--guardrail", name, &|metric| metric.guardrail = Some(margin))?;
     }

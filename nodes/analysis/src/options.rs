@@ -6,16 +6,16 @@ use featureops_decision::analysis::bayes::Prior;
 /// How an effect is tested.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Method {
-    /// One look at a size fixed beforehand (Welch's t).
+    /// Welch's t-test at a sample size fixed in advance.
     #[default]
     Fixed,
-    /// Looks at any time: a confidence sequence, tightest at --horizon units [5000].
+    /// An anytime-valid confidence sequence, narrowest at --horizon units [5000].
     Sequential,
-    /// O'Brien-Fleming spending of the error up to --horizon units, with --look for each earlier look.
+    /// O'Brien-Fleming alpha spending up to --horizon units, with --look for each earlier look.
     Obf,
-    /// A belief: normal posterior with --prior, or flat.
+    /// A normal posterior, with a flat prior or --prior.
     Bayes,
-    /// Looks at any time at samples of any size, also tens of units: proportions, and means with --range.
+    /// Anytime-valid at any sample size, for proportions and for means with --range.
     Exact,
 }
 

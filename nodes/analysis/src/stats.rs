@@ -12,11 +12,13 @@
 
 use featureops_decision::analysis::arm::{Arm, Part, pooled_theta};
 use featureops_decision::analysis::bayes::{Prior, posterior};
-use featureops_decision::analysis::effect::{Effect, Scale, Undefined, effect, effect_with, post_stratified};
+use featureops_decision::analysis::effect::{Effect, Scale, Undefined, effect_with, post_stratified};
 use featureops_decision::analysis::frequentist::{Side, Test, welch};
 use featureops_decision::analysis::sequential::confidence_sequence;
 use serde_json::{Map, Value, json};
 
+use crate::lift::{Variances, fieller};
+use crate::tester::Scaled;
 use featureops_text::nearest::distance;
 
 /// Sizes at which the sequences of the answer are tightest, when the input names none.
@@ -43,14 +45,32 @@ fn part(value: &Value, path: &str, units: Option<f64>) -> Result<Part, String> {
         (Some(units), None) => units,
         _ => number(value, path, &["n"])?,
     };
-    let sum = number(value, path, &["sum"])?;
+    let sum = match field(value, &["sum"]) {
+        None if field(value, &["mean", "rate"]).is_some() => n * number(value, path, &["mean", "rate"])?,
+        _ => number(value, path, &["sum"]).map_err(|error| format!("{error}; give sum or mean"))?,
+    };
     match value.get("type").and_then(Value::as_str).unwrap_or("mean") {
         "proportion" => Ok(Part::proportion(n, sum)),
         "mean" | "count" | "winsorised" | "winsorized" => {
-            Ok(Part::mean_of(n, sum, number(value, path, &["sum_squares"])?))
+            Ok(Part::mean_of(n, sum, sum_squares(value, path, n, sum)?))
         }
         other => Err(format!("{path}.type is '{other}'; parts are proportion, mean, count or winsorised")),
     }
+}
+
+/// The sum of squares as given, or from the sample variance or standard deviation.
+fn sum_squares(value: &Value, path: &str, n: f64, sum: f64) -> Result<f64, String> {
+    for (name, power) in [("variance", 1), ("var", 1), ("sd", 2), ("std", 2), ("stddev", 2)] {
+        if field(value, &["sum_squares"]).is_none() && field(value, &[name]).is_some() {
+            let spread = number(value, path, &[name])?;
+            if spread < 0.0 {
+                return Err(format!("{path}.{name} must not be negative"));
+            }
+            return Ok(spread.powi(power) * (n - 1.0).max(0.0) + sum * sum / n.max(1.0));
+        }
+    }
+    number(value, path, &["sum_squares"])
+        .map_err(|error| format!("{error}; give sum_squares, variance or sd"))
 }
 
 /// An arm from its object.
@@ -59,7 +79,7 @@ fn part(value: &Value, path: &str, units: Option<f64>) -> Result<Part, String> {
 /// What is missing or wrong, by its path.
 pub fn arm(value: &Value, path: &str) -> Result<Arm, String> {
     if !value.is_object() {
-        return Err(format!("{path} is missing, or no object with type, n and sums"));
+        return Err(format!("{path} is missing, or is not an object with type, n and sums"));
     }
     let kind = value.get("type").and_then(Value::as_str).ok_or_else(|| format!("{path}.type is missing"))?;
     let pair = |left: &[&str], right: &[&str], products: &[&str]| -> Result<(Part, Part, f64), String> {
@@ -111,7 +131,7 @@ pub fn arm(value: &Value, path: &str) -> Result<Arm, String> {
         }
         other => {
             return Err(format!(
-                "{path}.type is '{other}'; known are proportion, mean, count, winsorised, ratio, regression_adjusted, quantile"
+                "{path}.type is '{other}'; the types are proportion, mean, count, winsorised, ratio, regression_adjusted, quantile"
             ));
         }
     };
@@ -132,7 +152,7 @@ fn check_spelling(value: &Value) -> Result<(), String> {
     for name in value.as_object().into_iter().flat_map(Map::keys) {
         let near = FIELDS.into_iter().find(|field| distance(name, field) == 1 && value.get(*field).is_none());
         if let Some(near) = near {
-            return Err(format!("{name} is no field of a question; did you mean '{near}'?"));
+            return Err(format!("{name} is not a known field; did you mean '{near}'?"));
         }
     }
     Ok(())
@@ -224,21 +244,34 @@ impl Question {
     /// When there is none to speak of.
     pub fn effect(&self, scale: Scale) -> Result<Effect, Undefined> {
         match self.strata.as_slice() {
-            [(control, treatment)] => effect(control, treatment, scale),
+            [(control, treatment)] => {
+                effect_with(control, treatment, scale, pooled_theta(control, treatment))
+            }
             strata => post_stratified(strata, scale),
         }
     }
 
-    /// The difference for people, also where an arm has no event: chance moves it all the same.
+    /// The absolute difference.
     ///
     /// # Errors
     /// As [`Question::effect`].
     pub fn difference(&self) -> Result<Effect, Undefined> {
-        match self.strata.as_slice() {
-            [(control, treatment)] => {
-                effect_with(control, treatment, Scale::Absolute, pooled_theta(control, treatment))
+        self.effect(Scale::Absolute)
+    }
+
+    /// A two-sided test of an effect. A lift whose interval contradicts that of the difference gets Fieller's interval.
+    pub fn two_sided(&self, effect: &Effect, test: impl Fn(&Effect) -> Test) -> Test {
+        let scaled = |effect: Effect| Scaled { effect, test: test(&effect), belief: None };
+        let own = scaled(*effect);
+        match self.difference().map(scaled) {
+            Ok(difference) if difference.side() != own.side() => {
+                let Effect { units, theta, .. } = difference.effect;
+                let strata = self.strata.iter().map(|(a, b)| {
+                    ((a.units() + b.units()) / units).powi(2) * b.variance(theta) / b.units().max(1.0)
+                });
+                fieller(&own, &difference, Variances { treatment: strata.sum(), baseline: None }).test
             }
-            _ => self.effect(Scale::Absolute),
+            _ => own.test,
         }
     }
 
@@ -252,10 +285,6 @@ impl Question {
         let prior_name = format!("bayes_prior_rel_N({},{}^2)", self.prior.mean, self.prior.sd);
         let mut all = Map::new();
         let found = match self.effect(scale) {
-            // Under these names others divide by control's mean with its sign.
-            Ok(found) if scale == Scale::Relative && found.baseline < 0.0 => {
-                Effect { estimate: -found.estimate, ..found }
-            }
             Ok(found) => found,
             Err(undefined) => {
                 let error = undefined.name();
@@ -284,15 +313,20 @@ impl Question {
                 "p_value": test.p_value(), "log10_p_value": test.ln_p.min(0.0) / std::f64::consts::LN_10, "error": null,
             })
         };
-        all.insert("frequentist".to_owned(), shown(welch(&found, 0.0, self.alpha, Side::Both)));
+        all.insert(
+            "frequentist".to_owned(),
+            shown(self.two_sided(&found, |effect| welch(effect, 0.0, self.alpha, Side::Both))),
+        );
         all.insert("one_sided_greater".to_owned(), shown(welch(&found, 0.0, self.alpha, Side::Greater)));
         for units in &self.tunings {
             let sequence = |side| shown(confidence_sequence(&found, *units, self.alpha, side));
-            all.insert(format!("sequential_{units}"), sequence(Side::Both));
+            let both =
+                self.two_sided(&found, |effect| confidence_sequence(effect, *units, self.alpha, Side::Both));
+            all.insert(format!("sequential_{units}"), shown(both));
             all.insert(format!("sequential_one_sided_greater_{units}"), sequence(Side::Greater));
         }
         for (name, prior) in [("bayes_flat".to_owned(), None), (prior_name, Some(self.prior))] {
-            let belief = posterior(&found, prior, self.alpha);
+            let belief = posterior(&found, prior.filter(|_| found.baseline != 0.0), self.alpha);
             all.insert(
                 name,
                 json!({

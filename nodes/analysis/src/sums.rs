@@ -17,6 +17,22 @@ pub struct Cell {
     sketch: Option<Sketch>,
     /// Values as they came, where an exact test needs them.
     in_order: Option<Vec<f64>>,
+    nonzero: u64,
+    /// By covariate. Empty until one is missing.
+    gaps: Vec<Gap>,
+}
+
+/// Sums over the units that lack one covariate, so that its mean can be filled in after a single pass.
+#[derive(Debug, Clone)]
+struct Gap {
+    units: f64,
+    metric: f64,
+    /// By covariate: the sum of its known values, and the number of missing ones.
+    covariates: Vec<(f64, f64)>,
+}
+
+fn or_zero(word: u64) -> f64 {
+    Some(f64::from_bits(word)).filter(|value| !value.is_nan()).unwrap_or(0.0)
 }
 
 /// Units of an arm whose values are kept as they came: for more there are methods that need none.
@@ -35,7 +51,7 @@ impl Cell {
             .kind
             .needs_order()
             .then(|| Sketch::new(BUCKETS.get(usize::from(segment)).copied().unwrap_or(2)));
-        Self { sums, sketch, in_order: metric.range.map(|_| Vec::new()) }
+        Self { sums, sketch, in_order: metric.range.map(|_| Vec::new()), nonzero: 0, gaps: Vec::new() }
     }
 
     /// Adds a unit: its value, of which `shift` is left out of the sums, and the numbers beside it as words.
@@ -47,7 +63,11 @@ impl Cell {
         if let Some(values) = self.in_order.as_mut().filter(|values| values.len() <= IN_ORDER_MAX) {
             values.push(value);
         }
+        self.nonzero += u64::from(value != 0.0);
         let value = value - shift;
+        if !self.sums.sums.is_empty() && beside.iter().any(|word| f64::from_bits(*word).is_nan()) {
+            self.add_gaps(value, beside);
+        }
         let own = &mut self.sums;
         own.shift = shift;
         own.n += 1.0;
@@ -57,14 +77,50 @@ impl Cell {
             let mut products = own.products.iter_mut();
             let places = own.sums.iter_mut().zip(&mut own.with_metric);
             for (row, (left, (sum, with_metric))) in beside.iter().zip(places).enumerate() {
-                let left = f64::from_bits(*left);
+                let left = or_zero(*left);
                 *sum += left;
                 *with_metric += left * value;
                 for (right, product) in beside.iter().take(row + 1).zip(&mut products) {
-                    *product += left * f64::from_bits(*right);
+                    *product += left * or_zero(*right);
                 }
             }
         }
+    }
+
+    fn add_gaps(&mut self, value: f64, covariates: &[u64]) {
+        let count = covariates.len();
+        self.gaps.resize_with(count, || Gap { units: 0.0, metric: 0.0, covariates: vec![(0.0, 0.0); count] });
+        for (gap, _) in
+            self.gaps.iter_mut().zip(covariates).filter(|(_, word)| f64::from_bits(**word).is_nan())
+        {
+            gap.units += 1.0;
+            gap.metric += value;
+            for ((sum, missing), word) in gap.covariates.iter_mut().zip(covariates) {
+                *sum += or_zero(*word);
+                *missing += f64::from(u8::from(f64::from_bits(*word).is_nan()));
+            }
+        }
+    }
+
+    fn fill_gaps(&mut self, means: &[f64]) {
+        let gaps = std::mem::take(&mut self.gaps);
+        let mut products = self.sums.products.iter_mut();
+        let sums = self.sums.sums.iter_mut().zip(&mut self.sums.with_metric);
+        for (row, ((gap, mean), (sum, with_metric))) in gaps.iter().zip(means).zip(sums).enumerate() {
+            *sum += mean * gap.units;
+            *with_metric += mean * gap.metric;
+            let others = gaps.iter().zip(means).zip(&gap.covariates).take(row + 1);
+            for (((other, other_mean), (known, both_missing)), product) in others.zip(&mut products) {
+                let mirrored = other.covariates.get(row).map_or(0.0, |(sum, _)| *sum);
+                *product += mean * known + other_mean * mirrored + mean * other_mean * both_missing;
+            }
+        }
+    }
+
+    /// Units whose value is not 0.
+    #[must_use]
+    pub const fn nonzero(&self) -> u64 {
+        self.nonzero
     }
 
     /// A covariate by itself.
@@ -166,5 +222,36 @@ impl Sums {
                 _ => cell.add(value, *shift, before),
             }
         }
+    }
+}
+
+/// Adds one mean or proportion without covariates for many units. The sums equal those of [`Sums::add`] bit for bit.
+pub fn add_column(sums: &mut [Sums], metric: usize, shift: f64, arms: &[u64], values: &[u64]) {
+    let mut cells: Vec<&mut Cell> = sums.iter_mut().filter_map(|arm| arm.cells.get_mut(metric)).collect();
+    for (arm, value) in arms.iter().zip(values) {
+        let value = f64::from_bits(*value);
+        if let Some(cell) = cells.get_mut(*arm as usize).filter(|_| !value.is_nan()) {
+            cell.nonzero += u64::from(value != 0.0);
+            cell.sums.n += 1.0;
+            cell.sums.sum += value - shift;
+            cell.sums.sum_squares += (value - shift) * (value - shift);
+        }
+    }
+    cells.iter_mut().for_each(|cell| cell.sums.shift = shift);
+}
+
+/// Replaces every missing covariate with its mean over all arms.
+pub fn fill_covariate_gaps(arms: &mut [Sums]) {
+    for metric in 0..arms.first().map_or(0, |arm| arm.cells.len()) {
+        let mut cells: Vec<&mut Cell> = arms.iter_mut().filter_map(|arm| arm.cells.get_mut(metric)).collect();
+        let mean = |index: usize| {
+            let sum: f64 = cells.iter().filter_map(|cell| cell.sums.sums.get(index)).sum();
+            let known =
+                cells.iter().map(|cell| cell.sums.n - cell.gaps.get(index).map_or(0.0, |gap| gap.units));
+            sum / known.sum::<f64>().max(1.0)
+        };
+        let means: Vec<f64> =
+            (0..cells.iter().map(|cell| cell.gaps.len()).max().unwrap_or(0)).map(mean).collect();
+        cells.iter_mut().for_each(|cell| cell.fill_gaps(&means));
     }
 }

@@ -20,6 +20,11 @@ const PLANNED: f64 = 5_000.0;
 /// The same for tiny samples.
 const PLANNED_EXACT: f64 = 200.0;
 
+/// Degrees of freedom below which a normal approximation is corrected.
+const FEW_DEGREES: f64 = 30.0;
+/// A confidence sequence's boundary is near the normal quantile of alpha divided by this.
+const SEQUENTIAL_TAIL: f64 = 50.0;
+
 /// One scale of one comparison.
 #[derive(Debug, Clone)]
 pub struct Scaled {
@@ -78,7 +83,7 @@ impl Tester {
     pub fn of(args: &Options) -> Result<Self, InputError> {
         if args.look.len() >= LOOKS_MAX {
             return Err(InputError::new(format!(
-                "--look is given {} times; fewer than {LOOKS_MAX} are",
+                "--look is given {} times; it must be fewer than {LOOKS_MAX}",
                 args.look.len()
             )));
         }
@@ -135,20 +140,30 @@ impl Tester {
             Ok(difference) => difference,
             Err(undefined) => return Ok((Err(undefined), Err(undefined))),
         };
+        let factor = self.small_sample_factor(difference.freedom);
+        let widened = |effect: &Effect| Effect { variance: effect.variance * factor, ..*effect };
+        // A prior on the relative lift says nothing about a difference from 0.
+        let prior = self.prior.filter(|_| difference.baseline != 0.0);
         let (first, second) = match self.method {
             Method::Fixed | Method::Bayes => welch_both(relative.as_ref().ok(), &difference, &self.tail),
             Method::Sequential | Method::Exact => {
-                let test = |found: &Effect| confidence_sequence(found, self.planned, self.alpha, Side::Both);
+                let test = |found: &Effect| {
+                    confidence_sequence(&widened(found), self.planned, self.alpha, Side::Both)
+                };
                 (relative.as_ref().ok().map(test), test(&difference))
             }
             Method::Obf => {
                 // Both scales are of the same units, and so have the same boundary.
                 let bound = self.spent(difference.units)?;
-                (relative.as_ref().ok().map(|found| within(found, bound)), within(&difference, bound))
+                (
+                    relative.as_ref().ok().map(|found| within(&widened(found), bound)),
+                    within(&widened(&difference), bound),
+                )
             }
         };
         let scaled = |effect: Effect, test: Test| {
-            let belief = (self.method == Method::Bayes).then(|| posterior(&effect, self.prior, self.alpha));
+            let belief =
+                (self.method == Method::Bayes).then(|| posterior(&widened(&effect), prior, self.alpha));
             Scaled { effect, test, belief }
         };
         let relative = match (relative, first) {
@@ -157,6 +172,17 @@ impl Tester {
             (Ok(_), None) => Err(Undefined::ZeroNegativeVariance),
         };
         Ok((relative, Ok(scaled(difference, second))))
+    }
+
+    /// All methods but Welch's take the variance as known. With few units this factor on the variance moves their critical value from the
+    /// normal distribution to Student's.
+    fn small_sample_factor(&self, freedom: f64) -> f64 {
+        let tail = match self.method {
+            Method::Sequential if freedom < FEW_DEGREES => UpperTail::new(self.alpha / SEQUENTIAL_TAIL),
+            Method::Obf | Method::Bayes if freedom < FEW_DEGREES => self.tail,
+            _ => return 1.0,
+        };
+        (tail.student(freedom.max(1.0)) / tail.student(f64::INFINITY)).powi(2)
     }
 
     /// Two treatments by their difference; `None` where only units could tell, or no error can be spent.
@@ -196,20 +222,19 @@ impl Tester {
             (Kind::Proportion, _) => None,
             (Kind::Mean, Some((low, high))) => {
                 let scaled = |cell: &Cell| {
-                    let values = cell.in_order().ok_or_else(|| {
-                        fault("an arm has more than 10,000 units; for so many there is --method sequential")
-                    })?;
+                    let values = cell
+                        .in_order()
+                        .ok_or_else(|| fault("an arm has more than 10,000 units; use --method sequential"))?;
                     let inside = values.iter().all(|value| (low..=high).contains(value));
                     if !inside {
-                        return Err(fault(&format!("a unit lies outside of its --range {low},{high}")));
+                        return Err(fault(&format!("a value is outside --range {low},{high}")));
                     }
                     Ok(values.iter().map(|value| (value - low) / (high - low)).collect::<Vec<f64>>())
                 };
                 Some((scaled(control)?, scaled(treatment)?, low, high - low))
             }
             (Kind::Mean, None) => {
-                let why =
-                    format!("say between which numbers each unit must lie, as --range {}=0,100", metric.name);
+                let why = format!("give the range of possible values, such as --range {}=0,100", metric.name);
                 return Err(fault(&why));
             }
             _ => return Err(fault("only proportions and means have an exact test")),
@@ -237,13 +262,15 @@ impl Tester {
                     if scale == Scale::Absolute {
                         test.lower *= width;
                         test.upper *= width;
+                    } else if mean < 0.0 {
+                        (test.lower, test.upper) = (-test.upper, -test.lower);
                     }
                     test
                 }
             };
             // Of a ratio by the delta method, as in `effect.rs`.
             let (estimate, below, weight) = if scale == Scale::Relative {
-                (other / mean - 1.0, mean * mean, (other / mean) * (other / mean))
+                ((other - mean) / mean.abs(), mean * mean, (other / mean) * (other / mean))
             } else {
                 (other - mean, 1.0, 1.0)
             };

@@ -9,8 +9,8 @@ use super::compare::Line;
 use super::report::Report;
 use super::rivals::{Rival, rival};
 use super::tester::{Scaled, Tester};
-use super::words::{Effect, count, effect, p_of, p_text, part, silence, value};
-use featureops_text::format::percent_text;
+use super::words::{Effect, approximate, count, effect, level, p_of, p_text, part, silence, value};
+use featureops_text::format::{digits, percent_text};
 
 /// A sentence and the numbers it was made from.
 #[derive(Debug, Clone, PartialEq)]
@@ -55,17 +55,18 @@ fn certainty(scaled: &Scaled, method: Method) -> String {
     match &scaled.belief {
         Some(belief) => format!("chance to win {}", part(belief.chance_to_win)),
         // Its interval knows of the other looks, p does not.
-        None if method == Method::Obf => format!("p = {} at one look", p_of(scaled)),
+        None if method == Method::Obf => format!("nominal p = {}", p_of(scaled)),
         None => format!("p = {}", p_of(scaled)),
     }
 }
 
-/// `+1.23 % (95 % interval +0.10 % to +2.30 %, p = .01)`.
+/// `+1.23 % (95% confidence interval +0.10 % to +2.30 %, p = .01)`.
 fn found((shown, scaled): &(Effect, &Scaled), report: &Report<'_>) -> String {
-    let level = (1.0 - report.alpha) * 100.0;
+    let level = level(report.alpha);
+    let kind = if scaled.belief.is_some() { "credible" } else { "confidence" };
     let certainty = certainty(scaled, report.method);
     let unit = if shown.absolute { " absolute" } else { "" };
-    format!("{}{unit} ({level} % interval {}, {certainty})", shown.estimate, shown.interval)
+    format!("{}{unit} ({level} {kind} interval {}, {certainty})", shown.estimate, shown.interval)
 }
 
 /// A verdict for every arm but control.
@@ -96,7 +97,7 @@ fn movement(line: &Line<'_>, report: &Report<'_>) -> String {
         Ok(shown) => shown,
         Err(_) => {
             return format!(
-                "{}: no effect on {name} can be told: {}.",
+                "{}: the effect on {name} cannot be estimated: {}.",
                 line.arm,
                 silence(line, report.control())
             );
@@ -109,20 +110,12 @@ fn movement(line: &Line<'_>, report: &Report<'_>) -> String {
     };
     let (from, to) = (value(line.metric, line.control_mean), value(line.metric, line.treatment_mean));
     let before = match (line.unadjusted.is_some(), report.prior) {
-        (true, true) => ", after covariates and the prior",
-        (true, false) => ", after covariates",
-        (false, true) => ", after the prior",
+        (true, true) => ", adjusted for covariates and the prior",
+        (true, false) => ", adjusted for covariates",
+        (false, true) => ", adjusted for the prior",
         (false, false) => "",
     };
-    // While events are few one of lift and difference may exclude 0 and the other not: the difference decides.
-    let doubt = match &line.absolute {
-        Ok(absolute) if !shown.0.absolute && shown.1.side() != absolute.side() => {
-            let is = if absolute.side() == 0 { "may be" } else { "is beyond" };
-            format!("; the difference itself {is} chance ({})", certainty(absolute, report.method))
-        }
-        _ => String::new(),
-    };
-    format!("{} {does}, from {from} to {to}: {}{before}{doubt}.", line.arm, found(&shown, report))
+    format!("{} {does}, from {from} to {to}: {}{before}.", line.arm, found(&shown, report))
 }
 
 fn verdict(
@@ -145,7 +138,7 @@ fn verdict(
     let worse = |line: &&&Line<'_>| line.direction() < 0 && line.believed && line.metric.guardrail.is_none();
     if let ("ship", Some(worse)) = (decision, lines.iter().skip(1).find(worse)) {
         let text = format!(
-            "But {0} got worse, by more than chance: if that matters, name it with --guardrail {0}=MARGIN.",
+            "But {0} got worse, and the change is significant. If that matters, add --guardrail {0}=MARGIN.",
             worse.metric.name
         );
         say(text, &[&worse.id()]);
@@ -155,12 +148,14 @@ fn verdict(
     let told = lines.iter().skip(usize::from(said));
     for line in told {
         let guard = line.guard.zip(line.metric.guardrail).map_or_else(String::new, |(guard, margin)| {
-            let p = guard.p.map_or_else(|| "by its interval".to_owned(), |p| format!("p = {}", p_text(p)));
-            let margin = part(margin);
+            let p = guard
+                .p
+                .map_or_else(|| "from the confidence interval".to_owned(), |p| format!("p = {}", p_text(p)));
+            let margin = format!("{}%", digits(margin * 100.0, 3));
             match guard.kept {
                 true if line.direction() > 0 || line.absolute.is_err() => String::new(),
-                true => format!(" It is worse by less than {margin} ({p})."),
-                false => format!(" That it is worse by less than {margin} is not shown ({p})."),
+                true => format!(" A {margin} regression is ruled out ({p})."),
+                false => format!(" Cannot rule out a {margin} regression ({p})."),
             }
         });
         say(format!("{}{guard}", movement(line, report)), &[&line.id()]);
@@ -170,13 +165,13 @@ fn verdict(
     let shown = effect(primary).map(|(shown, _)| shown.estimate).ok();
     if let ("ship", Some(lift)) = (decision, lift.filter(|lift| Some(lift) != shown.as_ref())) {
         let text = format!(
-            "A winner looks larger than it is: once it is counted in that it was noticed for that, {lift} is the best guess."
+            "Significant results tend to overstate the effect (winner's curse); the corrected lift is {lift}."
         );
         say(text, &[&primary.id()]);
     }
     for own in report.differences.iter().filter(|own| own.arm == arm && own.adjusted_p < DIFFERENT) {
         let text = format!(
-            "Exploratory: the lift of {} differs between values of {} (p = {} among all such tests); test that in a run of its own.",
+            "Exploratory: the lift of {} differs between values of {} (adjusted p = {}); confirm this in a new experiment.",
             own.metric,
             own.column,
             p_text(own.adjusted_p)
@@ -220,8 +215,8 @@ fn decision(
     let name = |line: &Line<'_>| line.metric.name.clone();
     let guard = |at: usize| guards.get(at).map(|line| (name(line), line.id())).unwrap_or_default();
     let (own, id) = (name(primary), primary.id());
-    let matters = part(report.mde);
-    let power = part(primary.power.map_or(0.0, |(power, _)| power));
+    let matters = format!("{}%", digits(report.mde * 100.0, 3));
+    let power = format!("{:.0}%", primary.power.map_or(0.0, |(power, _)| power * 100.0));
     match ruling(report, primary, guards, rival) {
         Ruling::Blocked => {
             if let Some(finding) = report.blocked(Some(primary.arm)) {
@@ -231,17 +226,17 @@ fn decision(
         }
         Ruling::Harmed(at) => {
             let (guardrail, harmed) = guard(at);
-            say(format!("Kill: the guardrail {guardrail} got worse, by more than chance."), &[&harmed]);
+            say(format!("Kill: the guardrail {guardrail} is significantly worse."), &[&harmed]);
             "kill"
         }
         Ruling::Worse => {
-            say(format!("Kill: {own} got worse, by more than chance."), &[&id]);
+            say(format!("Kill: {own} is significantly worse."), &[&id]);
             "kill"
         }
         Ruling::ByChance => {
             let arms = report.arms.len().saturating_sub(1);
             let text = format!(
-                "{wait}: {own} looks better, but one of {arms} arms does so by chance too often (Holm)."
+                "{wait}: {own} looks better, but is not significant after correcting for {arms} treatments (Holm)."
             );
             say(text, &[&id]);
             "keep_running"
@@ -249,52 +244,53 @@ fn decision(
         Ruling::Unguarded(at) => {
             let (guardrail, open) = guard(at);
             let text = format!(
-                "{wait}: {own} got better, but the guardrail {guardrail} is not yet shown to stay within its margin."
+                "{wait}: {own} improved, but a regression of the guardrail {guardrail} cannot be ruled out yet."
             );
             say(text, &[&id, &open]);
             "keep_running"
         }
         Ruling::Beaten => {
             let (arm, apart) = rival.map(|rival| (rival.arm, rival.text(primary.metric))).unwrap_or_default();
-            let text =
-                format!("Kill: {own} got better, but {arm} makes it better still ({apart}); ship that.");
+            let text = format!(
+                "Kill: {own} improved, but {arm} is significantly better ({apart}); ship {arm} instead."
+            );
             say(text, &[&id, &format!("{own}.{arm}")]);
             "kill"
         }
         Ruling::Better => {
-            let guards = if guards.is_empty() { "" } else { ", and no guardrail speaks against it" };
+            let guards = if guards.is_empty() { "" } else { ", and all guardrails pass" };
             let beside = rival.map_or_else(String::new, |rival| {
                 let (arm, apart) = (rival.arm, rival.text(primary.metric));
                 if rival.clearly {
                     format!(" It beats {arm}, too ({apart}).")
                 } else {
-                    format!(" Whether it or {arm} is better is open ({apart}).")
+                    format!(" It does not differ significantly from {arm} ({apart}).")
                 }
             });
-            say(format!("Ship: {own} got better, by more than chance{guards}.{beside}"), &[&id]);
+            say(format!("Ship: {own} is significantly better{guards}.{beside}"), &[&id]);
             "ship"
         }
         Ruling::Unmeasured => {
-            let text = format!("{wait}: {own} tells nothing: {}.", silence(primary, report.control()));
+            let text = format!("{wait}: {own} is inconclusive: {}.", silence(primary, report.control()));
             say(text, &[&id]);
             "keep_running"
         }
         Ruling::Powered => {
             let text = format!(
-                "Iterate: a change of {matters} would have been found with a chance of {power}, and none was; try something bolder."
+                "Iterate: no significant effect, with {power} power to detect a {matters} change; try a bolder change."
             );
             say(text, &[&id]);
             "iterate"
         }
         Ruling::Exhausted => {
             let why = if report.over {
-                "it is over".to_owned()
+                "the experiment ended".to_owned()
             } else {
-                format!("the horizon of {} units is reached", count(report.horizon.unwrap_or_default()))
+                format!("the horizon of {} units was reached", count(report.horizon.unwrap_or_default()))
             };
             let text = format!(
-                "Iterate: {why} and nothing is decided: a change of {matters} would have been found with a chance of {power} only; plan \
-                 more units, or something bolder."
+                "Iterate: {why} without a significant result. Power to detect a {matters} change was only {power}; plan a larger \
+                 sample or a bolder change."
             );
             say(text, &[&id]);
             "iterate"
@@ -302,11 +298,11 @@ fn decision(
         Ruling::Underpowered => {
             let more =
                 primary.power.and_then(|(_, more)| more).filter(|more| *more < UNITS_EVER).map_or_else(
-                    || "more units than this comparison will ever see".to_owned(),
-                    |more| format!("{} more units", count(more.ceil() as u64)),
+                    || "over a billion more units".to_owned(),
+                    |more| format!("about {} more units", approximate(more)),
                 );
             let text = format!(
-                "Keep running: nothing found, and the power for {matters} is {power}; 80 % take {more}."
+                "Keep running: no significant effect yet. Power to detect a {matters} change is {power}; 80% power needs {more}."
             );
             say(text, &[&id]);
             "keep_running"

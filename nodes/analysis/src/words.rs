@@ -24,6 +24,22 @@ pub fn ln_p_text(ln_p: f64) -> String {
     }
 }
 
+/// The confidence level: `95%`.
+#[must_use]
+pub fn level(alpha: f64) -> String {
+    format!("{}%", digits((1.0 - alpha) * 100.0, 6))
+}
+
+/// A rounded count: `4.1M`, `12,000`, `87`.
+#[must_use]
+pub fn approximate(number: f64) -> String {
+    if number >= 1e6 {
+        return format!("{}M", digits(number / 1e6, 2));
+    }
+    let step = 10_f64.powf((number.log10().floor() - 1.0).max(0.0));
+    count(((number / step).ceil() * step) as u64)
+}
+
 /// p of a test.
 #[must_use]
 pub fn p_of(scaled: &Scaled) -> String {
@@ -40,6 +56,7 @@ pub fn value(metric: &Metric, value: f64) -> String {
 #[must_use]
 pub fn amount(is_rate: bool, value: f64) -> String {
     match is_rate {
+        _ if value.is_nan() => "undefined".to_owned(),
         // Rates below a hundredth need more decimals than others.
         true if value.abs() < 0.01 => format!("{} %", digits(value * 100.0, 3)),
         true => part(value),
@@ -55,7 +72,7 @@ pub struct Effect {
     pub absolute: bool,
 }
 
-/// What to show of a line.
+/// What to show of a line, and the test that decides: that of the difference.
 ///
 /// # Errors
 /// There is no effect.
@@ -76,7 +93,7 @@ pub fn effect<'a>(line: &'a Line<'_>) -> Result<(Effect, &'a Scaled), Undefined>
         interval: format!("{} to {}", text(lower), text(upper)),
         absolute,
     };
-    Ok((shown, scaled))
+    Ok((shown, line.absolute.as_ref().unwrap_or(scaled)))
 }
 
 /// Why nothing can be told of a line: no test has anything to judge its difference by.
@@ -87,17 +104,23 @@ pub fn silence(line: &Line<'_>, control: &str) -> String {
         let has = if *units < 1.0 { "no unit" } else { "one unit only" };
         return format!("{arm} has {has} with a value");
     }
+    if line.control_mean.is_nan() || line.treatment_mean.is_nan() {
+        let arm = if line.control_mean.is_nan() { control } else { line.arm };
+        if let Kind::Ratio(column) = &line.metric.kind {
+            return format!("the ratio is undefined because its denominator '{column}' sums to 0 in {arm}");
+        }
+    }
     if line.control_mean.abs().max(line.treatment_mean.abs()) > 1e100 {
-        return "its numbers are too large to be squared; write them in a larger unit".to_owned();
+        return "the values are too large to compute a variance; rescale the column".to_owned();
     }
     let (a, b) = (value(line.metric, line.control_mean), value(line.metric, line.treatment_mean));
     if line.absolute.is_ok() {
         return format!(
-            "{control} has {a}, so there is no lift to plan by, and {b} of {} may be chance",
+            "{control} is at {a}, so the lift is undefined, and {} at {b} is not significantly different",
             line.arm
         );
     }
-    format!("nothing tells how far chance moves it ({control}: {a}, {}: {b})", line.arm)
+    format!("the metric has zero variance ({control}: {a}, {}: {b})", line.arm)
 }
 
 /// A difference of two values of a metric, without its sign.

@@ -26,18 +26,17 @@ const DAYS_MAX: usize = 3_660;
   featureops design duration --units 62000 --daily 4100,3900,4400,4000
   featureops design hypothesis 'a shorter form raises signups by 3 %' --metric signups")]
 pub enum DesignCommand {
-    /// Units of control for an effect to be found.
+    /// Calculate the sample size needed to detect an effect.
     SampleSize(SizeArgs),
-    /// Chance to find an effect with a number of units.
+    /// Calculate the power of a given sample size.
     Power(PowerArgs),
-    /// Days until enough units have come, with an interval.
+    /// Estimate the days needed to reach a sample size.
     Duration(DurationArgs),
-    /// Whether a hypothesis can be proven wrong: does it name a metric, a direction and a size? A draft's other points are those of
-    /// `experiment check`.
+    /// Check that a hypothesis names a metric, a direction and an effect size. `experiment check` reviews a whole draft.
     Hypothesis {
-        /// In your own words, in English.
+        /// The hypothesis, in English.
         text: String,
-        /// The metric that decides.
+        /// The primary metric.
         #[arg(long, value_name = "METRIC")]
         metric: String,
     },
@@ -45,28 +44,28 @@ pub enum DesignCommand {
 
 #[derive(Debug, Args)]
 pub struct EffectArgs {
-    /// Control's proportion.
+    /// Baseline conversion rate, such as 0.05.
     #[arg(long, value_name = "SHARE", conflicts_with_all = ["mean", "sd"], required_unless_present = "mean")]
     baseline: Option<f64>,
-    /// Control's mean.
+    /// Baseline mean.
     #[arg(long, value_name = "MEAN", requires = "sd", allow_hyphen_values = true)]
     mean: Option<f64>,
-    /// Standard deviation of a unit.
+    /// Standard deviation per unit.
     #[arg(long, value_name = "SD", requires = "mean")]
     sd: Option<f64>,
-    /// Relative lift to be found.
+    /// Minimum detectable effect, as a relative lift.
     #[arg(long, value_name = "LIFT", allow_hyphen_values = true)]
     lift: f64,
-    /// Two-sided error.
+    /// Two-sided significance level.
     #[arg(long, default_value_t = 0.05)]
     alpha: f64,
-    /// Units of the treatment for each unit of control.
+    /// Treatment units per control unit.
     #[arg(long, default_value_t = 1.0)]
     ratio: f64,
-    /// Comparisons that share the error evenly: (arms - 1) x metrics.
+    /// Number of comparisons for the Bonferroni correction: (arms - 1) x metrics.
     #[arg(long, default_value_t = 1)]
     comparisons: u32,
-    /// Correlation with a covariate that is adjusted by.
+    /// Correlation between the metric and a pre-experiment covariate (CUPED).
     #[arg(long, value_name = "R", default_value_t = 0.0)]
     covariate_correlation: f64,
 }
@@ -75,7 +74,7 @@ pub struct EffectArgs {
 pub struct SizeArgs {
     #[command(flatten)]
     effect: EffectArgs,
-    /// Chance to find the effect.
+    /// Probability of detecting the effect.
     #[arg(long, default_value_t = 0.8)]
     power: f64,
 }
@@ -84,23 +83,23 @@ pub struct SizeArgs {
 pub struct PowerArgs {
     #[command(flatten)]
     effect: EffectArgs,
-    /// Units of control.
+    /// Sample size of the control arm.
     #[arg(long, value_name = "UNITS")]
     units: u64,
-    /// MEAN,SD of the belief about the relative lift: the assurance is power averaged over it.
+    /// Normal prior on the relative lift; assurance is the power averaged over it.
     #[arg(long, value_name = "MEAN,SD", allow_hyphen_values = true)]
     prior: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct DurationArgs {
-    /// Units needed in all.
+    /// Total sample size needed.
     #[arg(long, value_name = "UNITS")]
     units: u64,
-    /// Units that came on each of the past days.
+    /// New units on each recent day.
     #[arg(long, value_name = "N,N…", value_delimiter = ',', required = true)]
     daily: Vec<f64>,
-    /// Error of the interval.
+    /// Significance level; 0.1 gives a 90% confidence interval.
     #[arg(long, default_value_t = 0.1)]
     alpha: f64,
 }
@@ -108,13 +107,13 @@ pub struct DurationArgs {
 impl EffectArgs {
     fn goal(&self, power: f64) -> Result<Goal, Failure> {
         if self.comparisons == 0 {
-            return Err(Failure::usage("--comparisons is 0; it is at least 1"));
+            return Err(Failure::usage("--comparisons is 0; it must be at least 1"));
         }
         if !(-0.999_999..=0.999_999).contains(&self.covariate_correlation) {
             return Err(Failure::usage("--covariate-correlation must lie above -1 and below 1"));
         }
         if !(self.lift.is_finite() && self.lift != 0.0) {
-            return Err(Failure::usage("--lift must not be 0: no size finds nothing"));
+            return Err(Failure::usage("--lift must not be 0; give the smallest effect worth detecting"));
         }
         Ok(Goal { alpha: self.alpha / f64::from(self.comparisons), power, ratio: self.ratio })
     }
@@ -173,7 +172,7 @@ fn sizes(effect: &EffectArgs, goal: Goal) -> Result<Sizes, Failure> {
         (_, Some(mean), Some(sd)) => {
             Ok(vec![("n1", units_for_means(effect.standardised(mean, sd)?, goal).map_err(fault)?)])
         }
-        _ => Err(Failure::usage("name --baseline of a proportion, or --mean and --sd")),
+        _ => Err(Failure::usage("give --baseline for a proportion, or --mean and --sd")),
     }
 }
 
@@ -213,14 +212,14 @@ fn sample_size(output: Option<Output>, args: &SizeArgs) -> Result<(), Failure> {
     };
     print_value(output, &value, |page| {
         let what = |name: &str| match name {
-            "n1_pooled" => "one look, pooled variance",
-            "n1_unpooled" => "one look, unpooled variance",
-            "n1_cohen_h" => "one look, arcsine",
-            _ => "one look, t-test",
+            "n1_pooled" => "fixed horizon, pooled variance",
+            "n1_unpooled" => "fixed horizon, unpooled variance",
+            "n1_cohen_h" => "fixed horizon, arcsine",
+            _ => "fixed horizon, t-test",
         };
         let mut rows: Vec<_> = sizes.iter().map(|(name, units)| row(name, what(name), *units)).collect();
-        rows.push(row("n1_sequential", "looks at any time, found by the last", high));
-        page.table(&["TEST", "NAME", "UNITS OF CONTROL", "UNITS IN ALL"], rows, "none");
+        rows.push(row("n1_sequential", "sequential, at the final look", high));
+        page.table(&["TEST", "NAME", "CONTROL UNITS", "TOTAL UNITS"], rows, "none");
     })
 }
 
@@ -255,12 +254,12 @@ fn power(output: Option<Output>, args: &PowerArgs) -> Result<(), Failure> {
     let value = json!({ "alpha": goal.alpha, "units": args.units, "power": fixed, "power_sequential": sequential, "assurance": assured });
     print_value(output, &value, |page| {
         let mut rows = vec![
-            vec![Cell::new("one look at the end"), Cell::number(part_text(fixed))],
-            vec![Cell::new("looks at any time, found by the last"), Cell::number(part_text(sequential))],
+            vec![Cell::new("fixed horizon"), Cell::number(part_text(fixed))],
+            vec![Cell::new("sequential, at the final look"), Cell::number(part_text(sequential))],
         ];
         if let Some(assured) = assured {
             rows.push(vec![
-                Cell::new("success, averaged over the belief (assurance)"),
+                Cell::new("assurance (power averaged over the prior)"),
                 Cell::number(part_text(assured)),
             ]);
         }
@@ -276,23 +275,26 @@ fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
         return Err(Failure::usage(format!("--alpha is {}; it must lie between 0 and 1", args.alpha)));
     }
     let (expected, low, high) = duration(args.units as f64, &args.daily, args.alpha).ok_or_else(|| {
-        Failure::usage("no units came on any day, or none are needed: there is no duration")
+        Failure::usage("cannot estimate a duration: --units and at least one --daily value must be above 0")
     })?;
     let end = |value: f64| if value.is_finite() { json!(value) } else { Value::String("inf".to_owned()) };
     let value = json!({ "units": args.units, "days": expected, "interval": [end(low), end(high)], "alpha": args.alpha });
     print_value(output, &value, |page: &mut Page| {
         let level = number_text((1.0 - args.alpha) * 100.0);
-        let upper = if high.is_finite() { number_text(high.ceil()) } else { "no bound".to_owned() };
+        let upper = if high.is_finite() { number_text(high.ceil()) } else { "unbounded".to_owned() };
         page.line(
             Tone::Strong,
             format!(
-                "{} days ({level} % interval {} to {upper})",
+                "{} days ({level}% confidence interval {} to {upper})",
                 number_text(expected.ceil()),
                 number_text(low.floor())
             ),
         );
         if args.daily.len() < 7 {
-            page.line(Tone::Warn, "fewer than seven days seen: the days of a week differ, give a whole week");
+            page.line(
+                Tone::Warn,
+                "Traffic varies by weekday; give at least seven days for a reliable estimate.",
+            );
         }
     })
 }

@@ -43,6 +43,7 @@ mod session;
 mod settings;
 mod signals;
 mod srm;
+mod table_args;
 mod token;
 mod trip;
 mod unit;

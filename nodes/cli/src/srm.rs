@@ -17,13 +17,13 @@ const ARMS_MAX: usize = 1_000;
 #[command(after_help = "Example:
   featureops srm --users 50000,51300 --weights .5,.5 -o json")]
 pub struct SrmArgs {
-    /// Units of each arm.
+    /// Observed number of units in each arm.
     #[arg(long, value_name = "N,N…", value_delimiter = ',', required = true)]
     users: Vec<u64>,
-    /// Planned shares on any scale; 0 for an arm that was to have none [default: equal].
+    /// Planned traffic weights on any scale; 0 for an arm without traffic [default: equal].
     #[arg(long, value_name = "W,W…", value_delimiter = ',')]
     weights: Vec<f64>,
-    /// Below this p the shares contradict the plan.
+    /// The p-value below which a mismatch is reported.
     #[arg(long, value_name = "P", default_value_t = 0.001)]
     threshold: f64,
 }
@@ -38,7 +38,7 @@ pub fn run(output: Option<Output>, args: &SrmArgs) -> Result<(), Failure> {
         )));
     }
     if let Some(wrong) = weights.iter().find(|weight| !weight.is_finite() || **weight < 0.0) {
-        return Err(Failure::usage(format!("--weights has {wrong}; a share is a number of at least 0")));
+        return Err(Failure::usage(format!("--weights has {wrong}; a weight must be at least 0")));
     }
     if !(args.threshold > 0.0 && args.threshold < 1.0) {
         return Err(Failure::usage(format!(
@@ -57,16 +57,20 @@ pub fn run(output: Option<Output>, args: &SrmArgs) -> Result<(), Failure> {
         if mismatch {
             page.line(
                 Tone::Bad,
-                format!("MISMATCH: p = {} < {}", ln_p_text(ln_p), number_text(args.threshold)),
+                format!("Sample ratio MISMATCH: p = {} < {}", ln_p_text(ln_p), number_text(args.threshold)),
             );
             page.line(
                 Tone::Plain,
-                "The units do not follow the planned shares: find out why before any effect is read.",
+                "The arm sizes do not match the planned split. Find the cause before trusting any result.",
             );
         } else {
             page.line(
                 Tone::Good,
-                format!("as planned: p = {} (threshold {})", ln_p_text(ln_p), number_text(args.threshold)),
+                format!(
+                    "No sample ratio mismatch: p = {} (threshold {})",
+                    ln_p_text(ln_p),
+                    number_text(args.threshold)
+                ),
             );
         }
     })

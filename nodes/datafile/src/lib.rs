@@ -1,11 +1,16 @@
-//! Reads users' data files as streams.
+//! Reads users' data files as streams. [`Table`] is the reader behind every command that takes rows.
 
-pub mod columns;
-pub mod count;
-pub mod numbers;
-pub mod progress;
-pub mod reader;
+mod batch;
+pub mod experiment;
+mod formats;
+mod numbers;
+mod options;
+mod progress;
 pub mod reading;
-pub mod records;
-pub mod tally;
-pub mod units;
+mod table;
+#[cfg(test)]
+mod tests;
+pub mod values;
+
+pub use options::{Format, Header, Options};
+pub use table::{Row, Table};

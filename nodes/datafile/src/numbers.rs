@@ -1,107 +1,160 @@
-//! A field as a number, the common forms without the general parser.
+//! Numbers with decimal marks, thousands separators, currency symbols and percent signs.
+//!
+//! `1.361` alone could be either of two numbers, so the decimal mark is chosen once per column, from
+//! the first batch that contains a point or a comma. A later value that contradicts it is an error.
 
-/// Why a field is no number to count with.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wrong {
-    /// It is infinite.
-    Infinite,
-    /// It is no number.
-    Text,
+use std::sync::OnceLock;
+
+use crate::batch::{Column, Kind};
+use crate::values::{boolean, is_missing};
+
+const CURRENCIES: [char; 5] = ['$', '€', '£', '¥', '₹'];
+const AMBIGUOUS: &str = "is ambiguous: it may contain a thousands separator; use --decimal-point if numbers \
+    are written like 1,234.5 or --decimal-comma if like 1.234,5";
+
+/// How one column writes its numbers.
+#[derive(Debug)]
+pub struct NumberFormat {
+    requested: Option<u8>,
+    delimiter: Option<u8>,
+    choice: OnceLock<Choice>,
+    currency: OnceLock<char>,
 }
 
-/// Powers of ten that are exact in binary.
-const TENS: [f64; 16] =
-    [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
+#[derive(Debug)]
+struct Choice {
+    /// `None` if the column is ambiguous.
+    decimal: Option<u8>,
+    note: Option<String>,
+}
 
-/// Digits with at most one point. Up to 15 digits and their power of ten are exact in binary, so one division rounds once: the same
-/// bits as the general parser's (Clinger 1990).
-#[inline(always)]
-fn plain_decimal(field: &[u8], point: u8) -> Option<f64> {
-    if let [digit @ b'0'..=b'9'] = field {
-        return Some(f64::from(digit - b'0'));
+impl NumberFormat {
+    pub fn new(requested: Option<u8>, delimiter: Option<u8>) -> Self {
+        Self { requested, delimiter, choice: OnceLock::new(), currency: OnceLock::new() }
     }
-    if field.len() > 16 {
+
+    pub fn note(&self) -> Option<&str> {
+        self.choice.get()?.note.as_deref()
+    }
+
+    /// The number in a cell; NaN if it is missing.
+    #[inline]
+    pub fn parse(&self, column: &Column, row: usize) -> Result<f64, &'static str> {
+        let (kind, text) = column.cell(row);
+        if let [digit @ b'0'..=b'9'] = text.as_bytes() {
+            return Ok(f64::from(digit - b'0'));
+        }
+        let plain = kind == Kind::Json
+            || self.choice.get().is_some_and(|choice| choice.decimal == Some(b'.'))
+            || !text.contains('.');
+        if plain && let Ok(number) = fast_float2::parse(text) {
+            return Ok(number);
+        }
+        self.parse_formatted(text.trim(), column)
+    }
+
+    fn parse_formatted(&self, text: &str, column: &Column) -> Result<f64, &'static str> {
+        if let Some(value) = boolean(text).filter(|_| !text.contains('.')) {
+            return Ok(f64::from(u8::from(value)));
+        }
+        if is_missing(text) || matches!(text, "-" | "–" | "—" | "." | "na" | "none" | "nil") {
+            return Ok(f64::NAN);
+        }
+        let (point, comma) = (formatted(text, b'.'), formatted(text, b','));
+        let either = point.or(comma).ok_or("is not a number")?;
+        if let Some(symbol) = text.chars().find(|each| CURRENCIES.contains(each))
+            && *self.currency.get_or_init(|| symbol) != symbol
+        {
+            return Err("is in a different currency than earlier rows; convert the column to one currency");
+        }
+        if !text.contains(['.', ',']) {
+            return Ok(either);
+        }
+        let decimal = self.choice.get_or_init(|| self.choose(column)).decimal.ok_or(AMBIGUOUS)?;
+        (if decimal == b'.' { point } else { comma }).ok_or(
+            "does not match the column's decimal mark and thousands separator; write all numbers the same \
+             way, or choose with --decimal-point or --decimal-comma",
+        )
+    }
+
+    fn choose(&self, column: &Column) -> Choice {
+        let (mut points, mut commas, mut whole, mut hundreds, mut ungrouped) = (0, 0, 0, 0, 0);
+        let mut example = "";
+        for text in column.texts() {
+            match (formatted(text, b'.'), formatted(text, b',')) {
+                (Some(_), None) => points += 1,
+                (None, Some(_)) => commas += 1,
+                (Some(one), Some(other)) if one != other => example = text,
+                (Some(number), Some(_)) => {
+                    whole += usize::from(number != 0.0);
+                    hundreds += usize::from(number.abs() >= 100.0);
+                    ungrouped += usize::from(number.abs() >= 1_000.0);
+                }
+                (None, None) => {}
+            }
+        }
+        if points + commas > 0 {
+            let detected = if commas > points { b',' } else { b'.' };
+            return Choice { decimal: self.requested.or(Some(detected)), note: None };
+        }
+        // Every mark is followed by exactly three digits. Whole numbers that stop at 999 suggest grouping.
+        let mark = if example.contains(',') { b',' } else { b'.' };
+        let mixed = whole > 0 && ungrouped == 0;
+        let (decimal, doubtful) = match (self.requested, mark, self.delimiter) {
+            (Some(requested), ..) => (Some(requested), requested == mark && mixed),
+            (None, b',', Some(b',')) if mixed => (Some(b'.'), true),
+            (None, b',', _) => (None, false),
+            (None, _, delimiter) if mixed && (hundreds >= 5 || delimiter == Some(b';')) => (None, false),
+            (None, _, delimiter) => (Some(b'.'), mixed || delimiter != Some(b',')),
+        };
+        let note = decimal.filter(|_| doubtful).and_then(|decimal| {
+            let option = if decimal == b'.' { "--decimal-comma" } else { "--decimal-point" };
+            let other = if decimal == mark {
+                "a thousands separator"
+            } else {
+                "a decimal mark and not a thousands separator"
+            };
+            let number = formatted(example, decimal)?;
+            Some(format!(
+                "'{example}' was read as {number}; if '{}' is {other}, use {option}",
+                char::from(mark)
+            ))
+        });
+        Choice { decimal, note }
+    }
+}
+
+/// Parses a number as a spreadsheet displays it, given the decimal mark.
+fn formatted(text: &str, decimal: u8) -> Option<f64> {
+    let padding = |each: char| each.is_whitespace() || CURRENCIES.contains(&each);
+    let text = text.trim_matches(padding);
+    let negative = text.strip_prefix(['-', '−']).or_else(|| text.strip_prefix('(')?.strip_suffix(')'));
+    let text = negative.or_else(|| text.strip_prefix('+')).unwrap_or(text);
+    let percent = text.strip_suffix('%');
+    let text = percent.unwrap_or(text).trim_matches(padding);
+    let (whole, fraction) =
+        text.split_once(char::from(decimal)).map_or((text, None), |(whole, rest)| (whole, Some(rest)));
+    if whole.starts_with(|first: char| !first.is_ascii_digit()) {
         return None;
     }
-    let (mut whole, mut digits, mut decimals, mut after) = (0_u64, 0_u32, 0_usize, 0_usize);
-    for byte in field {
-        let digit = byte.wrapping_sub(b'0');
-        if digit < 10 {
-            whole = whole * 10 + u64::from(digit);
-            digits += 1;
-            decimals += after;
-        } else if *byte == point && after == 0 {
-            after = 1;
-        } else {
+    let groups: Vec<&str> =
+        whole.split(['.', ',', ' ', '\'', '’', '\u{a0}', '\u{202f}', '\u{2009}']).collect();
+    if let [first, middle @ .., last] = groups.as_slice() {
+        // Indian numbers group by two above the thousands: 12,34,567.
+        let valid = first.len() <= 3
+            && !first.starts_with('0')
+            && middle.iter().all(|group| group.len() == 3 || (group.len() == 2 && decimal == b'.'))
+            && last.len() == 3
+            && last.bytes().all(|byte| byte.is_ascii_digit());
+        if !valid {
             return None;
         }
     }
-    if !(1..=15).contains(&digits) {
-        return None;
+    let mut plain = groups.concat();
+    if let Some(fraction) = fraction {
+        plain.extend([".", fraction]);
     }
-    let number = whole as f64;
-    Some(if decimals == 0 { number } else { number / TENS.get(decimals)? })
-}
-
-/// A field's number. Words of truth are 1 and 0; nothing, and the words that tools write for it, is NaN: no value.
-///
-/// # Errors
-/// It is something else.
-#[inline(always)]
-pub fn number_of(field: &[u8], point: u8) -> Result<f64, Wrong> {
-    plain_decimal(field, point).map_or_else(|| other_number(field, point), Ok)
-}
-
-#[cold]
-#[inline(never)]
-fn other_number(field: &[u8], point: u8) -> Result<f64, Wrong> {
-    let text = std::str::from_utf8(field).map_err(|_| Wrong::Text)?.trim();
-    match text {
-        "" | "NA" | "N/A" | "NaN" | "nan" | "null" | "NULL" | "None" | "\\N" => return Ok(f64::NAN),
-        "TRUE" | "True" | "true" => return Ok(1.0),
-        "FALSE" | "False" | "false" => return Ok(0.0),
-        _ => {}
-    }
-    let parsed: f64 = if point == b'.' {
-        text.parse().map_err(|_| Wrong::Text)?
-    } else if text.contains('.') {
-        return Err(Wrong::Text);
-    } else {
-        text.replace(char::from(point), ".").parse().map_err(|_| Wrong::Text)?
-    };
-    // What is written as "-nan" is no value either.
-    if parsed.is_infinite() { Err(Wrong::Infinite) } else { Ok(parsed) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn plain_decimals_have_the_bits_of_the_general_parser() {
-        let mut state = 1_u64;
-        for _ in 0..200_000 {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let digits = (state >> 60) as usize;
-            let whole = (state >> 13) % 10_u64.pow(digits as u32);
-            let text = format!("{}.{:0width$}", whole % 997, whole, width = digits);
-            let expected: f64 = text.parse().unwrap();
-            assert_eq!(number_of(text.as_bytes(), b'.').unwrap().to_bits(), expected.to_bits(), "{text}");
-        }
-    }
-
-    #[test]
-    fn what_a_field_may_say() {
-        assert_eq!(number_of(b"-1.5e3", b'.'), Ok(-1500.0));
-        assert_eq!(number_of(b" 7 ", b'.'), Ok(7.0));
-        assert_eq!(number_of(b"True", b'.'), Ok(1.0));
-        assert_eq!(number_of(b"3,25", b','), Ok(3.25));
-        assert_eq!(number_of(b"-3,25", b','), Ok(-3.25));
-        assert!(number_of(b"", b'.').unwrap().is_nan() && number_of(b"NA", b'.').unwrap().is_nan());
-        assert_eq!(number_of(b"1e999", b'.'), Err(Wrong::Infinite));
-        for wrong in [&b"3,25"[..], b"1.2.3", b".", b"x", b"\xff", b"12 000"] {
-            assert_eq!(number_of(wrong, b'.'), Err(Wrong::Text), "{}", String::from_utf8_lossy(wrong));
-        }
-        assert_eq!(number_of(b"1.234,5", b','), Err(Wrong::Text));
-    }
+    let number: f64 = fast_float2::parse(plain).ok()?;
+    let number = if percent.is_some() { number / 100.0 } else { number };
+    Some(if negative.is_some() { -number } else { number })
 }

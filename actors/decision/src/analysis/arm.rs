@@ -37,7 +37,7 @@ impl fmt::Display for ArmError {
             Self::Count(what) => write!(formatter, "{what} must be a whole number that is not negative"),
             Self::Proportion => write!(formatter, "sum of a proportion must be between 0 and n"),
             Self::Squares => {
-                write!(formatter, "sum_squares is below sum^2 / n, which no n numbers can have")
+                write!(formatter, "sum_squares is below sum^2 / n, which is impossible")
             }
             Self::Kinds => write!(formatter, "the arms' statistics are of different kinds"),
             Self::Quantile => {
@@ -193,6 +193,13 @@ impl Arm {
             Self::Adjusted { post, .. } => post.n,
             Self::Quantile { n, .. } => *n,
         }
+    }
+
+    /// Whether this is a ratio whose denominator sums to zero, which has no value.
+    #[must_use]
+    pub fn has_zero_denominator(&self) -> bool {
+        // Positive and negative values may cancel up to rounding.
+        matches!(self, Self::Ratio { denominator, .. } if denominator.sum.abs() <= 1e-12 * libm::sqrt(denominator.sum_squares))
     }
 
     /// The mean that people know, without any adjustment.

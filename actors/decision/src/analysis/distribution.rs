@@ -1,6 +1,11 @@
 //! Distributions of analysis: quantiles and tails, in log space where a tail may be smaller than any float.
 //!
 //! Errors are relative; each is tested against closed forms, published tables or an independent library.
+//!
+//! Quantiles and densities come from statrs, whose last bit may depend on the platform. Decisions that must replay exactly use
+//! `special` or the log-space functions here.
+
+use statrs::distribution::{Continuous, ContinuousCDF, Normal, StudentsT};
 
 use crate::special::{ln_beta, ln_normal_cdf, normal_cdf};
 
@@ -12,7 +17,7 @@ const TERMS_MAX: u32 = 1_000_000;
 /// Density of the standard normal distribution.
 #[must_use]
 pub fn normal_density(z: f64) -> f64 {
-    libm::exp(-0.5 * z * z - HALF_LN_TWO_PI)
+    Normal::standard().pdf(z)
 }
 
 /// z with P(Z > z) = exp(`ln_tail`), for tails of any smallness; error below 1e-13.
@@ -49,10 +54,10 @@ pub fn normal_quantile(probability: f64) -> f64 {
     if probability <= 0.0 {
         return f64::NEG_INFINITY;
     }
-    if probability >= 1.0 {
+    if probability >= 1.0 || probability.is_nan() {
         return f64::INFINITY;
     }
-    -normal_upper_quantile_ln(libm::log(probability))
+    Normal::standard().inverse_cdf(probability)
 }
 
 /// The continued fraction of the incomplete beta function by Lentz's method (Press et al., section 6.4).
@@ -209,26 +214,10 @@ impl UpperTail {
         {
             return t;
         }
-        let (mut low, mut high) = (0.0, z.max(1.0));
-        for _ in 0..1_100 {
-            if ln_student_tail(high, freedom) <= goal {
-                break;
-            }
-            low = high;
-            high *= 2.0;
-        }
-        for _ in 0..200 {
-            let middle = 0.5 * (low + high);
-            if ln_student_tail(middle, freedom) > goal {
-                low = middle;
-            } else {
-                high = middle;
-            }
-            if high - low <= 1e-15 * high {
-                break;
-            }
-        }
-        0.5 * (low + high)
+        let Ok(student) = StudentsT::new(0.0, 1.0, freedom) else { return f64::INFINITY };
+        // statrs loses digits far out in the tail; the log-space tail restores them.
+        let t = -student.inverse_cdf(self.tail);
+        secant(t, |t| ln_student_tail(t, freedom) - goal).unwrap_or(t)
     }
 }
 

@@ -41,11 +41,11 @@ impl Undefined {
     pub const fn meaning(self) -> &'static str {
         match self {
             Self::ZeroNegativeVariance => {
-                "nothing says how far chance moves it: an arm has fewer than two units, no unit differs from another, or the numbers are \
-                 too large; wait for data or check the column"
+                "the variance is zero or undefined: an arm has fewer than two units, all values are equal or too large, or a ratio's \
+                 denominator sums to 0; wait for data or check the column"
             }
             Self::BaselineVariationZero => {
-                "control's mean is 0, so there is no relative lift; read the absolute one"
+                "control's mean is 0, so the relative lift is undefined; use the absolute difference"
             }
         }
     }
@@ -164,7 +164,8 @@ fn of_variances(
     variances: Option<(f64, f64)>,
 ) -> Result<Effect, Undefined> {
     let (n_a, n_b) = (control.units(), treatment.units());
-    let found = variances.filter(|_| n_a >= 2.0 && n_b >= 2.0);
+    let defined = !control.has_zero_denominator() && !treatment.has_zero_denominator();
+    let found = variances.filter(|_| defined && n_a >= 2.0 && n_b >= 2.0);
     let (var_a, var_b) = found.ok_or(Undefined::ZeroNegativeVariance)?;
     let baseline = control.plain_mean();
     let difference = treatment.mean(theta) - control.mean(theta);

@@ -6,7 +6,8 @@ use featureops_decision::hygiene;
 
 use super::{guard, many_tests, power};
 use crate::InputError;
-use crate::hygiene::of_method;
+use crate::hygiene::{few_units, of_method};
+use crate::lift::{Variances, reconcile};
 use crate::verdict::decide;
 use crate::words::p_text;
 use crate::{Method, Options};
@@ -78,7 +79,8 @@ pub fn report<'a>(seen: &'a Seen, question: &Question) -> Result<Report<'a>, Inp
     for (metric, comparisons) in &seen.metrics {
         for found in comparisons {
             let Some((arm, _)) = seen.arms.get(found.arm) else { continue };
-            let (relative, absolute) = tester.answer(found.relative, found.absolute)?;
+            let variances = Variances { treatment: found.own_variance, baseline: None };
+            let (relative, absolute) = reconcile(tester.answer(found.relative, found.absolute)?, variances);
             let (relative, absolute) =
                 (relative.map(|own| own.judged(metric)), absolute.map(|own| own.judged(metric)));
             let lift = relative.as_ref().ok();
@@ -148,6 +150,7 @@ fn findings(data: &[Finding], report: &Report<'_>) -> Vec<Finding> {
     });
     let mut found: Vec<Finding> = mismatch.into_iter().collect();
     found.extend(data.iter().filter(|finding| finding.id != "sample_ratio").cloned());
+    found.extend(few_units(report));
     let units = report.lines.first().map_or(0.0, |line| line.control_units + line.treatment_units);
     match report.method {
         Method::Fixed => {

@@ -24,13 +24,14 @@ use super::page::{Cell, Page, Tone};
 use super::render::yaml_text;
 use super::session::{print, progress as progress_line};
 use super::settings::Output;
+use super::table_args::TableArgs;
 use featureops_datafile::reading::{open, shown, text_within};
 
-pub use featureops_analysis::input::{Layout, Read};
+pub use featureops_analysis::input::{Layout, Missing, Read};
 pub use featureops_analysis::metrics::{Kind as MetricKind, Metric};
 pub use featureops_analysis::report::Report;
 pub use featureops_analysis::words::{ln_p_text, p_text};
-pub use featureops_datafile::reader::read_file;
+pub use featureops_datafile::experiment::read_file;
 
 #[derive(Debug, Default, Args)]
 #[command(after_help = "Examples:
@@ -40,16 +41,16 @@ pub use featureops_datafile::reader::read_file;
   featureops analyze --stats arms.json -o json
   featureops analyze --golden FOLDER")]
 pub struct AnalyzeArgs {
-    /// A CSV file with a header, or a Parquet file; `-` for standard input.
+    /// A CSV, JSON Lines, xlsx or Parquet file, a folder of parts, or `-` for standard input.
     #[arg(value_name = "FILE", required_unless_present_any = ["stats", "golden"], conflicts_with_all = ["stats", "golden"])]
     file: Option<PathBuf>,
-    /// Arms as sums in JSON instead: {"alpha", "control": {"type", "n", "sum" …}, "treatment": {…}}, or {"cases": […]}. Types: proportion
-    /// (n, sum), mean and count (n, sum, sum_squares), ratio (n, num, den, sum_products), regression_adjusted (n, post, pre, sum_products),
-    /// quantile (n, level, estimate, lower, upper). Everything that is asked stands in the file: alpha, prior, sequential_tuning.
+    /// Analyze summary statistics in JSON: {"control": {"type", "n", …}, "treatment": {…}} or {"cases": […]}. Types: proportion (n, sum),
+    /// mean and count (n, sum, sum_squares, or n, mean, variance), ratio (n, num, den, sum_products), regression_adjusted (n, post, pre,
+    /// sum_products), quantile (n, level, estimate, lower, upper). Set alpha, prior and sequential_tuning in the file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["golden", "arm", "control", "metric", "unit", "covariate", "segment", "method",
-        "horizon", "look", "prior", "alpha", "guardrail", "plot"])]
+        "horizon", "look", "prior", "alpha", "guardrail", "plot", "arms", "missing"])]
     stats: Option<PathBuf>,
-    /// Compare every number of the golden files in a folder.
+    /// Check the statistics against a folder of reference results.
     #[arg(long, value_name = "FOLDER")]
     golden: Option<PathBuf>,
     /// Column that holds a unit's arm.
@@ -58,68 +59,70 @@ pub struct AnalyzeArgs {
     /// The arm the others are compared with.
     #[arg(long, value_name = "ARM")]
     control: Option<String>,
+    /// Analyze only these arms and the control; rows of other arms are left out.
+    #[arg(long, value_name = "ARM,ARM…", value_delimiter = ',')]
+    arms: Vec<String>,
+    /// How to treat missing metric values, such as empty cells, NA and NULL.
+    #[arg(long, value_enum, default_value_t)]
+    missing: Missing,
     /// NAME=COLUMN:KIND, KIND one of proportion, mean, count, quantile@P, winsorised@P, ratio/COLUMN; the first is primary.
     #[arg(long, value_name = "METRIC")]
     metric: Vec<String>,
-    /// Column that names the unit, where a unit has several rows; without it each row is a unit.
+    /// Column that identifies the unit, such as a user ID. A unit's rows are summed [default: each row is a unit].
     #[arg(long, value_name = "COLUMN")]
     unit: Option<String>,
-    /// A number known of each unit before it was exposed, to adjust proportions and means by; where there is none it counts as 0.
+    /// Numeric column measured before exposure, used to reduce variance (CUPED). Missing values get the column's mean.
     #[arg(long, value_name = "COLUMN")]
     covariate: Vec<String>,
-    /// Column to look into as well, of a unit with several rows as its first one has it; exploratory.
+    /// Break the results down by this column (exploratory). A unit's first row determines its segment.
     #[arg(long, value_name = "COLUMN")]
     segment: Vec<String>,
-    /// Look into all segment columns and their pairs for where the effect on the first metric differs. Exploratory, and honest: what
-    /// one half of the units proposes the other must confirm.
+    /// Search the segment columns and their pairs for different effects on the primary metric. Candidates are found on one half of the
+    /// units and tested on the other.
     #[arg(long, requires = "segment")]
     discover: bool,
+    /// Statistical test.
     #[arg(long, value_enum, default_value_t = Method::Fixed)]
     method: Method,
-    /// Units planned over both arms of a comparison.
+    /// Planned sample size of control and one treatment together.
     #[arg(long, value_name = "UNITS")]
     horizon: Option<u64>,
-    /// Units at an earlier look, for obf.
+    /// Sample size at an earlier interim analysis, for --method obf. Repeatable.
     #[arg(long, value_name = "UNITS")]
     look: Vec<u64>,
-    /// MEAN,SD of the belief about the relative lift, for bayes [default: flat].
+    /// Normal prior on the relative lift, for --method bayes [default: flat].
     #[arg(long, value_name = "MEAN,SD", value_parser = parse_prior)]
     prior: Option<Prior>,
-    /// Error of the intervals.
+    /// Significance level; 0.05 gives 95% confidence intervals.
     #[arg(long, default_value_t = 0.05)]
     alpha: f64,
-    /// Smallest relative lift that would matter.
+    /// Minimum detectable effect, as a relative lift.
     #[arg(long, value_name = "LIFT", default_value_t = 0.02)]
     mde: f64,
     /// NAME or NAME=MARGIN: a metric that must not get worse by more than this relative margin [default: .01].
     #[arg(long, value_name = "METRIC")]
     guardrail: Vec<String>,
-    /// NAME=LOW,HIGH: between which numbers each unit's value of a mean must lie, for exact.
+    /// Range of possible values of a mean metric, for --method exact.
     #[arg(long, value_name = "METRIC=LOW,HIGH", allow_hyphen_values = true)]
     range: Vec<String>,
-    /// A metric of which less is better.
+    /// A metric for which a decrease is an improvement.
     #[arg(long, value_name = "METRIC")]
     lower_is_better: Vec<String>,
-    /// ARM=SHARE for each arm that was to have another share than the others. They share what is left of 1; beside shares of 1 and more
-    /// each has 1.
+    /// Planned traffic share of an arm. With fractions, unlisted arms split the remainder; with weights, each has weight 1.
     #[arg(long, value_name = "ARM=SHARE")]
     share: Vec<String>,
-    /// Below this p the arms' shares contradict the plan, and nothing is decided.
+    /// The p-value below which a sample ratio mismatch blocks the decision.
     #[arg(long, value_name = "P", default_value_t = 0.001)]
     srm_threshold: f64,
-    /// The file's separator [default: found in its header].
-    #[arg(long, value_name = "CHARACTER")]
-    delimiter: Option<char>,
-    /// Numbers have a comma before their decimals.
-    #[arg(long)]
-    decimal_comma: bool,
-    /// Folder for pictures: forest.svg (all lifts with their intervals) and posterior.svg (what to believe of them).
+    #[command(flatten)]
+    table: TableArgs,
+    /// Write forest.svg (lifts and intervals) and posterior.svg (posterior distributions) to this folder.
     #[arg(long, value_name = "FOLDER")]
     plot: Option<PathBuf>,
-    /// Units held at most, with --unit.
+    /// Maximum number of units kept in memory with --unit.
     #[arg(long, value_name = "UNITS", default_value_t = 20_000_000)]
     max_units: usize,
-    /// Values of one segment column at most.
+    /// Maximum number of distinct values in a segment column.
     #[arg(long, value_name = "VALUES", default_value_t = 200)]
     max_segments: usize,
 }
@@ -142,15 +145,6 @@ impl AnalyzeArgs {
         let need = |value: &Option<String>, what: &str| {
             value.clone().ok_or_else(|| Failure::usage(format!("{what} is needed with a file of rows")))
         };
-        let delimiter = self.delimiter.map(u8::try_from).transpose();
-        let delimiter = delimiter
-            .ok()
-            .filter(|own| !own.is_some_and(|own| !own.is_ascii() || matches!(own, b'"' | b'\n' | b'\r')))
-            .ok_or_else(|| {
-                Failure::usage(
-                    "--delimiter must be one ASCII character, and neither a quote nor a line's end",
-                )
-            })?;
         Ok(Layout {
             arm: need(&self.arm, "--arm COLUMN")?,
             control: need(&self.control, "--control ARM")?,
@@ -158,8 +152,8 @@ impl AnalyzeArgs {
             unit: self.unit.clone(),
             covariates: self.covariate.clone(),
             segments: self.segment.clone(),
-            delimiter,
-            point: if self.decimal_comma { b',' } else { b'.' },
+            arms: self.arms.clone(),
+            missing: self.missing,
             units_max: self.max_units,
             segments_max: self.max_segments,
             discover: self.discover,
@@ -192,9 +186,7 @@ impl AnalyzeArgs {
         inside("--mde", self.mde, 0.0, 100.0)?;
         inside("--srm-threshold", self.srm_threshold, 0.0, 1.0)?;
         if self.method == Method::Obf && self.horizon.is_none() {
-            return Err(Failure::usage(
-                "--method obf spends the error up to a size: name it with --horizon UNITS",
-            ));
+            return Err(Failure::usage("--method obf needs the planned sample size; add --horizon UNITS"));
         }
         if !self.range.is_empty() && self.method != Method::Exact {
             return Err(Failure::usage("--range is for --method exact; the other methods need none"));
@@ -214,10 +206,10 @@ impl AnalyzeArgs {
 pub fn only_where_used(prior: (bool, bool), look: (bool, bool)) -> Result<(), Failure> {
     match (prior, look) {
         ((true, false), _) => {
-            Err(Failure::usage("--prior is for --method bayes; the other methods know no belief"))
+            Err(Failure::usage("--prior is for --method bayes; the other methods use no prior"))
         }
         (_, (true, false)) => Err(Failure::usage(
-            "--look is for --method obf; fixed and bayes assume that there was none, sequential and exact hold at any number",
+            "--look is for --method obf; fixed and bayes assume no interim analyses, and sequential and exact allow any number",
         )),
         _ => Ok(()),
     }
@@ -255,7 +247,7 @@ pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
         return Err(Failure::usage("name a file, --stats FILE or --golden FOLDER"));
     };
     let layout = args.layout()?;
-    let read = read_file(file, &layout)?;
+    let read = read_file(file, &layout, &args.table.options())?;
     let report = Report::of(&read, &layout, &args.options())?;
     let found = read.sample.as_ref().zip(layout.metrics.first());
     let found = found.map(|(sample, metric)| discover::search(sample, metric, &report));
@@ -281,7 +273,8 @@ const STATS_MAX: u64 = 256 << 20;
 fn run_stats(output: Option<Output>, file: &Path) -> Result<(), Failure> {
     let fault = |message: String| Failure::usage(format!("{}: {message}", shown(file)));
     let text = open(file).and_then(|source| text_within(source, STATS_MAX, "; split it")).map_err(fault)?;
-    let value: Value = serde_json::from_str(&text).map_err(|error| fault(format!("is no JSON: {error}")))?;
+    let value: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        .map_err(|error| fault(format!("is not valid JSON: {error}")))?;
     let Some(cases) = value.get("cases").and_then(Value::as_array) else {
         let question = stats::Question::read(&value).map_err(fault)?;
         return print_value(output, &question.answer(), |page| summary::one(page, &question));

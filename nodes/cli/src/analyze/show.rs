@@ -1,9 +1,10 @@
 //! The report as an analyst would write it: what to do and why, then the numbers, then what to keep in mind.
 
 use crate::page::{Cell, Page, Tone};
+use featureops_analysis::Method;
 use featureops_analysis::compare::Line;
 use featureops_analysis::report::{Report, method_word};
-use featureops_analysis::words::{count, effect, ln_p_text, p_of, p_text, part, value};
+use featureops_analysis::words::{count, effect, level, ln_p_text, p_of, p_text, part, value};
 
 /// Lines of segments shown; JSON has them all.
 const SEGMENTS_SHOWN: usize = 40;
@@ -43,22 +44,23 @@ pub fn table(page: &mut Page, report: &Report<'_>) {
         }
         Some(ln_p) => {
             let (word, tone) = if ln_p < UNUSUAL.ln() {
-                ("unusual, yet no mismatch", Tone::Warn)
+                ("unusual, but above the threshold", Tone::Warn)
             } else {
                 ("as planned", Tone::Good)
             };
             let p = ln_p_text(ln_p);
-            (format!("sample ratio: {word}, p = {p} (a mismatch below {threshold}) [srm]"), tone)
+            (format!("sample ratio: {word}, p = {p} (mismatch threshold {threshold}) [srm]"), tone)
         }
     };
     page.line(tone, text);
-    let level = (1.0 - report.alpha) * 100.0;
+    let level = level(report.alpha);
+    let kind = if report.method == Method::Bayes { "credible" } else { "confidence" };
     let plain: Vec<&Line<'_>> = report.lines.iter().filter(|line| line.segment.is_none()).collect();
-    page.heading(&format!("Effects ({}, {level} % intervals)", method_word(report.method)));
+    page.heading(&format!("Effects ({}, {level} {kind} intervals)", method_word(report.method)));
     effects(page, &plain);
     segments(page, report);
     if !report.hygiene.is_empty() {
-        page.heading("To keep in mind");
+        page.heading("Notes");
         for finding in &report.hygiene {
             let tone = if finding.blocks { Tone::Bad } else { Tone::Warn };
             page.line(tone, format!("- {}", finding.text));
@@ -71,7 +73,7 @@ fn segments(page: &mut Page, report: &Report<'_>) {
     if lines.is_empty() {
         return;
     }
-    page.heading("Segments (exploratory: believe none without a run of its own)");
+    page.heading("Segments (exploratory: confirm in a new experiment)");
     let differences = report.differences.iter().map(|own| {
         vec![
             Cell::new(own.metric),
@@ -113,16 +115,13 @@ fn effects(page: &mut Page, lines: &[&Line<'_>]) {
     }
     let (p, adjusted) = if belief { ("CHANCE TO WIN", "RISK") } else { ("P", "P (BH)") };
     heads.extend(["CONTROL", "TREATMENT", "LIFT", "INTERVAL", p]);
-    if !belief {
-        heads.push("P (DIFFERENCE)");
-    }
     heads.push(adjusted);
-    page.table(&heads, lines.iter().map(|line| row(line, segmented, belief)).collect(), "none");
+    page.table(&heads, lines.iter().map(|line| row(line, segmented)).collect(), "none");
 }
 
-fn row(line: &Line<'_>, segmented: bool, belief: bool) -> Vec<Cell> {
+fn row(line: &Line<'_>, segmented: bool) -> Vec<Cell> {
     let (estimate, interval, p, adjusted) = match effect(line) {
-        Err(_) => (String::new(), "nothing to judge by".to_owned(), String::new(), String::new()),
+        Err(_) => (String::new(), "undefined".to_owned(), String::new(), String::new()),
         Ok((shown, scaled)) => {
             let (estimate, interval) = if shown.absolute {
                 (format!("{} absolute", shown.estimate), shown.interval)
@@ -132,7 +131,8 @@ fn row(line: &Line<'_>, segmented: bool, belief: bool) -> Vec<Cell> {
             match &scaled.belief {
                 // What is lost on average if the arm is taken and control is better.
                 Some(belief) => {
-                    let lost = belief.risk_treatment;
+                    let lift = line.relative.as_ref().ok().and_then(|lift| lift.belief.as_ref());
+                    let lost = lift.unwrap_or(belief).risk_treatment;
                     let risk = if shown.absolute { value(line.metric, lost) } else { part(lost) };
                     (estimate, interval, part(belief.chance_to_win), risk)
                 }
@@ -161,9 +161,6 @@ fn row(line: &Line<'_>, segmented: bool, belief: bool) -> Vec<Cell> {
         Cell::number(interval),
         Cell::number(p),
     ]);
-    if !belief {
-        cells.push(Cell::number(line.absolute.as_ref().map_or_else(|_| String::new(), p_of)));
-    }
     cells.push(Cell::number(adjusted));
     cells
 }

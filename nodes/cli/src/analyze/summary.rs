@@ -37,7 +37,8 @@ pub fn one(page: &mut Page, question: &Question) {
     let difference = match &absolute {
         Ok(difference) => difference,
         Err(undefined) => {
-            return page.line(Tone::Warn, format!("No effect can be told: {}.", undefined.meaning()));
+            return page
+                .line(Tone::Warn, format!("The effect cannot be estimated: {}.", undefined.meaning()));
         }
     };
     let test = welch(difference, 0.0, question.alpha, Side::Both);
@@ -52,7 +53,7 @@ pub fn one(page: &mut Page, question: &Question) {
     page.line(
         tone,
         format!(
-            "The treatment {does}: from {} to {}{by} (p = {p} for the difference, at one look).",
+            "The treatment {does}: from {} to {}{by} (p = {p}, fixed-horizon test).",
             amount(question, difference.baseline),
             amount(question, to)
         ),
@@ -60,33 +61,35 @@ pub fn one(page: &mut Page, question: &Question) {
     let (a, b) = units(question);
     let shares = Shares { units: &[a as u64, b as u64], expected: &[0.5, 0.5] };
     let ln_p = ln_p_value(&[shares]).unwrap_or(0.0);
-    let all = format!("{} units of control, {} of the treatment", count(a as u64), count(b as u64));
+    let all = format!("{} units in control, {} in treatment", count(a as u64), count(b as u64));
     if ln_p < UNEQUAL.ln() {
-        let text =
-            format!("{all}: if equal shares were planned, something is wrong (p = {}).", ln_p_text(ln_p));
+        let text = format!(
+            "{all}: a sample ratio mismatch if an equal split was planned (p = {}).",
+            ln_p_text(ln_p)
+        );
         page.line(Tone::Warn, text);
     } else {
         page.line(Tone::Plain, format!("{all}."));
     }
     page.blank();
-    let level = (1.0 - question.alpha) * 100.0;
+    let level = words::level(question.alpha);
     let both = [relative.as_ref().ok(), Some(difference)];
     let mut rows =
-        vec![tested("one look", question, both, |found| welch(found, 0.0, question.alpha, Side::Both))];
+        vec![tested("fixed horizon", question, both, |found| welch(found, 0.0, question.alpha, Side::Both))];
     for tuning in &question.tunings {
-        let name = format!("any time, tightest at {}", count(*tuning as u64));
+        let name = format!("sequential, tuned for {}", count(*tuning as u64));
         rows.push(tested(&name, question, both, |found| {
             confidence_sequence(found, *tuning, question.alpha, Side::Both)
         }));
     }
-    let named = format!("belief, before: {} \u{b1} {}", lift(question.prior.mean), part(question.prior.sd));
-    rows.push(believed("belief, from nothing", question, both, None));
+    let named = format!("Bayesian, prior {} \u{b1} {}", lift(question.prior.mean), part(question.prior.sd));
+    rows.push(believed("Bayesian, flat prior", question, both, None));
     rows.push(believed(&named, question, both, Some(question.prior)));
     page.line(
         Tone::Faint,
-        format!("{level} % intervals; of beliefs, the chance to be above control instead of p"),
+        format!("{level} confidence intervals; Bayesian rows show credible intervals and the chance to win"),
     );
-    page.table(&["METHOD", "LIFT", "INTERVAL", "P", "DIFFERENCE", "INTERVAL", "P"], rows, "nothing");
+    page.table(&["METHOD", "DIFFERENCE", "INTERVAL", "P", "LIFT", "INTERVAL"], rows, "nothing");
 }
 
 fn tested(
@@ -96,14 +99,14 @@ fn tested(
     test: impl Fn(&Effect) -> Test,
 ) -> Vec<Cell> {
     row(name, question, both, |found| {
-        let test = test(found);
+        let test = question.two_sided(found, &test);
         (found.estimate, test.lower, test.upper, ln_p_text(test.ln_p))
     })
 }
 
 fn believed(name: &str, question: &Question, both: [Option<&Effect>; 2], prior: Option<Prior>) -> Vec<Cell> {
     row(name, question, both, |found| {
-        let belief = posterior(found, prior, question.alpha);
+        let belief = posterior(found, prior.filter(|_| found.baseline != 0.0), question.alpha);
         (belief.mean, belief.lower, belief.upper, part(belief.chance_to_win))
     })
 }
@@ -119,7 +122,9 @@ fn row(
         Some((estimate, lower, upper, p)) => [text(estimate), interval(lower, upper, text), p],
         None => <[String; 3]>::default(),
     };
-    let all = cells(relative, &lift).into_iter().chain(cells(absolute, &|value| amount(question, value)));
+    let all = cells(absolute, &|value| amount(question, value))
+        .into_iter()
+        .chain(cells(relative, &lift).into_iter().take(2));
     std::iter::once(Cell::new(name)).chain(all.map(Cell::number)).collect()
 }
 
@@ -137,7 +142,7 @@ pub fn many(page: &mut Page, questions: &[Question]) {
     let rows = rows.map(|(at, (question, ((found, test), adjusted)))| {
         let id = question.id.clone().unwrap_or_else(|| at.to_string());
         let Some((found, test)) = found.as_ref().zip(test.as_ref()) else {
-            return vec![Cell::new(id), Cell::new("nothing to judge by")];
+            return vec![Cell::new(id), Cell::new("undefined")];
         };
         let relative = question.effect(Scale::Relative).map(|found| lift(found.estimate));
         vec![
@@ -153,5 +158,5 @@ pub fn many(page: &mut Page, questions: &[Question]) {
     });
     let heads = ["CASE", "CONTROL", "TREATMENT", "LIFT", "DIFFERENCE", "INTERVAL", "P", "P (BH)"];
     page.table(&heads, rows.collect(), "nothing");
-    page.line(Tone::Faint, "at one look each; -o json has every method, on both scales");
+    page.line(Tone::Faint, "fixed-horizon tests; -o json has every method, on both scales");
 }

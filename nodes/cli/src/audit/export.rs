@@ -111,9 +111,25 @@ fn csv_row(record: &AuditRecord) -> [String; 12] {
         hex(&record.previous_hash),
         hex(&record.hash),
     ]
+    .map(|cell| if needs_escape(&cell) { format!("'{cell}") } else { cell })
 }
 
+/// Whether a spreadsheet would run the cell as a formula. Leading apostrophes are escaped too, so that escaping is reversible.
+fn needs_escape(cell: &str) -> bool {
+    cell.starts_with(['\t', '\r', '\'']) || cell.trim_start().starts_with(['=', '+', '-', '@'])
+}
+
+/// Older exports have no escapes. The record's hash tells which reading is right.
 fn record_of(row: &csv::StringRecord) -> Result<AuditRecord, String> {
+    let record = parse_row(
+        &row.iter()
+            .map(|cell| cell.strip_prefix('\'').filter(|rest| needs_escape(rest)).unwrap_or(cell))
+            .collect(),
+    )?;
+    if audit_hash(&record) == record.hash { Ok(record) } else { parse_row(row) }
+}
+
+fn parse_row(row: &csv::StringRecord) -> Result<AuditRecord, String> {
     let field = |at: usize| row.get(at).unwrap_or_default();
     let number = |at: usize| {
         let name = COLUMNS.get(at).copied().unwrap_or_default();
@@ -356,6 +372,19 @@ mod tests {
             Format::Csv => std::iter::once(csv_line(&COLUMNS).unwrap())
                 .chain(records.iter().map(|record| csv_line(&csv_row(record)).unwrap()))
                 .collect(),
+        }
+    }
+
+    #[test]
+    fn formulas_are_escaped_and_unescaped_exports_still_verify() {
+        for detail in ["=2*3", "+1", "-1", "@SUM(A1)", "\t=1", "'=1", "'quoted'"] {
+            let mut record = AuditRecord { detail: detail.into(), ..records(1).remove(0) };
+            record.hash = audit_hash(&record);
+            let mut row = csv_row(&record);
+            assert_eq!(row[8], format!("'{detail}"));
+            assert_eq!(record_of(&row.iter().collect()).unwrap(), record);
+            row[8] = detail.into();
+            assert_eq!(record_of(&row.iter().collect()).unwrap(), record);
         }
     }
 

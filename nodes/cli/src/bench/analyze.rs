@@ -4,11 +4,12 @@ use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::time::Instant;
 
+use featureops_datafile::Options;
 use featureops_decision::chance::Chance;
 
 use super::Plan;
 use super::report::{Bar, Figure};
-use crate::analyze::{Layout, Metric, MetricKind, read_file};
+use crate::analyze::{Layout, Metric, MetricKind, Missing, read_file};
 use crate::failure::Failure;
 
 /// Rows of the file.
@@ -34,8 +35,8 @@ fn layout(unit: Option<&str>) -> Layout {
         unit: unit.map(ToOwned::to_owned),
         covariates: Vec::new(),
         segments: Vec::new(),
-        delimiter: None,
-        point: b'.',
+        arms: Vec::new(),
+        missing: Missing::Skip,
         units_max: 20_000_000,
         segments_max: 200,
         discover: false,
@@ -64,7 +65,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let before = memory("VmRSS");
     // The system begins its highest mark anew.
     let marked = std::fs::write("/proc/self/clear_refs", "5").is_ok();
-    std::hint::black_box(read_file(&path, &layout(Some("user")))?);
+    std::hint::black_box(read_file(&path, &layout(Some("user")), &Options::default())?);
     let bytes = (memory("VmHWM") - before) / f64::from(ROWS) - METRICS_BYTES;
     let rate = |started: Instant| f64::from(ROWS) / started.elapsed().as_secs_f64();
     let (mut bare, mut rows, mut units) = (Vec::new(), Vec::new(), Vec::new());
@@ -79,10 +80,10 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         std::hint::black_box(bytes);
         bare.push(rate(started));
         let started = Instant::now();
-        std::hint::black_box(read_file(&path, &layout(None))?);
+        std::hint::black_box(read_file(&path, &layout(None), &Options::default())?);
         rows.push(rate(started));
         let started = Instant::now();
-        std::hint::black_box(read_file(&path, &layout(Some("user")))?);
+        std::hint::black_box(read_file(&path, &layout(Some("user")), &Options::default())?);
         units.push(rate(started));
     }
     let mut figures = vec![

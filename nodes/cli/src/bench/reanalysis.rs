@@ -135,7 +135,7 @@ pub fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let path = folder.path().join("sums.csv");
     write(&path).map_err(fault)?;
     let layout = arguments(&path, "fixed")?.layout()?;
-    let read = read_file(&path, &layout)?;
+    let read = read_file(&path, &layout, &featureops_datafile::Options::default())?;
     let theirs = theirs(&plan.python, &pairs(&read, &layout));
     let mut figures = Vec::new();
     for (name, method, most) in [

@@ -19,13 +19,13 @@ use featureops_text::span::moment_text;
 /// How an effect is tested. Of a file there is one more, which needs each unit by itself.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Method {
-    /// One look at a size fixed beforehand (Welch's t).
+    /// Welch's t-test at a sample size fixed in advance.
     Fixed,
-    /// Looks at any time: a confidence sequence, tightest at --horizon units.
+    /// An anytime-valid confidence sequence, narrowest at --horizon units.
     Sequential,
-    /// O'Brien-Fleming spending of the error up to --horizon units, with --look for each earlier look.
+    /// O'Brien-Fleming alpha spending up to --horizon units, with --look for each earlier look.
     Obf,
-    /// A belief: normal posterior with --prior, or flat.
+    /// A normal posterior, with a flat prior or --prior.
     Bayes,
 }
 
@@ -139,7 +139,7 @@ fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
 
 /// The page of a search for segments; with what would confirm each, where that is known.
 pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
-    page.heading("Segments that stand out (exploratory: believe none without a run of its own)");
+    page.heading("Segments that stand out (exploratory: confirm in a new experiment)");
     if !search.findings.is_empty() {
         page.line(Tone::Faint, format!("differences of {}, in its own unit", search.metric));
     }

@@ -1,7 +1,6 @@
 //! Events into batches named (producer, sequence), the same names for the same events every time.
 
 use featureops_proto::v1;
-use prost::Message as _;
 
 /// Events of a batch. Part of the naming: another size would give the same events other names, and count them twice.
 pub const BATCH_EVENTS: usize = 1_000;
@@ -17,30 +16,6 @@ pub enum Facts {
 }
 
 impl Facts {
-    #[must_use]
-    pub fn len(&self) -> usize {
-        match self {
-            Self::Exposures(events) => events.len(),
-            Self::Outcomes(events) => events.len(),
-        }
-    }
-
-    /// Hash of every event as it is sent, and of where to: the same rows for another metric are other facts.
-    #[must_use]
-    pub fn digest(&self, environment: &str) -> u128 {
-        let mut hash = xxhash_rust::xxh3::Xxh3Default::new();
-        let mut add = |bytes: &[u8]| {
-            hash.update(&(bytes.len() as u64).to_le_bytes());
-            hash.update(bytes);
-        };
-        add(environment.as_bytes());
-        match self {
-            Self::Exposures(events) => events.iter().for_each(|event| add(&event.encode_to_vec())),
-            Self::Outcomes(events) => events.iter().for_each(|event| add(&event.encode_to_vec())),
-        }
-        hash.digest128()
-    }
-
     /// In a producer's name.
     #[must_use]
     pub const fn word(&self) -> &'static str {
@@ -51,14 +26,30 @@ impl Facts {
     }
 }
 
-/// A batch on its way, with the place of its first event among all.
+/// A batch on its way, with the line of each event if it came from a file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Batch {
-    pub first: usize,
+    pub lines: Vec<u64>,
     pub facts: v1::FactBatch,
 }
 
 impl Batch {
+    /// The batch with this index among those of a producer.
+    #[must_use]
+    pub fn new(environment: &str, producer: &str, index: usize, events: Facts, lines: Vec<u64>) -> Self {
+        let frame = v1::FactBatch {
+            environment: environment.to_owned(),
+            producer: format!("{producer}:{}", index / PRODUCER_BATCHES),
+            sequence: (index % PRODUCER_BATCHES) as u64 + 1,
+            ..v1::FactBatch::default()
+        };
+        let facts = match events {
+            Facts::Exposures(exposures) => v1::FactBatch { exposures, ..frame },
+            Facts::Outcomes(outcomes) => v1::FactBatch { outcomes, ..frame },
+        };
+        Self { lines, facts }
+    }
+
     #[must_use]
     pub fn len(&self) -> usize {
         self.facts.exposures.len().saturating_add(self.facts.outcomes.len())
@@ -68,30 +59,15 @@ impl Batch {
 /// Cuts events into batches.
 #[must_use]
 pub fn batches(environment: &str, producer: &str, facts: Facts) -> Vec<Batch> {
-    let frame = |place: usize| v1::FactBatch {
-        environment: environment.to_owned(),
-        producer: format!("{producer}:{}", place / PRODUCER_BATCHES),
-        sequence: (place % PRODUCER_BATCHES) as u64 + 1,
-        ..v1::FactBatch::default()
+    let parts: Vec<Facts> = match facts {
+        Facts::Exposures(events) => chunks(events).into_iter().map(Facts::Exposures).collect(),
+        Facts::Outcomes(events) => chunks(events).into_iter().map(Facts::Outcomes).collect(),
     };
-    match facts {
-        Facts::Exposures(events) => chunks(events)
-            .into_iter()
-            .enumerate()
-            .map(|(place, exposures)| Batch {
-                first: place * BATCH_EVENTS,
-                facts: v1::FactBatch { exposures, ..frame(place) },
-            })
-            .collect(),
-        Facts::Outcomes(events) => chunks(events)
-            .into_iter()
-            .enumerate()
-            .map(|(place, outcomes)| Batch {
-                first: place * BATCH_EVENTS,
-                facts: v1::FactBatch { outcomes, ..frame(place) },
-            })
-            .collect(),
-    }
+    parts
+        .into_iter()
+        .enumerate()
+        .map(|(index, events)| Batch::new(environment, producer, index, events, Vec::new()))
+        .collect()
 }
 
 fn chunks<T>(events: Vec<T>) -> Vec<Vec<T>> {
@@ -111,19 +87,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_rows_for_another_metric_or_place_are_other_facts() {
-        let outcome = |metric: &str| {
-            let outcome =
-                v1::Outcome { unit: "u".to_owned(), metric: metric.to_owned(), ..v1::Outcome::default() };
-            Facts::Outcomes(vec![outcome])
-        };
-        let named = outcome("a").digest("environments/p");
-        assert_eq!(named, outcome("a").digest("environments/p"));
-        assert_ne!(named, outcome("b").digest("environments/p"));
-        assert_ne!(named, outcome("a").digest("environments/q"));
-    }
-
-    #[test]
     fn names_follow_from_the_place_alone() {
         let events = vec![v1::Outcome::default(); BATCH_EVENTS * (PRODUCER_BATCHES + 1) + 1];
         let cut = batches("environments/p", "x", Facts::Outcomes(events));
@@ -133,7 +96,6 @@ mod tests {
         assert_eq!(names[PRODUCER_BATCHES - 1], ("x:0", 4_000, 1_000));
         assert_eq!(names[PRODUCER_BATCHES], ("x:1", 1, 1_000));
         assert_eq!(names[PRODUCER_BATCHES + 1], ("x:1", 2, 1));
-        assert_eq!(cut[1].first, 1_000);
         assert!(batches("e", "x", Facts::Exposures(Vec::new())).is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! `outcome send` and `exposure send`: facts from a file or standard input, each counted once.
 //!
 //! ```text
-//! rows (CSV or JSONL, line numbers kept) -> batches of 1,000 -> sender (bounded window, same sequence on every retry)
+//! table rows -> spool -> batches of 1,000 -> sender (bounded window, same sequence on every retry)
 //! ```
 //!
 //! A batch is named by (producer, sequence), and the server counts a name once. So that repeating the whole command after
@@ -10,30 +10,33 @@
 //! file; send only the new lines, or name the producer.
 
 pub mod batch;
-pub mod rows;
+mod rows;
 pub mod sender;
+mod spool;
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
-use featureops_proto::v1;
-use prost_types::Timestamp;
+use clap::{Args, Subcommand, ValueEnum};
+use featureops_datafile::{self as datafile, Row, Table};
+use prost::Message;
 
 use super::failure::{Exit, Failure};
 use super::session::Session;
-use batch::{Facts, batches};
-use rows::{Row, Table};
+use super::table_args::{RowReport, TableArgs, in_file};
+use batch::{Batch, Facts};
+use rows::{Columns, EXPOSURE_COLUMNS, OUTCOME_COLUMNS};
 use sender::Summary;
+use spool::Spool;
 
 #[derive(Debug, Subcommand)]
 pub enum OutcomeCommand {
-    /// Send outcomes from a CSV or JSONL file.
+    /// Send outcomes from a data file.
     Send(SendOutcomes),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ExposureCommand {
-    /// Send exposures from a CSV or JSONL file.
+    /// Send exposures from a data file.
     Send(SendExposures),
 }
 
@@ -64,17 +67,22 @@ pub struct SendExposures {
     experiment: Option<String>,
 }
 
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Format {
+    Csv,
+    Jsonl,
+}
+
 #[derive(Debug, Args)]
 pub struct SourceArgs {
-    /// A .csv, .tsv, .jsonl or .ndjson file, or `-` for standard input.
+    /// A CSV, JSON Lines, xlsx or Parquet file, a folder of parts, or `-` for standard input.
     #[arg(long, value_name = "FILE")]
     file: PathBuf,
-    /// What the content is [default: by the file's ending, else by its first character].
+    /// Format of a text file [default: detected].
     #[arg(long, value_enum)]
-    format: Option<rows::Format>,
-    /// The column separator of a CSV.
-    #[arg(long, default_value_t = ',')]
-    delimiter: char,
+    format: Option<Format>,
+    #[command(flatten)]
+    table: TableArgs,
     /// The name under which batches are counted once [default: a hash of the content].
     #[arg(long)]
     producer: Option<String>,
@@ -88,117 +96,67 @@ pub struct SourceArgs {
 
 pub async fn run_outcome(session: &Session, command: OutcomeCommand) -> Result<(), Failure> {
     let OutcomeCommand::Send(args) = command;
-    let known = ["unit", "metric", "value", "event_time", "eventTime", "receipt", "attributes"];
-    let rows = read(&args.source, &known, |row| outcome(row, args.metric.as_deref()))?;
-    let (lines, events): (Vec<u64>, Vec<v1::Outcome>) = rows.into_iter().unzip();
-    send(session, &args.source, &lines, Facts::Outcomes(events)).await
+    let spool = read(session, &args.source, OUTCOME_COLUMNS, |columns, row| {
+        columns.outcome(row, args.metric.as_deref())
+    })?;
+    send(session, &args.source, spool, Facts::Outcomes).await
 }
 
 pub async fn run_exposure(session: &Session, command: ExposureCommand) -> Result<(), Failure> {
     let ExposureCommand::Send(args) = command;
-    let known =
-        ["unit", "variant", "experiment", "event_time", "eventTime", "receipt", "forced", "attributes"];
-    let rows = read(&args.source, &known, |row| exposure(row, args.experiment.as_deref()))?;
-    let (lines, events): (Vec<u64>, Vec<v1::Exposure>) = rows.into_iter().unzip();
-    send(session, &args.source, &lines, Facts::Exposures(events)).await
+    let spool = read(session, &args.source, EXPOSURE_COLUMNS, |columns, row| {
+        columns.exposure(row, args.experiment.as_deref())
+    })?;
+    send(session, &args.source, spool, Facts::Exposures).await
 }
 
-fn outcome(row: &Row, metric: Option<&str>) -> Result<v1::Outcome, String> {
-    let value = match row.text("value")? {
-        None if row.is_empty("value") => {
-            return Err("has an empty value; write the number, or leave the column out for 1 each".to_owned());
-        }
-        Some(text) => {
-            Some(rows::number(&text).ok_or_else(|| format!("value '{text}' is not a finite number"))?)
-        }
-        None => None,
-    };
-    Ok(v1::Outcome {
-        metric: row
-            .text("metric")?
-            .or_else(|| metric.map(ToOwned::to_owned))
-            .ok_or("has no metric; add the column or --metric")?,
-        unit: row.text("unit")?.ok_or("has no unit")?,
-        value,
-        event_time: event_time(row)?,
-        attributes: row.attributes()?,
-        receipt: row.text("receipt")?.unwrap_or_default(),
-    })
-}
-
-/// By the column's name, or as `-o json` prints it.
-fn event_time(row: &Row) -> Result<Option<Timestamp>, String> {
-    match (row.moment("event_time")?, row.moment("eventTime")?) {
-        (Some(_), Some(_)) => Err("event_time and eventTime are the same: give one".to_owned()),
-        (one, other) => Ok(one.or(other)),
-    }
-}
-
-fn exposure(row: &Row, experiment: Option<&str>) -> Result<v1::Exposure, String> {
-    let forced = match row.text("forced")? {
-        Some(text) => {
-            rows::truth(&text).ok_or_else(|| format!("forced '{text}' is neither true nor false"))?
-        }
-        None => false,
-    };
-    Ok(v1::Exposure {
-        experiment: row
-            .text("experiment")?
-            .or_else(|| experiment.map(ToOwned::to_owned))
-            .ok_or("has no experiment; add the column or --experiment")?,
-        unit: row.text("unit")?.ok_or("has no unit")?,
-        variant: row.text("variant")?.ok_or("has no variant")?,
-        event_time: event_time(row)?,
-        attributes: row.attributes()?,
-        receipt: row.text("receipt")?.unwrap_or_default(),
-        forced,
-    })
-}
-
-/// Reads everything before anything is sent: a fault in line 90,000 should not leave 89,999 lines counted.
-fn read<T>(
+/// Reads everything before anything is sent: an error in line 90,000 should not leave 89,999 lines counted.
+fn read<T: Message>(
+    session: &Session,
     args: &SourceArgs,
-    known: &[&str],
-    event: impl Fn(&Row) -> Result<T, String>,
-) -> Result<Vec<(u64, T)>, Failure> {
-    let table = Table::read(&args.file, args.format, args.delimiter)?;
-    table.check_columns(known)?;
-    let mut faults: Vec<String> = Vec::new();
-    let mut fault_count = 0_usize;
-    let mut events = Vec::with_capacity(table.len());
-    for row in table.rows() {
-        match row
-            .as_ref()
-            .map_err(Clone::clone)
-            .and_then(|row| Ok((row.line, event(row).map_err(|m| row.fault(&m))?)))
-        {
-            Ok(event) => events.push(event),
-            Err(fault) => {
-                fault_count += 1;
-                if faults.len() < MAX_SHOWN {
-                    faults.push(fault);
-                }
-            }
+    known: &[&'static str],
+    event: impl Fn(&Columns, Row<'_>) -> Result<T, String>,
+) -> Result<Spool, Failure> {
+    let invalid = in_file(&args.file);
+    let options = datafile::Options {
+        format: args.format.map(|format| match format {
+            Format::Csv => datafile::Format::Csv,
+            Format::Jsonl => datafile::Format::Json,
+        }),
+        expected: known.iter().map(ToString::to_string).collect(),
+        ..args.table.options()
+    };
+    let mut table = Table::open(&args.file, &options).map_err(invalid)?;
+    let (mut columns, mut spool) = (Columns::default(), Spool::new(&session.parent()));
+    let report = RowReport::read(&mut table, &args.file, |row| {
+        columns.update(row.table(), known).map_err(invalid)?;
+        match event(&columns, row) {
+            Ok(event) => spool.push(row.line(), &event).map(Ok).map_err(spool_failure),
+            Err(message) => Ok(Err(message)),
         }
+    })?;
+    report.check(&args.file, args.skip_malformed)?;
+    if spool.events == 0 {
+        return Err(invalid("no rows to send".to_owned()));
     }
-    if fault_count > 0 {
-        let failure = rows::malformed(&args.file, fault_count, table.len(), faults);
-        if !args.skip_malformed {
-            return Err(failure.note("nothing was sent; correct the file, or add --skip-malformed"));
-        }
-        super::session::progress(&failure.render().replacen("error", "skipped", 1));
-    }
-    if events.is_empty() {
-        return Err(Failure::usage(format!("{}: no rows to send", args.file.display())));
-    }
-    Ok(events)
+    Ok(spool)
+}
+
+fn spool_failure(error: std::io::Error) -> Failure {
+    Failure::usage(format!("cannot keep the events in a temporary file: {error}"))
+        .note("set TMPDIR to a writable folder with free space")
 }
 
 /// Faults and refusals listed by line; the rest is counted.
 pub const MAX_SHOWN: usize = 10;
 
-async fn send(session: &Session, args: &SourceArgs, lines: &[u64], facts: Facts) -> Result<(), Failure> {
-    let count = facts.len();
+async fn send<T: Message + Default>(
+    session: &Session,
+    args: &SourceArgs,
+    spool: Spool,
+    wrap: fn(Vec<T>) -> Facts,
+) -> Result<(), Failure> {
+    let (count, kind) = (spool.events, wrap(Vec::new()).word());
     if args.dry_run {
         return session.show_value(&serde_json::json!({ "events": count, "sent": 0 }), |page| {
             page.line(super::page::Tone::Good, format!("would send {count} events; nothing was sent"));
@@ -206,12 +164,15 @@ async fn send(session: &Session, args: &SourceArgs, lines: &[u64], facts: Facts)
     }
     // A producer chosen by name still must not mix exposures and outcomes under one sequence.
     let producer = match &args.producer {
-        Some(name) => format!("{name}:{}", facts.word()),
-        None => format!("content-{:032x}:{}", facts.digest(&session.parent()), facts.word()),
+        Some(name) => format!("{name}:{kind}"),
+        None => format!("content-{:032x}:{kind}", spool.digest()),
     };
-    let batches = batches(&session.parent(), &producer, facts);
+    let batches = spool.into_chunks().map_err(spool_failure)?.enumerate().map(|(index, chunk)| {
+        let (lines, events) = chunk.map_err(spool_failure)?;
+        Ok(Batch::new(&session.parent(), &producer, index, wrap(events), lines))
+    });
     let mut summary = Summary::default();
-    sender::send(session, batches, lines, &mut summary).await?;
+    sender::send(session, batches, count as u64, &mut summary).await?;
     session.show_value(&summary.json(), |page| summary.describe(page))?;
     if summary.refused() > 0 {
         return Err(Failure::new(
@@ -220,31 +181,4 @@ async fn send(session: &Session, args: &SourceArgs, lines: &[u64], facts: Facts)
         ));
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn first(text: &str) -> Result<v1::Outcome, String> {
-        let table = Table::parse(text.as_bytes(), rows::Format::Jsonl, ',')?;
-        outcome(table.rows()[0].as_ref().map_err(Clone::clone)?, None)
-    }
-
-    #[test]
-    fn an_empty_value_is_no_value_of_one() {
-        assert!(first(r#"{"unit":"u","metric":"m","value":""}"#).unwrap_err().contains("empty value"));
-        assert_eq!(first(r#"{"unit":"u","metric":"m"}"#).unwrap().value, None);
-        assert_eq!(first(r#"{"unit":"u","metric":"m","value":2}"#).unwrap().value, Some(2.0));
-    }
-
-    #[test]
-    fn an_outcome_as_json_prints_it_can_be_sent() {
-        let plain = first(r#"{"unit":"u","metric":"m","event_time":"2026-01-02T03:04:05Z"}"#).unwrap();
-        let printed = first(r#"{"unit":"u","metric":"m","eventTime":"2026-01-02T03:04:05Z"}"#).unwrap();
-        assert!(plain.event_time.is_some());
-        assert_eq!(plain, printed);
-        let twice = first(r#"{"unit":"u","metric":"m","event_time":1,"eventTime":2}"#);
-        assert!(twice.unwrap_err().contains("give one"));
-    }
 }

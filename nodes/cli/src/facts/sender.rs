@@ -168,30 +168,30 @@ impl Summary {
     }
 }
 
-/// Sends the batches in order with at most [`WINDOW`] unanswered. `lines` are the events' lines in the file.
+/// Sends the batches in order with at most [`WINDOW`] unanswered. `total` is the number of events.
 ///
 /// # Errors
 /// The first batch refused as a whole, or unanswered after all retries; what was answered until then is in `summary`.
 pub async fn send(
     session: &Session,
-    batches: Vec<Batch>,
-    lines: &[u64],
+    mut waiting: impl Iterator<Item = Result<Batch, Failure>>,
+    total: u64,
     summary: &mut Summary,
 ) -> Result<(), Failure> {
-    let total: u64 = batches.iter().map(|batch| batch.len() as u64).sum();
-    let mut waiting = batches.into_iter();
-    let mut flying: JoinSet<(usize, usize, Result<v1::ReportFactsResponse, Failure>)> = JoinSet::new();
+    let mut flying: JoinSet<(Vec<u64>, usize, Result<v1::ReportFactsResponse, Failure>)> = JoinSet::new();
     let before = summary.events;
     let mut last_progress = tokio::time::Instant::now();
     loop {
         while flying.len() < WINDOW
-            && let Some(batch) = waiting.next()
+            && let Some(mut batch) = waiting.next().transpose()?
         {
             let client = session.client.clone();
-            flying.spawn(async move { (batch.first, batch.len(), report(&client, batch).await) });
+            flying.spawn(async move {
+                (std::mem::take(&mut batch.lines), batch.len(), report(&client, batch).await)
+            });
         }
         let Some(landed) = flying.join_next().await else { return Ok(()) };
-        let (first, size, answer) =
+        let (lines, size, answer) =
             landed.map_err(|error| Failure::internal(format!("a sending task ended early: {error}")))?;
         // On failure the others in flight are dropped: their fate is unknown, and repeating the command is safe.
         let answer = answer.map_err(|failure| {
@@ -203,7 +203,7 @@ pub async fn send(
                 ))
                 .note("repeat the same command: what was counted is not counted again")
         })?;
-        summary.take(size, &answer, |index| lines.get(first.saturating_add(index)).copied());
+        summary.take(size, &answer, |index| lines.get(index).copied());
         if last_progress.elapsed() >= PROGRESS_EVERY {
             last_progress = tokio::time::Instant::now();
             let answered = count_text(summary.events.saturating_sub(before));

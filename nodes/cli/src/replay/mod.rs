@@ -18,33 +18,37 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use featureops_analysis::input::Missing;
+use featureops_datafile::Table;
 use featureops_proto::v1;
 
 use super::experiment::status;
 use super::facts::batch::{Facts, batches};
-use super::facts::rows::Table;
 use super::facts::sender::{self, Summary};
 use super::failure::{Exit, Failure};
 use super::page::Tone;
 use super::session::{Session, progress};
+use super::table_args::{TableArgs, in_file};
 use analysis::Comparison;
 use plan::Plan;
 use source::Source;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example, arms assigned by the file:
-  featureops replay --file gates.csv --delimiter ';' --experiment gate --unit-column userid --arm-column version \\
+  featureops replay --file gates.csv --experiment gate --unit-column userid --arm-column version \\
     --arm gate_30=control --arm gate_40=later --outcome retention=retention_7 --outcome rounds=sum_gamerounds --create
 
 Without --arm-column the node assigns the arms. Columns of TRUE/FALSE, yes/no or 1/0 are proportions, other numbers are
 means. Rows of one unit belong together: any success, or the sum of the values.")]
 pub struct ReplayArgs {
-    /// The CSV (or JSONL) with a row or more per unit.
+    /// A CSV, JSON Lines, xlsx or Parquet file, or a folder of parts, with one or more rows per unit.
     #[arg(long, value_name = "FILE")]
     file: PathBuf,
-    /// The column separator.
-    #[arg(long, default_value_t = ',')]
-    delimiter: char,
+    #[command(flatten)]
+    table: TableArgs,
+    /// How to treat missing outcome values, as in `analyze` [default: skip].
+    #[arg(long, value_enum)]
+    missing: Option<Missing>,
     /// The experiment's key.
     #[arg(long, value_name = "KEY")]
     experiment: String,
@@ -99,9 +103,9 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
     if !(0.0..=1.0).contains(&args.repeat) {
         return Err(Failure::usage("--repeat is a share from 0 to 1"));
     }
-    let table = Table::read(&args.file, None, args.delimiter)?;
-    let mut source = Source::read(&table, &args)?;
-    progress(&format!("{}: {} rows, {} units", args.file.display(), table.len(), source.units.len()));
+    let mut table = Table::open(&args.file, &source::options(&args)).map_err(in_file(&args.file))?;
+    let mut source = Source::read(&mut table, &args)?;
+    progress(&format!("{}: {} rows, {} units", args.file.display(), source.report.rows, source.units.len()));
 
     let span = source.span_seconds();
     if args.time_column.is_some() && span > LATE_SECONDS_MAX {
@@ -130,6 +134,11 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
         source.shift_to(now.seconds);
     }
     source.match_arms(&experiment)?;
+    if let Some(control) = source.arms.first().filter(|_| args.arm_column.is_some() && args.arm.is_empty()) {
+        progress(&format!(
+            "the baseline is '{control}'; with --create, the first --arm VALUE=VARIANT chooses another"
+        ));
+    }
     if args.arm_column.is_none() {
         assignment::assign(session, &experiment, &mut source).await?;
     }
@@ -145,7 +154,8 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
             // Neighbours in the window, so that both copies are in flight at once.
             cut = cut.into_iter().flat_map(|batch| [batch.clone(), batch]).collect();
         }
-        sender::send(session, cut, &[], &mut summary)
+        let total = cut.iter().map(|batch| batch.len() as u64).sum();
+        sender::send(session, cut.into_iter().map(Ok), total, &mut summary)
             .await
             .map_err(|failure| failure.note("with --again, as the experiment may hold a part of it now"))?;
     }
@@ -153,11 +163,15 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
     let expected = analysis::analyse(&source);
     let status = settled(session, &args.experiment, source.units.len() as u64).await?;
     let comparison = Comparison::new(&source, &expected, &status);
-    session.show_value(&comparison.json(), |page| {
+    let mut value = comparison.json();
+    if let Some(fields) = value.as_object_mut() {
+        fields.insert("notes".to_owned(), source.notes.clone().into());
+    }
+    session.show_value(&value, |page| {
         summary.describe(page);
         comparison.describe(page);
-        for fault in source.faults.iter().take(super::facts::MAX_SHOWN) {
-            page.line(Tone::Warn, format!("skipped {fault}"));
+        for note in &source.notes {
+            page.line(Tone::Warn, note);
         }
     })?;
     if comparison.agrees() {

@@ -2,16 +2,45 @@
 
 use std::collections::BTreeMap;
 
+use featureops_analysis::input::Missing;
+use featureops_datafile::values::is_missing_arm;
+use featureops_datafile::{Options, Row, Table};
 use featureops_proto::v1;
 use prost_types::Timestamp;
 
 use super::ReplayArgs;
-use crate::facts::rows::{self, Row, Table};
 use crate::failure::Failure;
+use crate::table_args::{RowReport, in_file};
 use featureops_text::nearest::suggestion;
 
 /// Arms of an experiment, as the server bounds them.
 const MAX_ARMS: usize = 32;
+
+/// Words that mark the control arm, the clearest first.
+const CONTROL_NAMES: [&str; 13] = [
+    "control", "ctrl", "ctl", "baseline", "holdout", "original", "default", "old", "off", "false", "none",
+    "a", "0",
+];
+
+/// The indexes of the columns that the arguments name.
+struct Columns {
+    unit: usize,
+    arm: Option<usize>,
+    time: Option<usize>,
+    outcomes: Vec<usize>,
+}
+
+/// How to open the file.
+pub fn options(args: &ReplayArgs) -> Options {
+    let outcomes = args.outcome.iter().filter_map(|text| Some(text.split_once('=')?.1.to_owned()));
+    let labels = std::iter::once(&args.unit_column).chain(&args.arm_column).chain(&args.time_column);
+    Options {
+        expected: labels.cloned().chain(outcomes).collect(),
+        only_expected: true,
+        digest: true,
+        ..args.table.options()
+    }
+}
 
 /// What a column means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,8 +77,9 @@ pub struct Source {
     pub outcomes: Vec<Outcome>,
     /// In the order of the file.
     pub units: Vec<Unit>,
-    /// Malformed rows, with their lines, where they may be skipped.
-    pub faults: Vec<String>,
+    pub report: RowReport,
+    /// How missing values were treated.
+    pub notes: Vec<String>,
 }
 
 impl Source {
@@ -57,19 +87,21 @@ impl Source {
     ///
     /// # Errors
     /// A missing column, or malformed rows that may not be skipped, with their lines.
-    pub fn read(table: &Table, args: &ReplayArgs) -> Result<Self, Failure> {
-        let columns = [Some(&args.unit_column), args.arm_column.as_ref(), args.time_column.as_ref()];
-        for column in columns.into_iter().flatten() {
-            table.require_column(column)?;
-        }
+    pub fn read(table: &mut Table, args: &ReplayArgs) -> Result<Self, Failure> {
+        let index = |name: &str| table.column(name).map_err(in_file(&args.file));
+        let mut columns = Columns {
+            unit: index(&args.unit_column)?,
+            arm: args.arm_column.as_deref().map(index).transpose()?,
+            time: args.time_column.as_deref().map(index).transpose()?,
+            outcomes: Vec::new(),
+        };
         let mut outcomes = Vec::new();
         for text in &args.outcome {
             let Some((metric, column)) = text.split_once('=') else {
                 return Err(Failure::usage(format!("--outcome '{text}' must be METRIC=COLUMN")));
             };
-            table.require_column(column)?;
-            let kind = kind_of(table, column);
-            outcomes.push(Outcome { metric: metric.to_owned(), column: column.to_owned(), kind });
+            columns.outcomes.push(index(column)?);
+            outcomes.push(Outcome { metric: metric.to_owned(), column: column.to_owned(), kind: Kind::Mean });
         }
         let mut mapping = BTreeMap::new();
         let mut arms: Vec<String> = Vec::new();
@@ -84,20 +116,17 @@ impl Source {
                 arms.push(variant.to_owned());
             }
         }
-        let mut source = Self { arms, outcomes, units: Vec::new(), faults: Vec::new() };
+        let mut source =
+            Self { arms, outcomes, units: Vec::new(), report: RowReport::default(), notes: Vec::new() };
         let mut places: BTreeMap<String, usize> = BTreeMap::new();
-        for row in table.rows() {
-            let read = row.as_ref().map_err(Clone::clone).and_then(|row| {
-                source.take(row, args, &mapping, &mut places).map_err(|message| row.fault(&message))
-            });
-            if let Err(fault) = read {
-                source.faults.push(fault);
-            }
-        }
-        if !source.faults.is_empty() && !args.skip_malformed {
-            let shown = source.faults.iter().take(crate::facts::MAX_SHOWN).cloned().collect();
-            let failure = rows::malformed(&args.file, source.faults.len(), table.len(), shown);
-            return Err(failure.note("nothing was sent; correct the file, or add --skip-malformed"));
+        source.report = RowReport::read(table, &args.file, |row| {
+            Ok(source.take(row, &columns, args, &mapping, &mut places))
+        })?;
+        source.report.check(&args.file, args.skip_malformed)?;
+        source.detect_proportions();
+        source.handle_missing(args.missing)?;
+        if mapping.is_empty() {
+            source.put_control_first();
         }
         if source.units.is_empty() {
             return Err(Failure::usage(format!("{}: no rows to replay", args.file.display())));
@@ -108,34 +137,80 @@ impl Source {
         Ok(source)
     }
 
+    /// A column whose values are all 0 or 1 is a proportion.
+    fn detect_proportions(&mut self) {
+        for (index, outcome) in self.outcomes.iter_mut().enumerate() {
+            let mut events =
+                self.units.iter().flat_map(|unit| &unit.events).filter(|event| event.0 == index).peekable();
+            if events.peek().is_some() && events.all(|(_, value, _)| *value == 0.0 || *value == 1.0) {
+                outcome.kind = Kind::Proportion;
+            }
+        }
+    }
+
+    /// A server counts every exposed unit in every metric, so a unit can only be left out of all metrics at once.
+    fn handle_missing(&mut self, missing: Option<Missing>) -> Result<(), Failure> {
+        let empty = self.units.iter().filter(|unit| unit.events.is_empty()).count();
+        if missing != Some(Missing::Zero) && empty > 0 {
+            self.units.retain(|unit| !unit.events.is_empty());
+            self.notes
+                .push(format!("units without a value, left out: {empty} (--missing zero counts them as 0)"));
+        }
+        for (index, Outcome { metric, .. }) in self.outcomes.iter().enumerate() {
+            let gaps =
+                self.units.iter().filter(|unit| unit.events.iter().all(|event| event.0 != index)).count();
+            let advice = "they have other outcomes, so to leave them out, replay this metric alone";
+            match missing {
+                _ if gaps == 0 => {}
+                Some(Missing::Skip) => {
+                    return Err(Failure::usage(format!("{metric}: {gaps} units have no value; {advice}")));
+                }
+                Some(Missing::Zero) => {
+                    self.notes.push(format!("{metric}: units without a value, counted as 0: {gaps}"))
+                }
+                None => self
+                    .notes
+                    .push(format!("{metric}: units without a value, counted as 0: {gaps}; {advice}")),
+            }
+        }
+        Ok(())
+    }
+
+    fn put_control_first(&mut self) {
+        let rank = |arm: &str| {
+            let words = || arm.split(['_', '-', ' ']);
+            let rank =
+                CONTROL_NAMES.iter().position(|name| words().any(|word| word.eq_ignore_ascii_case(name)));
+            rank.map(|rank| (rank, words().count()))
+        };
+        let ranked = self.arms.iter().enumerate().filter_map(|(index, arm)| Some((rank(arm)?, index)));
+        let Some((_, control)) = ranked.min() else { return };
+        self.arms.get_mut(..=control).unwrap_or_default().rotate_right(1);
+        for unit in self.units.iter_mut().filter(|unit| unit.arm <= control) {
+            unit.arm = (unit.arm + 1) % (control + 1);
+        }
+    }
+
     fn take(
         &mut self,
-        row: &Row,
+        row: Row<'_>,
+        columns: &Columns,
         args: &ReplayArgs,
         mapping: &BTreeMap<String, String>,
         places: &mut BTreeMap<String, usize>,
     ) -> Result<(), String> {
-        let key = row.text(&args.unit_column)?.ok_or_else(|| format!("{} is empty", args.unit_column))?;
-        let time = match &args.time_column {
-            Some(column) => row.moment(column)?,
-            None => None,
-        };
+        let key = row.text(columns.unit).filter(|_| !row.is_nested(columns.unit));
+        let key = key.ok_or_else(|| format!("{} is empty or missing", args.unit_column))?.to_owned();
+        let time = columns.time.map_or(Ok(None), |column| row.time(column))?;
         let mut events = Vec::with_capacity(self.outcomes.len());
-        for (place, outcome) in self.outcomes.iter().enumerate() {
-            // An empty cell is no event, not a zero.
-            let Some(text) = row.text(&outcome.column)? else { continue };
-            let value =
-                rows::number(&text).or_else(|| rows::truth(&text).map(|truth| f64::from(u8::from(truth))));
-            let value = value.ok_or_else(|| {
-                format!("{} '{text}' is neither a number nor true or false", outcome.column)
-            })?;
-            events.push((place, value, time));
+        for (outcome, column) in columns.outcomes.iter().enumerate() {
+            events.extend(row.number(*column)?.map(|value| (outcome, value, time)));
         }
-        let arm = match &args.arm_column {
-            Some(column) => {
-                let value = row.text(column)?.ok_or_else(|| format!("{column} is empty"))?;
-                self.arm(&value, mapping)?
+        let arm = match columns.arm.map(|column| row.raw(column).trim()).zip(args.arm_column.as_ref()) {
+            Some((value, name)) if is_missing_arm(value) && !mapping.contains_key(value) => {
+                return Err(format!("{name} is empty or missing"));
             }
+            Some((value, _)) => self.arm(value, mapping)?,
             None => 0,
         };
         match places.get(&key).and_then(|place| self.units.get_mut(*place)) {
@@ -228,23 +303,9 @@ fn seconds(time: Option<&Timestamp>) -> i64 {
     time.map_or(i64::MAX, |time| time.seconds)
 }
 
-/// A column whose every value reads as true or false is a proportion.
-fn kind_of(table: &Table, column: &str) -> Kind {
-    let mut any = false;
-    for row in table.rows().iter().flatten() {
-        match row.text(column) {
-            Ok(Some(text)) if rows::truth(&text).is_some() => any = true,
-            Ok(None) => {}
-            _ => return Kind::Mean,
-        }
-    }
-    if any { Kind::Proportion } else { Kind::Mean }
-}
-
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::facts::rows::Format;
     use clap::Parser;
 
     #[derive(Parser)]
@@ -269,8 +330,8 @@ pub mod tests {
     }
 
     pub fn source(text: &str, extra: &[&str]) -> Result<Source, Failure> {
-        let table = Table::parse(text.as_bytes(), Format::Csv, ',').unwrap();
-        Source::read(&table, &args(extra))
+        let args = args(extra);
+        Source::read(&mut Table::from_bytes(text, &options(&args)).unwrap(), &args)
     }
 
     #[test]
@@ -295,14 +356,14 @@ pub mod tests {
         for part in [
             "4 of 6 rows",
             "line 3: user is empty",
-            "line 4: kept 'perhaps'",
+            "line 4: column 'kept': 'perhaps'",
             "line 5: arm is empty",
             "line 6: unit u1 is in another arm",
         ] {
             assert!(shown.contains(part), "{shown}");
         }
         let kept = source(text, &["--arm-column", "arm", "--skip-malformed"]).unwrap();
-        assert_eq!((kept.units.len(), kept.faults.len()), (2, 4));
+        assert_eq!((kept.units.len(), kept.report.malformed), (2, 4));
     }
 
     #[test]
@@ -320,6 +381,27 @@ pub mod tests {
         assert!(failure.render().contains("arm 'gate_30' is not mapped"), "{}", failure.render());
         let failure = source(text, &["--arm-column", "amr"]).unwrap_err();
         assert!(failure.message.contains("did you mean 'arm'?"), "{}", failure.message);
+    }
+
+    #[test]
+    fn the_control_arm_is_recognized_by_name() {
+        for control in ["control", "Control_Group", "A"] {
+            let read =
+                source(&format!("user;arm;kept\nu1;B;1\nu2;{control};0\nu3;C;1\n"), &["--arm-column", "arm"])
+                    .unwrap();
+            assert_eq!(read.arms, [control, "B", "C"]);
+            assert_eq!(read.units.iter().map(|unit| unit.arm).collect::<Vec<_>>(), [1, 0, 2]);
+        }
+    }
+
+    #[test]
+    fn missing_values_are_skipped_or_counted_as_zero() {
+        let text = "user,kept,spent\nu1,1,2\nu2,NA,3\nu3,,\n";
+        let skipped = source(text, &[]).unwrap();
+        assert!(skipped.units.len() == 1 && skipped.notes[0].contains("left out: 2"));
+        let zero = source(text, &["--missing", "zero"]).unwrap();
+        assert!(zero.units.len() == 3 && zero.notes[0].contains("counted as 0: 2"));
+        assert!(source(text, &["--missing", "skip", "--outcome", "spent=spent"]).is_err());
     }
 
     #[test]

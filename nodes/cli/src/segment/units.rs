@@ -7,8 +7,7 @@
 //! A file is streamed, so it may be of any length. What is on the list already, or not there, is no error: so a run that ended
 //! in the middle is simply repeated, and under its own request id its first chunks are not even looked at again.
 
-use std::io::{BufRead, BufReader, Read as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use featureops_evaluation::limits::MAX_UNIT_BYTES;
@@ -20,15 +19,13 @@ use crate::failure::Failure;
 use crate::page::Tone;
 use crate::render::{count_text, key_of};
 use crate::session::{Session, WriteArgs, progress, verb};
+use crate::table_args::{TableArgs, in_file, print_notes};
 use featureops_api::rpc::segment_service_client::SegmentServiceClient;
-use featureops_datafile::reading::{open, shown};
-use featureops_text::nearest::suggestion;
+use featureops_datafile::{Header, Options, Table};
 
 /// Units and bytes of one request, far below what a node takes.
 const CHUNK_UNITS: usize = 5_000;
 const CHUNK_BYTES: usize = 1 << 20;
-/// Bytes of a line around a unit.
-const LINE_BYTES_MAX: u64 = 64 << 10;
 /// Units between two lines about how far it is.
 const PROGRESS_UNITS: u64 = 100_000;
 /// Bytes of a request id, so that a chunk's number fits behind it.
@@ -36,9 +33,9 @@ const REQUEST_ID_BYTES_MAX: usize = 100;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "A file has a unit a line, or is a CSV of which --column names the column of units. In both, spaces and tabs
-around a unit are no part of it, and those within it are; a line without a unit is passed over. A file is streamed in chunks; what ended in the middle is repeated as it was, and takes effect once.
-Only keyed hashes of units are kept: a list can be asked about, and never be read."
+    after_help = "The file is a list with one unit per line, or a table (CSV, JSON Lines, xlsx, Parquet) with --column.
+Surrounding spaces are trimmed and rows without a unit are skipped. An interrupted command is safe to repeat.
+Only keyed hashes are stored: membership can be tested, but the list cannot be read back."
 )]
 pub struct UnitsArgs {
     key: String,
@@ -48,12 +45,14 @@ pub struct UnitsArgs {
     /// A file of units; `-` reads standard input.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The file is a CSV, and units stand in this column.
+    /// The column that holds the units, if the file is a table.
     #[arg(long, requires = "file")]
     column: Option<String>,
-    /// The column separator of a CSV.
-    #[arg(long, default_value_t = ',', requires = "column")]
-    delimiter: char,
+    /// Take each line as one unit, including any separators and quotes.
+    #[arg(long, requires = "file", conflicts_with = "column")]
+    whole_lines: bool,
+    #[command(flatten)]
+    table: TableArgs,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -189,15 +188,23 @@ fn units(args: &UnitsArgs) -> Result<Units<'_>, Failure> {
             units.map(|unit| checked(unit.clone()).map_err(|why| Failure::usage(format!("--unit {why}")))),
         ));
     };
-    let source = open(path).map_err(|error| fault(path, &error))?;
-    match &args.column {
-        None => Ok(Box::new(lines(BufReader::new(source), path))),
-        Some(column) => cells(source, path, column, args.delimiter),
-    }
-}
-
-fn fault(path: &Path, what: &str) -> Failure {
-    Failure::usage(format!("{}: {what}", shown(path)))
+    let header = match (&args.column, args.whole_lines) {
+        (Some(_), _) => Header::Present,
+        (None, true) => Header::WholeLines,
+        (None, false) => Header::List,
+    };
+    let options = Options {
+        header,
+        expected: args.column.iter().cloned().collect(),
+        only_expected: args.column.is_some(),
+        ..args.table.options()
+    };
+    let mut table = Table::open(path, &options).map_err(in_file(path))?;
+    let column = args.column.as_ref().map(|name| table.column(name)).transpose().map_err(in_file(path))?;
+    let mut skipped = 0;
+    Ok(Box::new(std::iter::from_fn(move || {
+        next_unit(&mut table, column, &mut skipped).map_err(in_file(path)).transpose()
+    })))
 }
 
 fn checked(unit: String) -> Result<String, String> {
@@ -208,82 +215,51 @@ fn checked(unit: String) -> Result<String, String> {
     }
 }
 
-/// A unit a line; empty lines are none.
-fn lines<'a>(
-    mut source: impl BufRead + 'a,
-    path: &'a Path,
-) -> impl Iterator<Item = Result<String, Failure>> + 'a {
-    let mut line = 0u64;
-    std::iter::from_fn(move || {
-        loop {
-            line += 1;
-            let mut bytes = Vec::new();
-            let at = |what: &str| Some(Err(fault(path, &format!("line {line}: {what}"))));
-            match source.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes) {
-                Ok(0) => return None,
-                Ok(_) => {}
-                Err(error) => return at(&error.to_string()),
-            }
-            let text = if line == 1 { bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes) } else { &bytes };
-            let Ok(text) = std::str::from_utf8(text) else { return at("is not UTF-8") };
-            let unit = text.trim_ascii();
-            if unit.is_empty() {
-                continue;
-            }
-            return match checked(unit.to_owned()) {
-                Ok(unit) => Some(Ok(unit)),
-                Err(why) => at(&why),
-            };
+/// The next unit of a table's column, or of a list, in which `NA` is an ordinary key.
+fn next_unit(table: &mut Table, column: Option<usize>, skipped: &mut u64) -> Result<Option<String>, String> {
+    while let Some(row) = table.next_row()? {
+        let unit =
+            column.map_or(Some(row.raw(0)), |column| row.text(column)).unwrap_or_default().trim_ascii();
+        if unit.contains('\n') || row.is_nested(column.unwrap_or(0)) {
+            return Err(row.error("holds several values; write one unit per row and check the quotes"));
         }
-    })
-}
-
-/// A column of a CSV.
-fn cells<'a>(
-    source: Box<dyn std::io::Read>,
-    path: &'a Path,
-    column: &'a str,
-    delimiter: char,
-) -> Result<Units<'a>, Failure> {
-    let delimiter = u8::try_from(delimiter)
-        .map_err(|_| Failure::usage(format!("--delimiter '{delimiter}' is not one byte")))?;
-    let mut reader = csv::ReaderBuilder::new().delimiter(delimiter).flexible(true).from_reader(source);
-    let headers = reader.headers().map_err(|error| fault(path, &error.to_string()))?;
-    let names: Vec<&str> = headers.iter().map(|name| name.trim_start_matches('\u{feff}').trim()).collect();
-    let Some(place) = names.iter().position(|name| *name == column) else {
-        return Err(fault(path, &format!("there is no column '{column}'; {}", suggestion(column, &names))));
-    };
-    let units = reader.into_records().enumerate().map(move |(nth, record)| {
-        let at = |what: &str| fault(path, &format!("row {}: {what}", nth + 1));
-        let record = record.map_err(|error| at(&error.to_string()))?;
-        let unit = record.get(place).unwrap_or_default().trim_ascii().to_owned();
-        checked(unit).map_err(|why| at(&format!("{column} {why}")))
-    });
-    Ok(Box::new(units))
+        if !unit.is_empty() {
+            return checked(unit.to_owned()).map(Some).map_err(|reason| row.error(&reason));
+        }
+        *skipped += 1;
+    }
+    print_notes(table);
+    if *skipped > 0 {
+        progress(&format!("note: rows without a unit, left out: {}", count_text(*skipped)));
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn read(text: &str, header: Header) -> Result<Vec<String>, String> {
+        let mut table = Table::from_bytes(text, &Options { header, ..Options::default() })?;
+        let column = table.find("unit");
+        std::iter::from_fn(|| next_unit(&mut table, column, &mut 0).transpose()).collect()
+    }
+
     #[test]
     fn a_unit_a_line_or_a_column() {
-        let of = |text: &'static str| -> Vec<_> { lines(text.as_bytes(), Path::new("f")).collect() };
-        let plain: Vec<String> =
-            of("\u{feff}ada\r\n\n bob,x \neve").into_iter().map(Result::unwrap).collect();
-        assert_eq!(plain, ["ada", "bob,x", "eve"]);
-        let spaced: Vec<String> =
-            of(" \t\n\tada lovelace \n\u{a0}bob\n").into_iter().map(Result::unwrap).collect();
-        assert_eq!(spaced, ["ada lovelace", "\u{a0}bob"], "what is not ASCII is part of a unit");
-        let long = Box::leak(format!("ada\n{}\n", "x".repeat(2_000)).into_boxed_str());
-        let error = of(long)[1].clone().unwrap_err();
-        assert_eq!(error.message, "f: line 2: has 2000 bytes, a unit at most 1024");
-        let csv = |text: &'static str, column| {
-            let cells = cells(Box::new(text.as_bytes()), Path::new("f"), column, ';')?;
-            cells.collect::<Result<Vec<_>, _>>()
-        };
-        assert_eq!(csv("id; unit\n1;ada\n2; bob \n", "unit").unwrap(), ["ada", "bob"]);
-        assert!(csv("id;unit\n1;ada\n", "unti").unwrap_err().message.contains("did you mean 'unit'?"));
-        assert!(csv("id;unit\n1;ada\n2\n", "unit").unwrap_err().message.contains("row 2: unit is empty"));
+        let list = |text: &str| read(text, Header::List);
+        assert_eq!(list("\u{feff}ada\r\n\n bob,x \r\"eve\"").unwrap(), ["ada", "bob,x", "eve"]);
+        assert_eq!(list(" \t\n\tada lovelace \n\u{a0}bob\n").unwrap(), ["ada lovelace", "\u{a0}bob"]);
+        assert_eq!(list("idp|1\nidp|2\n").unwrap(), ["idp|1", "idp|2"]);
+        assert_eq!(
+            list(&format!("ada\n{}\n", "x".repeat(2_000))).unwrap_err(),
+            "line 2: has 2000 bytes, a unit at most 1024"
+        );
+        for separator in [",", ";", "\t", "|"] {
+            let table = "id; unit\n1;ada\n2;\n3;NULL\n4; bob \n".replace(';', separator);
+            assert_eq!(read(&table, Header::Present).unwrap(), ["ada", "bob"]);
+            assert!(list(&table).unwrap_err().contains("--column"));
+        }
+        assert_eq!(read("\"a\",1\nb,2\n", Header::WholeLines).unwrap(), ["\"a\",1", "b,2"]);
     }
 }

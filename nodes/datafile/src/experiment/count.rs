@@ -1,20 +1,13 @@
 //! Batches of rows become sums of arms and segments; with `--unit` rows meet in [`Units`] first.
-//!
-//! A short file is counted where it is read. From the second batch on a thread of its own counts while the next rows are read: in their
-//! order, so that the sums are the same to the last bit.
 
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::thread::JoinHandle;
-
-use super::tally::{Columns, Fault};
 use super::units::{Merge, TWO_ARMS, Units};
 use featureops_analysis::input::Layout;
 use featureops_analysis::metrics::{Kind, Metric};
 use featureops_analysis::sample::Sample;
-use featureops_analysis::sums::Sums;
+use featureops_analysis::sums::{Sums, add_column, fill_covariate_gaps};
 
-/// Batches that wait to be counted.
-const WAITING: usize = 8;
+/// Arms of a file.
+pub const ARMS_MAX: usize = 32;
 
 /// Everything of a file.
 #[derive(Debug)]
@@ -24,7 +17,7 @@ pub struct Counted {
     /// By segment column, value and arm.
     pub parts: Vec<Vec<Vec<Sums>>>,
     pub in_two_arms: u64,
-    /// By covariate, with `--unit`: units without it.
+    /// By covariate: units without it.
     pub without_covariate: Vec<u64>,
     /// Of the units, where it was asked for.
     pub sample: Option<Sample>,
@@ -44,6 +37,7 @@ struct Groups {
     /// Whether all of them are known.
     shifted: bool,
     covariates: usize,
+    without_covariate: Vec<u64>,
     whole: Vec<Sums>,
     parts: Vec<Vec<Vec<Sums>>>,
 }
@@ -55,6 +49,9 @@ impl Groups {
         let Some((arm, rest)) = unit.split_first() else { return };
         let arm = *arm as usize;
         let (segments, numbers) = rest.split_at(self.parts.len().min(rest.len()));
+        for (missing, word) in self.without_covariate.iter_mut().zip(numbers) {
+            *missing += u64::from(f64::from_bits(*word).is_nan());
+        }
         if !self.shifted {
             self.shift(numbers);
         }
@@ -77,6 +74,31 @@ impl Groups {
             if let Some(list) = column.get_mut(value) {
                 add(list, true);
             }
+        }
+    }
+
+    /// Whether every metric is a plain sum over the arms, which can be added a column at a time.
+    fn is_plain(&self) -> bool {
+        self.covariates == 0
+            && self.parts.is_empty()
+            && self
+                .metrics
+                .iter()
+                .all(|metric| matches!(metric.kind, Kind::Mean | Kind::Proportion) && metric.range.is_none())
+    }
+
+    fn add_columns(&mut self, arms: &[u64], values: &[Vec<u64>]) {
+        let mut units = [0_u64; ARMS_MAX];
+        for arm in arms {
+            if let Some(count) = units.get_mut(*arm as usize) {
+                *count += 1;
+            }
+        }
+        let seen = units.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
+        self.whole.resize_with(seen.max(self.whole.len()), || Sums::new(&self.metrics, 0, false));
+        self.whole.iter_mut().zip(units).for_each(|(sums, count)| sums.units += count);
+        for (metric, (values, shift)) in values.iter().zip(&self.shifts).enumerate() {
+            add_column(&mut self.whole, metric, *shift, arms, values);
         }
     }
 
@@ -108,19 +130,16 @@ pub struct Counter {
     units: Option<Units>,
     sample: Option<Sample>,
     units_max: usize,
-    /// Words of a row.
-    width: usize,
 }
 
 impl Counter {
     /// For rows of these columns.
     #[must_use]
-    pub fn new(layout: &Layout, columns: &Columns) -> Self {
-        let numbers: usize = columns.metrics.iter().map(|(_, below)| 1 + usize::from(below.is_some())).sum();
-        let (covariates, segments) = (columns.covariates.len(), columns.segments.len());
-        let units = columns.unit.map(|_| {
+    pub fn new(layout: &Layout) -> Self {
+        let (covariates, segments) = (layout.covariates.len(), layout.segments.len());
+        let units = layout.unit.as_ref().map(|_| {
             let mut merges = vec![Merge::First; covariates];
-            merges.resize(covariates + numbers, Merge::Sum);
+            merges.resize(super::numeric_columns(layout).count(), Merge::Sum);
             Units::new(segments, merges)
         });
         Self {
@@ -129,8 +148,9 @@ impl Counter {
                 shifted: false,
                 metrics: layout.metrics.clone(),
                 covariates,
+                without_covariate: vec![0; covariates],
                 whole: Vec::new(),
-                parts: columns.segments.iter().map(|_| Vec::new()).collect(),
+                parts: layout.segments.iter().map(|_| Vec::new()).collect(),
             },
             sample: layout
                 .metrics
@@ -138,28 +158,38 @@ impl Counter {
                 .filter(|_| layout.discover)
                 .map(|metric| Sample::new(segments, covariates, metric)),
             units_max: layout.units_max,
-            width: if units.is_some() { 3 } else { 1 } + segments + covariates + numbers,
             units,
         }
     }
 
-    fn count(&mut self, batch: &[u64]) -> Result<(), Fault> {
+    /// Counts a batch: the unit's hash if there is one, then the arm, the segments and the numbers.
+    pub fn count(&mut self, columns: &[Vec<u64>]) -> Result<(), String> {
+        let Some((first, rest)) = columns.split_first() else { return Ok(()) };
+        if self.units.is_none() && self.sample.is_none() && self.groups.shifted && self.groups.is_plain() {
+            self.groups.add_columns(first, rest);
+            return Ok(());
+        }
+        let mut rows = vec![0; first.len() * columns.len()];
+        for (position, column) in columns.iter().enumerate() {
+            for (slot, word) in rows.iter_mut().skip(position).step_by(columns.len()).zip(column) {
+                *slot = *word;
+            }
+        }
+        let rows = rows.chunks_exact(columns.len());
         let Some(units) = &mut self.units else {
-            batch.chunks_exact(self.width).for_each(|row| self.groups.add(row));
+            rows.clone().for_each(|row| self.groups.add(row));
             if let Some(sample) = &mut self.sample {
-                batch.chunks_exact(self.width).for_each(|row| sample.take(None, row));
+                rows.for_each(|row| sample.take(None, row));
             }
             return Ok(());
         };
-        batch.chunks_exact(self.width).for_each(|row| units.add(row));
+        rows.for_each(|row| units.add(row));
         if units.known() > self.units_max { Err(too_many(self.units_max, units)) } else { Ok(()) }
     }
 
-    fn finish(mut self) -> Result<Counted, Fault> {
-        let (mut in_two_arms, mut without_covariate) = (0, vec![0; self.groups.covariates]);
+    pub fn finish(mut self) -> Result<Counted, String> {
+        let mut in_two_arms = 0;
         if let Some(mut units) = self.units.take() {
-            let from = 1 + self.groups.parts.len();
-            let mut row = Vec::new();
             units.each(|hash, unit| {
                 if unit.first() == Some(&TWO_ARMS) {
                     in_two_arms += 1;
@@ -168,101 +198,22 @@ impl Counter {
                 if let Some(sample) = &mut self.sample {
                     sample.take(Some(hash), unit);
                 }
-                if without_covariate.is_empty() {
-                    return self.groups.add(unit);
-                }
-                row.clear();
-                row.extend_from_slice(unit);
-                for (word, missing) in row.iter_mut().skip(from).zip(&mut without_covariate) {
-                    if f64::from_bits(*word).is_nan() {
-                        *word = 0.0_f64.to_bits();
-                        *missing += 1;
-                    }
-                }
-                self.groups.add(&row);
+                self.groups.add(unit);
             });
             if units.known() > self.units_max {
                 return Err(too_many(self.units_max, &units));
             }
         }
-        let Groups { whole, parts, .. } = self.groups;
+        let Groups { mut whole, mut parts, without_covariate, .. } = self.groups;
+        fill_covariate_gaps(&mut whole);
+        parts.iter_mut().flatten().for_each(|arms| fill_covariate_gaps(arms));
         Ok(Counted { whole, parts, in_two_arms, without_covariate, sample: self.sample })
     }
 }
 
-fn too_many(units_max: usize, units: &Units) -> Fault {
-    Fault::File(format!(
+fn too_many(units_max: usize, units: &Units) -> String {
+    format!(
         "has more than {units_max} units; raise --max-units (about {} bytes each), or add up the file's rows first",
         units.bytes() * 3 / 2
-    ))
-}
-
-/// Where rows are counted.
-#[derive(Debug)]
-pub enum Behind {
-    /// Where they are read.
-    Here(Box<Counter>),
-    /// On a thread of its own.
-    There(SyncSender<Vec<u64>>, JoinHandle<Result<Counter, Fault>>),
-    /// Nowhere: it failed, or is done.
-    Ended,
-}
-
-impl Behind {
-    /// Here, for now.
-    #[must_use]
-    pub fn new(counter: Counter) -> Self {
-        Self::Here(Box::new(counter))
-    }
-
-    /// Takes a full batch and leaves an empty one.
-    ///
-    /// # Errors
-    /// What an earlier batch showed.
-    pub fn count(&mut self, batch: &mut Vec<u64>) -> Result<(), Fault> {
-        if let Self::Here(_) = self
-            && let Self::Here(mut counter) = std::mem::replace(self, Self::Ended)
-        {
-            let (sender, receiver) = sync_channel::<Vec<u64>>(WAITING);
-            let thread = std::thread::spawn(move || {
-                while let Ok(batch) = receiver.recv() {
-                    counter.count(&batch)?;
-                }
-                Ok(*counter)
-            });
-            *self = Self::There(sender, thread);
-        }
-        let capacity = batch.capacity();
-        let full = std::mem::replace(batch, Vec::with_capacity(capacity));
-        if let Self::There(sender, _) = self
-            && sender.send(full).is_ok()
-        {
-            return Ok(());
-        }
-        // It listens no longer: it says why.
-        self.end().map(|_| ())
-    }
-
-    fn end(&mut self) -> Result<Counter, Fault> {
-        match std::mem::replace(self, Self::Ended) {
-            Self::Here(counter) => Ok(*counter),
-            Self::There(sender, thread) => {
-                drop(sender);
-                thread
-                    .join()
-                    .unwrap_or_else(|_| Err(Fault::File("could not be counted: a defect".to_owned())))
-            }
-            Self::Ended => Err(Fault::File("could not be counted: a defect".to_owned())),
-        }
-    }
-
-    /// Counts the last batch, and gives everything.
-    ///
-    /// # Errors
-    /// What any batch showed.
-    pub fn finish(mut self, rest: &[u64]) -> Result<Counted, Fault> {
-        let mut counter = self.end()?;
-        counter.count(rest)?;
-        counter.finish()
-    }
+    )
 }

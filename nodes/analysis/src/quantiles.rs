@@ -1,0 +1,56 @@
+//! Quantiles and winsorizing caps of data in which many values are equal.
+
+use featureops_decision::analysis::arm::Arm;
+use featureops_decision::analysis::sketch::{Ranked, Sketch};
+
+use crate::sums::Sums;
+
+fn value_at(values: &Ranked, level: f64) -> f64 {
+    // A coarse sketch spreads zeros over the subnormal numbers.
+    Some(values.at_level(level)).filter(|value| value.is_normal()).unwrap_or(0.0)
+}
+
+/// The value at which a winsorized metric is capped.
+#[derive(Debug, Clone, Copy)]
+pub struct Cap {
+    pub value: f64,
+    /// The cap is 0 or the minimum, so it removes the variation that the metric is about.
+    pub degenerate: bool,
+}
+
+/// The cap of a metric, taken from all arms together.
+pub fn cap(arms: &[Sums], metric: usize, level: f64) -> Option<Cap> {
+    let mut sketches = arms.iter().filter_map(|arm| arm.cells.get(metric)?.sketch());
+    let first = sketches.next()?.clone();
+    let values = sketches.fold(first, Sketch::merged).ranked();
+    let [lowest, value, highest] = [0.0, level, 1.0].map(|level| value_at(&values, level));
+    Some(Cap { value, degenerate: value <= lowest || (value == 0.0 && highest > 0.0) })
+}
+
+/// The quantiles of control and treatment.
+///
+/// The mid-distribution quantile gives a valid test on tied data, but interpolates to values that no
+/// unit has. On a tie the ordinary quantiles are reported instead, with errors widened so that the jump
+/// from one tied value to the next is not mistaken for evidence.
+pub fn pair(control: &Sketch, treatment: &Sketch, level: f64) -> (Arm, Arm) {
+    let (control, treatment) = (control.ranked(), treatment.ranked());
+    let (a, b) = (control.quantile(level), treatment.quantile(level));
+    let step = 0.02 * level.min(1.0 - level);
+    let tied = |values: &Ranked| {
+        [-step, step].iter().any(|step| value_at(values, level + step) == value_at(values, level))
+    };
+    if !tied(&control) && !tied(&treatment) {
+        return (a, b);
+    }
+    let (from, to) = (value_at(&control, level), value_at(&treatment, level));
+    let error = (a.variance(0.0) / a.units() + b.variance(0.0) / b.units()).sqrt();
+    let widening = ((to - from).abs() / (b.plain_mean() - a.plain_mean()).abs().max(error)).max(1.0);
+    let moved = |arm: Arm, estimate: f64| match arm {
+        Arm::Quantile { n, level, lower, upper, .. } => {
+            let radius = widening * (upper - lower) / 2.0;
+            Arm::Quantile { n, level, estimate, lower: estimate - radius, upper: estimate + radius }
+        }
+        other => other,
+    };
+    (moved(a, from), moved(b, to))
+}

@@ -1,0 +1,72 @@
+//! JSON Lines, and a JSON array of objects.
+
+use std::io::{BufRead, BufReader};
+
+use serde::de::{Deserializer as _, Error as _, SeqAccess, Visitor};
+use serde_json::Value;
+
+use super::encoding::Decoded;
+use super::{Sink, message};
+use crate::batch::Kind;
+
+pub fn read_lines(text: &mut Decoded<'_>, sink: &mut Sink) -> Result<(), String> {
+    let (mut reader, mut bytes) = (BufReader::new(text), Vec::new());
+    for line in 1_u64.. {
+        bytes.clear();
+        reader.get_mut().row_bytes = 0;
+        if reader.read_until(b'\n', &mut bytes).map_err(|error| format!("line {line}: {error}"))? == 0 {
+            break;
+        }
+        if bytes.trim_ascii().is_empty() {
+            continue;
+        }
+        match serde_json::from_slice(bytes.trim_ascii_end()) {
+            Ok(value) => push_object(&value, sink)?,
+            Err(error) => sink
+                .reject(format!("is not valid JSON at column {}; write one object per line", error.column())),
+        }
+        sink.end_row(line)?;
+    }
+    Ok(())
+}
+
+pub fn read_array(text: &mut Decoded<'_>, sink: &mut Sink) -> Result<(), String> {
+    sink.metadata.position_name = "row";
+    let mut parser = serde_json::Deserializer::from_reader(BufReader::new(text));
+    parser.deserialize_seq(Rows(sink)).and_then(|()| parser.end()).map_err(message)
+}
+
+struct Rows<'a>(&'a mut Sink);
+
+impl<'de> Visitor<'de> for Rows<'_> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("an array of objects")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut rows: A) -> Result<(), A::Error> {
+        let mut row = 0;
+        while let Some(value) = rows.next_element::<Value>()? {
+            row += 1;
+            push_object(&value, self.0).and_then(|()| self.0.end_row(row)).map_err(A::Error::custom)?;
+        }
+        Ok(())
+    }
+}
+
+fn push_object(value: &Value, sink: &mut Sink) -> Result<(), String> {
+    let Value::Object(fields) = value else {
+        sink.reject("is not an object such as {\"unit\":\"u1\"}".to_owned());
+        return Ok(());
+    };
+    for (name, value) in fields {
+        let Some(index) = sink.column(name)? else { continue };
+        match value {
+            Value::Null => sink.cell(index, Kind::Null, ""),
+            Value::String(text) => sink.cell(index, Kind::Text, text),
+            other => sink.cell(index, Kind::Json, &other.to_string()),
+        }
+    }
+    Ok(())
+}

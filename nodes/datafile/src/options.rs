@@ -1,0 +1,49 @@
+//! What a caller can tell the reader. Anything left out is detected.
+
+/// A text format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Format {
+    Csv,
+    Json,
+}
+
+/// Whether the file names its columns.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Header {
+    /// It has a header row, possibly below a title.
+    #[default]
+    Present,
+    /// It is a list with one value per row. A file with several columns is rejected.
+    List,
+    /// Every line is one value, including its separators and quotes.
+    WholeLines,
+}
+
+/// How to read a table.
+#[derive(Debug, Clone, Default)]
+pub struct Options {
+    pub format: Option<Format>,
+    pub delimiter: Option<u8>,
+    /// The decimal mark, `.` or `,`.
+    pub decimal: Option<u8>,
+    /// An encoding label such as `windows-1250`.
+    pub encoding: Option<String>,
+    /// The worksheet of a workbook.
+    pub sheet: Option<String>,
+    pub header: Header,
+    /// Column names that identify the header row.
+    pub expected: Vec<String>,
+    /// Read only the expected columns. The cells of all others are absent.
+    pub only_expected: bool,
+    /// Columns that are used only as numbers, so that Parquet need not format them as text.
+    pub numeric: Vec<String>,
+    /// Compute [`crate::Table::digest`].
+    pub digest: bool,
+}
+
+/// Whether two column names are equal apart from letter case and word separators.
+pub(crate) fn same_name(left: &str, right: &str) -> bool {
+    let unify = |each| if matches!(each, ' ' | '-') { '_' } else { each };
+    let [left, right] = [left, right].map(|name| name.chars().map(unify).flat_map(char::to_lowercase));
+    left.eq(right)
+}

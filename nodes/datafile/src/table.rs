@@ -1,0 +1,253 @@
+//! The streaming table reader: named columns and typed cells, whatever the file format.
+
+use std::path::Path;
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::thread::JoinHandle;
+
+use featureops_text::nearest::nearest;
+use prost_types::Timestamp;
+use serde_json::Value;
+
+use crate::batch::{Batch, Column, Kind};
+use crate::formats::{self, Sink};
+use crate::numbers::NumberFormat;
+use crate::options::{Options, same_name};
+use crate::values::{self, excerpt};
+
+/// How far the parsing thread may run ahead.
+const QUEUED_BATCHES: usize = 4;
+/// Columns that an error message lists.
+const LISTED_COLUMNS: usize = 50;
+
+/// An open table. Error messages do not include the path.
+#[derive(Debug)]
+pub struct Table {
+    batches: Receiver<Batch>,
+    parser: Option<JoinHandle<Result<(), String>>>,
+    pub(crate) batch: Batch,
+    next: usize,
+    decimal: Option<u8>,
+    formats: Vec<NumberFormat>,
+}
+
+impl Table {
+    /// Opens a file, a folder of parts, or standard input for `-`.
+    pub fn open(path: &Path, options: &Options) -> Result<Self, String> {
+        let path = path.to_owned();
+        Self::start(options, move |sink| formats::read_path(&path, sink))
+    }
+
+    /// Reads a table that is already in memory.
+    pub fn from_bytes(bytes: impl Into<Vec<u8>>, options: &Options) -> Result<Self, String> {
+        let bytes = bytes.into();
+        Self::start(options, move |sink| formats::read_bytes(&bytes, sink))
+    }
+
+    fn start(
+        options: &Options,
+        read: impl FnOnce(&mut Sink) -> Result<(), String> + Send + 'static,
+    ) -> Result<Self, String> {
+        let (sender, batches) = sync_channel(QUEUED_BATCHES);
+        let mut sink = Sink::new(options.clone(), sender);
+        let parser = std::thread::Builder::new()
+            .name("table-parser".to_owned())
+            .spawn(move || read(&mut sink).and_then(|()| sink.finish()))
+            .map_err(|error| error.to_string())?;
+        let mut table = Self {
+            batches,
+            parser: Some(parser),
+            batch: Batch::default(),
+            next: 0,
+            decimal: options.decimal,
+            formats: Vec::new(),
+        };
+        table.next_batch()?;
+        Ok(table)
+    }
+
+    /// Advances to the next batch; false at the end.
+    pub(crate) fn next_batch(&mut self) -> Result<bool, String> {
+        let Ok(batch) = self.batches.recv() else {
+            if let Some(parser) = self.parser.take() {
+                parser.join().map_err(|_| "is damaged and could not be parsed")??;
+            }
+            return Ok(false);
+        };
+        self.formats.resize_with(batch.metadata.names.len(), || {
+            NumberFormat::new(self.decimal, batch.metadata.delimiter)
+        });
+        (self.batch, self.next) = (batch, 0);
+        Ok(true)
+    }
+
+    /// The column names. In JSON, later rows can add to them.
+    pub fn columns(&self) -> &[String] {
+        &self.batch.metadata.names
+    }
+
+    /// The column with this exact name, or else with this name in another letter case.
+    pub fn find(&self, name: &str) -> Option<usize> {
+        let names = self.columns();
+        names.iter().position(|own| own == name).or_else(|| names.iter().position(|own| same_name(own, name)))
+    }
+
+    /// A column that must be present exactly once.
+    pub fn column(&self, name: &str) -> Result<usize, String> {
+        let names = self.columns();
+        let index = self.find(name).ok_or_else(|| no_column(name, names))?;
+        if names.iter().filter(|own| Some(*own) == names.get(index)).count() > 1 {
+            return Err(format!("has two columns named '{name}'; rename one"));
+        }
+        Ok(index)
+    }
+
+    /// The next row. A malformed row is an error.
+    pub fn next_row(&mut self) -> Result<Option<Row<'_>>, String> {
+        self.next_record()?.transpose()
+    }
+
+    /// The next row, or why it is malformed. Reading can continue after the inner error but not the outer one.
+    pub fn next_record(&mut self) -> Result<Option<Result<Row<'_>, String>>, String> {
+        while self.next >= self.batch.lines.len() {
+            if !self.next_batch()? {
+                return Ok(None);
+            }
+        }
+        self.next += 1;
+        let row = self.row(self.next - 1);
+        Ok(Some(self.batch.malformed.get(&row.index).map_or(Ok(row), |reason| Err(row.error(reason)))))
+    }
+
+    pub(crate) fn row(&self, index: usize) -> Row<'_> {
+        Row { table: self, index }
+    }
+
+    /// What the reader had to assume so far. Commands show these to the user.
+    pub fn notes(&self) -> Vec<String> {
+        let numbers = self.columns().iter().zip(&self.formats);
+        let numbers =
+            numbers.filter_map(|(name, format)| Some(format!("column '{name}': {}", format.note()?)));
+        self.batch.metadata.notes.iter().cloned().chain(numbers).collect()
+    }
+
+    /// A hash of the input's bytes, after the last row was read with [`Options::digest`] set.
+    pub fn digest(&self) -> u128 {
+        self.batch.metadata.digest
+    }
+}
+
+pub(crate) fn no_column(name: &str, names: &[String]) -> String {
+    let hint = nearest(name, names.iter().map(String::as_str))
+        .map_or_else(String::new, |near| format!(" (did you mean '{}'?)", excerpt(near)));
+    let listed: Vec<String> = names.iter().take(LISTED_COLUMNS).map(|name| excerpt(name)).collect();
+    let more = if names.len() > LISTED_COLUMNS { ", …" } else { "" };
+    format!("has no column '{name}'{hint}; its columns are {}{more}", listed.join(", "))
+}
+
+/// One row. The typed accessors return `None` for a missing value; their errors name the column.
+#[derive(Debug, Clone, Copy)]
+pub struct Row<'a> {
+    table: &'a Table,
+    index: usize,
+}
+
+impl<'a> Row<'a> {
+    pub fn table(&self) -> &'a Table {
+        self.table
+    }
+
+    /// The line of a text file, or the row of another format, counted from 1.
+    pub fn line(&self) -> u64 {
+        self.table.batch.lines.get(self.index).copied().unwrap_or_default()
+    }
+
+    /// Prefixes a message with this row's position.
+    pub fn error(&self, message: &str) -> String {
+        let metadata = &self.table.batch.metadata;
+        let separator = if metadata.part.is_empty() { "" } else { ", " };
+        format!("{}{separator}{} {}: {message}", metadata.part, metadata.position_name, self.line())
+    }
+
+    #[inline]
+    fn cells(&self, column: usize) -> Option<&'a Column> {
+        self.table.batch.columns.get(column)
+    }
+
+    #[inline]
+    fn cell(&self, column: usize) -> (Kind, &'a str) {
+        self.cells(column).map_or((Kind::Absent, ""), |cells| cells.cell(self.index))
+    }
+
+    /// False if the row is a JSON object without this field. A null or empty cell is present.
+    pub fn has(&self, column: usize) -> bool {
+        self.cell(column).0 != Kind::Absent
+    }
+
+    /// Whether the cell is a JSON array or object.
+    pub fn is_nested(&self, column: usize) -> bool {
+        matches!(self.cell(column), (Kind::Json, text) if text.starts_with(['[', '{']))
+    }
+
+    /// The cell's text, including markers such as `NA`.
+    #[inline]
+    pub fn raw(&self, column: usize) -> &'a str {
+        self.cell(column).1
+    }
+
+    #[inline]
+    pub fn text(&self, column: usize) -> Option<&'a str> {
+        Some(self.raw(column)).filter(|text| !values::is_missing(text))
+    }
+
+    /// A finite number. Booleans count as 1 and 0.
+    #[inline]
+    pub fn number(&self, column: usize) -> Result<Option<f64>, String> {
+        let Some((cells, format)) = self.cells(column).zip(self.table.formats.get(column)) else {
+            return Ok(None);
+        };
+        let parsed = cells
+            .numbers
+            .get(self.index)
+            .map_or_else(|| format.parse(cells, self.index), |number| Ok(*number));
+        match parsed {
+            Ok(number) if number.is_finite() => Ok(Some(number)),
+            Ok(number) if number.is_nan() => Ok(None),
+            Ok(_) => Err(self.invalid(column, "is infinite; remove the row or write a finite number")),
+            Err(reason) => Err(self.invalid(column, reason)),
+        }
+    }
+
+    pub fn boolean(&self, column: usize) -> Result<Option<bool>, String> {
+        let parse =
+            |text| values::boolean(text).ok_or_else(|| self.invalid(column, "is neither true nor false"));
+        self.text(column).map(parse).transpose()
+    }
+
+    /// A date or time. Without a time zone it is UTC.
+    pub fn time(&self, column: usize) -> Result<Option<Timestamp>, String> {
+        self.text(column)
+            .map(|text| values::time(text).map_err(|reason| self.invalid(column, reason)))
+            .transpose()
+    }
+
+    /// The cell with its own type. CSV text is a number only in canonical form, so `007` stays text.
+    pub fn json(&self, column: usize) -> Value {
+        match self.cell(column) {
+            (Kind::Absent | Kind::Null, _) => Value::Null,
+            (Kind::Json, text) => serde_json::from_str(text).unwrap_or_default(),
+            (Kind::Text, text) => text.into(),
+            (Kind::Untyped, text) => {
+                let number = text.parse::<serde_json::Number>().ok();
+                number.filter(|number| number.to_string() == text).map_or_else(|| text.into(), Value::Number)
+            }
+        }
+    }
+
+    #[cold]
+    pub(crate) fn invalid(&self, column: usize, reason: &str) -> String {
+        let name = self.table.columns().get(column).map_or("", String::as_str);
+        let number = self.cells(column).and_then(|cells| cells.numbers.get(self.index));
+        let value = number.map_or_else(|| excerpt(self.raw(column)), f64::to_string);
+        format!("column '{name}': '{value}' {reason}")
+    }
+}
