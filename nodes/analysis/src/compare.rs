@@ -18,7 +18,7 @@ use super::tester::{Answer, Scaled, Tester};
 use super::{Method, Options};
 use crate::InputError;
 use crate::input::{Layout, Read};
-use crate::lift::{Variances, reconcile};
+use crate::lift::{PRECISE_BASELINE, Variances, reconcile};
 use crate::quantiles::{self, Cap};
 
 /// A guardrail's question: is the arm worse by less than the margin?
@@ -282,11 +282,21 @@ fn guard(
     };
     let (lower, upper) = scaled.ends();
     let up = !metric.lower_is_better;
+    // With rare events the lift's variance is far too small after a drop. Near the margin it is about that of the difference.
+    let effect = match effects {
+        (Ok(_), Ok(difference))
+            if difference.effect.standard_error() > PRECISE_BASELINE * difference.effect.baseline.abs() =>
+        {
+            let variance = difference.effect.variance / difference.effect.baseline.powi(2);
+            Effect { variance: variance.max(scaled.effect.variance), ..scaled.effect }
+        }
+        _ => scaled.effect,
+    };
     let p = match args.method {
-        Method::Fixed | Method::Bayes => non_inferior(&scaled.effect, margin, args.alpha, up).p_value(),
+        Method::Fixed | Method::Bayes => non_inferior(&effect, margin, args.alpha, up).p_value(),
         Method::Sequential => {
             let away = if up { margin } else { -margin };
-            let moved = Effect { estimate: scaled.effect.estimate + away, ..scaled.effect };
+            let moved = Effect { estimate: effect.estimate + away, ..effect };
             let side = if up { Side::Greater } else { Side::Less };
             confidence_sequence(&moved, tester.planned(), args.alpha, side).p_value()
         }

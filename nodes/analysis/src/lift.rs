@@ -11,7 +11,7 @@ use featureops_decision::analysis::frequentist::Test;
 use crate::tester::{Answer, Scaled};
 
 /// The relative standard error of the control mean up to which the delta method is accurate.
-const PRECISE_BASELINE: f64 = 0.15;
+pub(crate) const PRECISE_BASELINE: f64 = 0.15;
 
 /// The parts of a comparison's variance that Fieller's interval needs.
 #[derive(Debug, Clone, Copy)]

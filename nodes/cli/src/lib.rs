@@ -144,12 +144,12 @@ enum Command {
     /// Upgrades: releases of the members, and the cluster's feature level.
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Analyse an experiment's file or sums: effects, sample ratio, what to do and why. Asks no server.
+    /// Analyze an experiment from a data file or summary statistics. Needs no server.
     Analyze(Box<analyze::AnalyzeArgs>),
-    /// Design an experiment: size, power, duration. Asks no server.
+    /// Plan an experiment's sample size, power and duration. Needs no server.
     #[command(subcommand)]
     Design(design::DesignCommand),
-    /// Test whether units arrived in the planned shares. Asks no server.
+    /// Test for a sample ratio mismatch. Needs no server.
     Srm(srm::SrmArgs),
     /// Check the node and print the way out of what is wrong.
     Doctor,

@@ -209,8 +209,8 @@ fn what_is_wrong_with_a_file_is_said_by_name() {
         "more than 32 values",
         &[&["analyze", &file, "--arm", "user", "--control", "u1"], &paid[..]].concat(),
     );
-    desk.refuses("no proportion's value", &shop_with(&file, &["--metric", "x=spend:proportion"]));
-    desk.refuses("is no number", &shop_with(&file, &["--metric", "x=country:mean"]));
+    desk.refuses("not valid for a proportion", &shop_with(&file, &["--metric", "x=spend:proportion"]));
+    desk.refuses("is not a number", &shop_with(&file, &["--metric", "x=country:mean"]));
     desk.refuses("NAME=COLUMN:KIND", &shop_with(&file, &["--metric", "paid"]));
     desk.refuses("--metric", &shop_with(&file, &[]));
     desk.refuses("more than 200 values", &shop_with(&file, &[&paid[..], &["--segment", "user"]].concat()));
@@ -238,7 +238,7 @@ fn what_is_wrong_with_a_file_is_said_by_name() {
     desk.refuses("is empty", &shop_with(&nothing, &paid));
     let infinite = desk.file("infinite.csv", "arm,paid\na,1\nb,inf\n");
     desk.refuses(
-        "line 3, column 'paid': 'inf' is infinite",
+        "line 3: column 'paid': 'inf' is infinite",
         &shop_with(&infinite, &["--metric", "x=paid:mean"]),
     );
     let whole = shop();

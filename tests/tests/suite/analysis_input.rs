@@ -39,7 +39,7 @@ fn a_file_says_the_same_however_it_was_written() {
     }
     let comma = plain.replace(',', ";").replace('.', ",");
     let comma = desk.file("comma.csv", &comma);
-    desk.refuses("--decimal-comma", &shop_with(&comma, &METRICS));
+    assert_eq!(desk.json(&shop_with(&comma, &METRICS)), first);
     assert_eq!(desk.json(&shop_with(&comma, &[&METRICS[..], &["--decimal-comma"]].concat())), first);
     // Through a pipe.
     let mut child = Command::new(binary::featureops())
@@ -61,17 +61,18 @@ fn what_is_no_such_file_is_told_what_it_is() {
         std::fs::write(&path, content).unwrap();
         desk.refuses(word, &shop_with(path.to_str().unwrap(), &METRICS));
     };
-    refuses("gzip -dc", &[0x1f, 0x8b, 8, 0]);
-    refuses("zstd -dc", &[0x28, 0xb5, 0x2f, 0xfd, 0]);
-    refuses("iconv", b"\xff\xfea\0r\0m\0");
-    refuses("spreadsheet", b"PK\x03\x04");
-    refuses("--stats", b"{\"control\": 1}");
-    refuses("empty lines only", b"\n\r\n\n");
+    refuses("cut off", &[0x1f, 0x8b, 8, 0]);
+    refuses("cut off", &[0x28, 0xb5, 0x2f, 0xfd, 0]);
+    refuses("its columns are arm", b"\xff\xfea\0r\0m\0");
+    refuses("xlsx", b"PK\x03\x04");
+    desk.refuses("--stats", &shop_with(&desk.file("sums.json", "{\"control\": 1}"), &METRICS));
+    refuses("is empty", b"\n\r\n\n");
     refuses("a header and no rows", b"arm,paid,spend,views\n");
-    refuses("two columns 'paid'", b"arm,paid,paid,spend,views\na,1,1,1,1\n");
-    refuses("line 3 has 3 fields, its header 4", b"arm,paid,spend,views\na,1,1,1\nb,1,1\na,1,1,1\n");
-    refuses("'12 000' is no number", b"arm,paid,spend,views\na,1,12 000,1\nb,1,1,1\n");
-    let folder = desk.folder.path().to_str().unwrap();
+    refuses("two columns named 'paid'", b"arm,paid,paid,spend,views\na,1,1,1,1\n");
+    refuses("line 3: has 3 fields, the header 4", b"arm,paid,spend,views\na,1,1,1\nb,1,1\na,1,1,1\n");
+    refuses("'12 00' is not a number", b"arm,paid,spend,views\na,1,12 00,1\nb,1,1,1\n");
+    let empty = Desk::new();
+    let folder = empty.folder.path().to_str().unwrap();
     desk.refuses("is a folder", &shop_with(folder, &METRICS));
 }
 
@@ -128,7 +129,7 @@ fn tiny_samples_have_a_method_that_holds() {
     let metrics = ["--metric", "won=won:proportion", "--metric", "share=share:mean", "--method", "exact"];
     desk.refuses("--range share=0,100", &shop_with(&file, &metrics));
     desk.refuses(
-        "lies outside of its --range",
+        "is outside --range",
         &shop_with(&file, &[&metrics[..], &["--range", "share=0,50"]].concat()),
     );
     let report = desk.json(&shop_with(&file, &[&metrics[..], &["--range", "share=0,100"]].concat()));

@@ -40,10 +40,10 @@ fn a_lift_alone_decides_nothing_while_events_are_few() {
     let desk = Desk::new();
     let report = analyze(&desk, &arms(&[("a", 1_000, 8), ("b", 1_000, 2)]), &[]);
     let p = |scale: &str| report["metrics"][0][scale]["p_value"].as_f64().unwrap();
-    assert!(p("relative") < 0.001 && p("absolute") > 0.05, "{report}");
+    assert!(p("relative") == p("absolute") && p("absolute") > 0.05, "{report}");
     let (decision, said) = decided(&report, "b");
     assert_eq!(decision, "keep_running");
-    assert!(said.contains("the difference itself may be chance"), "{said}");
+    assert!(said.contains("no clear effect"), "{said}");
     // Multiplicity is judged by the same, weaker word.
     assert!(report["metrics"][0]["adjusted_p_value"].as_f64().unwrap() > 0.05, "{report}");
 }
@@ -55,12 +55,12 @@ fn of_several_winners_the_best_is_shipped() {
     let (best, said) = decided(&clear, "c");
     assert!(best == "ship" && said.contains("It beats b, too"), "{best}: {said}");
     let (beaten, said) = decided(&clear, "b");
-    assert!(beaten == "kill" && said.contains("c makes it better still"), "{beaten}: {said}");
+    assert!(beaten == "kill" && said.contains("c is significantly better"), "{beaten}: {said}");
     let open = analyze(&desk, &arms(&[("a", 2_000, 200), ("b", 2_000, 290), ("c", 2_000, 300)]), &[]);
     for (arm, other) in [("b", "c"), ("c", "b")] {
         let (decision, said) = decided(&open, arm);
         assert_eq!(decision, "ship");
-        assert!(said.contains(&format!("Whether it or {other} is better is open")), "{said}");
+        assert!(said.contains(&format!("does not differ significantly from {other}")), "{said}");
     }
 }
 

@@ -11,6 +11,7 @@
 )]
 
 mod analysis;
+mod analysis_edge_cases;
 mod analysis_input;
 mod analysis_verdicts;
 mod backup;

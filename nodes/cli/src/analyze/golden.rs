@@ -29,6 +29,8 @@ pub struct Comparison {
     pub theirs: Value,
     /// Within the file's tolerance.
     pub within: bool,
+    /// Why the result differs from the reference on purpose.
+    pub deviation: Option<&'static str>,
 }
 
 /// Largest golden file.
@@ -85,7 +87,14 @@ impl Comparer {
             }
             _ => ours == *theirs,
         };
-        self.all.push(Comparison { file: self.file, at, ours, theirs: theirs.clone(), within });
+        self.all.push(Comparison {
+            file: self.file,
+            at,
+            ours,
+            theirs: theirs.clone(),
+            within,
+            deviation: None,
+        });
     }
 }
 
@@ -116,12 +125,36 @@ fn analysis(data: &Value, to: &mut Comparer) -> Result<(), String> {
                         (Some(ours), _) => ours.clone(),
                         (None, _) => Value::Null,
                     };
+                    let before = to.all.len();
                     to.compare(format!("{id}.{scale}.{method}.{name}"), ours, theirs);
+                    if let Some(last) = to.all.get_mut(before..) {
+                        let reason = deviation(&answer, expected.get("absolute"), fields, method, name);
+                        last.iter_mut().filter(|each| !each.within).for_each(|each| each.deviation = reason);
+                    }
                 }
             }
         }
     }
     Ok(())
+}
+
+/// Recognizes the two kinds of misleading result in the reference.
+fn deviation(
+    answer: &Value,
+    absolute: Option<&Value>,
+    reference: &Value,
+    method: &str,
+    field: &str,
+) -> Option<&'static str> {
+    if reference.get("error").is_some_and(Value::is_string)
+        && answer.pointer("/relative/frequentist/error")? == "BASELINE_VARIATION_ZERO"
+    {
+        return Some("the reference reports no difference when the control mean is 0");
+    }
+    let excludes_zero =
+        |result: &Value| Some(result.pointer("/ci/0")?.as_f64()? * result.pointer("/ci/1")?.as_f64()? > 0.0);
+    (matches!(field, "ci" | "p_value") && excludes_zero(reference)? != excludes_zero(absolute?.get(method)?)?)
+        .then_some("the reference's lift interval contradicts its test of the difference")
 }
 
 fn srm(data: &Value, to: &mut Comparer) {

@@ -295,6 +295,7 @@ fn run_stats(output: Option<Output>, file: &Path) -> Result<(), Failure> {
 
 fn run_golden(output: Option<Output>, folder: &Path) -> Result<(), Failure> {
     let all = golden::run(folder).map_err(Failure::usage)?;
+    let (deviations, all): (Vec<_>, Vec<_>) = all.into_iter().partition(|each| each.deviation.is_some());
     let outside: Vec<_> = all.iter().filter(|comparison| !comparison.within).collect();
     let mut counts: Vec<(&str, usize, usize)> = Vec::new();
     for comparison in &all {
@@ -308,6 +309,7 @@ fn run_golden(output: Option<Output>, folder: &Path) -> Result<(), Failure> {
     }
     let value = json!({
         "files": counts.iter().map(|(file, within, total)| json!({ "file": file, "within": within, "compared": total })).collect::<Vec<_>>(),
+        "deviations": deviations.iter().map(|each| json!({ "at": each.at, "ours": each.ours, "theirs": each.theirs, "reason": each.deviation })).collect::<Vec<_>>(),
         "outside": outside.iter().map(|each| json!({ "file": each.file, "at": each.at, "ours": each.ours, "theirs": each.theirs })).collect::<Vec<_>>(),
     });
     print_value(output, &value, |page| {
@@ -322,6 +324,12 @@ fn run_golden(output: Option<Output>, folder: &Path) -> Result<(), Failure> {
             ]
         });
         page.table(&["FILE", "COMPARED", "WITHIN", ""], rows.collect(), "nothing");
+        if !deviations.is_empty() {
+            page.line(
+                Tone::Warn,
+                format!("{} more values differ on purpose; -o json gives the reasons", deviations.len()),
+            );
+        }
         for each in &outside {
             page.line(
                 Tone::Bad,

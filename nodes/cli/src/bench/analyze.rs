@@ -13,13 +13,13 @@ use crate::analyze::{Layout, Metric, MetricKind, Missing, read_file};
 use crate::failure::Failure;
 
 /// Rows of the file.
-const ROWS: u32 = 10_000_000;
+pub const ROWS: u32 = 10_000_000;
 /// Two numbers a unit.
 const METRICS_BYTES: f64 = 16.0;
 /// Times each is read.
 const ROUNDS: usize = 3;
 
-fn layout(unit: Option<&str>) -> Layout {
+pub fn layout(unit: Option<&str>) -> Layout {
     let metric = |name: &str, kind: MetricKind| Metric {
         name: name.to_owned(),
         column: name.to_owned(),

@@ -31,6 +31,7 @@ mod fold;
 mod lag;
 mod ledger;
 mod owners;
+mod parquet;
 mod peeking;
 mod reanalysis;
 mod replicated;
@@ -78,6 +79,8 @@ pub enum Measurement {
     Fleet,
     /// A file's analysis, ten million rows, and one from sums beside GrowthBook's; takes a minute and writes 200 MB.
     Analyze,
+    /// Ten million Parquet rows, compared with DuckDB; needs --python with the duckdb package. Not run by default.
+    Parquet,
     /// Error and power of every method of analysis under peeking: a table from simulated experiments.
     Peeking,
 }
@@ -187,6 +190,7 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
             Measurement::Replicated => replicated::measure(&plan).await?,
             Measurement::Owners => owners::measure(&plan).await?,
             Measurement::Fleet => ledger::measure_fleet().await?,
+            Measurement::Parquet => parquet::measure(&plan)?,
             Measurement::Analyze => {
                 let mut all = analyze::measure(&plan)?;
                 all.extend(reanalysis::measure(&plan)?);

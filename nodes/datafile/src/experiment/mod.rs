@@ -2,6 +2,8 @@
 
 mod count;
 mod tally;
+#[cfg(test)]
+mod tests;
 mod units;
 
 use std::path::Path;
@@ -20,7 +22,11 @@ use tally::Tally;
 /// # Errors
 /// Names the file, line and column that could not be read.
 pub fn read_file(path: &Path, layout: &Layout, options: &Options) -> Result<Read, InputError> {
-    read(path, layout, options).map_err(|message| InputError::new(format!("{}: {message}", shown(path))))
+    read(path, layout, options).map_err(|message| {
+        let is_json = path.extension().is_some_and(|extension| extension == "json");
+        let hint = if is_json { "; for summary statistics, use --stats FILE" } else { "" };
+        InputError::new(format!("{}: {message}{hint}", shown(path)))
+    })
 }
 
 fn read(path: &Path, layout: &Layout, options: &Options) -> Result<Read, String> {

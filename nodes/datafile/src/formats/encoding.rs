@@ -99,8 +99,7 @@ impl<'a> Decoded<'a> {
     fn append(&mut self, bytes: &mut Vec<u8>) -> io::Result<()> {
         if !self.source_ended {
             let count = (&mut self.source).take(CHUNK_BYTES).read_to_end(bytes);
-            let count =
-                count.map_err(|error| io::Error::other(format!("could not be read to its end: {error}")))?;
+            let count = count.map_err(|error| io::Error::other(super::unreadable(error)))?;
             self.source_ended = (count as u64) < CHUNK_BYTES;
         }
         Ok(())

@@ -25,6 +25,10 @@ fn message(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
+fn unreadable(error: io::Error) -> String {
+    format!("could not be read; is it damaged or cut off? ({error})")
+}
+
 pub fn read_path(path: &Path, sink: &mut Sink) -> Result<(), String> {
     let parts = if path.is_dir() { folder::parts(path)? } else { vec![path.to_owned()] };
     sink.progress =
@@ -71,7 +75,7 @@ impl<R: Read> Read for Hashed<'_, R> {
 
 fn magic(source: &mut dyn Read) -> Result<Vec<u8>, String> {
     let mut start = Vec::new();
-    source.take(4).read_to_end(&mut start).map_err(message)?;
+    source.take(4).read_to_end(&mut start).map_err(unreadable)?;
     Ok(start)
 }
 
