@@ -75,7 +75,7 @@ pub enum FlagCommand {
     Force(forced::ForceArgs),
     /// Serve a unit what everybody like it gets, again.
     Unforce(forced::UnforceArgs),
-    /// Take in a flagd document, whole or not at all.
+    /// Import flags from flagd, Kubernetes, LaunchDarkly, Unleash, GrowthBook or Flipt.
     Import(document::ImportArgs),
     /// Print the environment's flags as a flagd document.
     Export,

@@ -10,7 +10,7 @@ use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
 use super::failure::Failure;
-use featureops_datafile::reading::{open, text_within};
+use featureops_datafile::reading::{open, read_within};
 pub use featureops_text::format::*;
 use featureops_text::nearest::nearest;
 
@@ -108,8 +108,8 @@ pub fn yaml<M: Named>(message: &M) -> Result<String, Failure> {
     yaml_text(&dynamic(message)?)
 }
 
-/// Words that YAML 1.1, which most tools still read, takes for true and false: `on: ...` would be the key `true`.
-const YAML_1_1_WORDS: [&str; 8] = ["on", "off", "yes", "no", "y", "n", "true", "false"];
+/// Words that YAML 1.1, which most tools still read, does not take for text: `on: ...` would be the key `true`.
+const YAML_1_1_WORDS: [&str; 10] = ["on", "off", "yes", "no", "y", "n", "true", "false", "<<", "="];
 
 /// Any value as YAML, which YAML 1.1 and 1.2 read alike; ends with a line's end.
 ///
@@ -133,10 +133,18 @@ pub fn yaml_text(value: &impl serde::Serialize) -> Result<String, Failure> {
     Ok(text)
 }
 
+/// Whether some YAML reader takes this text for a boolean, a number (`1_000`, `12:30`) or a date.
+fn needs_quotes(text: &str) -> bool {
+    let numeric = text.trim_start_matches(['+', '-', '.']).starts_with(|c: char| c.is_ascii_digit())
+        && text.chars().all(|c| c.is_ascii_hexdigit() || "_.:+- xXoOtTZ".contains(c));
+    // The writer quotes text with ": " by itself.
+    numeric && !text.contains(": ") || YAML_1_1_WORDS.iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
 fn mark_words(value: &mut serde_yaml_ng::Value, mark: &str) {
     use serde_yaml_ng::Value as Yaml;
     match value {
-        Yaml::String(text) if YAML_1_1_WORDS.iter().any(|word| text.eq_ignore_ascii_case(word)) => {
+        Yaml::String(text) if needs_quotes(text) => {
             *text = format!("{mark}{text}{mark}");
         }
         Yaml::Sequence(items) => items.iter_mut().for_each(|item| mark_words(item, mark)),
@@ -155,7 +163,7 @@ fn mark_words(value: &mut serde_yaml_ng::Value, mark: &str) {
 }
 
 /// Largest definition file.
-const MAX_FILE_BYTES: u64 = 4 * 1024 * 1024;
+pub(crate) const MAX_FILE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Reads a message from a file of canonical JSON or YAML (by its ending; `-` is standard input, either).
 ///
@@ -171,7 +179,17 @@ pub fn read_message<M: Named>(path: &std::path::Path) -> Result<M, Failure> {
 /// # Errors
 /// Names the file.
 pub fn read_text(path: &std::path::Path) -> Result<String, Failure> {
-    let read = open(path).and_then(|source| text_within(source, MAX_FILE_BYTES, "; split it"));
+    read_text_within(path, MAX_FILE_BYTES)
+}
+
+/// Reads UTF-8, or the UTF-16 with a byte order mark that PowerShell's `>` writes.
+pub(crate) fn read_text_within(path: &std::path::Path, bytes_max: u64) -> Result<String, Failure> {
+    let read = open(path).and_then(|source| read_within(source, bytes_max, "; split it")).and_then(|bytes| {
+        match encoding_rs::UTF_8.decode(&bytes) {
+            (text, _, false) => Ok(text.into_owned()),
+            _ => Err("is not UTF-8; save it with that encoding".to_owned()),
+        }
+    });
     read.map_err(|message| Failure::usage(format!("{}: {message}", path.display())))
 }
 
@@ -180,13 +198,9 @@ pub fn parse_message<M: Named>(text: &str) -> Result<M, String> {
     message_of(parse_object(text)?)
 }
 
-/// Parses JSON or YAML. JSON is tried first: nearly all of it is YAML too, but its errors are clearer.
+/// Parses JSON or YAML. Nesting and aliases are bounded.
 pub fn parse_object(text: &str) -> Result<serde_json::Value, String> {
-    if text.trim_start().starts_with(['{', '[']) {
-        serde_json::from_str(text).map_err(|error| error.to_string())
-    } else {
-        serde_yaml_ng::from_str(text).map_err(|error| error.to_string())
-    }
+    featureops_flagfile::parse(text)
 }
 
 /// The message that canonical JSON holds.

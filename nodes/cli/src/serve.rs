@@ -116,7 +116,7 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
     }
     // Before the disk is touched: an early Ctrl-C must end a start that waits, too.
     let mut signals = Signals::install()?;
-    let telemetry = telemetry::install(&config).map_err(Failure::usage)?;
+    let telemetry = telemetry::install_from_environment(&mut config).map_err(Failure::usage)?;
     let wanted = config.limits.connections;
     if let Some(room) = room_for_connections().filter(|room| *room < wanted) {
         tracing::warn!(

@@ -13,7 +13,7 @@ use featureops_cluster::peer::is_loopback;
 use super::failure::Failure;
 use super::secrets::{Tls, Token};
 use featureops_datafile::reading::text_within;
-use featureops_server::config::{ENVIRONMENT_PREFIX, KEYS as NODE_KEYS, is_variable};
+use featureops_server::config::{ENVIRONMENT_PREFIX, KEYS as NODE_KEYS, is_service_link, is_variable};
 use featureops_text::nearest::suggestion;
 use featureops_text::span::parse_span;
 
@@ -214,7 +214,8 @@ fn check_principal(principal: &str) -> Result<(), Failure> {
 /// A variable with a slip in its name would leave the default in force: an agent would act as the local human.
 fn check_variables(names: impl Iterator<Item = String>) -> Result<(), Failure> {
     for name in names.filter(|name| name.starts_with(ENVIRONMENT_PREFIX)) {
-        if !VARIABLES.contains(&name.as_str()) && !is_variable(&name) {
+        let is_link = is_service_link(&name, &std::env::var(&name).unwrap_or_default());
+        if !VARIABLES.contains(&name.as_str()) && !is_variable(&name) && !is_link {
             let shown: String = name.chars().take(80).collect();
             return Err(Failure::usage(format!(
                 "environment variable '{shown}' is not known; {}",

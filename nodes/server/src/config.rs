@@ -242,7 +242,7 @@ pub const KEYS: &[Key] = keys! {
     "log_keep_entries", "log entries kept behind a snapshot, so that a node that lags a little needs none"
         => log_keep_entries = whole(10..=100_000_000);
     "drain_timeout_seconds", "how long a stopping node waits for requests in flight" => drain_timeout = seconds(0..=600);
-    "otlp_endpoint", "where traces and metrics go by OTLP over gRPC, as http://127.0.0.1:4317; empty: nowhere"
+    "otlp_endpoint", "where traces and metrics go by OTLP over gRPC, as http://127.0.0.1:4317; empty: OTEL_EXPORTER_OTLP_ENDPOINT"
         => otlp_endpoint = collector;
     "log_format", "text or json" => log_format = log_format;
     "log_filter", "which log lines are written, as info,featureops=debug,openraft=warn" => log_filter = any;
@@ -374,14 +374,8 @@ fn collector(text: &str) -> Result<Option<String>, String> {
     if text.is_empty() {
         return Ok(None);
     }
-    if text.starts_with("https://") {
-        return Err(format!(
-            "'{text}' asks for TLS, which this release does not speak to a collector; send to one on this machine, as \
-             http://127.0.0.1:4317, and let that one send on"
-        ));
-    }
-    if !text.starts_with("http://") {
-        return Err(format!("'{text}' does not begin with http://"));
+    if !text.starts_with("http://") && !text.starts_with("https://") {
+        return Err(format!("'{text}' does not begin with http:// or https://"));
     }
     Ok(Some(text.to_owned()))
 }
@@ -426,6 +420,7 @@ impl NodeConfig {
             }
             match KEYS.iter().find(|key| variable_of(key.name) == name) {
                 Some(key) => take(&mut config, key, "environment", &name, &value)?,
+                None if is_service_link(&name, &value) => {}
                 None => return Err(unknown("environment", &name, &rest.to_lowercase(), variable_of)),
             }
         }
@@ -501,6 +496,23 @@ pub fn variable_of(name: &str) -> String {
 #[must_use]
 pub fn is_variable(name: &str) -> bool {
     KEYS.iter().any(|key| variable_of(key.name) == name)
+}
+
+/// Whether Kubernetes sets this variable for a Service named `featureops` or `featureops-...`.
+/// A bare `..._PORT` counts only with a URL as its value, so `FEATUREOPS_PORT=8080` is still reported.
+#[must_use]
+pub fn is_service_link(name: &str, value: &str) -> bool {
+    match name.split('_').collect::<Vec<_>>().as_slice() {
+        [.., "SERVICE", "HOST" | "PORT"] => true,
+        [.., "PORT", port, "TCP" | "UDP" | "SCTP"]
+        | [.., "PORT", port, "TCP" | "UDP" | "SCTP", "PROTO" | "PORT" | "ADDR"]
+            if port.parse::<u16>().is_ok() =>
+        {
+            true
+        }
+        [.., "PORT"] if matches!(value.split_once("://"), Some(("tcp" | "udp" | "sctp", _))) => true,
+        _ => name.contains("_SERVICE_PORT_"),
+    }
 }
 
 fn take(
@@ -582,7 +594,7 @@ mod tests {
         };
         assert_eq!(load("http://127.0.0.1:4317"), Ok(Some("http://127.0.0.1:4317".to_owned())));
         assert_eq!(load(""), Ok(None));
-        assert!(load("https://collector:4317").unwrap_err().contains("TLS"));
+        assert!(load("https://collector:4317").is_ok());
         assert!(load("collector:4317").unwrap_err().contains("http://"));
     }
 }

@@ -15,7 +15,7 @@ use serde_json::Value as Json;
 use super::definition::easier;
 use crate::failure::Failure;
 use crate::render::{self, key_of};
-use crate::session::Session;
+use crate::session::{Session, progress};
 
 /// Hashes of who is on a segment's list, by the segment's name.
 type Units = BTreeMap<String, Vec<u64>>;
@@ -33,13 +33,16 @@ pub struct DefinitionsArgs {
     /// on a segment's list.
     #[arg(long, value_name = "FILE", requires = "definitions")]
     segments: Option<PathBuf>,
+    /// The environment, namespace, flag set or Kubernetes resource to take from --definitions.
+    #[arg(long, value_name = "NAME", requires = "definitions")]
+    select: Option<String>,
 }
 
 impl DefinitionsArgs {
     /// Those of the files, if any are named.
     pub fn read(&self, environment: &str) -> Result<Option<Definitions>, Failure> {
         let Some(path) = &self.definitions else { return Ok(None) };
-        let mut found = read(path, environment)?;
+        let mut found = read(path, environment, self.select.as_deref())?;
         if let Some(path) = &self.segments {
             let parsed = parse_segments(&render::read_text(path)?, environment);
             (found.segments, found.units) =
@@ -71,26 +74,29 @@ pub async fn fetch(session: &Session) -> Result<Definitions, Failure> {
 ///
 /// # Errors
 /// Names the file and the place in it.
-fn read(path: &Path, environment: &str) -> Result<Definitions, Failure> {
-    parse(&render::read_text(path)?, environment)
+fn read(path: &Path, environment: &str, select: Option<&str>) -> Result<Definitions, Failure> {
+    parse(&render::read_text(path)?, environment, select)
         .map_err(|message| Failure::usage(format!("{}: {message}", path.display())))
 }
 
-fn parse(text: &str, id: &str) -> Result<Definitions, String> {
-    let parsed = render::parse_object(text)?;
+fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, String> {
+    let file = featureops_flagfile::read(text, select)?;
     let environment = v1::Environment { name: format!("environments/{id}"), ..v1::Environment::default() };
-    let is_document = match parsed.get("flags") {
+    let is_document = match file.document.get("flags") {
         Some(Json::Object(_)) => true,
         Some(Json::Array(flags)) => flags.first().is_none_or(|flag| flag.get("key").is_some()),
         _ => false,
     };
     if is_document {
-        let text = if text.trim_start().starts_with('{') { text.to_owned() } else { parsed.to_string() };
+        for note in &file.skipped {
+            progress(&format!("warning: {}: {}", note.path, note.message));
+        }
+        let text = file.document.to_string();
         let read = flagd::import(&text, id, &environment).map_err(|error| error.to_string())?;
         let (environment, flags) = (read.environment, read.flags);
         return Ok(Definitions { environment, flags, ..Definitions::default() });
     }
-    let given = match parsed {
+    let given = match render::parse_object(text)? {
         Json::Array(flags) => flags,
         Json::Object(mut fields) => match fields.remove("flags") {
             Some(Json::Array(flags)) => flags,
@@ -219,12 +225,12 @@ mod tests {
         let flag = "name: a\ntype: VALUE_TYPE_BOOLEAN\nvariants: {'on': true}\ndefaultVariant: 'on'\n";
         let listed = format!("{{\"flags\": [{}]}}", serde_yaml_ng::from_str::<Json>(flag).unwrap());
         for text in [document, flag, listed.as_str()] {
-            let read = parse(text, "p").unwrap();
+            let read = parse(text, "p", None).unwrap();
             assert_eq!(read.flags[0].name, "environments/p/flags/a", "{text}");
             assert_eq!(read.snapshot(0).unwrap().flags("p").count(), 1);
         }
-        assert!(parse("7", "p").unwrap_err().contains("flagd document"));
-        assert!(parse("variants: {}", "p").unwrap_err().contains("flags[0].name"));
+        assert!(parse("7", "p", None).unwrap_err().contains("flagd document"));
+        assert!(parse("variants: {}", "p", None).unwrap_err().contains("flags[0].name"));
     }
 
     #[test]
@@ -232,7 +238,7 @@ mod tests {
         use featureops_evaluation::{Context, evaluate};
         let flag = "name: a\ntype: VALUE_TYPE_BOOLEAN\nvariants: {'on': true, 'off': false}\ndefaultVariant: 'off'\n\
                     rules: [{id: r, variant: 'on', conditions: [{operator: IN_SEGMENT, values: [beta]}]}]\n";
-        let mut read = parse(flag, "p").unwrap();
+        let mut read = parse(flag, "p", None).unwrap();
         let missing = read.snapshot(0).unwrap_err();
         assert!(
             missing.message.contains("flag a: rules[0].conditions: asks about segment beta"),

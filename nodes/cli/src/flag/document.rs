@@ -1,11 +1,14 @@
 //! `flag import|export`: sets of flags as a flagd document.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
+use featureops_flagfile::FlagFile;
 use featureops_proto::v1;
+use serde_json::Value as Json;
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::page::Tone;
 use crate::render::{self, key_of};
 use crate::session::{Session, WriteArgs, print, progress, verb};
@@ -14,18 +17,30 @@ use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
 
 /// An export is one message, and larger than most.
 const EXPORT_BYTES_MAX: usize = 256 << 20;
+/// A vendor's export is much larger than the flags in it.
+const VENDOR_BYTES_MAX: u64 = 32 << 20;
 /// Names on a line of the table; `-o json` has all.
 const NAMES_SHOWN: usize = 20;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The document is taken in whole or not at all. What flagd would load is kept: where it cannot compile, a
+    after_help = "Another vendor's export is converted first. A flag that cannot be converted is skipped and named.
+The document is taken in whole or not at all. What flagd would load is kept: where it cannot compile, a
 warning says so and the flag answers PARSE_ERROR. `flag set` on an imported flag ends that.
 A document has at most 4 MiB; a larger set is split by flags and imported part by part, without --prune."
 )]
 pub struct ImportArgs {
-    /// A flagd document as JSON or YAML; `-` reads standard input.
+    /// A flagd document, FeatureFlag manifests, or a LaunchDarkly, Unleash, GrowthBook or Flipt export; `-` reads standard input.
     file: PathBuf,
+    /// The environment, namespace, flag set or Kubernetes resource to take, if the file has several.
+    #[arg(long, value_name = "NAME")]
+    select: Option<String>,
+    /// Give flags without a safe variant the first of these that they have; `default` also means their default variant.
+    #[arg(long, value_name = "VARIANT,...", value_delimiter = ',')]
+    safe: Vec<String>,
+    /// Import nothing if any flag cannot be converted.
+    #[arg(long)]
+    strict: bool,
     /// Archive the environment's flags that the document does not hold, unless a trip or an experiment holds them.
     #[arg(long)]
     prune: bool,
@@ -33,16 +48,78 @@ pub struct ImportArgs {
     write: WriteArgs,
 }
 
-pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> {
-    let text = render::read_text(&args.file)
-        .map_err(|failure| failure.note("import a larger set part by part, without --prune"))?;
-    // JSON goes as it is, so that what is said of it (a key written twice) is said of the file.
-    let document = if text.trim_start().starts_with('{') {
-        text
-    } else {
-        let parsed = render::parse_object(&text);
-        parsed.map_err(|error| Failure::usage(format!("{}: {error}", args.file.display())))?.to_string()
+fn read(args: &ImportArgs) -> Result<FlagFile, Failure> {
+    let fault = |exit, message: &str| Failure::new(exit, format!("{}: {message}", args.file.display()));
+    let text = render::read_text_within(&args.file, VENDOR_BYTES_MAX)?;
+    let file = featureops_flagfile::read(&text, args.select.as_deref());
+    let bytes = match &file {
+        Ok(file) if file.vendor.is_some() => file.document.to_string().len(),
+        Err(_) if !text.trim().is_empty() => 0,
+        _ => text.len(),
     };
+    if bytes as u64 > render::MAX_FILE_BYTES {
+        let message = format!("is larger than {} bytes; split it", render::MAX_FILE_BYTES);
+        return Err(fault(Exit::Usage, &message).note("import a larger set part by part, without --prune"));
+    }
+    // Scripts see the same exit code for bad JSON whether it is rejected here or by the server.
+    let exit = if text.trim_start().starts_with('{') { Exit::Refused } else { Exit::Usage };
+    let file = file.map_err(|error| fault(exit, &error))?;
+    let Some(vendor) = file.vendor else { return Ok(file) };
+    let problem = if file.document.get("flags").and_then(Json::as_object).is_none_or(|flags| flags.is_empty())
+    {
+        "has no flag that can be converted"
+    } else if !file.skipped.is_empty() && (args.prune || args.strict) {
+        "cannot be converted in full, which --prune and --strict require"
+    } else {
+        return Ok(file);
+    };
+    let failure = fault(Exit::Refused, &format!("this {vendor} export {problem}; nothing was changed"));
+    Err(file
+        .skipped
+        .iter()
+        .fold(failure, |failure, note| failure.note(format!("{}: {}", note.path, note.message))))
+}
+
+/// Fills in safe variants, and returns the keys of the flags that have none. A live flag keeps its own, unless a flagd
+/// document names another.
+fn set_safe_variants(file: &mut FlagFile, live: &[v1::Flag], wanted: &[String]) -> Vec<String> {
+    let live: BTreeMap<_, _> =
+        live.iter().filter_map(|flag| Some((key_of(&flag.name), flag.safe_variant.clone()?))).collect();
+    let text = |flag: &Json, field: &str| flag.get(field).and_then(Json::as_str).map(str::to_owned);
+    let flags: Vec<(String, &mut Json)> = match file.document.get_mut("flags") {
+        Some(Json::Object(flags)) => flags.iter_mut().map(|(key, flag)| (key.clone(), flag)).collect(),
+        Some(Json::Array(flags)) => {
+            flags.iter_mut().filter_map(|flag| Some((text(flag, "key")?, flag))).collect()
+        }
+        _ => Vec::new(),
+    };
+    let mut without = Vec::new();
+    for (key, flag) in flags {
+        let own = text(flag, "safeVariant");
+        if own.is_some() && file.vendor.is_none() {
+            continue;
+        }
+        let named = wanted.iter().flat_map(|name| {
+            [Some(name.clone()), text(flag, "defaultVariant").filter(|_| name == "default")]
+        });
+        let exists =
+            |name: &String| flag.get("variants").is_some_and(|variants| variants.get(name).is_some());
+        let safe = [live.get(key.as_str()).cloned(), own].into_iter().chain(named).flatten().find(exists);
+        match (safe, flag.as_object_mut()) {
+            // The server keeps a live flag's safe variant by itself.
+            (Some(_), _) if wanted.is_empty() && file.vendor.is_none() => {}
+            (Some(safe), Some(fields)) => drop(fields.insert("safeVariant".to_owned(), safe.into())),
+            _ => without.push(key),
+        }
+    }
+    without
+}
+
+pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> {
+    let mut file = read(&args)?;
+    let live = super::fetch_all(session, false).await?.flags;
+    let cannot_trip = set_safe_variants(&mut file, &live, &args.safe);
+    let document = file.document.to_string();
     let id = args.write.request.id()?;
     let request = v1::ImportFlagsRequest {
         parent: session.parent(),
@@ -51,7 +128,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         request_id: id.clone(),
         validate_only: args.write.dry_run,
     };
-    let done = session
+    let mut done = session
         .client
         .write(&id, request, |channel, request| async move {
             EnvironmentServiceClient::new(channel)
@@ -60,7 +137,24 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
                 .await
         })
         .await?;
+    let skipped = file.skipped.len();
+    let notes = file.skipped.into_iter().chain(file.notes);
+    done.warnings.splice(..0, notes.map(|note| v1::ImportWarning { path: note.path, message: note.message }));
+    let hint = (!cannot_trip.is_empty()).then(|| {
+        let (count, names) = (cannot_trip.len(), shortened(&cannot_trip));
+        let flags = if count == 1 { "flag" } else { "flags" };
+        format!("{count} {flags} cannot trip without a safe variant ({names}); add --safe off,default")
+    });
+    if let Some(hint) = hint.as_ref().filter(|_| !matches!(session.settings.output, Output::Table)) {
+        progress(hint);
+    }
     session.show(&done, |page| {
+        if let Some(vendor) = file.vendor {
+            page.line(
+                if skipped == 0 { Tone::Plain } else { Tone::Warn },
+                format!("converted from {vendor}: {skipped} skipped"),
+            );
+        }
         let verb = verb(args.write.dry_run, "imported", "would import");
         let into = done.environment.as_ref().map_or_else(String::new, |e| key_of(&e.name).to_owned());
         let (changed, archived) = (done.changed_count, done.archived_count);
@@ -73,6 +167,9 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         page.facts([("changed", shortened(&done.changed)), ("archived", shortened(&done.archived))]);
         for warning in &done.warnings {
             page.line(Tone::Warn, format!("{}: {}", warning.path, warning.message));
+        }
+        if let Some(hint) = hint {
+            page.line(Tone::Warn, hint);
         }
     })
 }

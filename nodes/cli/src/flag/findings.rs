@@ -98,6 +98,9 @@ impl Look<'_> {
 
     /// What an import warned of: it compiles, and what cannot work answers with an error.
     fn compiled(&mut self, environment: &v1::Environment) {
+        for (path, message) in featureops_evaluation::flagd::bucketing_warnings(self.flag, environment) {
+            self.found("never-buckets", path, message);
+        }
         for (path, message) in featureops_evaluation::warnings(self.flag, environment) {
             // What this page finds by itself it says in its own words: that the rule is no JSON, and which result is no variant.
             let value = message.split("': ").next().unwrap_or_default();

@@ -18,6 +18,7 @@ use crate::session::Session;
   rule-never-matches    an earlier rule always wins, conditions contradict each other, or nobody is in the segment asked about
   allocation-never-reached  a rule or targeting decides for everybody before the running experiment
   weight                entries of a split or fractional that nobody is served by
+  never-buckets         a fractional whose key is not text, or is the same for all users
   variant-never-served  no rule, split, arm, default or safe variant serves it
   variants-unused       a static flag with two or more variants that nobody is served
   no-default, no-safe   the code default is used; the flag can neither trip nor hold an experiment

@@ -122,7 +122,9 @@ fn check_served(flag: &v1::Flag, environment: &v1::Environment, warnings: &mut W
     if let Err(error) = compile::check(flag, environment) {
         return Err(CompileError { path: format!("flags.{key}.{}", error.path), ..error });
     }
-    for (path, message) in compile::warnings(flag, environment) {
+    for (path, message) in
+        compile::warnings(flag, environment).into_iter().chain(super::bucketing_warnings(flag, environment))
+    {
         warnings.add(format_args!("flags.{key}.{path}"), message);
     }
     Ok(())
@@ -163,6 +165,12 @@ fn by_key(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<BTree
                         "a flag in a list is an object with its key, a string",
                     );
                 };
+                let set = |flag: &Json| flag.pointer("/metadata/flagSetId").cloned();
+                if flags.get(&key).is_some_and(|earlier| set(earlier) != set(&given)) {
+                    let fix = "is in two flag sets, and an environment holds one flag per key; import each set into \
+                               its own environment with `flag import --select SET --environment SET`";
+                    return refused(own.key("key"), key, fix);
+                }
                 if flags.insert(key, given).is_some() {
                     warnings
                         .add(own.key("key"), "an earlier flag of the list has this key; the last one counts");
@@ -200,6 +208,7 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
     let Json::Object(fields) = given else { return refused(path, kind_of(&given), "a flag is an object") };
     let mut flag = v1::Flag { name, imported: true, ..v1::Flag::default() };
     let (mut state, mut default) = (None, Json::Null);
+    let text = |given: &Json| given.as_str().map(str::to_owned);
     for (part, given) in fields {
         let own = path.key(&part);
         match part.as_str() {
@@ -208,6 +217,12 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
             "defaultVariant" => default = given,
             "targeting" => flag.targeting = targeting(given, own, warnings)?,
             "metadata" => flag.metadata = metadata(given, own, warnings)?,
+            "description" | "safeVariant" | "tags" if given.is_null() => {}
+            "description" if given.is_string() => flag.description = text(&given).unwrap_or_default(),
+            "safeVariant" if given.is_string() => flag.safe_variant = text(&given),
+            "tags" if given.as_array().is_some_and(|tags| tags.iter().all(Json::is_string)) => {
+                flag.tags = given.as_array().into_iter().flatten().filter_map(text).collect();
+            }
             _ => warnings.add(own, "no part of a flag; it was left out"),
         }
     }

@@ -14,6 +14,7 @@
 //! [`prerequisites`] say how.
 
 mod again;
+mod bucketing;
 mod decides;
 mod document;
 mod export;
@@ -21,14 +22,17 @@ mod import;
 mod left_out;
 mod prerequisites;
 mod rules;
+mod scope;
 mod segments;
 mod value;
 
 pub use again::{Again, again};
+pub use bucketing::bucketing_warnings;
 pub use decides::always_decides;
 pub use export::{Others, SyncForm, export, export_for_sync, export_with_segments};
 pub use import::{Imported, bounded, import};
 pub use left_out::{LeftOut, What, left_out, left_out_of};
+pub use scope::{confine, flag_set};
 pub use segments::asked;
 
 /// Why a document was refused: the path in it, what stands there, the way out.

@@ -17,6 +17,7 @@ pub mod cors;
 pub mod evaluation_v1;
 pub mod evaluation_v2;
 pub mod events;
+pub(crate) mod in_process;
 pub use featureops_text::json;
 pub mod ofrep;
 pub mod outcome;
@@ -30,7 +31,7 @@ use std::collections::BTreeMap;
 
 use axum::http::{Extensions, HeaderMap};
 use featureops_evaluation::{CompiledFlag, Context, Evaluation, RECEIPT_ATTRIBUTE, evaluate_flag};
-use featureops_proto::v1::Reason;
+use featureops_proto::v1::{EvaluationError, Reason};
 use prost_types::{Struct, Value};
 use tonic::Status;
 
@@ -41,6 +42,7 @@ use crate::fronts::selector::{Called, Scope, Selection, Selector, Views};
 use crate::fronts::settings::Settings;
 use crate::fronts::sync::Documents;
 use crate::host::Host;
+use crate::observe::spans::EvaluationSpan;
 use crate::publish::publisher::Published;
 use crate::publish::view::View;
 use crate::transport::slice::Walk;
@@ -105,10 +107,12 @@ pub fn resolve<T>(
     attributes: &Struct,
     read: impl FnOnce(&Value) -> Option<T>,
 ) -> Result<Resolved<T>, Failure> {
+    let span = EvaluationSpan::start(key);
     let published = host.publisher.load();
     let selection = scope.select(&published);
     let Some(flag) = selection.find(key) else {
         host.observation.evaluated(Reason::Error);
+        span.fail(EvaluationError::FlagNotFound);
         return Err(Failure::NotFound);
     };
     let view = View::new(host, &published, flag.environment());
@@ -119,6 +123,7 @@ pub fn resolve<T>(
             Some(value) => (Some((value, variant.to_owned())), false),
             None => {
                 host.observation.evaluated(Reason::Error);
+                span.fail(EvaluationError::TypeMismatch);
                 return Err(Failure::TypeMismatch);
             }
         },
@@ -126,11 +131,13 @@ pub fn resolve<T>(
         Outcome::Disabled => (None, true),
         Outcome::Failed(failure) => {
             host.observation.evaluated(Reason::Error);
+            span.record(&evaluation);
             return Err(failure);
         }
     };
     host.observation.evaluated(evaluation.reason);
     view.expose(&context, &evaluation);
+    span.record(&evaluation);
     Ok(Resolved {
         served,
         reason: outcome::reason(evaluation.reason),
@@ -168,6 +175,7 @@ pub async fn resolve_all<T>(
     (attributes, extensions): (&Struct, &Extensions),
     take: impl Fn(&CompiledFlag, &Evaluation<'_>, Option<Struct>) -> Option<T>,
 ) -> Result<BTreeMap<String, T>, Status> {
+    let _span = tracing::debug_span!("evaluate_all", feature_flag.provider.name = "featureops");
     let view = View::new(host, published, "");
     // A receipt is verified once: its keys are the cluster's.
     let context = view.context(attributes);

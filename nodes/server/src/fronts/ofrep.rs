@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   POST /ofrep/v1/evaluate/flags/{key}[/]    one answer, or its error with the status of the outcome table
-//!   POST /ofrep/v1/evaluate/flags[/]          all, by key; ETag over the very bytes, 304 for who has them
+//!   POST /ofrep/v1/evaluate/flags[/]          all, by key; ETag over the answers, 304 for who has them
 //!   GET  /ofrep/v1/events[?selector=..]       server-sent events: see `sse`
 //! ```
 //!
@@ -20,13 +20,13 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use featureops_evaluation::{CompiledFlag, Evaluation};
+use featureops_evaluation::{CompiledFlag, Evaluation, RECEIPT_ATTRIBUTE};
 use percent_encoding::percent_decode_str;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 use serde::Serialize;
 use tokio_stream::StreamExt as _;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use crate::fronts::json::{Json, Object, object};
 use crate::fronts::outcome::{self, Failure, Outcome, selector_fault};
@@ -121,12 +121,13 @@ async fn one(State(host): State<Arc<Host>>, Path(key): Path<String>, request: Re
     }
     match resolve(&host, &asked.scope, &key, &asked.attributes, present) {
         Ok(resolved) => {
+            let metadata = scalars(resolved.metadata);
             let success = Success {
                 key: &key,
                 reason: resolved.reason,
                 variant: resolved.served.as_ref().map(|(_, variant)| variant.as_str()),
                 value: resolved.served.as_ref().map(|(value, _)| Json(value)),
-                metadata: Object(resolved.metadata.as_ref()),
+                metadata: Object(metadata.as_ref()),
             };
             json(StatusCode::OK, &success)
         }
@@ -142,7 +143,7 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
     };
     let published = Guard::into_inner(host.publisher.load());
     let selection = asked.scope.select(&published);
-    let written = |flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata: Option<Struct>| {
+    let written = |flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata: Option<&Struct>| {
         let served = match Outcome::of(evaluation) {
             Outcome::Served(_, value) if !is_present(value) => Err(Failure::General),
             Outcome::Served(variant, value) => Ok(Some((variant, value))),
@@ -155,7 +156,7 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
                 reason: outcome::reason(evaluation.reason),
                 variant: served.map(|(variant, _)| variant),
                 value: served.map(|(_, value)| Json(value)),
-                metadata: Object(metadata.as_ref()),
+                metadata: Object(metadata),
             }),
             Err(failure) => {
                 let (_, code, error_details) = failure.ofrep(flag.key());
@@ -165,8 +166,24 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
         }
         .ok()
     };
+    let tagged = |flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata: Option<Struct>| {
+        let mut metadata = scalars(metadata);
+        let answer = written(flag, evaluation, metadata.as_ref())?;
+        let receipt = metadata.as_mut().and_then(|metadata| metadata.fields.get_mut(RECEIPT_ATTRIBUTE));
+        let hash = match receipt.zip(evaluation.assignment) {
+            // A receipt changes with time, but an older one is as good while user, generation and signing key stay.
+            Some((receipt, arm)) => {
+                let user = asked.attributes.fields.get("targetingKey").map(Json);
+                let key = published.receipt_keys.first().map(|key| key.id());
+                *receipt = serde_json::to_string(&(user, arm.experiment, arm.generation, key)).ok()?.into();
+                xxh3_128(written(flag, evaluation, metadata.as_ref())?.get().as_bytes())
+            }
+            None => xxh3_128(answer.get().as_bytes()),
+        };
+        Some((answer, hash))
+    };
     let attributes = (&asked.attributes, &parts.extensions);
-    let flags = match resolve_all(&host, &published, &selection, attributes, written).await {
+    let flags = match resolve_all(&host, &published, &selection, attributes, tagged).await {
         Ok(flags) => flags,
         Err(full) => {
             let details = full.message().to_owned();
@@ -174,9 +191,9 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
             return Refusal { status, code: Some("GENERAL"), details }.response(None);
         }
     };
-    let metadata = selection.metadata(&asked.scope);
-    let bulk = Bulk {
-        flags: flags.into_values().collect(),
+    let metadata = scalars(selection.metadata(&asked.scope));
+    let mut bulk = Bulk {
+        flags: Vec::new(),
         metadata: serde_json::to_value(Object(metadata.as_ref())).unwrap_or_default(),
         event_streams: [EventStream {
             r#type: "sse",
@@ -184,12 +201,18 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
             inactivity_delay_sec: INACTIVITY_DELAY_S,
         }],
     };
-    let bytes = serde_json::to_vec(&bulk).unwrap_or_default();
-    let tag = format!("\"{:032x}\"", xxh3_128(&bytes));
+    let mut digest = Xxh3::new();
+    digest.update(&serde_json::to_vec(&bulk).unwrap_or_default());
+    for (answer, hash) in flags.into_values() {
+        digest.update(&hash.to_le_bytes());
+        bulk.flags.push(answer);
+    }
+    let tag = format!("\"{:032x}\"", digest.digest128());
     let fresh = || Version::of(&published, &asked.scope).satisfies(&query(&parts));
     let mut response = if has(&parts.headers, &tag) && fresh() {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
+        let bytes = serde_json::to_vec(&bulk).unwrap_or_default();
         (StatusCode::OK, [(header::CONTENT_TYPE, "application/json")], bytes).into_response()
     };
     // Hexadecimal digits and quotes.
@@ -197,6 +220,15 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
         response.headers_mut().insert(header::ETAG, tag);
     }
     response
+}
+
+/// OFREP's schema allows only booleans, strings and numbers in metadata.
+fn scalars(metadata: Option<Struct>) -> Option<Struct> {
+    let mut metadata = metadata?;
+    metadata.fields.retain(|_, value| {
+        matches!(value.kind, Some(Kind::BoolValue(_) | Kind::StringValue(_) | Kind::NumberValue(_)))
+    });
+    Some(metadata)
 }
 
 /// Null is no value that a client could take.

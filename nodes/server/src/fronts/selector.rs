@@ -286,6 +286,10 @@ impl Selection<'_> {
         scope.selector().describe(&mut fields);
         if let [environment] = self.environments.as_ref()
             && let Some(shared) = self.published.registry.environment(environment)
+            && self
+                .flag_set_id
+                .zip(flag_set_id(shared.metadata.as_ref()))
+                .is_none_or(|(wanted, set)| wanted == set)
         {
             let own = shared.metadata.iter().flat_map(|metadata| &metadata.fields);
             let own = own.filter(|(_, value)| !matches!(value.kind, None | Some(Kind::NullValue(_))));

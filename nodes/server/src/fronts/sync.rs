@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status};
 
 use crate::fronts::changes::{Follower, between};
 use crate::fronts::events::{expired, expiry};
+use crate::fronts::in_process;
 use crate::fronts::outcome::bad_selector;
 use crate::fronts::selector::Scope;
 use crate::host::Host;
@@ -48,6 +49,7 @@ pub struct Sync(pub Arc<Host>);
 pub struct Documents {
     /// A lock each, so that a hundred streams wait for one export and make none themselves.
     made: parking_lot::Mutex<BTreeMap<Scope, Arc<Mutex<Option<Made>>>>>,
+    pub(super) clients: in_process::Clients,
 }
 
 struct Made {
@@ -193,6 +195,7 @@ async fn run(
     sender: Sender<Result<SyncFlagsResponse, Status>>,
 ) {
     let deadline = host.fronts.settings.stream_deadline.map(|deadline| Instant::now() + deadline);
+    let mut stream = in_process::Stream::open(&host, follower.scope().clone());
     let mut sent: Option<Arc<str>> = None;
     loop {
         // A place first: who reads slowly gets the newest document, not every one.
@@ -206,6 +209,7 @@ async fn run(
                         sync_context: sync_context.clone(),
                     }));
                     sent = Some(document);
+                    stream.warn();
                 }
             }
             Err(status) => return place.send(Err(status)),

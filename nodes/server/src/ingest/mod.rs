@@ -1,5 +1,6 @@
 //! Validates exposures, outcomes and alarms before they enter the log.
 
+pub mod alerts;
 pub mod covariates;
 pub mod dimensions;
 pub mod exposures;

@@ -8,7 +8,7 @@ use axum::extract::rejection::BytesRejection;
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
 use featureops_proto::v1::RaiseAlarmRequest;
-use featureops_proto::{Collection, Name};
+use featureops_proto::{Collection, ErrorCode, Name};
 use serde::{Deserialize, Serialize};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -17,7 +17,9 @@ use tonic_types::StatusExt as _;
 use crate::access::caller;
 use crate::access::grant::{check, granted};
 use crate::host::Host;
+use crate::ingest::alerts::{self, NOTIFICATION_BYTES_MAX};
 use crate::limits::ALARM_BYTES_MAX;
+use crate::refusal;
 use crate::services::administration::raise_alarm;
 use crate::services::sent::Sent;
 use crate::transport::reply::{SEND_JSON, is_json, json, refused};
@@ -71,38 +73,96 @@ pub async fn alarm(
     }
     let body = match body {
         Ok(body) => body,
-        Err(rejection) if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-            let message = format!("body: has more than {ALARM_BYTES_MAX} bytes");
-            return refused(StatusCode::PAYLOAD_TOO_LARGE, "TOO_LARGE".to_owned(), message);
-        }
+        Err(rejection) if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE => return too_large(),
         Err(rejection) => {
             let message = format!("body: {}", rejection.body_text());
             return refused(rejection.status(), "INVALID_ARGUMENT".to_owned(), message);
         }
     };
-    let request = match read(&body) {
-        Ok(request) => request,
-        Err(message) => return refused(StatusCode::BAD_REQUEST, "INVALID_ARGUMENT".to_owned(), message),
-    };
     headers.entry(caller::HEADER).or_insert(HeaderValue::from_static(caller::WEBHOOK));
-    if let Some(grant) = granted(&extensions) {
-        let flag = Name::parse(&request.name, Collection::Flags);
-        let checked = flag.map_or(Ok(()), |flag| check(Some(grant), flag.environment, flag.id));
-        if let Err(status) = checked {
-            return plain(&status);
+    let sender = Sender { host: &host, extensions, headers };
+    let invalid = |message| refused(StatusCode::BAD_REQUEST, "INVALID_ARGUMENT".to_owned(), message);
+    if alerts::is_notification(&body) {
+        return match alerts::read(&body) {
+            Ok((alarms, ignored)) => sender.raise_all(alarms, ignored).await,
+            Err(message) => invalid(message),
+        };
+    }
+    if body.len() > ALARM_BYTES_MAX {
+        return too_large();
+    }
+    match read(&body) {
+        Ok(request) => sender
+            .raise(request)
+            .await
+            .map_or_else(|status| plain(&status), |raised| json(StatusCode::OK, &raised)),
+        Err(message) => invalid(message),
+    }
+}
+
+fn too_large() -> Response {
+    let message = format!(
+        "body: has more than {ALARM_BYTES_MAX} bytes, or {NOTIFICATION_BYTES_MAX} for a list of alerts"
+    );
+    refused(StatusCode::PAYLOAD_TOO_LARGE, "TOO_LARGE".to_owned(), message)
+}
+
+/// The monitor that sent a request.
+struct Sender<'a> {
+    host: &'a Host,
+    extensions: Extensions,
+    headers: HeaderMap,
+}
+
+impl Sender<'_> {
+    async fn raise(&self, request: RaiseAlarmRequest) -> Result<Raised, Status> {
+        if let Ok(flag) = Name::parse(&request.name, Collection::Flags) {
+            check(granted(&self.extensions), flag.environment, flag.id)?;
         }
+        let from = Sent::of(MetadataMap::from_headers(self.headers.clone()), &self.extensions, &request);
+        let raised = raise_alarm(self.host, &from, request).await?;
+        Ok(Raised { decision: raised.decision, tripped: raised.tripped })
     }
-    let from = Sent::of(MetadataMap::from_headers(headers), &extensions, &request);
-    match raise_alarm(&host, &from, request).await {
-        Ok(raised) => json(StatusCode::OK, &Raised { decision: raised.decision, tripped: raised.tripped }),
-        Err(status) => plain(&status),
+
+    /// Tries every alarm. The answer is an error if none could be raised, or if a retry may help.
+    async fn raise_all(&self, alarms: Vec<RaiseAlarmRequest>, ignored: usize) -> Response {
+        let (mut results, mut failures) = (Vec::new(), Vec::new());
+        for alarm in alarms {
+            let name = alarm.name.clone();
+            let raised = match Name::parse(&name, Collection::Flags) {
+                Ok(_) => self.raise(alarm).await,
+                Err(_) => Err(refusal::invalid("labels", &name, "need a valid 'environment' and 'flag'")),
+            };
+            results.push(match raised {
+Ok(raised) => serde_json::json!({"name": name, "tripped": raised.tripped, "decision": raised.decision}),
+Err(status) if code(&status) == ErrorCode::Tripped.as_str() => serde_json::json!({"name": name, "tripped": true}),
+Err(status) => {
+tracing::warn!(flag = refusal::clip(&name), error = status.message(), "an alert did not trip its flag");
+failures.push(http_status(status.code()));
+serde_json::json!({"name": name, "tripped": false, "code": code(&status), "message": status.message()})
+}
+});
+        }
+        // Alertmanager retries only on 5xx.
+        let retry = failures
+            .iter()
+            .any(|status| status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS);
+        let status = match failures.first() {
+            _ if retry => StatusCode::SERVICE_UNAVAILABLE,
+            Some(first) if failures.len() == results.len() => *first,
+            _ => StatusCode::OK,
+        };
+        json(status, &serde_json::json!({"flags": results, "ignored": ignored}))
     }
+}
+
+fn code(status: &Status) -> String {
+    status.get_details_error_info().map_or_else(String::new, |info| info.reason)
 }
 
 /// A refusal for whoever does not speak gRPC.
 pub fn plain(status: &Status) -> Response {
-    let code = status.get_details_error_info().map_or_else(String::new, |info| info.reason);
-    refused(http_status(status.code()), code, status.message().to_owned())
+    refused(http_status(status.code()), code(status), status.message().to_owned())
 }
 
 fn http_status(code: Code) -> StatusCode {

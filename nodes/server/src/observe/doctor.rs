@@ -17,6 +17,7 @@ use featureops_proto::v1::{NodeHealth, node_health::Check};
 use featureops_proto::{ErrorCode, timestamp_if_set};
 use featureops_state::{LEAST_HISTORY, LedgerUsage, MAX_HISTORY, MAX_HISTORY_BYTES};
 
+use crate::fronts::in_process;
 use crate::host::Host;
 use crate::replication::peer_key;
 use crate::replication::unit_key::Standing;
@@ -88,6 +89,12 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     findings.extend(around::findings(host, &health, log_time_ms, members));
     findings.extend(host.tls.as_ref().map(|tls| certificates::of_listeners(tls, host.clock.unix_ms())));
     findings.extend(peer_findings(host, &health));
+    // Not a failure: such clients may report their own exposures.
+    if let Some(flag) = in_process::synced_experiments(host).first() {
+        let detail =
+            format!("warning: a client syncs {flag}, which has an experiment; {}", in_process::WARNING);
+        findings.push(Finding::new("in-process clients", false, None, detail, ""));
+    }
     if erasures.count > 0 {
         findings.push(erasure_finding(&erasures, &health));
     }

@@ -1,11 +1,15 @@
 //! `/metrics`: what the node counts, in Prometheus text.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{Decision, decision};
 use featureops_state::State;
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::registry::Registry;
 
 use crate::host::Host;
 use crate::observe::doctor;
@@ -16,66 +20,46 @@ const DECISIONS_COUNTED_MAX: usize = 10_000;
 /// The node in Prometheus text. Labels come from fixed lists only.
 #[must_use]
 pub fn exposition(host: &Host) -> String {
-    let mut text = Exposition::default();
+    let mut metrics = Metrics::new();
     let (observation, health) = (&host.observation, host.replica.health());
     let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    text.labelled(
-        "evaluations_total",
-        "counter",
-        "evaluations by reason",
-        "reason",
-        observation.evaluations(),
-    );
-    text.labelled("facts_total", "counter", "events by verdict", "verdict", observation.facts());
-    text.labelled("proposals_total", "counter", "commands by outcome", "outcome", observation.proposals());
+    metrics.counters("evaluations", "evaluations by reason", "reason", observation.evaluations());
+    metrics.counters("facts", "events by verdict", "verdict", observation.facts());
+    metrics.counters("proposals", "commands by outcome", "outcome", observation.proposals());
     let implied = &observation.exposures_implied;
-    text.value("exposures_implied_total", "counter", "exposures implied by evaluations", read(implied));
+    metrics.counter("exposures_implied", "exposures implied by evaluations", read(implied));
     let lost = &observation.exposures_lost;
-    text.value("exposures_lost_total", "counter", "implied exposures that were lost", read(lost));
+    metrics.counter("exposures_lost", "implied exposures that were lost", read(lost));
     let unusable = &observation.covariates_unusable;
     let what = "values of covariates that are no numbers that can be kept";
-    text.value("covariates_unusable_total", "counter", what, read(unusable));
-    text.value(
-        "exposures_waiting",
-        "gauge",
-        "implied exposures waiting for the log",
-        host.exposures.waiting(),
-    );
-    text.value("request_bytes_in_flight", "gauge", "bytes that requests in flight hold", host.budget.held());
-    text.value("connections", "gauge", "connections served now", read(&observation.connections));
+    metrics.counter("covariates_unusable", what, read(unusable));
+    metrics.gauge("exposures_waiting", "implied exposures waiting for the log", host.exposures.waiting());
+    metrics.gauge("request_bytes_in_flight", "bytes that requests in flight hold", host.budget.held());
+    metrics.gauge("connections", "connections served now", read(&observation.connections));
     let turned_away = read(&observation.turned_away);
-    text.value("turned_away_total", "counter", "requests that no token let in, or too many", turned_away);
-    text.value("connections_total", "counter", "connections taken", read(&observation.connections_taken));
-    text.value("applied_position", "gauge", "position of the last applied entry", health.applied);
-    text.value("log_last_index", "gauge", "index of the last log entry", health.last_log.unwrap_or_default());
-    text.value("raft_term", "gauge", "term of the log", health.term);
-    text.value("raft_leads", "gauge", "1 while this node leads", u8::from(health.leads));
-    text.value("fold_halted", "gauge", "1 when the fold stopped", u8::from(health.halted.is_some()));
+    metrics.counter("turned_away", "requests that no token let in, or too many", turned_away);
+    metrics.counter("connections", "connections taken", read(&observation.connections_taken));
+    metrics.gauge("applied_position", "position of the last applied entry", health.applied);
+    metrics.gauge("log_last_index", "index of the last log entry", health.last_log.unwrap_or_default());
+    metrics.gauge("raft_term", "term of the log", health.term);
+    metrics.gauge("raft_leads", "1 while this node leads", u8::from(health.leads));
+    metrics.gauge("fold_halted", "1 when the fold stopped", u8::from(health.halted.is_some()));
     let log_time_ms = host.replica.read(State::log_time_ms);
     let lag_ms = host.clock.unix_ms().saturating_sub(log_time_ms).max(0);
-    text.value("log_time_lag_milliseconds", "gauge", "age of log time by this node's clock", lag_ms);
+    metrics.duration("log_time_lag", "age of log time by this node's clock", lag_ms);
     let publisher = &host.publisher;
-    text.value(
-        "published_position",
-        "gauge",
-        "position evaluations rest on",
-        publisher.load().snapshot.position(),
-    );
-    text.value(
-        "publish_lag_milliseconds",
-        "gauge",
-        "from applied to published, last time",
-        publisher.lag_ms(),
-    );
-    text.value("publications_total", "counter", "snapshots published", publisher.publications());
+    metrics.gauge("published_position", "position evaluations rest on", publisher.load().snapshot.position());
+    metrics.duration("publish_lag", "from applied to published, last time", publisher.lag_ms());
+    metrics.counter("publications", "snapshots published", publisher.publications());
     let running = publisher.load().registry.running();
-    text.value("experiments_running", "gauge", "running experiments", running);
-    text.value("owners_running", "gauge", "owners that run on this node", host.owners.running());
-    let mut decisions = BTreeMap::new();
+    metrics.gauge("experiments_running", "running experiments", running);
+    metrics.gauge("owners_running", "owners that run on this node", host.owners.running());
+    let decisions = Family::<[(&str, &str); 2], Gauge>::default();
     let mut longest_ms = 0;
     let mut count = |decision: &Decision| {
-        let key = (decision.action().as_str_name(), decision.status().as_str_name());
-        *decisions.entry(key).or_insert(0u64) += 1;
+        let labels =
+            [("action", decision.action().as_str_name()), ("status", decision.status().as_str_name())];
+        decisions.get_or_create(&labels).inc();
         if decision.action() == decision::Action::Reallocate
             && decision.status() == decision::Status::Applied
             && let (Some(time), Some(inputs)) = (&decision.time, &decision.inputs)
@@ -84,75 +68,56 @@ pub fn exposition(host: &Host) -> String {
         }
     };
     host.replica.read(|state| state.newest_decisions(DECISIONS_COUNTED_MAX).for_each(&mut count));
-    let decisions = decisions.iter().map(|((action, status), count)| (*action, *status, *count));
-    let labels = ("action", "status");
-    text.labelled_twice("decisions", "gauge", "kept decisions by action and status", labels, decisions);
-    text.value(
-        "reallocation_lag_milliseconds",
-        "gauge",
-        "log time from inputs to reallocation, longest kept",
-        longest_ms,
-    );
+    metrics.0.register("decisions", "kept decisions by action and status", decisions);
+    metrics.duration("reallocation_lag", "log time from inputs to reallocation, longest kept", longest_ms);
     if host.observe_process {
-        text.value("process_resident_bytes", "gauge", "memory the process holds", doctor::resident_bytes());
+        metrics.gauge("process_resident_bytes", "memory the process holds", doctor::resident_bytes());
     }
-    text.text()
+    metrics.text()
 }
 
-/// Prometheus text, one family at a time.
-#[derive(Default)]
-struct Exposition(String);
+/// The values of one scrape. The encoder appends `_total` to the names of counters.
+struct Metrics(Registry);
 
-impl Exposition {
-    /// A family with one unlabelled value.
-    fn value(&mut self, name: &str, kind: &str, help: &str, value: impl std::fmt::Display) {
-        self.head(name, kind, help);
-        self.push(format_args!("featureops_{name} {value}\n"));
+impl Metrics {
+    fn new() -> Self {
+        Self(Registry::with_prefix("featureops"))
     }
 
-    /// A family with one label.
-    fn labelled<'a>(
+    fn counter(&mut self, name: &str, help: &str, value: u64) {
+        self.0.register(name, help, ConstCounter::new(value));
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) {
+        self.0.register(name, help, ConstGauge::new(value.try_into().unwrap_or(i64::MAX)));
+    }
+
+    /// A gauge in seconds, and the same under its older name in milliseconds.
+    fn duration(&mut self, name: &str, help: &str, ms: impl TryInto<i64>) {
+        let ms = ms.try_into().unwrap_or(i64::MAX);
+        self.0.register(format!("{name}_seconds"), help, ConstGauge::new(ms as f64 / 1_000.0));
+        self.gauge(&format!("{name}_milliseconds"), help, ms);
+    }
+
+    fn counters(
         &mut self,
         name: &str,
-        kind: &str,
         help: &str,
-        label: &str,
-        values: impl IntoIterator<Item = (&'a str, u64)>,
+        label: &'static str,
+        values: impl Iterator<Item = (&'static str, u64)>,
     ) {
-        self.head(name, kind, help);
+        let family = Family::<[(&str, &str); 1], Counter>::default();
         for (of, value) in values {
-            self.push(format_args!("featureops_{name}{{{label}=\"{of}\"}} {value}\n"));
+            family.get_or_create(&[(label, of)]).inc_by(value);
         }
+        self.0.register(name, help, family);
     }
 
-    /// A family with two labels.
-    fn labelled_twice<'a>(
-        &mut self,
-        name: &str,
-        kind: &str,
-        help: &str,
-        labels: (&str, &str),
-        values: impl IntoIterator<Item = (&'a str, &'a str, u64)>,
-    ) {
-        self.head(name, kind, help);
-        for (first, second, value) in values {
-            let (one, two) = labels;
-            self.push(format_args!("featureops_{name}{{{one}=\"{first}\",{two}=\"{second}\"}} {value}\n"));
-        }
-    }
-
-    /// The text.
     fn text(self) -> String {
-        self.0
-    }
-
-    fn head(&mut self, name: &str, kind: &str, help: &str) {
-        self.push(format_args!("# HELP featureops_{name} {help}\n# TYPE featureops_{name} {kind}\n"));
-    }
-
-    fn push(&mut self, text: std::fmt::Arguments<'_>) {
+        let mut text = String::new();
         // Writing to a String cannot fail.
-        let _ = std::fmt::Write::write_fmt(&mut self.0, text);
+        let _ = prometheus_text::encode(&mut text, &self.0);
+        text
     }
 }
 
@@ -170,12 +135,15 @@ mod tests {
         observation.judged(Verdict::Oversized.into(), 3);
         observation.judged(9_999, 1);
         observation.proposed(Proposed::Unknown);
-        let mut text = Exposition::default();
-        text.labelled("evaluations_total", "counter", "evaluations", "reason", observation.evaluations());
-        text.labelled("facts_total", "counter", "events", "verdict", observation.facts());
-        text.labelled("proposals_total", "counter", "commands", "outcome", observation.proposals());
-        let text = text.text();
+        let mut metrics = Metrics::new();
+        metrics.counters("evaluations", "evaluations", "reason", observation.evaluations());
+        metrics.counters("facts", "events", "verdict", observation.facts());
+        metrics.counters("proposals", "commands", "outcome", observation.proposals());
+        metrics.duration("publish_lag", "lag", 1_500);
+        let text = metrics.text();
         for line in [
+            "featureops_publish_lag_seconds 1.5",
+            "featureops_publish_lag_milliseconds 1500",
             "# TYPE featureops_evaluations_total counter",
             "featureops_evaluations_total{reason=\"SPLIT\"} 1",
             "featureops_facts_total{verdict=\"OVERSIZED\"} 3",

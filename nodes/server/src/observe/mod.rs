@@ -3,4 +3,6 @@
 pub mod doctor;
 pub mod exposition;
 pub mod observation;
+mod otlp;
+pub(crate) mod spans;
 pub mod telemetry;

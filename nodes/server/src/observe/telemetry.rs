@@ -19,8 +19,7 @@ use axum::http::{HeaderMap, HeaderName};
 use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{TraceContextExt as _, TracerProvider as _};
 use opentelemetry::{Context, KeyValue};
-use opentelemetry_otlp::WithExportConfig as _;
-use opentelemetry_sdk::Resource;
+use opentelemetry_otlp::{WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::metrics::SdkMeterProvider;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::SdkTracerProvider;
@@ -30,6 +29,7 @@ use tracing_subscriber::{EnvFilter, Layer as _};
 
 use crate::config::{LogFormat, NodeConfig};
 use crate::observe::observation::Observation;
+use crate::observe::otlp::{self, Collector, Variables};
 
 /// Spans that are exported: this product's own, down to single evaluations.
 const TRACED: &str = "off,featureops=debug,featureops_cluster=debug,featureops_actors=debug";
@@ -68,6 +68,23 @@ impl Telemetry {
 /// # Errors
 /// The filter or the endpoint cannot be used, or a subscriber is installed already.
 pub fn install(config: &NodeConfig) -> Result<Telemetry, String> {
+    install_with(&mut config.clone(), &|_| None)
+}
+
+/// Like [`install`], and honours OpenTelemetry's standard variables. Sets `otlp_endpoint` to an endpoint in use, if any.
+///
+/// # Errors
+/// As [`install`], or a variable asks for something that is not supported.
+pub fn install_from_environment(config: &mut NodeConfig) -> Result<Telemetry, String> {
+    install_with(config, &|name| {
+        std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+    })
+}
+
+fn install_with(config: &mut NodeConfig, variables: Variables<'_>) -> Result<Telemetry, String> {
+    let traces = Collector::of("TRACES", config.otlp_endpoint.as_deref(), variables)?;
+    let metrics = Collector::of("METRICS", config.otlp_endpoint.as_deref(), variables)?;
+    config.otlp_endpoint = traces.as_ref().or(metrics.as_ref()).map(|collector| collector.endpoint.clone());
     let filter = EnvFilter::try_new(&config.log_filter).map_err(|error| {
         format!("log_filter: '{}' is not a filter: {error}; write info,featureops=debug", config.log_filter)
     })?;
@@ -81,11 +98,13 @@ pub fn install(config: &NodeConfig) -> Result<Telemetry, String> {
     let (telemetry, traced) = match &config.otlp_endpoint {
         None => (Telemetry::default(), None),
         Some(endpoint) => {
-            let exporters = exporters(endpoint)?;
+            let traced = traces.is_some();
+            let exporters = exporters(traces, metrics, otlp::resource(config.node, variables))
+                .map_err(|error| format!("otlp_endpoint: '{endpoint}' cannot be used: {error}"))?;
             let tracer = exporters.traces.tracer("featureops");
             let filter = EnvFilter::try_new(TRACED).map_err(|error| error.to_string())?;
             let layer = tracing_opentelemetry::layer().with_tracer(tracer).with_filter(filter);
-            (Telemetry { exporters: Some(exporters) }, Some(layer))
+            (Telemetry { exporters: Some(exporters) }, traced.then_some(layer))
         }
     };
     tracing_subscriber::registry()
@@ -93,27 +112,37 @@ pub fn install(config: &NodeConfig) -> Result<Telemetry, String> {
         .with(traced)
         .try_init()
         .map_err(|error| format!("telemetry: {error}"))?;
+    let protocol = variables("OTEL_EXPORTER_OTLP_PROTOCOL").filter(|protocol| protocol != "grpc");
+    if let Some(protocol) = protocol.filter(|_| config.otlp_endpoint.is_some()) {
+        tracing::warn!(protocol, "OTEL_EXPORTER_OTLP_PROTOCOL is ignored: otlp_endpoint always uses gRPC");
+    }
     Ok(telemetry)
 }
 
-fn exporters(endpoint: &str) -> Result<Exporters, String> {
-    let fault = |error: opentelemetry_otlp::ExporterBuildError| {
-        format!("otlp_endpoint: '{endpoint}' cannot be used: {error}")
-    };
-    let resource = Resource::builder().with_service_name("featureops").build();
-    let spans = opentelemetry_otlp::SpanExporter::builder()
-        .with_tonic()
-        .with_endpoint(endpoint)
-        .build()
-        .map_err(fault)?;
-    let traces =
-        SdkTracerProvider::builder().with_resource(resource.clone()).with_batch_exporter(spans).build();
-    let points = opentelemetry_otlp::MetricExporter::builder()
-        .with_tonic()
-        .with_endpoint(endpoint)
-        .build()
-        .map_err(fault)?;
-    let metrics = SdkMeterProvider::builder().with_resource(resource).with_periodic_exporter(points).build();
+fn send_to<B: WithExportConfig + WithTonicConfig>(builder: B, collector: Collector) -> B {
+    let builder = builder.with_endpoint(collector.endpoint);
+    match collector.tls {
+        Some(tls) => builder.with_tls_config(tls),
+        None => builder,
+    }
+}
+
+fn exporters(
+    spans: Option<Collector>,
+    points: Option<Collector>,
+    resource: opentelemetry_sdk::Resource,
+) -> Result<Exporters, opentelemetry_otlp::ExporterBuildError> {
+    let mut traces = SdkTracerProvider::builder().with_resource(resource.clone());
+    if let Some(collector) = spans {
+        let exporter = send_to(opentelemetry_otlp::SpanExporter::builder().with_tonic(), collector);
+        traces = traces.with_batch_exporter(exporter.build()?);
+    }
+    let mut metrics = SdkMeterProvider::builder().with_resource(resource);
+    if let Some(collector) = points {
+        let exporter = send_to(opentelemetry_otlp::MetricExporter::builder().with_tonic(), collector);
+        metrics = metrics.with_periodic_exporter(exporter.build()?);
+    }
+    let (traces, metrics) = (traces.build(), metrics.build());
     opentelemetry::global::set_meter_provider(metrics.clone());
     Ok(Exporters { traces, metrics })
 }

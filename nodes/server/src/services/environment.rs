@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use featureops_evaluation::CompileError;
 use featureops_evaluation::flagd::{self, LeftOut, What};
+use featureops_flagfile::Vendor;
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
 use featureops_proto::v1::{
     Environment, ExportFlagsRequest, ExportFlagsResponse, Flag, GetEnvironmentRequest, ImportFlagsRequest,
@@ -200,8 +201,8 @@ impl Environments {
         let (present, definitions) =
             self.0.replica.read(|state| (state.environment(id), state.definitions(id)));
         let (document, into, replica) = (request.document.clone(), id.to_owned(), self.0.replica.clone());
-        let version = present.environment_version;
-        let read = self.0.beside(move || taken_in(&replica, &document, &into, &present)).await?;
+        let (version, prune) = (present.environment_version, request.prune);
+        let read = self.0.beside(move || taken_in(&replica, &document, &into, &present, prune)).await?;
         let (read, replaced) =
             read.map_err(|error| refusal::invalid(&error.path, &error.value, &error.message))?;
         let (environment, against) = self.keeps_compiling(id, definition(read.environment), replaced).await?;
@@ -268,7 +269,12 @@ fn taken_in(
     document: &str,
     environment: &str,
     present: &Environment,
+    prune: bool,
 ) -> Result<(flagd::Imported, BTreeSet<String>), CompileError> {
+    if let Some(vendor) = serde_json::from_str(document).ok().and_then(|parsed| Vendor::of(&parsed)) {
+        let message = "this export is not a flagd document; `featureops flag import` converts it".to_owned();
+        return Err(CompileError { path: "document".to_owned(), value: vendor.to_string(), message });
+    }
     let mut read = flagd::import(document, environment, present)?;
     let (mut warnings, more) = read.take_warnings();
     let mut held = BTreeMap::new();
@@ -295,6 +301,19 @@ fn taken_in(
             replaced.insert(flag.name.clone());
             continue;
         };
+        if flag.variants.is_empty() && !held.variants.is_empty() && !flag.disabled {
+            let message =
+                "has no variants and would replace a flag that has some; add them, or archive the flag";
+            return Err(CompileError { path, value: String::new(), message: message.to_owned() });
+        }
+        if let (Some(old), Some(new)) =
+            (flagd::flag_set(present, &held), flagd::flag_set(&read.environment, flag))
+            && old != new
+        {
+            let message =
+                format!("moves from flag set '{old}' to '{new}'; to keep both, use one environment per set");
+            warnings.push(ImportWarning { path: path.clone(), message });
+        }
         if again.is_none() {
             replaced.insert(flag.name.clone());
             // Whoever changed an export and brings it back has this in it already.
@@ -308,10 +327,43 @@ fn taken_in(
                            `experiment set-allocation` gives others";
             warnings.push(ImportWarning { path, message: message.to_owned() });
         }
-        *flag = held;
+        let given = std::mem::replace(flag, held);
+        flag.safe_variant = given.safe_variant.or(flag.safe_variant.take());
+        if !given.description.is_empty() {
+            flag.description = given.description;
+        }
+        if !given.tags.is_empty() {
+            flag.tags = given.tags;
+        }
+    }
+    if read.environment.evaluators != present.evaluators || read.environment.metadata != present.metadata {
+        let others = staying(replica, environment, &read.flags, prune);
+        warnings.extend(flagd::confine(&mut read, present, &others));
     }
     (read.warnings, read.more) = (warnings, more);
     Ok((read, replaced))
+}
+
+/// The live flags that an import neither replaces nor archives.
+fn staying(replica: &Replica, environment: &str, given: &[Flag], prune: bool) -> Vec<Flag> {
+    let names: BTreeSet<&String> = given.iter().map(|flag| &flag.name).collect();
+    let mut others = Vec::new();
+    for_each_flag(replica, environment, |flag| {
+        if !names.contains(&flag.name) && (!prune || flag.trip.is_some() || flag.allocation.is_some()) {
+            others.push(flag);
+        }
+    });
+    if prune {
+        let needed =
+            replica.read(|state| [given, others.as_slice()].map(|flags| state.rested_on(environment, flags)));
+        others.extend(
+            needed
+                .into_iter()
+                .flat_map(|flags| flags.into_values())
+                .filter(|flag| !names.contains(&flag.name)),
+        );
+    }
+    others
 }
 
 fn warning_of(left_out: LeftOut) -> ImportWarning {

@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::access::grant::{Grant, check, granted};
 use crate::host::Host;
+use crate::observe::spans::EvaluationSpan;
 use crate::publish::view::View;
 use crate::refusal::{self, clip};
 use crate::services::{Streamed, until_drain};
@@ -121,7 +122,7 @@ impl Evaluations {
             )
         })?;
         bounded(request.context.as_ref())?;
-        let _span = tracing::debug_span!("evaluate", flag = echo(&request.flag)).entered();
+        let span = EvaluationSpan::start(&request.flag);
         let published = self.0.publisher.load();
         let view = View::new(&self.0, &published, &request.environment);
         let nothing = Struct::default();
@@ -129,6 +130,7 @@ impl Evaluations {
         let snapshot = &published.snapshot;
         let evaluation = evaluate(snapshot, view.environment(), &request.flag, &context, view.now_ms())
             .expecting(expected);
+        span.record(&evaluation);
         if !request.no_exposure {
             view.expose(&context, &evaluation);
         }

@@ -28,10 +28,9 @@ use crate::fronts::evaluation_v2::EvaluationV2;
 use crate::fronts::ofrep;
 use crate::fronts::sync::Sync;
 use crate::host::Host;
+use crate::ingest::alerts::NOTIFICATION_BYTES_MAX;
 use crate::ingest::webhook;
-use crate::limits::{
-    ALARM_BYTES_MAX, EVALUATION_BYTES_MAX, FLAGD_REQUEST_BYTES_MAX, SMALL_BYTES_MAX, SYNC_BYTES_MAX,
-};
+use crate::limits::{EVALUATION_BYTES_MAX, FLAGD_REQUEST_BYTES_MAX, SMALL_BYTES_MAX, SYNC_BYTES_MAX};
 use crate::observe::doctor;
 use crate::observe::exposition::exposition;
 use crate::services::administration::Administration;
@@ -160,6 +159,8 @@ static REFLECTION: LazyLock<Result<Routes, String>> = LazyLock::new(|| {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(featureops_proto::DESCRIPTORS)
             .register_encoded_file_descriptor_set(featureops_api::flagd::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
     };
     let v1 = reflection().build_v1().map_err(|error| error.to_string())?;
     let v1alpha = reflection().build_v1alpha().map_err(|error| error.to_string())?;
@@ -218,7 +219,7 @@ fn front(
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
-        .route("/v1/alarms", post(webhook::alarm).layer(DefaultBodyLimit::max(ALARM_BYTES_MAX)))
+        .route("/v1/alarms", post(webhook::alarm).layer(DefaultBodyLimit::max(NOTIFICATION_BYTES_MAX)))
         .with_state(Arc::clone(host));
     let router = grpc.merge(plain).merge(ofrep::routes(host)).fallback(nothing_here);
     Ok(Front::new(Arc::clone(host), Straight { own: Some(evaluation), ..flagd }, router))

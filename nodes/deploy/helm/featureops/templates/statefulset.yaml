@@ -25,6 +25,7 @@ spec:
         app.kubernetes.io/instance: {{ .Release.Name }}
     spec:
       automountServiceAccountToken: false
+      enableServiceLinks: false
       # Longer than the drain (drain_timeout_seconds, 10 s) and the last sync.
       terminationGracePeriodSeconds: 30
       securityContext:

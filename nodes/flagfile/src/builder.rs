@@ -1,0 +1,241 @@
+//! Collects converted flags, shared rules and notes into a flagd document.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use crate::fields::{Fields, plain};
+use crate::logic::{all, is_text, present, relation};
+use crate::{FlagFile, Note, Result, Vendor, flagd};
+
+// The importer's limits. A flag beyond them is skipped here, so that it does not fail the whole import.
+const MAX_VARIANTS: usize = 64;
+const MAX_BYTES: usize = 250 << 10;
+const MAX_NAME_BYTES: usize = 128;
+/// Levels of segments and prerequisites. This also ends cycles.
+const MAX_NESTING: usize = 12;
+/// Total weight of a split.
+const WHOLE: f64 = 100_000.0;
+
+/// One converted flag.
+#[derive(Default)]
+pub(crate) struct Flag {
+    pub variants: Map<String, Value>,
+    /// Gives a variant's name, or null for the caller's code default.
+    pub rule: Value,
+    /// The variant served while the flag is off, or null. It becomes the safe variant.
+    pub off: Value,
+}
+
+impl Flag {
+    pub fn boolean(rule: Value) -> Self {
+        let variants = Map::from_iter([("on".to_owned(), true.into()), ("off".to_owned(), false.into())]);
+        Self { variants, rule, off: on_off(false) }
+    }
+
+    /// Adds a variant and returns its name. Without a name it is named after its value.
+    pub fn variant(&mut self, name: &str, value: &Value) -> Value {
+        let base = match value {
+            Value::Null => return Value::Null,
+            Value::Bool(on) => plain(&on_off(*on)),
+            _ if !name.is_empty() => name.to_owned(),
+            Value::String(_) | Value::Number(_) => plain(value),
+            _ => String::new(),
+        };
+        let usable = (1..MAX_NAME_BYTES - 8).contains(&base.len()) && !base.contains(char::is_control);
+        let base = if usable { base } else { "value".to_owned() };
+        let mut name = base.clone();
+        for suffix in 2..=MAX_VARIANTS + 2 {
+            if self.variants.entry(&name).or_insert_with(|| value.clone()) == value {
+                break;
+            }
+            name = format!("{base}-{suffix}");
+        }
+        name.into()
+    }
+}
+
+pub(crate) fn on_off(on: bool) -> Value {
+    if on { "on" } else { "off" }.into()
+}
+
+#[derive(Default)]
+pub(crate) struct Builder {
+    flags: Map<String, Value>,
+    shared: BTreeMap<String, (Value, BTreeSet<String>)>,
+    depth: usize,
+    /// Notes about the flag being converted.
+    pending: BTreeSet<String>,
+    file: FlagFile,
+}
+
+impl Builder {
+    pub fn note(&mut self, message: impl Into<String>) {
+        self.pending.insert(message.into());
+    }
+
+    /// Reports an export that is one page of a longer list.
+    pub fn more_pages(&mut self) {
+        let message = "this is one page of a longer list; import the other pages too".to_owned();
+        self.file.skipped.push(Note { path: "document".to_owned(), message });
+    }
+
+    /// Adds a flag with the description and tags of `source`, or records why it is skipped.
+    pub fn add(&mut self, key: &str, source: &Value, convert: impl FnOnce(&mut Self) -> Result<Flag>) {
+        let entry = self.check_key(key).and_then(|()| convert(self)).and_then(|flag| entry(flag, source));
+        let notes = std::mem::take(&mut self.pending);
+        let note = |message| Note { path: format!("flags.{key}"), message };
+        match entry {
+            Ok(entry) => {
+                self.flags.insert(key.to_owned(), entry);
+                self.file.notes.extend(notes.into_iter().map(note));
+            }
+            Err(reason) => self.file.skipped.push(note(format!("skipped: {reason}"))),
+        }
+    }
+
+    fn check_key(&self, key: &str) -> Result<()> {
+        let allowed = key.chars().all(|c| c.is_ascii_alphanumeric() || "._-:".contains(c));
+        if !allowed || key.len() > MAX_NAME_BYTES || matches!(key, "" | "." | "..") {
+            return Err("a key has 1 to 128 letters, digits or . _ - : characters; rename it".to_owned());
+        }
+        if self.flags.contains_key(key) {
+            return Err("an earlier flag in the file has the same key".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Converts a segment or prerequisite once, and returns a reference to it.
+    pub fn shared(
+        &mut self,
+        name: String,
+        convert: impl FnOnce(&mut Self) -> Result<Value>,
+    ) -> Result<Value> {
+        if !self.shared.contains_key(&name) {
+            if self.depth >= MAX_NESTING {
+                return Err(format!("{name} is circular or nested more than {MAX_NESTING} levels deep"));
+            }
+            let outer = std::mem::take(&mut self.pending);
+            self.depth += 1;
+            let rule = convert(self);
+            self.depth -= 1;
+            let notes = std::mem::replace(&mut self.pending, outer);
+            self.shared.insert(name.clone(), (within_size(rule?, &name)?, notes));
+        }
+        let Some((rule, notes)) = self.shared.get(&name) else { return Err(format!("{name} is missing")) };
+        self.pending.extend(notes.iter().cloned());
+        Ok(if rule.is_object() { json!({"$ref": name}) } else { rule.clone() })
+    }
+
+    pub fn prerequisite(
+        &mut self,
+        key: &str,
+        convert: impl FnOnce(&mut Self) -> Result<Value>,
+    ) -> Result<Value> {
+        self.note(format!(
+            "prerequisite '{key}' is copied; later changes to that flag do not affect this one"
+        ));
+        self.shared(format!("prerequisite:{key}"), convert)
+    }
+
+    /// The rule of a flag that is switched off. Its targeting is kept behind a constant, to be switched on later.
+    pub fn switched_off(&mut self, rule: Result<Value>, off: &Value) -> Value {
+        match rule {
+            Ok(rule) if rule.is_object() => {
+                self.note("is off; to turn it on, change the leading `false` in its targeting to `true`");
+                return json!({"if": [false, rule, off]});
+            }
+            Ok(_) => {}
+            Err(reason) => self.note(format!("is off, and its rules are left out: {reason}")),
+        }
+        off.clone()
+    }
+
+    /// Splits users between results in proportion to their weights.
+    pub fn split(&mut self, seed: &str, by: &Value, mut shares: Vec<(Value, f64)>) -> Value {
+        shares.retain(|(_, weight)| *weight > 0.0);
+        if shares.len() < 2 {
+            return shares.pop().map_or(Value::Null, |(result, _)| result);
+        }
+        self.note("percentages are kept, but users fall into different buckets");
+        let total: f64 = shares.iter().map(|(_, weight)| weight).sum();
+        let mut arguments = vec![json!({"cat": [format!("{seed}:"), by]})];
+        arguments.extend(
+            shares.iter().map(|(result, weight)| json!([result, (weight / total * WHOLE).round() as u32])),
+        );
+        json!({"fractional": arguments})
+    }
+
+    /// Holds for users whose bucket lies between two fractions of 1.
+    pub fn in_range(&mut self, seed: &str, by: &Value, from: f64, to: f64) -> Value {
+        let shares = [("out", from), ("in", to - from), ("out", 1.0 - to)];
+        match self.split(seed, by, shares.map(|(name, share)| (name.into(), share)).into()) {
+            Value::String(constant) => Value::Bool(constant == "in"),
+            bucket => all([present(by), json!({"==": [bucket, "in"]})]),
+        }
+    }
+
+    /// Compares an attribute that holds a date or an RFC 3339 time. The dialect has no dates, but UTC times sort as text.
+    pub fn compare_time(&mut self, subject: &Value, operator: &str, time: Timestamp) -> Result<Value> {
+        self.note("times are compared to the second; send them in UTC");
+        let padded = json!({"substr": [{"cat": [subject, "T00:00:00"]}, 0, 19]});
+        let is_date = json!({"===": [{"substr": [padded, 10, 1]}, "T"]});
+        let limit = time.strftime("%Y-%m-%dT%H:%M:%S").to_string();
+        Ok(all([is_text(subject), is_date, json!({relation(operator)?: [padded, limit]})]))
+    }
+
+    pub fn finish(self, vendor: Vendor) -> FlagFile {
+        let rules = self.shared.into_iter().map(|(name, (rule, _))| (name, rule));
+        let document = flagd::document(self.flags, rules.filter(|(_, rule)| rule.is_object()).collect());
+        FlagFile { vendor: Some(vendor), document, ..self.file }
+    }
+}
+
+/// Unix milliseconds, an RFC 3339 time or a date.
+pub(crate) fn timestamp(value: &Value) -> Result<Timestamp> {
+    let text = plain(value);
+    let time = match value.as_f64() {
+        Some(ms) => Timestamp::from_millisecond(ms as i64).ok(),
+        None => text.parse().or_else(|_| format!("{text}T00:00:00Z").parse()).ok(),
+    };
+    time.ok_or_else(|| format!("{value} is not a time"))
+}
+
+fn entry(Flag { variants, mut rule, off }: Flag, source: &Value) -> Result<Value> {
+    if !(1..=MAX_VARIANTS).contains(&variants.len()) {
+        return Err(format!("it has {} values, and a flag needs 1 to {MAX_VARIANTS}", variants.len()));
+    }
+    // The last branch becomes the default variant, which leaves its traffic open to an experiment.
+    let default = if may_be_null(&rule) {
+        Value::Null
+    } else if rule.is_string() {
+        rule.take()
+    } else {
+        let last = rule.get_mut("if").and_then(Value::as_array_mut).and_then(|branches| branches.last_mut());
+        last.filter(|last| last.is_string()).map_or_else(|| off.clone(), Value::take)
+    };
+    let tags = source.list("tags")?.iter().map(|tag| plain(tag.get("value").unwrap_or(tag)));
+    let entry = json!({
+        "state": "ENABLED", "variants": variants, "defaultVariant": default, "targeting": rule,
+        "safeVariant": off, "description": source.text("description"), "tags": tags.collect::<Value>(),
+    });
+    within_size(entry, "the flag")
+}
+
+fn may_be_null(rule: &Value) -> bool {
+    let arguments = |operator| rule.list(operator).unwrap_or_default().iter();
+    rule.is_null()
+        || arguments("if").any(may_be_null)
+        || arguments("fractional").filter_map(|share| share.get(0)).any(Value::is_null)
+}
+
+fn within_size(value: Value, what: &str) -> Result<Value> {
+    if value.to_string().len() > MAX_BYTES {
+        return Err(format!(
+            "{what} is larger than {} KiB; move long user lists to a segment",
+            MAX_BYTES >> 10
+        ));
+    }
+    Ok(value)
+}

@@ -1,0 +1,159 @@
+//! Converts Flipt's `features.yaml` and the output of `flipt export`.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::builder::{Builder, Flag, on_off, timestamp};
+use crate::fields::{Fields, each, embedded, entries, number, plain};
+use crate::logic::{self, all, any, first_match, negate_if, one_of, relation, var};
+use crate::{Result, choose};
+
+type Segments<'a> = BTreeMap<String, &'a Value>;
+
+pub(crate) fn detect(root: &Value) -> bool {
+    let is_flipt = |flag: &Value| {
+        flag.has("key")
+            && (root.has("namespace")
+                || flag.has("enabled")
+                || flag.at("variants").is_array()
+                || flag.text("type").ends_with("_FLAG_TYPE"))
+    };
+    root.list("flags").is_ok_and(|flags| flags.iter().any(is_flipt))
+}
+
+fn namespace(document: &Value) -> &str {
+    let given = document.at("namespace");
+    given.as_str().or_else(|| given.at("key").as_str()).filter(|name| !name.is_empty()).unwrap_or("default")
+}
+
+pub(crate) fn convert(documents: &[Value], select: Option<&str>, out: &mut Builder) -> Result<()> {
+    let chosen = choose("namespace", documents.iter().filter(|d| d.has("flags")).map(namespace), select)?;
+    let all_of = |field| {
+        let documents = documents.iter().filter(move |document| namespace(document) == chosen);
+        documents
+            .flat_map(move |document| entries(document.at(field)))
+            .map(|(_, item)| (plain(item.at("key")), item))
+    };
+    let segments: Segments<'_> = all_of("segments").collect();
+    for (key, source) in all_of("flags") {
+        out.add(&key, source, |out| {
+            if source.has("metadata") {
+                out.note("its metadata is not imported");
+            }
+            match source.text("type") {
+                "BOOLEAN_FLAG_TYPE" => boolean(&key, source, &segments, out),
+                "VARIANT_FLAG_TYPE" | "" => variants(&key, source, false, &segments, out),
+                other => Err(format!("type '{other}' is not known")),
+            }
+        });
+        if entries(source.at("variants")).any(|(_, variant)| variant.has("attachment")) {
+            out.add(&format!("{key}.attachment"), source, |out| {
+                out.note(format!("serves the attachment of the variant that '{key}' serves"));
+                variants(&key, source, true, &segments, out)
+            });
+        }
+    }
+    Ok(())
+}
+
+/// For a boolean flag `enabled` is the default value, and rollouts apply either way.
+fn boolean(key: &str, source: &Value, segments: &Segments<'_>, out: &mut Builder) -> Result<Flag> {
+    let branches = each(source.list("rollouts")?, |rollout| {
+        let (segment, threshold) = (rollout.at("segment"), rollout.at("threshold"));
+        if threshold.is_null() {
+            return Ok((in_segments(segment, segments, out)?, on_off(segment.is("value")?)));
+        }
+        let share = threshold.number("percentage")? / 100.0;
+        Ok((out.in_range(key, &var("targetingKey"), 0.0, share), on_off(threshold.is("value")?)))
+    })?;
+    Ok(Flag::boolean(first_match(branches, on_off(source.is("enabled")?))))
+}
+
+fn variants(
+    key: &str,
+    source: &Value,
+    attachments: bool,
+    segments: &Segments<'_>,
+    out: &mut Builder,
+) -> Result<Flag> {
+    if source.list("variants")?.is_empty() && source.list("rules")?.is_empty() {
+        out.note("has no variants, so it becomes a boolean flag");
+        return boolean(key, source, segments, out);
+    }
+    let (mut flag, mut names) = (Flag::default(), BTreeMap::new());
+    for variant in source.list("variants")? {
+        let id = plain(variant.at("key"));
+        let name = flag
+            .variant(&id, &if attachments { variant.at("attachment").clone() } else { id.clone().into() });
+        if variant.is("default")? {
+            flag.off = name.clone();
+        }
+        names.insert(id, name);
+    }
+    let mut rules: Vec<(u64, &Value)> = (1..).zip(source.list("rules")?).collect();
+    rules.sort_by_key(|(position, rule)| rule.at("rank").as_u64().unwrap_or(*position));
+    let branches = rules.into_iter().map(|(_, rule)| {
+        let mut shares = each(rule.list("distributions")?, |share| {
+            let name = names.get(&plain(share.at("variant")));
+            let name = name.ok_or_else(|| format!("variant {} does not exist", share.at("variant")))?;
+            Ok((name.clone(), share.number("rollout")?))
+        })?;
+        let rest = 100.0 - shares.iter().map(|(_, percent)| percent).sum::<f64>();
+        if rest > 0.1 {
+            out.note("a rule distributes less than 100%; the remaining users get the default");
+            shares.push((flag.off.clone(), rest));
+        }
+        Ok((in_segments(rule.at("segment"), segments, out)?, out.split(key, &var("targetingKey"), shares)))
+    });
+    let rule = branches.collect::<Result<Vec<_>>>().map(|branches| first_match(branches, flag.off.clone()));
+    flag.rule = if source.is("enabled")? { rule? } else { out.switched_off(rule, &flag.off) };
+    Ok(flag)
+}
+
+fn in_segments(given: &Value, segments: &Segments<'_>, out: &mut Builder) -> Result<Value> {
+    let keys = given.get("keys").or_else(|| given.get("key")).unwrap_or(given);
+    let tests = each(keys.as_array().map_or(std::slice::from_ref(keys), Vec::as_slice), |key| {
+        let key = plain(key);
+        let segment = segments.get(&key).ok_or_else(|| format!("segment '{key}' is not in the file"))?;
+        out.shared(format!("segment:{key}"), |out| {
+            let tests = each(segment.list("constraints")?, |given| constraint(given, out))?;
+            let one_suffices = segment.text("match_type") == "ANY_MATCH_TYPE" && !tests.is_empty();
+            Ok(if one_suffices { any(tests) } else { all(tests) })
+        })
+    })?;
+    Ok(if given.text("operator") == "AND_SEGMENT_OPERATOR" { all(tests) } else { any(tests) })
+}
+
+fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
+    let kind = given.text("type").trim_end_matches("_COMPARISON_TYPE");
+    let name = if kind == "ENTITY_ID" { "targetingKey" } else { given.text("property") };
+    if name.is_empty() || name.contains('.') {
+        return Err(format!("property '{name}' is empty or has a dot in its name"));
+    }
+    // Flipt's context holds only text, and an empty value matches no comparison.
+    let text = logic::as_text(&json!({"var": [name, ""]}));
+    let filled = json!({"!==": [text, ""]});
+    let (operator, value) = (plain(given.at("operator")), given.at("value"));
+    let test = match (kind, operator.as_str()) {
+        (_, "empty" | "notpresent") => return Ok(logic::not(filled)),
+        (_, "notempty" | "present") => return Ok(filled),
+        (_, "isoneof" | "isnotoneof") => {
+            let Value::Array(values) = embedded(value)? else { return Err(format!("{value} is not a list")) };
+            let subject = if kind == "NUMBER" { json!({"*": [text, 1]}) } else { text };
+            negate_if(operator == "isnotoneof", one_of(&subject, &values))
+        }
+        ("BOOLEAN", "true") => json!({"in": [text, ["true", "True", "TRUE", "t", "T", "1"]]}),
+        ("BOOLEAN", "false") => json!({"in": [text, ["false", "False", "FALSE", "f", "F", "0"]]}),
+        ("NUMBER", _) => json!({relation(&operator)?: [var(name), number(value)?]}),
+        ("DATETIME", _) => out.compare_time(&var(name), &operator, timestamp(value)?)?,
+        (_, "eq" | "neq") => negate_if(operator == "neq", json!({"===": [text, plain(value)]})),
+        (_, "prefix") => json!({"starts_with": [text, plain(value)]}),
+        (_, "suffix") => json!({"ends_with": [text, plain(value)]}),
+        (_, "contains" | "notcontains") => {
+            negate_if(operator == "notcontains", json!({"in": [plain(value), text]}))
+        }
+        _ => return Err(logic::unsupported(&operator)),
+    };
+    Ok(all([filled, test]))
+}

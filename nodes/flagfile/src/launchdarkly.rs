@@ -1,0 +1,260 @@
+//! Converts LaunchDarkly SDK data files and REST API flag lists.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::builder::{Builder, Flag, timestamp};
+use crate::fields::{Fields, each, entries, plain};
+use crate::logic::{self, all, any, first_match, negate_if, not, one_of, present, relation, var};
+use crate::{Result, choose};
+
+const TOTAL_WEIGHT: f64 = 100_000.0;
+
+pub(crate) fn detect(root: &Value) -> bool {
+    root.has("flagValues")
+        || flags(root).iter().any(|(_, flag)| flag.has("variations") || flag.has("fallthrough"))
+}
+
+fn flags(root: &Value) -> Vec<(&str, &Value)> {
+    if root.has("variations") && root.has("key") {
+        return vec![(root.text("key"), root)];
+    }
+    let listed = root.get("flags").or_else(|| root.get("items"));
+    entries(listed.unwrap_or(if root.is_array() { root } else { &Value::Null })).collect()
+}
+
+pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> Result<()> {
+    let flags = flags(root);
+    let names = flags.iter().flat_map(|(_, flag)| entries(flag.at("environments"))).map(|(name, _)| name);
+    let environment = choose("environment", names, select)?;
+    let segments = entries(root.at("segments")).collect();
+    let export = Export { flags: flags.iter().copied().collect(), segments, environment };
+    for (key, flag) in flags {
+        if !flag.is("deleted")? && !flag.is("archived")? {
+            out.add(key, flag, |out| export.flag(key, out).map(|(flag, _)| flag));
+        }
+    }
+    for (key, value) in entries(root.at("flagValues")) {
+        let mut flag = if value.is_boolean() { Flag::boolean(Value::Null) } else { Flag::default() };
+        flag.rule = flag.variant("", value);
+        out.add(key, &Value::Null, |_| Ok(flag));
+    }
+    if root.at("_links").has("next") {
+        out.more_pages();
+    }
+    Ok(())
+}
+
+struct Export<'a> {
+    flags: BTreeMap<&'a str, &'a Value>,
+    segments: BTreeMap<&'a str, &'a Value>,
+    environment: &'a str,
+}
+
+impl Export<'_> {
+    /// The flag's variants, their names by index, and its settings in the environment.
+    fn find(&self, key: &str) -> Result<(Flag, Vec<Value>, &Value)> {
+        let source = *self.flags.get(key).ok_or_else(|| format!("flag '{key}' is not in the file"))?;
+        let rest = source.has("environments") || source.has("_links");
+        let settings = if rest { source.at("environments").at(self.environment) } else { source };
+        if !settings.has("fallthrough") && (rest || !settings.has("on")) {
+            return Err("the export has no targeting for it; request it with ?env=NAME&summary=0".to_owned());
+        }
+        let mut flag = Flag::default();
+        let names = each(source.list("variations")?, |given| {
+            Ok(if rest {
+                flag.variant(given.text("name"), given.at("value"))
+            } else {
+                flag.variant("", given)
+            })
+        })?;
+        Ok((flag, names, settings))
+    }
+
+    /// The flag, and whether it is on.
+    fn flag(&self, key: &str, out: &mut Builder) -> Result<(Flag, bool)> {
+        let (mut flag, names, settings) = self.find(key)?;
+        if settings.has("offVariation") {
+            flag.off = variation(&names, settings.at("offVariation"))?;
+        }
+        let (on, rule) = (settings.is("on")?, self.targeting(key, settings, &names, &flag.off, out));
+        flag.rule = if on { rule? } else { out.switched_off(rule, &flag.off) };
+        Ok((flag, on))
+    }
+
+    fn targeting(
+        &self,
+        key: &str,
+        settings: &Value,
+        names: &[Value],
+        off: &Value,
+        out: &mut Builder,
+    ) -> Result<Value> {
+        let mut branches = Vec::new();
+        for needed in settings.list("prerequisites")? {
+            let parent = needed.text("key");
+            let served = out.prerequisite(parent, |out| {
+                self.flag(parent, out).map(|(flag, on)| if on { flag.rule } else { Value::Bool(false) })
+            })?;
+            let wanted = variation(&self.find(parent)?.1, needed.at("variation"))?;
+            branches.push((json!({"!==": [served, wanted]}), off.clone()));
+        }
+        // An empty user entry in `contextTargets` only gives the position of its counterpart in `targets`.
+        let users = settings.list("targets")?;
+        let ordered = settings.list("contextTargets")?;
+        for target in if ordered.is_empty() { users } else { ordered } {
+            let stands_in = is_user(target.text("contextKind")) && target.list("values")?.is_empty();
+            let counterpart =
+                users.iter().find(|user| stands_in && user.at("variation") == target.at("variation"));
+            branches.push((
+                listed(counterpart.unwrap_or(target), out)?,
+                variation(names, target.at("variation"))?,
+            ));
+        }
+        for target in users {
+            let branch = (listed(target, out)?, variation(names, target.at("variation"))?);
+            if !branches.contains(&branch) {
+                branches.push(branch);
+            }
+        }
+        for rule in settings.list("rules")? {
+            if !rule.is("disabled")? {
+                branches.push((self.clauses(rule, out)?, serve(key, rule, names, out)?));
+            }
+        }
+        Ok(first_match(branches, serve(key, settings.at("fallthrough"), names, out)?))
+    }
+
+    fn clauses(&self, rule: &Value, out: &mut Builder) -> Result<Value> {
+        each(rule.list("clauses")?, |clause| self.clause(clause, out)).map(all)
+    }
+
+    fn clause(&self, clause: &Value, out: &mut Builder) -> Result<Value> {
+        let (operator, values, negate) = (clause.text("op"), clause.list("values")?, clause.is("negate")?);
+        let tests = match (operator, clause.text("attribute")) {
+            ("segmentMatch", _) => each(values, |key| self.segment(&plain(key), out))?,
+            ("in", "kind") => each(values, |kind| Ok(present(&attribute(&plain(kind), "key", out)?)))?,
+            (_, "kind" | "") => {
+                return Err(format!("operator '{operator}' needs an attribute other than 'kind'"));
+            }
+            (_, name) => {
+                let subject = attribute(clause.text("contextKind"), name, out)?;
+                let test = logic::any_item(&subject, matches(operator, values, out)?);
+                // A missing attribute fails the clause even when it is negated.
+                return Ok(all([present(&subject), negate_if(negate, test)]));
+            }
+        };
+        Ok(negate_if(negate, any(tests)))
+    }
+
+    fn segment(&self, key: &str, out: &mut Builder) -> Result<Value> {
+        let Some(segment) = self.segments.get(key) else {
+            return Err(format!("segment '{key}' is not in the file; the SDK export /sdk/latest-all has it"));
+        };
+        if segment.is("unbounded")? {
+            return Err(format!("the members of big segment '{key}' are not in the file"));
+        }
+        out.shared(format!("segment:{key}"), |out| {
+            let mut members = |field: &str| -> Result<Value> {
+                let others = each(segment.list(&format!("{field}Contexts"))?, |target| listed(target, out))?;
+                Ok(any([one_of(&var("targetingKey"), segment.list(field)?), any(others)]))
+            };
+            let (included, excluded) = (members("included")?, members("excluded")?);
+            let rules = each(segment.list("rules")?, |rule| {
+                let share = if rule.has("weight") { rule.number("weight")? / TOTAL_WEIGHT } else { 1.0 };
+                let by = attribute(rule.text("rolloutContextKind"), rule.text("bucketBy"), out)?;
+                Ok(all([self.clauses(rule, out)?, out.in_range(&format!("segment:{key}"), &by, 0.0, share)]))
+            })?;
+            Ok(any([included, all([not(excluded), any(rules)])]))
+        })
+    }
+}
+
+fn matches(operator: &str, values: &[Value], out: &mut Builder) -> Result<Value> {
+    let item = var("");
+    if values.iter().any(|value| value.is_object() || value.is_array()) {
+        return Err("comparing objects or lists has no equivalent".to_owned());
+    }
+    if operator == "in" {
+        return Ok(one_of(&item, values));
+    }
+    let tests = each(values, |value| {
+        let textual = |test| all([value.is_string().into(), logic::is_text(&item), test]);
+        let numeric = |limit: &Value| -> Result<Value> {
+            Ok(all([
+                limit.is_number().into(),
+                logic::is_number(&item),
+                json!({relation(operator)?: [item, limit]}),
+            ]))
+        };
+        Ok(match (operator, operator.strip_prefix("semVer")) {
+            (_, Some(name)) => textual(logic::version(&item, name, value)?),
+            ("startsWith", _) => json!({"starts_with": [item, value]}),
+            ("endsWith", _) => json!({"ends_with": [item, value]}),
+            ("contains", _) => textual(json!({"in": [value, item]})),
+            ("matches", _) => textual(logic::regex(&item, &plain(value))?),
+            ("before" | "after", _) => {
+                let time = timestamp(value)?;
+                any([out.compare_time(&item, operator, time)?, numeric(&time.as_millisecond().into())?])
+            }
+            _ => numeric(value)?,
+        })
+    });
+    tests.map(any)
+}
+
+fn is_user(kind: &str) -> bool {
+    matches!(kind, "" | "user")
+}
+
+fn attribute(kind: &str, name: &str, out: &mut Builder) -> Result<Value> {
+    if name.contains('.') || kind.contains('.') {
+        return Err(format!("attribute '{name}' or its context kind has a dot in its name"));
+    }
+    let path = match name.strip_prefix('/') {
+        Some(pointer) if !kind.is_empty() => pointer.replace('/', ".").replace("~1", "/").replace("~0", "~"),
+        _ if name.is_empty() => "key".to_owned(),
+        _ => name.to_owned(),
+    };
+    let full = if is_user(kind) {
+        if path == "key" { "targetingKey".to_owned() } else { path.clone() }
+    } else {
+        out.note(format!(
+            "send context kind '{kind}' as an object attribute: {{\"{kind}\": {{\"key\": ...}}}}"
+        ));
+        format!("{kind}.{path}")
+    };
+    Ok(if path == "anonymous" { json!({"var": [full, false]}) } else { var(&full) })
+}
+
+fn listed(target: &Value, out: &mut Builder) -> Result<Value> {
+    Ok(one_of(&attribute(target.text("contextKind"), "key", out)?, target.list("values")?))
+}
+
+fn variation(names: &[Value], index: &Value) -> Result<Value> {
+    let name = index.as_u64().and_then(|index| names.get(index as usize));
+    name.cloned().ok_or_else(|| format!("variation {index} does not exist"))
+}
+
+fn serve(key: &str, rule: &Value, names: &[Value], out: &mut Builder) -> Result<Value> {
+    let rollout = rule.at("rollout");
+    if rule.has("variation") || rollout.list("variations")?.is_empty() {
+        return variation(names, rule.at("variation"));
+    }
+    if rollout.text("kind") == "experiment" || rollout.has("experimentAllocation") {
+        out.note("its experiment becomes a fixed split; metrics and results are not imported");
+    }
+    let mut shares = each(rollout.list("variations")?, |share| {
+        Ok((variation(names, share.at("variation"))?, share.number("weight")?))
+    })?;
+    // The last variation takes unassigned weight, and a context without the attribute is in the first bucket.
+    let unassigned = TOTAL_WEIGHT - shares.iter().map(|(_, weight)| weight).sum::<f64>();
+    if let Some((_, weight)) = shares.last_mut() {
+        *weight += unassigned;
+    }
+    let first = shares.iter().find(|(_, weight)| *weight > 0.0).map(|(name, _)| name.clone());
+    let by = attribute(rollout.text("contextKind"), rollout.text("bucketBy"), out)?;
+    let split = out.split(key, &by, shares);
+    Ok(if split.is_object() { json!({"if": [present(&by), split, first]}) } else { split })
+}

@@ -1,0 +1,117 @@
+//! Reads JSON and YAML definition files, and converts other vendors' flag exports to flagd documents.
+
+mod builder;
+mod fields;
+mod flagd;
+mod flipt;
+mod growthbook;
+mod launchdarkly;
+mod logic;
+mod syntax;
+mod unleash;
+mod yaml;
+
+use std::fmt;
+
+use serde_json::Value;
+
+pub use syntax::parse;
+
+type Result<T> = std::result::Result<T, String>;
+
+/// A product whose exports can be converted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Vendor {
+    LaunchDarkly,
+    Unleash,
+    GrowthBook,
+    Flipt,
+}
+
+impl Vendor {
+    /// Recognizes an export by its structure. A flagd document has no vendor.
+    #[must_use]
+    pub fn of(document: &Value) -> Option<Self> {
+        if flagd::has_flagd_flags(document) {
+            None
+        } else if launchdarkly::detect(document) {
+            Some(Self::LaunchDarkly)
+        } else if flipt::detect(document) {
+            Some(Self::Flipt)
+        } else if growthbook::detect(document) {
+            Some(Self::GrowthBook)
+        } else {
+            unleash::detect(document).then_some(Self::Unleash)
+        }
+    }
+}
+
+impl fmt::Display for Vendor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+/// Something the user should know about one place in a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Note {
+    pub path: String,
+    pub message: String,
+}
+
+/// A flag file, ready to import.
+#[derive(Debug, Default)]
+pub struct FlagFile {
+    /// Set if the file was converted.
+    pub vendor: Option<Vendor>,
+    /// The flagd document. An unrecognized file is passed through for the importer to judge.
+    pub document: Value,
+    /// What behaves differently than the author may expect.
+    pub notes: Vec<Note>,
+    /// Flags that cannot be converted and are not in the document.
+    pub skipped: Vec<Note>,
+}
+
+/// Reads a flag file. `select` picks one of its environments, namespaces, flag sets or Kubernetes resources.
+///
+/// # Errors
+/// The text cannot be parsed, or it needs a selection that was not given.
+pub fn read(text: &str, select: Option<&str>) -> Result<FlagFile> {
+    let (documents, notes) = syntax::documents(text, yaml::LeadingZeros::Number)?;
+    let mut file = match documents.iter().find_map(Vendor::of) {
+        Some(vendor) => convert(vendor, &documents, select).map_err(|e| format!("{vendor} export: {e}"))?,
+        None => FlagFile { document: flagd::combine(documents, select)?, ..FlagFile::default() },
+    };
+    file.notes.extend(notes);
+    Ok(file)
+}
+
+fn convert(vendor: Vendor, documents: &[Value], select: Option<&str>) -> Result<FlagFile> {
+    let mut out = builder::Builder::default();
+    match (vendor, documents) {
+        (Vendor::Flipt, _) => flipt::convert(documents, select, &mut out)?,
+        (Vendor::LaunchDarkly, [root]) => launchdarkly::convert(root, select, &mut out)?,
+        (Vendor::Unleash, [root]) => unleash::convert(root, select, &mut out)?,
+        (Vendor::GrowthBook, [root]) => growthbook::convert(root, select, &mut out)?,
+        _ => return Err(format!("has {} documents; import them one at a time", documents.len())),
+    }
+    Ok(out.finish(vendor))
+}
+
+/// The selected name, or the only one. Empty if the file names none.
+fn choose<'a>(what: &str, names: impl IntoIterator<Item = &'a str>, select: Option<&str>) -> Result<&'a str> {
+    let mut names: Vec<&str> = names.into_iter().filter(|name| !name.is_empty()).collect();
+    names.sort_unstable();
+    names.dedup();
+    let listed = names.join(", ");
+    match (select, names.as_slice()) {
+        (None, []) => Ok(""),
+        (None, [only]) => Ok(only),
+        (None, _) => Err(format!("has several {what}s ({listed}); choose one with --select NAME")),
+        (Some(_), []) => Err(format!("names no {what}; leave out --select")),
+        (Some(wanted), _) => {
+            let found = names.iter().copied().find(|name| *name == wanted);
+            found.ok_or_else(|| format!("has no {what} '{wanted}'; --select takes one of {listed}"))
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! Converts Unleash client API responses, feature exports and state exports.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::builder::{Builder, Flag, on_off, timestamp};
+use crate::fields::{Fields, each, embedded, entries, number, plain};
+use crate::logic::{self, all, any, as_text, first_match, negate_if, not, one_of, present, relation, var};
+use crate::{Result, choose};
+
+pub(crate) fn detect(root: &Value) -> bool {
+    root.at("features").is_array()
+        && !root.has("flags")
+        && entries(root.at("features")).all(|(_, f)| f.has("name"))
+        || root.is_array() && entries(root).any(|(_, feature)| feature.has("strategies"))
+}
+
+pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> Result<()> {
+    let sources = root.as_array().map_or_else(|| root.list("features"), |list| Ok(list.as_slice()))?;
+    let nested =
+        sources.iter().flat_map(|source| entries(source.at("environments"))).map(|(_, e)| e.text("name"));
+    let names = root.list("featureEnvironments")?.iter().map(|row| row.text("environment"));
+    let environment = choose("environment", names.chain(nested), select)?;
+    let states = by_feature(root.list("featureEnvironments")?, environment);
+    let mut strategies = by_feature(root.list("featureStrategies")?, environment);
+    let parents = by_feature(root.list("dependencies")?, environment);
+    let tags = by_feature(root.list("featureTags")?, environment);
+    let mut export = Export { root, features: BTreeMap::new() };
+    let live = sources.iter().filter(|source| source.at("archived") != true && !source.has("archivedAt"));
+    for source in live.clone() {
+        let key = source.text("name");
+        let nested = source.list("environments")?.iter().find(|row| row.text("name") == environment);
+        let state = states.get(key).and_then(|rows| rows.first().copied()).or(nested).unwrap_or(source);
+        let mut own = strategies.remove(key).unwrap_or_default();
+        own.extend(state.list("strategies")?);
+        own.extend(Some(source).filter(|source| source.has("strategy") && !source.has("strategies")));
+        own.sort_by_key(|strategy| strategy.at("sortOrder").as_i64());
+        export.features.entry(key).or_insert(Feature {
+            complete: root.has("featureStrategies")
+                || state.has("strategies")
+                || nested.is_none() && state.has("enabled"),
+            enabled: state.is("enabled")?,
+            strategies: own,
+            variants: if state.has("variants") { state } else { source }.list("variants")?,
+            parents: parents
+                .get(key)
+                .and_then(|rows| rows.first().copied())
+                .unwrap_or(source)
+                .list("dependencies")?,
+        });
+    }
+    for source in live {
+        let key = source.text("name");
+        let feature = export.find(key)?;
+        let own_tags = tags.get(key).into_iter().flatten().map(|tag| tag.at("tagValue"));
+        let own_tags: Vec<_> = own_tags.chain(source.list("tags")?).collect();
+        let about = json!({"description": source.at("description"), "tags": own_tags});
+        out.add(key, &about, |out| {
+            let rule =
+                export.active(key, out).map(|active| first_match([(active, on_off(true))], on_off(false)));
+            let off = feature.complete && !feature.enabled;
+            Ok(Flag::boolean(if off { out.switched_off(rule, &on_off(false)) } else { rule? }))
+        });
+        if feature.all_variants().next().is_some() {
+            out.add(&format!("{key}.variant"), &about, |out| {
+                let payloads = feature.all_variants().all(|variant| variant.has("payload"));
+                let served =
+                    if payloads { "payload" } else { "name, because not every variant has a payload" };
+                out.note(format!("replaces getVariant('{key}') and serves the variant's {served}"));
+                export.variants(key, payloads, out)
+            });
+        }
+    }
+    Ok(())
+}
+
+fn by_feature<'a>(rows: &'a [Value], environment: &str) -> BTreeMap<&'a str, Vec<&'a Value>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for row in rows
+        .iter()
+        .filter(|row| environment.is_empty() || ["", environment].contains(&row.text("environment")))
+    {
+        groups
+            .entry(row.text(if row.has("feature") { "feature" } else { "featureName" }))
+            .or_default()
+            .push(row);
+    }
+    groups
+}
+
+struct Feature<'a> {
+    /// False in admin listings, which leave out strategies.
+    complete: bool,
+    enabled: bool,
+    strategies: Vec<&'a Value>,
+    variants: &'a [Value],
+    parents: &'a [Value],
+}
+
+impl Feature<'_> {
+    fn all_variants(&self) -> impl Iterator<Item = &Value> {
+        self.strategies
+            .iter()
+            .flat_map(|strategy| strategy.list("variants").unwrap_or_default())
+            .chain(self.variants)
+    }
+}
+
+struct Export<'a> {
+    root: &'a Value,
+    features: BTreeMap<&'a str, Feature<'a>>,
+}
+
+impl Export<'_> {
+    fn find(&self, key: &str) -> Result<&Feature<'_>> {
+        self.features.get(key).ok_or_else(|| format!("feature '{key}' is not in the file"))
+    }
+
+    /// Who gets the feature while it is switched on.
+    fn active(&self, key: &str, out: &mut Builder) -> Result<Value> {
+        let feature = self.find(key)?;
+        if !feature.complete {
+            return Err("the file has no strategies for it; export /api/client/features".to_owned());
+        }
+        let strategies: Result<Vec<_>> =
+            feature.strategies.iter().map(|s| self.strategy(key, s, out)).collect();
+        let parents = each(feature.parents, |parent| self.parent(parent, out))?;
+        Ok(all([all(parents), any([feature.strategies.is_empty().into(), any(strategies?)])]))
+    }
+
+    fn parent(&self, needed: &Value, out: &mut Builder) -> Result<Value> {
+        let key = needed.text("feature");
+        let parent = self.find(key)?;
+        // Unleash treats a dependency of a dependency as unmet.
+        if !parent.parents.is_empty() {
+            return Ok(false.into());
+        }
+        let active = out
+            .prerequisite(key, |out| if parent.enabled { self.active(key, out) } else { Ok(false.into()) })?;
+        let (negate, wanted) = (needed.at("enabled") == false, needed.list("variants")?);
+        if negate || wanted.is_empty() {
+            return Ok(negate_if(negate, active));
+        }
+        let served = out.shared(format!("variant:{key}"), |out| Ok(self.variants(key, false, out)?.rule))?;
+        Ok(all([active, one_of(&json!({"or": [served, "disabled"]}), wanted)]))
+    }
+
+    fn variants(&self, key: &str, payloads: bool, out: &mut Builder) -> Result<Flag> {
+        let (feature, mut flag) = (self.find(key)?, Flag::default());
+        let mut pick = |variants: &[Value], parameters: &Value, out: &mut Builder| -> Result<Value> {
+            let (mut overrides, mut shares) = (Vec::new(), Vec::new());
+            for variant in variants {
+                let payload = variant.at("payload");
+                let value = match payload.text("type") {
+                    _ if !payloads => variant.at("name").clone(),
+                    "json" | "number" => embedded(payload.at("value"))?,
+                    _ => payload.at("value").clone(),
+                };
+                let name = flag.variant(variant.text("name"), &value);
+                for forced in variant.list("overrides")? {
+                    overrides.push((among(forced.text("contextName"), forced.list("values")?), name.clone()));
+                }
+                shares.push((name, variant.number("weight")?));
+            }
+            let sticky = variants.first().filter(|variant| variant.has("stickiness")).unwrap_or(parameters);
+            let by = stickiness(sticky.text("stickiness"), out);
+            Ok(first_match(overrides, out.split(&format!("{}:variant", group(parameters, key)), &by, shares)))
+        };
+        let otherwise = pick(feature.variants, &Value::Null, out)?;
+        let mut branches = vec![(not(self.active(key, out)?), Value::Null)];
+        for strategy in &feature.strategies {
+            let served = match strategy.list("variants")? {
+                [] => otherwise.clone(),
+                own => pick(own, strategy.at("parameters"), out)?,
+            };
+            branches.push((self.strategy(key, strategy, out)?, served));
+        }
+        let rule = first_match(branches, otherwise);
+        flag.rule = if feature.enabled { rule } else { out.switched_off(Ok(rule), &Value::Null) };
+        Ok(flag)
+    }
+
+    fn strategy(&self, key: &str, strategy: &Value, out: &mut Builder) -> Result<Value> {
+        if strategy.is("disabled")? {
+            return Ok(false.into());
+        }
+        let parameters = strategy.at("parameters");
+        let listed = |name| -> Vec<Value> {
+            let text = plain(parameters.at(name));
+            text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(Value::from).collect()
+        };
+        let mut rollout = |sticky: &str, percent: &str| -> Result<Value> {
+            let by = stickiness(sticky, out);
+            let known = if matches!(sticky, "" | "default" | "random") { true.into() } else { present(&by) };
+            Ok(all([
+                known,
+                out.in_range(group(parameters, key), &by, 0.0, parameters.number(percent)? / 100.0),
+            ]))
+        };
+        let name =
+            ["strategyName", "strategy", "name"].into_iter().find_map(|field| strategy.at(field).as_str());
+        let own = match name.unwrap_or_default() {
+            "default" => true.into(),
+            "userWithId" => among("userId", &listed("userIds")),
+            "flexibleRollout" => rollout(parameters.text("stickiness"), "rollout")?,
+            "gradualRolloutUserId" => rollout("userId", "percentage")?,
+            "gradualRolloutSessionId" => rollout("sessionId", "percentage")?,
+            "gradualRolloutRandom" => rollout("random", "percentage")?,
+            "remoteAddress" if parameters.text("IPs").contains('/') => {
+                return Err("IP ranges have no equivalent".to_owned());
+            }
+            "remoteAddress" => among("remoteAddress", &listed("IPs")),
+            "applicationHostname" => {
+                out.note("send the host's name as the attribute 'hostname'");
+                among("hostname", &listed("hostNames"))
+            }
+            custom => return Err(format!("custom strategy '{custom}' has no equivalent")),
+        };
+        let mut tests = each(strategy.list("constraints")?, |given| constraint(given, out))?;
+        let links = self.root.list("featureStrategySegments")?.iter();
+        let linked = links.filter(|link| link.at("featureStrategyId") == strategy.at("id"));
+        for id in linked.map(|link| link.at("segmentId")).chain(strategy.list("segments")?) {
+            // A feature export lists segments by name only, which must not be read as "everyone".
+            let segment =
+                self.root.list("segments")?.iter().find(|s| s.at("id") == id && s.has("constraints"));
+            let segment = segment.ok_or_else(|| {
+                format!("the file lacks the constraints of segment {id}; export /api/client/features")
+            })?;
+            tests.push(out.shared(format!("segment:{}", plain(id)), |out| {
+                each(segment.list("constraints")?, |given| constraint(given, out)).map(all)
+            })?);
+        }
+        tests.push(own);
+        Ok(all(tests))
+    }
+}
+
+fn group<'a>(parameters: &'a Value, key: &'a str) -> &'a str {
+    Some(parameters.text("groupId")).filter(|group| !group.is_empty()).unwrap_or(key)
+}
+
+fn field(name: &str) -> Value {
+    if name == "userId" { logic::user(name) } else { var(name) }
+}
+
+fn stickiness(name: &str, out: &mut Builder) -> Value {
+    if name == "random" {
+        out.note("random stickiness becomes stickiness by user");
+    }
+    match name {
+        "" | "default" | "random" => json!({"or": [field("userId"), var("sessionId")]}),
+        name => field(name),
+    }
+}
+
+/// Unleash compares context fields as text.
+fn among(name: &str, values: &[Value]) -> Value {
+    let texts: Vec<Value> = values.iter().map(|value| plain(value).into()).collect();
+    all([present(&field(name)), one_of(&as_text(&field(name)), &texts)])
+}
+
+fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
+    let (name, operator) = (given.text("contextName"), given.text("operator"));
+    let (subject, values, ignore_case) = (field(name), given.list("values")?, given.is("caseInsensitive")?);
+    let value =
+        Some(given.at("value")).filter(|value| !value.is_null()).or(values.first()).unwrap_or(&Value::Null);
+    if name.contains('.') {
+        return Err(format!("context field '{name}' has a dot in its name"));
+    }
+    if matches!(name, "appName" | "environment") {
+        out.note(format!("send '{name}' as an attribute; Unleash SDKs add it by themselves"));
+    }
+    let test = match operator.split_once('_').unwrap_or((operator, "")) {
+        ("IN", "") => among(name, values),
+        ("NOT", "IN") => not(among(name, values)),
+        ("STR", kind) => any(each(values, |value| match (kind, ignore_case) {
+            ("STARTS_WITH" | "ENDS_WITH", true) => {
+                Ok(logic::affix_ignoring_case(&subject, &plain(value), kind == "ENDS_WITH"))
+            }
+            ("STARTS_WITH" | "ENDS_WITH", false) => {
+                Ok(json!({kind.to_ascii_lowercase(): [as_text(&subject), plain(value)]}))
+            }
+            ("CONTAINS", false) => Ok(json!({"in": [plain(value), as_text(&subject)]})),
+            ("CONTAINS", true) => Err("case-insensitive STR_CONTAINS has no equivalent".to_owned()),
+            _ => Err(logic::unsupported(operator)),
+        })?),
+        ("NUM", kind) => all([present(&subject), json!({relation(kind)?: [subject, number(value)?]})]),
+        ("SEMVER", kind) => logic::version(&subject, kind, value)?,
+        ("DATE", kind) => {
+            let time = timestamp(value)?;
+            let now = json!({relation(kind)?: [var("$flagd.timestamp"), time.as_millisecond() / 1_000]});
+            let otherwise = all([(name == "currentTime").into(), now]);
+            first_match([(present(&subject), out.compare_time(&subject, kind, time)?)], otherwise)
+        }
+        ("REGEX", "") if !ignore_case => logic::regex(&subject, &plain(value))?,
+        _ => return Err(logic::unsupported(operator)),
+    };
+    Ok(negate_if(given.is("inverted")?, test))
+}
