@@ -62,7 +62,7 @@ fn read(args: &ImportArgs) -> Result<FlagFile, Failure> {
         return Err(fault(Exit::Usage, &message).note("import a larger set part by part, without --prune"));
     }
     // Scripts see the same exit code for bad JSON whether it is rejected here or by the server.
-    let exit = if text.trim_start().starts_with('{') { Exit::Refused } else { Exit::Usage };
+    let exit = if text.trim_start().starts_with('{') { Exit::Invalid } else { Exit::Usage };
     let file = file.map_err(|error| fault(exit, &error))?;
     let Some(vendor) = file.vendor else { return Ok(file) };
     let problem = if file.document.get("flags").and_then(Json::as_object).is_none_or(|flags| flags.is_empty())
@@ -73,7 +73,7 @@ fn read(args: &ImportArgs) -> Result<FlagFile, Failure> {
     } else {
         return Ok(file);
     };
-    let failure = fault(Exit::Refused, &format!("this {vendor} export {problem}; nothing was changed"));
+    let failure = fault(Exit::Invalid, &format!("this {vendor} export {problem}; nothing was changed"));
     Err(file
         .skipped
         .iter()

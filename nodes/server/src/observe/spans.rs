@@ -1,16 +1,17 @@
 //! The span of a flag evaluation, with OpenTelemetry's `feature_flag.*` attributes. User keys are never recorded.
 
 use featureops_evaluation::Evaluation;
-use featureops_proto::MAX_ID_BYTES;
 use featureops_proto::v1::EvaluationError;
 use tracing::field::Empty;
 use tracing::span::EnteredSpan;
+
+const KEY_CHARACTERS_MAX: usize = 128;
 
 pub(crate) struct EvaluationSpan(EnteredSpan);
 
 impl EvaluationSpan {
     pub(crate) fn start(key: &str) -> Self {
-        let key = || key.chars().take(MAX_ID_BYTES).collect::<String>();
+        let key = || key.chars().take(KEY_CHARACTERS_MAX).collect::<String>();
         let span = tracing::debug_span!(
             "evaluate",
             flag = key(),

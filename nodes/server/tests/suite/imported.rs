@@ -146,3 +146,40 @@ async fn hostile_contexts_and_weights_change_nothing() {
         assert_eq!(old.resolve_object(request).await.unwrap_err().code(), Code::InvalidArgument, "{wanted}");
     }
 }
+
+#[tokio::test]
+async fn the_api_rejects_a_vendor_export_by_name() {
+    let world = imported(false).await;
+    let document = json!({"flags": {"empty": {"on": true, "variations": [true]}}}).to_string();
+    let request =
+        ImportFlagsRequest { parent: "environments/production".into(), document, ..Default::default() };
+    let status =
+        EnvironmentServiceClient::new(world.channel.clone()).import_flags(request).await.unwrap_err();
+    assert!(status.message().contains("LaunchDarkly"), "{status:?}");
+    assert_eq!(ofrep(&world, "empty", json!({})).await.1["value"], true);
+}
+
+#[tokio::test]
+async fn syncing_a_flag_with_an_experiment_warns_until_the_client_leaves() {
+    use featureops_api::flagd::sync::v1::{
+        SyncFlagsRequest, flag_sync_service_client::FlagSyncServiceClient,
+    };
+    let world = World::start().await;
+    world.run_experiment().await;
+    let warns = async || {
+        let request = featureops_proto::v1::GetExperimentStatusRequest {
+            name: "environments/test/experiments/button".into(),
+        };
+        let status = world.experiments().get_experiment_status(request).await.unwrap().into_inner();
+        status.hygiene.iter().any(|finding| finding.id == "in_process_clients")
+    };
+    assert!(!warns().await);
+    let request = SyncFlagsRequest { selector: "test".into(), ..Default::default() };
+    let mut stream =
+        FlagSyncServiceClient::new(world.channel.clone()).sync_flags(request).await.unwrap().into_inner();
+    stream.message().await.unwrap();
+    assert!(warns().await);
+    assert!(world.get("/readyz?verbose").await.1.contains("in-process clients: warning"));
+    drop(stream);
+    crate::world::reached("the warning stays", async || (!warns().await).then_some(())).await;
+}

@@ -39,6 +39,8 @@ pub struct Seen {
     pub counters: BTreeMap<(String, String), i64>,
     /// Requests by the service they said they are from.
     pub services: BTreeMap<String, u64>,
+    /// The last `service.instance.id`.
+    pub instance: String,
 }
 
 impl Seen {
@@ -58,6 +60,8 @@ impl Seen {
     }
 
     fn note(&mut self, from: Option<&Resource>) {
+        self.instance =
+            from.map(|from| attribute(&from.attributes, "service.instance.id")).unwrap_or_default();
         let service = from.map(|resource| attribute(&resource.attributes, "service.name"));
         *self.services.entry(service.unwrap_or_default()).or_default() += 1;
     }

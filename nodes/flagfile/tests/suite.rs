@@ -1,0 +1,196 @@
+//! Parses files, and checks converted exports by evaluating them.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
+
+use featureops_evaluation::{Context, Snapshot, compile, evaluate, flagd};
+use featureops_flagfile::{parse, read};
+use featureops_text::json::{Json, object};
+use serde_json::{Value, json};
+
+struct Flags {
+    snapshot: Snapshot,
+    skipped: Vec<String>,
+}
+
+impl Flags {
+    fn of(text: &str, select: Option<&str>) -> Self {
+        let file = read(text, select).unwrap();
+        let imported = flagd::import(&file.document.to_string(), "e", &Default::default()).unwrap();
+        assert_eq!(imported.warnings, []);
+        let flags: Vec<_> =
+            imported.flags.iter().map(|flag| compile(flag, &imported.environment).unwrap()).collect();
+        Self {
+            snapshot: Snapshot::empty().apply(flags, 1, 0),
+            skipped: file.skipped.into_iter().map(|note| note.path).collect(),
+        }
+    }
+
+    fn ask(&self, key: &str, context: &str) -> Value {
+        let attributes = object(parse(&format!("{{{context}}}")).unwrap().as_object().unwrap().clone());
+        let answer = evaluate(&self.snapshot, "e", key, &Context::new(&attributes), 0);
+        assert_eq!(answer.error, None);
+        serde_json::to_value(answer.value.map(Json)).unwrap()
+    }
+
+    fn assert_share(&self, key: &str, value: impl Into<Value>, percent: usize) {
+        let value = value.into();
+        let served = (0..2_000).filter(|n| self.ask(key, &format!("targetingKey: u{n}")) == value).count();
+        assert!(served.abs_diff(percent * 20) < 70, "{key}: {served} of 2,000");
+    }
+}
+
+#[test]
+fn yaml_merges_and_numbers() {
+    let merged =
+        parse("a: &a {x: 1, y: 1}\nb: &b {<<: *a, y: 2}\nc: {x: 3, <<: [*b, *a]}\nd: {'<<': 1}").unwrap();
+    assert_eq!((&merged["c"], &merged["d"]), (&json!({"x": 3, "y": 2}), &json!({"<<": 1})));
+    assert_eq!(
+        parse("[2_500, '2_500', -0x1F, 1_0.5, 1.2.3, on, 0123, !!str 4]").unwrap(),
+        json!([2500, "2_500", -31, 10.5, "1.2.3", "on", "0123", "4"])
+    );
+    let octal = read("flags: {}\nmode: 0644", None).unwrap();
+    assert_eq!((&octal.document["mode"], octal.notes.len()), (&json!(420), 1));
+    assert_eq!(parse("---\n---\r\na: [\r\n1\r\n]\r\nb: |\r\n  end").unwrap(), json!({"a": [1], "b": "end"}));
+}
+
+#[test]
+fn bad_input_names_its_cause() {
+    let aliases: String = (1..40).map(|n| format!("a{n}: &a{n} [*a{0}, *a{0}]\n", n - 1)).collect();
+    for (text, cause) in [
+        (format!("a: {}", "[".repeat(200_000)), "128 levels"),
+        ("{a: ".repeat(50_000), "128 levels"),
+        ("- ".repeat(100_000), "128 levels"),
+        (format!("a0: &a0 x\n{aliases}"), "aliases expand"),
+        ("a: &a [*a]".into(), "no anchor"),
+        ("size: 1\nsize: 2".into(), "'size' is written more than once"),
+        ("a: [!x, 1]".into(), "quote"),
+        (r#"{"a": tru}"#.into(), "JSON"),
+    ] {
+        let error = parse(&text).unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
+    assert_eq!(read(r#"{"flags": [{"a": 1, "a": 2}]}"#, None).unwrap().notes[0].path, "flags[0].a");
+}
+
+#[test]
+fn kubernetes_resources_keep_their_own_shared_rules() {
+    let resource = |name: &str| {
+        let flag =
+            json!({"state": "ENABLED", "variants": {"a": "a", "b": "b"}, "targeting": {"$ref": "pick"}});
+        let spec = json!({"$evaluators": {"pick": {"cat": [name]}}, "flags": {name: flag}});
+        format!("---\nkind: FeatureFlag\nmetadata: {{name: {name}}}\nspec:\n  flagSpec: {spec}\n")
+    };
+    let flags = Flags::of(&format!("kind: Service\n{}{}---\n", resource("a"), resource("b")), None);
+    assert_eq!([flags.ask("a", ""), flags.ask("b", "")], ["a", "b"]);
+    assert!(read(&resource("a").repeat(2), None).unwrap_err().contains("'a' is defined more than once"));
+}
+
+#[test]
+fn launchdarkly() {
+    let text = "
+segments:
+  staff: {excluded: [left], rules: [{clauses: [{attribute: email, op: matches, values: ['@example\\.com$']}]}]}
+flags:
+  base: &base
+    on: true
+    variations: [true, false]
+    offVariation: 1
+    targets: [{values: [vip], variation: 0}]
+    rules:
+    - {variation: 0, clauses: [{op: segmentMatch, values: [staff]}]}
+    - {variation: 0, clauses: [{attribute: plans, op: in, values: [free], negate: true}]}
+    fallthrough: {variation: 1}
+  child: {<<: *base, prerequisites: [{key: base, variation: 0}], fallthrough: {variation: 0}}
+  paused: {<<: *base, on: false}
+  cycle: {<<: *base, prerequisites: [{key: cycle, variation: 0}]}
+  split: {<<: *base, fallthrough: {rollout: {variations: [{variation: 0, weight: 20000}, {variation: 1}]}}}";
+    let flags = Flags::of(text, None);
+    for (context, on) in [
+        ("targetingKey: vip", true),
+        ("email: a@example.com", true),
+        ("email: a@example.com, targetingKey: left", false),
+        ("plans: pro", true),
+        ("plans: [pro, free]", false),
+        ("", false),
+    ] {
+        assert_eq!(
+            ["base", "child", "paused"].map(|key| flags.ask(key, context)),
+            [on, on, false],
+            "{context}"
+        );
+    }
+    flags.assert_share("split", true, 20);
+    assert_eq!(flags.skipped, ["flags.cycle"]);
+    let rest = "items: [{key: f, variations: [{value: x}], environments: {a: {on: true, fallthrough: {variation: 0}}, b: {on: true}}}]";
+    assert!(read(rest, None).unwrap_err().contains("several environments (a, b)"));
+    assert_eq!(Flags::of(rest, Some("a")).ask("f", ""), "x");
+    assert_eq!(Flags::of(rest, Some("b")).skipped, ["flags.f"]);
+}
+
+#[test]
+fn unleash() {
+    let text = "
+features: [{name: chat}, {name: beta}]
+featureEnvironments: [{featureName: chat, environment: p, enabled: true}, {featureName: beta, environment: p, enabled: true}]
+segments: [{id: 1, name: without-constraints}]
+featureStrategies:
+- {featureName: beta, name: default, segments: [1]}
+- {featureName: chat, name: default, disabled: true}
+- {featureName: chat, name: flexibleRollout, parameters: {rollout: '30'}}
+- featureName: chat
+  name: default
+  constraints: [{contextName: email, operator: STR_ENDS_WITH, values: ['@Example.com'], caseInsensitive: true}]
+  variants: [{name: wide, weight: 1000, payload: {type: json, value: '{\"wide\": true}'}}]";
+    let flags = Flags::of(text, None);
+    flags.assert_share("chat", true, 30);
+    assert_eq!(flags.ask("chat.variant", "email: a@EXAMPLE.com"), json!({"wide": true}));
+    assert_eq!(flags.ask("chat.variant", "email: a@example.org"), Value::Null);
+    assert_eq!(flags.skipped, ["flags.beta"]);
+}
+
+#[test]
+fn growthbook() {
+    let text = "
+features:
+  layout:
+    defaultValue: old
+    rules:
+    - {condition: {age: {$gte: 18}, $not: {country: {$in: [FR]}}}, force: adult}
+    - {variations: [a, b], weights: [0.8, 0.2], coverage: 0.5}
+  gated: {defaultValue: true, rules: [{parentConditions: [{id: layout, gate: true, condition: {value: adult}}]}]}
+  pattern: {defaultValue: false, rules: [{condition: {id: {$regex: '[0-9]+'}}, force: true}]}";
+    let flags = Flags::of(text, None);
+    assert_eq!(
+        [flags.ask("layout", "age: 18"), flags.ask("layout", "age: 18, country: FR")],
+        ["adult", "old"]
+    );
+    assert_eq!([flags.ask("gated", "age: 18"), flags.ask("gated", "")], [json!(true), Value::Null]);
+    flags.assert_share("layout", "a", 40);
+    flags.assert_share("layout", "b", 10);
+    assert_eq!(flags.skipped, ["flags.pattern"]);
+}
+
+#[test]
+fn flipt() {
+    let text = "
+flags: [{key: other, enabled: true}]
+---
+namespace: {key: shop}
+flags:
+- {key: sale, type: BOOLEAN_FLAG_TYPE, enabled: false, rollouts: [{threshold: {percentage: 25, value: true}}]}
+- key: tier
+  enabled: true
+  variants: [{key: basic, default: true}, {key: gold, attachment: {badge: star}}]
+  rules: [{segment: loyal, distributions: [{variant: gold, rollout: 100}]}]
+segments:
+- key: loyal
+  match_type: ANY_MATCH_TYPE
+  constraints:
+  - {type: NUMBER_COMPARISON_TYPE, property: rank, operator: lt, value: '10'}
+  - {type: DATETIME_COMPARISON_TYPE, property: joined, operator: lt, value: '2020-01-01T00:00:00Z'}";
+    let flags = Flags::of(text, Some("shop"));
+    flags.assert_share("sale", true, 25);
+    let tiers = ["rank: '9'", "joined: 2019-12-31", "joined: 2020-01-01", ""]
+        .map(|context| flags.ask("tier", context));
+    assert_eq!(tiers, ["gold", "gold", "basic", "basic"]);
+    assert_eq!(flags.ask("tier.attachment", "rank: 1"), json!({"badge": "star"}));
+}
