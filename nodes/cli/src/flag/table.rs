@@ -47,7 +47,9 @@ pub struct Case {
 /// Names the file and the case.
 pub fn read(path: &Path) -> Result<Vec<Case>, Failure> {
     let text = render::read_text(path)?;
-    let csv = path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("csv"));
+    let csv = path
+        .extension()
+        .is_some_and(|ending| ending.eq_ignore_ascii_case("csv") || ending.eq_ignore_ascii_case("tsv"));
     let cases = if csv { of_csv(&text) } else { of_json(&text) };
     cases
         .and_then(|cases| match cases.len() {
@@ -78,15 +80,24 @@ fn of_json(text: &str) -> Result<Vec<Case>, String> {
 
 fn of_csv(text: &str) -> Result<Vec<Case>, String> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut reader = csv::ReaderBuilder::new().trim(csv::Trim::All).from_reader(text.as_bytes());
+    let header = text.trim_start().lines().next().unwrap_or_default();
+    let separator = b"\t;,".iter().max_by_key(|separator| header.matches(char::from(**separator)).count());
+    let mut reader = csv::ReaderBuilder::new()
+        .delimiter(separator.copied().unwrap_or(b','))
+        .trim(csv::Trim::All)
+        .from_reader(text.as_bytes());
     let columns = reader.headers().map_err(|error| error.to_string())?.clone();
     let mut cases = Vec::new();
     for record in reader.records() {
         let record = record.map_err(|error| error.to_string())?;
+        if record.iter().all(str::is_empty) {
+            continue;
+        }
         let line = record.position().map_or(0, csv::Position::line);
         let (mut fields, mut context) = (serde_json::Map::new(), serde_json::Map::new());
         for (column, cell) in columns.iter().zip(&record).filter(|(_, cell)| !cell.is_empty()) {
             let read = || serde_json::from_str(cell).unwrap_or_else(|_| Json::String(cell.to_owned()));
+            let column = own_name(column);
             match column {
                 "variant" if cell == "null" => fields.insert(column.to_owned(), Json::Null),
                 "value" => fields.insert(column.to_owned(), read()),
@@ -121,9 +132,10 @@ fn of_fields(place: &str, given: Json) -> Result<Case, String> {
             Json::String(text) => Ok(text),
             other => Err(format!("{field}: '{other}' is not text")),
         };
-        match field.as_str() {
+        match own_name(&field) {
             "flag" => case.flag = text(given)?,
             "name" => case.name = format!("{place} ({})", text(given)?),
+            "unit" if given.is_u64() => unit = Some(given.to_string()),
             "unit" => unit = Some(text(given)?),
             "context" => match value_of_json(&given).kind {
                 Some(prost_types::value::Kind::StructValue(context)) => case.context = context,
@@ -176,6 +188,11 @@ fn of_fields(place: &str, given: Json) -> Result<Case, String> {
         case.context.fields.insert("targetingKey".to_owned(), unit.into());
     }
     Ok(case)
+}
+
+/// One of the table's own fields in any letter case; other names stay as they are.
+fn own_name(name: &str) -> &str {
+    FIELDS.iter().copied().find(|field| field.eq_ignore_ascii_case(name)).unwrap_or(name)
 }
 
 fn word(text: &str) -> String {
