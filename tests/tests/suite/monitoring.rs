@@ -16,8 +16,8 @@ const JSON: &str = "content-type: application/json\r\n";
 async fn poll(site: &Site, user: &str, tag: &str) -> (String, String) {
     let body = json!({"context": {"targetingKey": user}}).to_string();
     let request = format!(
-        "POST /ofrep/v1/evaluate/flags HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{JSON}\
-         if-none-match: {tag}\r\ncontent-length: {}\r\n\r\n{body}",
+        "POST /ofrep/v1/evaluate/flags HTTP/1.1\r\nhost: localhost\r\nconnection: \
+         close\r\n{JSON}if-none-match: {tag}\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
     let answer = String::from_utf8(
