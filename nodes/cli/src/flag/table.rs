@@ -15,6 +15,7 @@
 
 use std::path::Path;
 
+use featureops_datafile::{Options, Table};
 use featureops_proto::v1::{EvaluationError, Reason};
 use prost_types::{Struct, Value};
 use serde_json::Value as Json;
@@ -25,6 +26,7 @@ use featureops_text::nearest::suggestion;
 
 /// Cases of one table.
 const CASES_MAX: usize = 100_000;
+const TABLE_EXTENSIONS: &[&str] = &["csv", "tsv", "gz", "jsonl", "ndjson", "xlsx", "parquet"];
 const FIELDS: &[&str] = &["flag", "unit", "context", "variant", "value", "reason", "error", "name"];
 
 /// One line of the table.
@@ -41,21 +43,20 @@ pub struct Case {
     pub error: Option<EvaluationError>,
 }
 
-/// Reads a table: CSV by its ending, else JSON or YAML.
+/// Reads a table: a data file by its extension, else JSON or YAML.
 ///
 /// # Errors
 /// Names the file and the case.
 pub fn read(path: &Path) -> Result<Vec<Case>, Failure> {
-    let text = render::read_text(path)?;
-    let csv = path
-        .extension()
-        .is_some_and(|ending| ending.eq_ignore_ascii_case("csv") || ending.eq_ignore_ascii_case("tsv"));
-    let cases = if csv { of_csv(&text) } else { of_json(&text) };
+    let extension = path.extension().unwrap_or_default();
+    let is_table =
+        path.is_dir() || TABLE_EXTENSIONS.iter().any(|known| extension.eq_ignore_ascii_case(known));
+    let cases = if is_table { of_table(path) } else { of_json(&render::read_text(path)?) };
     cases
         .and_then(|cases| match cases.len() {
             0 => Err("holds no case".to_owned()),
             1..=CASES_MAX => Ok(cases),
-            more => Err(format!("holds {more} cases, at most {CASES_MAX} are run at once; split it")),
+            _ => Err(format!("holds more than {CASES_MAX} cases; split it")),
         })
         .map_err(|message| Failure::usage(format!("{}: {message}", path.display())))
 }
@@ -78,25 +79,25 @@ fn of_json(text: &str) -> Result<Vec<Case>, String> {
         .collect()
 }
 
-fn of_csv(text: &str) -> Result<Vec<Case>, String> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let header = text.trim_start().lines().next().unwrap_or_default();
-    let separator = b"\t;,".iter().max_by_key(|separator| header.matches(char::from(**separator)).count());
-    let mut reader = csv::ReaderBuilder::new()
-        .delimiter(separator.copied().unwrap_or(b','))
-        .trim(csv::Trim::All)
-        .from_reader(text.as_bytes());
-    let columns = reader.headers().map_err(|error| error.to_string())?.clone();
+fn of_table(path: &Path) -> Result<Vec<Case>, String> {
+    let mut table = Table::open(path, &Options::default())?;
+    let columns = table.columns().to_vec();
     let mut cases = Vec::new();
-    for record in reader.records() {
-        let record = record.map_err(|error| error.to_string())?;
-        if record.iter().all(str::is_empty) {
-            continue;
-        }
-        let line = record.position().map_or(0, csv::Position::line);
+    while cases.len() <= CASES_MAX
+        && let Some(row) = table.next_row()?
+    {
+        let place = row.error("").trim_end_matches([':', ' ']).to_owned();
         let (mut fields, mut context) = (serde_json::Map::new(), serde_json::Map::new());
-        for (column, cell) in columns.iter().zip(&record).filter(|(_, cell)| !cell.is_empty()) {
-            let read = || serde_json::from_str(cell).unwrap_or_else(|_| Json::String(cell.to_owned()));
+        for (index, column) in columns.iter().enumerate() {
+            let cell = row.raw(index).trim();
+            if cell.is_empty() {
+                continue;
+            }
+            let read = || match cell {
+                // As spreadsheets and pandas write booleans.
+                "TRUE" | "True" | "FALSE" | "False" => Json::Bool(cell.starts_with('T')),
+                _ => serde_json::from_str(cell).unwrap_or_else(|_| Json::String(cell.to_owned())),
+            };
             let column = own_name(column);
             match column {
                 "variant" if cell == "null" => fields.insert(column.to_owned(), Json::Null),
@@ -107,7 +108,7 @@ fn of_csv(text: &str) -> Result<Vec<Case>, String> {
                         context.extend(given);
                         None
                     }
-                    _ => return Err(format!("line {line}: context: must be a JSON object")),
+                    _ => return Err(format!("{place}: context: must be a JSON object")),
                 },
                 own if FIELDS.contains(&own) => fields.insert(own.to_owned(), Json::String(cell.to_owned())),
                 attribute => {
@@ -117,8 +118,10 @@ fn of_csv(text: &str) -> Result<Vec<Case>, String> {
             };
         }
         fields.insert("context".to_owned(), Json::Object(context));
-        let place = format!("line {line}");
         cases.push(of_fields(&place, Json::Object(fields)).map_err(|message| format!("{place}: {message}"))?);
+    }
+    for note in table.notes() {
+        crate::session::progress(&note);
     }
     Ok(cases)
 }
@@ -202,6 +205,12 @@ fn word(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn of_csv(text: &str) -> Result<Vec<Case>, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), text).unwrap();
+        of_table(file.path())
+    }
 
     #[test]
     fn the_three_forms_say_the_same() {
