@@ -14,13 +14,16 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::belonging;
-use crate::entrust::settle;
 use crate::environment::Environment;
 use crate::facts::{Facts, coalesce};
 use crate::fold::{EffectSink, Fold, Halted};
-use crate::join::{Joining, found_at, is_member, join};
-use crate::members::{self, Change, ChangeError, MemberHealth};
+use crate::membership::belonging;
+use crate::membership::entrust::settle;
+use crate::membership::join::{Joining, found_at, is_member, join};
+use crate::membership::members::{self, Change, ChangeError, MemberHealth};
+use crate::membership::standing::{is_named, stand};
+use crate::membership::survey::{Surveyed, survey};
+use crate::membership::upkeep::follow;
 use crate::options::Options;
 use crate::peer::network::Network;
 use crate::peer::serve::serve;
@@ -29,12 +32,9 @@ use crate::peer::{Keyring, Peers, Receiver, Target, Use};
 use crate::proposer::{ProposeError, Proposer, Raft};
 use crate::raft::types::{Peer, Runtime};
 use crate::raft::{Identity, Stores, open_stores};
-use crate::standing::{is_named, stand};
 use crate::storage::{Life, OpenError, SyncTimes, way_out};
-use crate::survey::{Surveyed, survey};
 use crate::ticker::{ClockWatch, LogTime, tick};
 use crate::trim::trim;
-use crate::upkeep::follow;
 
 /// Longest wait for the lanes' end at shutdown, in milliseconds.
 const LANE_END_MS_MAX: u64 = 5_000;

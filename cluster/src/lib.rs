@@ -18,39 +18,32 @@
 
 #![forbid(unsafe_code)]
 
-mod admission;
-mod belonging;
 pub mod cluster;
-mod entrust;
 pub mod environment;
 pub mod facts;
 pub mod fold;
 mod forward;
-mod join;
 pub mod member;
-pub mod members;
+mod membership;
 pub mod options;
 pub mod peer;
 pub mod proposer;
 pub mod raft;
 pub mod restore;
-mod standing;
 mod state;
 pub mod storage;
-mod survey;
 mod ticker;
 mod trim;
-mod upkeep;
 
 pub use cluster::{Cluster, Health, StartError, Waits};
 pub use crc32fast::hash as crc32;
 pub use environment::Environment;
 pub use fold::{EffectSink, Fold, Halted, NoSink, Violation};
 pub use member::Member;
-pub use members::{Change, ChangeError, MemberHealth, Newcomer};
+pub use membership::members::{self, Change, ChangeError, MemberHealth, Newcomer};
+pub use membership::survey::Surveyed;
 pub use options::{Options, Pace};
 pub use peer::proof::{PEER_KEY_BYTES, PeerKey, PeerKeyStore, PeerKeys};
 pub use peer::{JoinToken, PeerListener};
 pub use proposer::ProposeError;
 pub use state::LAYOUT;
-pub use survey::Surveyed;

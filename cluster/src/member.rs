@@ -28,17 +28,17 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::belonging::PATIENCE_MS;
 use crate::cluster::{Cluster, Health, StartError, Waits};
 use crate::environment::Environment;
 use crate::fold::{EffectSink, Fold, Halted};
-use crate::members::{Change, ChangeError, MemberHealth};
+use crate::membership::belonging::PATIENCE_MS;
+use crate::membership::members::{Change, ChangeError, MemberHealth};
+use crate::membership::survey::Surveyed;
 use crate::options::Options;
 use crate::proposer::ProposeError;
 use crate::raft::types::{Membership, Proposal};
 use crate::raft::{record, snapshots};
 use crate::storage::OpenError;
-use crate::survey::Surveyed;
 
 /// How often the disk's errors are looked at, in milliseconds.
 const LOOK_MS: u64 = 250;

@@ -25,8 +25,8 @@ use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, Lineari
 use openraft::raft::ReadPolicy;
 use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::belonging::Belonging;
 use crate::fold::{Fold, Halted};
+use crate::membership::belonging::Belonging;
 use crate::options::Options;
 use crate::peer::network::target_of;
 use crate::peer::{Peers, Target};

@@ -22,7 +22,7 @@ use tonic::{Status, Streaming};
 
 use super::network::unreachable;
 use super::{Peers, Target, Use, wire};
-use crate::belonging::{FORGOTTEN, way_back};
+use crate::membership::belonging::{FORGOTTEN, way_back};
 use crate::raft::types::{Runtime, Types};
 use crate::storage::Life;
 

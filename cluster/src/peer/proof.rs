@@ -5,7 +5,7 @@
 //!   every call but Hello and asking to join: Caller { cluster, node, incarnation, level, whom it means, proof }
 //! ```
 //!
-//! Which starts of the two folders are meant ([`crate::belonging`]) is proven by a second code: a release that does not know them checks
+//! Which starts of the two folders are meant ([`crate::membership::belonging`]) is proven by a second code: a release that does not know them checks
 //! the first one.
 //!
 //! The code is HMAC-SHA-256 (RFC 2104) over the caller's other fields, so a proof is good for the one node that is meant by

@@ -26,10 +26,10 @@ use super::install::Receiver;
 use super::proof::{PEER_KEY_BYTES, PeerKey};
 use super::rpc::peer_service_server::PeerService;
 use super::{LEVEL, LEVEL_OF_LIVES, append, failure, wire};
-use crate::belonging::{Refusal, is_outlived, way_back};
 use crate::facts::Facts;
 use crate::fold::Fold;
-use crate::members::{Change, ChangeError, Newcomer};
+use crate::membership::belonging::{Refusal, is_outlived, way_back};
+use crate::membership::members::{Change, ChangeError, Newcomer};
 use crate::proposer::{ProposeError, Proposer};
 use crate::raft::Identity;
 
@@ -207,7 +207,7 @@ impl<F: Fold> Service<F> {
     async fn note_admission(&self, token: &str, position: u64) {
         let committed = async {
             loop {
-                match crate::members::committed(&self.proposer) {
+                match crate::membership::members::committed(&self.proposer) {
                     Some((index, members)) if index >= position => return (index, members),
                     _ => tokio::time::sleep(COMMIT_LOOK).await,
                 }
@@ -426,13 +426,14 @@ impl<F: Fold> PeerService for Service<F> {
                 && !self.is_of_cluster(&caller)
             {
                 let token = self.let_in(&caller, newcomer, join_token(request.get_ref())).await?;
-                let position = crate::members::change_here(&self.proposer, &request_change).await?;
+                let position =
+                    crate::membership::members::change_here(&self.proposer, &request_change).await?;
                 if !token.is_empty() {
                     self.note_admission(&token, position).await;
                 }
                 return Ok(position);
             }
-            crate::members::change_here(&self.proposer, &request_change).await
+            crate::membership::members::change_here(&self.proposer, &request_change).await
         };
         let outcome = match made.await {
             Ok(position) => change_response::Outcome::Position(position),

@@ -22,7 +22,7 @@ use super::snapshots::Snapshots;
 use super::types::{Answer, LogId, Snapshot, SnapshotMeta, StoredMembership, Types, position};
 use crate::environment::Environment;
 use crate::fold::{EffectSink, Fold, Halted, Violation};
-use crate::standing::names;
+use crate::membership::standing::names;
 use crate::storage::{LogLane, LogPosition, Marks};
 
 /// How long this node's own log may come to hold nothing more before committed entries are applied without it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::fold::Fold;
-use crate::members::members;
+use crate::membership::members::members;
 use crate::peer::Target;
 use crate::proposer::Proposer;
 

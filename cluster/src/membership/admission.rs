@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use featureops_proto::peer::HelloResponse;
 use openraft::ChangeMembers;
 
-use crate::belonging::{is_outlived, way_back};
-use crate::entrust::entrust;
 use crate::fold::Fold;
-use crate::members::{ChangeError, MEMBERS_MAX, Newcomer, Standing, hello, made, refused};
+use crate::membership::belonging::{is_outlived, way_back};
+use crate::membership::entrust::entrust;
+use crate::membership::members::{ChangeError, MEMBERS_MAX, Newcomer, Standing, hello, made, refused};
 use crate::peer::network::target_of;
 use crate::peer::{LEVEL, LEVEL_MIN, Target, wire};
 use crate::proposer::Proposer;

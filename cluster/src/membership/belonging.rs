@@ -25,12 +25,12 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::fold::Fold;
+use crate::membership::standing::{names, settle_standing};
 use crate::peer::network::target_of;
 use crate::peer::{Peers, Target, wire};
 use crate::proposer::{ProposeError, Proposer};
 use crate::raft::Identity;
 use crate::raft::types::{StoredMembership, position};
-use crate::standing::{names, settle_standing};
 use crate::storage::{Life, LogPosition};
 
 /// How often it is looked whether a leader is heard, in milliseconds.

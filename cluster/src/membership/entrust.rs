@@ -18,7 +18,7 @@ use featureops_proto::peer::{EntrustRequest, HelloResponse};
 use tonic::Code;
 
 use crate::fold::Fold;
-use crate::members::hello;
+use crate::membership::members::hello;
 use crate::peer::proof::PeerKey;
 use crate::peer::{LEVEL_OF_PROOFS, Target, Use, is_loopback};
 use crate::proposer::Proposer;

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tonic::Code;
 
 use crate::fold::Fold;
-use crate::members::{Change, ChangeError, Newcomer, ask, change, hello};
+use crate::membership::members::{Change, ChangeError, Newcomer, ask, change, hello};
 use crate::peer::Target;
 use crate::proposer::{ProposeError, Proposer};
 

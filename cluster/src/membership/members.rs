@@ -21,8 +21,8 @@ use openraft::raft::Precondition;
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::admission::admit;
 use crate::fold::Fold;
+use crate::membership::admission::admit;
 use crate::peer::failure::{Meaning, read};
 use crate::peer::{Target, Use, is_loopback, was_not_sent};
 use crate::proposer::{ProposeError, Proposer, unknown};

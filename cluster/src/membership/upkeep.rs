@@ -15,8 +15,8 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::Precondition;
 
-use crate::belonging::{FORGOTTEN, is_outlived};
 use crate::fold::Fold;
+use crate::membership::belonging::{FORGOTTEN, is_outlived};
 use crate::proposer::Proposer;
 use crate::raft::types::{Membership, Peer, Types, is_half_done};
 use crate::storage::Life;
