@@ -137,10 +137,7 @@ async fn verify(session: &Session) -> Result<(), Failure> {
             AdministrationServiceClient::new(channel).verify_audit(request).await
         })
         .await?;
-    let mut head = String::new();
-    for byte in &answer.head {
-        let _ = write!(head, "{byte:02x}");
-    }
+    let head = hex::encode(&answer.head);
     session.show(&answer, |page| {
         if answer.intact {
             page.line(

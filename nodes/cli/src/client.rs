@@ -336,11 +336,7 @@ fn entropy() -> Result<[u8; 16], Failure> {
 
 /// A request id nobody else has: 128 random bits.
 pub fn new_request_id() -> Result<String, Failure> {
-    let mut id = String::with_capacity(32);
-    for byte in entropy()? {
-        let _ = write!(id, "{byte:02x}");
-    }
-    Ok(id)
+    entropy().map(hex::encode)
 }
 
 #[cfg(test)]

@@ -12,6 +12,8 @@
 use std::fmt;
 use std::hash::Hasher as _;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use siphasher::sip::SipHasher24;
 
 use crate::minute::MINUTE_BITS;
@@ -20,7 +22,6 @@ const VERSION: u8 = 1;
 const BODY_BYTES: usize = 16;
 const BYTES: usize = 24;
 const CHARACTERS: usize = 32;
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// Widths after version and key id, in order.
 const EXPERIMENT_BITS: u32 = 32;
@@ -180,7 +181,7 @@ impl Receipt {
         let (front, back) = bytes.split_at_mut(BODY_BYTES);
         front.copy_from_slice(&body);
         back.copy_from_slice(&key.tag(&body, unit).to_be_bytes());
-        Some(SealedReceipt(encode(&bytes)))
+        encode(&bytes).map(SealedReceipt)
     }
 
     /// Opens a receipt that was sealed for `unit` with one of `keys`. Takes any bytes.
@@ -244,45 +245,17 @@ impl Receipt {
     }
 }
 
-fn encode(bytes: &[u8; BYTES]) -> [u8; CHARACTERS] {
+fn encode(bytes: &[u8; BYTES]) -> Option<[u8; CHARACTERS]> {
     let mut text = [0; CHARACTERS];
-    let (triples, _) = bytes.as_chunks::<3>();
-    let (quads, _) = text.as_chunks_mut::<4>();
-    for (&[a, b, c], quad) in triples.iter().zip(quads) {
-        let word = u32::from_be_bytes([0, a, b, c]);
-        *quad = [18, 12, 6, 0].map(|shift| {
-            // Six bits always have a character.
-            ALPHABET.get((word >> shift & 63) as usize).copied().unwrap_or(b'A')
-        });
-    }
-    text
+    URL_SAFE_NO_PAD.encode_slice(bytes, &mut text).ok()?;
+    Some(text)
 }
 
 fn decode(text: &[u8]) -> Option<[u8; BYTES]> {
     let text: &[u8; CHARACTERS] = text.try_into().ok()?;
     let mut bytes = [0; BYTES];
-    let (quads, _) = text.as_chunks::<4>();
-    let (triples, _) = bytes.as_chunks_mut::<3>();
-    for (quad, triple) in quads.iter().zip(triples) {
-        let mut word = 0;
-        for &character in quad {
-            word = word << 6 | u32::from(six_bits(character)?);
-        }
-        let [_, a, b, c] = word.to_be_bytes();
-        *triple = [a, b, c];
-    }
+    URL_SAFE_NO_PAD.decode_slice(text, &mut bytes).ok()?;
     Some(bytes)
-}
-
-const fn six_bits(character: u8) -> Option<u8> {
-    match character {
-        b'A'..=b'Z' => Some(character - b'A'),
-        b'a'..=b'z' => Some(character - b'a' + 26),
-        b'0'..=b'9' => Some(character - b'0' + 52),
-        b'-' => Some(62),
-        b'_' => Some(63),
-        _ => None,
-    }
 }
 
 #[cfg(test)]
@@ -307,7 +280,7 @@ mod tests {
             let mut bytes = [0; BYTES];
             bytes[..BODY_BYTES].copy_from_slice(&body);
             bytes[BODY_BYTES..].copy_from_slice(&key.tag(&body, b"ada").to_be_bytes());
-            let opened = Receipt::open(&encode(&bytes), b"ada", std::slice::from_ref(&key));
+            let opened = Receipt::open(&encode(&bytes).unwrap(), b"ada", std::slice::from_ref(&key));
             assert_eq!(opened.is_ok(), version == VERSION, "{version}");
         }
     }

@@ -5,26 +5,18 @@ use std::time::Duration;
 use featureops_proto::timestamp;
 use prost_types::Timestamp;
 
-/// Parses `500ms`, `10s`, `5m`, `72h`, `7d`; a bare number is seconds.
+/// Parses `500ms`, `10s`, `5m`, `72h`, `7d`, `1h30m`; a bare number is seconds.
 ///
 /// # Errors
 /// Names the accepted forms.
 pub fn parse_span(text: &str) -> Result<Duration, String> {
     let text = text.trim();
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(split);
-    let millis = match unit {
-        "ms" => 1,
-        "s" | "" => 1_000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => 0,
-    };
-    match digits.parse::<u64>().ok().and_then(|count| count.checked_mul(millis)) {
-        Some(total) if millis > 0 => Ok(Duration::from_millis(total)),
-        _ => Err(format!("'{text}' is not a span of time: write 500ms, 10s, 5m, 72h or 7d")),
-    }
+    // Only these units: humantime would read a mistyped `5M` as five months.
+    let mut units = text.split(|c: char| c.is_ascii_digit());
+    let known = units.all(|unit| ["", "ms", "s", "m", "min", "h", "d"].contains(&unit));
+    let span = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text)).ok();
+    span.filter(|span| known && u64::try_from(span.as_millis()).is_ok())
+        .ok_or_else(|| format!("'{text}' is not a span of time: write 500ms, 10s, 5m, 72h or 7d"))
 }
 
 /// Parses RFC 3339, or unix time: from 100,000,000,000 on it is milliseconds, below it seconds.
@@ -87,12 +79,18 @@ mod tests {
 
     #[test]
     fn spans_parse_and_print() {
-        for (text, millis) in
-            [("500ms", 500), ("10s", 10_000), ("7", 7_000), ("5m", 300_000), ("7d", 604_800_000)]
-        {
+        for (text, millis) in [
+            ("500ms", 500),
+            ("10s", 10_000),
+            ("7", 7_000),
+            ("2min", 120_000),
+            ("1h30m", 5_400_000),
+            ("5m", 300_000),
+            ("7d", 604_800_000),
+        ] {
             assert_eq!(parse_span(text).unwrap(), Duration::from_millis(millis));
         }
-        for text in ["", "s", "1w", "-3s", "1.5h", "99999999999999999999d"] {
+        for text in ["", "s", "1w", "5M", "+5", "-3s", "1.5h", "99999999999999999999d"] {
             assert!(parse_span(text).is_err(), "{text}");
         }
         assert_eq!(

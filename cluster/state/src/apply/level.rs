@@ -62,10 +62,7 @@ impl State {
         let mut noted = backup.clone();
         noted.record_time = Some(timestamp(ctx.now_ms));
         noted.recorded_by = Some(ctx.principal.clone());
-        let mut sum = String::with_capacity(SHA256_BYTES * 2);
-        for byte in &noted.sha256 {
-            sum.push_str(&format!("{byte:02x}"));
-        }
+        let sum = hex::encode(&noted.sha256);
         let detail = format!("at position {}, {} bytes, sha256 {sum}", noted.position, noted.bytes);
         self.backup = Some(noted);
         let done = Done { took_effect: true, ..Done::default() };

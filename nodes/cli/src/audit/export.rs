@@ -146,10 +146,7 @@ fn record_of(row: &csv::StringRecord) -> Result<AuditRecord, String> {
 }
 
 fn unhex(text: &str) -> Option<Vec<u8>> {
-    if !text.is_ascii() || !text.len().is_multiple_of(2) {
-        return None;
-    }
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
+    hex::decode(text).ok()
 }
 
 /// Writes the records, from the first that is kept to the last of now.

@@ -3,7 +3,6 @@
 //! The cluster keeps SHA-256 of the whole text. A hash without salt and without rounds is right here and wrong for passwords: nobody
 //! can try 2^256 secrets, so there is nothing to slow down.
 
-use std::fmt::Write as _;
 use std::io;
 
 use featureops_cluster::environment::Entropy;
@@ -33,15 +32,9 @@ pub struct Made {
 pub fn make(entropy: &dyn Entropy) -> io::Result<Made> {
     let mut bytes = [0; KEY_ID_DIGITS / 2 + SECRET_BYTES];
     entropy.fill_secret(&mut bytes)?;
-    let hex = |bytes: &[u8]| {
-        bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
-    };
     let (public, secret) = bytes.split_at(KEY_ID_DIGITS / 2);
-    let key_id = hex(public);
-    let text = format!("{PREFIX}{key_id}_{}", hex(secret));
+    let key_id = hex::encode(public);
+    let text = format!("{PREFIX}{key_id}_{}", hex::encode(secret));
     let hash = hash(&text).to_vec();
     Ok(Made { text, key_id, hash })
 }

@@ -191,20 +191,13 @@ pub fn origins(text: &str) -> Parsed<Vec<String>> {
 pub fn duration(text: &str) -> Parsed<Option<Duration>> {
     let text = text.trim();
     let fault = || format!("'{}' is no time, as 500ms, 30s, 10m or 1h; 0 is none", shown(text));
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (amount, unit) = text.split_at_checked(digits).ok_or_else(fault)?;
-    let amount: u64 = amount.parse().map_err(|_| fault())?;
-    let factor_ms: u64 = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "" if amount == 0 => 0,
-        _ => return Err(fault()),
-    };
-    let total =
-        amount.checked_mul(factor_ms).filter(|total| *total <= 366 * 24 * 3_600_000).ok_or_else(fault)?;
-    Ok((total > 0).then(|| Duration::from_millis(total)))
+    let span = featureops_text::span::parse_span(text).map_err(|_| fault())?;
+    let has_unit = text.ends_with(char::is_alphabetic);
+    match span {
+        Duration::ZERO => Ok(None),
+        _ if has_unit && span <= Duration::from_secs(366 * 86_400) => Ok(Some(span)),
+        _ => Err(fault()),
+    }
 }
 
 /// `*`, `none`, or environments.

@@ -54,7 +54,7 @@ impl Page {
         if token.len() > TOKEN_CHARACTERS_MAX {
             return Err(bad());
         }
-        let bytes = from_hex(token).ok_or_else(bad)?;
+        let bytes = hex::decode(token).ok().ok_or_else(bad)?;
         let (head, key) = bytes.split_at_checked(8).ok_or_else(bad)?;
         if head != scope.to_be_bytes() {
             return Err(bad());
@@ -113,19 +113,8 @@ impl Page {
     /// The token of the page behind `key`.
     #[must_use]
     pub fn token(&self, key: &str) -> String {
-        self.scope.to_be_bytes().iter().chain(key.as_bytes()).map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.scope.to_be_bytes()) + &hex::encode(key)
     }
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    // Not left to the number's parser: that takes a sign for a digit.
-    if !text.bytes().all(|byte| byte.is_ascii_hexdigit()) || !text.len().is_multiple_of(2) {
-        return None;
-    }
-    (0..text.len())
-        .step_by(2)
-        .map(|at| text.get(at..at + 2).and_then(|pair| u8::from_str_radix(pair, 16).ok()))
-        .collect()
 }
 
 #[cfg(test)]
