@@ -13,10 +13,12 @@ use super::failure::{Exit, Failure};
 use super::page::{Cell, Page, Tone};
 use super::render::count_text;
 use super::session::{RequestArgs, Session, progress};
+use super::settings::read_bounded;
 use super::signals::Signals;
 use featureops_api::rpc::backup_service_client::BackupServiceClient;
-use featureops_server::backup::file::{Draft, begins_as_backup, check, peek};
-use featureops_server::backup::restore::{Order, restore};
+use featureops_server::backup::encryption::Passphrase;
+use featureops_server::backup::file::{Draft, begins_as_backup, check_with, peek_with};
+use featureops_server::backup::restore::{Order, restore_with};
 use featureops_server::backup::{Sum, hex};
 use featureops_text::span::moment_text;
 
@@ -25,12 +27,43 @@ const ENDING: &str = "fobackup";
 /// Files of a folder that are listed.
 const LISTED_MAX: usize = 10_000;
 
+const PASSPHRASE_BYTES_MAX: u64 = 4_096;
+
+#[derive(Debug, Args)]
+pub struct PassphraseArgs {
+    /// A file with the passphrase that encrypts or decrypts the backup [default: the value of FEATUREOPS_BACKUP_PASSPHRASE].
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+}
+
+impl PassphraseArgs {
+    fn read(&self) -> Result<Option<Passphrase>, Failure> {
+        let text = match (&self.passphrase_file, std::env::var_os("FEATUREOPS_BACKUP_PASSPHRASE")) {
+            // The path is not shown: it may be the passphrase itself, given by mistake.
+            (Some(path), _) => read_bounded(path, PASSPHRASE_BYTES_MAX)
+                .map_err(|error| Failure::usage(format!("--passphrase-file cannot be read: {error}")))?,
+            (None, Some(text)) => {
+                text.into_string().map_err(|_| Failure::usage("the passphrase is not UTF-8"))?
+            }
+            (None, None) => return Ok(None),
+        };
+        let text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        let empty = || {
+            Failure::usage(
+                "the passphrase is empty: check --passphrase-file and FEATUREOPS_BACKUP_PASSPHRASE",
+            )
+        };
+        Passphrase::new(text).map(Some).ok_or_else(empty)
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
     /// Write the cluster's state, as it is now, into a file (mode 0600), while the cluster goes on.
     #[command(
         after_help = "A backup holds secrets: the keys that seal receipts, and hashes of tokens. The unit key, by which keys of
 units are hashed, is in it only with --with-unit-key; without it a restore needs --unit-key FILE.
+With a passphrase the file is encrypted in the age format.
   featureops backup create /backups       # names the file itself
   featureops backup verify /backups/NAME.fobackup
   featureops restore /backups/NAME.fobackup --data ./new --unit-key unit.key"
@@ -46,12 +79,16 @@ units are hashed, is in it only with --with-unit-key; without it a restore needs
         #[arg(long)]
         local: bool,
         #[command(flatten)]
+        passphrase: PassphraseArgs,
+        #[command(flatten)]
         request: RequestArgs,
     },
     /// Check a whole file against its checksums and its digest. No server is asked.
     Verify {
         #[arg(value_name = "FILE")]
         file: PathBuf,
+        #[command(flatten)]
+        passphrase: PassphraseArgs,
     },
     /// List the backups in a folder, oldest first. Their middles are not read without --verify.
     List {
@@ -60,6 +97,8 @@ units are hashed, is in it only with --with-unit-key; without it a restore needs
         /// Read every file whole, as `backup verify` does; fails if one of them is not whole.
         #[arg(long)]
         verify: bool,
+        #[command(flatten)]
+        passphrase: PassphraseArgs,
     },
 }
 
@@ -84,26 +123,32 @@ pub struct RestoreArgs {
     /// unit.key of a node of the cluster before, for a backup without it.
     #[arg(long, value_name = "FILE")]
     unit_key: Option<PathBuf>,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
 }
 
 pub async fn run(session: &Session, command: BackupCommand) -> Result<(), Failure> {
     match command {
-        BackupCommand::Create { to, with_unit_key, local, request } => {
+        BackupCommand::Create { to, with_unit_key, local, passphrase, request } => {
+            let passphrase = passphrase.read()?;
             // With their handlers a file that may not grow is an error, and an interrupt leaves no half file.
             let mut signals = Signals::install()?;
             tokio::select! {
-                created = create(session, &to, with_unit_key, local, &request) => created,
+                created = create(session, &to, with_unit_key, local, passphrase.as_ref(), &request) => created,
                 () = signals.next() => Err(refused("interrupted: nothing was kept".to_owned())),
             }
         }
-        BackupCommand::Verify { file } => {
-            let manifest = check(&file, &mut |_| Ok(())).map_err(refused)?;
+        BackupCommand::Verify { file, passphrase } => {
+            let manifest =
+                check_with(&file, passphrase.read()?.as_ref(), &mut |_| Ok(())).map_err(refused)?;
             session.show(&manifest, |page| {
                 page.line(Tone::Good, format!("{} is whole", manifest.file));
                 describe(page, &manifest);
             })
         }
-        BackupCommand::List { folder, verify } => list(session, &folder, verify),
+        BackupCommand::List { folder, verify, passphrase } => {
+            list(session, &folder, verify, passphrase.read()?.as_ref())
+        }
     }
 }
 
@@ -116,6 +161,7 @@ async fn create(
     to: &Path,
     with_unit_key: bool,
     local: bool,
+    passphrase: Option<&Passphrase>,
     request: &RequestArgs,
 ) -> Result<(), Failure> {
     let request_id = request.id()?;
@@ -137,9 +183,10 @@ async fn create(
     };
     let first = next().await?;
     let Some(Frame::Head(head)) = first.frame.clone() else { return Err(ended()) };
-    let path = if to.is_dir() { to.join(name_of(&head)) } else { to.to_owned() };
+    let suffix = if passphrase.is_some() { ".age" } else { "" };
+    let path = if to.is_dir() { to.join(name_of(&head) + suffix) } else { to.to_owned() };
     let written = |error: std::io::Error| refused(format!("'{}' cannot be written: {error}", path.display()));
-    let mut draft = Draft::begin(&path).map_err(written)?;
+    let mut draft = Draft::begin_with(&path, passphrase).map_err(written)?;
     let mut sum = Sum::default();
     let mut frame: BackupFrame = first;
     loop {
@@ -157,13 +204,20 @@ async fn create(
     }
     let manifest = draft.finish().map_err(refused)?;
     note(session, &manifest, &request_id).await;
-    if with_unit_key {
+    if with_unit_key && passphrase.is_none() {
         progress(
             "THIS FILE HOLDS THE UNIT KEY: whoever has it and a list of people can tell who is counted in it. Keep it as you keep unit.key.",
         );
     }
     session.show(&manifest, |page| {
         page.line(Tone::Good, format!("written to {}", manifest.file));
+        match passphrase {
+            Some(_) => page.line(Tone::Plain, "encrypted: it cannot be restored without the passphrase"),
+            None => page.line(
+                Tone::Warn,
+                "not encrypted, and it contains keys: use --passphrase-file to encrypt backups",
+            ),
+        }
         describe(page, &manifest);
     })
 }
@@ -229,7 +283,12 @@ fn describe(page: &mut Page, manifest: &BackupManifest) {
     ]);
 }
 
-fn list(session: &Session, folder: &Path, verify: bool) -> Result<(), Failure> {
+fn list(
+    session: &Session,
+    folder: &Path,
+    verify: bool,
+    passphrase: Option<&Passphrase>,
+) -> Result<(), Failure> {
     let said =
         |error: std::io::Error| Failure::usage(format!("'{}' cannot be read: {error}", folder.display()));
     let mut backups = Vec::new();
@@ -246,7 +305,11 @@ fn list(session: &Session, folder: &Path, verify: bool) -> Result<(), Failure> {
             )));
         }
         let file = path.display().to_string();
-        let read = if verify { check(&path, &mut |_| Ok(())) } else { peek(&path) };
+        let read = if verify {
+            check_with(&path, passphrase, &mut |_| Ok(()))
+        } else {
+            peek_with(&path, passphrase)
+        };
         backups.push(read.unwrap_or_else(|fault| BackupManifest {
             file,
             fault,
@@ -284,13 +347,14 @@ fn list(session: &Session, folder: &Path, verify: bool) -> Result<(), Failure> {
 }
 
 pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Failure> {
-    let RestoreArgs { file, data, node, unit_key } = args;
+    let RestoreArgs { file, data, node, unit_key, passphrase } = args;
+    let passphrase = passphrase.read()?;
     let environment = Environment::production(&data);
     let address = format!("127.0.0.1:{}", featureops_server::config::PORT);
     let order = Order { file, folder: data.clone(), node, address, unit_key };
     let mut signals = Signals::install()?;
-    let restored = tokio::select! {
-        restored = restore(&environment, order) => restored.map_err(refused)?,
+    let (restored, tokens) = tokio::select! {
+        restored = restore_with(&environment, order, passphrase.as_ref()) => restored.map_err(refused)?,
         () = signals.next() => {
             return Err(refused(format!("interrupted: '{}' may be half restored; run it again", data.display())));
         }
@@ -299,6 +363,11 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
         restored.manifest.head.clone().unwrap_or_default(),
         restored.manifest.tail.clone().unwrap_or_default(),
     );
+    if tokens == 0 {
+        progress(
+            "warning: this backup has no tokens, so authentication is OFF in the restored cluster. To turn it on, start the node once with --recover-admin.",
+        );
+    }
     let value = serde_json::json!({
         "cluster": restored.cluster,
         "position": restored.position,
@@ -307,6 +376,7 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
         "digest": format!("{:016x}", tail.digest),
         "data": data.display().to_string(),
         "node": node,
+        "tokens": tokens,
     });
     session.show_value(&value, |page| {
         page.line(Tone::Good, format!("cluster {} begins in {}", restored.cluster, data.display()));
@@ -314,7 +384,7 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
             ("from", format!("cluster {}, position {}", head.cluster, count_text(head.position))),
             ("log time", moment_text(head.log_time.as_ref())),
             ("digest", format!("{:016x}, as the backup says", tail.digest)),
-            ("tokens", "those of the cluster before".to_owned()),
+            ("tokens", format!("{tokens}, including any revoked since the backup")),
             (
                 "receipts",
                 format!(

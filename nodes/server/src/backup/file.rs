@@ -4,7 +4,7 @@
 //! another format. Nothing of a file is used before all of it was checked.
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, BufReader, BufWriter, Read, Seek as _, SeekFrom, Write as _};
+use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,7 @@ use featureops_proto::v1::{BackupFrame, BackupHead, BackupManifest, BackupTail, 
 use featureops_state::SectionDigest;
 use prost::Message as _;
 
+use super::encryption::{self, Passphrase, Plaintext, Writer};
 use super::{FORMAT, FRAME_BYTES_MAX, Sum, encoded};
 use crate::replication::unit_key::KEY_BYTES;
 
@@ -29,7 +30,9 @@ const NAME_BYTES_MAX: u64 = 256;
 pub struct Draft {
     path: PathBuf,
     beside: PathBuf,
-    file: BufWriter<File>,
+    file: File,
+    writer: Option<Writer>,
+    passphrase: Option<Passphrase>,
     /// What was taken away for it, locked still: who opened it a moment ago finds that a backup is being written.
     _before: Option<File>,
     at: u64,
@@ -43,6 +46,14 @@ impl Draft {
     /// # Errors
     /// One is there, another process writes it, or the operating system's.
     pub fn begin(path: &Path) -> io::Result<Self> {
+        Self::begin_with(path, None)
+    }
+
+    /// Like [`Draft::begin`], and encrypts the file if there is a passphrase.
+    ///
+    /// # Errors
+    /// See [`Draft::begin`].
+    pub fn begin_with(path: &Path, passphrase: Option<&Passphrase>) -> io::Result<Self> {
         if path.symlink_metadata().is_ok() {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
@@ -60,17 +71,20 @@ impl Draft {
             path: path.to_owned(),
             beside,
             _before: before,
-            file: BufWriter::with_capacity(1 << 20, file),
+            file,
+            writer: None,
+            passphrase: passphrase.cloned(),
             at: 0,
             tail_at: 0,
             done: false,
         };
+        draft.writer = Some(Writer::new(draft.file.try_clone()?, passphrase)?);
         draft.write(MAGIC)?;
         Ok(draft)
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all(bytes)?;
+        self.writer.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(bytes)?;
         self.at += bytes.len() as u64;
         Ok(())
     }
@@ -104,11 +118,11 @@ impl Draft {
         let ended = (|| {
             let trailer = [&self.tail_at.to_be_bytes()[..], &MAGIC[..]].concat();
             self.write(&trailer)?;
-            self.file.flush()?;
-            self.file.get_ref().sync_all()
+            self.writer.take().map_or(Ok(()), Writer::finish)?;
+            self.file.sync_all()
         })();
         ended.map_err(|error| format!("'{}' cannot be written: {error}", self.beside.display()))?;
-        let manifest = check(&self.beside, &mut |_| Ok(()))?;
+        let manifest = check_with(&self.beside, self.passphrase.as_ref(), &mut |_| Ok(()))?;
         place(&self.beside, &self.path)
             .map_err(|error| format!("'{}' cannot be written: {error}", self.path.display()))?;
         self.done = true;
@@ -195,24 +209,31 @@ fn crc32(bytes: &[u8]) -> u32 {
 
 /// What is read of a file and where it stands.
 struct Frames {
-    file: BufReader<File>,
+    file: Box<dyn Plaintext>,
+    /// The size on disk.
+    file_bytes: u64,
     at: u64,
     end: u64,
     number: u64,
 }
 
 impl Frames {
-    fn open(path: &Path) -> Result<(Self, u64), String> {
+    fn open(path: &Path, passphrase: Option<&Passphrase>) -> Result<(Self, u64), String> {
         let said = |error: io::Error| format!("'{}' cannot be read: {error}", path.display());
         let file = File::open(path).map_err(said)?;
         let kind = file.metadata().map_err(said)?;
         if !kind.is_file() {
             return Err(format!("'{}' is no file", path.display()));
         }
-        let length = kind.len();
-        let mut frames = Self { file: BufReader::new(file), at: 0, end: length, number: 0 };
+        let mut file =
+            encryption::open(file, passphrase).map_err(|why| format!("'{}' {why}", path.display()))?;
+        let length = file.seek(SeekFrom::End(0)).and_then(|length| file.rewind().map(|()| length));
+        let length = length.map_err(|error| {
+            format!("'{}' is truncated or damaged ({error}); use another copy", path.display())
+        })?;
+        let mut frames = Self { file, file_bytes: kind.len(), at: 0, end: length, number: 0 };
         let mut magic = [0; 8];
-        if length < MAGIC.len() as u64 || frames.take(&mut magic).is_err() || magic != *MAGIC {
+        if length < MAGIC.len() as u64 || frames.take(&mut magic).map(|()| magic)? != *MAGIC {
             return Err(format!(
                 "'{}' is no backup: it does not begin as one; give a file that 'featureops backup create' made",
                 path.display()
@@ -299,15 +320,31 @@ pub fn check(
     path: &Path,
     each: &mut dyn FnMut(Frame) -> Result<(), String>,
 ) -> Result<BackupManifest, String> {
+    check_with(path, None, each)
+}
+
+/// Like [`check`], and decrypts the file if it is encrypted.
+///
+/// # Errors
+/// Those of [`check`], or the passphrase is missing or wrong.
+pub fn check_with(
+    path: &Path,
+    passphrase: Option<&Passphrase>,
+    each: &mut dyn FnMut(Frame) -> Result<(), String>,
+) -> Result<BackupManifest, String> {
     let named = |why: String| match why.contains(&path.display().to_string()) {
         true => why,
         false => format!("backup '{}': {why}", path.display()),
     };
-    checked(path, each).map_err(named)
+    checked(path, passphrase, each).map_err(named)
 }
 
-fn checked(path: &Path, each: &mut dyn FnMut(Frame) -> Result<(), String>) -> Result<BackupManifest, String> {
-    let (mut frames, tail_at) = Frames::open(path)?;
+fn checked(
+    path: &Path,
+    passphrase: Option<&Passphrase>,
+    each: &mut dyn FnMut(Frame) -> Result<(), String>,
+) -> Result<BackupManifest, String> {
+    let (mut frames, tail_at) = Frames::open(path, passphrase)?;
     let Some((bytes, Frame::Head(head))) = frames.next()? else {
         return Err("it does not begin with a head: the file was changed or cut".to_owned());
     };
@@ -366,7 +403,7 @@ fn checked(path: &Path, each: &mut dyn FnMut(Frame) -> Result<(), String>) -> Re
         head: Some(head),
         tail: Some(tail),
         file: path.display().to_string(),
-        file_bytes: frames.end + TRAILER_BYTES,
+        file_bytes: frames.file_bytes,
         fault: String::new(),
     })
 }
@@ -377,7 +414,7 @@ pub fn begins_as_backup(path: &Path) -> bool {
     // Opening a pipe would wait for somebody who writes into it.
     path.metadata().is_ok_and(|kind| kind.is_file())
         && File::open(path).is_ok_and(|mut file| file.read_exact(&mut magic).is_ok())
-        && magic == *MAGIC
+        && [MAGIC, encryption::MAGIC].contains(&&magic)
 }
 
 /// Head and tail of a file; what lies between is not looked at.
@@ -385,7 +422,15 @@ pub fn begins_as_backup(path: &Path) -> bool {
 /// # Errors
 /// The file does not begin or end as a backup, in words.
 pub fn peek(path: &Path) -> Result<BackupManifest, String> {
-    let (mut frames, tail_at) = Frames::open(path)?;
+    peek_with(path, None)
+}
+
+/// Like [`peek`], and decrypts the file if it is encrypted.
+///
+/// # Errors
+/// Those of [`peek`], or the passphrase is missing or wrong.
+pub fn peek_with(path: &Path, passphrase: Option<&Passphrase>) -> Result<BackupManifest, String> {
+    let (mut frames, tail_at) = Frames::open(path, passphrase)?;
     let Some((_, Frame::Head(head))) = frames.next()? else {
         return Err("it does not begin with a head: the file was changed".to_owned());
     };
@@ -403,7 +448,7 @@ pub fn peek(path: &Path) -> Result<BackupManifest, String> {
         head: Some(head),
         tail: Some(tail),
         file: path.display().to_string(),
-        file_bytes: frames.end + TRAILER_BYTES,
+        file_bytes: frames.file_bytes,
         fault: String::new(),
     })
 }

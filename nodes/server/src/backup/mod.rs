@@ -12,6 +12,7 @@
 //! starts on it will ([`restore`]).
 
 pub mod cut;
+pub mod encryption;
 pub mod file;
 pub mod restore;
 

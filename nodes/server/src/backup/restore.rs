@@ -17,7 +17,8 @@ use featureops_proto::log::ReceiptKey;
 use featureops_proto::v1::{BackupManifest, backup_frame::Frame};
 use featureops_state::{Restoration, State, check_feature_level};
 
-use super::file::check;
+use super::encryption::Passphrase;
+use super::file::check_with;
 use crate::replication::unit_key::{KEY_BYTES, KeyFile, UnitKeyStore as _};
 
 /// Bytes of a receipt key.
@@ -57,8 +58,20 @@ pub struct Restored {
 /// What stands against it, in words. Unless it was the disk that failed in the middle, nothing was written; then the folder
 /// is marked as unfinished, and no node starts on it.
 pub async fn restore(environment: &Environment, order: Order) -> Result<Restored, String> {
+    restore_with(environment, order, None).await.map(|(restored, _)| restored)
+}
+
+/// Like [`restore`], and decrypts the file if it is encrypted. Also returns the number of tokens: with none, authentication is off.
+///
+/// # Errors
+/// Those of [`restore`], or the passphrase is missing or wrong.
+pub async fn restore_with(
+    environment: &Environment,
+    order: Order,
+    passphrase: Option<&Passphrase>,
+) -> Result<(Restored, usize), String> {
     check_empty(&order.folder).map_err(|error| error.to_string())?;
-    let (manifest, bytes, kept_key) = read(&order.file)?;
+    let (manifest, bytes, kept_key) = read(&order.file, passphrase)?;
     let (mut state, key) = judged(&manifest, &bytes, kept_key, order.unit_key.as_deref())?;
     drop(bytes);
     let incarnation = environment.entropy.next_u64().max(1);
@@ -79,6 +92,7 @@ pub async fn restore(environment: &Environment, order: Order) -> Result<Restored
     state.restore_as(&restoration).map_err(|refusal| refusal.message)?;
     state.check().map_err(|violation| format!("the restored state is not sound: {violation}"))?;
     let encoded = state.encode();
+    let tokens = state.token_records().count();
     drop(state);
     let beginning =
         Beginning { node: order.node, incarnation, address: order.address, position, state: encoded.into() };
@@ -86,19 +100,19 @@ pub async fn restore(environment: &Environment, order: Order) -> Result<Restored
     let kept = move || keys.keep(key).and_then(|()| keys.keep_peer_key(&peer_key));
     let founded = found(environment, &order.folder, beginning, kept);
     founded.await.map_err(|error| error.to_string())?;
-    Ok(Restored { cluster, manifest, position })
+    Ok((Restored { cluster, manifest, position }, tokens))
 }
 
 /// A whole file: its manifest, its state's bytes, and the unit key, if it holds it.
 type Whole = (BackupManifest, Vec<u8>, Option<Vec<u8>>);
 
-fn read(file: &Path) -> Result<Whole, String> {
+fn read(file: &Path, passphrase: Option<&Passphrase>) -> Result<Whole, String> {
     // First without holding any of it: what is damaged costs no memory.
-    let whole = check(file, &mut |_| Ok(()))?;
+    let whole = check_with(file, passphrase, &mut |_| Ok(()))?;
     let length = whole.tail.as_ref().map_or(0, |tail| tail.bytes).min(RESERVED_BYTES_MAX);
     let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
     let mut key = None;
-    let manifest = check(file, &mut |frame| {
+    let manifest = check_with(file, passphrase, &mut |frame| {
         match frame {
             Frame::Piece(piece) => bytes.extend_from_slice(&piece),
             Frame::UnitKey(found) => key = Some(found),
