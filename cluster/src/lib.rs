@@ -47,3 +47,4 @@ pub use peer::proof::{PEER_KEY_BYTES, PeerKey, PeerKeyStore, PeerKeys};
 pub use peer::{JoinToken, PeerListener};
 pub use proposer::ProposeError;
 pub use state::LAYOUT;
+pub use ticker::is_clock_jump;

@@ -13,12 +13,17 @@
 //!
 //! A leader's first tick catches up an outage in one step. Facts wait for it ([`LogTime`]): judged by the time
 //! before the outage, each would look far ahead of the log. So it is tried again soon.
+//!
+//! A step of more than seven days may be a long outage or a wrong clock, and only an operator can tell. The leader does not take it:
+//! log time continues from where it stopped until the clock is corrected or the time is confirmed.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use featureops_proto::log::{Entry, Tick, entry::Command};
+use featureops_proto::timestamp;
 use openraft::async_runtime::watch::WatchReceiver;
 use prost::Message;
 use tokio::sync::watch;
@@ -32,6 +37,14 @@ use crate::proposer::Proposer;
 const FIRST_RETRY_MS: u64 = 50;
 /// A peer's clock that was heard longer ago says nothing, in milliseconds.
 const HEARD_MS_MAX: u64 = 10_000;
+/// The largest step that log time takes without confirmation.
+const JUMP_MS_MAX: i64 = 7 * 86_400_000;
+
+/// Whether a step between two Unix times needs an operator's confirmation. A new log, at time 0, accepts any time.
+#[must_use]
+pub const fn is_clock_jump(from_ms: i64, to_ms: i64) -> bool {
+    from_ms > 0 && to_ms.saturating_sub(from_ms) > JUMP_MS_MAX
+}
 
 /// Whether facts can be judged by the log's time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +61,7 @@ pub(crate) enum LogTime {
 #[derive(Clone)]
 pub(crate) struct ClockWatch {
     clock: Arc<dyn Clock>,
-    start_unix_ms: i64,
+    start_unix_ms: Arc<AtomicI64>,
     start_monotonic_ms: u64,
     off_ms_max: u64,
 }
@@ -64,13 +77,13 @@ struct Look {
 impl ClockWatch {
     pub(crate) fn start(clock: Arc<dyn Clock>, off_ms_max: u64) -> Self {
         let (start_unix_ms, start_monotonic_ms) = (clock.unix_ms(), clock.monotonic_ms());
-        Self { clock, start_unix_ms, start_monotonic_ms, off_ms_max }
+        Self { clock, start_unix_ms: Arc::new(start_unix_ms.into()), start_monotonic_ms, off_ms_max }
     }
 
     fn look(&self) -> Look {
         let monotonic_ms = self.clock.monotonic_ms();
         let passed = monotonic_ms.saturating_sub(self.start_monotonic_ms);
-        let passed_ms = self.start_unix_ms.saturating_add_unsigned(passed);
+        let passed_ms = self.start_unix_ms.load(Ordering::Relaxed).saturating_add_unsigned(passed);
         Look { wall_ms: self.clock.unix_ms(), passed_ms, monotonic_ms }
     }
 
@@ -97,6 +110,13 @@ struct Trusted {
 impl Trusted {
     const fn new(watch: ClockWatch) -> Self {
         Self { watch, last: None, off: false }
+    }
+
+    /// Follows the wall clock again, as after a restart.
+    fn reset(&mut self) {
+        let look = self.watch.look();
+        self.watch.start_unix_ms.fetch_add(look.wall_ms.saturating_sub(look.passed_ms), Ordering::Relaxed);
+        self.last = None;
     }
 
     /// Now. Where the clock to follow lies behind what was given before, it is waited for at half speed: time goes on.
@@ -190,6 +210,7 @@ pub(crate) async fn tick<F: Fold>(
     let mut ticked = None;
     // Said once, until the clock is back.
     let mut told = false;
+    let mut was_held = false;
     let mut interval = ticks(every_ms.min(FIRST_RETRY_MS));
     loop {
         tokio::select! {
@@ -202,17 +223,27 @@ pub(crate) async fn tick<F: Fold>(
             let metrics = leaders.borrow_watched();
             (metrics.vote.leader_id.term, metrics.current_leader)
         };
-        let (now_ms, at_ms) = (clock.now_ms(), clock.watch.clock.monotonic_ms());
-        let carried_ms = carried.now_ms(proposer.shared().read(Fold::log_time_ms), at_ms);
-        if !proposer.raft().is_leader() {
+        let (leads, first) = (proposer.raft().is_leader(), ticked != Some(term));
+        let log_ms = || proposer.shared().read(Fold::log_time_ms);
+        if leads && first {
+            log_time.send_replace(LogTime::Behind);
+            // A log that is not applied yet must not be mistaken for a new one, which accepts any time.
+            if log_ms() == 0 && proposer.linearizable().await.is_err() {
+                continue;
+            }
+        }
+        let (log_ms, at_ms) = (log_ms(), clock.watch.clock.monotonic_ms());
+        let (mut now_ms, carried_ms) = (clock.now_ms(), carried.now_ms(log_ms, at_ms));
+        // The time at startup is no reference when it is this far from the log, so a correction needs no restart.
+        if log_ms > 0 && now_ms.abs_diff(carried_ms) > JUMP_MS_MAX.unsigned_abs() {
+            clock.reset();
+            now_ms = clock.now_ms();
+        }
+        if !leads {
             let elsewhere = leader.is_some_and(|leader| leader != proposer.options().node);
             after_restart &= !elsewhere;
             log_time.send_replace(if elsewhere { LogTime::Elsewhere } else { LogTime::Behind });
             continue;
-        }
-        let first = ticked != Some(term);
-        if first {
-            log_time.send_replace(LogTime::Behind);
         }
         let Some((earliest_ms, latest_ms)) = allowed_ms(&proposer, clock.watch.clock.unix_ms(), carried_ms)
         else {
@@ -231,7 +262,16 @@ pub(crate) async fn tick<F: Fold>(
             );
         }
         told &= off;
-        let tick = Tick { now_ms: stamp_ms, after_restart };
+        let held = log_ms > 0 && is_clock_jump(carried_ms, stamp_ms);
+        if held && !was_held {
+            tracing::warn!(
+                clock = %timestamp(stamp_ms),
+                cluster_time = %timestamp(carried_ms),
+                "the clock is more than 7 days ahead of cluster time and is not followed: correct it, or run 'featureops clock confirm DATE'"
+            );
+        }
+        was_held = held;
+        let tick = Tick { now_ms: if held { carried_ms } else { stamp_ms }, after_restart };
         // From when it is stamped, not from when it is seen in the log: a tick's time would be lost at every tick.
         if tick.now_ms > carried.log_ms {
             carried = Carried { log_ms: tick.now_ms, at_ms };

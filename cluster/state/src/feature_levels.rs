@@ -30,6 +30,8 @@ const MARKS_LEVEL: u32 = 2;
 pub(crate) const RESTORED_LEVEL: u32 = 2;
 /// From which on a change is held to its author's rights, and to the flag, as they are when it takes effect.
 const RECHECK_LEVEL: u32 = 3;
+/// The level that adds commands to turn authentication off and to confirm a clock jump.
+const OPERATOR_LEVEL: u32 = 4;
 /// From which on the founder of a cluster is not noted as let in by somebody.
 const FOUNDER_LEVEL: u32 = 3;
 
@@ -56,6 +58,7 @@ pub const FEATURE_LEVELS: [(u32, &str); 4] = [
 /// The level from which on the log may hold a command: the one table. What is not named is of the first.
 const fn needed(kind: &C) -> u32 {
     match kind {
+        C::RevokeLastToken(_) | C::ConfirmTime(_) => OPERATOR_LEVEL,
         C::NoteBackup(_) => 2,
         C::NoteLiveness(_) => MARKS_LEVEL,
         _ => FIRST_FEATURE_LEVEL,
@@ -98,6 +101,12 @@ impl State {
     /// Whether a change is held to its author's rights, and to the flag, as they are when it takes effect.
     pub(crate) fn rechecks(&self) -> bool {
         self.feature_level() >= RECHECK_LEVEL
+    }
+
+    /// Whether turning authentication off and confirming a clock jump have their own commands.
+    #[must_use]
+    pub fn guards_operator_mistakes(&self) -> bool {
+        self.feature_level() >= OPERATOR_LEVEL
     }
 
     /// Whether the founder is told from the members that were let in.

@@ -76,6 +76,8 @@ const fn is_a_callers(kind: &C) -> bool {
             | C::SetFlagAutonomy(_)
             | C::SetBudgets(_)
             | C::EraseUnit(_)
+            | C::ConfirmTime(_)
+            | C::RevokeLastToken(_)
             | C::RevokeToken(_)
     )
 }

@@ -113,7 +113,7 @@ impl Failure {
                 let _ = writeln!(text, "  {line}");
             }
         }
-        text
+        featureops_text::secret::redact(&text)
     }
 
     /// The server's refusal with everything it said about it.

@@ -17,6 +17,7 @@ mod backup;
 mod bench;
 mod budget;
 mod client;
+mod clock;
 mod cluster;
 mod completions;
 mod decision;
@@ -135,6 +136,9 @@ enum Command {
     /// The cluster: its members, and who leads.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Show cluster time, or confirm it after a clock jump.
+    #[command(subcommand)]
+    Clock(clock::ClockCommand),
     /// Backups: a cluster's state in a file.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
@@ -182,12 +186,13 @@ pub fn run() -> ExitCode {
         Err(error) => {
             // Help and version are not errors; clap knows which stream each belongs on.
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Done };
-            let _ = error.print();
+            let _ = secrets::print_usage(&error);
             return ExitCode::from(exit as u8);
         }
     };
     let outcome =
         Cli::from_arg_matches(&matches).map_err(|error| Failure::usage(error.to_string())).and_then(|cli| {
+            secrets::check_arguments(&matches)?;
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .enable_all()
                 .build()
@@ -243,6 +248,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Token(command) => token::run(&session, command).await,
         Command::Audit(command) => audit::run(&session, command).await,
         Command::Cluster(command) => cluster::run(&session, command).await,
+        Command::Clock(command) => clock::run(&session, command).await,
         Command::Backup(command) => backup::run(&session, command).await,
         Command::Restore(args) => backup::run_restore(&session, args).await,
         Command::Upgrade(command) => upgrade::run(&session, command).await,

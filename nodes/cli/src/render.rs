@@ -33,6 +33,7 @@ named!(
     BackupManifests,
     UpgradePlan,
     BudgetsStatus,
+    ClockStatus,
     CreateTokenResponse,
     ListTokensResponse,
     RebalanceOwnersResponse,

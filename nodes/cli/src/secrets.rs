@@ -1,8 +1,10 @@
 //! What a client proves itself with: a token, and certificates. Nothing here prints itself.
 
 use std::fmt;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use featureops_text::secret::{key_id, redact};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
@@ -20,6 +22,32 @@ const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
+
+/// Prints clap's error or help, which may quote arguments and environment variables, without secrets.
+pub fn print_usage(error: &clap::Error) -> std::io::Result<()> {
+    let text = error.to_string();
+    match (key_id(&text), error.use_stderr()) {
+        (None, _) => error.print(),
+        (Some(_), true) => std::io::stderr().write_all(redact(&text).as_bytes()),
+        (Some(_), false) => std::io::stdout().write_all(redact(&text).as_bytes()),
+    }
+}
+
+/// Rejects a token that was pasted into an argument that would print or store it.
+pub fn check_arguments(matches: &clap::ArgMatches) -> Result<(), Failure> {
+    // These take a token, or explain the mistake themselves.
+    const EXEMPT: [&str; 5] = ["token", "token_file", "join_token", "name_or_secret", "settings"];
+    for id in matches.ids().map(clap::Id::as_str).filter(|id| !EXEMPT.contains(id)) {
+        let mut values = matches.try_get_raw(id).ok().flatten().into_iter().flatten();
+        if values.any(|value| key_id(&value.to_string_lossy()).is_some()) {
+            return Err(Failure::usage(format!(
+                "argument '{id}' contains a token's secret; nothing was sent"
+            ))
+            .note("to authenticate, use FEATUREOPS_TOKEN or --token-file"));
+        }
+    }
+    matches.subcommand().map_or(Ok(()), |(_, matches)| check_arguments(matches))
+}
 
 /// A token.
 #[derive(Clone, PartialEq, Eq)]

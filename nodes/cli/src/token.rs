@@ -6,7 +6,7 @@ use featureops_proto::v1;
 use featureops_proto::v1::token::Role;
 use prost_types::Timestamp;
 
-use super::failure::Failure;
+use super::failure::{Exit, Failure};
 use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
 use super::session::{Session, WriteArgs, principal_text, verb};
@@ -21,10 +21,13 @@ pub enum TokenCommand {
     /// List tokens: names, roles, scopes, ends, last uses; never secrets.
     List,
     /// Show a token.
-    Get { id: String },
+    Get { name_or_secret: String },
     /// Revoke a token: it stops working within moments, and so do streams that it opened.
     Revoke {
-        id: String,
+        name_or_secret: String,
+        /// Revoke the last token and turn authentication off: anyone on a node's machine can then do everything.
+        #[arg(long)]
+        disable_auth: bool,
         #[command(flatten)]
         write: WriteArgs,
     },
@@ -121,7 +124,8 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
     match command {
         TokenCommand::Create(args) => create(session, args).await,
         TokenCommand::List => list(session).await,
-        TokenCommand::Get { id } => {
+        TokenCommand::Get { name_or_secret } => {
+            let id = resolve(session, name_or_secret).await?;
             let request = v1::GetTokenRequest { name: name_of(&id) };
             let token = session
                 .client
@@ -131,12 +135,14 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
                 .await?;
             session.show(&token, |page| describe(page, &token))
         }
-        TokenCommand::Revoke { id, write } => {
+        TokenCommand::Revoke { name_or_secret, disable_auth, write } => {
+            let id = resolve(session, name_or_secret).await?;
             let request_id = write.id()?;
             let request = v1::RevokeTokenRequest {
                 name: name_of(&id),
                 request_id: request_id.clone(),
                 validate_only: write.dry_run,
+                disable_authentication: disable_auth,
             };
             let answer = session
                 .client
@@ -145,7 +151,8 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
                 })
                 .await?;
             let verb = verb(write.dry_run, "revoked", "would revoke");
-            session.show(&answer, |page| page.line(Tone::Good, format!("{verb} {id}")))
+            let effect = if disable_auth { ", turning authentication off" } else { "" };
+            session.show(&answer, |page| page.line(Tone::Good, format!("{verb} {id}{effect}")))
         }
     }
 }
@@ -191,14 +198,27 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     })
 }
 
-async fn list(session: &Session) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 500, async |page_size, page_token| {
+/// The token's name. A secret is looked up by its public key id and is not sent.
+async fn resolve(session: &Session, name_or_secret: String) -> Result<String, Failure> {
+    let Some(key_id) = featureops_text::secret::key_id(&name_or_secret) else { return Ok(name_or_secret) };
+    let token = all_tokens(session).await?.tokens.into_iter().find(|token| token.key_id == key_id);
+    let unknown =
+        || Failure::new(Exit::NotFound, format!("no token has the key {key_id}; it may be revoked already"));
+    token.map(|token| id_of(&token).to_owned()).ok_or_else(unknown)
+}
+
+async fn all_tokens(session: &Session) -> Result<v1::ListTokensResponse, Failure> {
+    listed(MAX_LISTED, 500, async |page_size, page_token| {
         let request = v1::ListTokensRequest { page_size, page_token };
         let act =
             |channel, request| async move { TokenServiceClient::new(channel).list_tokens(request).await };
         session.client.read(request, act).await
     })
-    .await?;
+    .await
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let all = all_tokens(session).await?;
     session.show(&all, |page| {
         let rows = all
             .tokens

@@ -31,9 +31,9 @@ use crate::ingest::exposures::Exposures;
 use crate::observe::doctor;
 use crate::observe::observation::Observation;
 use crate::publish::publisher::Publisher;
+use crate::replication::clock_jump::initial_clock;
 use crate::replication::freshness::Barrier;
 use crate::replication::identity::{fetch_key, follow_key, give_identity, read_unit_key, secret_of};
-use crate::replication::log_clock::LogClock;
 use crate::replication::replica::Replica;
 use crate::replication::unit_key::{KeyFile, UnitKeyStore};
 use crate::services::cluster::follow_members;
@@ -312,10 +312,10 @@ impl Node {
             replica: replica.clone(),
             publisher: Arc::clone(&publisher),
             arrival: AtomicU64::new(arrival),
-            log_clock: LogClock::new(
+            log_clock: initial_clock(
+                &replica,
                 publisher.load().snapshot.log_time_ms(),
-                environment.clock.unix_ms(),
-                environment.clock.monotonic_ms(),
+                environment.clock.as_ref(),
             ),
             barrier: Barrier::default(),
             exposures,

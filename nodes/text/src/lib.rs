@@ -4,4 +4,5 @@ pub mod format;
 pub mod json;
 pub mod nearest;
 pub mod rule;
+pub mod secret;
 pub mod span;

@@ -2,6 +2,7 @@
 //! against the invariants before it stands.
 
 pub(crate) mod budgets;
+mod clock;
 mod decision;
 mod environment;
 mod experiment;
@@ -271,6 +272,7 @@ impl State {
         self.check_level(kind, described(kind).0)?;
         match kind {
             C::Initialize(c) => self.initialize(c, effects),
+            C::ConfirmTime(c) => self.confirm_time(ctx, c, effects),
             C::RotateReceiptKey(c) => self.rotate_receipt_key(ctx, c, effects),
             C::SetBudgets(c) => self.set_budgets(ctx, c, effects),
             C::SetEnvironment(c) => self.set_environment(ctx, c, effects),
@@ -304,7 +306,8 @@ impl State {
             C::ExecuteSchedule(c) => self.execute_schedule(ctx, c, effects),
             C::EraseUnit(c) => self.erase_unit(ctx, c, effects),
             C::CreateToken(c) => self.create_token(ctx, c, effects),
-            C::RevokeToken(c) => self.revoke_token(ctx, c, effects),
+            C::RevokeToken(c) => self.revoke_token(ctx, c, false, effects),
+            C::RevokeLastToken(c) => self.revoke_token(ctx, c, true, effects),
             C::NoteMembers(c) => self.note_members(ctx, c),
             C::RaiseLevel(c) => self.raise_level(ctx, c),
             C::NoteBackup(c) => self.note_backup(ctx, c),
@@ -395,6 +398,7 @@ fn described(kind: &entry::Command) -> (&'static str, String) {
     use entry::Command as C;
     match kind {
         C::Initialize(c) => ("cluster.initialize", c.cluster.clone()),
+        C::ConfirmTime(_) => ("clock.confirm", String::new()),
         C::RotateReceiptKey(_) => ("cluster.rotate_receipt_key", String::new()),
         C::SetBudgets(_) => ("cluster.set_budgets", String::new()),
         C::SetEnvironment(c) => {
@@ -447,6 +451,7 @@ fn described(kind: &entry::Command) -> (&'static str, String) {
         C::EraseUnit(c) => ("unit.erase", c.parent.clone()),
         C::CreateToken(c) => ("token.create", token::resource_of(c)),
         C::RevokeToken(c) => ("token.revoke", c.name.clone()),
+        C::RevokeLastToken(c) => ("token.disable_authentication", c.name.clone()),
         C::NoteMembers(_) => ("cluster.members", String::new()),
         C::RaiseLevel(c) => ("cluster.raise_level", c.feature_level.to_string()),
         C::NoteBackup(_) => ("cluster.note_backup", String::new()),

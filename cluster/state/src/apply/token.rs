@@ -85,6 +85,7 @@ impl State {
         &mut self,
         ctx: &Context,
         c: &RevokeToken,
+        disable_authentication: bool,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         self.check_may_manage(ctx)?;
@@ -92,6 +93,9 @@ impl State {
         let Some(held) = self.tokens.get(id) else {
             return refuse(ErrorCode::NotFound, "name", &c.name, "no such token");
         };
+        if self.guards_operator_mistakes() {
+            self.check_revocation(&c.name, disable_authentication)?;
+        }
         let whole = self.tokens.values().filter(|token| is_whole_admin(token)).count();
         if is_whole_admin(held) && whole == 1 && self.tokens.len() > 1 {
             let message = "is the only admin of everything, and other tokens are there; make another such one first, or \
@@ -102,6 +106,22 @@ impl State {
         self.tokens.remove(id);
         effects.push(Effect::TokensChanged);
         Ok(Outcome { done: done(&c.name, 0, String::new()), detail, touched: Vec::new() })
+    }
+
+    /// Checks that revoking a token turns authentication off only if the caller asked for that.
+    ///
+    /// # Errors
+    /// It is the last token and the caller did not ask, or the caller asked and other tokens exist.
+    pub fn check_revocation(&self, name: &str, disable_authentication: bool) -> Result<(), Refusal> {
+        let exists = self.tokens.contains_key(id_of(name, "name")?);
+        let message = match (exists, self.tokens.len(), disable_authentication) {
+            (true, 1, false) => {
+                "is the only admin token, and revoking it would turn authentication off; create another admin token first, or use --disable-auth"
+            }
+            (true, 2.., true) => "is not the last token; to turn authentication off, revoke the others first",
+            _ => return Ok(()),
+        };
+        refuse(ErrorCode::WrongState, "name", name, message)
     }
 
     /// The node itself (a recovery), an admin of everything, or, while there is no token, a person.

@@ -180,6 +180,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("RebalanceOwners", ADMIN),
         ],
     ),
+    ("featureops.v1.ClockService", &[("GetClock", view(Nothing, Any)), ("ConfirmTime", ADMIN)]),
     ("featureops.v1.BackupService", &[("StreamBackup", ADMIN), ("RecordBackup", ADMIN)]),
     ("featureops.v1.UpgradeService", &[("GetUpgradePlan", view(Nothing, Any)), ("RaiseLevel", ADMIN)]),
     (

@@ -295,7 +295,10 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
             false,
             (log_time_ms > 0 && lag_ms.abs() > LOG_TIME_LAG_MS_MAX).then(|| lag.clone()),
             lag,
-            if lag_ms < 0 {
+            if host.unconfirmed_time_ms().is_some() {
+                "the clock jumped by more than 7 days and is not followed: correct it, or if it is right run 'featureops clock \
+                 confirm DATE' with today's date"
+            } else if lag_ms < 0 {
                 "guardrails go on; cool-downs, windows and growth wait until the clock has caught up: mend the machine's clock \
                  and restart the node, or wait"
             } else {

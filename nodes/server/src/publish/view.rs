@@ -26,7 +26,8 @@ impl<'a> View<'a> {
     /// A view of an environment, named by its id or as `environments/{id}`.
     pub fn new(host: &'a Host, published: &'a Published, environment: &'a str) -> Self {
         let environment = environment.strip_prefix("environments/").unwrap_or(environment);
-        let (now_ms, log_time_ms) = (host.clock.unix_ms(), published.snapshot.log_time_ms());
+        let log_time_ms = published.snapshot.log_time_ms();
+        let now_ms = host.plausible_time_ms(log_time_ms);
         let stamp_ms = if log_time_ms > 0 { now_ms.min(log_time_ms) } else { now_ms };
         Self { host, published, environment, now_ms, stamp_ms }
     }

@@ -1,5 +1,6 @@
 //! The node's replica of the state, its clock and its keys.
 
+pub(crate) mod clock_jump;
 pub mod freshness;
 pub mod identity;
 pub mod log_clock;

@@ -40,9 +40,10 @@ impl Facts {
             published: &published,
             unit_key: host.unit_key()?,
             unusable: &unusable,
-            now_ms: host.clock.unix_ms(),
+            now_ms: host.plausible_time_ms(published.snapshot.log_time_ms()),
         };
-        let admitted = door.admit(batch)?;
+        let mut admitted = door.admit(batch)?;
+        host.adjust_event_times(&mut admitted);
         Ok((admitted, unusable.into_inner()))
     }
 

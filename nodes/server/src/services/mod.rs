@@ -10,6 +10,7 @@
 
 pub mod administration;
 pub mod backup;
+pub mod clock;
 pub mod cluster;
 pub mod compiled;
 pub mod decision;

@@ -121,6 +121,7 @@ meant! {
     CancelScheduleRequest { etag }
     CreateTokenRequest { ; token: token::definition }
     RevokeTokenRequest {}
+    ConfirmTimeRequest {}
     RaiseLevelRequest {}
     RecordBackupRequest { ; backup: backup::noted }
     DrainMemberRequest {}

@@ -35,6 +35,14 @@ pub fn definition(token: Token) -> Token {
 }
 
 fn id_of(name: &str) -> Result<&str, Status> {
+    // Names are written to the log and the audit trail, even when the command is rejected.
+    if featureops_text::secret::key_id(name).is_some() {
+        return Err(refusal::invalid(
+            "name",
+            "",
+            "is a token's secret; use its name, as shown by 'featureops token list'",
+        ));
+    }
     name.strip_prefix("tokens/")
         .filter(|id| !id.is_empty())
         .ok_or_else(|| refusal::invalid("name", name, "is not of the form tokens/{token}"))
@@ -105,7 +113,17 @@ impl TokenService for Tokens {
     ) -> Result<Response<RevokeTokenResponse>, Status> {
         let (from, request) = sent(request);
         id_of(&request.name)?;
-        let command = entry::Command::RevokeToken(log::RevokeToken { name: request.name });
+        let revoke = log::RevokeToken { name: request.name };
+        let disable = request.disable_authentication;
+        let command = self.0.replica.read(|state| match (state.guards_operator_mistakes(), disable) {
+            (true, true) => Ok(entry::Command::RevokeLastToken(revoke)),
+            (true, false) => Ok(entry::Command::RevokeToken(revoke)),
+            // The state machine must replay old logs unchanged, so at their level the check is made here.
+            (false, _) => {
+                state.check_revocation(&revoke.name, disable).map(|()| entry::Command::RevokeToken(revoke))
+            }
+        });
+        let command = command.map_err(|error| refusal::refused(&error))?;
         let write = Write {
             from: &from,
             request_id: &request.request_id,

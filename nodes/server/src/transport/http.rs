@@ -36,6 +36,7 @@ use crate::observe::doctor;
 use crate::observe::exposition::exposition;
 use crate::services::administration::Administration;
 use crate::services::backup::Backups;
+use crate::services::clock::Clocks;
 use crate::services::cluster::Clusters;
 use crate::services::decision::Decisions;
 use crate::services::environment::Environments;
@@ -58,6 +59,7 @@ use featureops_api::flagd::evaluation::{v1, v2};
 use featureops_api::flagd::sync::v1::flag_sync_service_server::FlagSyncServiceServer;
 use featureops_api::rpc::administration_service_server::AdministrationServiceServer;
 use featureops_api::rpc::backup_service_server::BackupServiceServer;
+use featureops_api::rpc::clock_service_server::ClockServiceServer;
 use featureops_api::rpc::cluster_service_server::ClusterServiceServer;
 use featureops_api::rpc::decision_service_server::DecisionServiceServer;
 use featureops_api::rpc::environment_service_server::EnvironmentServiceServer;
@@ -91,6 +93,7 @@ const SERVICES: &[&str] = &[
     <ScheduleServiceServer<Schedules> as NamedService>::NAME,
     <AdministrationServiceServer<Administration> as NamedService>::NAME,
     <TokenServiceServer<Tokens> as NamedService>::NAME,
+    <ClockServiceServer<Clocks> as NamedService>::NAME,
     <ClusterServiceServer<Clusters> as NamedService>::NAME,
     <BackupServiceServer<Backups> as NamedService>::NAME,
     <UpgradeServiceServer<Upgrades> as NamedService>::NAME,
@@ -201,6 +204,7 @@ fn front(
             AdministrationServiceServer::new(Administration(host.clone())).max_decoding_message_size(small),
         )
         .add_service(TokenServiceServer::new(Tokens(host.clone())).max_decoding_message_size(small))
+        .add_service(ClockServiceServer::new(Clocks(host.clone())).max_decoding_message_size(small))
         .add_service(ClusterServiceServer::new(Clusters(host.clone())).max_decoding_message_size(small))
         .add_service(BackupServiceServer::new(Backups(host.clone())).max_decoding_message_size(small))
         .add_service(UpgradeServiceServer::new(Upgrades(host.clone())).max_decoding_message_size(small))

@@ -188,7 +188,8 @@ impl Front {
             return Err(Box::new(turned_away(&refusal::no_place(), uri.path(), headers)));
         }
         let rule = rules::of(uri.path());
-        let now = Now { log_ms: self.host.log_time_ms(), monotonic_ms: self.host.clock.monotonic_ms() };
+        let now =
+            Now { log_ms: self.host.token_time_ms(uri.path()), monotonic_ms: self.host.clock.monotonic_ms() };
         let admitted = self.host.access.admit(rule, uri, headers, self.peer, now);
         let grant = match admitted {
             // By no token can it tell who asks; that is no fault of theirs.

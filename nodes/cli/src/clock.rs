@@ -1,0 +1,72 @@
+//! `clock status|confirm`: show cluster time, and accept a clock jump.
+
+use clap::Subcommand;
+use featureops_api::rpc::clock_service_client::ClockServiceClient;
+use featureops_proto::v1;
+use featureops_text::span::{moment_text, parse_moment};
+use prost_types::Timestamp;
+
+use super::failure::Failure;
+use super::page::{Page, Tone};
+use super::session::{Session, WriteArgs, verb};
+
+#[derive(Debug, Subcommand)]
+pub enum ClockCommand {
+    /// Compare cluster time with the node's clock.
+    Status,
+    /// Accept a jump of more than 7 days. Overdue schedules run and attribution windows close; this cannot be undone.
+    Confirm {
+        /// Today's date, as YYYY-MM-DD. It must match the node's clock.
+        #[arg(value_parser = parse_moment)]
+        date: Timestamp,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+}
+
+pub async fn run(session: &Session, command: ClockCommand) -> Result<(), Failure> {
+    match command {
+        ClockCommand::Status => {
+            let call =
+                |channel, request| async move { ClockServiceClient::new(channel).get_clock(request).await };
+            let status = session.client.read(v1::GetClockRequest {}, call).await?;
+            session.show(&status, |page| describe(page, &status))
+        }
+        ClockCommand::Confirm { date, write } => {
+            let id = write.id()?;
+            let request = v1::ConfirmTimeRequest {
+                time: Some(date),
+                request_id: id.clone(),
+                validate_only: write.dry_run,
+            };
+            let call = |channel, request| async move {
+                ClockServiceClient::new(channel).confirm_time(request).await
+            };
+            let status = session.client.write(&id, request, call).await?;
+            session.show(&status, |page| {
+                page.line(
+                    Tone::Good,
+                    format!("{} the time", verb(write.dry_run, "confirmed", "would confirm")),
+                );
+                describe(page, &status);
+            })
+        }
+    }
+}
+
+fn describe(page: &mut Page, status: &v1::ClockStatus) {
+    page.facts([
+        ("cluster time", moment_text(status.cluster_time.as_ref())),
+        ("node clock", moment_text(status.node_time.as_ref())),
+    ]);
+    if status.needs_confirmation {
+        page.line(
+            Tone::Warn,
+            "The node's clock is more than 7 days ahead and is not followed. If it is wrong, correct it.",
+        );
+        page.line(
+            Tone::Warn,
+            "If it is right, review 'featureops schedule list', then run 'featureops clock confirm DATE'.",
+        );
+    }
+}

@@ -1,0 +1,76 @@
+//! Reports cluster time and confirms clock jumps.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::clock_service_server::ClockService;
+use featureops_cluster::is_clock_jump;
+use featureops_proto::log::{ConfirmTime, Entry, Tick, entry::Command};
+use featureops_proto::v1::{ClockStatus, ConfirmTimeRequest, GetClockRequest, principal};
+use featureops_proto::{ErrorCode, timestamp, unix_ms};
+use featureops_state::State;
+use prost::Message as _;
+use tonic::{Request, Response, Status};
+
+use crate::host::{Host, Write};
+use crate::refusal;
+use crate::services::required;
+use crate::services::sent::sent;
+
+/// Wide enough for a plain date in any time zone.
+const TOLERANCE_MS: u64 = 2 * 86_400_000;
+
+/// The service.
+pub struct Clocks(pub Arc<Host>);
+
+fn status(cluster_ms: i64, node_ms: i64) -> Response<ClockStatus> {
+    Response::new(ClockStatus {
+        cluster_time: Some(timestamp(cluster_ms)),
+        node_time: Some(timestamp(node_ms)),
+        needs_confirmation: is_clock_jump(cluster_ms, node_ms),
+    })
+}
+
+#[tonic::async_trait]
+impl ClockService for Clocks {
+    async fn get_clock(&self, _: Request<GetClockRequest>) -> Result<Response<ClockStatus>, Status> {
+        Ok(status(self.0.replica.read(State::log_time_ms), self.0.clock.unix_ms()))
+    }
+
+    async fn confirm_time(
+        &self,
+        request: Request<ConfirmTimeRequest>,
+    ) -> Result<Response<ClockStatus>, Status> {
+        let (host, (from, request)) = (&self.0, sent(request));
+        let time = required(request.time, "time")?;
+        if host.principal(&from)?.kind() != principal::Kind::Human {
+            return Err(refusal::coded(ErrorCode::NotPermitted, "only a person can confirm the time"));
+        }
+        let (cluster_ms, now_ms) = (host.replica.read(State::log_time_ms), host.clock.unix_ms());
+        if unix_ms(&time).abs_diff(now_ms) > TOLERANCE_MS {
+            let message = format!(
+                "does not match the node's clock, {}; correct the clock or the date",
+                timestamp(now_ms)
+            );
+            return Err(refusal::invalid("time", timestamp(unix_ms(&time)), message));
+        }
+        if !is_clock_jump(cluster_ms, now_ms) {
+            return Ok(status(cluster_ms, now_ms));
+        }
+        if host.replica.read(State::guards_operator_mistakes) {
+            let command = Command::ConfirmTime(ConfirmTime { now_ms });
+            let write = Write {
+                from: &from,
+                request_id: &request.request_id,
+                validate_only: request.validate_only,
+                command,
+            };
+            return host.write(write, |state, _| Some(status(state.log_time_ms(), now_ms))).await;
+        }
+        // Older feature levels have only the leader's tick, which is audited without the operator's name.
+        if !request.validate_only {
+            let command = Some(Command::Tick(Tick { now_ms, after_restart: true }));
+            host.replica.propose_here(Entry { command, ..Entry::default() }.encode_to_vec()).await?;
+        }
+        Ok(status(now_ms, now_ms))
+    }
+}
