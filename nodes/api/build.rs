@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(files, ["../../proto"])?;
     tonic_prost_build::configure()
         .build_transport(true)
+        .codec_path("crate::codec::BoundedCodec")
         .extern_path(".featureops.v1", "::featureops_proto::v1")
         .compile_fds(descriptors)?;
 
@@ -23,9 +24,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // For reflection.
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("flagd.bin"), compiler.encode_file_descriptor_set())?;
+    let mut config = tonic_prost_build::Config::new();
+    config.enable_type_names();
     tonic_prost_build::configure()
         .build_transport(true)
+        .codec_path("crate::codec::BoundedCodec")
         .btree_map(".")
-        .compile_fds(compiler.file_descriptor_set())?;
+        .compile_fds_with_config(compiler.file_descriptor_set(), config)?;
     Ok(())
 }

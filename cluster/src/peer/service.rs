@@ -193,7 +193,12 @@ impl<F: Fold> Service<F> {
         }
         // Whatever was revoked before this is known here then.
         self.proposer.linearizable().await?;
+        let log_ms = self.proposer.shared().read(Fold::log_time_ms);
+        let jumped = crate::is_clock_jump(log_ms, self.proposer.peers().clock_ms());
         match self.proposer.shared().read(|state| state.admits(token)) {
+            Ok(name) if !name.is_empty() && jumped => refused(format!(
+                "token '{name}' may have expired, because the clock jumped: see 'featureops clock status'"
+            )),
             Ok(name) => {
                 tracing::info!(node = newcomer.node, token = name, "a node asks to be let in");
                 Ok(name)

@@ -1,5 +1,8 @@
 //! Generated gRPC clients and servers for the native API and for flagd.
 
+mod codec;
+pub mod wire;
+
 /// Service stubs generated from `proto/`; the messages are `featureops_proto::v1`.
 #[allow(clippy::all, clippy::pedantic, clippy::disallowed_types, missing_docs)]
 pub mod rpc {

@@ -86,7 +86,7 @@ pub struct Settings {
 }
 
 /// The environment variables that are the command line's own, and not settings of a node.
-pub const VARIABLES: [&str; 12] = [
+pub const VARIABLES: [&str; 13] = [
     "FEATUREOPS_SERVER",
     "FEATUREOPS_ENVIRONMENT",
     "FEATUREOPS_PRINCIPAL",

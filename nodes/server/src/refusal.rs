@@ -295,6 +295,7 @@ pub fn clip(text: &str) -> String {
 }
 
 fn shortened(text: &str, characters: usize) -> String {
+    let text = featureops_text::secret::redact(text);
     let mut shown: String = text.chars().take(characters).collect();
     if shown.len() < text.len() {
         shown.push('…');

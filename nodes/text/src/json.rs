@@ -58,6 +58,22 @@ pub fn value(json: serde_json::Value) -> Value {
     Value { kind: Some(kind) }
 }
 
+/// Whether the text has more than `limit` objects, found without parsing it: a parsed object takes 600 bytes or more.
+#[must_use]
+pub fn has_more_objects_than(json: &[u8], limit: usize) -> bool {
+    let (mut in_string, mut escaped) = (false, false);
+    let mut objects = json.iter().filter(|byte| {
+        match byte {
+            _ if escaped => escaped = false,
+            b'\\' => escaped = true,
+            b'"' => in_string = !in_string,
+            _ => {}
+        }
+        **byte == b'{' && !in_string
+    });
+    json.len() > limit && objects.nth(limit).is_some()
+}
+
 /// The object of a JSON text.
 #[must_use]
 pub fn object(fields: serde_json::Map<String, serde_json::Value>) -> Struct {
@@ -67,6 +83,12 @@ pub fn object(fields: serde_json::Map<String, serde_json::Value>) -> Struct {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn braces_in_strings_are_not_objects() {
+        let json = br#"{"a": "{\"{\\", "b": [{}]}"#;
+        assert!(has_more_objects_than(json, 1) && !has_more_objects_than(json, 2));
+    }
 
     #[test]
     fn what_was_read_is_written_again() {

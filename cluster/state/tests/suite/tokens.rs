@@ -268,3 +268,25 @@ fn tokens_are_bounded_and_outlive_a_snapshot() {
     assert_eq!(restored.digest(), d.state.digest());
     assert_eq!(restored.tokens("", MAX_TOKENS + 1).len(), MAX_TOKENS);
 }
+
+#[test]
+fn from_level_4_only_an_explicit_command_turns_authentication_off() {
+    let disable = || entry::Command::RevokeLastToken(RevokeToken { name: "tokens/root".into() });
+    let root = || verified(human("root"));
+    assert_eq!(refusal(with_root().command_as(root(), disable())).code, "FEATURE_LEVEL_TOO_LOW");
+    let mut d = Driver::new();
+    d.raise(4);
+    d.done(create(token("root", &[Role::Admin])));
+    let expiring =
+        Token { expire_time: Some(timestamp(d.now_ms + 1_000)), ..token("temporary", &[Role::Admin]) };
+    done(d.command_as(root(), create(expiring)));
+    d.tick(2_000);
+    for command in [revoke("root"), disable()] {
+        assert_eq!(refusal(d.command_as(root(), command)).code, "WRONG_STATE");
+    }
+    done(d.command_as(root(), revoke("temporary")));
+    assert_eq!(refusal(d.command_as(root(), revoke("root"))).code, "WRONG_STATE");
+    assert!(d.state.has_tokens());
+    done(d.command_as(root(), disable()));
+    assert!(!d.state.has_tokens());
+}

@@ -79,7 +79,8 @@ fn decoded(path: &str, bytes: &[u8]) -> Result<DynamicMessage, Status> {
     {
         return Err(unreadable());
     }
-    DynamicMessage::decode(input, message).map_err(|_| unreadable())
+    let names = featureops_api::wire::singular_fields(input.full_name(), message).ok_or_else(unreadable)?;
+    DynamicMessage::decode(input, names.as_slice()).map_err(|_| unreadable())
 }
 
 fn fits(

@@ -34,7 +34,7 @@ use crate::fronts::selector::Scope;
 use crate::fronts::sse::{self, EVENTS, INACTIVITY_DELAY_S, Version};
 use crate::fronts::{resolve, resolve_all};
 use crate::host::Host;
-use crate::limits::FLAGD_REQUEST_BYTES_MAX;
+use crate::limits::{CONTEXT_OBJECTS_MAX, FLAGD_REQUEST_BYTES_MAX};
 use crate::transport::reply::{self, json};
 
 /// Seconds after which a client that was turned away may come again.
@@ -331,6 +331,11 @@ pub(super) async fn read(body: Body) -> Result<Vec<u8>, Refusal> {
             });
         }
         bytes.extend_from_slice(&frame);
+    }
+    if featureops_text::json::has_more_objects_than(&bytes, CONTEXT_OBJECTS_MAX) {
+        let details =
+            format!("the body has more than {CONTEXT_OBJECTS_MAX} JSON objects: send fewer attributes");
+        return Err(Refusal { status: StatusCode::PAYLOAD_TOO_LARGE, code: None, details });
     }
     Ok(bytes)
 }

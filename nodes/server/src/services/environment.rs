@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 
 use crate::access::grant::granted;
 use crate::host::{Host, Write};
-use crate::limits::EXPORT_BYTES_MAX;
+use crate::limits::{DOCUMENT_OBJECTS_MAX, EXPORT_BYTES_MAX};
 use crate::publish::publisher::{READ_MAX, read_pages};
 use crate::refusal;
 use crate::replication::replica::Replica;
@@ -89,6 +89,10 @@ impl EnvironmentService for Environments {
     ) -> Result<Response<ImportFlagsResponse>, Status> {
         let (from, request) = sent(request);
         let id = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?.to_owned();
+        if featureops_text::json::has_more_objects_than(request.document.as_bytes(), DOCUMENT_OBJECTS_MAX) {
+            let message = format!("has more than {DOCUMENT_OBJECTS_MAX} JSON objects; import it in parts");
+            return Err(refusal::invalid("document", "", message));
+        }
         settled(|| self.import(&from, &id, &request)).await
     }
 

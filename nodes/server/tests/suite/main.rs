@@ -24,6 +24,7 @@ mod insights;
 mod layers;
 mod ledger;
 mod operations;
+mod oversized;
 mod pressure;
 mod promotion;
 mod ramps;

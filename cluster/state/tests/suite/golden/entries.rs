@@ -508,6 +508,8 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
             }),
         ),
         ("revoke_token", C::RevokeToken(log::RevokeToken { name: text("tokens/anna") })),
+        ("revoke_last_token", C::RevokeLastToken(log::RevokeToken { name: text("tokens/root") })),
+        ("confirm_time", C::ConfirmTime(log::ConfirmTime { now_ms: 1_780_272_000_000 })),
         (
             "set_budgets",
             C::SetBudgets(log::SetBudgets {
