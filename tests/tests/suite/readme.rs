@@ -140,5 +140,7 @@ fn the_guide_to_experiments() {
 
 #[test]
 fn the_guide_to_operations() {
-    run(OPERATIONS, 12);
+    run(OPERATIONS, 3);
+    run(include_str!("../../../docs/security.md"), 6);
+    run(include_str!("../../../docs/backups.md"), 4);
 }
