@@ -54,7 +54,7 @@ impl Page {
         if token.len() > TOKEN_CHARACTERS_MAX {
             return Err(bad());
         }
-        let bytes = hex::decode(token).ok().ok_or_else(bad)?;
+        let bytes = hex::decode(token).map_err(|_| bad())?;
         let (head, key) = bytes.split_at_checked(8).ok_or_else(bad)?;
         if head != scope.to_be_bytes() {
             return Err(bad());
