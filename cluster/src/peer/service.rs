@@ -26,10 +26,10 @@ use super::install::Receiver;
 use super::proof::{PEER_KEY_BYTES, PeerKey};
 use super::rpc::peer_service_server::PeerService;
 use super::{LEVEL, LEVEL_OF_LIVES, append, failure, wire};
-use crate::belonging::{Refusal, is_outlived, way_back};
 use crate::facts::Facts;
 use crate::fold::Fold;
-use crate::members::{Change, ChangeError, Newcomer};
+use crate::membership::belonging::{Refusal, is_outlived, way_back};
+use crate::membership::members::{Change, ChangeError, Newcomer};
 use crate::proposer::{ProposeError, Proposer};
 use crate::raft::Identity;
 
@@ -193,7 +193,12 @@ impl<F: Fold> Service<F> {
         }
         // Whatever was revoked before this is known here then.
         self.proposer.linearizable().await?;
+        let log_ms = self.proposer.shared().read(Fold::log_time_ms);
+        let jumped = crate::is_clock_jump(log_ms, self.proposer.peers().clock_ms());
         match self.proposer.shared().read(|state| state.admits(token)) {
+            Ok(name) if !name.is_empty() && jumped => refused(format!(
+                "token '{name}' may have expired, because the clock jumped: see 'featureops clock status'"
+            )),
             Ok(name) => {
                 tracing::info!(node = newcomer.node, token = name, "a node asks to be let in");
                 Ok(name)
@@ -207,7 +212,7 @@ impl<F: Fold> Service<F> {
     async fn note_admission(&self, token: &str, position: u64) {
         let committed = async {
             loop {
-                match crate::members::committed(&self.proposer) {
+                match crate::membership::members::committed(&self.proposer) {
                     Some((index, members)) if index >= position => return (index, members),
                     _ => tokio::time::sleep(COMMIT_LOOK).await,
                 }
@@ -426,13 +431,14 @@ impl<F: Fold> PeerService for Service<F> {
                 && !self.is_of_cluster(&caller)
             {
                 let token = self.let_in(&caller, newcomer, join_token(request.get_ref())).await?;
-                let position = crate::members::change_here(&self.proposer, &request_change).await?;
+                let position =
+                    crate::membership::members::change_here(&self.proposer, &request_change).await?;
                 if !token.is_empty() {
                     self.note_admission(&token, position).await;
                 }
                 return Ok(position);
             }
-            crate::members::change_here(&self.proposer, &request_change).await
+            crate::membership::members::change_here(&self.proposer, &request_change).await
         };
         let outcome = match made.await {
             Ok(position) => change_response::Outcome::Position(position),

@@ -31,6 +31,8 @@ const MARKS_LEVEL: u32 = 2;
 pub(crate) const RESTORED_LEVEL: u32 = 2;
 /// From which on a change is held to its author's rights, and to the flag, as they are when it takes effect.
 const RECHECK_LEVEL: u32 = 3;
+/// The level that adds commands to turn authentication off and to confirm a clock jump.
+const OPERATOR_LEVEL: u32 = 4;
 /// From which on the founder of a cluster is not noted as let in by somebody.
 const FOUNDER_LEVEL: u32 = 3;
 
@@ -57,6 +59,7 @@ pub const FEATURE_LEVELS: [(u32, &str); 4] = [
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
 const fn needed(kind: &C) -> u32 {
     match kind {
+        C::RevokeLastToken(_) | C::ConfirmTime(_) => OPERATOR_LEVEL,
         C::NoteBackup(_) => 2,
         C::NoteLiveness(_) => MARKS_LEVEL,
         C::PutRecord(_) | C::DeleteRecord(_) | C::PutBlobChunk(_) | C::AddAggregates(_) => STORE_LEVEL,
@@ -138,6 +141,12 @@ impl State {
     /// Whether a change is held to its author's rights, and to the flag, as they are when it takes effect.
     pub(crate) fn rechecks(&self) -> bool {
         self.feature_level() >= RECHECK_LEVEL
+    }
+
+    /// Whether turning authentication off and confirming a clock jump have their own commands.
+    #[must_use]
+    pub fn guards_operator_mistakes(&self) -> bool {
+        self.feature_level() >= OPERATOR_LEVEL
     }
 
     /// Whether the founder is told from the members that were let in.

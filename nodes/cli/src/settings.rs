@@ -88,7 +88,7 @@ pub struct Settings {
 }
 
 /// The environment variables that are the command line's own, and not settings of a node.
-pub const VARIABLES: [&str; 12] = [
+pub const VARIABLES: [&str; 13] = [
     "FEATUREOPS_SERVER",
     "FEATUREOPS_ENVIRONMENT",
     "FEATUREOPS_PRINCIPAL",
@@ -98,6 +98,7 @@ pub const VARIABLES: [&str; 12] = [
     "FEATUREOPS_CA_CERT",
     "FEATUREOPS_CLIENT_CERT",
     "FEATUREOPS_CLIENT_KEY",
+    "FEATUREOPS_BACKUP_PASSPHRASE",
     "FEATUREOPS_OUTPUT",
     "FEATUREOPS_REQUEST_TIMEOUT",
     "FEATUREOPS_CONFIG",

@@ -2,6 +2,7 @@
 //! against the invariants before it stands.
 
 pub(crate) mod budgets;
+mod clock;
 mod decision;
 mod environment;
 mod experiment;
@@ -273,6 +274,7 @@ impl State {
         self.check_level(kind, described(kind).0)?;
         match kind {
             C::Initialize(c) => self.initialize(c, effects),
+            C::ConfirmTime(c) => self.confirm_time(ctx, c, effects),
             C::RotateReceiptKey(c) => self.rotate_receipt_key(ctx, c, effects),
             C::SetBudgets(c) => self.set_budgets(ctx, c, effects),
             C::SetEnvironment(c) => self.set_environment(ctx, c, effects),
@@ -310,7 +312,8 @@ impl State {
             C::PutBlobChunk(c) => self.put_blob_chunk(ctx, c),
             C::AddAggregates(c) => self.add_aggregates(ctx, c),
             C::CreateToken(c) => self.create_token(ctx, c, effects),
-            C::RevokeToken(c) => self.revoke_token(ctx, c, effects),
+            C::RevokeToken(c) => self.revoke_token(ctx, c, false, effects),
+            C::RevokeLastToken(c) => self.revoke_token(ctx, c, true, effects),
             C::NoteMembers(c) => self.note_members(ctx, c),
             C::RaiseLevel(c) => self.raise_level(ctx, c),
             C::NoteBackup(c) => self.note_backup(ctx, c),
@@ -401,6 +404,7 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
     use entry::Command as C;
     match kind {
         C::Initialize(c) => ("cluster.initialize", c.cluster.clone()),
+        C::ConfirmTime(_) => ("clock.confirm", String::new()),
         C::RotateReceiptKey(_) => ("cluster.rotate_receipt_key", String::new()),
         C::SetBudgets(_) => ("cluster.set_budgets", String::new()),
         C::SetEnvironment(c) => {
@@ -457,6 +461,7 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::AddAggregates(c) => ("aggregate.add", c.kind.clone()),
         C::CreateToken(c) => ("token.create", token::resource_of(c)),
         C::RevokeToken(c) => ("token.revoke", c.name.clone()),
+        C::RevokeLastToken(c) => ("token.disable_authentication", c.name.clone()),
         C::NoteMembers(_) => ("cluster.members", String::new()),
         C::RaiseLevel(c) => ("cluster.raise_level", c.feature_level.to_string()),
         C::NoteBackup(_) => ("cluster.note_backup", String::new()),

@@ -25,6 +25,7 @@ mod json_api;
 mod layers;
 mod ledger;
 mod operations;
+mod oversized;
 mod pressure;
 mod promotion;
 mod ramps;
