@@ -141,7 +141,11 @@ pub fn contrasts(inputs: &v1::DecisionInputs, alpha: f64) -> Result<Vec<Line>, I
                     0.0
                 },
             });
-            let interval = interval(&contrast, planned, alpha);
+            // As in the verdict: an arm that a bandit starves looks steadier than it is.
+            let bandit = inputs.optimizer.is_some() && inputs.policy() == v1::experiment::Policy::Thompson;
+            let variance =
+                if bandit { contrast.variance.max(contrast.null_variance) } else { contrast.variance };
+            let interval = interval(&Contrast { variance, ..contrast }, planned, alpha);
             lines.push(Line {
                 arm,
                 variant: input.variant.clone(),

@@ -113,7 +113,7 @@ pub fn blocks(inputs: &v1::DecisionInputs) -> Vec<Block> {
             found.push(Block::SampleRatio { p_value });
         }
         let share = inputs.crossed_units as f64 / exposed;
-        if share > CROSSED_SHARE_MAX {
+        if share > CROSSED_SHARE_MAX && inputs.optimizer.is_none() {
             found.push(Block::Crossed { share });
         }
     }

@@ -4,7 +4,9 @@
 //! |---|---|---|
 //! | `sample_ratio` | yes | units do not follow the weights |
 //! | `unrecorded` | yes | exposures known by a receipt only, or lost, are more than .5 %, or differ between arms |
-//! | `units_in_two_arms` | yes | more than 1 % of units saw two arms |
+//! | `units_in_two_arms` | yes | more than 1 % of units saw two arms and count in both |
+//! | `diluted` | no | more than 1 % of users saw two arms and count for the first |
+//! | `waiting_full` | no | events were evicted while they waited for an exposure |
 //! | `edited` | yes, if an arm's value changed | the flag's definition changed while the experiment held it |
 //! | `late` | no | more than 5 % of events came too late, or before their exposure, and count nowhere |
 //! | `no_traffic` | no | no unit came for an hour after the start, or for a day |
@@ -18,7 +20,7 @@ use std::collections::BTreeMap;
 
 use featureops_proto::v1;
 
-use crate::blocks::{Block, blocks};
+use crate::blocks::{Block, CROSSED_SHARE_MAX, blocks};
 use crate::confidence::planned;
 use crate::number::ten_digits;
 
@@ -89,6 +91,22 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
             Block::Crossed { .. } => "units_in_two_arms",
         };
         say(id, true, block.text());
+    }
+    let switched = evidence.inputs.crossed_units as f64 / evidence.inputs.exposed_units.max(1) as f64;
+    if evidence.inputs.optimizer.is_some() && switched > CROSSED_SHARE_MAX {
+        let text = format!(
+            "{:.1}% of users saw more than one variant (ramp steps, manual weights, --no-sticky or in-process clients). \
+             They count for their first variant, so results stay valid but understate the effect",
+            switched * 100.0
+        );
+        say("diluted", false, text);
+    }
+    if let Some(dropped) = evidence.verdicts.get("WAITING_FULL") {
+        let text = format!(
+            "{dropped} events of users without an exposure were dropped early because the waiting queue was full; \
+             send exposures before metric events"
+        );
+        say("waiting_full", false, text);
     }
     let Edits { arms, audience } = evidence.edits;
     if arms > 0 {

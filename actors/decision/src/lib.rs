@@ -23,6 +23,7 @@ pub mod covariates;
 pub mod draft;
 pub mod error;
 pub mod guardrail;
+pub mod harm;
 pub mod hygiene;
 pub mod matrix;
 pub mod moments;
@@ -33,6 +34,8 @@ pub mod record;
 pub mod replay;
 pub mod sample_ratio;
 pub mod special;
+pub mod traffic;
+pub mod verdict;
 pub mod winner;
 
 /// Version of the mathematics of the decision path. Any change of a recorded number's bits is a new version.

@@ -12,7 +12,8 @@
 //! 3. Harm first: a trip ignores cool-down, freeze windows, blocks and the pace.
 //! 4. Growth needs a running experiment, no cool-down, no freeze window, no block, and one second of log time since the last decision.
 //! 5. The level says what becomes of it: A1 recorded as shadow, A2 proposed, A3 proposed unless it only takes traffic from new
-//!    arms, A4 and A5 applied; a promotion is proposed at most, and so is a ramp's step that takes an approval.
+//!    arms, A4 and A5 applied; a promotion is applied only at A5 after its confirmation; otherwise it is proposed, as is
+//!    a ramp's step that takes an approval.
 //!    What waits for a person is not proposed again unless 500 basis points differ or 60 seconds have passed.
 //!
 //! The replicated state enforces all of this again. Everything the owner must know is in the view: a new owner that has
@@ -24,9 +25,9 @@ use featureops_proto::{ErrorCode, log, timestamp};
 
 use crate::blocks::blocks;
 use crate::chance::Chance;
-use crate::policy::ramp;
 use crate::policy::thompson::{self, Verdict, moved};
-use crate::{guardrail, record, winner};
+use crate::policy::{bandit, promotion, ramp};
+use crate::{guardrail, harm, record, verdict, winner};
 
 /// Paces of the mind; the defaults are the product's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -262,16 +263,19 @@ impl Owner {
         if view.state != v1::experiment::State::Running {
             return Err(Wait::Quiet);
         }
-        if let Some(judgement) = guardrail::trip(&view.inputs)? {
-            let Some(decision) = self.protect(view, record::trip(&view.inputs, &judgement)) else {
-                return Err(Wait::Because(format!(
-                    "{} trips guardrail {}; level {} leaves it to a person",
-                    judgement.variant,
-                    judgement.metric,
-                    view.protection.as_str_name()
-                )));
-            };
-            return Ok(decision);
+        let inputs = &view.inputs;
+        let trip = match inputs.optimizer {
+            Some(_) => harm::trip(inputs, &harm::findings(inputs)?),
+            None => guardrail::trip(inputs)?.map(|judgement| record::trip(inputs, &judgement)),
+        };
+        if let Some(trip) = trip {
+            let note = format!(
+                "{} trips {}; level {} leaves it to a person",
+                trip.variant,
+                trip.reason,
+                view.protection.as_str_name()
+            );
+            return self.protect(view, trip).ok_or(Wait::Because(note));
         }
         self.grow(view)
     }
@@ -310,7 +314,16 @@ impl Owner {
             autonomy: view.growth as i32,
             ..decision
         };
+        let assessment = view.inputs.optimizer.as_ref().map(|_| verdict::assess(&view.inputs)).transpose()?;
         if view.inputs.policy() == v1::experiment::Policy::Ramp {
+            if let Some(held) =
+                assessment.as_ref().filter(|found| found.is_held(1)).and_then(|found| found.arms.first())
+            {
+                return Err(Wait::Because(format!(
+                    "the ramp is held: {} looks worse than control",
+                    harm::variant(&view.inputs, held.arm)
+                )));
+            }
             let climb = match ramp::decide(&view.inputs)? {
                 ramp::Verdict::Go(climb) => climb,
                 ramp::Verdict::Wait(waits) => return Err(Wait::ramp(&waits)),
@@ -321,6 +334,11 @@ impl Owner {
             }
             let asks = climb.standing.approval && status == Status::Applied;
             return Ok(finish(decision, if asks { Status::Proposed } else { status }));
+        }
+        if let Some(assessment) = &assessment {
+            return self
+                .optimize(view, assessment, status)
+                .map(|(decision, status)| finish(decision, status));
         }
         // A fixed allocation is judged as a fixed test; crossed units void it.
         let fixed = view.inputs.policy() == v1::experiment::Policy::Fixed;
@@ -337,19 +355,65 @@ impl Owner {
             Verdict::Stay(..) => Err(Wait::Quiet),
             Verdict::Move(allocation) => {
                 let decision = record::reallocation(&view.inputs, &allocation)?;
-                let status = if view.growth == AutonomyLevel::A3Guarded && reduces_exposure(&decision) {
-                    Status::Applied
-                } else {
-                    status
-                };
-                if status != Status::Applied
-                    && self.is_repeated(view, &decision, &[Status::Proposed, Status::Shadow])
-                {
-                    return Err(Wait::Quiet);
-                }
+                let status = self.reallocation_status(view, &decision, status)?;
                 Ok(finish(decision, status))
             }
         }
+    }
+
+    /// The next step towards a promotion, or else the bandit's reallocation.
+    fn optimize(
+        &self,
+        view: &FrozenView,
+        assessment: &verdict::Assessment,
+        status: Status,
+    ) -> Result<(v1::Decision, Status), Wait> {
+        let mut reallocation = None;
+        if let promotion::Step::Decide(decision) = promotion::next(&view.inputs, assessment)?
+            && !Self::was_rejected(view, &decision)
+        {
+            let confirmed = view.inputs.optimizer.as_ref().is_some_and(|own| own.confirmation.is_some());
+            if decision.action() == Kind::Reallocate {
+                reallocation = Some(*decision);
+            } else if confirmed {
+                return Ok((*decision, status));
+            } else if !self.is_promotion_known(view, &decision) {
+                return Ok((*decision, if status == Status::Shadow { status } else { Status::Proposed }));
+            }
+        }
+        let decision = match reallocation {
+            Some(decision) => decision,
+            None => bandit::decide(&view.inputs, assessment)?.ok_or(Wait::Quiet)?,
+        };
+        let status = self.reallocation_status(view, &decision, status)?;
+        Ok((decision, status))
+    }
+
+    /// Whether a person has rejected this variant's promotion in this generation.
+    fn was_rejected(view: &FrozenView, decision: &v1::Decision) -> bool {
+        view.recent.iter().any(|recent| {
+            (recent.action, recent.status) == (Kind::Promote, Status::Rejected)
+                && recent.generation == decision.generation
+                && recent.variant == decision.variant
+        })
+    }
+
+    fn reallocation_status(
+        &self,
+        view: &FrozenView,
+        decision: &v1::Decision,
+        status: Status,
+    ) -> Result<Status, Wait> {
+        let status = if view.growth == AutonomyLevel::A3Guarded && reduces_exposure(decision) {
+            Status::Applied
+        } else {
+            status
+        };
+        if status != Status::Applied && self.is_repeated(view, decision, &[Status::Proposed, Status::Shadow])
+        {
+            return Err(Wait::Quiet);
+        }
+        Ok(status)
     }
 
     /// The same action, still waiting or recorded a moment ago, and not materially different.

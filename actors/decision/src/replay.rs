@@ -9,9 +9,9 @@ use featureops_proto::{ALARM_POLICY, v1};
 
 use crate::ENGINE;
 use crate::error::InputError;
-use crate::policy::ramp;
 use crate::policy::thompson::{self, Verdict};
-use crate::{guardrail, record, winner};
+use crate::policy::{bandit, promotion, ramp};
+use crate::{guardrail, harm, record, verdict, winner};
 
 /// Why a recorded decision cannot be recomputed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +78,12 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
         },
         guardrail::POLICY => record::trip(inputs, &guardrail::trip(inputs)?.ok_or(Unavailable::NoAction)?),
         winner::POLICY => record::promotion(inputs, &winner::winner(inputs)?.ok_or(Unavailable::NoAction)?)?,
+        harm::POLICY => harm::trip(inputs, &harm::findings(inputs)?).ok_or(Unavailable::NoAction)?,
+        bandit::POLICY => bandit::decide(inputs, &verdict::assess(inputs)?)?.ok_or(Unavailable::NoAction)?,
+        promotion::POLICY => match promotion::next(inputs, &verdict::assess(inputs)?)? {
+            promotion::Step::Decide(decision) => *decision,
+            promotion::Step::None | promotion::Step::Wait(_) => return Err(Unavailable::NoAction),
+        },
         other => return Err(Unavailable::Policy(other.to_owned())),
     };
     Ok(v1::Decision {

@@ -15,6 +15,36 @@ pub const MAX_PER_FLAG: usize = 1_000;
 pub const MAX_WITH_INPUTS: usize = 100;
 
 impl State {
+    /// A decision by number.
+    #[must_use]
+    pub fn decision(&self, environment: &str, number: u64) -> Option<Decision> {
+        self.decisions
+            .get(number)
+            .filter(|(flag, _)| flag.0 == environment)
+            .map(|(_, decision)| decision.clone())
+    }
+
+    /// Decisions of an environment, newest first, below `before` (0: from the newest). An empty flag means all,
+    /// an unspecified status any.
+    #[must_use]
+    pub fn decisions(
+        &self,
+        environment: &str,
+        flag: &str,
+        before: u64,
+        limit: usize,
+        status: Status,
+    ) -> Vec<Decision> {
+        let wanted = |decision: &Decision| status == Status::Unspecified || decision.status() == status;
+        if flag.is_empty() {
+            let all = self.decisions.newest(before).filter(|(key, d)| key.0 == environment && wanted(d));
+            return all.take(limit).map(|(_, d)| d.clone()).collect();
+        }
+        let of_flag = key(environment, flag);
+        let all = self.decisions.of_flag(&of_flag).filter(|(n, d)| (before == 0 || *n < before) && wanted(d));
+        all.take(limit).map(|(_, d)| d.clone()).collect()
+    }
+
     /// A flag's records, newest first, lent and not copied.
     pub fn flag_decisions<'s>(
         &'s self,

@@ -58,6 +58,10 @@ impl State {
     /// The series and the sample of an experiment that begins, or is restored, now.
     pub(crate) fn begin_parts(&self, record: &ExperimentRecord, ledger: &mut Ledger) {
         ledger.series = Series::begin(record, self.clock.minute());
+        if crate::optimizer::applies(record) {
+            ledger.first_exposure = true;
+            ledger.monitor = crate::ledger::Monitor::watching(&record.metrics);
+        }
         ledger.sample = Sample::new(crate::ledger_view::dimensions(record).len(), record.slots.len());
     }
 }

@@ -98,6 +98,9 @@ impl State {
             history.versions.push(record.encode_to_vec().into());
             shorten(history);
         }
+        if defines {
+            self.note_edited_arms(held);
+        }
         if let Some(ledger) = self.ledgers.get_mut(&held) {
             ledger.dirty = true;
         }

@@ -24,6 +24,7 @@ mod covariates;
 mod decisions;
 mod dimensions;
 mod effect;
+mod enrollments;
 mod environments;
 mod experiments;
 mod feature_levels;
@@ -37,6 +38,7 @@ mod levels;
 pub mod liveness;
 mod members;
 mod metrics;
+mod optimizer;
 mod oversight;
 pub mod placement;
 mod prerequisites;
@@ -57,6 +59,7 @@ pub use allocation::{BUCKETS, MAX_RUNS, initial_weights, move_buckets, runs_of, 
 pub use audit::hash_of as audit_hash;
 pub use command::{Command, DecodeError, MAX_ENTRY_BYTES};
 pub use effect::Effect;
+pub use enrollments::Enrollments;
 pub use environments::{MAX_ENVIRONMENTS, MAX_IMPORT_BYTES};
 pub use feature_levels::{
     FEATURE_LEVEL, FEATURE_LEVELS, FIRST_FEATURE_LEVEL, check_known as check_feature_level,
@@ -67,6 +70,7 @@ pub use invariant::{Invariant, Violation};
 pub use ledger::{Group, MAX_DIMENSION_BYTES, MAX_DIMENSIONS, SERIES_HOURS, SeriesCell, Stay, strata_digest};
 pub use ledger_view::{LedgerUsage, PeriodView, SampleView, SeriesView};
 pub use members::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
+pub use optimizer::{control_floor, min_duration_seconds};
 pub use producers::{is_node_producer, node_producer};
 pub use restored::Restoration;
 pub use segments::{MAX_CHANGED as MAX_SEGMENT_UNITS_CHANGED, MAX_SEGMENTS, Shards};

@@ -198,6 +198,8 @@ impl State {
             kept_parts: kept_parts(ledger.kept),
             thinned: ledger.thinned,
             covariates_missing: ledger.missing.clone(),
+            switched: ledger.switched,
+            monitor: ledger.monitor.record(),
         }
     }
 
@@ -365,6 +367,8 @@ impl State {
                 }
                 ledger.rows = record.rows;
                 ledger.crossed = record.crossed;
+                ledger.switched = record.switched;
+                ledger.monitor.restore(record.monitor);
                 let fresh = record.fresh_marks.iter().map(|m| (m.since_ms, m.unit, m.arm as u8));
                 ledger.marks = Marks::restore(record.marked, fresh);
                 ledger.lost = record.lost;
@@ -518,6 +522,7 @@ fn frozen_record(frozen: &Frozen) -> FrozenRecord {
         sample_ratio: frozen.sample_ratio.clone(),
         kept_parts: kept_parts(frozen.kept),
         thinned: frozen.thinned,
+        recent_harm: frozen.recent_harm.clone(),
     }
 }
 
@@ -534,6 +539,7 @@ fn frozen_of(record: &FrozenRecord, shape: &Shape) -> Option<Frozen> {
         sample_ratio: record.sample_ratio.clone(),
         kept: kept_of(record.kept_parts)?,
         thinned: record.thinned,
+        recent_harm: record.recent_harm.clone(),
     })
 }
 
@@ -584,6 +590,8 @@ fn strata_of(messages: &[v1::Stratum], shape: &Shape, folded: bool) -> Strata {
             generation: s.generation as u8,
             start: s.start_minute,
             minutes: s.minutes,
+            part: s.part as u8,
+            confirming: s.confirming,
             cells: s.arms.iter().map(|arm| Cell::restore(arm, folded)).collect(),
         })
         .collect();

@@ -70,6 +70,8 @@ pub struct Frozen {
     pub kept: usize,
     /// Units that left when fewer were.
     pub thinned: u64,
+    /// Users hit by recent guardrail events.
+    pub recent_harm: Vec<featureops_proto::v1::HarmCount>,
 }
 
 /// The replicated state.

@@ -153,7 +153,8 @@ impl State {
                 .iter()
                 .map(|arm| ArmInput { variant: arm.variant.clone(), established: arm.established })
                 .collect(),
-            control_floor_basis_points: definition.control_floor_basis_points,
+            control_floor_basis_points: crate::optimizer::control_floor(&definition),
+            optimizer: self.optimizer_inputs(record, frozen),
             new_arm_cap_basis_points: self.new_arm_cap(record),
             planned_units: definition.planned_units,
             marked_units: frozen.marked.iter().sum(),
@@ -190,7 +191,8 @@ impl State {
             log_time_ms: self.clock.now_ms(),
             strata: std::sync::Arc::clone(&ledger.strata),
             marked: ledger.marks.settled(),
-            crossed: ledger.crossed,
+            recent_harm: ledger.monitor.counts(),
+            crossed: ledger.crossed + ledger.switched,
             lost: ledger.lost,
             rows: ledger.rows,
             sample_ratio: crate::shares::sample_ratio(record),
@@ -214,7 +216,7 @@ impl State {
             covariates: crate::covariates::status(record, ledger),
             bytes: ledger.bytes(),
             marked: ledger.marks.all().iter().sum(),
-            crossed: ledger.crossed,
+            crossed: ledger.crossed + ledger.switched,
             lost: ledger.lost,
             sample: (!definition.dimensions.is_empty())
                 .then(|| crate::ledger_view::sample_status(record, Some(ledger))),

@@ -9,6 +9,7 @@ use prost_types::{Struct, Value, value::Kind};
 
 use crate::limits::MAX_UNIT_BYTES;
 use crate::receipt::{Key, Receipt, ReceiptError, VerifiedReceipt};
+use crate::sticky::StickyArms;
 use crate::unit::UnitKey;
 
 /// The attribute that holds the unit.
@@ -25,6 +26,7 @@ pub struct Context<'c> {
     targeting_key: Option<&'c str>,
     receipt: Option<VerifiedReceipt>,
     unit_key: Option<&'c UnitKey>,
+    sticky: Option<&'c dyn StickyArms>,
     /// Made when a list is first asked about, and kept for all flags: the key's id and the unit's hash.
     hashed: OnceLock<Option<(u64, u64)>>,
 }
@@ -59,6 +61,18 @@ impl<'c> Context<'c> {
     #[must_use]
     pub fn with_unit_key(self, unit_key: &'c UnitKey) -> Self {
         Self { unit_key: Some(unit_key), hashed: OnceLock::new(), ..self }
+    }
+
+    /// The same with sticky assignment, which also needs the unit key.
+    #[must_use]
+    pub fn with_sticky_arms(self, sticky: &'c dyn StickyArms) -> Self {
+        Self { sticky: Some(sticky), ..self }
+    }
+
+    /// The arm in which the user is already enrolled.
+    pub(crate) fn sticky_arm(&self, experiment: u32, bucket: u16) -> Option<u16> {
+        let sticky = self.sticky.filter(|sticky| sticky.covers(experiment))?;
+        sticky.arm(experiment, self.unit_hash()?.1, bucket)
     }
 
     /// The unit, if it is of a length that lists take.

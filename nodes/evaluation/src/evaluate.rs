@@ -11,7 +11,7 @@
 //!                        (one asks for a list that cannot be read here: NOT_READY)
 //!   or targeting      -> the variant it names; null leaves the choice open, what cannot be evaluated is an error
 //!   allocation        -> (a unit of more than 1,024 bytes: no arm) the arm of the receipt while its generation lives, else
-//!                        (outside the experiment's slots of its layer, or held out: no arm) the bucket's arm
+//!                        (outside the experiment's slots of its layer, or held out: no arm) the enrolled arm, or the bucket's
 //!   default           -> the default variant, or no value
 //! ```
 //!
@@ -269,6 +269,11 @@ pub(crate) fn after_prerequisites<'s>(
             && let Some(bucket) = find_bucket(flag, context, trace)
             && let Some(arm) = target_of(&allocation.stretches, bucket)
         {
+            let enrolled = context.sticky_arm(allocation.experiment, bucket);
+            if enrolled.is_some() {
+                trace.step(|| step("sticky", "the user is already enrolled and keeps their arm", true));
+            }
+            let arm = enrolled.unwrap_or(arm);
             return Evaluation { bucket: Some(bucket), ..serve_arm(flag, allocation, arm, None, trace) };
         }
     }

@@ -33,6 +33,7 @@ mod segment;
 mod size;
 mod snapshot;
 mod split;
+mod sticky;
 mod unit;
 
 pub use bucket::{BUCKETS, bucket_of, bucket_of_version};
@@ -47,4 +48,5 @@ pub use receipt::{Key, Receipt, ReceiptError, SealedReceipt, VerifiedReceipt};
 pub use refusal::CompileError;
 pub use segment::{CompiledSegment, UnitList, check_segment, compile_segment, explain_segment};
 pub use snapshot::Snapshot;
+pub use sticky::StickyArms;
 pub use unit::UnitKey;

@@ -130,7 +130,7 @@ pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputErro
     Ok(Some((p_best, posteriors)))
 }
 
-fn posteriors(
+pub(super) fn posteriors(
     table: &Table,
     learner: Option<&v1::LearnerRecord>,
 ) -> Result<Option<Vec<Posterior>>, InputError> {

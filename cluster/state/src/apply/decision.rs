@@ -1,4 +1,4 @@
-//! Decisions: an owner submits, `apply` fences and bounds; a person approves, rejects, reverts.
+//! Decisions: an owner submits, `apply` fences and bounds.
 //!
 //! ```text
 //!   submit ─ fence ─ same flag version ─ same frozen moments ─ level ─┬─ APPLIED   bounds hold, growth not held off
@@ -6,27 +6,26 @@
 //!                                                                     └─ SHADOW    recorded, never applied
 //! ```
 
-use featureops_proto::log::{
-    Done, ExperimentRecord, OwnerRecord, Refusal, ResolveDecision, SubmitDecision, reply, resolve_decision,
-};
+use featureops_proto::log::{Done, ExperimentRecord, OwnerRecord, Refusal, SubmitDecision, reply};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::v1::{AutonomyLevel, Decision, Inverse, Principal, Run, principal};
+use featureops_proto::v1::{AutonomyLevel, Decision, Inverse, Run};
 use featureops_proto::{Collection, ErrorCode, Name, timestamp};
 
 use super::{Context, Outcome, flag_changed, flag_name, refuse};
 use crate::State;
 use crate::allocation::weights_of;
 use crate::effect::Effect;
-use crate::flags::{Change, parse};
+use crate::flags::Change;
 use crate::ledger::strata_digest;
-use crate::oversight::{ActionClass, default_levels};
+use crate::optimizer::{Cause, control_floor};
+use crate::oversight::ActionClass;
 use crate::ramps;
 use crate::state::{Key, key};
 
 /// Between two autonomous decisions on one flag, in log time.
 const DECISION_INTERVAL_MS: i64 = 1_000;
-const MAX_NOTE_BYTES: usize = 4_096;
+
 /// Bytes of one decision record.
 const MAX_DECISION_BYTES: usize = 1 << 20;
 
@@ -171,9 +170,26 @@ impl State {
             ActionClass::Reallocate => self.bounded_move(record, &decision.weights_after)?,
             ActionClass::Trip | ActionClass::Promote => record.runs.clone(),
         };
+        let floor = control_floor(&definition);
+        if class == ActionClass::Reallocate
+            && record.optimizer.is_some()
+            && decision.weights_after.first().is_some_and(|control| *control < floor)
+        {
+            let message = format!("a policy must leave control at least {floor} basis points");
+            return refuse(
+                ErrorCode::BelowFloor,
+                "decision.weights_after",
+                format!("{:?}", decision.weights_after),
+                message,
+            );
+        }
         let level = self.effective_level(&flag, class);
         let approval = self.check_ramp(record, decision)?;
-        let status = disposition(class, level, reduces_exposure(&definition, &record.runs, &runs));
+        let status = if class == ActionClass::Promote && self.is_confirmed(record, &decision.variant) {
+            Some(Status::Applied)
+        } else {
+            disposition(class, level, reduces_exposure(&definition, &record.runs, &runs))
+        };
         let Some(status) = status.map(|status| ramps::at_most(status, approval)) else {
             return refuse(
                 ErrorCode::AutonomyTooLow,
@@ -300,12 +316,18 @@ impl State {
         match action {
             Action::Reallocate => {
                 applied = weights_of(&runs, arms);
-                self.reallocate(experiment, runs);
+                let cause = if variant.is_empty() { Cause::Policy } else { Cause::Confirmation(&variant) };
+                self.reallocate(experiment, runs, cause);
                 self.change_flag(ctx, flag, Change::Other("reallocate"), &name);
                 effects.push(Effect::ExperimentChanged { number: experiment });
                 effects.push(flag_changed(flag));
             }
-            Action::Trip => self.trip(ctx, flag, &reason, &name, effects),
+            Action::Trip => {
+                self.trip(ctx, flag, &reason, &name, effects);
+                if let Some(optimizer) = self.optimizer_mut(experiment) {
+                    optimizer.tripped_variant = variant;
+                }
+            }
             Action::Promote => {
                 self.end_experiment(ctx, experiment, flag, Some(&variant), effects);
                 effects.push(Effect::ExperimentChanged { number: experiment });
@@ -327,7 +349,7 @@ impl State {
         }
     }
 
-    fn decision_done(&self, number: u64, took_effect: bool, touched: Vec<u32>) -> Outcome {
+    pub(super) fn decision_done(&self, number: u64, took_effect: bool, touched: Vec<u32>) -> Outcome {
         let name = self.decisions.get(number).map(|(_, d)| d.name.clone()).unwrap_or_default();
         let status = self.decisions.get(number).map_or("", |(_, d)| d.status().as_str_name());
         let detail = format!("{name} {status}");
@@ -365,7 +387,14 @@ impl State {
         }
     }
 
-    fn resolve(&mut self, ctx: &Context, number: u64, status: Status, note: &str, effects: &mut Vec<Effect>) {
+    pub(super) fn resolve(
+        &mut self,
+        ctx: &Context,
+        number: u64,
+        status: Status,
+        note: &str,
+        effects: &mut Vec<Effect>,
+    ) {
         if let Some(decision) = self.decisions.get_mut(number) {
             decision.status = status as i32;
             decision.resolved_by = Some(ctx.principal.clone());
@@ -373,265 +402,6 @@ impl State {
             decision.resolve_note = note.to_owned();
             effects.push(Effect::DecisionChanged { number });
         }
-    }
-
-    pub(super) fn resolve_decision(
-        &mut self,
-        ctx: &Context,
-        c: &ResolveDecision,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Outcome, Refusal> {
-        use resolve_decision::Resolution;
-        let (environment, id) = parse(&c.name, Collection::Decisions)?;
-        let found = id.parse::<u64>().ok().and_then(|number| Some((number, self.decisions.get(number)?)));
-        let Some((number, (flag, decision))) = found.filter(|(_, (flag, _))| flag.0 == environment) else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such decision, or no longer kept");
-        };
-        if c.note.len() > MAX_NOTE_BYTES {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                "note",
-                c.note.len(),
-                format!("at most {MAX_NOTE_BYTES} bytes"),
-            );
-        }
-        let (flag, decision) = (flag.clone(), decision.clone());
-        let experiment = self.named_experiment(&decision.experiment).unwrap_or(0);
-        ctx.require_human("resolving a decision")?;
-        match c.resolution() {
-            Resolution::Approve => {
-                self.require_status(&c.name, &decision, Status::Proposed)?;
-                if decision.principal.as_ref().is_some_and(|author| same_person(author, &ctx.principal)) {
-                    return refuse(
-                        ErrorCode::NotPermitted,
-                        "principal",
-                        ctx.caller(),
-                        "its author cannot approve it",
-                    );
-                }
-                self.approve(ctx, &flag, experiment, number, &decision, effects)?;
-                self.resolve(ctx, number, Status::Applied, &c.note, effects);
-                self.cool_down(ctx, &flag);
-            }
-            Resolution::Reject => {
-                self.require_status(&c.name, &decision, Status::Proposed)?;
-                self.resolve(ctx, number, Status::Rejected, &c.note, effects);
-                self.cool_down(ctx, &flag);
-            }
-            Resolution::Revert => {
-                self.require_status(&c.name, &decision, Status::Applied)?;
-                self.revert(ctx, &flag, experiment, &decision, effects)?;
-                self.demote(ctx, &flag, &decision, effects);
-                self.resolve(ctx, number, Status::Reverted, &c.note, effects);
-                self.overrule(ctx, &flag, effects);
-            }
-            Resolution::Unspecified => {
-                return refuse(
-                    ErrorCode::InvalidArgument,
-                    "resolution",
-                    c.resolution,
-                    "APPROVE, REJECT or REVERT",
-                );
-            }
-        }
-        Ok(self.decision_done(number, true, vec![experiment]))
-    }
-
-    fn require_status(&self, name: &str, decision: &Decision, wanted: Status) -> Result<(), Refusal> {
-        if decision.status() == wanted {
-            return Ok(());
-        }
-        let message = format!("{name} must be {}", wanted.as_str_name());
-        refuse(ErrorCode::WrongState, "status", decision.status().as_str_name(), message)
-    }
-
-    fn approve(
-        &mut self,
-        ctx: &Context,
-        flag: &Key,
-        experiment: u32,
-        number: u64,
-        decision: &Decision,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), Refusal> {
-        if decision.action() == Action::Trip && experiment == 0 {
-            // An alarm on a flag without an experiment.
-            self.can_trip(flag, &decision.flag)?;
-            self.carry_out(ctx, flag, experiment, number, Vec::new(), effects);
-            return Ok(());
-        }
-        let Some(record) = self.experiments.get(&experiment).cloned() else {
-            let message = "no such experiment";
-            return refuse(ErrorCode::NotFound, "decision.experiment", &decision.experiment, message);
-        };
-        let allocation_version = decision.inputs.as_ref().map_or(0, |inputs| inputs.allocation_version);
-        let moved =
-            decision.action() == Action::Reallocate && allocation_version != record.allocation_version;
-        if decision.generation as usize != record.generations.len() || moved || record.end_ms != 0 {
-            let message = "the experiment moved on since it was proposed; wait for the next proposal";
-            return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
-        }
-        if record.state() == Phase::Tripped {
-            return refuse(
-                ErrorCode::Tripped,
-                "decision",
-                &decision.name,
-                "the flag is tripped; resume it first",
-            );
-        }
-        let runs = match decision.action() {
-            Action::Reallocate => self.bounded_move(&record, &decision.weights_after)?,
-            _ => record.runs.clone(),
-        };
-        self.carry_out(ctx, flag, experiment, number, runs, effects);
-        Ok(())
-    }
-
-    fn revert(
-        &mut self,
-        ctx: &Context,
-        flag: &Key,
-        experiment: u32,
-        decision: &Decision,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), Refusal> {
-        let inverse = decision.inverse.clone().unwrap_or_default();
-        match decision.action() {
-            Action::Reallocate => self.revert_allocation(ctx, flag, experiment, decision, inverse, effects),
-            Action::Trip => {
-                let trip = self.flags.get(flag).and_then(|f| f.trip.as_ref());
-                if trip.is_some_and(|trip| trip.decision != decision.name) {
-                    let message = "the flag was tripped again since, by something else; resume that";
-                    return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
-                }
-                self.resume(ctx, flag, &decision.name, effects)
-            }
-            Action::Promote => {
-                let Some(record) = self.flags.get(flag) else { return Ok(()) };
-                let variants = record.definition.as_ref().map(|d| &d.variants);
-                let gone = |v: &String| variants.is_none_or(|variants| !variants.contains_key(v));
-                if record.definition_version != decision.flag_version_after
-                    || inverse.default_variant.as_ref().is_some_and(gone)
-                {
-                    let message = "the flag was changed since; set its default variant by hand";
-                    return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
-                }
-                if let Some(definition) = self.flag_mut(flag).and_then(|f| f.definition.as_mut()) {
-                    definition.default_variant = inverse.default_variant;
-                }
-                self.change_flag(ctx, flag, Change::Set, &decision.name);
-                effects.push(flag_changed(flag));
-                Ok(())
-            }
-            Action::Unspecified => Ok(()),
-        }
-    }
-
-    /// Serves the map from before the decision: it and what was decided after it in its generation is taken back.
-    fn revert_allocation(
-        &mut self,
-        ctx: &Context,
-        flag: &Key,
-        experiment: u32,
-        decision: &Decision,
-        inverse: Inverse,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), Refusal> {
-        let Some(record) = self.experiments.get(&experiment).cloned() else { return Ok(()) };
-        let decided_on = decision.inputs.as_ref().map_or(0, |inputs| inputs.allocation_version);
-        let generation = record.generations.len();
-        if decision.generation as usize != generation || record.end_ms != 0 {
-            let message = "its generation is closed: what it changed is no longer served";
-            return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
-        }
-        if decided_on < record.human_allocation_version {
-            let message = "a person set the allocation since; set it by hand";
-            return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
-        }
-        self.check_bounds(&record, &inverse.runs)?;
-        let later: Vec<u64> = self
-            .decisions
-            .of_flag(flag)
-            .filter(|(_, d)| {
-                d.action() == Action::Reallocate
-                    && d.status() == Status::Applied
-                    && d.generation as usize == generation
-                    && d.experiment == decision.experiment
-                    && d.inputs.as_ref().is_some_and(|inputs| inputs.allocation_version > decided_on)
-            })
-            .map(|(number, _)| number)
-            .collect();
-        for number in later {
-            self.resolve(ctx, number, Status::Reverted, &format!("with {}", decision.name), effects);
-        }
-        self.reallocate(experiment, inverse.runs);
-        if let Some(record) = self.experiment_mut(experiment) {
-            record.human_allocation_version = record.allocation_version;
-            // The record's version rises even when an earlier record is restored.
-            let version = record.learner.map_or(0, |l| l.version) + 1;
-            record.learner = inverse.learner.map(|l| featureops_proto::v1::LearnerRecord { version, ..l });
-            record.version += 1;
-        }
-        self.change_flag(ctx, flag, Change::Other("revert decision"), &decision.name);
-        effects.push(Effect::ExperimentChanged { number: experiment });
-        effects.push(flag_changed(flag));
-        Ok(())
-    }
-
-    /// An autonomous act that a person took back costs the flag its level.
-    fn demote(&mut self, ctx: &Context, flag: &Key, decision: &Decision, effects: &mut Vec<Effect>) {
-        let autonomous = decision.resolved_by.is_none();
-        if !autonomous || decision.action() == Action::Trip {
-            return;
-        }
-        let Some(record) = self.flag_mut(flag) else { return };
-        let mut levels = record.autonomy.unwrap_or_else(default_levels);
-        if levels.growth() <= AutonomyLevel::A2Recommend {
-            return;
-        }
-        let from = levels.growth().as_str_name();
-        levels.growth = AutonomyLevel::A2Recommend as i32;
-        record.autonomy = Some(levels);
-        // The experiment's end gives back no more than is left now.
-        let number = record.experiment;
-        if let Some(experiment) = self.experiment_mut(number) {
-            experiment.growth_before = experiment.growth_before.min(AutonomyLevel::A2Recommend as i32);
-        }
-        let principal =
-            Principal { kind: principal::Kind::System as i32, id: "oversight".to_owned(), verified: true };
-        let ctx = Context { principal, ..ctx.clone() };
-        let detail = format!("growth autonomy {from} -> A2_RECOMMEND: {} was reverted", decision.name);
-        self.record(&ctx, "flag.demote", flag_name(flag), detail, String::new(), effects);
-    }
-
-    /// A decision by number.
-    #[must_use]
-    pub fn decision(&self, environment: &str, number: u64) -> Option<Decision> {
-        self.decisions
-            .get(number)
-            .filter(|(flag, _)| flag.0 == environment)
-            .map(|(_, decision)| decision.clone())
-    }
-
-    /// Decisions of an environment, newest first, below `before` (0: from the newest). An empty flag means all,
-    /// an unspecified status any.
-    #[must_use]
-    pub fn decisions(
-        &self,
-        environment: &str,
-        flag: &str,
-        before: u64,
-        limit: usize,
-        status: Status,
-    ) -> Vec<Decision> {
-        let wanted = |decision: &Decision| status == Status::Unspecified || decision.status() == status;
-        if flag.is_empty() {
-            let all = self.decisions.newest(before).filter(|(key, d)| key.0 == environment && wanted(d));
-            return all.take(limit).map(|(_, d)| d.clone()).collect();
-        }
-        let of_flag = key(environment, flag);
-        let all = self.decisions.of_flag(&of_flag).filter(|(n, d)| (before == 0 || *n < before) && wanted(d));
-        all.take(limit).map(|(_, d)| d.clone()).collect()
     }
 }
 
@@ -683,7 +453,7 @@ fn bounds_held(class: ActionClass, definition: &featureops_proto::v1::Experiment
     match class {
         ActionClass::Reallocate => vec![
             "weights sum to 10000".to_owned(),
-            format!("control at or above {} bp", definition.control_floor_basis_points),
+            format!("control at or above {} bp", control_floor(definition)),
             format!("arms that are not established at or below {cap} bp"),
             "at most one decision a second".to_owned(),
             "made on the flag version and moments in force".to_owned(),
@@ -692,8 +462,4 @@ fn bounds_held(class: ActionClass, definition: &featureops_proto::v1::Experiment
             vec!["made on the flag version and moments in force".to_owned()]
         }
     }
-}
-
-fn same_person(a: &Principal, b: &Principal) -> bool {
-    a.kind == b.kind && a.id == b.id
 }

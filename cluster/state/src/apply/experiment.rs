@@ -1,23 +1,22 @@
-//! Experiments: create, start, pause, stop, and weights set by a person.
+//! Experiments: create, start, pause, stop.
 
 use std::sync::Arc;
 
 use featureops_proto::log::{
     CreateExperiment, ExperimentRecord, GenerationRecord, OwnerRecord, PairRecord, PauseExperiment, Refusal,
-    SetAllocation, StartExperiment, StopExperiment,
+    StartExperiment, StopExperiment,
 };
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::metric::LateRule;
 use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Experiment, LearnerRecord};
 use featureops_proto::{Collection, ErrorCode};
 
+use super::experiment_definition::loosened;
 use super::{Context, Outcome, done, flag_changed, flag_name, refuse};
 use crate::State;
-use crate::allocation::{BUCKETS, initial_weights, move_buckets, runs_of};
+use crate::allocation::{initial_weights, runs_of};
 use crate::effect::Effect;
-use crate::experiments::{
-    DEFAULT_COOL_DOWN_SECONDS, DEFAULT_NEW_ARM_CAP, MAX_ARMS, MAX_GENERATIONS, new_share, shape_of,
-};
+use crate::experiments::shape_of;
 use crate::flags::{Change, check_etag, parse};
 use crate::ledger::Ledger;
 use crate::metrics::{late_limit_ms, window_minutes};
@@ -25,9 +24,6 @@ use crate::oversight::default_levels;
 use crate::ramps;
 use crate::state::{Key, MAX_EXPERIMENTS, MAX_ROUTES, Route, key};
 
-/// Guardrails and secondary metrics of one experiment.
-const MAX_METRICS: usize = 32;
-const MAX_TEXT_BYTES: usize = 4_096;
 /// Experiments that count a metric, ended ones whose window is open among them.
 const MAX_ENDED_ROUTES: usize = 512;
 /// Minutes before the start that a ledger's base lies: events may be that late.
@@ -77,7 +73,7 @@ impl State {
             end_time: None,
             etag: String::new(),
             cool_down_until: None,
-            ..given.clone()
+            ..self.definition_at_level(given)?
         };
         let record = ExperimentRecord {
             environment: id.0.clone(),
@@ -106,98 +102,6 @@ impl State {
         self.experiments.insert(number, Arc::new(record));
         self.experiment_numbers.insert(id, number);
         Ok(self.experiment_done(number, effects))
-    }
-
-    fn check_definition(&self, id: &Key, given: &Experiment) -> Result<(), Refusal> {
-        let bad = |field: &str, value: String, message: &str| {
-            refuse(ErrorCode::InvalidArgument, field, value, message)
-        };
-        let flag = self.flags.get(&key(&id.0, &given.flag)).filter(|record| !record.archived);
-        let Some(flag) = flag.and_then(|record| record.definition.as_ref()) else {
-            return refuse(
-                ErrorCode::NotFound,
-                "experiment.flag",
-                &given.flag,
-                "no such flag in this environment",
-            );
-        };
-        if flag.safe_variant.is_none() {
-            return bad(
-                "experiment.flag",
-                given.flag.clone(),
-                "the flag needs a safe_variant before it can be experimented on",
-            );
-        }
-        if given.arms.len() < 2 || given.arms.len() > MAX_ARMS {
-            return bad(
-                "experiment.arms",
-                given.arms.len().to_string(),
-                "2 to 32 arms; the first is control",
-            );
-        }
-        for (at, arm) in given.arms.iter().enumerate() {
-            let field = format!("experiment.arms[{at}].variant");
-            if !flag.variants.contains_key(&arm.variant) {
-                return bad(&field, arm.variant.clone(), "not among the flag's variants");
-            }
-            if given.arms.iter().take(at).any(|earlier| earlier.variant == arm.variant) {
-                return bad(&field, arm.variant.clone(), "an arm twice");
-            }
-        }
-        if given.control_floor_basis_points > BUCKETS {
-            return bad(
-                "experiment.control_floor_basis_points",
-                given.control_floor_basis_points.to_string(),
-                "0 to 10000",
-            );
-        }
-        if given.new_arm_cap_basis_points.is_some_and(|cap| cap > BUCKETS) {
-            return bad("experiment.new_arm_cap_basis_points", String::new(), "0 to 10000");
-        }
-        if given.cool_down_seconds.is_some_and(|s| !(0..=86_400 * 30).contains(&s)) {
-            return bad("experiment.cool_down_seconds", String::new(), "0 to 2592000 (30 days)");
-        }
-        if given.guardrails.len() + given.secondary_metrics.len() > MAX_METRICS {
-            return bad(
-                "experiment.guardrails",
-                String::new(),
-                "at most 32 guardrails and secondary metrics",
-            );
-        }
-        if given.hypothesis.len() > MAX_TEXT_BYTES {
-            return bad("experiment.hypothesis", String::new(), "at most 4096 bytes");
-        }
-        if Policy::try_from(given.policy).is_err() {
-            return bad("experiment.policy", given.policy.to_string(), "THOMPSON, FIXED or RAMP");
-        }
-        ramps::check(given)?;
-        crate::dimensions::check(given)?;
-        crate::covariates::check(given)?;
-        for (at, guardrail) in given.guardrails.iter().enumerate() {
-            if guardrail.limit_basis_points > BUCKETS {
-                return bad(
-                    &format!("experiment.guardrails[{at}].limit_basis_points"),
-                    guardrail.limit_basis_points.to_string(),
-                    "0 to 10000",
-                );
-            }
-        }
-        Ok(())
-    }
-
-    /// The first arm is exempt from the cap on new arms, so only what is served by default anyway may be it, unless a person
-    /// says otherwise.
-    fn check_control(&self, ctx: &Context, flag: &Key, given: &Experiment) -> Result<(), Refusal> {
-        let control = given.arms.first().map(|arm| arm.variant.as_str());
-        let default = self
-            .flags
-            .get(flag)
-            .and_then(|f| f.definition.as_ref())
-            .and_then(|d| d.default_variant.as_deref());
-        if control == default && control.is_some() {
-            return Ok(());
-        }
-        ctx.require_human("a first arm (control) that is not the flag's default variant")
     }
 
     /// The experiment's number, by name.
@@ -356,6 +260,7 @@ impl State {
                 vec![GenerationRecord { opened_position: ctx.position, opened_ms: ctx.now_ms, closed_ms: 0 }];
         }
         self.ramp_allocated(record.number);
+        self.start_optimizer(record.number);
         if let Some(stored) = self.flag_mut(flag) {
             stored.experiment = record.number;
             // What a person did before the start is what the experiment starts from.
@@ -470,6 +375,10 @@ impl State {
         let Some(record) = self.experiment_mut(number) else { return };
         record.state = Phase::Stopped as i32;
         record.end_ms = now;
+        if let (Some(variant), Some(definition), Some(_)) = (serve, &mut record.definition, &record.optimizer)
+        {
+            variant.clone_into(&mut definition.shipped_variant);
+        }
         record.version += 1;
         if let Some(generation) = record.generations.last_mut() {
             generation.closed_ms = now;
@@ -529,117 +438,6 @@ impl State {
         self.record(ctx, "flag.restore_autonomy", flag_name(flag), detail, String::new(), effects);
     }
 
-    pub(super) fn set_allocation(
-        &mut self,
-        ctx: &Context,
-        c: &SetAllocation,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Outcome, Refusal> {
-        ctx.require_human("setting an allocation by hand")?;
-        let number = self.named_experiment(&c.name)?;
-        let flag = self.in_phase(number, &c.name, &c.etag, &[Phase::Running, Phase::Paused])?;
-        let Some(record) = self.experiments.get(&number) else {
-            return refuse(ErrorCode::NotFound, "name", &c.name, "no such experiment");
-        };
-        let runs = self.bounded_move(record, &c.weights_basis_points)?;
-        self.reallocate(number, runs);
-        self.change_flag(ctx, &flag, Change::Other("set allocation"), "");
-        self.overrule(ctx, &flag, effects);
-        if let Some(record) = self.experiment_mut(number) {
-            record.version += 1;
-            record.human_allocation_version = record.allocation_version;
-        }
-        effects.push(flag_changed(&flag));
-        let mut outcome = self.experiment_done(number, effects);
-        outcome.detail = format!("weights {:?}", c.weights_basis_points);
-        Ok(outcome)
-    }
-
-    /// The map after moving to the weights, if sum, floor, cap and budget hold for what is reached.
-    pub(super) fn bounded_move(
-        &self,
-        record: &ExperimentRecord,
-        weights: &[u32],
-    ) -> Result<Vec<featureops_proto::v1::Run>, Refusal> {
-        let definition = record.definition.clone().unwrap_or_default();
-        let field = "weights_basis_points";
-        let shown = format!("{weights:?}");
-        if weights.len() != definition.arms.len() {
-            return refuse(
-                ErrorCode::InvalidArgument,
-                field,
-                shown,
-                format!("one weight an arm: {}", definition.arms.len()),
-            );
-        }
-        let sum: u64 = weights.iter().map(|w| u64::from(*w)).sum();
-        if sum != u64::from(BUCKETS) {
-            return refuse(ErrorCode::InvalidArgument, field, shown, format!("they sum to {sum}, not 10000"));
-        }
-        let runs = move_buckets(&record.runs, weights);
-        self.check_bounds(record, &runs)?;
-        Ok(runs)
-    }
-
-    /// Floor, cap and budget hold for a map.
-    pub(super) fn check_bounds(
-        &self,
-        record: &ExperimentRecord,
-        runs: &[featureops_proto::v1::Run],
-    ) -> Result<(), Refusal> {
-        let field = "weights_basis_points";
-        let definition = record.definition.clone().unwrap_or_default();
-        let reached = crate::allocation::weights_of(runs, definition.arms.len());
-        let (control, floor) = (reached.first().copied().unwrap_or(0), definition.control_floor_basis_points);
-        if control < floor {
-            let message = format!("control would have {control}, its floor is {floor}");
-            return refuse(ErrorCode::BelowFloor, field, format!("{reached:?}"), message);
-        }
-        let (new, cap) = (new_share(&definition, &reached), self.new_arm_cap(record));
-        if new > cap {
-            let message = format!("arms that are not established would have {new}, the cap is {cap}");
-            return refuse(ErrorCode::OverCap, field, format!("{reached:?}"), message);
-        }
-        Ok(())
-    }
-
-    /// Serves another map inside the generation.
-    pub(super) fn reallocate(&mut self, number: u32, runs: Vec<featureops_proto::v1::Run>) {
-        self.close_shares(number);
-        if let Some(record) = self.experiment_mut(number) {
-            record.runs = runs;
-            record.allocation_version += 1;
-        }
-        self.ramp_allocated(number);
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
-    }
-
-    /// Opens the next generation.
-    pub(super) fn open_generation(&mut self, ctx: &Context, number: u32) -> Result<(), Refusal> {
-        let Some(record) = self.experiments.get(&number) else { return Ok(()) };
-        if record.generations.len() >= MAX_GENERATIONS {
-            let message =
-                format!("{MAX_GENERATIONS} generations are kept: stop this experiment and start a new one");
-            return refuse(ErrorCode::LimitReached, "experiment", &record.experiment, message);
-        }
-        if let Some(record) = self.experiment_mut(number) {
-            let opened =
-                GenerationRecord { opened_position: ctx.position, opened_ms: ctx.now_ms, closed_ms: 0 };
-            record.generations.push(opened);
-            record.allocation_version = 1;
-            record.human_allocation_version = 1;
-        }
-        self.open_shares(number);
-        self.ramp_begins_again(number);
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
-        self.frozen.remove(&number);
-        Ok(())
-    }
-
     pub(super) fn experiment_done(&mut self, number: u32, effects: &mut Vec<Effect>) -> Outcome {
         effects.push(Effect::ExperimentChanged { number });
         let message = self.experiment_by_number(number).unwrap_or_default();
@@ -657,23 +455,6 @@ impl State {
         let until = self.flags.get(flag)?.cool_down_until_ms;
         (until > now).then_some((ErrorCode::CoolDown, until))
     }
-}
-
-/// What in a definition loosens a bound, and so takes a person.
-fn loosened(given: &Experiment) -> Option<&'static str> {
-    if given.arms.iter().skip(1).any(|arm| arm.established) {
-        return Some("calling an arm established");
-    }
-    if given.new_arm_cap_basis_points.is_some_and(|cap| cap > DEFAULT_NEW_ARM_CAP) {
-        return Some("a cap on new arms above 2,000 basis points");
-    }
-    if ramps::is_loose(given) {
-        return Some("a ramp beyond 2,000 basis points to an arm that is not established");
-    }
-    given
-        .cool_down_seconds
-        .is_some_and(|s| s < DEFAULT_COOL_DOWN_SECONDS)
-        .then_some("a cool-down below 300 seconds")
 }
 
 /// A seed that differs by experiment and is the same on every replica.

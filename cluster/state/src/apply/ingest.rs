@@ -199,6 +199,9 @@ impl State {
             };
         }
         let Some(ledger) = self.ledgers.get_mut(&number) else { return Verdict::NotRunning };
+        // A row ahead of log time would fall into a cohort that has not started yet.
+        let unix_minute =
+            if ledger.first_exposure { unix_minute.min(self.clock.minute()) } else { unix_minute };
         let minute = ledger.minute(unix_minute);
         let exposed = ledger.expose(unit, arm, generation, minute, marked);
         let sums = ledger.entries;
@@ -294,6 +297,18 @@ impl State {
                 if verdict != Verdict::Counted {
                     return self.counted(number, verdict);
                 }
+            }
+            Some(row) if u32::from(row.arm) != arm && crate::optimizer::applies(record) => {
+                // Notes the switch; the outcome counts for the first arm.
+                self.expose(
+                    number,
+                    arm as u8,
+                    generation as u8,
+                    fact.unit_hash,
+                    exposed_minute,
+                    Some(now_ms),
+                    &[],
+                );
             }
             Some(row) if u32::from(row.arm) != arm => {
                 // A later receipt of another arm is news of a crossing; an older one speaks of a stay that is over.

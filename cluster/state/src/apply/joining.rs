@@ -266,12 +266,27 @@ impl State {
         self.left(experiment, &left);
     }
 
-    /// Where one experiment took it, another's exposure may still be on its way: it waits for that one too, as long as
-    /// there is room to spare for those that nobody took. Returns whether it waits.
+    /// Reports an evicted outcome in every experiment that might still have counted it.
+    fn count_evicted(&mut self, gone: &Held) {
+        for route in self.routes.get(&gone.metric).into_iter().flatten() {
+            if let Some(ledger) = self.ledgers.get_mut(&route.experiment)
+                && (!gone.joined || ledger.row(gone.unit).is_none())
+            {
+                *ledger.verdicts.entry(Verdict::WaitingFull as i32).or_default() += 1;
+            }
+        }
+    }
+
+    /// Where one experiment took it, another's exposure may still be on its way: it waits for that one too (below feature
+    /// level 4, only while there is room to spare). Returns whether it waits.
     fn wait(&mut self, joining: &Joining<'_>, found: Found) -> bool {
         let joined = found.verdict.is_some();
-        if joined && !(found.absent && self.waiting.has_room_to_spare()) {
+        let always = self.feature_level() >= crate::optimizer::LEVEL;
+        if joined && !(found.absent && (always || self.waiting.has_room_to_spare())) {
             return false;
+        }
+        if always && let Some(gone) = self.waiting.make_room(self.clock.now_ms()) {
+            self.count_evicted(&gone);
         }
         let held = Held {
             unit: joining.fact.unit_hash,

@@ -3,8 +3,11 @@
 
 pub(crate) mod budgets;
 mod decision;
+mod decision_review;
 mod environment;
 mod experiment;
+mod experiment_allocation;
+mod experiment_definition;
 mod experiment_metrics;
 mod flag;
 pub(crate) mod held;

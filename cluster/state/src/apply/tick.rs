@@ -85,7 +85,8 @@ impl State {
             .values()
             .filter(|record| record.state() == Phase::Running)
             .map(|record| {
-                let held = ramps::hold_ends_within(record, before_ms, now_ms);
+                let held = ramps::hold_ends_within(record, before_ms, now_ms)
+                    || self.review_is_due(record, before_ms);
                 (record.number, self.looks_again(record, now_ms), held)
             })
             .collect();
@@ -107,13 +108,15 @@ impl State {
                 log_time_ms: now_ms,
                 strata: Arc::clone(&ledger.strata),
                 marked: ledger.marks.settled(),
-                crossed: ledger.crossed,
+                crossed: ledger.crossed + ledger.switched,
+                recent_harm: ledger.monitor.counts(),
                 lost: ledger.lost,
                 rows: ledger.rows,
                 sample_ratio,
                 kept: ledger.kept,
                 thinned: ledger.thinned,
             });
+            ledger.monitor.advance(self.clock.minute());
             effects.push(Effect::Frozen { number });
         }
     }

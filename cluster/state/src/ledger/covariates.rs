@@ -49,7 +49,7 @@ impl Ledger {
         // Who crossed has what its first exposure told, in both arms.
         let from = match exposed {
             Exposed::New => None,
-            Exposed::Found if !row.crossed => None,
+            Exposed::Found if !row.crossed || self.first_exposure => None,
             Exposed::Crossed(crossing) => Some(crossing.from),
             _ => return,
         };

@@ -23,6 +23,7 @@ impl Ledger {
     pub fn erase(&mut self, unit: u64) -> Erased {
         let sampled = self.sample.remove(unit);
         let marks = self.marks.erase(unit);
+        self.monitor.forget(unit);
         let (stays, sums) = self.forget(unit);
         Erased { stays, sums, marks, sampled }
     }

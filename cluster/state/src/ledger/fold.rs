@@ -103,6 +103,10 @@ impl Ledger {
         for shard in self.shards.iter_mut().skip(kept) {
             rows += shard.rows.len() as u64;
             crossed += shard.side.len() as u64;
+            if self.switched > 0 {
+                let gone = shard.rows.iter().filter(|row| row.crossed).count();
+                self.switched = self.switched.saturating_sub(gone as u64);
+            }
             let (sums, capped) = shard.lengths(&self.shape);
             self.entries -= sums;
             self.capped -= capped;
@@ -131,6 +135,7 @@ impl Ledger {
         shard.side.remove(&hash);
         self.rows -= 1;
         self.crossed -= u64::from(side.is_some());
+        self.switched = self.switched.saturating_sub(u64::from(row.crossed));
         self.dirty = true;
         let shape = Arc::clone(&self.shape);
         let strata = Arc::make_mut(&mut self.strata);

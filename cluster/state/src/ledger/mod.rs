@@ -18,6 +18,7 @@ mod entries;
 mod erase;
 mod fold;
 mod marks;
+mod monitor;
 mod ordered;
 mod packing;
 mod pages;
@@ -34,6 +35,7 @@ pub use clusters::Clusters;
 pub use erase::Erased;
 pub use fold::LEAST_KEPT;
 pub use marks::Marks;
+pub use monitor::Monitor;
 pub use packing::{PACKED_FROM, pack, unpack};
 pub use rows::{Row, Rows};
 pub use run::Event;
@@ -41,7 +43,7 @@ pub use sample::{Group, MAX_DIMENSION_BYTES, MAX_DIMENSIONS, MAX_SAMPLED, Sample
 pub use series::{HOURS as SERIES_HOURS, Series, SeriesCell};
 pub use shape::{MAX_COVARIATES, MAX_PRODUCTS, NO_CAP, Shape};
 pub use strata::{Cell, Strata, Stratum};
-pub use table::{Exposed, Ledger, SHARDS, Shard, Side};
+pub use table::{Exposed, Ledger, SHARDS, Shard, Side, key_of, shard_of};
 pub use waiting::{Held, Waiting};
 
 use featureops_proto::v1;

@@ -18,9 +18,9 @@ pub struct Row {
     pub minute: u32,
     /// Present arm.
     pub arm: u8,
-    /// Generation of the present arm's first exposure, 1 to 32.
+    /// Generation of the present arm's first exposure, 1 to 32. With cohorts: the part of its minute.
     pub generation: u8,
-    /// The unit was first seen in another arm.
+    /// The unit was seen in more than one arm.
     pub crossed: bool,
 }
 

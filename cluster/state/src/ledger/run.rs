@@ -61,6 +61,7 @@ impl Ledger {
         let kinds = slots.iter().flatten().map(|slot| self.shape.slots.get(*slot));
         let capped = |kind: Option<&(u32, SlotKind)>| kind.is_none_or(|(_, kind)| kind.is_capped());
         magnitude < CALM_SUM
+            && !slots.iter().flatten().any(|slot| self.monitor.watches(*slot))
             && !kinds.into_iter().any(capped)
             && self.clusters.are_below(CALM_SUM)
             && self.strata.all().iter().flat_map(|stratum| &stratum.cells).all(is_calm)

@@ -8,6 +8,8 @@
 //! of 6.8 % where a day swings by half and 250,000 units come in a fortnight; this leaves 3.0 %
 //! (`FEATUREOPS_LONG=1 cargo test -p featureops-decision swing::many_units -- --nocapture`).
 
+mod cohorts;
+
 use featureops_proto::v1;
 
 /// Strata kept.
@@ -58,6 +60,10 @@ pub struct Stratum {
     pub start: u32,
     /// Length in minutes.
     pub minutes: u32,
+    /// Orders cohorts that start in the same minute, from 1; 0 for plain hourly strata.
+    pub part: u8,
+    /// Its users enrolled during the current confirmation phase.
+    pub confirming: bool,
     /// In the order of the arms.
     pub cells: Vec<Cell>,
 }
@@ -105,19 +111,27 @@ impl Strata {
 
     /// Opens the minute's hour if need be. Returns what that did, in order.
     pub fn open(&mut self, generation: u8, minute: u32) -> Vec<Change> {
-        let mut changes = Vec::new();
-        if self.find(generation, minute).is_none() {
-            let start = minute - minute % HOUR_MINUTES;
-            let at = self.all.partition_point(|s| (s.generation, s.start) < (generation, start));
-            let cell =
-                Cell { slots: vec![(0, 0); self.slots], cross: vec![0; self.pairs], ..Cell::default() };
-            let cells = vec![cell; self.arms];
-            self.all.insert(at, Stratum { generation, start, minutes: HOUR_MINUTES, cells });
-            changes.push(Change::Opened(at));
-            while self.all.len() > MAX_STRATA {
-                let Some(at) = self.merge_most_alike() else { break };
-                changes.push(Change::Merged(at));
-            }
+        if self.find(generation, minute).is_some() {
+            return Vec::new();
+        }
+        let start = minute - minute % HOUR_MINUTES;
+        let at = self.all.partition_point(|s| (s.generation, s.start) < (generation, start));
+        self.insert(at, self.empty(generation, start))
+    }
+
+    /// A stratum without units, from `start` to the end of that hour.
+    fn empty(&self, generation: u8, start: u32) -> Stratum {
+        let cell = Cell { slots: vec![(0, 0); self.slots], cross: vec![0; self.pairs], ..Cell::default() };
+        let minutes = HOUR_MINUTES - start % HOUR_MINUTES;
+        Stratum { generation, start, minutes, part: 0, confirming: false, cells: vec![cell; self.arms] }
+    }
+
+    fn insert(&mut self, at: usize, stratum: Stratum) -> Vec<Change> {
+        self.all.insert(at, stratum);
+        let mut changes = vec![Change::Opened(at)];
+        while self.all.len() > MAX_STRATA {
+            let Some(at) = self.merge_most_alike() else { break };
+            changes.push(Change::Merged(at));
         }
         changes
     }
@@ -127,8 +141,11 @@ impl Strata {
         self.all.get_mut(at)?.cells.get_mut(usize::from(arm))
     }
 
-    /// The stratum of a first exposure at that minute.
+    /// The stratum of a first exposure at that minute. With cohorts, a row's `generation` holds its part.
     pub fn find(&self, generation: u8, minute: u32) -> Option<usize> {
+        if self.has_cohorts() {
+            return self.find_cohort(generation, minute);
+        }
         let after = self.all.partition_point(|s| (s.generation, s.start) <= (generation, minute));
         let at = after.checked_sub(1)?;
         let stratum = self.all.get(at)?;
@@ -139,12 +156,15 @@ impl Strata {
     /// The newest hour is still filling and is left alone while any other pair can be merged.
     fn merge_most_alike(&mut self) -> Option<usize> {
         let settled = self.all.len().saturating_sub(1);
+        let total = self.all.iter().map(Stratum::units).sum();
         let pairs = |strata: &[Stratum]| {
             strata
                 .windows(2)
                 .enumerate()
                 .filter_map(|(at, pair)| match pair {
-                    [a, b] if a.generation == b.generation => Some((a.apart(b), at)),
+                    [a, b] if (a.generation, a.confirming) == (b.generation, b.confirming) => {
+                        Some((a.apart(b).saturating_add(cohorts::size_penalty(a, b, total)), at))
+                    }
                     _ => None,
                 })
                 .min()
@@ -170,6 +190,8 @@ impl Strata {
                 generation: u32::from(s.generation),
                 start_minute: base + s.start,
                 minutes: s.minutes,
+                part: u32::from(s.part),
+                confirming: s.confirming,
                 arms: s.cells.iter().map(Cell::message).collect(),
             })
             .collect()

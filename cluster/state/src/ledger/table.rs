@@ -9,11 +9,12 @@ use super::adding::timely;
 use super::clusters::Clusters;
 use super::entries::Entries;
 use super::marks::Marks;
+use super::monitor::Monitor;
 use super::rows::{HASH_BITS, MAX_MINUTE, Row, Rows};
 use super::sample::Sample;
 use super::series::Series;
 use super::shape::{Shape, SlotKind};
-use super::strata::Strata;
+use super::strata::{Change, Strata};
 
 /// Rows by the hash's top byte, so that growth and copy-on-write touch a small part.
 pub const SHARDS: usize = 256;
@@ -97,6 +98,12 @@ pub struct Ledger {
     pub thinned: u64,
     /// Units in two arms.
     pub crossed: u64,
+    /// Users count once, for the arm of their first exposure; `crossed` stays 0.
+    pub first_exposure: bool,
+    /// Users who were served another arm than the one they count for.
+    pub switched: u64,
+    /// Recent guardrail events.
+    pub monitor: Monitor,
     /// Units whose exposure came from a receipt.
     pub marks: Marks,
     /// Exposures refused for want of room.
@@ -129,6 +136,9 @@ impl Ledger {
             kept: SHARDS,
             thinned: 0,
             crossed: 0,
+            first_exposure: false,
+            switched: 0,
+            monitor: Monitor::default(),
             marks: Marks::new(shape.arms),
             lost: 0,
             verdicts: BTreeMap::new(),
@@ -150,6 +160,7 @@ impl Ledger {
         self.clusters = Arc::new(Clusters::of_strata(&self.shape, strata, folded));
         self.marks = Marks::restore(self.marks.all().to_vec(), []);
         self.series = Series::default();
+        self.monitor = Monitor::default();
         self.sample = Sample::default();
     }
 
@@ -166,7 +177,7 @@ impl Ledger {
     pub fn takes(&self, unit: u64, arm: u8) -> (u64, u64) {
         match self.row(unit) {
             None => (1, 0),
-            Some(row) if row.arm != arm && self.side(unit).is_none() => (0, 1),
+            Some(row) if row.arm != arm && !self.first_exposure && self.side(unit).is_none() => (0, 1),
             Some(_) => (0, 0),
         }
     }
@@ -207,6 +218,8 @@ impl Ledger {
         minute: u32,
         marked: Option<i64>,
     ) -> Exposed {
+        let enrolls = self.first_exposure && self.keeps(unit) && self.row(unit).is_none();
+        let generation = if enrolls { self.cohort_part(minute) } else { generation };
         let mut outcome =
             if self.keeps(unit) { self.record(unit, arm, generation, minute) } else { Exposed::Thinned };
         match outcome {
@@ -244,9 +257,27 @@ impl Ledger {
         if self.strata.find(generation, minute).is_some() {
             return;
         }
+        self.change_strata(|strata| strata.open(generation, minute));
+    }
+
+    /// The part of the minute in which a new user enrolls. Opens a cohort if needed.
+    fn cohort_part(&mut self, minute: u32) -> u8 {
+        self.strata.part_at(minute).unwrap_or_else(|| {
+            self.change_strata(|strata| strata.open_cohort(minute));
+            1
+        })
+    }
+
+    /// Users who enroll from now on form a new cohort.
+    pub fn start_cohort(&mut self, generation: u8, unix_minute: u32, confirming: bool) {
+        let minute = self.minute(unix_minute);
+        self.change_strata(|strata| strata.start_cohort(generation, minute, confirming));
+    }
+
+    fn change_strata(&mut self, change: impl FnOnce(&mut Strata) -> Vec<Change>) {
         let strata = Arc::make_mut(&mut self.strata);
         let clusters = Arc::make_mut(&mut self.clusters);
-        clusters.follow(&strata.open(generation, minute));
+        clusters.follow(&change(strata));
         if clusters.folded() {
             clusters.write(&self.shape, strata);
         }
@@ -262,6 +293,13 @@ impl Ledger {
             return Exposed::New;
         };
         if row.arm == arm {
+            return Exposed::Repeated;
+        }
+        if self.first_exposure {
+            if !row.crossed {
+                Arc::make_mut(shared).rows.put(Row { crossed: true, ..row });
+                self.switched += 1;
+            }
             return Exposed::Repeated;
         }
         if let Some(side) = shared.side.get(&hash).copied() {
@@ -319,6 +357,7 @@ impl Ledger {
         unix_minute: u32,
         window: u32,
     ) -> Verdict {
+        self.monitor_event(row, unit, slot, value, unix_minute);
         let twice = || self.side(unit).is_some_and(|side| side.twice);
         let minute = match timely(self.base_minute, row, twice, unix_minute, window) {
             Ok(minute) => minute,
@@ -409,10 +448,10 @@ impl Ledger {
     }
 }
 
-pub(super) fn shard_of(unit: u64) -> usize {
+pub fn shard_of(unit: u64) -> usize {
     (unit >> 56) as usize
 }
 
-pub(super) fn key_of(unit: u64) -> u64 {
+pub fn key_of(unit: u64) -> u64 {
     unit & ((1 << HASH_BITS) - 1)
 }

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const MAX_HELD: usize = 65_536;
 /// How long, in log time.
 pub const HELD_MS: i64 = 60_000;
+/// An exposure implied by an evaluation reaches the log within this time, even across a leader change.
+const IN_FLIGHT_MS: i64 = 5_000;
 
 /// An outcome of a unit that no experiment holds yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +68,18 @@ impl Waiting {
         self.held.insert(self.next, held);
         self.next += 1;
         gone
+    }
+
+    /// Frees a place if all are taken. An outcome that some experiment has counted goes first, but not while its
+    /// exposure to another experiment may still be in flight.
+    pub fn make_room(&mut self, now_ms: i64) -> Option<Held> {
+        if self.held.len() < MAX_HELD {
+            return None;
+        }
+        let settled =
+            |number: &&u64| self.held.get(number).is_some_and(|held| now_ms - held.since_ms >= IN_FLIGHT_MS);
+        let number = *self.joined.first().filter(settled).or_else(|| self.held.keys().next())?;
+        self.drop_one(number)
     }
 
     /// Calls `join` for every outcome the unit has waiting; those for which it is true are marked as joined.

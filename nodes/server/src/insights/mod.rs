@@ -15,6 +15,7 @@ pub mod message;
 mod segments;
 pub mod status;
 mod traffic;
+mod verdicts;
 
 use featureops_decision::analysis::bayes::Prior;
 use featureops_decision::analysis::running::{Comparison, comparisons};
@@ -166,6 +167,7 @@ impl Material {
     ) -> Result<ExperimentAnalysis, Status> {
         let view = &self.view;
         let arms = view.experiment.arms.len();
+        let default_test = verdicts::is_default(question);
         let question = Question {
             horizon: match question.horizon {
                 0 => planned_for_pair(view.experiment.planned_units, arms).round() as u64,
@@ -192,6 +194,9 @@ impl Material {
         let made =
             report(&seen, &question).map_err(|failure| refusal::invalid("method", "", failure.message))?;
         let mut answer = message::of(&made, &question, view, &self.traffic);
+        if let Some(assessment) = verdicts::assess(&view.inputs) {
+            verdicts::align(&mut answer, &assessment, default_test);
+        }
         answer.position = crate::services::position(self.position);
         answer.log_time = featureops_proto::timestamp_if_set(self.log_time_ms);
         answer.segments = sampled.map(|state| segments::search(state, view, &question, &self.traffic));

@@ -2,7 +2,8 @@
 //!
 //! Nothing is computed here but means; the statistics are `featureops_decision`'s, the integers are State's.
 
-use featureops_decision::policy::{ramp, thompson};
+use featureops_decision::policy::{bandit, ramp, thompson};
+use featureops_decision::verdict::Assessment;
 use featureops_decision::{analysis, blocks, sample_ratio};
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::experiment::Policy;
@@ -13,25 +14,49 @@ use featureops_proto::v1::{
 };
 use featureops_state::{ArmTotals, ExperimentView};
 
-use crate::insights::hygiene::{self, Look};
+use crate::insights::{Material, hygiene, verdicts};
 use crate::replication::replica::Replica;
 use crate::services;
 
 /// The status; nothing when there is no such experiment.
 #[must_use]
 pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentStatus> {
-    let (view, look, position, log_time_ms) = replica.read(|state| {
-        let view = state.experiment_view(environment, id)?;
-        let look = Look::of(state, environment, &view);
-        Some((view, look, state.position(), state.log_time_ms()))
+    let (material, safe_variant) = replica.read(|state| {
+        let material = Material::of(state, environment, id)?;
+        let tripped = material.view.experiment.state() == experiment::State::Tripped;
+        let safe_variant =
+            tripped.then(|| state.flag(environment, &material.view.experiment.flag)?.safe_variant).flatten();
+        Some((material, safe_variant))
     })?;
-    let beliefs = thompson::beliefs(&view.inputs).ok().flatten().map(|(best, _)| best).unwrap_or_default();
+    let assessment = verdicts::assess(&material.view.inputs);
+    let decisions = assessment.as_ref().and_then(|assessment| {
+        let analysis = material.analysis(&super::question(&Default::default()).ok()?, None).ok()?;
+        Some(
+            analysis
+                .decisions
+                .iter()
+                .zip(&assessment.arms)
+                .map(|(shown, own)| verdicts::summary(shown, own))
+                .collect(),
+        )
+    });
+    let Material { view, look, position, log_time_ms, .. } = material;
+    let beliefs = match &assessment {
+        Some(assessment) => assessment.beliefs.as_ref().map(|beliefs| beliefs.p_best.clone()),
+        None => thompson::beliefs(&view.inputs).ok().flatten().map(|(best, _)| best),
+    }
+    .unwrap_or_default();
+    let running = assessment.as_ref().filter(|_| view.experiment.state() == experiment::State::Running);
     let whole = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
     let contrasts = analysis::contrasts(&whole, analysis::ALPHA).unwrap_or_default();
     let arms = (0..).zip(view.experiment.arms.iter().zip(&view.arms));
     let arms = arms.map(|(index, (arm, totals)): (usize, _)| ArmStatus {
         variant: arm.variant.clone(),
-        weight_basis_points: view.weights.get(index).copied().unwrap_or_default(),
+        weight_basis_points: match &safe_variant {
+            Some(safe) if *safe == arm.variant => featureops_state::BUCKETS,
+            Some(_) => 0,
+            None => view.weights.get(index).copied().unwrap_or_default(),
+        },
         units: totals.units,
         metrics: view.metrics.iter().map(|metric| totals_of(metric, totals)).collect(),
         probability_best: beliefs.get(index).copied(),
@@ -41,7 +66,9 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
     Some(ExperimentStatus {
         arms: arms.collect(),
         exposed_units: view.rows,
-        blocked: blocked(&view),
+        blocked: blocked(&view, running),
+        decisions: decisions.unwrap_or_default(),
+        promotion: running.map(|found| verdicts::promotion(&view.inputs, found)).unwrap_or_default(),
         sample_ratio_p: sample_ratio::of_inputs(&view.inputs),
         contrasts: contrasts.iter().map(analysis::Line::status).collect(),
         verdicts: view.verdicts,
@@ -94,7 +121,7 @@ fn ramp_of(inputs: &DecisionInputs) -> Option<RampStatus> {
 }
 
 /// Why no autonomous growth happens now; the fold has the last word on each.
-fn blocked(view: &ExperimentView) -> Vec<String> {
+fn blocked(view: &ExperimentView, assessment: Option<&Assessment>) -> Vec<String> {
     let mut reasons = Vec::new();
     if view.experiment.state() != experiment::State::Running {
         reasons.push(format!("the experiment is {}", view.experiment.state().as_str_name()));
@@ -113,7 +140,20 @@ fn blocked(view: &ExperimentView) -> Vec<String> {
     let fixed = view.inputs.policy() == Policy::Fixed;
     let stops = blocks::blocks(&view.inputs).into_iter().filter(|block| fixed || block.stops_learning());
     reasons.extend(stops.map(|block| block.text()));
-    reasons.extend(capped(&view.inputs));
+    match assessment {
+        None => reasons.extend(capped(&view.inputs)),
+        Some(found) => {
+            // A bandit that moves away from a worse arm is not blocked by it.
+            let ramp = view.inputs.policy() == Policy::Ramp;
+            let held = |arm| (ramp && found.is_held(arm)) || found.harms.iter().any(|harm| harm.arm == arm);
+            reasons.extend(found.arms.iter().filter(|own| held(own.arm)).map(|own| own.reason.clone()));
+            if view.inputs.policy() == Policy::Thompson
+                && let Ok(Some(wanted)) = bandit::allocation(&view.inputs, found)
+            {
+                reasons.extend(cap_text(&view.inputs, &wanted));
+            }
+        }
+    }
     if view.inputs.policy() == Policy::Ramp
         && let Ok(ramp::Verdict::Wait(waits)) = ramp::decide(&view.inputs)
     {
@@ -125,8 +165,12 @@ fn blocked(view: &ExperimentView) -> Vec<String> {
 /// The cap on new arms, where it is what keeps the policy from giving them more.
 fn capped(inputs: &DecisionInputs) -> Option<String> {
     let Ok(thompson::Verdict::Stay(_, Some(allocation))) = thompson::decide(inputs) else { return None };
+    cap_text(inputs, &allocation)
+}
+
+fn cap_text(inputs: &DecisionInputs, allocation: &thompson::Allocation) -> Option<String> {
     let new = |weights: &[u32]| -> u32 {
-        let new = weights.iter().zip(&inputs.arms).filter(|(_, arm)| !arm.established);
+        let new = weights.iter().zip(&inputs.arms).skip(1).filter(|(_, arm)| !arm.established);
         new.map(|(weight, _)| *weight).sum()
     };
     let (wanted, cap) = (new(&allocation.unbounded), inputs.new_arm_cap_basis_points);

@@ -12,15 +12,16 @@
 //! dirty. A flag is compiled against its environment, so a change of that makes all its flags dirty; and whoever rests on a
 //! flag is dirty with it, as is who asks about a segment. The sink only fills a set and rings a bell: apply never waits for a compilation.
 
+mod reading;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
-use featureops_evaluation::{CompiledFlag, Key, Snapshot, compile};
-use featureops_proto::v1::{Environment, Experiment, Flag, Metric};
-use featureops_proto::{Collection, Name, id_of, unix_ms};
+use featureops_evaluation::{CompiledFlag, Key, Snapshot};
+use featureops_proto::v1::{Experiment, Metric};
 use featureops_state::{Effect, State};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -232,6 +233,10 @@ impl Publisher {
         if !dirty.everything {
             (seen.position, seen.log_time_ms) = (dirty.position, dirty.log_time_ms);
         }
+        // After the flags, so that no allocation is published without the users who enrolled before it.
+        if !seen.flags.is_empty() || seen.log_time_ms != before.snapshot.log_time_ms() {
+            source.with(&mut |state| registry.enrollments.refresh(state));
+        }
         for metric in &seen.metrics {
             registry.put_metric(metric);
         }
@@ -259,133 +264,6 @@ impl Publisher {
         self.publications.fetch_add(1, Ordering::Relaxed);
         // After the snapshot: who hears of a change and evaluates gets the new answer.
         self.position.send_replace(position);
-    }
-
-    /// Compiles a flag against its environment, and notes how clients see it.
-    fn take(&self, flag: Flag, registry: &Registry, seen: &mut Seen) {
-        let Ok(name) = Name::parse(&flag.name, Collection::Flags) else { return };
-        let environment = registry.environment(name.environment);
-        let compiled = match environment {
-            Some(environment) => compile(&flag, environment),
-            None => compile(&flag, &Environment::default()),
-        };
-        let mut compiled = compiled.unwrap_or_else(|error| {
-            self.not_compiled.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(flag = flag.name, error = %error, "committed flag does not compile; it answers GENERAL");
-            CompiledFlag::unusable(name.environment, name.id, flag.flag_version)
-        });
-        let shared = registry.shared(name.environment);
-        let update_ms = flag.update_time.as_ref().map_or(0, unix_ms);
-        compiled.set_update_ms(update_ms.max(shared.update_ms()));
-        compiled.set_face(fingerprint::face(flag, shared));
-        seen.flags.push(compiled);
-    }
-
-    fn read_dirty(
-        &self,
-        source: &dyn Source,
-        before: &Snapshot,
-        dirty: &Dirty,
-        registry: &mut Registry,
-    ) -> Seen {
-        let mut seen = Seen::default();
-        let mut flags = Vec::new();
-        let mut whole = dirty.environments.clone();
-        source.with(&mut |state| {
-            note_clock(&mut seen, state);
-            for environment in &dirty.environments {
-                registry.put_environment(state.environment(environment));
-            }
-            seen.metrics
-                .extend(dirty.metrics.iter().filter_map(|(environment, id)| state.metric(environment, id)));
-            // An effect on an experiment and one on its flag come together: the flag is compiled once.
-            let mut named = dirty.flags.clone();
-            for number in &dirty.experiments {
-                let Some(experiment) = state.experiment_by_number(*number) else { continue };
-                // The experiment's allocation is part of its flag's answer.
-                if let Ok(name) = Name::parse(&experiment.name, Collection::Experiments) {
-                    named.insert((name.environment.to_owned(), experiment.flag.clone()));
-                }
-                seen.experiments.push(experiment);
-            }
-            // Who asks about a segment changes with it, and who rests on a flag.
-            for (environment, id) in &dirty.segments {
-                let asking = state.flags_asking(environment, id).into_iter();
-                named.extend(asking.map(|id| (environment.clone(), id)));
-            }
-            for (environment, id) in named.clone() {
-                let resting = state.resting_on(&environment, &id).into_iter();
-                named.extend(resting.map(|id| (environment.clone(), id)));
-            }
-            if named.len() > DIRTY_MAX {
-                whole.extend(named.iter().map(|(environment, _)| environment.clone()));
-            }
-            for (environment, id) in &named {
-                // The first flag of an environment that was never set brings it, with its defaults.
-                if registry.environment(environment).is_none() {
-                    registry.put_environment(state.environment(environment));
-                }
-                if !whole.contains(environment) {
-                    flags.extend(state.flag(environment, id));
-                }
-            }
-            // State may be ahead of what was noted: what a flag asks about is published no later than the flag.
-            let mut segments = dirty.segments.clone();
-            for flag in &flags {
-                let Ok(name) = Name::parse(&flag.name, Collection::Flags) else { continue };
-                let asked = state.segments_asked(name.environment, [flag]).into_iter();
-                let new = asked.filter(|id| before.segment(name.environment, id).is_none());
-                segments.extend(new.map(|id| (name.environment.to_owned(), id)));
-            }
-            seen.segments.extend(segments.iter().map(|id| membership::read(state, id)));
-        });
-        for flag in flags {
-            self.take(flag, registry, &mut seen);
-        }
-        for environment in &whole {
-            self.read_flags(source, environment, registry, &mut seen);
-            read_segments(source, environment, before, &mut seen);
-        }
-        seen
-    }
-
-    /// Page by page: the messages of all flags at once would be the most memory a start takes.
-    fn read_flags(&self, source: &dyn Source, environment: &str, registry: &Registry, seen: &mut Seen) {
-        read_pages(
-            source,
-            |state, after| state.flags(environment, after, READ_MAX, true),
-            |flag| id_of(&flag.name, Collection::Flags).to_owned(),
-            |flag| self.take(flag, registry, seen),
-        );
-    }
-
-    fn read_everything(&self, source: &dyn Source, before: &Snapshot, registry: &mut Registry) -> Seen {
-        let mut seen = Seen::default();
-        let mut environments = Vec::new();
-        source.with(&mut |state| {
-            note_clock(&mut seen, state);
-            environments = state.environments();
-            for environment in &environments {
-                registry.put_environment(state.environment(environment));
-            }
-        });
-        for environment in &environments {
-            self.read_flags(source, environment, registry, &mut seen);
-            read_segments(source, environment, before, &mut seen);
-            read_pages(
-                source,
-                |state, after| state.metrics(environment, after, READ_MAX),
-                |metric| id_of(&metric.name, Collection::Metrics).to_owned(),
-                |metric| seen.metrics.push(metric),
-            );
-            read_pages(
-                source,
-                |state, after| state.experiments(environment, after, READ_MAX),
-                |experiment| id_of(&experiment.name, Collection::Experiments).to_owned(),
-                |experiment| seen.experiments.push(experiment),
-            );
-        }
-        seen
     }
 
     /// Milliseconds from effect to publication, the last time.
@@ -424,28 +302,6 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Part of a look's first read: what changes between two reads of one look is noted and comes with the next.
-fn note_clock(seen: &mut Seen, state: &State) {
-    seen.position = state.position();
-    seen.log_time_ms = state.log_time_ms();
-    seen.unit_key_id = state.is_initialized().then(|| state.unit_key_id());
-    seen.receipt_keys = state.receipt_keys().iter().filter_map(|key| bounded(state, key)).collect();
-}
-
-/// A receipt key, for as far as it is this cluster's.
-fn bounded(state: &State, key: &featureops_proto::log::ReceiptKey) -> Option<Key> {
-    let known = Key::from_bytes(key.id, &key.key)?;
-    Some(match state.receipts_until(key.id) {
-        Some(position) => known.until(position),
-        None => known,
-    })
-}
-
-/// After the flags: what these ask about is among them.
-fn read_segments(source: &dyn Source, environment: &str, before: &Snapshot, seen: &mut Seen) {
-    source.with(&mut |state| seen.segments.extend(membership::read_all(state, environment, before)));
-}
-
 /// Hands over what `read` gives, page by page of [`READ_MAX`].
 pub(crate) fn read_pages<T>(
     source: &dyn Source,
@@ -469,215 +325,4 @@ pub(crate) fn read_pages<T>(
 }
 
 #[cfg(test)]
-mod tests {
-    mod segments;
-    mod times;
-
-    use super::*;
-    use crate::fronts::changes::between;
-    use crate::fronts::selector::Views;
-    use crate::fronts::settings::Settings;
-    use axum::http::HeaderMap;
-    use featureops_proto::log::{Entry, Initialize, ReceiptKey, SetFlag, Tick, entry::Command};
-    use featureops_proto::v1::ValueType;
-    use prost::Message as _;
-
-    struct Held(Mutex<State>);
-
-    impl Held {
-        fn apply(&self, position: u64, command: Command) -> Vec<Effect> {
-            let principal = Some(crate::access::caller::named("human:ada").unwrap());
-            let entry = Entry { principal, command: Some(command), ..Entry::default() }.encode_to_vec();
-            let mut effects = Vec::new();
-            self.0.lock().apply(position, &entry, &mut effects).unwrap();
-            effects
-        }
-    }
-
-    impl Source for Held {
-        fn with(&self, read: &mut dyn FnMut(&State)) {
-            read(&self.0.lock());
-        }
-    }
-
-    #[test]
-    fn a_position_is_claimed_only_with_its_changes() {
-        let held = Held(Mutex::new(State::default()));
-        let publisher = Publisher::default();
-        let receipt_key = Some(ReceiptKey { id: 1, key: vec![7; 16] });
-        let initialize =
-            Initialize { cluster: "c".into(), unit_key_id: 7, receipt_key, ..Initialize::default() };
-        held.apply(1, Command::Initialize(initialize));
-        held.apply(2, Command::Tick(Tick { now_ms: 1_800_000_000_000, after_restart: true }));
-        publisher.publish(&held);
-        assert_eq!(publisher.load().snapshot.position(), 2);
-
-        let flag = Flag {
-            name: "environments/p/flags/f".into(),
-            r#type: ValueType::Boolean.into(),
-            variants: [("on".to_owned(), true.into())].into(),
-            default_variant: Some("on".into()),
-            ..Flag::default()
-        };
-        let effects = held.apply(3, Command::SetFlag(SetFlag { flag: Some(flag), etag: String::new() }));
-        assert!(effects.iter().any(|effect| matches!(effect, Effect::FlagChanged { .. })));
-        // Applied, and not noted yet: a publication in between must not claim it.
-        publisher.publish(&held);
-        assert_eq!(publisher.load().snapshot.position(), 2);
-        publisher.note(3, 1_800_000_000_000, &effects);
-        publisher.publish(&held);
-        let published = publisher.load();
-        assert_eq!(published.snapshot.position(), 3);
-        assert!(published.snapshot.get("p", "f").is_some());
-    }
-
-    fn flag(id: &str) -> Flag {
-        Flag {
-            name: format!("environments/p/flags/{id}"),
-            r#type: ValueType::Boolean.into(),
-            variants: [("on".to_owned(), true.into())].into(),
-            default_variant: Some("on".into()),
-            ..Flag::default()
-        }
-    }
-
-    /// A publisher of three flags, and what it publishes next.
-    fn furnished() -> (Held, Publisher, impl FnMut(&Held, &Publisher, Command)) {
-        let held = Held(Mutex::new(State::default()));
-        let receipt_key = Some(ReceiptKey { id: 1, key: vec![7; 16] });
-        let mut position = 0;
-        let mut step = move |held: &Held, publisher: &Publisher, command| {
-            position += 1;
-            let effects = held.apply(position, command);
-            publisher.note(position, 0, &effects);
-            publisher.publish(held);
-        };
-        let publisher = Publisher::default();
-        let initialize =
-            Initialize { cluster: "c".into(), unit_key_id: 7, receipt_key, ..Initialize::default() };
-        step(&held, &publisher, Command::Initialize(initialize));
-        for id in ["a", "b", "c"] {
-            step(&held, &publisher, set(flag(id)));
-        }
-        (held, publisher, step)
-    }
-
-    fn set(flag: Flag) -> Command {
-        Command::SetFlag(SetFlag { flag: Some(flag), etag: String::new() })
-    }
-
-    /// What a client of this environment hears of, that knew `before`; afterwards it knows what is published.
-    fn told(publisher: &Publisher, before: &mut Arc<Published>) -> Vec<(String, &'static str)> {
-        let scope = Views::new(&Settings { environments: vec!["p".into()], ..Settings::default() });
-        let scope = scope.scope(&HeaderMap::new(), None, None, "").unwrap();
-        let now = Arc::clone(&publisher.load());
-        let changes = between(&scope, before, &now);
-        *before = now;
-        changes.into_iter().map(|(flag, change)| (flag, change.as_str())).collect()
-    }
-
-    #[test]
-    fn flags_are_compiled_against_their_environment_and_clients_hear_what_differs() {
-        let (held, publisher, mut step) = furnished();
-        let environment = |source: &str, team: &str| {
-            let fields = [("team".to_owned(), team.into())].into();
-            let name = "environments/p".to_owned();
-            let metadata = Some(prost_types::Struct { fields });
-            Environment { name, source: source.into(), metadata, ..Environment::default() }
-        };
-        assert!(publisher.load().registry.environment("p").is_some(), "there as soon as a flag is");
-        let mut known = Arc::clone(&publisher.load());
-        assert_eq!(told(&publisher, &mut known), []);
-        let describe = Flag { description: "new".into(), owner: "o".into(), ..flag("a") };
-        step(&held, &publisher, set(describe));
-        assert_eq!(told(&publisher, &mut known), [], "clients see neither");
-
-        let set_environment = |environment| {
-            let (environment, etag) = (Some(environment), String::new());
-            Command::SetEnvironment(featureops_proto::log::SetEnvironment { environment, etag })
-        };
-        step(&held, &publisher, set_environment(environment("s", "x")));
-        let all = |change| ["a", "b", "c"].map(|flag| (flag.to_owned(), change));
-        assert_eq!(told(&publisher, &mut known), all("update"));
-        let published = publisher.load();
-        assert_eq!(published.registry.environment("p").unwrap().source, "s");
-        let metadata = published.snapshot.get("p", "b").unwrap().metadata().unwrap();
-        assert_eq!(metadata.fields["team"], "x".into());
-
-        step(&held, &publisher, set(Flag { disabled: true, ..flag("b") }));
-        step(&held, &publisher, set(flag("d")));
-        let archive = featureops_proto::log::ArchiveFlag { name: flag("c").name, etag: String::new() };
-        step(&held, &publisher, Command::ArchiveFlag(archive));
-        let expected = [("b", "update"), ("c", "delete"), ("d", "write")];
-        assert_eq!(told(&publisher, &mut known), expected.map(|(flag, change)| (flag.to_owned(), change)));
-        // A start reads everything again: what is the same is no change.
-        publisher.republish();
-        publisher.publish(&held);
-        assert_eq!(told(&publisher, &mut known), []);
-
-        // There and back between two messages: who asked meanwhile holds what is no more.
-        step(&held, &publisher, set(Flag { disabled: true, ..flag("a") }));
-        step(&held, &publisher, set(flag("a")));
-        assert_eq!(told(&publisher, &mut known), [("a".to_owned(), "update")]);
-    }
-
-    #[test]
-    fn who_rests_on_a_flag_changes_with_it_however_far_up() {
-        let (held, publisher, mut step) = furnished();
-        let resting = |id: &str, other: &str| {
-            let prerequisite = featureops_proto::v1::Prerequisite {
-                flag: other.to_owned(),
-                variants: vec!["on".to_owned()],
-            };
-            set(Flag { prerequisites: vec![prerequisite], ..flag(id) })
-        };
-        // "c" rests on "b", which rests on "a".
-        step(&held, &publisher, resting("b", "a"));
-        step(&held, &publisher, resting("c", "b"));
-        let mut known = Arc::clone(&publisher.load());
-        let mut hear = |ids: &[&str]| {
-            let expected: Vec<_> = ids.iter().map(|id| ((*id).to_owned(), "update")).collect();
-            assert_eq!(told(&publisher, &mut known), expected);
-        };
-        let safe = || Flag { disabled: true, safe_variant: Some("on".to_owned()), ..flag("a") };
-        step(&held, &publisher, set(safe()));
-        hear(&["a", "b", "c"]);
-        let reason = "smoke".to_owned();
-        let trip = featureops_proto::log::TripFlag { name: flag("a").name, reason, ..Default::default() };
-        step(&held, &publisher, Command::TripFlag(trip));
-        hear(&["a", "b", "c"]);
-        step(&held, &publisher, set(Flag { owner: "new".into(), ..safe() }));
-        hear(&[]);
-        step(&held, &publisher, set(flag("b")));
-        hear(&["b", "c"]);
-        step(&held, &publisher, set(Flag { disabled: false, ..safe() }));
-        hear(&["a"]);
-        publisher.republish();
-        publisher.publish(&held);
-        hear(&[]);
-    }
-
-    /// Every node does this within the time a write waits for, so it must not grow with the flags. `cargo bench -p featureops
-    /// --bench publish` times it.
-    #[test]
-    fn of_a_hundred_thousand_flags_one_change_compiles_one() {
-        const FLAGS: u64 = 100_000;
-        let (held, publisher, _) = furnished();
-        for n in 0..FLAGS - 3 {
-            held.apply(5 + n, set(flag(&format!("f{n}"))));
-        }
-        publisher.republish();
-        publisher.publish(&held);
-        let mut known = Arc::clone(&publisher.load());
-        assert_eq!(known.snapshot.flags("p").count() as u64, FLAGS);
-        for n in 0..20 {
-            let position = 5 + FLAGS + n;
-            let effects = held.apply(position, set(Flag { disabled: n % 2 == 0, ..flag("f777") }));
-            publisher.note(position, 0, &effects);
-            publisher.publish(&held);
-            let now = Arc::clone(&publisher.load());
-            assert_eq!(now.snapshot.changed_since(&known.snapshot, "p").count(), 1);
-            assert_eq!(told(&publisher, &mut known), [("f777".to_owned(), "update")]);
-        }
-    }
-}
+mod tests;

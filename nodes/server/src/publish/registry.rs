@@ -7,8 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use featureops_evaluation::StickyArms;
 use featureops_proto::v1::{Covariate, Environment, Experiment, Metric, experiment, metric::Kind};
 use featureops_proto::{Collection, Name, environment_of};
+use featureops_state::Enrollments;
 
 use crate::ingest::covariates::CovariateEntry;
 use crate::ingest::fixed_point::{Unscalable, scaled};
@@ -90,6 +92,17 @@ pub struct Registry {
     metrics: Arc<ByEnvironment<MetricEntry>>,
     experiments: Arc<ByEnvironment<Arc<ExperimentEntry>>>,
     numbers: Arc<BTreeMap<u32, Arc<ExperimentEntry>>>,
+    pub(super) enrollments: Enrollments,
+}
+
+impl StickyArms for Registry {
+    fn covers(&self, experiment: u32) -> bool {
+        self.enrollments.covers(experiment)
+    }
+
+    fn arm(&self, experiment: u32, unit_hash: u64, bucket: u16) -> Option<u16> {
+        self.enrollments.arm(experiment, unit_hash, bucket)
+    }
 }
 
 impl Registry {

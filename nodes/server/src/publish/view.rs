@@ -70,7 +70,7 @@ impl<'a> View<'a> {
     {
         let mut context = Context::new(attributes);
         if let Some(key) = self.host.unit_key.get() {
-            context = context.with_unit_key(key);
+            context = context.with_unit_key(key).with_sticky_arms(&self.published.registry);
         }
         if let Some(text) = context.receipt_text() {
             let _ = context.open_receipt(text.as_bytes(), &self.published.receipt_keys);

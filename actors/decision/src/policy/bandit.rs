@@ -1,0 +1,205 @@
+//! `thompson/2`: probability matching that recovers from drift and does not trust a heavy tail.
+//!
+//! It differs from `thompson/1` in four ways:
+//! - If recent cohorts clearly prefer another arm than earlier ones, the earlier ones are dropped.
+//! - No arm's variance is below the pooled one. An arm that has missed the rare large values looks both bad and certain.
+//! - A quarter of new users is spread equally until the leader has anytime-valid evidence, and a tenth afterwards.
+//! - An arm that a guardrail suspects gains no traffic.
+
+use featureops_proto::v1;
+
+use super::thompson::{self, Allocation, SHARPNESS, bounds_of, moved};
+use super::weights::{Bounds, WHOLE};
+use crate::best::{Posterior, probability_best};
+use crate::confidence::{one_sided_evidence, planned_for_pair, ratio};
+use crate::contrast::adjust;
+use crate::error::InputError;
+use crate::moments::{Cell, Scope, Table, metric_of, table};
+use crate::number::number;
+use crate::record::{self, sentence};
+use crate::verdict::Assessment;
+
+/// Name and version in the records.
+pub const POLICY: &str = "thompson/2";
+const EXPLORATION_UNPROVEN: f64 = 0.25;
+const EXPLORATION_PROVEN: f64 = 0.1;
+const LEADER_ALPHA: f64 = 0.05;
+/// Every reallocation starts a cohort, so small ones are not worth making.
+const MOVE_MIN_BASIS_POINTS: u32 = 200;
+/// Shares of the newest users that are tested against the rest for drift.
+const WINDOWS: [f64; 6] = [0.75, 0.5, 0.35, 0.25, 0.125, 0.0625];
+const DRIFT_Z: f64 = 2.5;
+const DRIFT_USERS_MIN: f64 = 30.0;
+/// A minute has room for 32 cohorts. From this many on, reallocations slow down.
+const FAST_COHORTS: u32 = 12;
+const SLOW_PACE_MS: i64 = 3_000;
+
+/// What the policy believes about the primary metric.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Beliefs {
+    /// Each arm's probability of being best.
+    pub p_best: Vec<f64>,
+    /// The arm with the highest one.
+    pub leader: usize,
+    posteriors: Vec<Posterior>,
+    exploration: f64,
+    /// Cohorts dropped because the best arm changed.
+    dropped: usize,
+}
+
+/// An arm's mean, signed so that more is better.
+struct Estimate {
+    mean: f64,
+    variance: f64,
+    users: f64,
+}
+
+fn estimates(table: &Table, sign: f64) -> Result<Vec<Estimate>, InputError> {
+    let Some(adjusted) = adjust(table)? else { return Ok(Vec::new()) };
+    let arms = adjusted.arms.iter().map(|arm| Estimate {
+        mean: sign * arm.mean,
+        variance: arm.variance.max(adjusted.unit_variance / arm.units),
+        users: arm.units,
+    });
+    Ok(arms.collect())
+}
+
+fn largest(values: impl Iterator<Item = f64>) -> usize {
+    values.enumerate().max_by(|a, b| a.1.total_cmp(&b.1)).map_or(0, |(at, _)| at)
+}
+
+/// By how many standard errors the gap between the earlier and the later leader has changed.
+fn reversal(earlier: &[Estimate], later: &[Estimate]) -> Option<f64> {
+    let [old, new] = [earlier, later].map(|arms| largest(arms.iter().map(|arm| arm.mean)));
+    let all @ [a, b, c, d] = [earlier.get(old)?, earlier.get(new)?, later.get(new)?, later.get(old)?];
+    let error = libm::sqrt(all.iter().map(|arm| arm.variance).sum());
+    (old != new && all.iter().all(|arm| arm.users >= DRIFT_USERS_MIN))
+        .then(|| (a.mean - b.mean + c.mean - d.mean) / error)
+}
+
+/// The first cohort after the best arm changed; 0 if it has not.
+fn change_point(table: &Table, sign: f64) -> Result<usize, InputError> {
+    let mut total = 0.0;
+    let cumulative: Vec<f64> = table
+        .strata
+        .iter()
+        .map(|cells| {
+            total += cells.iter().map(|cell| cell.units).sum::<f64>();
+            total
+        })
+        .collect();
+    let of = |strata: &[Vec<Cell>]| estimates(&Table { strata: strata.to_vec(), ..*table }, sign);
+    let mut best = (DRIFT_Z, 0);
+    for window in WINDOWS {
+        let at = cumulative.partition_point(|users| *users <= (1.0 - window) * total);
+        let (earlier, later) = table.strata.split_at(at);
+        if let Some(z) = reversal(&of(earlier)?, &of(later)?).filter(|z| *z > best.0) {
+            best = (z, at);
+        }
+    }
+    Ok(best.1)
+}
+
+/// The beliefs; `None` without data.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputError> {
+    let metric = metric_of(inputs, v1::Role::Primary)?;
+    let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
+    let mut table = table(inputs, metric, Scope::Learner)?;
+    // Before the first event the prior alone would favor the arm with fewer users.
+    if table.strata.iter().flatten().all(|cell| cell.mean == 0.0) {
+        return Ok(None);
+    }
+    let dropped = change_point(&table, sign)?;
+    table.strata.drain(..dropped);
+    let Some(mut posteriors) = thompson::posteriors(&table, inputs.learner.as_ref())? else {
+        return Ok(None);
+    };
+    let arms = estimates(&table, sign)?;
+    for (posterior, arm) in posteriors.iter_mut().zip(&arms) {
+        if let Posterior::Normal { sd, .. } = posterior
+            && arm.variance.is_finite()
+        {
+            *sd = sd.max(libm::sqrt(arm.variance));
+        }
+    }
+    let p_best = probability_best(&posteriors, metric.lower_is_better).ok_or(InputError::Degenerate)?;
+    let leader = largest(p_best.iter().copied());
+    let planned = planned_for_pair(inputs.planned_units, arms.len());
+    let beats = |best: &Estimate, other: &Estimate| {
+        let z = (best.mean - other.mean) / libm::sqrt(best.variance + other.variance);
+        let users = 4.0 * best.users * other.users / (best.users + other.users);
+        one_sided_evidence(ratio(users, planned, 2.0 * LEADER_ALPHA), z) >= -libm::log(LEADER_ALPHA)
+    };
+    let proven = arms
+        .get(leader)
+        .is_some_and(|best| arms.iter().enumerate().all(|(at, other)| at == leader || beats(best, other)));
+    let exploration = if proven { EXPLORATION_PROVEN } else { EXPLORATION_UNPROVEN };
+    Ok(Some(Beliefs { p_best, leader, posteriors, exploration, dropped }))
+}
+
+/// The weights that the policy wants; `None` without data.
+///
+/// # Errors
+/// When the bounds cannot be kept.
+pub fn allocation(
+    inputs: &v1::DecisionInputs,
+    assessment: &Assessment,
+) -> Result<Option<Allocation>, InputError> {
+    let Some(Beliefs { p_best, posteriors, exploration, .. }) = assessment.beliefs.clone() else {
+        return Ok(None);
+    };
+    let sharp = || p_best.iter().map(|p| libm::pow(*p, SHARPNESS));
+    let (sum, even) = (sharp().sum::<f64>(), exploration / p_best.len() as f64);
+    let shares: Vec<f64> = sharp().map(|share| (1.0 - exploration) * share / sum + even).collect();
+    let mut weights = bounds_of(inputs)?.weights(&shares)?;
+    if let Some((control, treatments)) = weights.split_first_mut() {
+        for (weight, (arm, before)) in treatments.iter_mut().zip(inputs.weights.iter().enumerate().skip(1)) {
+            if assessment.is_held(arm) && *weight > *before {
+                *control += *weight - *before;
+                *weight = *before;
+            }
+        }
+    }
+    let unbounded = Bounds::new(0, WHOLE, vec![true; p_best.len()])?.weights(&p_best)?;
+    let moved = moved(&inputs.weights, &weights);
+    Ok(Some(Allocation { p_best, posteriors, unbounded, weights, moved }))
+}
+
+/// The record of a reallocation, if one is worth making now.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn decide(
+    inputs: &v1::DecisionInputs,
+    assessment: &Assessment,
+) -> Result<Option<v1::Decision>, InputError> {
+    let (Some(optimizer), Some(beliefs)) = (&inputs.optimizer, &assessment.beliefs) else { return Ok(None) };
+    let paced = inputs.strata.last().is_some_and(|last| last.part >= FAST_COHORTS)
+        && inputs.log_time_ms.saturating_sub(optimizer.last_reallocation_ms) < SLOW_PACE_MS;
+    if paced || optimizer.confirmation.is_some() || inputs.policy() != v1::experiment::Policy::Thompson {
+        return Ok(None);
+    }
+    let Some(wanted) = allocation(inputs, assessment)?.filter(|wanted| wanted.moved >= MOVE_MIN_BASIS_POINTS)
+    else {
+        return Ok(None);
+    };
+    let mut decision = record::reallocation(inputs, &wanted)?;
+    POLICY.clone_into(&mut decision.policy);
+    for own in [
+        number("exploration", beliefs.exploration),
+        number("move_min_basis_points", f64::from(MOVE_MIN_BASIS_POINTS)),
+    ] {
+        decision.thresholds.retain(|threshold| threshold.name != own.name);
+        decision.thresholds.push(own);
+    }
+    if beliefs.dropped > 0 {
+        decision.statistics.push(number("cohorts_dropped", beliefs.dropped as f64));
+        let text =
+            format!("The best arm has changed, so the oldest {} cohorts are ignored.", beliefs.dropped);
+        decision.narrative.push(sentence(text, &["cohorts_dropped"]));
+    }
+    Ok(Some(decision))
+}

@@ -1,0 +1,129 @@
+//! The one verdict on each treatment. The owner acts on it; `status` and `analyze` show it.
+
+use featureops_proto::v1;
+use featureops_proto::v1::arm_decision::Verdict;
+
+use crate::blocks::blocks;
+use crate::confidence::{evidence, planned, planned_for_pair};
+use crate::contrast::{Contrast, adjust};
+use crate::error::InputError;
+use crate::harm::{self, Harm, fewest_users, variant};
+use crate::moments::{Scope, metric_of, table};
+use crate::policy::bandit::{self, Beliefs};
+use crate::winner::P_BEST_MIN;
+
+/// The error in each direction, over all looks and arms.
+const ALPHA: f64 = 0.025;
+/// Users that both arms need before the normal approximation is trusted.
+pub const USERS_MIN: u64 = 100;
+
+/// One treatment against control.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ArmVerdict {
+    /// Index of the arm.
+    pub arm: usize,
+    /// Ship, kill, keep running or blocked.
+    pub verdict: Verdict,
+    /// Why, in full sentences.
+    pub reason: String,
+    /// On the primary metric; `None` below [`USERS_MIN`].
+    pub contrast: Option<Contrast>,
+    /// Log of the e-value against "no better than control".
+    pub ln_evidence: f64,
+}
+
+/// What the data of the current generation show.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Assessment {
+    /// One for each treatment; at most one says ship.
+    pub arms: Vec<ArmVerdict>,
+    /// Guardrail findings, closest to a trip first.
+    pub harms: Vec<Harm>,
+    /// `None` without data.
+    pub beliefs: Option<Beliefs>,
+    /// The evidence that a difference needs.
+    pub ln_threshold: f64,
+}
+
+impl Assessment {
+    /// The arm to ship.
+    #[must_use]
+    pub fn winner(&self) -> Option<&ArmVerdict> {
+        self.arms.iter().find(|arm| arm.verdict == Verdict::Ship)
+    }
+
+    /// Whether the arm must gain no traffic: it is suspected of harm, or shown to be worse.
+    #[must_use]
+    pub fn is_held(&self, arm: usize) -> bool {
+        self.harms.iter().any(|harm| harm.arm == arm)
+            || self.arms.iter().any(|own| own.arm == arm && own.verdict == Verdict::Kill)
+    }
+
+    /// The arm's probability of being best.
+    #[must_use]
+    pub fn p_best(&self, arm: usize) -> f64 {
+        self.beliefs.as_ref().and_then(|beliefs| beliefs.p_best.get(arm)).copied().unwrap_or(0.0)
+    }
+}
+
+/// Judges every treatment.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
+    let primary = metric_of(inputs, v1::Role::Primary)?;
+    let adjusted = adjust(&table(inputs, primary, Scope::Generation)?)?;
+    let sign = if primary.lower_is_better { -1.0 } else { 1.0 };
+    let alpha = ALPHA / inputs.arms.len().saturating_sub(1).max(1) as f64;
+    let pair = planned_for_pair(inputs.planned_units, inputs.arms.len());
+    let optimizer = inputs.optimizer.as_ref();
+    let edited = optimizer.is_some_and(|optimizer| optimizer.arms_edited);
+    let block = blocks(inputs)
+        .first()
+        .map(|block| block.text())
+        .or_else(|| edited.then(|| "an arm's value was changed after the start".to_owned()));
+    let mut found = Assessment {
+        arms: Vec::new(),
+        harms: harm::findings(inputs)?,
+        beliefs: bandit::beliefs(inputs)?,
+        ln_threshold: -libm::log(alpha),
+    };
+    for arm in 1..inputs.arms.len() {
+        let (name, metric) = (variant(inputs, arm), &primary.metric);
+        let contrast = adjusted
+            .as_ref()
+            .and_then(|all| all.contrast(arm))
+            .filter(|_| fewest_users(inputs, arm) >= USERS_MIN);
+        let [better, worse] =
+            [sign, -sign].map(|side| contrast.map_or(0.0, |c| evidence(&c, side, pair, alpha)));
+        let means = contrast
+            .map(|c| format!("{metric} is {:.4} on {name} and {:.4} on control", c.mean, c.control))
+            .unwrap_or_default();
+        let harm = found.harms.iter().find(|harm| harm.arm == arm);
+        let leads = found.beliefs.as_ref().is_some_and(|beliefs| beliefs.leader == arm);
+        // Two equally good treatments never separate. At the planned size the leading one will do.
+        let tied =
+            inputs.exposed_units >= planned(inputs.planned_units) && found.p_best(0) <= 1.0 - P_BEST_MIN;
+        let (verdict, reason) = if let Some(harm) = harm.filter(|harm| harm.trips()) {
+            (Verdict::Kill, format!("{name} harms a guardrail: {}", harm.text))
+        } else if optimizer.is_some_and(|optimizer| optimizer.tripped_variant == name) {
+            (Verdict::Kill, format!("{name} tripped a guardrail."))
+        } else if let Some(block) = &block {
+            (Verdict::Blocked, format!("The data cannot be trusted: {block}."))
+        } else if worse >= found.ln_threshold && !leads {
+            (Verdict::Kill, format!("{name} is worse: {means}."))
+        } else if let Some(harm) = harm {
+            (Verdict::KeepRunning, format!("{name} may harm a guardrail and gains no traffic: {}", harm.text))
+        } else if better >= found.ln_threshold && leads && (tied || found.p_best(arm) >= P_BEST_MIN) {
+            (Verdict::Ship, format!("{name} is better: {means}."))
+        } else if better >= found.ln_threshold {
+            (Verdict::KeepRunning, format!("{means}, but {name} is not clearly the best arm now."))
+        } else if worse >= found.ln_threshold {
+            (Verdict::KeepRunning, format!("{means}, but {name} leads among recent users."))
+        } else {
+            (Verdict::KeepRunning, format!("There is not enough evidence yet that {name} changes {metric}."))
+        };
+        found.arms.push(ArmVerdict { arm, verdict, reason, contrast, ln_evidence: better });
+    }
+    Ok(found)
+}

@@ -1,0 +1,252 @@
+//! A person approves, rejects or reverts a decision.
+
+use featureops_proto::log::{Refusal, ResolveDecision, resolve_decision};
+use featureops_proto::v1::decision::{Action, Status};
+use featureops_proto::v1::experiment::State as Phase;
+use featureops_proto::v1::{AutonomyLevel, Decision, Inverse, Principal, principal};
+use featureops_proto::{Collection, ErrorCode};
+
+use super::{Context, Outcome, flag_changed, flag_name, refuse};
+use crate::State;
+use crate::effect::Effect;
+use crate::flags::{Change, parse};
+use crate::optimizer::Cause;
+use crate::oversight::default_levels;
+use crate::state::Key;
+
+const MAX_NOTE_BYTES: usize = 4_096;
+
+impl State {
+    pub(super) fn resolve_decision(
+        &mut self,
+        ctx: &Context,
+        c: &ResolveDecision,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        use resolve_decision::Resolution;
+        let (environment, id) = parse(&c.name, Collection::Decisions)?;
+        let found = id.parse::<u64>().ok().and_then(|number| Some((number, self.decisions.get(number)?)));
+        let Some((number, (flag, decision))) = found.filter(|(_, (flag, _))| flag.0 == environment) else {
+            return refuse(ErrorCode::NotFound, "name", &c.name, "no such decision, or no longer kept");
+        };
+        if c.note.len() > MAX_NOTE_BYTES {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "note",
+                c.note.len(),
+                format!("at most {MAX_NOTE_BYTES} bytes"),
+            );
+        }
+        let (flag, decision) = (flag.clone(), decision.clone());
+        let experiment = self.named_experiment(&decision.experiment).unwrap_or(0);
+        ctx.require_human("resolving a decision")?;
+        match c.resolution() {
+            Resolution::Approve => {
+                self.require_status(&c.name, &decision, Status::Proposed)?;
+                if decision.principal.as_ref().is_some_and(|author| same_person(author, &ctx.principal)) {
+                    return refuse(
+                        ErrorCode::NotPermitted,
+                        "principal",
+                        ctx.caller(),
+                        "its author cannot approve it",
+                    );
+                }
+                self.approve(ctx, &flag, experiment, number, &decision, effects)?;
+                self.resolve(ctx, number, Status::Applied, &c.note, effects);
+                self.cool_down(ctx, &flag);
+            }
+            Resolution::Reject => {
+                self.require_status(&c.name, &decision, Status::Proposed)?;
+                self.resolve(ctx, number, Status::Rejected, &c.note, effects);
+                self.cool_down(ctx, &flag);
+            }
+            Resolution::Revert => {
+                self.require_status(&c.name, &decision, Status::Applied)?;
+                self.revert(ctx, &flag, experiment, &decision, effects)?;
+                self.demote(ctx, &flag, &decision, effects);
+                self.resolve(ctx, number, Status::Reverted, &c.note, effects);
+                self.overrule(ctx, &flag, effects);
+            }
+            Resolution::Unspecified => {
+                return refuse(
+                    ErrorCode::InvalidArgument,
+                    "resolution",
+                    c.resolution,
+                    "APPROVE, REJECT or REVERT",
+                );
+            }
+        }
+        Ok(self.decision_done(number, true, vec![experiment]))
+    }
+
+    fn require_status(&self, name: &str, decision: &Decision, wanted: Status) -> Result<(), Refusal> {
+        if decision.status() == wanted {
+            return Ok(());
+        }
+        let message = format!("{name} must be {}", wanted.as_str_name());
+        refuse(ErrorCode::WrongState, "status", decision.status().as_str_name(), message)
+    }
+
+    fn approve(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        experiment: u32,
+        number: u64,
+        decision: &Decision,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        if decision.action() == Action::Trip && experiment == 0 {
+            // An alarm on a flag without an experiment.
+            self.can_trip(flag, &decision.flag)?;
+            self.carry_out(ctx, flag, experiment, number, Vec::new(), effects);
+            return Ok(());
+        }
+        let Some(record) = self.experiments.get(&experiment).cloned() else {
+            let message = "no such experiment";
+            return refuse(ErrorCode::NotFound, "decision.experiment", &decision.experiment, message);
+        };
+        let allocation_version = decision.inputs.as_ref().map_or(0, |inputs| inputs.allocation_version);
+        let moved =
+            decision.action() == Action::Reallocate && allocation_version != record.allocation_version;
+        if decision.generation as usize != record.generations.len() || moved || record.end_ms != 0 {
+            let message = "the experiment moved on since it was proposed; wait for the next proposal";
+            return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
+        }
+        if record.state() == Phase::Tripped {
+            return refuse(
+                ErrorCode::Tripped,
+                "decision",
+                &decision.name,
+                "the flag is tripped; resume it first",
+            );
+        }
+        let runs = match decision.action() {
+            Action::Reallocate => self.bounded_move(&record, &decision.weights_after)?,
+            _ => record.runs.clone(),
+        };
+        self.carry_out(ctx, flag, experiment, number, runs, effects);
+        Ok(())
+    }
+
+    fn revert(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        experiment: u32,
+        decision: &Decision,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        let inverse = decision.inverse.clone().unwrap_or_default();
+        match decision.action() {
+            Action::Reallocate => self.revert_allocation(ctx, flag, experiment, decision, inverse, effects),
+            Action::Trip => {
+                let trip = self.flags.get(flag).and_then(|f| f.trip.as_ref());
+                if trip.is_some_and(|trip| trip.decision != decision.name) {
+                    let message = "the flag was tripped again since, by something else; resume that";
+                    return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
+                }
+                self.resume(ctx, flag, &decision.name, effects)
+            }
+            Action::Promote => {
+                let Some(record) = self.flags.get(flag) else { return Ok(()) };
+                let variants = record.definition.as_ref().map(|d| &d.variants);
+                let gone = |v: &String| variants.is_none_or(|variants| !variants.contains_key(v));
+                if record.definition_version != decision.flag_version_after
+                    || inverse.default_variant.as_ref().is_some_and(gone)
+                {
+                    let message = "the flag was changed since; set its default variant by hand";
+                    return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
+                }
+                if let Some(definition) = self.flag_mut(flag).and_then(|f| f.definition.as_mut()) {
+                    definition.default_variant = inverse.default_variant;
+                }
+                self.change_flag(ctx, flag, Change::Set, &decision.name);
+                effects.push(flag_changed(flag));
+                Ok(())
+            }
+            Action::Unspecified => Ok(()),
+        }
+    }
+
+    /// Serves the map from before the decision: it and what was decided after it in its generation is taken back.
+    fn revert_allocation(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        experiment: u32,
+        decision: &Decision,
+        inverse: Inverse,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        let Some(record) = self.experiments.get(&experiment).cloned() else { return Ok(()) };
+        let decided_on = decision.inputs.as_ref().map_or(0, |inputs| inputs.allocation_version);
+        let generation = record.generations.len();
+        if decision.generation as usize != generation || record.end_ms != 0 {
+            let message = "its generation is closed: what it changed is no longer served";
+            return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
+        }
+        if decided_on < record.human_allocation_version {
+            let message = "a person set the allocation since; set it by hand";
+            return refuse(ErrorCode::StaleDecision, "decision", &decision.name, message);
+        }
+        self.check_bounds(&record, &inverse.runs)?;
+        let later: Vec<u64> = self
+            .decisions
+            .of_flag(flag)
+            .filter(|(_, d)| {
+                d.action() == Action::Reallocate
+                    && d.status() == Status::Applied
+                    && d.generation as usize == generation
+                    && d.experiment == decision.experiment
+                    && d.inputs.as_ref().is_some_and(|inputs| inputs.allocation_version > decided_on)
+            })
+            .map(|(number, _)| number)
+            .collect();
+        for number in later {
+            self.resolve(ctx, number, Status::Reverted, &format!("with {}", decision.name), effects);
+        }
+        self.reallocate(experiment, inverse.runs, Cause::Person);
+        if let Some(record) = self.experiment_mut(experiment) {
+            record.human_allocation_version = record.allocation_version;
+            // The record's version rises even when an earlier record is restored.
+            let version = record.learner.map_or(0, |l| l.version) + 1;
+            record.learner = inverse.learner.map(|l| featureops_proto::v1::LearnerRecord { version, ..l });
+            record.version += 1;
+        }
+        self.change_flag(ctx, flag, Change::Other("revert decision"), &decision.name);
+        effects.push(Effect::ExperimentChanged { number: experiment });
+        effects.push(flag_changed(flag));
+        Ok(())
+    }
+
+    /// An autonomous act that a person took back costs the flag its level.
+    fn demote(&mut self, ctx: &Context, flag: &Key, decision: &Decision, effects: &mut Vec<Effect>) {
+        let autonomous = decision.resolved_by.is_none();
+        if !autonomous || decision.action() == Action::Trip {
+            return;
+        }
+        let Some(record) = self.flag_mut(flag) else { return };
+        let mut levels = record.autonomy.unwrap_or_else(default_levels);
+        if levels.growth() <= AutonomyLevel::A2Recommend {
+            return;
+        }
+        let from = levels.growth().as_str_name();
+        levels.growth = AutonomyLevel::A2Recommend as i32;
+        record.autonomy = Some(levels);
+        // The experiment's end gives back no more than is left now.
+        let number = record.experiment;
+        if let Some(experiment) = self.experiment_mut(number) {
+            experiment.growth_before = experiment.growth_before.min(AutonomyLevel::A2Recommend as i32);
+        }
+        let principal =
+            Principal { kind: principal::Kind::System as i32, id: "oversight".to_owned(), verified: true };
+        let ctx = Context { principal, ..ctx.clone() };
+        let detail = format!("growth autonomy {from} -> A2_RECOMMEND: {} was reverted", decision.name);
+        self.record(&ctx, "flag.demote", flag_name(flag), detail, String::new(), effects);
+    }
+}
+
+fn same_person(a: &Principal, b: &Principal) -> bool {
+    a.kind == b.kind && a.id == b.id
+}

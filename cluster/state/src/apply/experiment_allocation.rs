@@ -1,0 +1,128 @@
+//! Changes to a running experiment's allocation, and the bounds that they must keep.
+
+use featureops_proto::ErrorCode;
+use featureops_proto::log::{ExperimentRecord, GenerationRecord, Refusal, SetAllocation};
+use featureops_proto::v1::experiment::State as Phase;
+
+use super::{Context, Outcome, flag_changed, refuse};
+use crate::State;
+use crate::allocation::{BUCKETS, move_buckets};
+use crate::effect::Effect;
+use crate::experiments::{MAX_GENERATIONS, new_share};
+use crate::flags::Change;
+use crate::optimizer::Cause;
+
+impl State {
+    pub(super) fn set_allocation(
+        &mut self,
+        ctx: &Context,
+        c: &SetAllocation,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        ctx.require_human("setting an allocation by hand")?;
+        let number = self.named_experiment(&c.name)?;
+        let flag = self.in_phase(number, &c.name, &c.etag, &[Phase::Running, Phase::Paused])?;
+        let Some(record) = self.experiments.get(&number) else {
+            return refuse(ErrorCode::NotFound, "name", &c.name, "no such experiment");
+        };
+        let runs = self.bounded_move(record, &c.weights_basis_points)?;
+        self.reallocate(number, runs, Cause::Person);
+        self.change_flag(ctx, &flag, Change::Other("set allocation"), "");
+        self.overrule(ctx, &flag, effects);
+        if let Some(record) = self.experiment_mut(number) {
+            record.version += 1;
+            record.human_allocation_version = record.allocation_version;
+        }
+        effects.push(flag_changed(&flag));
+        let mut outcome = self.experiment_done(number, effects);
+        outcome.detail = format!("weights {:?}", c.weights_basis_points);
+        Ok(outcome)
+    }
+
+    /// The map after moving to the weights, if sum, floor, cap and budget hold for what is reached.
+    pub(super) fn bounded_move(
+        &self,
+        record: &ExperimentRecord,
+        weights: &[u32],
+    ) -> Result<Vec<featureops_proto::v1::Run>, Refusal> {
+        let definition = record.definition.clone().unwrap_or_default();
+        let field = "weights_basis_points";
+        let shown = format!("{weights:?}");
+        if weights.len() != definition.arms.len() {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                field,
+                shown,
+                format!("one weight an arm: {}", definition.arms.len()),
+            );
+        }
+        let sum: u64 = weights.iter().map(|w| u64::from(*w)).sum();
+        if sum != u64::from(BUCKETS) {
+            return refuse(ErrorCode::InvalidArgument, field, shown, format!("they sum to {sum}, not 10000"));
+        }
+        let runs = move_buckets(&record.runs, weights);
+        self.check_bounds(record, &runs)?;
+        Ok(runs)
+    }
+
+    /// Floor, cap and budget hold for a map.
+    pub(super) fn check_bounds(
+        &self,
+        record: &ExperimentRecord,
+        runs: &[featureops_proto::v1::Run],
+    ) -> Result<(), Refusal> {
+        let field = "weights_basis_points";
+        let definition = record.definition.clone().unwrap_or_default();
+        let reached = crate::allocation::weights_of(runs, definition.arms.len());
+        let (control, floor) = (reached.first().copied().unwrap_or(0), definition.control_floor_basis_points);
+        if control < floor {
+            let message = format!("control would have {control}, its floor is {floor}");
+            return refuse(ErrorCode::BelowFloor, field, format!("{reached:?}"), message);
+        }
+        let (new, cap) = (new_share(&definition, &reached), self.new_arm_cap(record));
+        if new > cap {
+            let message = format!("arms that are not established would have {new}, the cap is {cap}");
+            return refuse(ErrorCode::OverCap, field, format!("{reached:?}"), message);
+        }
+        Ok(())
+    }
+
+    /// Serves another map inside the generation.
+    pub(super) fn reallocate(&mut self, number: u32, runs: Vec<featureops_proto::v1::Run>, cause: Cause<'_>) {
+        self.close_shares(number);
+        if let Some(record) = self.experiment_mut(number) {
+            record.runs = runs;
+            record.allocation_version += 1;
+        }
+        self.ramp_allocated(number);
+        self.allocation_changed(number, cause);
+        if let Some(ledger) = self.ledgers.get_mut(&number) {
+            ledger.dirty = true;
+        }
+    }
+
+    /// Opens the next generation.
+    pub(super) fn open_generation(&mut self, ctx: &Context, number: u32) -> Result<(), Refusal> {
+        let Some(record) = self.experiments.get(&number) else { return Ok(()) };
+        if record.generations.len() >= MAX_GENERATIONS {
+            let message =
+                format!("{MAX_GENERATIONS} generations are kept: stop this experiment and start a new one");
+            return refuse(ErrorCode::LimitReached, "experiment", &record.experiment, message);
+        }
+        if let Some(record) = self.experiment_mut(number) {
+            let opened =
+                GenerationRecord { opened_position: ctx.position, opened_ms: ctx.now_ms, closed_ms: 0 };
+            record.generations.push(opened);
+            record.allocation_version = 1;
+            record.human_allocation_version = 1;
+        }
+        self.open_shares(number);
+        self.ramp_begins_again(number);
+        self.allocation_changed(number, Cause::Generation);
+        if let Some(ledger) = self.ledgers.get_mut(&number) {
+            ledger.dirty = true;
+        }
+        self.frozen.remove(&number);
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! Validates an experiment's definition.
+
+use featureops_proto::ErrorCode;
+use featureops_proto::log::Refusal;
+use featureops_proto::v1::Experiment;
+use featureops_proto::v1::experiment::Policy;
+
+use super::{Context, refuse};
+use crate::State;
+use crate::allocation::BUCKETS;
+use crate::experiments::{DEFAULT_COOL_DOWN_SECONDS, DEFAULT_NEW_ARM_CAP, MAX_ARMS};
+use crate::ramps;
+use crate::state::{Key, key};
+
+/// Guardrails and secondary metrics of one experiment.
+const MAX_METRICS: usize = 32;
+const MAX_TEXT_BYTES: usize = 4_096;
+
+impl State {
+    pub(super) fn check_definition(&self, id: &Key, given: &Experiment) -> Result<(), Refusal> {
+        let bad = |field: &str, value: String, message: &str| {
+            refuse(ErrorCode::InvalidArgument, field, value, message)
+        };
+        let flag = self.flags.get(&key(&id.0, &given.flag)).filter(|record| !record.archived);
+        let Some(flag) = flag.and_then(|record| record.definition.as_ref()) else {
+            return refuse(
+                ErrorCode::NotFound,
+                "experiment.flag",
+                &given.flag,
+                "no such flag in this environment",
+            );
+        };
+        if flag.safe_variant.is_none() {
+            return bad(
+                "experiment.flag",
+                given.flag.clone(),
+                "the flag needs a safe_variant before it can be experimented on",
+            );
+        }
+        if given.arms.len() < 2 || given.arms.len() > MAX_ARMS {
+            return bad(
+                "experiment.arms",
+                given.arms.len().to_string(),
+                "2 to 32 arms; the first is control",
+            );
+        }
+        for (at, arm) in given.arms.iter().enumerate() {
+            let field = format!("experiment.arms[{at}].variant");
+            if !flag.variants.contains_key(&arm.variant) {
+                return bad(&field, arm.variant.clone(), "not among the flag's variants");
+            }
+            if given.arms.iter().take(at).any(|earlier| earlier.variant == arm.variant) {
+                return bad(&field, arm.variant.clone(), "an arm twice");
+            }
+        }
+        if given.control_floor_basis_points > BUCKETS {
+            return bad(
+                "experiment.control_floor_basis_points",
+                given.control_floor_basis_points.to_string(),
+                "0 to 10000",
+            );
+        }
+        if given.new_arm_cap_basis_points.is_some_and(|cap| cap > BUCKETS) {
+            return bad("experiment.new_arm_cap_basis_points", String::new(), "0 to 10000");
+        }
+        if given.cool_down_seconds.is_some_and(|s| !(0..=86_400 * 30).contains(&s)) {
+            return bad("experiment.cool_down_seconds", String::new(), "0 to 2592000 (30 days)");
+        }
+        if given.guardrails.len() + given.secondary_metrics.len() > MAX_METRICS {
+            return bad(
+                "experiment.guardrails",
+                String::new(),
+                "at most 32 guardrails and secondary metrics",
+            );
+        }
+        if given.hypothesis.len() > MAX_TEXT_BYTES {
+            return bad("experiment.hypothesis", String::new(), "at most 4096 bytes");
+        }
+        if Policy::try_from(given.policy).is_err() {
+            return bad("experiment.policy", given.policy.to_string(), "THOMPSON, FIXED or RAMP");
+        }
+        ramps::check(given)?;
+        crate::dimensions::check(given)?;
+        crate::covariates::check(given)?;
+        for (at, guardrail) in given.guardrails.iter().enumerate() {
+            if guardrail.limit_basis_points > BUCKETS {
+                return bad(
+                    &format!("experiment.guardrails[{at}].limit_basis_points"),
+                    guardrail.limit_basis_points.to_string(),
+                    "0 to 10000",
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// The first arm is exempt from the cap on new arms, so only what is served by default anyway may be it, unless a person
+    /// says otherwise.
+    pub(super) fn check_control(&self, ctx: &Context, flag: &Key, given: &Experiment) -> Result<(), Refusal> {
+        let control = given.arms.first().map(|arm| arm.variant.as_str());
+        let default = self
+            .flags
+            .get(flag)
+            .and_then(|f| f.definition.as_ref())
+            .and_then(|d| d.default_variant.as_deref());
+        if control == default && control.is_some() {
+            return Ok(());
+        }
+        ctx.require_human("a first arm (control) that is not the flag's default variant")
+    }
+}
+
+/// What in a definition loosens a bound, and so takes a person.
+pub(super) fn loosened(given: &Experiment) -> Option<&'static str> {
+    if given.arms.iter().skip(1).any(|arm| arm.established) {
+        return Some("calling an arm established");
+    }
+    if given.new_arm_cap_basis_points.is_some_and(|cap| cap > DEFAULT_NEW_ARM_CAP) {
+        return Some("a cap on new arms above 2,000 basis points");
+    }
+    if ramps::is_loose(given) {
+        return Some("a ramp beyond 2,000 basis points to an arm that is not established");
+    }
+    given
+        .cool_down_seconds
+        .is_some_and(|s| s < DEFAULT_COOL_DOWN_SECONDS)
+        .then_some("a cool-down below 300 seconds")
+}

@@ -1,0 +1,217 @@
+//! The experiment rules of feature level 4: defaults, cohort boundaries and the conditions for an automatic promotion.
+//!
+//! An experiment keeps the rules it started with, so raising the level never changes how a running one counts.
+
+use featureops_proto::ErrorCode;
+use featureops_proto::log::{ExperimentRecord, OptimizerRecord, Refusal};
+use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::{AutonomyLevel, Confirmation, Experiment, OptimizerInputs, Role};
+use prost::Message as _;
+
+use crate::State;
+use crate::allocation::BUCKETS;
+use crate::apply::refuse;
+use crate::oversight::ActionClass;
+use crate::state::{Frozen, key};
+
+/// The feature level that brings these rules.
+pub const LEVEL: u32 = 4;
+const RULES_VERSION: u32 = 2;
+const DEFAULT_CONTROL_FLOOR: u32 = 500;
+const DAY_SECONDS: i64 = 86_400;
+const MIN_CONFIRMATION_MS: i64 = 5_000;
+/// How often an owner that waits only for time looks again.
+const REVIEW_MS: i64 = 5_000;
+
+/// Why an allocation changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause<'a> {
+    /// A policy's decision.
+    Policy,
+    /// The start of a confirmation phase for this variant.
+    Confirmation(&'a str),
+    /// Weights set or reverted by a person.
+    Person,
+    /// A new generation.
+    Generation,
+}
+
+/// Whether the experiment follows these rules.
+pub fn applies(record: &ExperimentRecord) -> bool {
+    record.definition.as_ref().is_some_and(|definition| definition.rules_version == RULES_VERSION)
+}
+
+/// The least traffic that a policy leaves on control, in basis points. The default does not bind people.
+#[must_use]
+pub fn control_floor(definition: &Experiment) -> u32 {
+    let bandit = definition.rules_version == RULES_VERSION && definition.policy() == Policy::Thompson;
+    match definition.control_floor_basis_points {
+        0 if bandit && !definition.no_control_floor => DEFAULT_CONTROL_FLOOR,
+        stated => stated,
+    }
+}
+
+/// Time from the start to the earliest automatic promotion.
+#[must_use]
+pub fn min_duration_seconds(definition: &Experiment) -> i64 {
+    definition.min_duration_seconds.unwrap_or(7 * DAY_SECONDS)
+}
+
+/// The earliest promotion, and the length of a confirmation phase.
+fn schedule(record: &ExperimentRecord) -> (i64, i64) {
+    let duration_ms = record.definition.as_ref().map_or(0, min_duration_seconds).saturating_mul(1_000);
+    (record.start_ms.saturating_add(duration_ms), (duration_ms / 7).max(MIN_CONFIRMATION_MS))
+}
+
+impl State {
+    /// A new definition as the cluster's level stores it. Older builds drop the new fields, so below the level this one does too.
+    pub(crate) fn definition_at_level(&self, given: &Experiment) -> Result<Experiment, Refusal> {
+        let given = Experiment { rules_version: 0, shipped_variant: String::new(), ..given.clone() };
+        if self.feature_level() < LEVEL {
+            return Ok(Experiment {
+                min_duration_seconds: None,
+                no_sticky: false,
+                no_control_floor: false,
+                ..given
+            });
+        }
+        let seconds = min_duration_seconds(&given);
+        if !(0..=366 * DAY_SECONDS).contains(&seconds) {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "experiment.min_duration_seconds",
+                seconds,
+                "0 to 31622400 (366 days)",
+            );
+        }
+        Ok(Experiment { rules_version: RULES_VERSION, ..given })
+    }
+
+    /// Puts an experiment that has just started under these rules, if the level allows.
+    pub(crate) fn start_optimizer(&mut self, number: u32) {
+        if self.feature_level() < LEVEL {
+            return;
+        }
+        let arms_digest = self.arms_digest(number).unwrap_or(0);
+        let Some(record) = self.experiment_mut(number) else { return };
+        let Some(definition) = &mut record.definition else { return };
+        definition.rules_version = RULES_VERSION;
+        // Only a minimum that was asked for delays a trip on gross harm.
+        let guardrails = record.metrics.iter_mut().filter(|metric| metric.role() == Role::Guardrail);
+        for (metric, guardrail) in guardrails.zip(&definition.guardrails) {
+            metric.minimum_units = guardrail.minimum_units;
+        }
+        record.optimizer = Some(OptimizerRecord { arms_digest, ..OptimizerRecord::default() });
+        if let Some(record) = self.experiments.get(&number)
+            && let Some(mut ledger) = self.ledgers.remove(&number)
+        {
+            self.begin_parts(record, &mut ledger);
+            ledger.monitor.allocated(&record.runs);
+            ledger.monitor.reset(self.clock.minute());
+            self.ledgers.insert(number, ledger);
+        }
+    }
+
+    fn arms_digest(&self, number: u32) -> Option<u64> {
+        let record = self.experiments.get(&number)?;
+        let definition = record.definition.as_ref()?;
+        let flag = self.flag_record(&record.environment, &definition.flag)?.definition.as_ref()?;
+        let values = definition.arms.iter().filter_map(|arm| flag.variants.get(&arm.variant));
+        let bytes: Vec<u8> = values.flat_map(|value| value.encode_length_delimited_to_vec()).collect();
+        Some(xxhash_rust::xxh3::xxh3_64(&bytes))
+    }
+
+    pub(crate) fn optimizer_mut(&mut self, number: u32) -> Option<&mut OptimizerRecord> {
+        self.experiment_mut(number)?.optimizer.as_mut()
+    }
+
+    /// Remembers if a flag change gave an arm another value: its results then mix two treatments.
+    pub(crate) fn note_edited_arms(&mut self, number: u32) {
+        if let Some(digest) = self.arms_digest(number)
+            && let Some(optimizer) = self.optimizer_mut(number)
+        {
+            optimizer.arms_edited |= digest != optimizer.arms_digest;
+        }
+    }
+
+    /// Starts a cohort under the new allocation. Any confirmation phase in progress ends.
+    pub(crate) fn allocation_changed(&mut self, number: u32, cause: Cause<'_>) {
+        let (now_ms, minute) = (self.clock.now_ms(), self.clock.minute());
+        let Some(record) = self.experiment_mut(number) else { return };
+        let Some(optimizer) = &mut record.optimizer else { return };
+        optimizer.last_reallocation_ms = now_ms;
+        optimizer.confirmation = None;
+        match cause {
+            Cause::Policy => {}
+            Cause::Confirmation(variant) => {
+                optimizer.confirmation = Some(Confirmation { variant: variant.to_owned(), start_ms: now_ms })
+            }
+            Cause::Person => {
+                (optimizer.override_runs, optimizer.override_minute) = (record.runs.clone(), minute)
+            }
+            Cause::Generation => optimizer.tripped_variant.clear(),
+        }
+        let (Some(record), Some(ledger)) = (self.experiments.get(&number), self.ledgers.get_mut(&number))
+        else {
+            return;
+        };
+        ledger.start_cohort(record.generations.len() as u8, minute, matches!(cause, Cause::Confirmation(_)));
+        ledger.monitor.allocated(&record.runs);
+        let ramp = record.definition.as_ref().is_some_and(|definition| definition.policy() == Policy::Ramp);
+        if cause == Cause::Generation {
+            ledger.monitor.reset(minute);
+        } else if ramp || cause == Cause::Person {
+            ledger.monitor.next_period(minute);
+        }
+    }
+
+    /// A promotion gives a variant all traffic, so an environment's budget for new variants leaves it to a person.
+    fn auto_promotes(&self, record: &ExperimentRecord) -> bool {
+        let Some(definition) = &record.definition else { return false };
+        let flag = key(&record.environment, &definition.flag);
+        let budget =
+            self.oversight.get(&flag.0).and_then(|o| o.definition.as_ref()?.new_arm_budget_basis_points);
+        let established = definition.arms.iter().skip(1).all(|arm| arm.established);
+        definition.policy() != Policy::Ramp
+            && self.effective_level(&flag, ActionClass::Promote) == AutonomyLevel::A5Autopilot
+            && (established || budget.is_none_or(|budget| budget >= BUCKETS))
+    }
+
+    /// Whether the variant may be promoted now without approval.
+    pub(crate) fn is_confirmed(&self, record: &ExperimentRecord, variant: &str) -> bool {
+        let (earliest_ms, phase_ms) = schedule(record);
+        let optimizer = record.optimizer.as_ref().filter(|optimizer| !optimizer.arms_edited);
+        optimizer.and_then(|optimizer| optimizer.confirmation.as_ref()).is_some_and(|phase| {
+            phase.variant == variant
+                && self.clock.now_ms() >= earliest_ms.max(phase.start_ms.saturating_add(phase_ms))
+                && self.auto_promotes(record)
+        })
+    }
+
+    /// Whether the owner should look although no event arrived: a paced reallocation or a promotion may have come due.
+    pub(crate) fn review_is_due(&self, record: &ExperimentRecord, before_ms: i64) -> bool {
+        let Some(optimizer) = &record.optimizer else { return false };
+        before_ms / REVIEW_MS != self.clock.now_ms() / REVIEW_MS
+            && (before_ms < optimizer.last_reallocation_ms.saturating_add(2 * REVIEW_MS)
+                || self.auto_promotes(record))
+    }
+
+    pub(crate) fn optimizer_inputs(
+        &self,
+        record: &ExperimentRecord,
+        frozen: &Frozen,
+    ) -> Option<OptimizerInputs> {
+        let optimizer = record.optimizer.as_ref()?;
+        let (earliest_promotion_ms, confirmation_ms) = schedule(record);
+        Some(OptimizerInputs {
+            auto_promote: self.auto_promotes(record),
+            earliest_promotion_ms,
+            confirmation_ms,
+            confirmation: optimizer.confirmation.clone(),
+            recent_harm: frozen.recent_harm.clone(),
+            arms_edited: optimizer.arms_edited,
+            tripped_variant: optimizer.tripped_variant.clone(),
+            last_reallocation_ms: optimizer.last_reallocation_ms,
+        })
+    }
+}

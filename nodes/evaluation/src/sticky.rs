@@ -1,0 +1,13 @@
+//! The lookup through which evaluation keeps an enrolled user in their arm.
+
+use std::fmt::Debug;
+use std::panic::RefUnwindSafe;
+
+/// Who is enrolled in which arm. Implementations must not lock or allocate.
+pub trait StickyArms: Debug + Sync + RefUnwindSafe {
+    /// Whether the experiment is sticky. If not, the user is not even hashed.
+    fn covers(&self, experiment: u32) -> bool;
+
+    /// The arm of an enrolled user.
+    fn arm(&self, experiment: u32, unit_hash: u64, bucket: u16) -> Option<u16>;
+}

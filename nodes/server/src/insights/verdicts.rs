@@ -1,0 +1,75 @@
+//! Puts the owner's verdict into an analysis and a status.
+
+use featureops_analysis::Method;
+use featureops_analysis::live::Question;
+use featureops_decision::policy::promotion::{self, Step};
+use featureops_decision::sample_ratio;
+use featureops_decision::verdict::{self, Assessment};
+use featureops_proto::v1::arm_decision::Verdict;
+use featureops_proto::v1::{ArmDecision, ArmVerdict, DecisionInputs, ExperimentAnalysis, StatedSentence};
+
+/// `None` for drafts and for experiments started below feature level 4.
+pub fn assess(inputs: &DecisionInputs) -> Option<Assessment> {
+    inputs.optimizer.as_ref().and_then(|_| verdict::assess(inputs).ok())
+}
+
+/// Whether the question asks for the test that the owner runs.
+pub fn is_default(question: &Question) -> bool {
+    question.method == Method::Sequential
+        && question.alpha == featureops_decision::analysis::ALPHA
+        && question.horizon == 0
+        && question.srm_threshold == sample_ratio::ALPHA
+}
+
+/// Replaces verdicts that differ from the owner's. Under another test they stay, and the owner's is named beside them.
+pub fn align(analysis: &mut ExperimentAnalysis, assessment: &Assessment, default_test: bool) {
+    for (shown, own) in analysis.decisions.iter_mut().zip(&assessment.arms) {
+        let results = || analysis.results.iter().filter(|result| result.variant == shown.variant);
+        let say = |text: String| StatedSentence {
+            text,
+            statistics: results().map(|result| result.id.clone()).collect(),
+        };
+        // "Iterate" only adds that more users are unlikely to help.
+        if shown.verdict() == own.verdict
+            || (shown.verdict(), own.verdict) == (Verdict::Iterate, Verdict::KeepRunning)
+        {
+            if own.verdict == Verdict::KeepRunning && assessment.is_held(own.arm) {
+                shown.narrative.insert(0, say(own.reason.clone()));
+            }
+        } else if default_test {
+            shown.verdict = own.verdict.into();
+            shown.narrative = vec![say(own.reason.clone())];
+            for open in
+                results().filter(|result| own.verdict == Verdict::Ship && result.non_inferior == Some(false))
+            {
+                let margin = open.guardrail_margin.unwrap_or_default() * 100.0;
+                shown.narrative.push(say(format!(
+                    "{} shows no harm, but a {margin:.1}% regression cannot be ruled out.",
+                    open.metric
+                )));
+            }
+        } else {
+            shown
+                .narrative
+                .push(say(format!("Automatic decisions use the default sequential test. {}", own.reason)));
+        }
+    }
+}
+
+/// The short form for a status.
+pub fn summary(decision: &ArmDecision, own: &verdict::ArmVerdict) -> ArmVerdict {
+    ArmVerdict {
+        variant: decision.variant.clone(),
+        verdict: decision.verdict().as_str_name().to_ascii_lowercase(),
+        reason: own.reason.clone(),
+    }
+}
+
+/// What a promotion is waiting for.
+pub fn promotion(inputs: &DecisionInputs, assessment: &Assessment) -> String {
+    match promotion::next(inputs, assessment) {
+        Ok(Step::Wait(text)) => text,
+        Ok(Step::Decide(decision)) => decision.reason,
+        Ok(Step::None) | Err(_) => String::new(),
+    }
+}
