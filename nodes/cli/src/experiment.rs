@@ -2,6 +2,7 @@
 
 pub mod analyze;
 pub mod check;
+mod end;
 pub mod ramp;
 pub mod series;
 pub mod status;
@@ -46,11 +47,11 @@ pub enum ExperimentCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// End it; the flag serves its default variant again.
+    /// End it. The flag serves its default variant again, or the one given with --ship.
     Stop {
         key: String,
         /// The variant that becomes the flag's default.
-        #[arg(long, value_name = "VARIANT")]
+        #[arg(long = "ship", visible_alias = "serve", value_name = "VARIANT")]
         serve: Option<String>,
         #[command(flatten)]
         change: ChangeArgs,
@@ -120,7 +121,7 @@ pub enum Policy {
 pub struct CreateArgs {
     key: String,
     /// The whole definition as JSON or YAML; `-` reads standard input.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["flag", "arm", "established", "primary_metric", "guardrail", "secondary_metric", "policy", "step", "control_floor", "new_arm_cap", "hypothesis", "planned_units", "cool_down", "bulk_exposes", "seed", "layer", "layer_share", "holdout", "dimension", "covariate"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["flag", "arm", "established", "primary_metric", "guardrail", "secondary_metric", "policy", "step", "control_floor", "min_duration", "no_sticky", "new_arm_cap", "hypothesis", "planned_units", "cool_down", "bulk_exposes", "seed", "layer", "layer_share", "holdout", "dimension", "covariate"])]
     file: Option<PathBuf>,
     /// The flag's key.
     #[arg(long)]
@@ -146,9 +147,15 @@ pub struct CreateArgs {
     /// start. UNITS of the second arm must be exposed before the next; one with `approve` begins only when a person says yes.
     #[arg(long, value_name = "STEP")]
     step: Vec<String>,
-    /// Control's traffic never falls below it, in basis points.
-    #[arg(long, value_name = "BASIS_POINTS", default_value_t = 0)]
-    control_floor: u32,
+    /// Control's traffic never falls below it, in basis points [default: the bandit keeps 500].
+    #[arg(long, value_name = "BASIS_POINTS")]
+    control_floor: Option<u32>,
+    /// The earliest automatic promotion at A5, counted from the start [default: 7d].
+    #[arg(long, value_name = "SPAN", value_parser = parse_span)]
+    min_duration: Option<Duration>,
+    /// Let the bandit move returning users too: more reward, weaker evidence.
+    #[arg(long)]
+    no_sticky: bool,
     /// Traffic to arms that are not established never exceeds it [default: 2000].
     #[arg(long, value_name = "BASIS_POINTS")]
     new_arm_cap: Option<u32>,
@@ -191,6 +198,11 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
             let experiment = definition(session, &args)?;
             let created = create(session, args.write.request.id()?, experiment, dry_run).await?;
             show_written(session, &created, verb(dry_run, "created", "would create"))?;
+            if created.rules_version == 0 {
+                progress(
+                    "warning: sticky assignment and automatic promotion need feature level 4; see: featureops upgrade plan",
+                );
+            }
             layer::warn_of_place(session, &created).await
         }
         ExperimentCommand::Start { key, autonomy, change } => {
@@ -230,23 +242,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
                 .await?;
             show_written(session, &paused, verb(change.write.dry_run, "paused", "would pause"))
         }
-        ExperimentCommand::Stop { key, serve, change } => {
-            let id = change.write.request.id()?;
-            let request = v1::StopExperimentRequest {
-                name: session.name(Experiments, &key)?,
-                serve,
-                request_id: id.clone(),
-                validate_only: change.write.dry_run,
-                etag: change.etag.unwrap_or_default(),
-            };
-            let stopped = session
-                .client
-                .write(&id, request, |channel, request| async move {
-                    ExperimentServiceClient::new(channel).stop_experiment(request).await
-                })
-                .await?;
-            show_written(session, &stopped, verb(change.write.dry_run, "stopped", "would stop"))
-        }
+        ExperimentCommand::Stop { key, serve, change } => end::run(session, &key, serve, change).await,
         ExperimentCommand::Status { key, watch } => status::run(session, &key, watch).await,
         ExperimentCommand::Check(args) => check::run(session, args).await,
         ExperimentCommand::Analyze(args) => analyze::run(session, args).await,
@@ -380,7 +376,17 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("allocation", allocation_text(experiment)),
         ("layer", layer::layer_text(experiment)),
         ("held out by", layer::holdouts_text(experiment)),
-        ("control floor", share_text(experiment.control_floor_basis_points)),
+        ("control floor", share_text(featureops_state::control_floor(experiment))),
+        (
+            "min duration",
+            if experiment.rules_version == 0 {
+                String::new()
+            } else {
+                span_text(featureops_state::min_duration_seconds(experiment))
+            },
+        ),
+        ("sticky", if experiment.no_sticky { "no".to_owned() } else { String::new() }),
+        ("shipped", experiment.shipped_variant.clone()),
         ("new-arm cap", share_text(ramp::cap(experiment))),
         (
             "planned units",
@@ -414,7 +420,11 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
             .map(|guardrail| {
                 let limit =
                     if guardrail.limit_basis_points == 0 { 500 } else { guardrail.limit_basis_points };
-                let units = if guardrail.minimum_units == 0 { 1_000 } else { guardrail.minimum_units };
+                let units = if guardrail.minimum_units == 0 && experiment.rules_version == 0 {
+                    1_000
+                } else {
+                    guardrail.minimum_units
+                };
                 vec![
                     Cell::new(&guardrail.metric),
                     Cell::number(share_text(limit)),
@@ -486,7 +496,10 @@ fn definition(session: &Session, args: &CreateArgs) -> Result<v1::Experiment, Fa
         }
         .into(),
         ramp_steps: args.step.iter().map(|text| ramp::step(text)).collect::<Result<_, _>>()?,
-        control_floor_basis_points: args.control_floor,
+        control_floor_basis_points: args.control_floor.unwrap_or_default(),
+        no_control_floor: args.control_floor == Some(0),
+        no_sticky: args.no_sticky,
+        min_duration_seconds: args.min_duration.map(|span| i64::try_from(span.as_secs()).unwrap_or(i64::MAX)),
         new_arm_cap_basis_points: args.new_arm_cap,
         hypothesis: args.hypothesis.clone().unwrap_or_default(),
         planned_units: args.planned_units.unwrap_or_default(),

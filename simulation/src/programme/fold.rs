@@ -49,7 +49,7 @@ impl Fold {
             unit_key_id: UNIT_KEY,
             receipt_key: Some(ReceiptKey { id: 1, key: vec![1; 16] }),
             now_ms: 0,
-            feature_level: 0,
+            feature_level: featureops_state::FEATURE_LEVEL,
         }))?;
         fold.tick(0)?;
         Ok(fold)
@@ -113,7 +113,7 @@ impl Fold {
         })
     }
 
-    /// Facts, all of which must count: how many did.
+    /// Sends events and returns their number. Each must count, unless its user is a repeat, unexposed or past their window.
     pub fn facts(&mut self, batch: Batch) -> Result<u64, Fault> {
         let events = batch.exposures.len().saturating_add(batch.outcomes.len());
         if events == 0 {
@@ -132,7 +132,12 @@ impl Fold {
         let (reply, _) = self.apply(&Entry { command: Some(command), ..Entry::default() })?;
         let counted = match reply.result {
             Some(reply::Result::Ingested(ingested)) => {
-                ingested.batches.first().map_or(0, |batch| batch.counted as usize)
+                use v1::Verdict::{OutsideWindow, Repeated, Waiting};
+                let expected =
+                    |event: &&log::DoorVerdict| matches!(event.verdict(), Repeated | Waiting | OutsideWindow);
+                ingested.batches.first().map_or(0, |batch| {
+                    (batch.counted as usize).saturating_add(batch.verdicts.iter().filter(expected).count())
+                })
             }
             _ => 0,
         };

@@ -29,7 +29,7 @@ pub struct OfPolicy {
     pub experiments: u64,
     /// Of them with no arm that differs from control.
     pub without_effect: u64,
-    /// Exposed.
+    /// Visits by exposed users.
     pub units: u64,
     /// Reallocations that were applied.
     pub reallocations: u64,
@@ -111,7 +111,7 @@ impl OfPolicy {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Score {
     by_policy: BTreeMap<i32, OfPolicy>,
-    /// Facts that were sent, each of which counted.
+    /// Events that were sent.
     pub facts: u64,
     /// Decisions that owners proposed.
     pub decisions: u64,
@@ -189,7 +189,7 @@ impl Score {
         let lines: [(&str, Cell); 15] = [
             ("experiments", |of| of.experiments.to_string()),
             ("  without any effect", |of| of.without_effect.to_string()),
-            ("units", |of| of.units.to_string()),
+            ("visits", |of| of.units.to_string()),
             ("reallocations", |of| of.reallocations.to_string()),
             ("regret, % of an even split's", |of| format!("{:.1}", percent(of.regret, of.regret_of_even))),
             ("winners proposed", |of| of.promotions.to_string()),
@@ -202,7 +202,7 @@ impl Score {
             ("  median hours to it", |of| {
                 median(&of.trip_hours).map_or("-".to_owned(), |hours| hours.to_string())
             }),
-            ("  median units harmed", |of| {
+            ("  median visits harmed", |of| {
                 median(&of.trip_units).map_or("-".to_owned(), |units| units.to_string())
             }),
             ("plain regressions / missed", |of| format!("{} / {}", of.plain, of.missed)),
@@ -216,7 +216,7 @@ impl Score {
         }
         let _ = writeln!(
             text,
-            "{} facts, each counted; {} decisions, {} of them refused, {} replayed to the bit; {} log entries\n\
+            "{} events, each accounted for; {} decisions, {} of them refused, {} replayed to the bit; {} log entries\n\
              {} looks at weights, floors and trips, and at each team's end at every invariant of the fold: nothing found",
             self.facts, self.decisions, self.refused, self.replayed, self.entries, self.checks
         );

@@ -1,5 +1,6 @@
 //! What is true of an experiment, and what its owner is never told: lifts, seasons, drift, regressions.
 
+use featureops_decision::traffic::Behavior;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
 
@@ -160,6 +161,14 @@ impl Truth {
             _ => 1.0,
         };
         (self.errors * factor).min(1.0)
+    }
+
+    /// How visitors respond to an arm in this hour of the year.
+    pub fn behavior(&self, arm: usize, hour: u32, age: u32) -> Behavior {
+        let mean = self.season(hour) * (1.0 + self.lift(arm, age));
+        let (conversion_rate, order_value) =
+            if self.kind == Kind::Proportion { (mean, 1.0) } else { (PAYING, mean / PAYING) };
+        Behavior { conversion_rate, order_value, error_rate: self.errors_of(arm, age), ..Behavior::default() }
     }
 
     /// One unit's value, 0 for none, of the mean `mean`.

@@ -10,12 +10,14 @@ use std::collections::BTreeMap;
 
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, Owner};
+use featureops_decision::traffic::{Audience, Traffic};
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, Batch, ExposureFact, OutcomeFact, assign_owners, entry};
 use featureops_proto::v1::decision::{Action as Kind, Status};
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::{ErrorCode, v1};
 use featureops_server::tasks::owners::{frozen_view, replay};
+use featureops_state::Enrollments;
 
 use super::fold::{Fault, Fold};
 use super::score::{Score, Trip};
@@ -47,6 +49,9 @@ pub struct Size {
 /// One experiment that runs.
 struct Running {
     truth: Truth,
+    traffic: Traffic,
+    /// Conversions by the hour in which they arrive.
+    delayed: BTreeMap<u32, Vec<OutcomeFact>>,
     id: String,
     number: u32,
     /// Numbers of the primary metric and of the errors.
@@ -72,7 +77,7 @@ pub struct Team {
     dice: Dice,
     /// How many were begun.
     begun: u32,
-    units: u64,
+    enrollments: Enrollments,
     /// What came of it.
     pub score: Score,
 }
@@ -97,7 +102,7 @@ impl Team {
             size,
             dice: Dice::new(seed, &format!("team {number}")),
             begun: 0,
-            units: 0,
+            enrollments: Enrollments::default(),
             score: Score::default(),
         })
     }
@@ -109,6 +114,7 @@ impl Team {
             while running.len() < self.size.places as usize {
                 running.push(self.begin(hour)?);
             }
+            self.enrollments.refresh(&self.fold.state);
             for experiment in &mut running {
                 self.arrive(experiment, hour)?;
             }
@@ -219,6 +225,8 @@ impl Team {
         of_policy.experiments += 1;
         of_policy.without_effect += u64::from(truth.lifts.iter().all(|lift| *lift == 0.0));
         Ok(Running {
+            traffic: Traffic::new(self.dice.bits(), Audience::of(truth.units)),
+            delayed: BTreeMap::new(),
             lifts: vec![(0.0, 0); truth.lifts.len()],
             chance: Chance::from_seed(self.dice.bits()),
             mind: Owner::new(Config::default()),
@@ -234,7 +242,7 @@ impl Team {
         })
     }
 
-    /// An hour's units: each new, each by the allocation in force.
+    /// An hour's visits. Returning users keep their arm under a bandit.
     fn arrive(&mut self, experiment: &mut Running, hour: u32) -> Result<(), Fault> {
         let held = self
             .fold
@@ -246,17 +254,37 @@ impl Team {
         let truth = &experiment.truth;
         let wanted = truth.arrivals(hour);
         let count = wanted as u64 + u64::from(unit(&mut self.dice) < wanted.fract());
-        let season = truth.season(hour);
+
         let best = truth.best(age);
         let even =
             (0..truth.lifts.len()).map(|arm| truth.lift(arm, age)).sum::<f64>() / truth.lifts.len() as f64;
         let (mut exposures, mut outcomes) = (Vec::new(), Vec::new());
         let (mut regret, mut of_even) = (0.0, 0.0);
         for index in (0u32..).take(usize::try_from(count).unwrap_or(usize::MAX)) {
-            self.units += 1;
-            let unit_hash = crate::dice::mix(self.units.wrapping_mul(crate::dice::STEP));
-            let arm = arm_of(&runs, self.dice.between(0, BUCKETS - 1));
+            let visit = experiment.traffic.visit(hour);
+            let (unit_hash, bucket) = (visit.user, visit.user % BUCKETS);
+            let enrolled = self.enrollments.arm(experiment.number, unit_hash, bucket as u16);
+            let arm =
+                if visit.exposed { enrolled.map_or_else(|| arm_of(&runs, bucket), u32::from) } else { 0 };
             let at = arm as usize;
+            let response = visit.respond(&truth.behavior(at, hour, age));
+            let outcome = |metric, value: f64| OutcomeFact {
+                metric,
+                unit_hash,
+                value: (value * SCALE) as i64,
+                ..OutcomeFact::default()
+            };
+            outcomes.extend(response.failed.then(|| outcome(experiment.metrics.1, 1.0)));
+            if let Some(revenue) = response.revenue {
+                experiment
+                    .delayed
+                    .entry(hour.saturating_add(response.delay_hours))
+                    .or_default()
+                    .push(outcome(experiment.metrics.0, revenue));
+            }
+            if !visit.exposed {
+                continue;
+            }
             let lift = truth.lift(at, age);
             regret += best - lift;
             of_even += best - even;
@@ -275,25 +303,10 @@ impl Team {
                 unit_hash,
                 ..ExposureFact::default()
             });
-            let value = truth.value(season * (1.0 + lift), &mut self.dice);
-            let erred = unit(&mut self.dice) < truth.errors_of(at, age);
-            for (metric, value) in
-                [(experiment.metrics.0, value), (experiment.metrics.1, f64::from(u8::from(erred)))]
-            {
-                if value > 0.0 {
-                    let index = u32::try_from(outcomes.len()).unwrap_or(u32::MAX);
-                    outcomes.push(OutcomeFact {
-                        index,
-                        metric,
-                        unit_hash,
-                        value: (value * SCALE) as i64,
-                        ..OutcomeFact::default()
-                    });
-                }
-            }
         }
+        outcomes.extend(experiment.delayed.remove(&hour).unwrap_or_default());
         let of_policy = self.score.of(experiment.truth.policy);
-        of_policy.units += count;
+        of_policy.units += exposures.len() as u64;
         of_policy.regret += regret;
         of_policy.regret_of_even += of_even;
         // Outcomes of a unit that was not exposed before do not count: exposures are sent first.

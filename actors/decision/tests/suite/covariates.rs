@@ -502,7 +502,13 @@ fn any_look(folded: bool, thompson_learns: bool, seed: u64) -> (bool, bool, bool
     for step in 0..180_u32 {
         if step % 3 == 0 {
             let start_minute = 28_000_000 + 20 * step;
-            inputs.strata.push(v1::Stratum { generation: 1, start_minute, minutes: 60, arms: Vec::new() });
+            inputs.strata.push(v1::Stratum {
+                generation: 1,
+                start_minute,
+                minutes: 60,
+                arms: Vec::new(),
+                ..Default::default()
+            });
             arms = vec![Sums::new(METRICS + 1); 2];
         }
         let day = f64::from(step) / 72.0 + start;

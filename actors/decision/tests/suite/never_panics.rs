@@ -91,6 +91,7 @@ fn inputs() -> impl Strategy<Value = v1::DecisionInputs> {
                     start_minute: hour * 60,
                     minutes: 60,
                     arms,
+                    ..Default::default()
                 });
         let metric = (0_i32..6, 0_i32..5, 0_u32..4, any::<bool>(), 0_u32..25).prop_map(
             |(kind, role, slot, lower_is_better, decimal_scale)| v1::MetricInput {

@@ -26,6 +26,7 @@ mod layers;
 mod ledger_model;
 mod liveness;
 mod members;
+mod optimizer;
 mod oversight;
 mod persons;
 mod prerequisites;

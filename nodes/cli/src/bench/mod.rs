@@ -38,6 +38,7 @@ mod report;
 mod scale;
 mod seats;
 mod shared;
+mod sticky;
 mod world;
 
 use std::path::PathBuf;
@@ -58,6 +59,8 @@ use report::{Figure, json, table};
 pub enum Measurement {
     /// Evaluations a second over gRPC, unary and streamed.
     Evaluate,
+    /// Unary evaluations with a million sticky users, against the same without stickiness. Runs only when named.
+    Sticky,
     /// Evaluations a second by flagd's clients.
     Flagd,
     /// Durable facts a second over gRPC.
@@ -148,6 +151,7 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
         !matches!(
             measurement,
             Measurement::Fleet
+                | Measurement::Sticky
                 | Measurement::Failover
                 | Measurement::Replicated
                 | Measurement::Owners
@@ -178,6 +182,7 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
         progress(&format!("measuring {} …", name.unwrap_or_default()));
         figures.extend(match measurement {
             Measurement::Evaluate => evaluate::measure(&plan).await?,
+            Measurement::Sticky => sticky::measure(&plan).await?,
             Measurement::Flagd => flagd::measure(&plan).await?,
             Measurement::Facts => facts::measure(&plan).await?,
             Measurement::Lag => lag::measure(&plan).await?,

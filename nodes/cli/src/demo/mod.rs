@@ -32,7 +32,7 @@ use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use featureops_server::config::NodeConfig;
 use featureops_server::node::Node;
 use screen::Screen;
-use shop::{BEST, BUTTONS, Shop};
+use shop::{BEST, BUTTONS};
 use traffic::Traffic;
 
 const ENVIRONMENT: &str = "environments/demo";
@@ -111,18 +111,18 @@ async fn tell(args: &DemoArgs, node: &Node) -> Result<(), Failure> {
     let mut screen = Screen::new(args.headless);
     screen.say(&format!(
         "A node serves on {address}, its store in a temporary folder. Four buttons, nobody knows which sells best:\n\
-         control 10 %, green 9 %, large 11 %, sticky 14 %. Visitors come by gRPC; the experiment may act alone (A4)."
+         control 10 %, green 9 %, large 11 %, sticky 14 %. Visitors come back and keep their button; the experiment may act alone (A4)."
     ));
     furnish(&channel).await?;
 
     let rate = args.rate.unwrap_or(if args.headless { HEADLESS_RATE } else { RATE });
     let mut story = Story { channel: channel.clone(), began: Instant::now(), screen };
-    let mut traffic = Traffic::open(channel.clone(), Shop::new(args.seed), rate).await?;
+    let mut traffic = Traffic::open(channel.clone(), args.seed, rate).await?;
     let won = story.learn(&mut traffic).await?;
     let counted = Counted { exposed: traffic.exposed(), bought: traffic.bought() };
     let tripped = story.regress(&mut traffic).await?;
     story.screen.say(&format!(
-        "\n{} visitors in {:.0} s.",
+        "\n{} visits in {:.0} s.",
         traffic.visitors(),
         story.began.elapsed().as_secs_f64()
     ));
@@ -167,7 +167,7 @@ impl Story {
         let held = weight(&status, BEST);
         let button = BUTTONS.get(BEST).map_or("", |b| b.variant);
         self.screen
-            .say(&format!("\nThe experiment gives {} of the traffic to '{button}' now.", share_text(held)));
+            .say(&format!("\nThe experiment gives {} of new visitors to '{button}' now.", share_text(held)));
         if let Some(decision) = self.newest(None).await? {
             for sentence in &decision.narrative {
                 self.screen.say(&format!("  {}", sentence.text));
@@ -195,7 +195,7 @@ impl Story {
         if is_tripped(&status) {
             let after = traffic.visitors() - began;
             self.screen.say(&format!(
-                "\nTripped {after} visitors later: everybody gets 'control' until a person resumes."
+                "\nTripped {after} visits later: everybody gets 'control' until a person resumes."
             ));
             if let Some(decision) = self.newest(Some(Action::Trip)).await? {
                 self.screen.say(&format!("  {}: {}", decision.name, decision.reason));
@@ -327,7 +327,7 @@ async fn furnish(channel: &Channel) -> Result<(), Failure> {
         guardrails: vec![v1::Guardrail {
             metric: "error".to_owned(),
             limit_basis_points: 1_000,
-            minimum_units: 500,
+            minimum_units: 0,
         }],
         control_floor_basis_points: 500,
         hypothesis: "another button sells more".to_owned(),

@@ -1,4 +1,6 @@
-//! The shop of the demo: visitors whose choices follow from the seed, so that a run can be told again.
+//! The shop of the demo: its buttons, and how visitors respond to each.
+
+use featureops_decision::traffic::Behavior;
 
 /// One variant of the button, and how visitors take to it.
 pub struct Button {
@@ -22,45 +24,12 @@ const ERRORS: f64 = 0.02;
 /// The same for the best variant, once the regression is planted.
 const PLANTED_ERRORS: f64 = 0.15;
 
-/// What a visitor did.
-#[derive(Debug, Clone, Copy)]
-pub struct Visit {
-    /// Bought something.
-    pub bought: bool,
-    /// Ran into an error.
-    pub failed: bool,
-}
-
-/// The visitors of one run.
-#[derive(Debug, Clone, Copy)]
-pub struct Shop {
-    seed: u64,
-}
-
-impl Shop {
-    /// Visitors that follow from the seed.
-    pub const fn new(seed: u64) -> Self {
-        Self { seed }
-    }
-
-    /// The targeting key of a visitor.
-    pub fn visitor(self, number: u64) -> String {
-        format!("visitor-{}-{number}", self.seed)
-    }
-
-    /// What the visitor does when shown a button.
-    pub fn visit(self, number: u64, button: usize, planted: bool) -> Visit {
-        let buys = BUTTONS.get(button).map_or(0.0, |b| b.buys);
-        let errors = if planted && button == BEST { PLANTED_ERRORS } else { ERRORS };
-        Visit { bought: self.chance(number, b"buys") < buys, failed: self.chance(number, b"errors") < errors }
-    }
-
-    fn chance(self, number: u64, what: &[u8]) -> f64 {
-        let hash = xxhash_rust::xxh3::xxh3_64_with_seed(
-            what,
-            self.seed ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15),
-        );
-        (hash >> 11) as f64 / (1u64 << 53) as f64
+/// How visitors respond to a button, before or after the regression.
+pub fn behavior(button: usize, planted: bool) -> Behavior {
+    Behavior {
+        conversion_rate: BUTTONS.get(button).map_or(0.0, |b| b.buys),
+        error_rate: if planted && button == BEST { PLANTED_ERRORS } else { ERRORS },
+        ..Behavior::default()
     }
 }
 
@@ -81,14 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn visitors_follow_the_seed_and_the_rates() {
-        let shop = Shop::new(7);
-        let bought =
-            |button| (0..50_000).filter(|n| shop.visit(*n, button, false).bought).count() as f64 / 50_000.0;
-        for (at, button) in BUTTONS.iter().enumerate() {
-            assert!((bought(at) - button.buys).abs() < 0.006, "{}", button.variant);
-        }
-        assert_eq!(shop.visit(3, 1, false).bought, Shop::new(7).visit(3, 1, false).bought);
+    fn an_equal_split_spreads_visitors_over_all_buttons() {
         assert_eq!(regret_of_equal_split(&[40, 0, 0, 0]), regret(&[10, 10, 10, 10]));
     }
 }

@@ -1,8 +1,10 @@
-//! The demo's visitors: each asks which button to show over one gRPC stream, and what came of it is reported in batches
-//! with the receipt the answer carried.
+//! The demo's visitors: each asks which button to show over one gRPC stream, and what came of it is reported in batches.
+//! They return, and send no receipt.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use featureops_decision::traffic::{self, Audience, Visit};
 use featureops_proto::v1;
 use prost_types::Struct;
 use tokio::sync::mpsc;
@@ -11,30 +13,34 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::shop::{BUTTONS, Shop};
+use super::shop::{BUTTONS, behavior};
 use crate::failure::Failure;
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 use featureops_api::rpc::fact_service_client::FactServiceClient;
 
 const ASKED_AT_ONCE: usize = 256;
+/// Visits in one simulated hour.
+const VISITS_PER_HOUR: u64 = 250;
 
 /// The stream of visitors.
 pub struct Traffic {
     channel: Channel,
-    shop: Shop,
+    model: traffic::Traffic,
     rate: u64,
     began: Instant,
     questions: mpsc::Sender<v1::EvaluateRequest>,
     answers: Streaming<v1::EvaluateResponse>,
     visitors: u64,
-    exposed: u64,
-    bought: u64,
+    exposed: BTreeSet<u64>,
+    bought: BTreeSet<u64>,
+    /// Buyers by the hour in which they will buy.
+    delayed: BTreeMap<u32, Vec<u64>>,
     sequence: u64,
 }
 
 impl Traffic {
     /// Opens the stream. `rate` is visitors a second at most; 0 sets no limit.
-    pub async fn open(channel: Channel, shop: Shop, rate: u64) -> Result<Self, Failure> {
+    pub async fn open(channel: Channel, seed: u64, rate: u64) -> Result<Self, Failure> {
         let (questions, asked) = mpsc::channel(ASKED_AT_ONCE);
         let answers = EvaluationServiceClient::new(channel.clone())
             .evaluate_stream(ReceiverStream::new(asked))
@@ -44,14 +50,15 @@ impl Traffic {
         let began = Instant::now();
         Ok(Self {
             channel,
-            shop,
+            model: traffic::Traffic::new(seed, Audience::of(24.0 * VISITS_PER_HOUR as f64)),
             rate,
             began,
             questions,
             answers,
             visitors: 0,
-            exposed: 0,
-            bought: 0,
+            exposed: BTreeSet::new(),
+            bought: BTreeSet::new(),
+            delayed: BTreeMap::new(),
             sequence: 0,
         })
     }
@@ -62,34 +69,46 @@ impl Traffic {
     }
 
     /// Visitors that were shown an arm of the experiment.
-    pub const fn exposed(&self) -> u64 {
-        self.exposed
+    pub fn exposed(&self) -> u64 {
+        self.exposed.len() as u64
     }
 
     /// Those of them that bought.
-    pub const fn bought(&self) -> u64 {
-        self.bought
+    pub fn bought(&self) -> u64 {
+        self.bought.intersection(&self.exposed).count() as u64
     }
 
-    /// The next `count` visitors come, and what they do is reported.
+    /// Makes the next `count` visits and reports what came of them.
     pub async fn visit(&mut self, count: u64, planted: bool) -> Result<(), Failure> {
-        let first = self.visitors;
+        let hour = (self.visitors / VISITS_PER_HOUR) as u32;
+        let visits: Vec<Visit> = (0..count).map(|_| self.model.visit(hour)).collect();
+        let outcome = |metric: &str, user: u64| v1::Outcome {
+            metric: metric.to_owned(),
+            unit: user.to_string(),
+            ..v1::Outcome::default()
+        };
         let mut outcomes = Vec::new();
-        let mut asked = 0;
-        let mut answered = 0;
-        while answered < count {
-            while asked < count && asked - answered < ASKED_AT_ONCE as u64 / 2 {
-                let question = question(&self.shop.visitor(first + asked));
+        for chunk in visits.chunks(ASKED_AT_ONCE / 2) {
+            for visit in chunk.iter().filter(|visit| visit.exposed) {
                 self.questions
-                    .send(question)
+                    .send(question(&visit.user.to_string()))
                     .await
                     .map_err(|_| Failure::internal("the evaluation stream closed"))?;
-                asked += 1;
             }
-            let answer = self.answers.message().await.map_err(|status| Failure::from_status(&status))?;
-            let answer = answer.ok_or_else(|| Failure::internal("the evaluation stream ended"))?;
-            self.act(first + answered, &answer, planted, &mut outcomes);
-            answered += 1;
+            for visit in chunk {
+                let button = if visit.exposed { self.next_button(visit.user).await? } else { 0 };
+                let response = visit.respond(&behavior(button, planted));
+                if response.failed {
+                    outcomes.push(outcome("error", visit.user));
+                }
+                if response.revenue.is_some() {
+                    self.delayed.entry(hour + response.delay_hours).or_default().push(visit.user);
+                }
+            }
+        }
+        for user in self.delayed.remove(&hour).unwrap_or_default() {
+            self.bought.insert(user);
+            outcomes.push(outcome("purchase", user));
         }
         self.visitors += count;
         self.report(outcomes).await?;
@@ -97,36 +116,14 @@ impl Traffic {
         Ok(())
     }
 
-    fn act(
-        &mut self,
-        number: u64,
-        answer: &v1::EvaluateResponse,
-        planted: bool,
-        outcomes: &mut Vec<v1::Outcome>,
-    ) {
-        let variant = answer.variant.as_deref().unwrap_or("");
-        let Some(button) = BUTTONS.iter().position(|b| b.variant == variant) else { return };
-        if answer.receipt.is_empty() {
-            // Tripped: the safe variant for everybody, and nobody is part of the experiment.
-            return;
+    async fn next_button(&mut self, user: u64) -> Result<usize, Failure> {
+        let answer = self.answers.message().await.map_err(|status| Failure::from_status(&status))?;
+        let answer = answer.ok_or_else(|| Failure::internal("the evaluation stream ended"))?;
+        // A tripped flag enrolls nobody.
+        if !answer.receipt.is_empty() {
+            self.exposed.insert(user);
         }
-        self.exposed += 1;
-        let visit = self.shop.visit(number, button, planted);
-        self.bought += u64::from(visit.bought);
-        let mut report = |metric: &str| {
-            outcomes.push(v1::Outcome {
-                metric: metric.to_owned(),
-                unit: self.shop.visitor(number),
-                receipt: answer.receipt.clone(),
-                ..v1::Outcome::default()
-            });
-        };
-        if visit.bought {
-            report("purchase");
-        }
-        if visit.failed {
-            report("error");
-        }
+        Ok(BUTTONS.iter().position(|button| button.variant == answer.variant()).unwrap_or(0))
     }
 
     async fn report(&mut self, outcomes: Vec<v1::Outcome>) -> Result<(), Failure> {

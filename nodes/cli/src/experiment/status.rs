@@ -67,6 +67,8 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
         ("layer", layer::layer_text(experiment)),
         ("held out by", layer::holdouts_text(experiment)),
         ("autonomy", autonomy),
+        ("promotion", status.promotion.clone()),
+        ("shipped", experiment.shipped_variant.clone()),
         (
             "sample ratio",
             status
@@ -120,6 +122,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     }
     arms(page, status);
     contrasts(page, status);
+    verdicts(page, status);
     page.heading(if status.blocked.is_empty() {
         "Nothing stands in the way of a decision"
     } else {
@@ -172,6 +175,21 @@ fn covariate_text(covariate: &v1::CovariateStatus) -> String {
     match covariate.missing_units {
         0 => covariate.attribute.clone(),
         missing => format!("{}, missing for {} units", covariate.attribute, count_text(missing)),
+    }
+}
+
+fn verdicts(page: &mut Page, status: &v1::ExperimentStatus) {
+    if status.decisions.is_empty() {
+        return;
+    }
+    page.heading("Verdict");
+    for arm in &status.decisions {
+        let tone = match arm.verdict.as_str() {
+            "ship" => Tone::Good,
+            "kill" | "blocked" => Tone::Bad,
+            _ => Tone::Plain,
+        };
+        page.line(tone, format!("{}: {}. {}", arm.variant, arm.verdict.replace('_', " "), arm.reason));
     }
 }
 

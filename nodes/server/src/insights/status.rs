@@ -233,6 +233,7 @@ mod tests {
                 start_minute: 28_000_000,
                 minutes: 60,
                 arms: vec![arm(4_000, 200), arm(1_000, 150)],
+                ..Default::default()
             }],
             ..DecisionInputs::default()
         };

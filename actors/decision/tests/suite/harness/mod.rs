@@ -67,6 +67,7 @@ pub fn proportions(strata: &[Vec<(u64, u64)>]) -> v1::DecisionInputs {
                 start_minute: 28_000_000 + 60 * hour as u32,
                 minutes: 60,
                 arms: cells.iter().map(|(units, sum)| converted(*units, *sum)).collect(),
+                ..Default::default()
             })
             .collect(),
         arms: (0..arms).map(|arm| v1::ArmInput { variant: format!("v{arm}"), established: true }).collect(),

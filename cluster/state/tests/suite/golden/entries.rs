@@ -106,6 +106,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
             clusters: 0,
             units_squared: 0,
         }],
+        ..Default::default()
     };
     vec![
         (

@@ -129,6 +129,7 @@ fn stratum() -> v1::Stratum {
             clusters: 0,
             units_squared: 0,
         }],
+        ..Default::default()
     }
 }
 
@@ -498,6 +499,7 @@ fn experiment() -> ExperimentRecord {
         sample_ratio: None,
         units_since_allocation: Vec::new(),
         shares_since_ms: 0,
+        ..Default::default()
     }
 }
 
@@ -653,6 +655,7 @@ fn frozen() -> FrozenRecord {
         sample_ratio: None,
         kept_parts: 0,
         thinned: 0,
+        ..Default::default()
     }
 }
 
@@ -674,6 +677,7 @@ fn ledger() -> LedgerRecord {
         kept_parts: 0,
         thinned: 0,
         covariates_missing: Vec::new(),
+        ..Default::default()
     }
 }
 

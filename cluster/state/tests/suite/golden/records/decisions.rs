@@ -57,6 +57,7 @@ pub fn decision() -> v1::Decision {
             thinned_units: 0,
             covariates: Vec::new(),
             pairs: Vec::new(),
+            ..Default::default()
         }),
         weights_before: vec![5_000, 5_000],
         weights_after: vec![2_000, 8_000],

@@ -1,0 +1,133 @@
+//! What sticky assignment costs: unary evaluations of a bandit against a fixed split with the same enrolled users.
+
+use std::time::Duration;
+
+use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
+use featureops_api::rpc::fact_service_client::FactServiceClient;
+use featureops_proto::v1::{self, experiment::Policy};
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::Plan;
+use super::flight::{self, Caller, Slices};
+use super::report::{Bar, Figure};
+use super::world::{
+    ARMS, CONVERSION, ENVIRONMENT, World, context_of, define_metrics, failed, one_of, start_experiment,
+};
+use crate::failure::Failure;
+
+const STICKY: &str = "sticky";
+const PLAIN: &str = "stable";
+/// A debug build only checks that the benchmark works.
+const USERS: u64 = if cfg!(debug_assertions) { 20_000 } else { 1_000_000 };
+const BATCH: u64 = 4_000;
+const ROUNDS: u32 = 15;
+
+pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
+    let world = World::start(&plan.data).await?;
+    let channels = world.connect(4).await?;
+    let control = one_of(&channels, 0)?;
+    define_metrics(&control).await?;
+    for (flag, policy) in [(STICKY, Policy::Thompson), (PLAIN, Policy::Fixed)] {
+        start_experiment(&control, flag, policy).await?;
+        enroll(&control, flag).await?;
+    }
+    reallocate(&control).await?;
+    let (mut sticky, mut plain) = (Slices::default(), Slices::default());
+    for round in 0..u64::from(ROUNDS) {
+        for (flag, slices) in [(STICKY, &mut sticky), (PLAIN, &mut plain)] {
+            let first = round * USERS / u64::from(ROUNDS);
+            let caller = |channel| Returning { client: EvaluationServiceClient::new(channel), flag, first };
+            slices.add(flight::unary(&channels, plan.slice(2 * ROUNDS), caller).await?);
+        }
+    }
+    world.stop().await;
+    let note = format!(
+        "{USERS} enrolled users; CPU per call {:.1} us, without {:.1} us",
+        sticky.processor_us(),
+        plain.processor_us()
+    );
+    Ok(vec![
+        Figure::beside("evaluate, sticky", "/s", &sticky.rates, "not sticky", &plain.rates)
+            .bar(Bar::Share(0.95))
+            .note(note),
+    ])
+}
+
+fn arm_of(user: u64) -> &'static str {
+    let [control, treatment] = ARMS;
+    if user.is_multiple_of(2) { control } else { treatment }
+}
+
+async fn enroll(channel: &Channel, flag: &str) -> Result<(), Failure> {
+    for batch in 0..USERS / BATCH {
+        let exposure = |user: u64| v1::Exposure {
+            experiment: flag.to_owned(),
+            unit: user.to_string(),
+            variant: arm_of(user).to_owned(),
+            ..v1::Exposure::default()
+        };
+        let request = v1::ReportExposuresRequest {
+            environment: ENVIRONMENT.to_owned(),
+            producer: flag.to_owned(),
+            sequence: batch + 1,
+            exposures: (batch * BATCH..(batch + 1) * BATCH).map(exposure).collect(),
+        };
+        FactServiceClient::new(channel.clone()).report_exposures(request).await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Evaluation looks users up only after the bandit has moved.
+async fn reallocate(channel: &Channel) -> Result<(), Failure> {
+    let outcome = |user: u64| v1::Outcome {
+        metric: CONVERSION.to_owned(),
+        unit: user.to_string(),
+        ..v1::Outcome::default()
+    };
+    let request = v1::ReportOutcomesRequest {
+        environment: ENVIRONMENT.to_owned(),
+        producer: "conversions".to_owned(),
+        sequence: 1,
+        outcomes: (0..BATCH).step_by(2).map(outcome).collect(),
+    };
+    FactServiceClient::new(channel.clone()).report_outcomes(request).await.map_err(failed)?;
+    let mut client = EvaluationServiceClient::new(channel.clone());
+    for _ in 0..100 {
+        if client.evaluate(evaluation(STICKY, 0)).await.map_err(failed)?.get_ref().propensity_basis_points()
+            != 5_000
+        {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Err(Failure::internal("the bandit did not reallocate within 20 s"))
+}
+
+/// Without exposures: their cost is the same on both sides and would hide that of the lookup.
+fn evaluation(flag: &str, user: u64) -> v1::EvaluateRequest {
+    v1::EvaluateRequest {
+        environment: ENVIRONMENT.to_owned(),
+        flag: flag.to_owned(),
+        context: Some(context_of(&user.to_string())),
+        no_exposure: true,
+        ..v1::EvaluateRequest::default()
+    }
+}
+
+struct Returning {
+    client: EvaluationServiceClient<Channel>,
+    flag: &'static str,
+    first: u64,
+}
+
+impl Caller for Returning {
+    async fn call(&mut self, turn: u64) -> Result<(), Status> {
+        let user = (self.first + turn) % USERS;
+        let answer = self.client.evaluate(evaluation(self.flag, user)).await?;
+        if self.flag == STICKY && answer.get_ref().variant() != arm_of(user) {
+            return Err(Status::internal(format!("enrolled user {user} changed variant")));
+        }
+        Ok(())
+    }
+}
