@@ -13,12 +13,12 @@ use featureops_proto::v1;
 use super::autonomy::level_text;
 use super::failure::{Exit, Failure};
 use super::listing::{listed, parse_limit};
-use super::page::{Cell, Page, Tone};
-use super::render::{count_text, key_of, number_text, percent_text, share_text, word_of};
-use super::session::{Session, WriteArgs, principal_text, verb};
+use super::page::{Cell, Tone};
+use super::render::key_of;
+use super::session::{Session, WriteArgs, verb};
 use featureops_api::rpc::decision_service_client::DecisionServiceClient;
 use featureops_text::span::moment_text;
-use show::{describe, explain, headline, status_of};
+use show::{describe, explain, headline, short, status_of};
 
 #[derive(Debug, Subcommand)]
 pub enum DecisionCommand {
@@ -270,6 +270,7 @@ async fn replay(session: &Session, number: &str) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::page::Page;
 
     fn decision() -> v1::Decision {
         let number = |name: &str, value: &str| v1::Number { name: name.into(), value: value.into() };
