@@ -53,7 +53,11 @@ class Cluster:
         for node, address, peer in zip((1, 2, 3), addresses[:3], addresses[3:], strict=True):
             line = f"serve --data {node} --node {node} --listen {address} --peer-listen {peer} --set log_filter=error"
             join = ["--join", addresses[3]] if node > 1 else []
-            process = stack.enter_context(subprocess.Popen([binary, *line.split(), *join], cwd=self.folder, env=ENVIRONMENT, stdout=subprocess.DEVNULL))
+            process = stack.enter_context(
+                subprocess.Popen(
+                    [binary, *line.split(), *join], cwd=self.folder, env=ENVIRONMENT, stdout=subprocess.DEVNULL
+                )
+            )
             stack.callback(process.kill)
             self.nodes[address] = process
             self.run(f"cluster promote {node}" if node > 1 else "flag list", attempts=30)
@@ -102,9 +106,15 @@ class Experiment:
             if answer.reason == "SPLIT":
                 self.served[user].append(answer.value)
             rates = (0.3, self.error_rate) if answer.value == "b" else (0.1, 0.01)
-            rows += [f"{user},{metric}" for metric, rate in zip(("purchase", "error"), rates, strict=True) if self.rng.random() < rate]
+            rows += [
+                f"{user},{metric}"
+                for metric, rate in zip(("purchase", "error"), rates, strict=True)
+                if self.rng.random() < rate
+            ]
         self.batches += 1
-        self.cluster.run(f"outcome send --file - --format csv --producer {self.key}-{self.batches}", "\n".join(rows), attempts=10)
+        self.cluster.run(
+            f"outcome send --file - --format csv --producer {self.key}-{self.batches}", "\n".join(rows), attempts=10
+        )
 
     def state(self) -> str:
         return str(self.cluster.read(f"experiment get {self.key}")["state"])

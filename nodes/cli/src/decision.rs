@@ -18,7 +18,7 @@ use super::render::key_of;
 use super::session::{Session, WriteArgs, verb};
 use featureops_api::rpc::decision_service_client::DecisionServiceClient;
 use featureops_text::span::moment_text;
-use show::{describe, explain, headline, short, status_of};
+use show::{describe, explain, headline, status_of};
 
 #[derive(Debug, Subcommand)]
 pub enum DecisionCommand {

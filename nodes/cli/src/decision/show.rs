@@ -180,7 +180,7 @@ fn numbers(page: &mut Page, heading: &str, numbers: &[v1::Number]) {
 }
 
 /// Ten digits are for replay, six for reading.
-pub(super) fn short(value: &str) -> String {
+fn short(value: &str) -> String {
     value.parse::<f64>().map_or_else(|_| value.to_owned(), number_text)
 }
 
