@@ -227,13 +227,13 @@ impl Visits {
         let producer = unit as usize % PRODUCERS;
         let to = 1 - from;
         self.acts[1][producer].push(Event { unit, stray: false, what: What::Exposure(to), second: 120 });
+        // The user keeps counting for the first arm.
         self.totals.crossed += 1;
-        self.totals.counted += 1;
+        self.totals.repeated += 1;
         let mut events = Vec::new();
-        self.stay(chance, unit, to, 180, &mut events);
         if chance.below(4) == 0 {
             self.totals.before_exposure += 1;
-            events.push(Event { unit, stray: false, what: What::Revenue(333), second: 0 });
+            events.push(Event { unit, stray: false, what: What::Revenue(333), second: -120 });
         }
         if chance.below(4) == 0 {
             let arm = if chance.below(2) == 0 { from } else { to };

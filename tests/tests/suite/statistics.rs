@@ -36,7 +36,7 @@ struct Line {
 }
 
 impl Line {
-    fn new(seed: u64, arms: usize, policy: Policy) -> Self {
+    fn new(seed: u64, arms: usize, policy: Policy, feature_level: u32) -> Self {
         let mut line = Self {
             state: State::new(),
             position: 0,
@@ -50,7 +50,7 @@ impl Line {
             dice: seed,
             next_unit: 0,
         };
-        line.furnish(arms, policy);
+        line.furnish(arms, policy, feature_level);
         line
     }
 
@@ -68,7 +68,7 @@ impl Line {
         assert!(!matches!(result, reply::Result::Refusal(_)), "{result:?}");
     }
 
-    fn furnish(&mut self, arms: usize, policy: Policy) {
+    fn furnish(&mut self, arms: usize, policy: Policy, feature_level: u32) {
         use entry::Command as C;
         let key = log::ReceiptKey { id: 1, key: vec![1; 16] };
         let cluster = "c".to_owned();
@@ -78,7 +78,7 @@ impl Line {
             unit_key_id: 7,
             receipt_key,
             now_ms: 0,
-            feature_level: 0,
+            feature_level,
         }));
         self.tick(0);
         let value = prost_types::Value { kind: Some(prost_types::value::Kind::BoolValue(true)) };
@@ -241,12 +241,18 @@ fn over_seeds<T: Send>(seeds: u64, one: impl Fn(u64) -> T + Sync) -> Vec<T> {
 
 #[test]
 fn regret_through_buckets_in_batches_of_a_thousand() {
-    // Arms 4, 5, 6 %, 20,000 units, weights moved after every thousand: mean regret at most 44, equal split 200.
+    regret_is_at_most(3, 44.0);
+    // The control floor and the wider exploration cost up to 27 more.
+    regret_is_at_most(4, 71.0);
+}
+
+fn regret_is_at_most(feature_level: u32, bar: f64) {
+    // Arms 4, 5, 6 %, 20,000 units, weights moved after every thousand: an equal split has regret 200.
     const RATES: [f64; 3] = [0.04, 0.05, 0.06];
-    const BAR: f64 = 44.0;
+
     let seeds = runs(400);
     let mut regrets = over_seeds(seeds, |seed| {
-        let mut line = Line::new(seed + 1, 3, Policy::Thompson);
+        let mut line = Line::new(seed + 1, 3, Policy::Thompson, feature_level);
         let mut regret = 0.0;
         for _ in 0..20 {
             let by_arm = line.visit(1_000, |arm| (RATES[arm], 0.5));
@@ -259,17 +265,17 @@ fn regret_through_buckets_in_batches_of_a_thousand() {
     regrets.sort_by(f64::total_cmp);
     let mean = regrets.iter().sum::<f64>() / seeds as f64;
     println!(
-        "regret in batches of 1,000: mean {mean:.1}, p95 {:.1}, bar {BAR}, {seeds} seeds",
+        "regret in batches of 1,000: mean {mean:.1}, p95 {:.1}, bar {bar}, {seeds} seeds",
         regrets[regrets.len() * 95 / 100]
     );
-    assert!(mean <= BAR, "mean regret {mean:.1}");
+    assert!(mean <= bar, "mean regret {mean:.1}");
 }
 
 /// A harmless experiment under a day that swings by half: false trips and false winners over all looks.
 fn false_alarms(policy: Policy, arms: usize, hours: u32, units_an_hour: u32, factor: f64) -> (u64, u64, u64) {
     let seeds = runs(400);
     let seen = over_seeds(seeds, |seed| {
-        let mut line = Line::new(seed + 10_000, arms, policy);
+        let mut line = Line::new(seed + 10_000, arms, policy, featureops_state::FEATURE_LEVEL);
         for hour in 0..hours {
             let swing = 1.0 + 0.5 * (f64::from(hour) * std::f64::consts::TAU / 24.0).sin();
             let last = arms - 1;

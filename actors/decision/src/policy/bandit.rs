@@ -3,7 +3,8 @@
 //! It differs from `thompson/1` in four ways:
 //! - If recent cohorts clearly prefer another arm than earlier ones, the earlier ones are dropped.
 //! - No arm's variance is below the pooled one. An arm that has missed the rare large values looks both bad and certain.
-//! - A quarter of new users is spread equally until the leader has anytime-valid evidence, and a tenth afterwards.
+//! - A tenth of new users is spread equally. It is a quarter until the leader has anytime-valid evidence, if the metric
+//!   may have a heavy tail or an automatic promotion is waiting for that evidence.
 //! - An arm that a guardrail suspects gains no traffic.
 
 use featureops_proto::v1;
@@ -136,7 +137,9 @@ pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputErro
     let proven = arms
         .get(leader)
         .is_some_and(|best| arms.iter().enumerate().all(|(at, other)| at == leader || beats(best, other)));
-    let exploration = if proven { EXPLORATION_PROVEN } else { EXPLORATION_UNPROVEN };
+    let ships = inputs.optimizer.as_ref().is_some_and(|optimizer| optimizer.auto_promote);
+    let needs_evidence = ships || metric.kind() != v1::metric::Kind::Proportion;
+    let exploration = if proven || !needs_evidence { EXPLORATION_PROVEN } else { EXPLORATION_UNPROVEN };
     Ok(Some(Beliefs { p_best, leader, posteriors, exploration, dropped }))
 }
 
