@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 pub mod directory;
+pub mod learner;
 pub mod mind;
 mod owner;
 pub mod ports;

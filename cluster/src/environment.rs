@@ -58,6 +58,11 @@ pub trait Compute: Send + Sync + 'static {
     fn think(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
         self.run(work)
     }
+
+    /// Runs model training, which should yield the CPU to everything else. The caller bounds how many run at once.
+    fn train(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
+        self.run(work)
+    }
 }
 
 /// One byte stream between two peers.
@@ -183,6 +188,24 @@ impl Compute for BlockingThreads {
             if let Err(error) = tokio::task::spawn_blocking(work).await {
                 tracing::error!(error = %error, "heavy work did not finish");
             }
+        })
+    }
+
+    fn train(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (done, finished) = tokio::sync::oneshot::channel();
+            // A thread of its own, because a lowered priority cannot be raised again.
+            let spawned = std::thread::Builder::new().name("learner".to_owned()).spawn(move || {
+                // Other systems would apply this to the whole process.
+                #[cfg(target_os = "linux")]
+                let _ = rustix::process::setpriority_process(None, 19);
+                work();
+                let _ = done.send(());
+            });
+            if let Err(error) = spawned {
+                tracing::error!(%error, "the training thread did not start");
+            }
+            let _ = finished.await;
         })
     }
 }

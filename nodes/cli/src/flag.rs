@@ -12,12 +12,13 @@ mod segments;
 mod shadow;
 mod table;
 mod test;
+pub mod usage;
 
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1;
 
-pub use definition::{Fields, metadata, named};
+pub use definition::{Fields, metadata, named, read_flag};
 
 use super::failure::Failure;
 use super::listing::{MAX_LISTED, listed, parse_limit};
@@ -52,6 +53,8 @@ pub enum FlagCommand {
     },
     /// Evaluate a flag for one unit and show every step. Counts as no exposure.
     Explain(ExplainArgs),
+    /// Show evaluation counts by variant and day, and requests for unknown keys.
+    Usage(usage::UsageArgs),
     /// List a flag's versions, newest first.
     History {
         key: String,
@@ -110,9 +113,11 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
     match command {
         FlagCommand::Get { key } => {
             let flag = fetch(session, &key).await?;
-            session.show(&flag, |page| describe(page, &flag))
+            session.show(&flag, |page| describe(page, &flag))?;
+usage::append(session, &key).await
         }
         FlagCommand::List { archived } => list(session, archived).await,
+FlagCommand::Usage(args) => usage::run(session, args).await,
         FlagCommand::Set(args) => definition::set(session, *args).await,
         FlagCommand::Archive { key, etag, write } => {
             let id = write.request.id()?;
@@ -183,11 +188,13 @@ async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlagsRes
 
 async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
     let all = fetch_all(session, archived).await?;
+let counts = usage::by_key(session).await;
     session.show(&all, |page| {
         let rows = all
             .flags
             .iter()
             .map(|flag| {
+let [evaluations, last_use] = usage::cells(counts.get(key_of(&flag.name)));
                 vec![
                     Cell::new(key_of(&flag.name)),
                     Cell::new(word_of(flag.r#type().as_str_name(), "VALUE_TYPE_")),
@@ -197,11 +204,13 @@ async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
                     Cell::number(flag.flag_version.to_string()),
                     Cell::new(moment_text(flag.update_time.as_ref())),
                     Cell::new(&flag.owner),
+evaluations, last_use,
                 ]
             })
             .collect();
-        let headings = ["FLAG", "TYPE", "STATE", "DEFAULT", "RULES", "VERSION", "CHANGED", "OWNER"];
+        let headings = ["FLAG", "TYPE", "STATE", "DEFAULT", "RULES", "VERSION", "CHANGED", "OWNER", "USES (30D)", "LAST USED"];
         page.table(&headings, rows, "no flags in this environment; create one with: featureops flag set");
+usage::warn_if_incomplete(page, counts.values().next());
     })
 }
 

@@ -29,6 +29,8 @@ mod facts;
 pub mod failure;
 mod files;
 mod flag;
+mod impact;
+mod model;
 mod layer;
 mod listing;
 mod metric;
@@ -91,6 +93,12 @@ enum Command {
     /// Experiments: arms on a flag, a primary metric, guardrails.
     #[command(subcommand)]
     Experiment(experiment::ExperimentCommand),
+    /// Predict the impact of a change before rolling it out.
+    #[command(subcommand)]
+    Impact(impact::ImpactCommand),
+    /// Inspect, train and roll back the models behind `stale` and `impact`.
+    #[command(subcommand)]
+    Model(model::ModelCommand),
     /// Layers: experiments that never share a unit.
     #[command(subcommand)]
     Layer(layer::LayerCommand),
@@ -227,6 +235,8 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Schedule(command) => schedule::run(&session, command).await,
         Command::Metric(command) => metric::run(&session, command).await,
         Command::Experiment(command) => experiment::run(&session, command).await,
+Command::Impact(command) => impact::run(&session, command).await,
+Command::Model(command) => model::run(&session, command).await,
         Command::Layer(command) => layer::run(&session, command).await,
         Command::Holdout(command) => layer::run_holdout(&session, command).await,
         Command::Unit(command) => unit::run(&session, command).await,

@@ -36,6 +36,7 @@ use crate::transport::budget::Budget;
 use crate::transport::draining::Parting;
 use crate::transport::tls::Tls;
 use crate::transport::tls::peers::PeerTls;
+use crate::usage::Usage;
 
 /// How long a write waits until evaluations see it. It is applied by then in any case; after that the answer says so.
 const PUBLISH_PATIENCE: Duration = Duration::from_secs(5);
@@ -71,6 +72,10 @@ pub struct Host {
     pub observation: Arc<Observation>,
     /// The owners that run here.
     pub owners: Owners,
+    /// Unsent usage counts and the samples of contexts.
+    pub usage: Arc<Usage>,
+    /// Limits how many usage, stale-flag and impact reports are computed at once.
+    pub reports: Arc<Semaphore>,
     /// The bounds.
     pub limits: Limits,
     /// Whether the operating system is asked about the process; a simulated one has none of its own.

@@ -47,6 +47,8 @@ use crate::transport::http;
 use crate::transport::serve::{Leaving, serve};
 use crate::transport::tls::Tls;
 use crate::transport::tls::peers::{PeerTls, Secured};
+use crate::usage::{self, Usage};
+use crate::learning::training;
 
 /// How long a drain waits for implied exposures.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
@@ -103,6 +105,7 @@ struct Sink {
     bell: Arc<Bell>,
     schedules: Arc<schedules::Bell>,
     access: Arc<Access>,
+    usage: Arc<Usage>,
     owners: OnceLock<Owners>,
     exposures: OnceLock<Arc<Exposures>>,
 }
@@ -121,6 +124,7 @@ impl EffectSink<State> for Sink {
             for effect in effects {
                 if let Effect::UnitErased { unit } = effect {
                     exposures.forget(*unit);
+self.usage.samples.forget(Some(*unit));
                 }
             }
         }
@@ -132,6 +136,7 @@ impl EffectSink<State> for Sink {
         self.bell.ring();
         if let Some(exposures) = self.exposures.get() {
             exposures.forget_all();
+self.usage.samples.forget(None);
         }
     }
 }
@@ -190,7 +195,8 @@ impl Node {
             bell: Arc::clone(&bell),
             schedules: Arc::clone(&due),
             access: Arc::clone(&access),
-            owners: OnceLock::new(),
+            usage: Arc::new(Usage::new(config.node, environment.entropy.as_ref())),
+owners: OnceLock::new(),
             exposures: OnceLock::new(),
         });
         // The cluster room hears nothing of it: it gets a transport.
@@ -284,6 +290,7 @@ impl Node {
         }
         let arrival = if replica.health().arrived { 0 } else { AWAY };
         publisher.publish(&replica);
+sink.usage.samples.refresh(&replica);
 
         let observation = Arc::new(Observation::default());
         let producer = featureops_state::node_producer(config.node, environment.entropy.next_u64());
@@ -326,6 +333,8 @@ impl Node {
             entropy: Arc::clone(&environment.entropy),
             observation: Arc::clone(&observation),
             owners: owners.clone(),
+usage: Arc::clone(&sink.usage),
+reports: Arc::new(Semaphore::new(2)),
             limits: config.limits.clone(),
             observe_process: config.observe_process,
             exports_traces: config.otlp_endpoint.is_some(),
@@ -364,6 +373,8 @@ impl Node {
             tasks.spawn(vital.watched("placement", placing));
         }
         tasks.spawn(vital.watched("owners", owners.run(replica)));
+tasks.spawn(usage::run(Arc::clone(&host)));
+tasks.spawn(training::run(Arc::clone(&host)));
         if let Some(tls) = tls {
             tasks.spawn(tls.follow(Arc::clone(&environment.compute), Arc::clone(&environment.clock)));
         }
@@ -423,6 +434,12 @@ impl Node {
         self.host.peer_tls.as_ref()
     }
 
+    /// What the node's services share, for callers in the same process.
+    #[must_use]
+    pub fn host(&self) -> &Arc<Host> {
+&self.host
+}
+
     /// What the node counts of its work.
     #[must_use]
     pub fn observation(&self) -> &Arc<Observation> {
@@ -456,7 +473,8 @@ impl Node {
         };
         // Its owners go while requests in flight get their answers.
         tokio::join!(served, placement::leave(&host.replica));
-        if !host.exposures.flush(FLUSH_PATIENCE).await {
+        let (flushed, ()) = tokio::join!(host.exposures.flush(FLUSH_PATIENCE), usage::flush(&host));
+if !flushed {
             tracing::warn!(waiting = host.exposures.waiting(), "implied exposures were lost in the drain");
         }
         host.owners.stop().await;

@@ -29,6 +29,7 @@ mod flagd;
 mod flight;
 mod fold;
 mod lag;
+mod learning;
 mod ledger;
 mod owners;
 mod peeking;
@@ -60,6 +61,8 @@ pub enum Measurement {
     Evaluate,
     /// Evaluations a second by flagd's clients.
     Flagd,
+    /// What usage tracking and model training cost evaluations.
+    Learning,
     /// Durable facts a second over gRPC.
     Facts,
     /// From an outcome's acknowledgement to the allocation it leads to.
@@ -179,6 +182,7 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
         figures.extend(match measurement {
             Measurement::Evaluate => evaluate::measure(&plan).await?,
             Measurement::Flagd => flagd::measure(&plan).await?,
+Measurement::Learning => learning::measure(&plan).await?,
             Measurement::Facts => facts::measure(&plan).await?,
             Measurement::Lag => lag::measure(&plan).await?,
             Measurement::Scale => scale::measure(&plan).await?,

@@ -29,7 +29,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node of this process and the folder it writes to, removed with it.
 pub struct World {
-    node: Node,
+    pub node: Node,
     _folder: TempDir,
 }
 

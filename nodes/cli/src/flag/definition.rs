@@ -325,7 +325,7 @@ pub fn metadata(given: &[String]) -> Result<prost_types::Struct, Failure> {
     Ok(prost_types::Struct { fields })
 }
 
-fn read_flag(path: &std::path::Path) -> Result<v1::Flag, Failure> {
+pub fn read_flag(path: &std::path::Path) -> Result<v1::Flag, Failure> {
     let fault = |message: String| Failure::usage(format!("{}: {message}", path.display()));
     let mut given = render::parse_object(&render::read_text(path)?).map_err(fault)?;
     easier(&mut given);

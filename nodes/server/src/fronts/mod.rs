@@ -44,6 +44,7 @@ use crate::host::Host;
 use crate::publish::publisher::Published;
 use crate::publish::view::View;
 use crate::transport::slice::Walk;
+use crate::usage;
 
 /// In the metadata of a tripped flag's answer: why it is what it is.
 const REASON_ATTRIBUTE: &str = "featureopsReason";
@@ -109,12 +110,16 @@ pub fn resolve<T>(
     let selection = scope.select(&published);
     let Some(flag) = selection.find(key) else {
         host.observation.evaluated(Reason::Error);
-        return Err(Failure::NotFound);
+        if let Some(environment) = selection.environments().last() {
+usage::unknown(&View::new(host, &published, environment), key);
+}
+return Err(Failure::NotFound);
     };
     let view = View::new(host, &published, flag.environment());
     let context = view.context(attributes);
     let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
-    let (served, disabled) = match Outcome::of(&evaluation) {
+    usage::evaluated(&view, key, &context, &evaluation);
+let (served, disabled) = match Outcome::of(&evaluation) {
         Outcome::Served(variant, value) => match read(value) {
             Some(value) => (Some((value, variant.to_owned())), false),
             None => {
@@ -171,7 +176,10 @@ pub async fn resolve_all<T>(
     let view = View::new(host, published, "");
     // A receipt is verified once: its keys are the cluster's.
     let context = view.context(attributes);
-    let whole = Selector::default();
+    for environment in selection.environments() {
+usage::evaluated_all(&view.of(environment), &context);
+}
+let whole = Selector::default();
     let mut walk = Walk::new(attributes, extensions);
     let mut answers = BTreeMap::new();
     for (key, flag) in selection.flags() {

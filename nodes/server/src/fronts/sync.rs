@@ -30,6 +30,7 @@ use crate::host::Host;
 use crate::limits::SYNC_SCOPES_MAX;
 use crate::publish::publisher::{Published, READ_MAX};
 use crate::services::{Streamed, until_drain};
+use crate::usage;
 use featureops_api::flagd::sync::v1::flag_sync_service_server::FlagSyncService;
 use featureops_api::flagd::sync::v1::{
     FetchAllFlagsRequest, FetchAllFlagsResponse, GetMetadataRequest, GetMetadataResponse, SyncFlagsRequest,
@@ -66,7 +67,8 @@ impl Documents {
         scope: &Scope,
         of: &Arc<Published>,
     ) -> Result<Arc<str>, Status> {
-        let place = {
+        usage::synced(host, scope.select(of).environments());
+let place = {
             let mut made = self.made.lock();
             if made.len() >= SYNC_SCOPES_MAX && !made.contains_key(scope) {
                 // What streams still follow is made again at the next change: dear, and right.
@@ -210,7 +212,9 @@ async fn run(
             }
             Err(status) => return place.send(Err(status)),
         }
+        let environments = follower.scope().select(follower.told()).environments().to_vec();
         tokio::select! {
+            () = usage::keep_synced(&host, environments) => {}
             () = sender.closed() => return,
             () = expiry(deadline) => {
                 let _ = sender.send(Err(expired())).await;

@@ -28,6 +28,7 @@ use crate::publish::view::View;
 use crate::refusal::{self, clip};
 use crate::services::{Streamed, until_drain};
 use crate::transport::slice::Walk;
+use crate::usage;
 use featureops_api::rpc::evaluation_service_server::EvaluationService;
 
 /// Longest key of a flag, in bytes.
@@ -129,6 +130,7 @@ impl Evaluations {
         let snapshot = &published.snapshot;
         let evaluation = evaluate(snapshot, view.environment(), &request.flag, &context, view.now_ms())
             .expecting(expected);
+usage::evaluated(&view, &request.flag, &context, &evaluation);
         if !request.no_exposure {
             view.expose(&context, &evaluation);
         }
@@ -159,7 +161,8 @@ impl EvaluationService for Evaluations {
         let nothing = Struct::default();
         let attributes = request.context.as_ref().unwrap_or(&nothing);
         let context = view.context(attributes);
-        let mut walk = Walk::new(attributes, &extensions);
+        usage::evaluated_all(&view, &context);
+let mut walk = Walk::new(attributes, &extensions);
         let mut evaluations = Vec::new();
         for (flag, evaluation) in
             evaluate_all(&published.snapshot, view.environment(), &context, view.now_ms())

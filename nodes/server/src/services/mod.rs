@@ -28,6 +28,10 @@ mod promotion;
 pub mod schedule;
 pub mod segment;
 pub mod sent;
+pub mod impact;
+pub mod model;
+pub mod stale;
+pub mod usage;
 pub mod token;
 pub mod upgrade;
 

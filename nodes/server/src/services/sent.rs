@@ -119,6 +119,12 @@ meant! {
     PromoteFlagsRequest {}
     CreateScheduleRequest { ; schedule: scheduled }
     CancelScheduleRequest { etag }
+    TrainModelRequest {}
+    RollbackModelRequest {}
+    KeepFlagRequest {}
+    UploadCodeScanRequest {}
+    DeleteCodeScanRequest {}
+    SetContextSampleRequest {}
     CreateTokenRequest { ; token: token::definition }
     RevokeTokenRequest {}
     RaiseLevelRequest {}

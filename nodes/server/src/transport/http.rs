@@ -50,6 +50,14 @@ use crate::services::ledger::Ledgers;
 use crate::services::metric::Metrics;
 use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
+use crate::services::usage::Usages;
+use featureops_api::rpc::usage_service_server::UsageServiceServer;
+use crate::services::model::Models;
+use featureops_api::rpc::model_service_server::ModelServiceServer;
+use crate::services::stale::StaleFlags;
+use featureops_api::rpc::stale_flag_service_server::StaleFlagServiceServer;
+use crate::services::impact::Impacts;
+use featureops_api::rpc::impact_service_server::ImpactServiceServer;
 use crate::services::token::Tokens;
 use crate::services::upgrade::Upgrades;
 use crate::transport::middleware::{Front, Straight};
@@ -88,6 +96,10 @@ const SERVICES: &[&str] = &[
     <LedgerServiceServer<Ledgers> as NamedService>::NAME,
     <InsightsServer<Analyses> as NamedService>::NAME,
     <DecisionServiceServer<Decisions> as NamedService>::NAME,
+    <UsageServiceServer<Usages> as NamedService>::NAME,
+    <ModelServiceServer<Models> as NamedService>::NAME,
+    <StaleFlagServiceServer<StaleFlags> as NamedService>::NAME,
+    <ImpactServiceServer<Impacts> as NamedService>::NAME,
     <ScheduleServiceServer<Schedules> as NamedService>::NAME,
     <AdministrationServiceServer<Administration> as NamedService>::NAME,
     <TokenServiceServer<Tokens> as NamedService>::NAME,
@@ -196,6 +208,10 @@ fn front(
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
         .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
         .add_service(DecisionServiceServer::new(Decisions(host.clone())).max_decoding_message_size(small))
+        .add_service(UsageServiceServer::new(Usages(host.clone())).max_decoding_message_size(small))
+        .add_service(ModelServiceServer::new(Models(host.clone())).max_decoding_message_size(small))
+        .add_service(StaleFlagServiceServer::new(StaleFlags(host.clone())).max_decoding_message_size(bytes))
+        .add_service(ImpactServiceServer::new(Impacts(host.clone())).max_decoding_message_size(bytes))
         .add_service(ScheduleServiceServer::new(Schedules(host.clone())).max_decoding_message_size(small))
         .add_service(
             AdministrationServiceServer::new(Administration(host.clone())).max_decoding_message_size(small),

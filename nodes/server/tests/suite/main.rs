@@ -32,6 +32,8 @@ mod rehearsals;
 mod reimports;
 mod schedules;
 mod segments;
+mod stale;
+mod usage;
 mod streams;
 mod surface;
 mod tokens;

@@ -1,0 +1,81 @@
+//! What usage tracking and the learners store. The limits are part of the state machine.
+
+use featureops_proto::v1;
+
+use crate::MAX_ENVIRONMENTS;
+use crate::store::{AggregateKind, Merge, Resource, WhenFull};
+
+pub const HOUR_MS: i64 = 3_600_000;
+pub const DAY_MS: i64 = 24 * HOUR_MS;
+
+/// Evaluations and the time of the last one, by environment, flag and variant.
+pub const USAGE: AggregateKind = AggregateKind {
+    name: "usage",
+    level: 4,
+    columns: &[Merge::Sum, Merge::Max],
+    period_ms: DAY_MS,
+    periods: 400,
+    max_series: 50_000,
+    max_points: 1_000_000,
+};
+
+/// The same by environment and unknown key. Clients choose these keys, so they have their own limit.
+pub const UNKNOWN_KEYS: AggregateKind =
+    AggregateKind { name: "unknown-keys", periods: 30, max_series: 1_000, max_points: 30_000, ..USAGE };
+
+/// The same per hour, by environment and kind of client.
+pub const TRAFFIC: AggregateKind =
+    AggregateKind { name: "traffic", period_ms: HOUR_MS, periods: 30 * 24, ..USAGE };
+
+/// HyperLogLog registers for the day's distinct users, by environment and block of 64 registers.
+pub const USERS: AggregateKind =
+    AggregateKind { name: "users", columns: &[Merge::Max; 64], periods: 2, max_series: 4_096, ..USAGE };
+
+impl Resource for v1::Model {
+    const COLLECTION: &'static str = "models";
+    const LEVEL: u32 = 4;
+    const MAX_RECORDS: usize = 64;
+    const MAX_BYTES: usize = 16 << 10;
+
+    fn blobs(&self) -> Vec<String> {
+        self.versions.iter().map(|version| version.digest.clone()).collect()
+    }
+}
+
+impl Resource for v1::CleanupDecision {
+    const COLLECTION: &'static str = "cleanups";
+    const LEVEL: u32 = 4;
+    const MAX_RECORDS: usize = 20_000;
+    const MAX_BYTES: usize = 2 << 10;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+}
+
+impl Resource for v1::FinishedRollout {
+    const COLLECTION: &'static str = "rollouts";
+    const LEVEL: u32 = 4;
+    const MAX_RECORDS: usize = 10_000;
+    const MAX_BYTES: usize = 2 << 10;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+}
+
+/// Scans never expire: a flag would seem to have left the code.
+impl Resource for v1::CodeScan {
+    const COLLECTION: &'static str = "scans";
+    const LEVEL: u32 = 4;
+    const MAX_RECORDS: usize = 256;
+    const MAX_BYTES: usize = 1 << 20;
+}
+
+impl Resource for v1::StaleReport {
+    const COLLECTION: &'static str = "stale-reports";
+    const LEVEL: u32 = 4;
+    const MAX_RECORDS: usize = MAX_ENVIRONMENTS;
+    const MAX_BYTES: usize = 128 << 10;
+}
+
+impl Resource for v1::ContextSample {
+    const COLLECTION: &'static str = "samples";
+    const LEVEL: u32 = 4;
+    const MAX_RECORDS: usize = MAX_ENVIRONMENTS;
+    const MAX_BYTES: usize = 4 << 10;
+}

@@ -1,0 +1,215 @@
+//! `impact assess|sample`: what a draft change would do, before anybody gets it.
+
+mod users;
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use featureops_api::rpc::impact_service_client::ImpactServiceClient as Client;
+use featureops_proto::Collection::Flags;
+use featureops_proto::v1::{self, impact_assessment::Interval};
+use featureops_text::span::parse_moment;
+use prost_types::{FieldMask, Timestamp};
+
+use crate::failure::Failure;
+use crate::flag::{Fields, named, read_flag};
+use crate::model::{factors, notes, percent};
+use crate::page::{Cell, Page, Tone};
+use crate::render::count_text;
+use crate::session::{Session, WriteArgs, rehearsed};
+
+/// Rows of a table; JSON has all.
+const MAX_ROWS: usize = 20;
+
+#[derive(Debug, Subcommand)]
+pub enum ImpactCommand {
+    /// Estimate who a draft would affect, how risky it is and how to roll it out. Changes nothing.
+    Assess(Box<AssessArgs>),
+    /// Show or change which context attributes are sampled.
+    Sample(SampleArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Describe the draft with the options of `flag set --update`, or with --file. Examples:
+  featureops impact assess checkout --rule 'country = \"DE\" -> on' --stages 5,25,100
+  featureops impact assess checkout --default on --users customers.csv")]
+pub struct AssessArgs {
+    key: String,
+    /// Percent of users that get the draft at each stage, as 5,25,100 [default: 100].
+    #[arg(long, value_name = "PERCENT", value_delimiter = ',', value_parser = parse_stage)]
+    stages: Vec<f64>,
+    /// List which of these users would get another value: CSV with a header, JSON lines or a JSON array.
+    #[arg(long, value_name = "FILE")]
+    users: Option<PathBuf>,
+    /// Daily revenue per user [default: estimated from the metric `revenue`].
+    #[arg(long, value_name = "AMOUNT")]
+    revenue_per_user: Option<f64>,
+    /// A metric that will guard the rollout. Repeatable.
+    #[arg(long, value_name = "METRIC")]
+    guardrail: Vec<String>,
+    /// When the rollout would start [default: now].
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    at: Option<Timestamp>,
+    /// The whole draft as JSON or YAML, as for `flag set --file`.
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    fields: Fields,
+}
+
+#[derive(Debug, Args)]
+pub struct SampleArgs {
+    /// Attributes to keep as well. Any change restarts the sample.
+    #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
+    add: Vec<String>,
+    /// Attributes to stop keeping.
+    #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
+    remove: Vec<String>,
+    /// Keep no contexts in this environment.
+    #[arg(long, conflicts_with = "enable")]
+    disable: bool,
+    /// Resume sampling.
+    #[arg(long)]
+    enable: bool,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+fn parse_stage(text: &str) -> Result<f64, &'static str> {
+    let percent = text.trim().trim_end_matches('%').parse::<f64>().ok();
+    percent.map(|percent| percent / 100.0).filter(|share| *share > 0.0 && *share <= 1.0).ok_or("expected a percentage above 0 and at most 100")
+}
+
+pub async fn run(session: &Session, command: ImpactCommand) -> Result<(), Failure> {
+    match command {
+        ImpactCommand::Assess(args) => assess(session, *args).await,
+        ImpactCommand::Sample(args) => sample(session, args).await,
+    }
+}
+
+async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
+    let name = session.name(Flags, &args.key)?;
+    let (flag, paths) = named(&args.fields, name.clone())?;
+    let draft = match (&args.file, paths.is_empty()) {
+        (None, true) => None,
+        (None, false) => Some(v1::FlagDraft { flag: Some(flag), update_mask: Some(FieldMask { paths }) }),
+        (Some(path), true) => Some(v1::FlagDraft { flag: Some(read_flag(path)?), update_mask: None }),
+        (Some(_), false) => return Err(Failure::usage("describe the draft with --file or with options, not both")),
+    };
+    let users = args.users.as_deref().map(users::read).transpose()?.unwrap_or_default();
+    let request = v1::AssessImpactRequest {
+        name: name.clone(),
+        draft: draft.clone(),
+        stages: args.stages,
+        revenue_per_user: args.revenue_per_user,
+        guardrails: args.guardrail,
+        start_time: args.at,
+    };
+    let call = |channel, request| async move { Client::new(channel).assess_impact(request).await };
+    let mut assessed = session.client.read(request, call).await?;
+    for contexts in users.chunks(500) {
+        let request = v1::TestDraftRequest { name: name.clone(), draft: draft.clone(), contexts: contexts.to_vec() };
+        let call = |channel, request| async move { Client::new(channel).test_draft(request).await };
+        let (batch, all) = (session.client.read(request, call).await?, assessed.users.get_or_insert_default());
+        all.tested += batch.tested;
+        all.changed.extend(batch.changed);
+    }
+    session.show(&assessed, |page| {
+        describe_reach(page, &assessed);
+        describe_advice(page, &assessed);
+        notes(page, &assessed.notes);
+    })
+}
+
+fn interval(interval: Option<Interval>, text: fn(f64) -> String) -> Cell {
+    let range = |Interval { estimate, low, high }| format!("{} ({} to {})", text(estimate), text(low), text(high));
+    Cell::new(interval.map_or_else(|| "-".to_owned(), range))
+}
+
+fn whole(number: f64) -> String {
+    count_text(number.round() as u64)
+}
+
+fn truncated_table(page: &mut Page, headings: &[&str], mut rows: impl Iterator<Item = Vec<Cell>>) {
+    page.table(headings, rows.by_ref().take(MAX_ROWS).collect(), "none");
+    if let more @ 1.. = rows.count() {
+        page.line(Tone::Faint, format!("and {more} more; -o json lists all"));
+    }
+}
+
+fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
+    let v1::ImpactAssessment { flag, risk_level, risk, .. } = assessed;
+    page.line(Tone::Plain, format!("{flag}: {risk_level} risk, {} chance of a trip or rollback", percent(*risk)));
+    let (sampled, daily) = (count_text(assessed.sampled_users), count_text(assessed.daily_users));
+    page.line(Tone::Faint, format!("Replayed {sampled} of about {daily} daily users. Ranges are 90% intervals."));
+    page.blank();
+    let rows = assessed.stages.iter().map(|stage| {
+        vec![
+            Cell::number(percent(stage.share)),
+            interval(stage.affected_share, percent),
+            interval(stage.affected_users, whole),
+            interval(stage.revenue_at_risk, whole),
+        ]
+    });
+    page.table(&["STAGE", "AFFECTED", "USERS PER DAY", "REVENUE AT RISK PER DAY"], rows.collect(), "");
+    page.heading("Segments at the last stage");
+    let rows = assessed.segments.iter().map(|segment| {
+        let name = format!("{} = {}", segment.attribute, segment.value);
+        vec![name.into(), interval(segment.affected_share, percent), interval(segment.affected_users, whole)]
+    });
+    truncated_table(page, &["SEGMENT", "AFFECTED", "USERS PER DAY"], rows);
+    if let Some(users) = &assessed.users {
+        page.heading(&format!("{} of {} listed users change at 100%", users.changed.len(), users.tested));
+        let variant = |name: &str| Cell::new(if name.is_empty() { "(code default)" } else { name });
+        let rows = users.changed.iter().map(|user| vec![Cell::new(&user.targeting_key), variant(&user.before), variant(&user.after)]);
+        truncated_table(page, &["USER", "BEFORE", "AFTER"], rows);
+    }
+}
+
+fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {
+    page.heading("Risk factors");
+    factors(page, &assessed.factors);
+    page.heading("Recommendation");
+    let stages = assessed.recommended_stages.iter().map(|stage| match stage.hold_hours {
+        0 => percent(stage.share),
+        hours => format!("{} for {hours}h", percent(stage.share)),
+    });
+    page.facts([
+        ("start with", percent(assessed.recommended_start_share)),
+        ("stages", stages.collect::<Vec<_>>().join(", ")),
+        ("window", assessed.recommended_window.clone()),
+    ]);
+    page.blank();
+    let rows = assessed.recommended_guardrails.iter().map(|guardrail| {
+        vec![Cell::new(&guardrail.metric), Cell::number(percent(guardrail.limit)), Cell::number(count_text(guardrail.minimum_users))]
+    });
+    let none = "Guard an error rate and a business metric. Limits are suggested once an experiment has measured them.";
+    page.table(&["GUARDRAIL", "MAXIMUM HARM", "MINIMUM USERS"], rows.collect(), none);
+}
+
+async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> {
+    let call = |channel, request| async move { Client::new(channel).get_context_sample(request).await };
+    let current = session.client.read(v1::GetContextSampleRequest { parent: session.parent() }, call).await?;
+    let mut sample = current.clone();
+    for name in args.add {
+        if !sample.attributes.contains(&name) {
+            sample.attributes.push(name);
+        }
+    }
+    sample.attributes.retain(|name| !args.remove.contains(name));
+    sample.disabled = args.disable || (sample.disabled && !args.enable);
+    if sample != current {
+        let id = args.write.id()?;
+        let request = v1::SetContextSampleRequest { parent: session.parent(), sample: Some(sample), request_id: id.clone(), validate_only: args.write.dry_run };
+        let call = |channel, request| async move { Client::new(channel).set_context_sample(request).await };
+        sample = session.client.write(&id, request, call).await?;
+    }
+    session.show(&sample, |page| {
+        page.facts([
+            ("sampling", if sample.disabled { "off" } else { "on" }.to_owned()),
+            ("attributes", sample.attributes.join(", ")),
+            ("users on this node", count_text(sample.sampled_users)),
+        ]);
+        rehearsed(page, &args.write);
+    })
+}

@@ -1,0 +1,197 @@
+//! `model list|show|train|rollback`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use featureops_api::rpc::model_service_client::ModelServiceClient;
+use featureops_proto::v1::{self, training_run::State};
+use featureops_text::span::moment_text;
+use tokio::time::Instant;
+
+use crate::failure::Failure;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, key_of, word_of};
+use crate::session::{Session, WriteArgs, rehearsed};
+
+/// Longer than all attempts of a run together.
+const MAX_WAIT: Duration = Duration::from_secs(240);
+
+#[derive(Debug, Args)]
+pub struct Name {
+    #[arg(value_parser = ["stale", "impact"])]
+    model: String,
+}
+
+impl Name {
+    fn full(&self) -> String {
+        format!("models/{}", self.model)
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ModelCommand {
+    /// List the models and the versions that serve.
+    List,
+    /// Show a model's versions, last training run and most important features.
+    Show(Name),
+    /// Train now. The result serves only if it beats the current model on held-out data.
+    Train {
+        #[command(flatten)]
+        name: Name,
+        /// Queue the run and return.
+        #[arg(long)]
+        no_wait: bool,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+    /// Serve an earlier version, and pause scheduled training until the next `model train`.
+    Rollback {
+        #[command(flatten)]
+        name: Name,
+        /// 0 is the built-in prior [default: the version that the current one replaced].
+        #[arg(long, value_name = "VERSION")]
+        to: Option<u32>,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+}
+
+pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure> {
+    match command {
+        ModelCommand::List => list(session).await,
+        ModelCommand::Show(name) => {
+            let model = fetch(session, &name).await?;
+            session.show(&model, |page| describe(page, &model))
+        }
+        ModelCommand::Train { name, no_wait, write } => train(session, &name, !no_wait && !write.dry_run, &write).await,
+        ModelCommand::Rollback { name, to, write } => {
+            let id = write.id()?;
+            let request = v1::RollbackModelRequest { name: name.full(), to_version: to, request_id: id.clone(), validate_only: write.dry_run };
+            let call = |channel, request| async move { ModelServiceClient::new(channel).rollback_model(request).await };
+            let model = session.client.write(&id, request, call).await?;
+            session.show(&model, |page| {
+                summarize(page, &model);
+                rehearsed(page, &write);
+            })
+        }
+    }
+}
+
+async fn fetch(session: &Session, name: &Name) -> Result<v1::Model, Failure> {
+    let call = |channel, request| async move { ModelServiceClient::new(channel).get_model(request).await };
+    session.client.read(v1::GetModelRequest { name: name.full() }, call).await
+}
+
+fn state(model: &v1::Model) -> Option<State> {
+    model.last_run.as_ref().map(v1::TrainingRun::state)
+}
+
+async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) -> Result<(), Failure> {
+    let (id, deadline) = (write.id()?, Instant::now() + MAX_WAIT);
+    let request = v1::TrainModelRequest { name: name.full(), request_id: id.clone(), validate_only: write.dry_run };
+    let call = |channel, request| async move { ModelServiceClient::new(channel).train_model(request).await };
+    let mut model = session.client.write(&id, request, call).await?;
+    while wait && matches!(state(&model), Some(State::Queued | State::Running)) {
+        if Instant::now() > deadline {
+            return Err(Failure::found("training has not finished").note("check 'featureops model list' and 'featureops doctor'"));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        model = fetch(session, name).await?;
+    }
+    session.show(&model, |page| {
+        summarize(page, &model);
+        last_run(page, &model);
+        rehearsed(page, write);
+    })?;
+    match state(&model) {
+        Some(State::Failed | State::Cancelled) => Err(Failure::found("training did not produce a model")),
+        _ => Ok(()),
+    }
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let call = |channel, request| async move { ModelServiceClient::new(channel).list_models(request).await };
+    let all = session.client.read(v1::ListModelsRequest {}, call).await?;
+    session.show(&all, |page| {
+        let rows = all.models.iter().map(|model| {
+            vec![
+                Cell::new(key_of(&model.name)),
+                Cell::number(model.serving_version.to_string()),
+                Cell::new(&model.algorithm),
+                Cell::number(count_text(model.available_examples)),
+                Cell::new(word_of(state(model).map_or("-", |state| state.as_str_name()), "")),
+                Cell::new(if model.schedule_paused { "paused" } else { "active" }),
+                Cell::number(model.learner_node.to_string()),
+            ]
+        });
+        page.table(&["MODEL", "VERSION", "ALGORITHM", "EXAMPLES", "LAST RUN", "SCHEDULE", "NODE"], rows.collect(), "no models");
+    })
+}
+
+fn summarize(page: &mut Page, model: &v1::Model) {
+    let key = key_of(&model.name);
+    page.line(Tone::Good, format!("{key} serves version {} ({})", model.serving_version, model.algorithm));
+    if model.schedule_paused {
+        page.line(Tone::Warn, format!("Scheduled training is paused until `featureops model train {key}`."));
+    }
+    notes(page, &model.notes);
+}
+
+fn last_run(page: &mut Page, model: &v1::Model) {
+    let Some(run) = &model.last_run else { return };
+    page.heading("Last training run");
+    page.facts([
+        ("state", word_of(run.state().as_str_name(), "")),
+        ("detail", run.message.clone()),
+        ("started", run.start_time.map(|time| format!("{} on node {}", moment_text(Some(&time)), run.node)).unwrap_or_default()),
+    ]);
+    if !run.scores.is_empty() {
+        page.heading(&format!("Scores on {} held-out examples", count_text(run.held_out_examples)));
+        let rows = run.scores.iter().map(|scores| {
+            let numbers = [scores.log_loss, scores.brier_skill, scores.auc, scores.calibration_error];
+            [Cell::new(&scores.model)].into_iter().chain(numbers.map(|number| Cell::number(format!("{number:.3}")))).collect()
+        });
+        page.table(&["MODEL", "LOG LOSS", "BRIER SKILL", "AUC", "CALIBRATION ERROR"], rows.collect(), "");
+    }
+}
+
+fn describe(page: &mut Page, model: &v1::Model) {
+    summarize(page, model);
+    last_run(page, model);
+    page.heading("Versions");
+    let rows = model.versions.iter().rev().map(|version| {
+        vec![
+            Cell::number(version.version.to_string()),
+            Cell::new(&version.algorithm),
+            Cell::number(count_text(version.examples)),
+            Cell::new(moment_text(version.create_time.as_ref())),
+            Cell::new(&version.digest),
+        ]
+    });
+    page.table(&["VERSION", "ALGORITHM", "EXAMPLES", "TRAINED", "DIGEST"], rows.collect(), "none trained yet");
+    page.heading("Most important features");
+    let mut features: Vec<_> = model.importances.iter().collect();
+    features.sort_by(|a, b| b.1.total_cmp(a.1));
+    let rows = features.into_iter().take(8).map(|(name, share)| vec![Cell::new(name), Cell::number(percent(*share))]);
+    page.table(&["FEATURE", "SHARE"], rows.collect(), "none");
+}
+
+pub fn percent(share: f64) -> String {
+    format!("{:.1}%", share * 100.0)
+}
+
+pub fn factors(page: &mut Page, factors: &[v1::ModelFactor]) {
+    let rows = factors.iter().map(|factor| {
+        vec![Cell::new(&factor.name), Cell::number(format!("{:+.2}", factor.contribution)), Cell::new(&factor.description)]
+    });
+    page.table(&["FACTOR", "LOG-ODDS", "EVIDENCE"], rows.collect(), "no factors");
+}
+
+pub fn notes(page: &mut Page, notes: &[String]) {
+    if !notes.is_empty() {
+        page.blank();
+    }
+    for note in notes {
+        page.line(Tone::Warn, note);
+    }
+}

@@ -1,0 +1,172 @@
+//! `stale report|explain|keep|delete-scan`: the commands that ask a server.
+
+use clap::Subcommand;
+use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient as Client;
+use featureops_proto::Collection::Flags;
+use featureops_proto::v1::{self, stale_assessment::Category};
+
+use crate::failure::Failure;
+use crate::flag::usage::{self, date_text};
+use crate::model::{factors, notes, percent};
+use crate::page::{Cell, Page, Tone};
+use crate::render::{shell_word, value_text};
+use crate::session::{Session, WriteArgs, verb};
+
+#[derive(Debug, Subcommand)]
+pub enum LiveCommand {
+    /// List the flags that are safe to remove or need a review.
+    Report {
+        /// Also list healthy and exempt flags. JSON and YAML always do.
+        #[arg(long, conflicts_with = "weekly")]
+        all: bool,
+        /// Show the report that the cluster saved at the start of this week.
+        #[arg(long)]
+        weekly: bool,
+    },
+    /// Show the evidence for and against removing a flag.
+    Explain { key: String },
+    /// Mark a flag as still needed for 90 days. The model learns from it.
+    Keep {
+        key: String,
+        #[arg(long)]
+        reason: Option<String>,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+    /// Delete the uploaded scan of a repository that is no longer deployed.
+    DeleteScan {
+        repository: String,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+}
+
+pub async fn run(session: &Session, command: LiveCommand) -> Result<(), Failure> {
+    match command {
+        LiveCommand::Report { all, weekly } => {
+            let mut report = if weekly { weekly_report(session).await? } else { report(session).await? };
+            report.flags.sort_by(|a, b| a.category.cmp(&b.category).then(b.probability.total_cmp(&a.probability)));
+            session.show(&report, |page| describe_report(page, &report, all))
+        }
+        LiveCommand::Explain { key } => {
+            let assessed = explain(session, &key).await?;
+            session.show(&assessed, |page| describe(page, &assessed))
+        }
+        LiveCommand::Keep { key, reason, write } => {
+            let id = write.id()?;
+            let request = v1::KeepFlagRequest {
+                name: session.name(Flags, &key)?,
+                reason: reason.unwrap_or_default(),
+                request_id: id.clone(),
+                validate_only: write.dry_run,
+            };
+            let call = |channel, request| async move { Client::new(channel).keep_flag(request).await };
+            let kept = session.client.write(&id, request, call).await?;
+            let verb = verb(write.dry_run, "marked", "would mark");
+            session.show(&kept, |page| page.line(Tone::Good, format!("{verb} {} as needed for 90 days", kept.flag)))
+        }
+        LiveCommand::DeleteScan { repository, write } => {
+            let id = write.id()?;
+            let request = v1::DeleteCodeScanRequest { name: scan_name(session, &repository), request_id: id.clone(), validate_only: write.dry_run };
+            let call = |channel, request| async move { Client::new(channel).delete_code_scan(request).await };
+            let deleted = session.client.write(&id, request, call).await?;
+            let verb = verb(write.dry_run, "deleted", "would delete");
+            session.show(&deleted, |page| page.line(Tone::Good, format!("{verb} the scan of {repository}")))
+        }
+    }
+}
+
+fn scan_name(session: &Session, repository: &str) -> String {
+    format!("{}/scans/{repository}", session.parent())
+}
+
+async fn explain(session: &Session, key: &str) -> Result<v1::StaleAssessment, Failure> {
+    let call = |channel, request| async move { Client::new(channel).explain_stale_flag(request).await };
+    session.client.read(v1::ExplainStaleFlagRequest { name: session.name(Flags, key)? }, call).await
+}
+
+async fn weekly_report(session: &Session) -> Result<v1::StaleReport, Failure> {
+    let call = |channel, request| async move { Client::new(channel).get_weekly_stale_report(request).await };
+    session.client.read(v1::GetWeeklyStaleReportRequest { parent: session.parent() }, call).await
+}
+
+async fn report(session: &Session) -> Result<v1::StaleReport, Failure> {
+    let mut all = v1::StaleReport::default();
+    loop {
+        let request = v1::GetStaleReportRequest { parent: session.parent(), page_size: 500, page_token: all.next_page_token };
+        let call = |channel, request| async move { Client::new(channel).get_stale_report(request).await };
+        let page = session.client.read(request, call).await?;
+        all.flags.extend(page.flags);
+        for (category, count) in page.totals {
+            *all.totals.entry(category).or_default() += count;
+        }
+        all = v1::StaleReport { flags: all.flags, totals: all.totals, ..page };
+        if all.next_page_token.is_empty() {
+            return Ok(all);
+        }
+    }
+}
+
+fn title(category: Category) -> &'static str {
+    match category {
+        Category::SafeToRemove => "Safe to remove",
+        Category::Review | Category::Unspecified => "Review",
+        Category::Healthy => "Healthy",
+        Category::Exempt => "Exempt",
+    }
+}
+
+fn describe_report(page: &mut Page, report: &v1::StaleReport, all: bool) {
+    let categories = [Category::SafeToRemove, Category::Review, Category::Healthy, Category::Exempt];
+    let [safe, review, healthy, exempt] = categories.map(|category| report.totals.get(category.as_str_name()).unwrap_or(&0));
+    let date = date_text(report.create_time);
+    page.line(Tone::Plain, format!("{date}: {safe} safe to remove, {review} to review, {healthy} healthy, {exempt} exempt"));
+    for category in categories.into_iter().filter(|category| all || *category <= Category::Review) {
+        let rows = report.flags.iter().filter(|flag| flag.category() == category).map(|flag| {
+            let [_, last_use] = usage::cells(flag.usage.as_ref());
+            vec![
+                Cell::new(&flag.flag),
+                Cell::number(percent(flag.probability)),
+                Cell::new(date_text(flag.stale_time)),
+                last_use,
+                Cell::number(flag.code.as_ref().map_or_else(|| "-".to_owned(), |code| code.count.to_string())),
+                Cell::new(&flag.owner),
+                Cell::new(flag.reasons.first().map_or("", String::as_str)),
+            ]
+        });
+        page.heading(title(category));
+        page.table(&["FLAG", "P(SAFE)", "STALE BY", "LAST USED", "REFERENCES", "OWNER", "REASON"], rows.collect(), "none");
+    }
+    usage::unknown_keys(page, &report.unknown_keys);
+    notes(page, &report.notes);
+}
+
+fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
+    page.line(Tone::Plain, format!("{}: {}", flag.flag, title(flag.category()).to_lowercase()));
+    let value = flag.fixed_value.as_ref().map(value_text);
+    page.facts([
+        ("probability safe", percent(flag.probability)),
+        ("stale by", date_text(flag.stale_time)),
+        ("always serves", value.clone().unwrap_or_default()),
+        ("owner", flag.owner.clone()),
+    ]);
+    page.heading("Reasons");
+    flag.reasons.iter().for_each(|reason| page.line(Tone::Plain, reason));
+    page.blank();
+    factors(page, &flag.factors);
+    if let Some(counts) = &flag.usage {
+        usage::describe(page, counts);
+    }
+    if let Some(code) = &flag.code {
+        page.heading(&format!("Code references outside tests: {}", code.count));
+        code.locations.iter().for_each(|location| page.line(Tone::Plain, location));
+    }
+    if flag.category() == Category::SafeToRemove {
+        page.heading("Next steps");
+        if let Some(value) = value.filter(|_| flag.code.as_ref().is_none_or(|code| code.count > 0)) {
+            page.line(Tone::Plain, format!("featureops stale remove PATH --flag {} --value {} --diff", flag.flag, shell_word(&value)));
+        }
+        page.line(Tone::Plain, format!("featureops flag archive {}   # once no deployed code reads it", flag.flag));
+    }
+    notes(page, &flag.notes);
+}

@@ -1,0 +1,98 @@
+//! Request counters, sharded by thread so that evaluations do not contend. A known series costs no allocation.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use featureops_state::learning::{HOUR_MS, UNKNOWN_KEYS, USAGE};
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const SHARDS: usize = 64;
+
+static THREADS: AtomicUsize = AtomicUsize::new(0);
+thread_local! {
+    static SHARD: usize = THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Series {
+    Flag,
+    Unknown,
+    Traffic,
+}
+
+pub struct Count {
+    pub labels: Vec<String>,
+    pub requests: u64,
+    pub last_ms: i64,
+}
+
+/// One map per [`Series`], keyed by a seeded hash of the hour and the labels. Aligned to its own cache lines.
+#[derive(Default)]
+#[repr(align(128))]
+struct Shard(Mutex<[BTreeMap<u64, Count>; 3]>);
+
+pub struct Counters {
+    seed: u64,
+    shards: Vec<Shard>,
+}
+
+impl Counters {
+    pub fn new(seed: u64) -> Self {
+        Self { seed, shards: (0..SHARDS).map(|_| Shard::default()).collect() }
+    }
+
+    pub fn add(&self, series: Series, labels: &[&str], time_ms: i64) {
+        let seed = self.seed ^ (time_ms / HOUR_MS) as u64;
+        let key = labels.iter().fold(seed, |seed, label| xxh3_64_with_seed(label.as_bytes(), seed));
+        let Some(shard) = self.shards.get(SHARD.with(|shard| *shard)) else { return };
+        let mut shard = shard.0.lock();
+        let Some(counts) = shard.get_mut(series as usize) else { return };
+        let limit = if series == Series::Unknown { UNKNOWN_KEYS.max_series } else { 2 * USAGE.max_series };
+        if let Some(count) = counts.get_mut(&key) {
+            count.requests += 1;
+            count.last_ms = count.last_ms.max(time_ms);
+        } else if counts.len() < limit {
+            let labels = labels.iter().map(|&label| label.to_owned()).collect();
+            counts.insert(key, Count { labels, requests: 1, last_ms: time_ms });
+        }
+    }
+
+    /// Takes all counts. A series can appear once per shard.
+    pub fn drain(&self) -> impl Iterator<Item = (Series, Count)> {
+        self.shards
+            .iter()
+            .map(|shard| std::mem::take(&mut *shard.0.lock()))
+            .flat_map(|maps| [Series::Flag, Series::Unknown, Series::Traffic].into_iter().zip(maps))
+            .flat_map(|(series, counts)| counts.into_values().map(move |count| (series, count)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_keys_are_bounded_and_do_not_displace_flags() {
+        let counters = Counters::new(1);
+        for key in 0..5_000 {
+            counters.add(Series::Unknown, &["test", &key.to_string()], 0);
+        }
+        counters.add(Series::Flag, &["test", "checkout", "on"], 0);
+        let (flags, unknown): (Vec<_>, Vec<_>) = counters.drain().partition(|(series, _)| *series == Series::Flag);
+        assert_eq!((flags.len(), unknown.len()), (1, UNKNOWN_KEYS.max_series));
+    }
+
+    #[test]
+    fn draining_while_threads_count_loses_nothing() {
+        let counters = Counters::new(1);
+        let drain = || counters.drain().map(|(_, count)| count.requests).sum::<u64>();
+        let early: u64 = std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| (0..10_000).for_each(|time| counters.add(Series::Flag, &["a"], time)));
+            }
+            (0..100).map(|_| drain()).sum()
+        });
+        assert_eq!(early + drain(), 40_000);
+    }
+}

@@ -1,0 +1,153 @@
+//! Usage tracking: evaluations are counted in memory, and only their sums enter the log.
+
+mod counters;
+mod distinct;
+pub mod read;
+pub mod sample;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use featureops_cluster::environment::Entropy;
+use featureops_evaluation::{Context, Evaluation};
+use featureops_proto::v1::EvaluationError;
+use featureops_state::learning::{DAY_MS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
+use tokio::sync::Mutex;
+
+use crate::host::Host;
+use crate::publish::view::View;
+use crate::refusal::clip;
+use crate::store::AggregateWriter;
+use counters::{Counters, Series};
+use sample::Samples;
+
+const FLUSH_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a read or a shutdown waits for this node's counts to reach the log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_KEY_BYTES: usize = 128;
+/// Kinds of client in the traffic aggregate.
+const SINGLE: &str = "single";
+const BULK: &str = "bulk";
+const IN_PROCESS: &str = "in-process";
+
+/// One node's unsent counts and its samples of contexts.
+pub struct Usage {
+    enabled: AtomicBool,
+    counters: Counters,
+    pub samples: Samples,
+    writers: Mutex<[AggregateWriter; 4]>,
+}
+
+impl Usage {
+    pub(crate) fn new(node: u64, entropy: &dyn Entropy) -> Self {
+        let writer = |kind| AggregateWriter::new(kind, node, entropy.next_u64());
+        Self {
+            enabled: AtomicBool::new(true),
+            counters: Counters::new(entropy.next_u64()),
+            samples: Samples::default(),
+            writers: Mutex::new([&USAGE, &UNKNOWN_KEYS, &TRAFFIC, &USERS].map(writer)),
+        }
+    }
+
+    /// Switches the tracking of single-flag evaluations, so that a benchmark can measure its cost.
+    pub fn set_enabled(&self, enabled: bool) {
+        self.enabled.store(enabled, Ordering::Relaxed);
+    }
+}
+
+/// Counts a request for one flag.
+pub(crate) fn evaluated(view: &View<'_>, key: &str, context: &Context<'_>, evaluation: &Evaluation<'_>) {
+    let usage = &view.host().usage;
+    if evaluation.error == Some(EvaluationError::FlagNotFound) {
+        unknown(view, key);
+    } else if usage.enabled.load(Ordering::Relaxed) {
+        let labels = [view.environment(), key, evaluation.variant.unwrap_or_default()];
+        usage.counters.add(Series::Flag, &labels, view.stamp_ms());
+        usage.samples.offer(view, Some(key), context);
+    }
+}
+
+/// Counts a request for an undefined or archived key.
+pub(crate) fn unknown(view: &View<'_>, key: &str) {
+    let bounded = |text: &str| if text.len() > MAX_KEY_BYTES { clip(text) } else { text.to_owned() };
+    view.host().usage.counters.add(Series::Unknown, &[&bounded(view.environment()), &bounded(key)], view.stamp_ms());
+}
+
+/// Counts a request for all flags, which does not show which of them the client reads.
+pub(crate) fn evaluated_all(view: &View<'_>, context: &Context<'_>) {
+    let usage = &view.host().usage;
+    if view.has_flags() {
+        usage.counters.add(Series::Traffic, &[view.environment(), BULK], view.stamp_ms());
+        usage.samples.offer(view, None, context);
+    }
+}
+
+/// Notes a client that fetches definitions and evaluates them itself.
+pub(crate) fn synced(host: &Host, environments: &[String]) {
+    for environment in environments {
+        host.usage.counters.add(Series::Traffic, &[environment, IN_PROCESS], host.log_time_ms());
+    }
+}
+
+/// Notes such a client every hour until it is dropped: a sync stream can be silent for months.
+pub(crate) async fn keep_synced(host: &Host, environments: Vec<String>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(3_600)).await;
+        synced(host, &environments);
+    }
+}
+
+/// Sends this node's counts to the log. What is not acknowledged in time is sent by a later call and counts once.
+pub async fn flush(host: &Host) {
+    let _ = tokio::time::timeout(FLUSH_TIMEOUT, send(host)).await;
+}
+
+async fn send(host: &Host) {
+    let mut writers = host.usage.writers.lock().await;
+    let [flags, unknown, traffic, users] = &mut *writers;
+    for (series, count) in host.usage.counters.drain() {
+        let values = [count.requests as f64, count.last_ms as f64];
+        let writer = match series {
+            Series::Flag => {
+                let environment = count.labels.first().cloned().unwrap_or_default();
+                traffic.add(vec![environment, SINGLE.to_owned()], count.last_ms, &values);
+                &mut *flags
+            }
+            Series::Unknown => &mut *unknown,
+            Series::Traffic => &mut *traffic,
+        };
+        writer.add(count.labels, count.last_ms, &values);
+    }
+    host.usage.samples.report_users(users);
+    if host.replica.health().leader.is_none() || host.replica.read(|state| state.feature_level() < USAGE.level) {
+        return;
+    }
+    for writer in writers.iter_mut() {
+        if let Err(status) = writer.flush(&host.replica).await {
+            tracing::debug!(error = status.message(), "usage counts will be sent again");
+        }
+    }
+}
+
+/// Flushes counts and keeps the samples' settings current until it is dropped.
+pub(crate) async fn run(host: Arc<Host>) {
+    let flushing = async {
+        loop {
+            tokio::time::sleep(FLUSH_INTERVAL).await;
+            send(&host).await;
+        }
+    };
+    let refreshing = async {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            host.usage.samples.refresh(&host.replica);
+        }
+    };
+    tokio::join!(flushing, refreshing);
+}
+
+/// Days since the Unix epoch.
+pub(crate) const fn day_of(time_ms: i64) -> i64 {
+    time_ms.div_euclid(DAY_MS)
+}

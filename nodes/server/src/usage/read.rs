@@ -1,0 +1,88 @@
+//! Reads the replicated usage counts.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use featureops_proto::v1::{DailyUsage, FlagUsage, UnknownKey};
+use featureops_proto::{timestamp, timestamp_if_set};
+use featureops_state::State;
+use featureops_state::learning::{DAY_MS, HOUR_MS, TRAFFIC, UNKNOWN_KEYS, USAGE};
+
+use super::{BULK, IN_PROCESS, SINGLE, day_of};
+
+pub const DEFAULT_DAYS: i64 = 30;
+const MAX_UNKNOWN_KEYS: usize = 100;
+
+/// A flag's usage over the last `days` days, without `hidden_clients`.
+pub fn flag_usage(state: &State, environment: &str, flag: &str, days: i64) -> FlagUsage {
+    let since_ms = (day_of(state.log_time_ms()) - days + 1) * DAY_MS;
+    let mut usage = FlagUsage { flag: flag.to_owned(), ..FlagUsage::default() };
+    let (mut last_ms, mut by_day) = (0, BTreeMap::<i64, BTreeMap<String, u64>>::new());
+    for point in state.aggregates(&USAGE, &[environment, flag], 0) {
+        let ([_, _, variant], &[count, last]) = (point.labels, point.values) else { continue };
+        last_ms = last_ms.max(last as i64);
+        if point.start_ms >= since_ms {
+            usage.evaluations += count as u64;
+            *usage.variants.entry(variant.clone()).or_default() += count as u64;
+            by_day.entry(point.start_ms).or_default().insert(variant.clone(), count as u64);
+        }
+    }
+    let day = |(start_ms, variants)| DailyUsage { start_time: Some(timestamp(start_ms)), variants };
+    FlagUsage { last_use_time: timestamp_if_set(last_ms), days: by_day.into_iter().map(day).collect(), ..usage }
+}
+
+/// Whether bulk or in-process clients read the environment in the last 30 days.
+pub fn hidden_clients(state: &State, environment: &str) -> bool {
+    [BULK, IN_PROCESS].iter().any(|kind| !state.aggregates(&TRAFFIC, &[environment, kind], 0).is_empty())
+}
+
+/// The first day from which a missing count means zero.
+pub fn tracked_since_day(state: &State) -> i64 {
+    let periods = state.aggregate_periods(&USAGE);
+    let after_overflow = periods.iter().rfind(|(_, dropped)| *dropped > 0).map(|(start_ms, _)| start_ms + DAY_MS);
+    day_of(after_overflow.or(periods.first().map(|period| period.0)).unwrap_or(state.log_time_ms()))
+}
+
+/// The most requested keys with this prefix that are still undefined or archived.
+pub fn unknown_keys(state: &State, environment: &str, prefix: &str) -> Vec<UnknownKey> {
+    let mut totals = BTreeMap::<&str, [f64; 2]>::new();
+    for point in state.aggregates(&UNKNOWN_KEYS, &[environment], 0) {
+        if let Some(key) = point.labels.last().filter(|key| key.starts_with(prefix)) {
+            UNKNOWN_KEYS.merge(totals.entry(key).or_default(), point.values);
+        }
+    }
+    let mut totals: Vec<_> = totals.into_iter().collect();
+    totals.sort_by_key(|(_, [requests, _])| Reverse(*requests as u64));
+    let keys = totals.into_iter().filter_map(|(key, [requests, last_ms])| {
+        let archived = state.flag(environment, key).map(|flag| flag.archived);
+        (archived != Some(false)).then(|| UnknownKey {
+            key: key.to_owned(),
+            requests: requests as u64,
+            last_request_time: timestamp_if_set(last_ms as i64),
+            archived: archived.is_some(),
+        })
+    });
+    keys.take(MAX_UNKNOWN_KEYS).collect()
+}
+
+/// Hours since Monday 00:00 UTC. The Unix epoch was a Thursday.
+pub const fn hour_of_week(time_ms: i64) -> u32 {
+    (time_ms.div_euclid(HOUR_MS) + 72).rem_euclid(168) as u32
+}
+
+/// Last week's requests by hour of the week. Empty until a whole week is on record.
+pub fn hourly_traffic(state: &State, environment: &str) -> Vec<u64> {
+    let end_ms = TRAFFIC.period_of(state.log_time_ms());
+    let week = end_ms - 7 * DAY_MS..end_ms;
+    let points = [SINGLE, BULK].map(|kind| state.aggregates(&TRAFFIC, &[environment, kind], 0)).concat();
+    if points.iter().all(|point| point.start_ms > week.start) {
+        return Vec::new();
+    }
+    let mut hours = vec![0; 168];
+    for point in points.iter().filter(|point| week.contains(&point.start_ms)) {
+        if let (Some(hour), Some(count)) = (hours.get_mut(hour_of_week(point.start_ms) as usize), point.values.first()) {
+            *hour += *count as u64;
+        }
+    }
+    hours
+}

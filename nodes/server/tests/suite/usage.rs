@@ -1,0 +1,145 @@
+//! Usage counts, the context sample and impact assessments on a real node.
+
+use featureops_api::flagd::sync::v1::SyncFlagsRequest;
+use featureops_api::flagd::sync::v1::flag_sync_service_client::FlagSyncServiceClient;
+use featureops_api::rpc::evaluation_service_server::EvaluationService;
+use featureops_api::rpc::impact_service_client::ImpactServiceClient;
+use featureops_api::rpc::ledger_service_client::LedgerServiceClient;
+use featureops_api::rpc::usage_service_client::UsageServiceClient;
+use featureops_proto::v1;
+use featureops_server::services::evaluation::Evaluations;
+use featureops_text::rule::parse_rule;
+use serde_json::json;
+use tonic::{Code, Request};
+
+use crate::stale::train;
+use crate::world::{World, checkout, context, evaluate, ofrep, outcome, outcomes, reached, set};
+
+const PARENT: &str = "environments/test";
+
+async fn start() -> World {
+    let world = World::start_set(|config| config.fronts.environments = vec!["test".into()]).await;
+    world.flags().set_flag(set(checkout())).await.unwrap();
+    world
+}
+
+async fn usage(world: &World) -> v1::ListFlagUsageResponse {
+    let request = v1::ListFlagUsageRequest { parent: PARENT.into(), ..Default::default() };
+    UsageServiceClient::new(world.channel.clone()).list_flag_usage(request).await.unwrap().into_inner()
+}
+
+async fn assess(world: &World, rule: &str) -> Result<v1::ImpactAssessment, tonic::Status> {
+    let flag = v1::Flag { rules: vec![parse_rule(rule, "draft").unwrap()], ..checkout() };
+    let request = v1::AssessImpactRequest {
+        name: checkout().name,
+        draft: Some(v1::FlagDraft { flag: Some(flag), update_mask: None }),
+        stages: vec![0.1, 1.0],
+        ..Default::default()
+    };
+    Ok(ImpactServiceClient::new(world.channel.clone()).assess_impact(request).await?.into_inner())
+}
+
+#[tokio::test]
+async fn every_protocol_is_counted_and_counts_survive_a_restart() {
+    let world = start().await;
+    for key in ["checkout", "typo"] {
+        world.evaluation().evaluate(evaluate(key, "u")).await.unwrap();
+        let stream = world.evaluation().evaluate_stream(tokio_stream::once(evaluate(key, "u"))).await;
+        stream.unwrap().into_inner().message().await.unwrap();
+        ofrep(&world, key, json!({})).await;
+        for version in ["v1", "v2"] {
+            let path = format!("/flagd.evaluation.{version}.Service/ResolveBoolean");
+            world.post(&path, "application/json", json!({"flagKey": key}).to_string().as_bytes()).await;
+        }
+    }
+    assert!(!usage(&world).await.flags[0].hidden_clients);
+    ofrep(&world, "", json!({})).await;
+    let world = world.restart().await;
+    let counted = usage(&world).await;
+    assert_eq!(counted.flags[0].variants, [("off".into(), 5)].into());
+    assert!(counted.flags[0].hidden_clients && counted.flags[0].last_use_time.is_some());
+    assert_eq!((counted.unknown_keys[0].key.as_str(), counted.unknown_keys[0].requests), ("typo", 5));
+}
+
+#[tokio::test]
+async fn an_in_process_client_marks_the_counts_incomplete() {
+    let world = start().await;
+    let _stream = FlagSyncServiceClient::new(world.channel.clone()).sync_flags(SyncFlagsRequest::default()).await.unwrap();
+    reached("no hidden client", async || usage(&world).await.flags[0].hidden_clients.then_some(())).await;
+}
+
+#[tokio::test]
+async fn affected_users_are_within_two_points_of_the_truth() {
+    let world = start().await;
+    world.flags().set_flag(set(v1::Flag { name: format!("{PARENT}/flags/other"), ..checkout() })).await.unwrap();
+    // 20,000 users request the flag. The 30% in Germany come four times as often, and 2,000 others never request it.
+    let service = Evaluations(world.node.host().clone());
+    for user in 0..22_000 {
+        let (country, visits) = if user % 10 < 3 { ("DE", 4) } else { ("US", 1) };
+        let context = Some(context(&[("targetingKey", &user.to_string()), ("country", country), ("email", "e")]));
+        let request = v1::EvaluateRequest { context, ..evaluate(if user < 20_000 { "checkout" } else { "other" }, "") };
+        for _ in 0..visits {
+            EvaluationService::evaluate(&service, Request::new(request.clone())).await.unwrap();
+        }
+    }
+    let ramp = r#"country = "US" -> ramp on from 1% at "2090-01-01T00:00:00Z" to 100% at "2090-01-02T00:00:00Z""#;
+    for (rule, truth) in [(r#"country = "DE" -> on"#, 0.3), ("always -> sticky on=10%,off=90%", 0.1), (ramp, 0.7)] {
+        let assessed = assess(&world, rule).await.unwrap();
+        let share = assessed.stages[1].affected_share.unwrap().estimate;
+        println!("{share:.4} for {truth}; {} daily users", assessed.daily_users);
+        assert!((share - truth).abs() < 0.02, "{rule}: {share}");
+        assert!(assessed.daily_users.abs_diff(20_000) < 1_400 && assessed.from_prior, "{assessed:?}");
+        assert!(assessed.segments.iter().map(|segment| &segment.attribute).eq(["country"; 2]));
+    }
+    let blind = assess(&world, r#"email = "e" -> on"#).await.unwrap();
+    assert!(blind.sampled_users == 0 && blind.notes.concat().contains("--add email"), "{blind:?}");
+    assert_eq!(assess(&world, "always -> typo").await.unwrap_err().code(), Code::InvalidArgument);
+    assert_eq!(assess(&world, "in-segment(typo) -> on").await.unwrap_err().code(), Code::NotFound);
+    assert_eq!(usage(&world).await.flags[0].evaluations, 38_000);
+}
+
+#[tokio::test]
+async fn erasing_a_user_or_disabling_the_sample_removes_contexts() {
+    let world = start().await;
+    let sampled = async |world: &World| assess(world, "always -> on").await.unwrap().sampled_users;
+    for user in ["a", "b"] {
+        world.evaluation().evaluate(evaluate("checkout", user)).await.unwrap();
+    }
+    assert_eq!(sampled(&world).await, 2);
+    let erase = v1::EraseUnitRequest { parent: PARENT.into(), unit: "a".into(), ..Default::default() };
+    LedgerServiceClient::new(world.channel.clone()).erase_unit(erase).await.unwrap();
+    assert_eq!(sampled(&world).await, 1);
+
+    let sample = Some(v1::ContextSample { disabled: true, ..Default::default() });
+    let request = v1::SetContextSampleRequest { parent: PARENT.into(), sample, ..Default::default() };
+    ImpactServiceClient::new(world.channel.clone()).set_context_sample(request).await.unwrap();
+    let world = world.restart().await;
+    world.evaluation().evaluate(evaluate("checkout", "c")).await.unwrap();
+    assert_eq!(sampled(&world).await, 0);
+}
+
+#[tokio::test]
+async fn a_tripped_experiment_becomes_a_failed_rollout_and_a_baseline() {
+    let world = start().await;
+    world.run_experiment().await;
+    let mut revenue = Vec::new();
+    for user in 0..200 {
+        let served = world.evaluation().evaluate(evaluate("checkout", &user.to_string())).await.unwrap();
+        let base = if served.get_ref().variant() == "on" { 8.0 } else { 10.0 };
+        revenue.push(outcome(&user.to_string(), base + f64::from(user % 2) / 100.0));
+    }
+    assert!(world.node.host().exposures.flush(std::time::Duration::from_secs(10)).await);
+    world.facts().report_outcomes(outcomes("shop", 1, revenue)).await.unwrap();
+    let trip = v1::TripFlagRequest { name: checkout().name, reason: "revenue fell".into(), ..Default::default() };
+    world.administration().trip_flag(trip).await.unwrap();
+
+    for _ in 0..2 {
+        let model = train(&world.channel, "impact").await;
+        assert_eq!((model.available_examples, model.last_run.unwrap().state()), (1, v1::training_run::State::Skipped));
+    }
+    let rollout = world.node.host().replica.read(|state| state.all_stored::<v1::FinishedRollout>().next()).unwrap().value;
+    assert!(rollout.failed && (rollout.revenue_loss() - 0.2).abs() < 0.01, "{rollout:?}");
+    let assessed = assess(&world, "always -> on").await.unwrap();
+    assert_eq!(assessed.recommended_guardrails[0].metric, "revenue");
+    assert!(assessed.notes.concat().contains("Revenue of 10.0"), "{assessed:?}");
+}
