@@ -26,6 +26,7 @@ mod facts_client;
 mod flag_sets;
 mod hostile;
 mod kill;
+mod learning;
 mod ledger_cluster;
 mod network;
 mod noisy_facts;

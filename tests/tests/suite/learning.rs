@@ -1,0 +1,41 @@
+//! The usage, stale, impact and model commands against a running node.
+
+use featureops_tests::line::Line;
+use featureops_tests::site::Site;
+use featureops_tests::{http, runtime};
+use serde_json::json;
+
+#[test]
+fn usage_stale_impact_and_model_commands() {
+    runtime().block_on(async {
+        let site = Site::new();
+        let _node = site.start().await.unwrap_or_else(|ended| panic!("start: {ended}"));
+        let line = Line(&site);
+        let says = |code, words, command: &str| line.says(code, words, &command.split(' ').collect::<Vec<_>>());
+        says(0, "0 safe to remove", "stale report");
+        says(3, "no weekly report yet", "stale report --weekly");
+        says(0, "at least 40", "model train impact");
+        says(0, "built-in priors", "model show stale");
+        says(0, "cart", "flag set cart --type boolean --variant on=true --variant off=false --default off");
+        says(0, "No users have been sampled", "impact assess cart");
+        says(0, "seats", "impact sample --add seats");
+        for user in 0..20 {
+            let body = json!({"context": {"targetingKey": format!("u{user}"), "seats": user}}).to_string();
+            let (path, headers) = ("/ofrep/v1/evaluate/flags/cart", "content-type: application/json\r\n");
+            http::request(site.port, "POST", path, headers, body.as_bytes()).await.unwrap();
+        }
+        says(0, "off 20", "flag get cart");
+        says(0, "off 20", "flag usage cart");
+        says(0, " 20 ", "flag list");
+
+        let users = line.file("users.csv", "user_id,seats\n007,3\n008,9\n");
+        let assessed = line.json(0, &["impact", "assess", "cart", "--rule", "seats < 5 -> on", "--users", &users]);
+        assert_eq!(assessed["stages"][0]["affectedShare"]["estimate"], 0.25);
+        assert_eq!(assessed["users"]["changed"], json!([{"targetingKey": "007", "before": "off", "after": "on"}]));
+        says(8, "increasing order", "impact assess cart --stages 50,5");
+
+        says(0, "90 days", "stale keep cart --reason seasonal");
+        says(0, "Kept: seasonal", "stale explain cart");
+        says(3, "nothing", "stale explain nothing");
+    });
+}
