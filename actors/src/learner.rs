@@ -41,7 +41,11 @@ pub trait Subject: Send + Sync + 'static {
     fn claim(&self) -> impl Future<Output = Option<(Self::Claim, Fit<Self::Output>)>> + Send;
 
     /// Records the result.
-    fn finish(&self, claim: Self::Claim, result: Result<Self::Output, Failure>) -> impl Future<Output = ()> + Send;
+    fn finish(
+        &self,
+        claim: Self::Claim,
+        result: Result<Self::Output, Failure>,
+    ) -> impl Future<Output = ()> + Send;
 }
 
 /// A running learner. Dropping it stops the actors and cancels their training.
@@ -92,12 +96,21 @@ impl<S: Subject> Actor for Learner<S> {
     type State = Arc<Shared<S>>;
     type Arguments = Arc<Shared<S>>;
 
-    async fn pre_start(&self, myself: ActorRef<()>, shared: Self::Arguments) -> Result<Self::State, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<()>,
+        shared: Self::Arguments,
+    ) -> Result<Self::State, ActorProcessingErr> {
         drop(myself.send_after(POLL_INTERVAL, || ()));
         Ok(shared)
     }
 
-    async fn handle(&self, myself: ActorRef<()>, (): (), shared: &mut Self::State) -> Result<(), ActorProcessingErr> {
+    async fn handle(
+        &self,
+        myself: ActorRef<()>,
+        (): (),
+        shared: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
         if let Some((claim, fit)) = shared.subject.claim().await {
             let result = shared.train(fit).await;
             shared.subject.finish(claim, result).await;
@@ -114,12 +127,21 @@ impl<S: Subject> Actor for Supervisor<S> {
     type State = Arc<Shared<S>>;
     type Arguments = Arc<Shared<S>>;
 
-    async fn pre_start(&self, myself: ActorRef<()>, shared: Self::Arguments) -> Result<Self::State, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<()>,
+        shared: Self::Arguments,
+    ) -> Result<Self::State, ActorProcessingErr> {
         myself.cast(())?;
         Ok(shared)
     }
 
-    async fn handle(&self, myself: ActorRef<()>, (): (), shared: &mut Self::State) -> Result<(), ActorProcessingErr> {
+    async fn handle(
+        &self,
+        myself: ActorRef<()>,
+        (): (),
+        shared: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
         Actor::spawn_linked(None, Learner(PhantomData), Arc::clone(shared), myself.get_cell()).await?;
         Ok(())
     }

@@ -74,7 +74,9 @@ async fn start(machine: Machine, faults: Arc<Mutex<Faults>>) -> Node {
     };
     let environment = machine.environment();
     let compute = Arc::new(Faulty(environment.compute, faults, machine.name.clone()));
-    Box::pin(Node::start_with(Environment { compute, ..environment }, config, Arc::new(machine))).await.unwrap()
+    Box::pin(Node::start_with(Environment { compute, ..environment }, config, Arc::new(machine)))
+        .await
+        .unwrap()
 }
 
 async fn put(host: &Host, environment: &str, id: &str, value: &impl Resource) {
@@ -91,7 +93,8 @@ async fn scenario(host: &Arc<Host>, faults: &Mutex<Faults>, seed: u64) {
         service.train_model(Request::new(request)).await.unwrap();
     };
     let roll_back = async |version| {
-        let request = v1::RollbackModelRequest { name: name.into(), to_version: Some(version), ..Default::default() };
+        let request =
+            v1::RollbackModelRequest { name: name.into(), to_version: Some(version), ..Default::default() };
         service.rollback_model(Request::new(request)).await.unwrap();
     };
     let finished = async |state: State, words: &str| {
@@ -113,7 +116,12 @@ async fn scenario(host: &Arc<Host>, faults: &Mutex<Faults>, seed: u64) {
     let mut example = v1::CleanupDecision::default();
     for decision in generate::decisions(seed, 100, 20_000) {
         let action = if decision.action.as_str() == "archive" { Action::Keep } else { Action::Archive };
-        example = v1::CleanupDecision { flag: decision.key, action: action.into(), features: decision.features, ..example };
+        example = v1::CleanupDecision {
+            flag: decision.key,
+            action: action.into(),
+            features: decision.features,
+            ..example
+        };
         put(host, "test", &example.flag, &example).await;
     }
     queue(None).await;
@@ -123,7 +131,8 @@ async fn scenario(host: &Arc<Host>, faults: &Mutex<Faults>, seed: u64) {
     finished(State::Failed, "crashed").await;
     queue(Some(Fault::Delay(3_600))).await;
     finished(State::Failed, "deadline").await;
-    let poisoned = v1::CleanupDecision { features: vec![f64::NAN; example.features.len()], ..example.clone() };
+    let poisoned =
+        v1::CleanupDecision { features: vec![f64::NAN; example.features.len()], ..example.clone() };
     put(host, "test", &example.flag, &poisoned).await;
     queue(None).await;
     finished(State::Failed, "").await;

@@ -114,10 +114,10 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::Get { key } => {
             let flag = fetch(session, &key).await?;
             session.show(&flag, |page| describe(page, &flag))?;
-usage::append(session, &key).await
+            usage::append(session, &key).await
         }
         FlagCommand::List { archived } => list(session, archived).await,
-FlagCommand::Usage(args) => usage::run(session, args).await,
+        FlagCommand::Usage(args) => usage::run(session, args).await,
         FlagCommand::Set(args) => definition::set(session, *args).await,
         FlagCommand::Archive { key, etag, write } => {
             let id = write.request.id()?;
@@ -176,7 +176,7 @@ pub async fn fetch(session: &Session, key: &str) -> Result<v1::Flag, Failure> {
 }
 
 /// Reads all flags of the environment.
-async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlagsResponse, Failure> {
+pub async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlagsResponse, Failure> {
     listed(MAX_LISTED, 200, async |page_size, page_token| {
         let request =
             v1::ListFlagsRequest { parent: session.parent(), page_size, page_token, show_archived: archived };
@@ -188,13 +188,13 @@ async fn fetch_all(session: &Session, archived: bool) -> Result<v1::ListFlagsRes
 
 async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
     let all = fetch_all(session, archived).await?;
-let counts = usage::by_key(session).await;
+    let counts = usage::by_key(session).await;
     session.show(&all, |page| {
         let rows = all
             .flags
             .iter()
             .map(|flag| {
-let [evaluations, last_use] = usage::cells(counts.get(key_of(&flag.name)));
+                let [evaluations, last_use] = usage::cells(counts.get(key_of(&flag.name)));
                 vec![
                     Cell::new(key_of(&flag.name)),
                     Cell::new(word_of(flag.r#type().as_str_name(), "VALUE_TYPE_")),
@@ -204,13 +204,25 @@ let [evaluations, last_use] = usage::cells(counts.get(key_of(&flag.name)));
                     Cell::number(flag.flag_version.to_string()),
                     Cell::new(moment_text(flag.update_time.as_ref())),
                     Cell::new(&flag.owner),
-evaluations, last_use,
+                    evaluations,
+                    last_use,
                 ]
             })
             .collect();
-        let headings = ["FLAG", "TYPE", "STATE", "DEFAULT", "RULES", "VERSION", "CHANGED", "OWNER", "USES (30D)", "LAST USED"];
+        let headings = [
+            "FLAG",
+            "TYPE",
+            "STATE",
+            "DEFAULT",
+            "RULES",
+            "VERSION",
+            "CHANGED",
+            "OWNER",
+            "USES (30D)",
+            "LAST USED",
+        ];
         page.table(&headings, rows, "no flags in this environment; create one with: featureops flag set");
-usage::warn_if_incomplete(page, counts.values().next());
+        usage::warn_if_incomplete(page, counts.values().next());
     })
 }
 

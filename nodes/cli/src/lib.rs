@@ -30,10 +30,10 @@ pub mod failure;
 mod files;
 mod flag;
 mod impact;
-mod model;
 mod layer;
 mod listing;
 mod metric;
+mod model;
 mod page;
 mod render;
 mod replay;
@@ -235,8 +235,8 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Schedule(command) => schedule::run(&session, command).await,
         Command::Metric(command) => metric::run(&session, command).await,
         Command::Experiment(command) => experiment::run(&session, command).await,
-Command::Impact(command) => impact::run(&session, command).await,
-Command::Model(command) => model::run(&session, command).await,
+        Command::Impact(command) => impact::run(&session, command).await,
+        Command::Model(command) => model::run(&session, command).await,
         Command::Layer(command) => layer::run(&session, command).await,
         Command::Holdout(command) => layer::run_holdout(&session, command).await,
         Command::Unit(command) => unit::run(&session, command).await,

@@ -63,11 +63,20 @@ pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure
             let model = fetch(session, &name).await?;
             session.show(&model, |page| describe(page, &model))
         }
-        ModelCommand::Train { name, no_wait, write } => train(session, &name, !no_wait && !write.dry_run, &write).await,
+        ModelCommand::Train { name, no_wait, write } => {
+            train(session, &name, !no_wait && !write.dry_run, &write).await
+        }
         ModelCommand::Rollback { name, to, write } => {
             let id = write.id()?;
-            let request = v1::RollbackModelRequest { name: name.full(), to_version: to, request_id: id.clone(), validate_only: write.dry_run };
-            let call = |channel, request| async move { ModelServiceClient::new(channel).rollback_model(request).await };
+            let request = v1::RollbackModelRequest {
+                name: name.full(),
+                to_version: to,
+                request_id: id.clone(),
+                validate_only: write.dry_run,
+            };
+            let call = |channel, request| async move {
+                ModelServiceClient::new(channel).rollback_model(request).await
+            };
             let model = session.client.write(&id, request, call).await?;
             session.show(&model, |page| {
                 summarize(page, &model);
@@ -88,12 +97,14 @@ fn state(model: &v1::Model) -> Option<State> {
 
 async fn train(session: &Session, name: &Name, wait: bool, write: &WriteArgs) -> Result<(), Failure> {
     let (id, deadline) = (write.id()?, Instant::now() + MAX_WAIT);
-    let request = v1::TrainModelRequest { name: name.full(), request_id: id.clone(), validate_only: write.dry_run };
+    let request =
+        v1::TrainModelRequest { name: name.full(), request_id: id.clone(), validate_only: write.dry_run };
     let call = |channel, request| async move { ModelServiceClient::new(channel).train_model(request).await };
     let mut model = session.client.write(&id, request, call).await?;
     while wait && matches!(state(&model), Some(State::Queued | State::Running)) {
         if Instant::now() > deadline {
-            return Err(Failure::found("training has not finished").note("check 'featureops model list' and 'featureops doctor'"));
+            return Err(Failure::found("training has not finished")
+                .note("check 'featureops model list' and 'featureops doctor'"));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
         model = fetch(session, name).await?;
@@ -124,7 +135,11 @@ async fn list(session: &Session) -> Result<(), Failure> {
                 Cell::number(model.learner_node.to_string()),
             ]
         });
-        page.table(&["MODEL", "VERSION", "ALGORITHM", "EXAMPLES", "LAST RUN", "SCHEDULE", "NODE"], rows.collect(), "no models");
+        page.table(
+            &["MODEL", "VERSION", "ALGORITHM", "EXAMPLES", "LAST RUN", "SCHEDULE", "NODE"],
+            rows.collect(),
+            "no models",
+        );
     })
 }
 
@@ -143,13 +158,21 @@ fn last_run(page: &mut Page, model: &v1::Model) {
     page.facts([
         ("state", word_of(run.state().as_str_name(), "")),
         ("detail", run.message.clone()),
-        ("started", run.start_time.map(|time| format!("{} on node {}", moment_text(Some(&time)), run.node)).unwrap_or_default()),
+        (
+            "started",
+            run.start_time
+                .map(|time| format!("{} on node {}", moment_text(Some(&time)), run.node))
+                .unwrap_or_default(),
+        ),
     ]);
     if !run.scores.is_empty() {
         page.heading(&format!("Scores on {} held-out examples", count_text(run.held_out_examples)));
         let rows = run.scores.iter().map(|scores| {
             let numbers = [scores.log_loss, scores.brier_skill, scores.auc, scores.calibration_error];
-            [Cell::new(&scores.model)].into_iter().chain(numbers.map(|number| Cell::number(format!("{number:.3}")))).collect()
+            [Cell::new(&scores.model)]
+                .into_iter()
+                .chain(numbers.map(|number| Cell::number(format!("{number:.3}"))))
+                .collect()
         });
         page.table(&["MODEL", "LOG LOSS", "BRIER SKILL", "AUC", "CALIBRATION ERROR"], rows.collect(), "");
     }
@@ -168,11 +191,18 @@ fn describe(page: &mut Page, model: &v1::Model) {
             Cell::new(&version.digest),
         ]
     });
-    page.table(&["VERSION", "ALGORITHM", "EXAMPLES", "TRAINED", "DIGEST"], rows.collect(), "none trained yet");
+    page.table(
+        &["VERSION", "ALGORITHM", "EXAMPLES", "TRAINED", "DIGEST"],
+        rows.collect(),
+        "none trained yet",
+    );
     page.heading("Most important features");
     let mut features: Vec<_> = model.importances.iter().collect();
     features.sort_by(|a, b| b.1.total_cmp(a.1));
-    let rows = features.into_iter().take(8).map(|(name, share)| vec![Cell::new(name), Cell::number(percent(*share))]);
+    let rows = features
+        .into_iter()
+        .take(8)
+        .map(|(name, share)| vec![Cell::new(name), Cell::number(percent(*share))]);
     page.table(&["FEATURE", "SHARE"], rows.collect(), "none");
 }
 
@@ -182,7 +212,11 @@ pub fn percent(share: f64) -> String {
 
 pub fn factors(page: &mut Page, factors: &[v1::ModelFactor]) {
     let rows = factors.iter().map(|factor| {
-        vec![Cell::new(&factor.name), Cell::number(format!("{:+.2}", factor.contribution)), Cell::new(&factor.description)]
+        vec![
+            Cell::new(&factor.name),
+            Cell::number(format!("{:+.2}", factor.contribution)),
+            Cell::new(&factor.description),
+        ]
     });
     page.table(&["FACTOR", "LOG-ODDS", "EVIDENCE"], rows.collect(), "no factors");
 }

@@ -28,6 +28,7 @@ use crate::fronts::Fronts;
 use crate::fronts::settings::Ports;
 use crate::host::{AWAY, Host, ReplicaFacts};
 use crate::ingest::exposures::Exposures;
+use crate::learning::training;
 use crate::observe::doctor;
 use crate::observe::observation::Observation;
 use crate::publish::publisher::Publisher;
@@ -48,7 +49,6 @@ use crate::transport::serve::{Leaving, serve};
 use crate::transport::tls::Tls;
 use crate::transport::tls::peers::{PeerTls, Secured};
 use crate::usage::{self, Usage};
-use crate::learning::training;
 
 /// How long a drain waits for implied exposures.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
@@ -124,7 +124,7 @@ impl EffectSink<State> for Sink {
             for effect in effects {
                 if let Effect::UnitErased { unit } = effect {
                     exposures.forget(*unit);
-self.usage.samples.forget(Some(*unit));
+                    self.usage.samples.forget(Some(*unit));
                 }
             }
         }
@@ -136,7 +136,7 @@ self.usage.samples.forget(Some(*unit));
         self.bell.ring();
         if let Some(exposures) = self.exposures.get() {
             exposures.forget_all();
-self.usage.samples.forget(None);
+            self.usage.samples.forget(None);
         }
     }
 }
@@ -196,7 +196,7 @@ impl Node {
             schedules: Arc::clone(&due),
             access: Arc::clone(&access),
             usage: Arc::new(Usage::new(config.node, environment.entropy.as_ref())),
-owners: OnceLock::new(),
+            owners: OnceLock::new(),
             exposures: OnceLock::new(),
         });
         // The cluster room hears nothing of it: it gets a transport.
@@ -290,7 +290,7 @@ owners: OnceLock::new(),
         }
         let arrival = if replica.health().arrived { 0 } else { AWAY };
         publisher.publish(&replica);
-sink.usage.samples.refresh(&replica);
+        sink.usage.samples.refresh(&replica);
 
         let observation = Arc::new(Observation::default());
         let producer = featureops_state::node_producer(config.node, environment.entropy.next_u64());
@@ -333,8 +333,8 @@ sink.usage.samples.refresh(&replica);
             entropy: Arc::clone(&environment.entropy),
             observation: Arc::clone(&observation),
             owners: owners.clone(),
-usage: Arc::clone(&sink.usage),
-reports: Arc::new(Semaphore::new(2)),
+            usage: Arc::clone(&sink.usage),
+            reports: Arc::new(Semaphore::new(2)),
             limits: config.limits.clone(),
             observe_process: config.observe_process,
             exports_traces: config.otlp_endpoint.is_some(),
@@ -373,8 +373,8 @@ reports: Arc::new(Semaphore::new(2)),
             tasks.spawn(vital.watched("placement", placing));
         }
         tasks.spawn(vital.watched("owners", owners.run(replica)));
-tasks.spawn(usage::run(Arc::clone(&host)));
-tasks.spawn(training::run(Arc::clone(&host)));
+        tasks.spawn(usage::run(Arc::clone(&host)));
+        tasks.spawn(training::run(Arc::clone(&host)));
         if let Some(tls) = tls {
             tasks.spawn(tls.follow(Arc::clone(&environment.compute), Arc::clone(&environment.clock)));
         }
@@ -437,8 +437,8 @@ tasks.spawn(training::run(Arc::clone(&host)));
     /// What the node's services share, for callers in the same process.
     #[must_use]
     pub fn host(&self) -> &Arc<Host> {
-&self.host
-}
+        &self.host
+    }
 
     /// What the node counts of its work.
     #[must_use]
@@ -474,7 +474,7 @@ tasks.spawn(training::run(Arc::clone(&host)));
         // Its owners go while requests in flight get their answers.
         tokio::join!(served, placement::leave(&host.replica));
         let (flushed, ()) = tokio::join!(host.exposures.flush(FLUSH_PATIENCE), usage::flush(&host));
-if !flushed {
+        if !flushed {
             tracing::warn!(waiting = host.exposures.waiting(), "implied exposures were lost in the drain");
         }
         host.owners.stop().await;

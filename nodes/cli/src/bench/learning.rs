@@ -69,7 +69,9 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         let (stopped, rollouts) = (Arc::clone(&stop), Arc::clone(&rollouts));
         let trainer = tokio::spawn(host.compute.train(Box::new(move || {
             while !stopped.load(Relaxed) {
-                let _ = std::hint::black_box(impact::train(&Model::prior(Kind::Impact), &rollouts, &|| stopped.load(Relaxed)));
+                let _ = std::hint::black_box(impact::train(&Model::prior(Kind::Impact), &rollouts, &|| {
+                    stopped.load(Relaxed)
+                }));
             }
         })));
         let run = load().await;
@@ -79,13 +81,21 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     }
     world.stop().await;
     Ok(vec![
-        Figure::beside("evaluate with usage tracking", "/s", &tracked.rates, "without", &untracked.rates).bar(Bar::Share(0.97)).note(format!(
-            "{FLAGS} flags, {USERS} users; CPU per call, client included: {:.2} us, without {:.2} us",
-            tracked.processor_us(),
-            untracked.processor_us()
-        )),
-        Figure::beside("evaluate p99 during training", "ms", &training.p99_ms, "no training", &tracked.p99_ms)
-            .bar(Bar::AtMost(1.1 * median(&tracked.p99_ms)))
-            .note("the risk model trains continuously on 10,000 simulated rollouts, on a learner's thread"),
+        Figure::beside("evaluate with usage tracking", "/s", &tracked.rates, "without", &untracked.rates)
+            .bar(Bar::Share(0.97))
+            .note(format!(
+                "{FLAGS} flags, {USERS} users; CPU per call, client included: {:.2} us, without {:.2} us",
+                tracked.processor_us(),
+                untracked.processor_us()
+            )),
+        Figure::beside(
+            "evaluate p99 during training",
+            "ms",
+            &training.p99_ms,
+            "no training",
+            &tracked.p99_ms,
+        )
+        .bar(Bar::AtMost(1.1 * median(&tracked.p99_ms)))
+        .note("the risk model trains continuously on 10,000 simulated rollouts, on a learner's thread"),
     ])
 }

@@ -182,7 +182,7 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
         figures.extend(match measurement {
             Measurement::Evaluate => evaluate::measure(&plan).await?,
             Measurement::Flagd => flagd::measure(&plan).await?,
-Measurement::Learning => learning::measure(&plan).await?,
+            Measurement::Learning => learning::measure(&plan).await?,
             Measurement::Facts => facts::measure(&plan).await?,
             Measurement::Lag => lag::measure(&plan).await?,
             Measurement::Scale => scale::measure(&plan).await?,

@@ -44,7 +44,11 @@ pub async fn run(session: &Session, UsageArgs { key, days }: UsageArgs) -> Resul
             let [evaluations, last_use] = cells(Some(usage));
             vec![Cell::new(&usage.flag), evaluations, last_use, variants_text(&usage.variants).into()]
         });
-        page.table(&["FLAG", "EVALUATIONS", "LAST USED", "VARIANTS"], rows.collect(), "no flags in this environment");
+        page.table(
+            &["FLAG", "EVALUATIONS", "LAST USED", "VARIANTS"],
+            rows.collect(),
+            "no flags in this environment",
+        );
         warn_if_incomplete(page, all.flags.first());
         unknown_keys(page, &all.unknown_keys);
     })
@@ -52,15 +56,18 @@ pub async fn run(session: &Session, UsageArgs { key, days }: UsageArgs) -> Resul
 
 async fn fetch(session: &Session, key: &str, days: u32) -> Result<v1::FlagUsage, Failure> {
     let request = v1::GetFlagUsageRequest { name: session.name(Flags, key)?, days };
-    let call = |channel, request| async move { UsageServiceClient::new(channel).get_flag_usage(request).await };
+    let call =
+        |channel, request| async move { UsageServiceClient::new(channel).get_flag_usage(request).await };
     session.client.read(request, call).await
 }
 
 async fn fetch_all(session: &Session, days: u32) -> Result<v1::ListFlagUsageResponse, Failure> {
     let (mut all, mut page_token) = (v1::ListFlagUsageResponse::default(), String::new());
     loop {
-        let request = v1::ListFlagUsageRequest { parent: session.parent(), page_size: 1_000, page_token, days };
-        let call = |channel, request| async move { UsageServiceClient::new(channel).list_flag_usage(request).await };
+        let request =
+            v1::ListFlagUsageRequest { parent: session.parent(), page_size: 1_000, page_token, days };
+        let call =
+            |channel, request| async move { UsageServiceClient::new(channel).list_flag_usage(request).await };
         let page = session.client.read(request, call).await?;
         all.flags.extend(page.flags);
         all.unknown_keys.extend(page.unknown_keys);

@@ -30,9 +30,11 @@ pub enum ImpactCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Describe the draft with the options of `flag set --update`, or with --file. Examples:
+#[command(
+    after_help = "Describe the draft with the options of `flag set --update`, or with --file. Examples:
   featureops impact assess checkout --rule 'country = \"DE\" -> on' --stages 5,25,100
-  featureops impact assess checkout --default on --users customers.csv")]
+  featureops impact assess checkout --default on --users customers.csv"
+)]
 pub struct AssessArgs {
     key: String,
     /// Percent of users that get the draft at each stage, as 5,25,100 [default: 100].
@@ -77,7 +79,10 @@ pub struct SampleArgs {
 
 fn parse_stage(text: &str) -> Result<f64, &'static str> {
     let percent = text.trim().trim_end_matches('%').parse::<f64>().ok();
-    percent.map(|percent| percent / 100.0).filter(|share| *share > 0.0 && *share <= 1.0).ok_or("expected a percentage above 0 and at most 100")
+    percent
+        .map(|percent| percent / 100.0)
+        .filter(|share| *share > 0.0 && *share <= 1.0)
+        .ok_or("expected a percentage above 0 and at most 100")
 }
 
 pub async fn run(session: &Session, command: ImpactCommand) -> Result<(), Failure> {
@@ -94,7 +99,9 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
         (None, true) => None,
         (None, false) => Some(v1::FlagDraft { flag: Some(flag), update_mask: Some(FieldMask { paths }) }),
         (Some(path), true) => Some(v1::FlagDraft { flag: Some(read_flag(path)?), update_mask: None }),
-        (Some(_), false) => return Err(Failure::usage("describe the draft with --file or with options, not both")),
+        (Some(_), false) => {
+            return Err(Failure::usage("describe the draft with --file or with options, not both"));
+        }
     };
     let users = args.users.as_deref().map(users::read).transpose()?.unwrap_or_default();
     let request = v1::AssessImpactRequest {
@@ -108,9 +115,11 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
     let call = |channel, request| async move { Client::new(channel).assess_impact(request).await };
     let mut assessed = session.client.read(request, call).await?;
     for contexts in users.chunks(500) {
-        let request = v1::TestDraftRequest { name: name.clone(), draft: draft.clone(), contexts: contexts.to_vec() };
+        let request =
+            v1::TestDraftRequest { name: name.clone(), draft: draft.clone(), contexts: contexts.to_vec() };
         let call = |channel, request| async move { Client::new(channel).test_draft(request).await };
-        let (batch, all) = (session.client.read(request, call).await?, assessed.users.get_or_insert_default());
+        let (batch, all) =
+            (session.client.read(request, call).await?, assessed.users.get_or_insert_default());
         all.tested += batch.tested;
         all.changed.extend(batch.changed);
     }
@@ -122,7 +131,8 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
 }
 
 fn interval(interval: Option<Interval>, text: fn(f64) -> String) -> Cell {
-    let range = |Interval { estimate, low, high }| format!("{} ({} to {})", text(estimate), text(low), text(high));
+    let range =
+        |Interval { estimate, low, high }| format!("{} ({} to {})", text(estimate), text(low), text(high));
     Cell::new(interval.map_or_else(|| "-".to_owned(), range))
 }
 
@@ -139,9 +149,15 @@ fn truncated_table(page: &mut Page, headings: &[&str], mut rows: impl Iterator<I
 
 fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     let v1::ImpactAssessment { flag, risk_level, risk, .. } = assessed;
-    page.line(Tone::Plain, format!("{flag}: {risk_level} risk, {} chance of a trip or rollback", percent(*risk)));
+    page.line(
+        Tone::Plain,
+        format!("{flag}: {risk_level} risk, {} chance of a trip or rollback", percent(*risk)),
+    );
     let (sampled, daily) = (count_text(assessed.sampled_users), count_text(assessed.daily_users));
-    page.line(Tone::Faint, format!("Replayed {sampled} of about {daily} daily users. Ranges are 90% intervals."));
+    page.line(
+        Tone::Faint,
+        format!("Replayed {sampled} of about {daily} daily users. Ranges are 90% intervals."),
+    );
     page.blank();
     let rows = assessed.stages.iter().map(|stage| {
         vec![
@@ -161,7 +177,10 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     if let Some(users) = &assessed.users {
         page.heading(&format!("{} of {} listed users change at 100%", users.changed.len(), users.tested));
         let variant = |name: &str| Cell::new(if name.is_empty() { "(code default)" } else { name });
-        let rows = users.changed.iter().map(|user| vec![Cell::new(&user.targeting_key), variant(&user.before), variant(&user.after)]);
+        let rows = users
+            .changed
+            .iter()
+            .map(|user| vec![Cell::new(&user.targeting_key), variant(&user.before), variant(&user.after)]);
         truncated_table(page, &["USER", "BEFORE", "AFTER"], rows);
     }
 }
@@ -181,7 +200,11 @@ fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {
     ]);
     page.blank();
     let rows = assessed.recommended_guardrails.iter().map(|guardrail| {
-        vec![Cell::new(&guardrail.metric), Cell::number(percent(guardrail.limit)), Cell::number(count_text(guardrail.minimum_users))]
+        vec![
+            Cell::new(&guardrail.metric),
+            Cell::number(percent(guardrail.limit)),
+            Cell::number(count_text(guardrail.minimum_users)),
+        ]
     });
     let none = "Guard an error rate and a business metric. Limits are suggested once an experiment has measured them.";
     page.table(&["GUARDRAIL", "MAXIMUM HARM", "MINIMUM USERS"], rows.collect(), none);
@@ -200,7 +223,12 @@ async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> {
     sample.disabled = args.disable || (sample.disabled && !args.enable);
     if sample != current {
         let id = args.write.id()?;
-        let request = v1::SetContextSampleRequest { parent: session.parent(), sample: Some(sample), request_id: id.clone(), validate_only: args.write.dry_run };
+        let request = v1::SetContextSampleRequest {
+            parent: session.parent(),
+            sample: Some(sample),
+            request_id: id.clone(),
+            validate_only: args.write.dry_run,
+        };
         let call = |channel, request| async move { Client::new(channel).set_context_sample(request).await };
         sample = session.client.write(&id, request, call).await?;
     }

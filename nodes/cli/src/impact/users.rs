@@ -22,7 +22,10 @@ fn parse(text: &str) -> Result<Vec<Struct>, String> {
     let text = text.trim_start_matches('\u{feff}').trim_start();
     let users: Vec<User> = match text.chars().next() {
         Some('[') => serde_json::from_str(text).map_err(|error| error.to_string())?,
-        Some('{') => serde_json::Deserializer::from_str(text).into_iter().collect::<Result<_, _>>().map_err(|error| error.to_string())?,
+        Some('{') => serde_json::Deserializer::from_str(text)
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .map_err(|error| error.to_string())?,
         _ => from_csv(text).map_err(|error| error.to_string())?,
     };
     if users.is_empty() {
@@ -32,7 +35,9 @@ fn parse(text: &str) -> Result<Vec<Struct>, String> {
         let key = match key_column(user.keys().map(String::as_str)).and_then(|name| user.get(name)) {
             Some(Value::String(key)) if !key.is_empty() => key.clone(),
             Some(Value::Number(key)) => key.to_string(),
-            _ => return Err(format!("user {number} has no key; name its column targetingKey, user_id or id")),
+            _ => {
+                return Err(format!("user {number} has no key; name its column targetingKey, user_id or id"));
+            }
         };
         user.insert(TARGETING_KEY_ATTRIBUTE.to_owned(), key.into());
         Ok(featureops_text::json::object(user))
@@ -41,14 +46,19 @@ fn parse(text: &str) -> Result<Vec<Struct>, String> {
 }
 
 fn key_column<'a>(names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let rank = |name: &str| KEY_COLUMNS.iter().position(|known| name.replace(['_', '-', ' '], "").eq_ignore_ascii_case(known));
+    let rank = |name: &str| {
+        KEY_COLUMNS.iter().position(|known| name.replace(['_', '-', ' '], "").eq_ignore_ascii_case(known))
+    };
     names.filter_map(|name| Some((rank(name)?, name))).min().map(|(_, name)| name)
 }
 
 fn from_csv(text: &str) -> csv::Result<Vec<User>> {
     let header = text.lines().next().unwrap_or_default();
     let delimiter = b"|\t;,".iter().max_by_key(|delimiter| header.matches(char::from(**delimiter)).count());
-    let mut reader = csv::ReaderBuilder::new().delimiter(*delimiter.unwrap_or(&b',')).trim(csv::Trim::All).from_reader(text.as_bytes());
+    let mut reader = csv::ReaderBuilder::new()
+        .delimiter(*delimiter.unwrap_or(&b','))
+        .trim(csv::Trim::All)
+        .from_reader(text.as_bytes());
     let columns = reader.headers()?.clone();
     let key = key_column(columns.iter());
     let users = reader.records().map(|record| {

@@ -1,5 +1,7 @@
 //! `stale report|explain|keep|delete-scan`: the commands that ask a server.
 
+use std::time::Duration;
+
 use clap::Subcommand;
 use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient as Client;
 use featureops_proto::Collection::Flags;
@@ -10,7 +12,9 @@ use crate::flag::usage::{self, date_text};
 use crate::model::{factors, notes, percent};
 use crate::page::{Cell, Page, Tone};
 use crate::render::{shell_word, value_text};
-use crate::session::{Session, WriteArgs, verb};
+use crate::session::{Session, WriteArgs, progress, verb};
+
+const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub enum LiveCommand {
@@ -45,7 +49,9 @@ pub async fn run(session: &Session, command: LiveCommand) -> Result<(), Failure>
     match command {
         LiveCommand::Report { all, weekly } => {
             let mut report = if weekly { weekly_report(session).await? } else { report(session).await? };
-            report.flags.sort_by(|a, b| a.category.cmp(&b.category).then(b.probability.total_cmp(&a.probability)));
+            report
+                .flags
+                .sort_by(|a, b| a.category.cmp(&b.category).then(b.probability.total_cmp(&a.probability)));
             session.show(&report, |page| describe_report(page, &report, all))
         }
         LiveCommand::Explain { key } => {
@@ -63,11 +69,17 @@ pub async fn run(session: &Session, command: LiveCommand) -> Result<(), Failure>
             let call = |channel, request| async move { Client::new(channel).keep_flag(request).await };
             let kept = session.client.write(&id, request, call).await?;
             let verb = verb(write.dry_run, "marked", "would mark");
-            session.show(&kept, |page| page.line(Tone::Good, format!("{verb} {} as needed for 90 days", kept.flag)))
+            session.show(&kept, |page| {
+                page.line(Tone::Good, format!("{verb} {} as needed for 90 days", kept.flag))
+            })
         }
         LiveCommand::DeleteScan { repository, write } => {
             let id = write.id()?;
-            let request = v1::DeleteCodeScanRequest { name: scan_name(session, &repository), request_id: id.clone(), validate_only: write.dry_run };
+            let request = v1::DeleteCodeScanRequest {
+                name: scan_name(session, &repository),
+                request_id: id.clone(),
+                validate_only: write.dry_run,
+            };
             let call = |channel, request| async move { Client::new(channel).delete_code_scan(request).await };
             let deleted = session.client.write(&id, request, call).await?;
             let verb = verb(write.dry_run, "deleted", "would delete");
@@ -76,7 +88,7 @@ pub async fn run(session: &Session, command: LiveCommand) -> Result<(), Failure>
     }
 }
 
-fn scan_name(session: &Session, repository: &str) -> String {
+pub fn scan_name(session: &Session, repository: &str) -> String {
     format!("{}/scans/{repository}", session.parent())
 }
 
@@ -93,7 +105,11 @@ async fn weekly_report(session: &Session) -> Result<v1::StaleReport, Failure> {
 async fn report(session: &Session) -> Result<v1::StaleReport, Failure> {
     let mut all = v1::StaleReport::default();
     loop {
-        let request = v1::GetStaleReportRequest { parent: session.parent(), page_size: 500, page_token: all.next_page_token };
+        let request = v1::GetStaleReportRequest {
+            parent: session.parent(),
+            page_size: 500,
+            page_token: all.next_page_token,
+        };
         let call = |channel, request| async move { Client::new(channel).get_stale_report(request).await };
         let page = session.client.read(request, call).await?;
         all.flags.extend(page.flags);
@@ -118,9 +134,13 @@ fn title(category: Category) -> &'static str {
 
 fn describe_report(page: &mut Page, report: &v1::StaleReport, all: bool) {
     let categories = [Category::SafeToRemove, Category::Review, Category::Healthy, Category::Exempt];
-    let [safe, review, healthy, exempt] = categories.map(|category| report.totals.get(category.as_str_name()).unwrap_or(&0));
+    let [safe, review, healthy, exempt] =
+        categories.map(|category| report.totals.get(category.as_str_name()).unwrap_or(&0));
     let date = date_text(report.create_time);
-    page.line(Tone::Plain, format!("{date}: {safe} safe to remove, {review} to review, {healthy} healthy, {exempt} exempt"));
+    page.line(
+        Tone::Plain,
+        format!("{date}: {safe} safe to remove, {review} to review, {healthy} healthy, {exempt} exempt"),
+    );
     for category in categories.into_iter().filter(|category| all || *category <= Category::Review) {
         let rows = report.flags.iter().filter(|flag| flag.category() == category).map(|flag| {
             let [_, last_use] = usage::cells(flag.usage.as_ref());
@@ -129,13 +149,19 @@ fn describe_report(page: &mut Page, report: &v1::StaleReport, all: bool) {
                 Cell::number(percent(flag.probability)),
                 Cell::new(date_text(flag.stale_time)),
                 last_use,
-                Cell::number(flag.code.as_ref().map_or_else(|| "-".to_owned(), |code| code.count.to_string())),
+                Cell::number(
+                    flag.code.as_ref().map_or_else(|| "-".to_owned(), |code| code.count.to_string()),
+                ),
                 Cell::new(&flag.owner),
                 Cell::new(flag.reasons.first().map_or("", String::as_str)),
             ]
         });
         page.heading(title(category));
-        page.table(&["FLAG", "P(SAFE)", "STALE BY", "LAST USED", "REFERENCES", "OWNER", "REASON"], rows.collect(), "none");
+        page.table(
+            &["FLAG", "P(SAFE)", "STALE BY", "LAST USED", "REFERENCES", "OWNER", "REASON"],
+            rows.collect(),
+            "none",
+        );
     }
     usage::unknown_keys(page, &report.unknown_keys);
     notes(page, &report.notes);
@@ -164,9 +190,36 @@ fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
     if flag.category() == Category::SafeToRemove {
         page.heading("Next steps");
         if let Some(value) = value.filter(|_| flag.code.as_ref().is_none_or(|code| code.count > 0)) {
-            page.line(Tone::Plain, format!("featureops stale remove PATH --flag {} --value {} --diff", flag.flag, shell_word(&value)));
+            page.line(
+                Tone::Plain,
+                format!(
+                    "featureops stale remove PATH --flag {} --value {} --diff",
+                    flag.flag,
+                    shell_word(&value)
+                ),
+            );
         }
-        page.line(Tone::Plain, format!("featureops flag archive {}   # once no deployed code reads it", flag.flag));
+        page.line(
+            Tone::Plain,
+            format!("featureops flag archive {}   # once no deployed code reads it", flag.flag),
+        );
     }
     notes(page, &flag.notes);
+}
+
+/// The server's assessment for a pull request, which can also be opened without a server.
+pub async fn evidence(session: &Session, key: &str) -> Vec<String> {
+    let Ok(Ok(flag)) = tokio::time::timeout(EVIDENCE_TIMEOUT, explain(session, key)).await else {
+        progress("warning: no server assessed this flag, so the pull request has no usage evidence");
+        return Vec::new();
+    };
+    let verdict = title(flag.category());
+    let mut lines = vec![format!(
+        "{verdict} in {}; probability that removal is safe: {}",
+        session.parent(),
+        percent(flag.probability)
+    )];
+    lines.extend(flag.fixed_value.map(|value| format!("Always serves {}", value_text(&value))));
+    lines.extend(flag.usage.map(|usage| format!("Evaluations in the last 30 days: {}", usage.evaluations)));
+    [lines, flag.reasons, flag.notes].concat()
 }

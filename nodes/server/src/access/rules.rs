@@ -266,12 +266,43 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("SetMetric", edit(Names(&["metric.name"]), All)),
         ],
     ),
-("featureops.v1.UsageService", &[("GetFlagUsage", view(Names(&["name"]), ByName)), ("ListFlagUsage", view(Names(&["parent"]), Flags::Left))]),
-("featureops.v1.ModelService", &[("ListModels", view(Nothing, Any)), ("GetModel", view(Nothing, Any)), ("TrainModel", rule(&[Operate], Whole, All)), ("RollbackModel", rule(&[Operate], Whole, All))]),
-("featureops.v1.StaleFlagService", &[("GetStaleReport", view(Names(&["parent"]), Flags::Left)), ("GetWeeklyStaleReport", view(Names(&["parent"]), All)), ("ExplainStaleFlag", view(Names(&["name"]), ByName)), ("KeepFlag", edit(Names(&["name"]), ByName)), ("UploadCodeScan", edit(Names(&["name"]), All)), ("DeleteCodeScan", edit(Names(&["name"]), All))]),
-("featureops.v1.ImpactService", &[
-// A draft is a query over real users' attributes, so viewing is not enough.
-("AssessImpact", edit(Names(&["name"]), ByName)), ("TestDraft", view(Names(&["name"]), ByName)), ("GetContextSample", view(Names(&["parent"]), Any)), ("SetContextSample", rule(&[Operate], Names(&["parent"]), All))]),
+    (
+        "featureops.v1.UsageService",
+        &[
+            ("GetFlagUsage", view(Names(&["name"]), ByName)),
+            ("ListFlagUsage", view(Names(&["parent"]), Flags::Left)),
+        ],
+    ),
+    (
+        "featureops.v1.ModelService",
+        &[
+            ("ListModels", view(Nothing, Any)),
+            ("GetModel", view(Nothing, Any)),
+            ("TrainModel", rule(&[Operate], Whole, All)),
+            ("RollbackModel", rule(&[Operate], Whole, All)),
+        ],
+    ),
+    (
+        "featureops.v1.StaleFlagService",
+        &[
+            ("GetStaleReport", view(Names(&["parent"]), Flags::Left)),
+            ("GetWeeklyStaleReport", view(Names(&["parent"]), All)),
+            ("ExplainStaleFlag", view(Names(&["name"]), ByName)),
+            ("KeepFlag", edit(Names(&["name"]), ByName)),
+            ("UploadCodeScan", edit(Names(&["name"]), All)),
+            ("DeleteCodeScan", edit(Names(&["name"]), All)),
+        ],
+    ),
+    (
+        "featureops.v1.ImpactService",
+        &[
+            // A draft is a query over real users' attributes, so viewing is not enough.
+            ("AssessImpact", edit(Names(&["name"]), ByName)),
+            ("TestDraft", view(Names(&["name"]), ByName)),
+            ("GetContextSample", view(Names(&["parent"]), Any)),
+            ("SetContextSample", rule(&[Operate], Names(&["parent"]), All)),
+        ],
+    ),
     (
         "featureops.v1.ScheduleService",
         &[

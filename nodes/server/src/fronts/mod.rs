@@ -111,15 +111,15 @@ pub fn resolve<T>(
     let Some(flag) = selection.find(key) else {
         host.observation.evaluated(Reason::Error);
         if let Some(environment) = selection.environments().last() {
-usage::unknown(&View::new(host, &published, environment), key);
-}
-return Err(Failure::NotFound);
+            usage::unknown(&View::new(host, &published, environment), key);
+        }
+        return Err(Failure::NotFound);
     };
     let view = View::new(host, &published, flag.environment());
     let context = view.context(attributes);
     let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
     usage::evaluated(&view, key, &context, &evaluation);
-let (served, disabled) = match Outcome::of(&evaluation) {
+    let (served, disabled) = match Outcome::of(&evaluation) {
         Outcome::Served(variant, value) => match read(value) {
             Some(value) => (Some((value, variant.to_owned())), false),
             None => {
@@ -177,9 +177,9 @@ pub async fn resolve_all<T>(
     // A receipt is verified once: its keys are the cluster's.
     let context = view.context(attributes);
     for environment in selection.environments() {
-usage::evaluated_all(&view.of(environment), &context);
-}
-let whole = Selector::default();
+        usage::evaluated_all(&view.of(environment), &context);
+    }
+    let whole = Selector::default();
     let mut walk = Walk::new(attributes, extensions);
     let mut answers = BTreeMap::new();
     for (key, flag) in selection.flags() {

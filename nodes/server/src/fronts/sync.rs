@@ -68,7 +68,7 @@ impl Documents {
         of: &Arc<Published>,
     ) -> Result<Arc<str>, Status> {
         usage::synced(host, scope.select(of).environments());
-let place = {
+        let place = {
             let mut made = self.made.lock();
             if made.len() >= SYNC_SCOPES_MAX && !made.contains_key(scope) {
                 // What streams still follow is made again at the next change: dear, and right.

@@ -20,14 +20,16 @@ use crate::services::schedule;
 /// The draft is invalid, or there is none and the flag has no obvious next variant.
 pub fn apply(current: &Flag, draft: Option<FlagDraft>) -> Result<Flag, Status> {
     let Some(FlagDraft { flag, update_mask }) = draft else {
-        let mut others = current.variants.keys().filter(|name| Some(*name) != current.default_variant.as_ref());
+        let mut others =
+            current.variants.keys().filter(|name| Some(*name) != current.default_variant.as_ref());
         return match (others.next(), others.next()) {
             (Some(other), None) => Ok(Flag { default_variant: Some(other.clone()), ..current.clone() }),
             _ => Err(refusal::invalid("draft", "", "describe the change with --default, --rule or --file")),
         };
     };
     let mut next = schedule::changed(current.clone(), &ScheduledChange { flag, update_mask })?;
-    featureops_state::settle_sticky_splits(&mut next, Some(current)).map_err(|error| refusal::refused(&error))?;
+    featureops_state::settle_sticky_splits(&mut next, Some(current))
+        .map_err(|error| refusal::refused(&error))?;
     Ok(Flag { allocation: current.allocation.clone(), trip: current.trip.clone(), ..next })
 }
 
@@ -58,10 +60,16 @@ pub(super) fn attributes(host: &Host, environment: &str, flag: &Flag) -> BTreeSe
         let shared = state.environment(environment).evaluators;
         for flag in prerequisites.values().chain([flag]) {
             let asked = state.segments_asked(environment, [flag]);
-            let clauses = asked.iter().filter_map(|id| state.segment(environment, id)).flat_map(|segment| segment.clauses);
+            let clauses = asked
+                .iter()
+                .filter_map(|id| state.segment(environment, id))
+                .flat_map(|segment| segment.clauses);
             let own = flag.rules.iter().flat_map(|rule| rule.conditions.clone());
-            names.extend(own.chain(clauses.flat_map(|clause| clause.conditions)).map(|condition| condition.attribute));
-            let referenced = shared.iter().filter(|(name, _)| flag.targeting.contains(&format!("\"{name}\"")));
+            names.extend(
+                own.chain(clauses.flat_map(|clause| clause.conditions)).map(|condition| condition.attribute),
+            );
+            let referenced =
+                shared.iter().filter(|(name, _)| flag.targeting.contains(&format!("\"{name}\"")));
             for logic in referenced.map(|(_, logic)| logic).chain([&flag.targeting]) {
                 variables(&serde_json::from_str(logic).unwrap_or_default(), &mut names);
             }
@@ -96,7 +104,9 @@ impl<'a> Comparison<'a> {
     pub fn new(host: &'a Host, environment: &str, before: &Flag, after: &Flag) -> Result<Self, Status> {
         let shared = host.replica.read(|state| state.environment(environment));
         let compiled = |flag: &Flag| {
-            compile(flag, &shared).map_err(|error| refusal::invalid(&format!("draft.flag.{}", error.path), &error.value, &error.message))
+            compile(flag, &shared).map_err(|error| {
+                refusal::invalid(&format!("draft.flag.{}", error.path), &error.value, &error.message)
+            })
         };
         let (snapshot, draft) = (host.publisher.load().snapshot.clone(), compiled(after)?);
         if let Some(missing) = draft.segments().find(|id| snapshot.segment(environment, id).is_none()) {
@@ -123,7 +133,8 @@ impl<'a> Comparison<'a> {
             context = context.with_unit_key(key);
         }
         let now_ms = self.snapshot.log_time_ms();
-        let [before, after] = self.flags.each_ref().map(|flag| evaluate_flag(&self.snapshot, flag, &context, now_ms));
+        let [before, after] =
+            self.flags.each_ref().map(|flag| evaluate_flag(&self.snapshot, flag, &context, now_ms));
         (before.value != after.value).then(|| [before.variant, after.variant].map(Option::unwrap_or_default))
     }
 }

@@ -11,7 +11,9 @@ use featureops_learning::stale::{Decision, Lifetime};
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::cleanup_decision::Action;
 use featureops_proto::v1::experiment::Policy;
-use featureops_proto::v1::{CleanupDecision, Experiment, FinishedRollout, Flag, FlagVersionRecord, StaleReport};
+use featureops_proto::v1::{
+    CleanupDecision, Experiment, FinishedRollout, Flag, FlagVersionRecord, StaleReport,
+};
 use featureops_proto::{Collection, Name, id_of, timestamp};
 use featureops_state::State;
 use featureops_state::learning::DAY_MS;
@@ -97,7 +99,12 @@ impl Collector<'_> {
                         flag_version: before.flag_version,
                         ..version.definition.clone().unwrap_or_default()
                     };
-                    self.commands.push(put_record(environment, &id, &evidence.decision(&earlier, action, time_ms), ""));
+                    self.commands.push(put_record(
+                        environment,
+                        &id,
+                        &evidence.decision(&earlier, action, time_ms),
+                        "",
+                    ));
                 }
             }
         }
@@ -132,24 +139,36 @@ impl Collector<'_> {
         }
     }
 
-    fn rollout(&mut self, key: &str, finished: Finished, experiment: Option<&Experiment>, all: &[Experiment]) {
+    fn rollout(
+        &mut self,
+        key: &str,
+        finished: Finished,
+        experiment: Option<&Experiment>,
+        all: &[Experiment],
+    ) {
         let (host, environment, id) = (self.host, self.environment, record_id(key, finished.id));
         if !self.wants::<FinishedRollout>(&id, finished.end_ms) {
             return;
         }
-        let flags = finished.flags.map(|flag| Flag { name: Name::format(environment, Collection::Flags, key), ..flag });
+        let flags = finished
+            .flags
+            .map(|flag| Flag { name: Name::format(environment, Collection::Flags, key), ..flag });
         let change = Change {
             reach: self.reach(flags.each_ref()).unwrap_or(1.0),
             first_share: finished.stages.first().copied().unwrap_or(1.0),
             stages: finished.stages.len().max(1) as u32,
             guardrails: experiment.map_or(0, |experiment| experiment.guardrails.len() as u32),
-            ..host.replica.read(|state| impact::change(state, environment, flags.each_ref(), all, finished.start_ms))
+            ..host
+                .replica
+                .read(|state| impact::change(state, environment, flags.each_ref(), all, finished.start_ms))
         };
         let record = FinishedRollout {
             flag: key.to_owned(),
             end_time: Some(timestamp(finished.end_ms)),
             failed: finished.failed,
-            revenue_loss: experiment.filter(|_| finished.failed).and_then(|experiment| self.revenue_loss(experiment)),
+            revenue_loss: experiment
+                .filter(|_| finished.failed)
+                .and_then(|experiment| self.revenue_loss(experiment)),
             change: serde_json::to_string(&change).unwrap_or_default(),
         };
         self.commands.push(put_record(environment, &id, &record, ""));
@@ -158,9 +177,11 @@ impl Collector<'_> {
     fn reach(&self, flags @ [before, after]: [&Flag; 2]) -> Option<f64> {
         let Self { host, environment, .. } = *self;
         let comparison = Comparison::new(host, environment, before, after).ok()?;
-        let users = host.usage.samples.audience(&host.replica, environment, key_of(after), REPLAYED_USERS).contexts;
+        let users =
+            host.usage.samples.audience(&host.replica, environment, key_of(after), REPLAYED_USERS).contexts;
         let changed = users.iter().filter_map(|user| comparison.change(user)).count();
-        (!users.is_empty() && impact::is_replayable(host, environment, flags)).then(|| changed as f64 / users.len() as f64)
+        (!users.is_empty() && impact::is_replayable(host, environment, flags))
+            .then(|| changed as f64 / users.len() as f64)
     }
 
     /// The worst arm's revenue per user against control's.
@@ -168,7 +189,8 @@ impl Collector<'_> {
         let id = id_of(&experiment.name, Collection::Experiments);
         let view = self.host.replica.read(|state| state.experiment_view(self.environment, id))?;
         let slot = view.metrics.iter().find(|input| input.metric == impact::REVENUE)?.slot as usize;
-        let mut means = view.arms.iter().filter_map(|arm| Some(*arm.sums.get(slot)? as f64 / arm.units as f64));
+        let mut means =
+            view.arms.iter().filter_map(|arm| Some(*arm.sums.get(slot)? as f64 / arm.units as f64));
         let control = means.next()?;
         Some(1.0 - means.reduce(f64::min)? / control).filter(|loss| (0.0..=1.0).contains(loss))
     }
@@ -197,7 +219,10 @@ fn edits(versions: &[FlagVersionRecord]) -> Vec<Finished> {
                 flags: [before.clone(), after.clone()],
                 stages: impact::ramp_stages(before, after),
                 start_ms: time_ms,
-                end_ms: ramps(after).map(|ramp| millis(ramp.end_time)).fold(time_ms, i64::max).saturating_add(WATCH_MS),
+                end_ms: ramps(after)
+                    .map(|ramp| millis(ramp.end_time))
+                    .fold(time_ms, i64::max)
+                    .saturating_add(WATCH_MS),
                 failed: false,
             });
         }
@@ -207,7 +232,9 @@ fn edits(versions: &[FlagVersionRecord]) -> Vec<Finished> {
 
 /// An experiment fails at its first trip. A ramp also fails if it is stopped without serving its treatment.
 fn experiment_result(experiment: &Experiment, versions: &[FlagVersionRecord]) -> Option<Finished> {
-    let trip = versions.iter().find(|version| version.change == "trip" && impact::runs_at(experiment, millis(version.time)));
+    let trip = versions
+        .iter()
+        .find(|version| version.change == "trip" && impact::runs_at(experiment, millis(version.time)));
     let end_ms = millis(Some(trip.map_or(experiment.end_time, |trip| trip.time)?));
     let earlier = versions.iter().rev().filter(|version| millis(version.time) <= end_ms);
     let definition = earlier.filter_map(|version| version.definition.as_ref()).next()?;
@@ -222,7 +249,8 @@ fn experiment_result(experiment: &Experiment, versions: &[FlagVersionRecord]) ->
     };
     Some(Finished {
         id: format!("experiment-{}", experiment.number),
-        flags: [control, treatment].map(|arm| Flag { default_variant: Some(arm.variant.clone()), ..definition.clone() }),
+        flags: [control, treatment]
+            .map(|arm| Flag { default_variant: Some(arm.variant.clone()), ..definition.clone() }),
         stages,
         start_ms: millis(experiment.start_time),
         end_ms,
@@ -246,11 +274,12 @@ pub fn decisions(state: &State) -> Vec<Decision> {
 
 pub fn lifetimes(replica: &Replica) -> Vec<Lifetime> {
     let environments = replica.read(State::environments);
-    let lifetimes = environments.iter().flat_map(|environment| flags(replica, environment, "")).map(|flag| Lifetime {
-        flag_type: flag_type(&flag),
-        created_day: day_of(millis(flag.create_time)),
-        removed_day: flag.archived.then(|| day_of(millis(flag.update_time))),
-    });
+    let lifetimes =
+        environments.iter().flat_map(|environment| flags(replica, environment, "")).map(|flag| Lifetime {
+            flag_type: flag_type(&flag),
+            created_day: day_of(millis(flag.create_time)),
+            removed_day: flag.archived.then(|| day_of(millis(flag.update_time))),
+        });
     lifetimes.collect()
 }
 
@@ -289,7 +318,10 @@ mod tests {
             definition: default.map(|name| Flag { default_variant: Some(name.into()), ..Flag::default() }),
             ..FlagVersionRecord::default()
         });
-        let found: Vec<_> = edits(&versions).iter().map(|edit| (edit.start_ms / HOUR_MS, edit.end_ms / HOUR_MS, edit.failed)).collect();
+        let found: Vec<_> = edits(&versions)
+            .iter()
+            .map(|edit| (edit.start_ms / HOUR_MS, edit.end_ms / HOUR_MS, edit.failed))
+            .collect();
         assert_eq!(found, [(1, 3, true), (4, 5, false), (5, 6, true), (8, 32, false)]);
     }
 }

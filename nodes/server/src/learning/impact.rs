@@ -28,12 +28,22 @@ const RECENT_EXPERIMENTS: usize = 20;
 const MAX_GUARDRAILS: usize = 16;
 
 /// The risk model's inputs for a change that reaches everybody at once. Assessment and training share it.
-pub(super) fn change(state: &State, environment: &str, [before, after]: [&Flag; 2], experiments: &[Experiment], start_ms: i64) -> Change {
+pub(super) fn change(
+    state: &State,
+    environment: &str,
+    [before, after]: [&Flag; 2],
+    experiments: &[Experiment],
+    start_ms: i64,
+) -> Change {
     let (key, prefix) = (key_of(after), record_id(key_of(after), ""));
-    let past = state.stored_in::<FinishedRollout>(environment, &prefix).take_while(|past| past.id.starts_with(&prefix));
-    let failed: Vec<bool> = past.filter(|past| millis(past.value.end_time) <= start_ms).map(|past| past.value.failed).collect();
+    let past = state
+        .stored_in::<FinishedRollout>(environment, &prefix)
+        .take_while(|past| past.id.starts_with(&prefix));
+    let failed: Vec<bool> =
+        past.filter(|past| millis(past.value.end_time) <= start_ms).map(|past| past.value.failed).collect();
     let serves_it = |other: &String| {
-        let there = state.flag(other, key).filter(|there| !there.archived && millis(there.update_time) <= start_ms);
+        let there =
+            state.flag(other, key).filter(|there| !there.archived && millis(there.update_time) <= start_ms);
         other != environment && there.is_some_and(|there| draft::serves_the_same(&there, after))
     };
     let rules = draft::rules_only_in(after, before).count().max(draft::rules_only_in(before, after).count());
@@ -46,14 +56,18 @@ pub(super) fn change(state: &State, environment: &str, [before, after]: [&Flag; 
         dependents: state.resting_on(environment, key).len() as u32,
         past_rollouts: failed.len() as u32,
         past_failures: failed.iter().filter(|failed| **failed).count() as u32,
-        concurrent_rollouts: experiments.iter().filter(|other| other.flag != key && runs_at(other, start_ms)).count() as u32,
+        concurrent_rollouts: experiments
+            .iter()
+            .filter(|other| other.flag != key && runs_at(other, start_ms))
+            .count() as u32,
         tested_elsewhere: state.environments().iter().any(serves_it),
         start_hour_of_week: read::hour_of_week(start_ms),
     }
 }
 
 pub(super) fn runs_at(experiment: &Experiment, time_ms: i64) -> bool {
-    millis(experiment.start_time) <= time_ms && (experiment.end_time.is_none() || time_ms <= millis(experiment.end_time))
+    millis(experiment.start_time) <= time_ms
+        && (experiment.end_time.is_none() || time_ms <= millis(experiment.end_time))
 }
 
 /// The stages that stand for a new timed ramp, as shares of its final reach. Empty if there is none.
@@ -83,37 +97,56 @@ fn baselines(host: &Host, environment: &str, experiments: &[Experiment]) -> BTre
                 continue;
             }
             let mean = control().map(|cell| cell.units * cell.mean).sum::<f64>() / users;
-            let squares: f64 = control().map(|cell| cell.squares + cell.units * (cell.mean - mean).powi(2)).sum();
+            let squares: f64 =
+                control().map(|cell| cell.squares + cell.units * (cell.mean - mean).powi(2)).sum();
             let defined = host.replica.read(|state| state.metric(environment, &input.metric));
-            let window_ms = defined.map(|metric| metric.attribution_window_seconds * 1_000).filter(|ms| *ms > 0);
+            let window_ms =
+                defined.map(|metric| metric.attribution_window_seconds * 1_000).filter(|ms| *ms > 0);
             let covered_ms = window_ms.unwrap_or(7 * DAY_MS).min(end_ms - millis(experiment.start_time));
             let metric = Metric { key: input.metric.clone(), mean, variance: squares / (users - 1.0) };
-            found.entry(input.metric.clone()).or_insert((metric, (covered_ms as f64 / DAY_MS as f64).max(1.0)));
+            found
+                .entry(input.metric.clone())
+                .or_insert((metric, (covered_ms as f64 / DAY_MS as f64).max(1.0)));
         }
     }
     found
 }
 
 /// Replays the flag's sampled users. The result is empty if the change depends on attributes that are not sampled.
-fn replay(host: &Host, environment: &str, [before, after]: [&Flag; 2], notes: &mut Vec<String>) -> Result<impact::Request, Status> {
+fn replay(
+    host: &Host,
+    environment: &str,
+    [before, after]: [&Flag; 2],
+    notes: &mut Vec<String>,
+) -> Result<impact::Request, Status> {
     let comparison = Comparison::new(host, environment, before, after)?;
     let settings = host.usage.samples.status(environment);
     let mut audience = host.usage.samples.audience(&host.replica, environment, key_of(before), usize::MAX);
     let missing = unsampled(host, environment, [before, after]);
     if !missing.is_empty() {
-        notes.push(format!("The flag reads attributes that are not sampled; run `featureops impact sample --add {}`.", missing.join(",")));
+        notes.push(format!(
+            "The flag reads attributes that are not sampled; run `featureops impact sample --add {}`.",
+            missing.join(",")
+        ));
     }
     if !is_replayable(host, environment, [before, after]) {
         audience.contexts.clear();
     } else if settings.disabled {
         notes.push("Sampling is off; run `featureops impact sample --enable`.".to_owned());
     } else if audience.whole_environment {
-        notes.push("No sampled user requested this flag, so the estimates cover all users of the environment.".to_owned());
+        notes.push(
+            "No sampled user requested this flag, so the estimates cover all users of the environment."
+                .to_owned(),
+        );
     }
     let replayed = audience.contexts.iter().map(|context| {
         let segments = settings.attributes.iter().filter_map(|name| {
             let value = sample::attribute(context, name)?;
-            let text = if let Some(ValueKind::StringValue(text)) = &value.kind { text.clone() } else { value_text(value) };
+            let text = if let Some(ValueKind::StringValue(text)) = &value.kind {
+                text.clone()
+            } else {
+                value_text(value)
+            };
             Some((name.clone(), text))
         });
         Replayed { changed: comparison.change(context).is_some(), segments: segments.collect() }
@@ -128,7 +161,8 @@ fn replay(host: &Host, environment: &str, [before, after]: [&Flag; 2], notes: &m
 
 fn unsampled(host: &Host, environment: &str, flags: [&Flag; 2]) -> Vec<String> {
     let allowed = host.usage.samples.status(environment).attributes;
-    let is_allowed = |name: &String| allowed.iter().any(|path| name == path || name.starts_with(&format!("{path}.")));
+    let is_allowed =
+        |name: &String| allowed.iter().any(|path| name == path || name.starts_with(&format!("{path}.")));
     let [first, second] = flags.map(|flag| draft::attributes(host, environment, flag));
     first.union(&second).filter(|name| !is_allowed(name)).cloned().collect()
 }
@@ -139,7 +173,12 @@ pub(super) fn is_replayable(host: &Host, environment: &str, [before, after]: [&F
         name: flag.name.clone(),
         rules: draft::rules_only_in(flag, other).cloned().collect(),
         targeting: if flag.targeting == other.targeting { String::new() } else { flag.targeting.clone() },
-        prerequisites: flag.prerequisites.iter().filter(|one| !other.prerequisites.contains(one)).cloned().collect(),
+        prerequisites: flag
+            .prerequisites
+            .iter()
+            .filter(|one| !other.prerequisites.contains(one))
+            .cloned()
+            .collect(),
         ..Flag::default()
     };
     unsampled(host, environment, [&difference(before, after), &difference(after, before)]).is_empty()
@@ -147,22 +186,38 @@ pub(super) fn is_replayable(host: &Host, environment: &str, [before, after]: [&F
 
 /// # Errors
 /// The draft, the stages or a guardrail is invalid.
-pub fn assess(host: &Host, environment: &str, current: &Flag, request: AssessImpactRequest) -> Result<ImpactAssessment, Status> {
+pub fn assess(
+    host: &Host,
+    environment: &str,
+    current: &Flag,
+    request: AssessImpactRequest,
+) -> Result<ImpactAssessment, Status> {
     if request.guardrails.len() > MAX_GUARDRAILS {
-        return Err(refusal::invalid("guardrails", request.guardrails.len(), format!("name at most {MAX_GUARDRAILS}")));
+        return Err(refusal::invalid(
+            "guardrails",
+            request.guardrails.len(),
+            format!("name at most {MAX_GUARDRAILS}"),
+        ));
     }
     let is_unknown = |key: &&String| host.replica.read(|state| state.metric(environment, key)).is_none();
     if let Some(key) = request.guardrails.iter().find(is_unknown) {
         return Err(refusal::not_found("guardrails", key));
     }
-    let models::Serving { model, version, mut notes } = host.replica.read(|state| models::serving(state, Kind::Impact));
+    let models::Serving { model, version, mut notes } =
+        host.replica.read(|state| models::serving(state, Kind::Impact));
     let is_implied = request.draft.is_none();
     let next = draft::apply(current, request.draft)?;
     if is_implied {
-        notes.push(format!("No draft was given, so this assesses making `{}` the default.", next.default_variant()));
+        notes.push(format!(
+            "No draft was given, so this assesses making `{}` the default.",
+            next.default_variant()
+        ));
     }
     if current.trip.is_some() || current.allocation.is_some() || (current.disabled && next.disabled) {
-        notes.push("The flag is tripped, disabled or in an experiment, which can hide the draft's effect.".to_owned());
+        notes.push(
+            "The flag is tripped, disabled or in an experiment, which can hide the draft's effect."
+                .to_owned(),
+        );
     }
     let mut inputs = replay(host, environment, [current, &next], &mut notes)?;
     let experiments = experiments(&host.replica, environment);
@@ -171,7 +226,9 @@ pub fn assess(host: &Host, environment: &str, current: &Flag, request: AssessImp
     inputs.revenue_per_user = request.revenue_per_user.or_else(|| {
         let revenue = baselines.get(REVENUE).map(|(metric, days)| metric.mean.max(0.0) / days);
         notes.push(match revenue {
-            Some(each) => format!("Revenue of {each:.2} per user and day is estimated from the metric `{REVENUE}`."),
+            Some(each) => {
+                format!("Revenue of {each:.2} per user and day is estimated from the metric `{REVENUE}`.")
+            }
             None => "Pass --revenue-per-user to estimate the revenue at risk.".to_owned(),
         });
         revenue
@@ -180,7 +237,11 @@ pub fn assess(host: &Host, environment: &str, current: &Flag, request: AssessImp
         baselines.into_values().map(|(metric, _)| metric).take(MAX_GUARDRAILS).collect()
     } else {
         let unmeasured = |key: &String| Metric { key: key.clone(), ..Metric::default() };
-        request.guardrails.iter().map(|key| baselines.get(key).map_or_else(|| unmeasured(key), |known| known.0.clone())).collect()
+        request
+            .guardrails
+            .iter()
+            .map(|key| baselines.get(key).map_or_else(|| unmeasured(key), |known| known.0.clone()))
+            .collect()
     };
     host.replica.read(|state| {
         let start_ms = request.start_time.map_or(state.log_time_ms(), |start| millis(Some(start)));
@@ -188,7 +249,8 @@ pub fn assess(host: &Host, environment: &str, current: &Flag, request: AssessImp
         inputs.change.guardrails = request.guardrails.len() as u32;
         inputs.hourly_traffic = read::hourly_traffic(state, environment);
     });
-    let mut assessed = impact::assess(&model, &inputs).map_err(|error| refusal::invalid("request", key_of(current), error))?;
+    let mut assessed = impact::assess(&model, &inputs)
+        .map_err(|error| refusal::invalid("request", key_of(current), error))?;
     notes.append(&mut assessed.notes);
     Ok(ImpactAssessment {
         flag: key_of(current).to_owned(),
@@ -208,15 +270,19 @@ fn message(assessed: impact::Assessment) -> ImpactAssessment {
         affected_users: interval(stage.affected_users),
         revenue_at_risk: stage.revenue_at_risk.and_then(interval),
     });
-    let segments = assessed.segments.into_iter().filter(|segment| segment.sampled >= MIN_SEGMENT_USERS).map(|segment| Segment {
-        attribute: segment.attribute,
-        value: segment.value,
-        sampled_users: segment.sampled,
-        affected_share: interval(segment.affected_share),
-        affected_users: interval(segment.affected_users),
-    });
+    let segments =
+        assessed.segments.into_iter().filter(|segment| segment.sampled >= MIN_SEGMENT_USERS).map(|segment| {
+            Segment {
+                attribute: segment.attribute,
+                value: segment.value,
+                sampled_users: segment.sampled,
+                affected_share: interval(segment.affected_share),
+                affected_users: interval(segment.affected_users),
+            }
+        });
     let planned = |impact::PlannedStage { share, hold_hours }| PlannedStage { share, hold_hours };
-    let guardrail = |impact::Guardrail { metric, limit, minimum_users }| Guardrail { metric, limit, minimum_users };
+    let guardrail =
+        |impact::Guardrail { metric, limit, minimum_users }| Guardrail { metric, limit, minimum_users };
     ImpactAssessment {
         stages: stages.collect(),
         segments: segments.collect(),

@@ -44,7 +44,9 @@ pub fn serving(state: &State, kind: Kind) -> Serving {
         }
     }
     if serving.model.is_prior() {
-        serving.notes.push("Probabilities come from built-in priors, not from this cluster's history.".to_owned());
+        serving
+            .notes
+            .push("Probabilities come from built-in priors, not from this cluster's history.".to_owned());
     }
     serving
 }
@@ -66,7 +68,8 @@ pub(crate) fn learner_node(replica: &Replica, kind: Kind) -> Option<u64> {
     let leader = replica.health().leader?;
     replica.read(|state| {
         let members = state.liveness().values();
-        let followers = members.filter(|member| member.node != leader && member.mark() == Mark::Up && !member.draining);
+        let followers =
+            members.filter(|member| member.node != leader && member.mark() == Mark::Up && !member.draining);
         Some(followers.cycle().nth(kind as usize).map_or(leader, |member| member.node))
     })
 }

@@ -7,7 +7,9 @@ use featureops_learning::stale::{self, Action, CodeReferences, DailyUsage, FlagH
 use featureops_proto::timestamp;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::stale_assessment::Category;
-use featureops_proto::v1::{self, CleanupDecision, Flag, Purpose, StaleAssessment, StaleReport, cleanup_decision};
+use featureops_proto::v1::{
+    self, CleanupDecision, Flag, Purpose, StaleAssessment, StaleReport, cleanup_decision,
+};
 use featureops_state::State;
 use featureops_state::learning::{DAY_MS, USAGE};
 use featureops_state::store::Resource as _;
@@ -59,7 +61,8 @@ impl<'a> Evidence<'a> {
             let active_ms = evidence.owner_active_ms.entry(flag.owner).or_default();
             *active_ms = millis(flag.update_time).max(*active_ms);
         }
-        let next = |after: &str| replica.read(|state| state.stored_in::<v1::CodeScan>(environment, after).next());
+        let next =
+            |after: &str| replica.read(|state| state.stored_in::<v1::CodeScan>(environment, after).next());
         for scan in std::iter::successors(next(""), |last| next(&last.id)) {
             evidence.code.dynamic_keys = evidence.code.dynamic_keys.saturating_add(scan.value.dynamic_keys);
             for (key, found) in scan.value.references {
@@ -85,13 +88,20 @@ impl<'a> Evidence<'a> {
     fn history(&self, flag: &Flag, until_ms: i64) -> FlagHistory {
         let (environment, key) = (self.environment, key_of(flag));
         let (usage, dependents) = self.replica.read(|state| {
-            (read::flag_usage(state, environment, key, USAGE.periods), state.resting_on(environment, key).len())
+            (
+                read::flag_usage(state, environment, key, USAGE.periods),
+                state.resting_on(environment, key).len(),
+            )
         });
         let versions = versions(self.replica, environment, key);
         let restores = versions.iter().zip(versions.iter().skip(1)).filter_map(|(before, after)| {
             (before.change == "archive" && after.flag_version <= flag.flag_version).then_some(after.time)
         });
-        let kept_ms = restores.chain(self.kept(key).map(|kept| kept.time)).map(millis).filter(|ms| *ms <= until_ms).max();
+        let kept_ms = restores
+            .chain(self.kept(key).map(|kept| kept.time))
+            .map(millis)
+            .filter(|ms| *ms <= until_ms)
+            .max();
         let ramp_end_ms = super::draft::ramps(flag).map(|ramp| millis(ramp.end_time).min(until_ms)).max();
         let days = usage.days.into_iter().filter(|day| millis(day.start_time) <= until_ms);
         FlagHistory {
@@ -100,7 +110,9 @@ impl<'a> Evidence<'a> {
             created_day: day_of(millis(flag.create_time)),
             changed_day: day_of(millis(flag.update_time).max(ramp_end_ms.unwrap_or(0))),
             tracked_since_day: self.tracked_since_day,
-            usage: days.map(|day| DailyUsage { day: day_of(millis(day.start_time)), variants: day.variants }).collect(),
+            usage: days
+                .map(|day| DailyUsage { day: day_of(millis(day.start_time)), variants: day.variants })
+                .collect(),
             fixed_variant: fixed_variant(flag, until_ms).cloned(),
             disabled: flag.disabled,
             changes: u32::try_from(flag.flag_version).unwrap_or(u32::MAX),
@@ -108,10 +120,12 @@ impl<'a> Evidence<'a> {
             dependents: dependents as u32,
             hidden_clients: self.hidden_clients,
             owner_active_day: self.owner_active_ms.get(&flag.owner).copied().map(day_of),
-            code: self.oldest_scan.as_ref().zip(self.references(key)).map(|((scan_ms, _), found)| CodeReferences {
-                scan_day: day_of(*scan_ms),
-                references: found.count,
-                dynamic_keys: self.code.dynamic_keys,
+            code: self.oldest_scan.as_ref().zip(self.references(key)).map(|((scan_ms, _), found)| {
+                CodeReferences {
+                    scan_day: day_of(*scan_ms),
+                    references: found.count,
+                    dynamic_keys: self.code.dynamic_keys,
+                }
             }),
             kept_day: kept_ms.map(day_of),
         }
@@ -135,7 +149,8 @@ impl<'a> Evidence<'a> {
         let differs = |other: &String| {
             state.flag(other, key).is_some_and(|there| {
                 !there.archived && fixed_value(&there, self.now_ms) != fixed_value(flag, self.now_ms)
-            }) && (read::flag_usage(state, other, key, 14).evaluations > 0 || read::hidden_clients(state, other))
+            }) && (read::flag_usage(state, other, key, 14).evaluations > 0
+                || read::hidden_clients(state, other))
         };
         if !state.schedules(self.environment, "", 1, key, false).is_empty() {
             Some("A change to this flag is scheduled")
@@ -149,8 +164,9 @@ impl<'a> Evidence<'a> {
     /// # Errors
     /// The model is not a stale-flag model.
     pub fn explain(&self, flag: &Flag) -> Result<StaleAssessment, Status> {
-        let assessed = stale::assess(&self.serving.model, &self.history(flag, self.now_ms), day_of(self.now_ms))
-            .map_err(|error| Status::internal(error.to_string()))?;
+        let assessed =
+            stale::assess(&self.serving.model, &self.history(flag, self.now_ms), day_of(self.now_ms))
+                .map_err(|error| Status::internal(error.to_string()))?;
         let (key, mut reasons) = (key_of(flag), assessed.reasons);
         let category = match assessed.category {
             stale::Category::SafeToRemove => match self.replica.read(|state| self.objection(state, flag)) {
@@ -164,8 +180,13 @@ impl<'a> Evidence<'a> {
             stale::Category::Healthy => Category::Healthy,
             stale::Category::Exempt => Category::Exempt,
         };
-        reasons.extend(self.kept(key).filter(|kept| !kept.reason.is_empty()).map(|kept| format!("Kept: {}", kept.reason)));
-        let usage = self.replica.read(|state| read::flag_usage(state, self.environment, key, read::DEFAULT_DAYS));
+        reasons.extend(
+            self.kept(key)
+                .filter(|kept| !kept.reason.is_empty())
+                .map(|kept| format!("Kept: {}", kept.reason)),
+        );
+        let usage =
+            self.replica.read(|state| read::flag_usage(state, self.environment, key, read::DEFAULT_DAYS));
         Ok(StaleAssessment {
             flag: assessed.key,
             category: category.into(),
@@ -184,7 +205,10 @@ impl<'a> Evidence<'a> {
     fn notes(&self) -> Vec<String> {
         let mut notes = self.serving.notes.clone();
         if self.hidden_clients {
-            notes.push("Bulk or in-process clients read this environment, so evaluation counts are incomplete.".to_owned());
+            notes.push(
+                "Bulk or in-process clients read this environment, so evaluation counts are incomplete."
+                    .to_owned(),
+            );
         }
         match &self.oldest_scan {
             None => notes.push("No code references are known; run `featureops stale scan PATH --upload`.".to_owned()),
@@ -211,7 +235,8 @@ impl<'a> Evidence<'a> {
             ..StaleReport::default()
         };
         for flag in flags {
-            let mut assessed = StaleAssessment { factors: Vec::new(), notes: Vec::new(), ..self.explain(&flag)? };
+            let mut assessed =
+                StaleAssessment { factors: Vec::new(), notes: Vec::new(), ..self.explain(&flag)? };
             if let Some(code) = &mut assessed.code {
                 code.locations.clear();
             }
@@ -222,9 +247,12 @@ impl<'a> Evidence<'a> {
     }
 
     pub(super) fn weekly_report(&self) -> Result<StaleReport, Status> {
-        let mut report = self.report(flags(self.replica, self.environment, "").filter(|flag| !flag.archived), "")?;
+        let mut report =
+            self.report(flags(self.replica, self.environment, "").filter(|flag| !flag.archived), "")?;
         report.flags.retain(|flag| flag.category() <= Category::Review);
-        report.flags.sort_by(|a, b| a.category.cmp(&b.category).then(b.probability.total_cmp(&a.probability)));
+        report
+            .flags
+            .sort_by(|a, b| a.category.cmp(&b.category).then(b.probability.total_cmp(&a.probability)));
         report.flags.truncate(MAX_WEEKLY_FLAGS);
         while report.encoded_len() > StaleReport::MAX_BYTES && report.flags.pop().is_some() {}
         Ok(report)
@@ -263,9 +291,14 @@ fn fixed_variant(flag: &Flag, now_ms: i64) -> Option<&String> {
         match rule.serve.as_ref()? {
             Serve::Variant(variant) => served.push(variant),
             Serve::Split(split) => {
-                served.extend(split.variants.iter().filter(|arm| arm.weight_basis_points > 0).map(|arm| &arm.variant));
+                served.extend(
+                    split.variants.iter().filter(|arm| arm.weight_basis_points > 0).map(|arm| &arm.variant),
+                );
             }
-            Serve::Ramp(ramp) if millis(ramp.end_time) <= now_ms && matches!(ramp.end_basis_points, None | Some(10_000)) => {
+            Serve::Ramp(ramp)
+                if millis(ramp.end_time) <= now_ms
+                    && matches!(ramp.end_basis_points, None | Some(10_000)) =>
+            {
                 served.push(&ramp.variant);
             }
             Serve::Ramp(_) => return None,
@@ -295,7 +328,8 @@ mod tests {
             (&[ramp], 2 * DAY_MS, Some("on")),
         ];
         for (texts, now_ms, expected) in cases {
-            let rules = texts.iter().map(|text| featureops_text::rule::parse_rule(text, "r").unwrap()).collect();
+            let rules =
+                texts.iter().map(|text| featureops_text::rule::parse_rule(text, "r").unwrap()).collect();
             let mut flag = Flag { rules, default_variant: Some("off".into()), ..Flag::default() };
             assert_eq!(fixed_variant(&flag, now_ms).map(String::as_str), expected, "{texts:?}");
             flag.forced.insert("user".into(), "beta".into());

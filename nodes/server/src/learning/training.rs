@@ -74,9 +74,12 @@ struct Claim {
 /// Scheduled training runs daily, and sooner when there are new examples.
 fn is_scheduled(record: &v1::Model, examples: u64, now_ms: i64) -> bool {
     let is_outdated = |run: &TrainingRun| {
-        now_ms - millis(run.start_time) >= if run.available_examples == examples { DAY_MS } else { INTERVAL_MS }
+        now_ms - millis(run.start_time)
+            >= if run.available_examples == examples { DAY_MS } else { INTERVAL_MS }
     };
-    !record.schedule_paused && examples >= MIN_EXAMPLES as u64 && record.last_run.as_ref().is_none_or(is_outdated)
+    !record.schedule_paused
+        && examples >= MIN_EXAMPLES as u64
+        && record.last_run.as_ref().is_none_or(is_outdated)
 }
 
 impl Trainer {
@@ -106,7 +109,9 @@ impl Trainer {
     async fn try_claim(&self) -> Result<Option<(Claim, Fit<Trained>)>, Status> {
         let (replica, kind) = (&self.host.replica, self.kind);
         let node = replica.health().node;
-        if models::learner_node(replica, kind) != Some(node) || replica.read(State::feature_level) < v1::Model::LEVEL {
+        if models::learner_node(replica, kind) != Some(node)
+            || replica.read(State::feature_level) < v1::Model::LEVEL
+        {
             return Ok(None);
         }
         let (mut record, etag) = replica.read(|state| models::record(state, kind));
@@ -117,7 +122,11 @@ impl Trainer {
         }
         self.due_ms.store(monotonic_ms + INTERVAL_MS, Relaxed);
         if let Err(status) = self.collect().await {
-            tracing::info!(model = kind.as_str(), error = status.message(), "examples will be collected again");
+            tracing::info!(
+                model = kind.as_str(),
+                error = status.message(),
+                "examples will be collected again"
+            );
         }
         let available_examples = replica.read(|state| models::available_examples(state, kind));
         if unfinished.is_none() && !is_scheduled(&record, available_examples, self.now_ms()) {
@@ -148,7 +157,9 @@ impl Trainer {
         run.end_time = Some(timestamp(self.now_ms()));
         let (state, message) = match result.map(|trained| checked(self.kind, trained?)) {
             Err(failure) => (RunState::Failed, failure.to_string()),
-            Ok(Err(error @ (Error::NotEnoughData { .. } | Error::OneClass { .. }))) => (RunState::Skipped, error.to_string()),
+            Ok(Err(error @ (Error::NotEnoughData { .. } | Error::OneClass { .. }))) => {
+                (RunState::Skipped, error.to_string())
+            }
             Ok(Err(error)) => (RunState::Failed, error.to_string()),
             Ok(Ok(training)) => {
                 run.held_out_examples = training.held_out as u64;
@@ -169,12 +180,20 @@ impl Trainer {
                         record.versions.remove(oldest.unwrap_or(0));
                     }
                 }
-                (if training.promoted.is_some() { RunState::Promoted } else { RunState::Kept }, training.reason)
+                (
+                    if training.promoted.is_some() { RunState::Promoted } else { RunState::Kept },
+                    training.reason,
+                )
             }
         };
         record.last_run = Some(TrainingRun { state: state.into(), message: message.clone(), ..run });
         self.save(&record, &etag).await?;
-        tracing::info!(model = self.kind.as_str(), result = state.as_str_name(), detail = message, "training finished");
+        tracing::info!(
+            model = self.kind.as_str(),
+            result = state.as_str_name(),
+            detail = message,
+            "training finished"
+        );
         Ok(())
     }
 }
@@ -185,12 +204,18 @@ impl Subject for Trainer {
 
     async fn claim(&self) -> Option<(Claim, Fit<Trained>)> {
         let claimed = self.try_claim().await;
-        claimed.inspect_err(|status| tracing::debug!(error = status.message(), "training run not claimed")).ok()?
+        claimed
+            .inspect_err(|status| tracing::debug!(error = status.message(), "training run not claimed"))
+            .ok()?
     }
 
     async fn finish(&self, claim: Claim, result: Result<Trained, Failure>) {
         if let Err(status) = self.try_finish(claim, result).await {
-            tracing::info!(model = self.kind.as_str(), error = status.message(), "training result not recorded");
+            tracing::info!(
+                model = self.kind.as_str(),
+                error = status.message(),
+                "training result not recorded"
+            );
         }
     }
 }
@@ -240,7 +265,10 @@ mod tests {
         let last_run = Some(TrainingRun { available_examples: 50, ..TrainingRun::default() });
         let record = v1::Model { last_run, ..v1::Model::default() };
         let cases = [(50, INTERVAL_MS), (51, 1), (51, INTERVAL_MS), (50, DAY_MS)];
-        assert_eq!(cases.map(|(examples, now)| is_scheduled(&record, examples, now)), [false, false, true, true]);
+        assert_eq!(
+            cases.map(|(examples, now)| is_scheduled(&record, examples, now)),
+            [false, false, true, true]
+        );
         assert!(!is_scheduled(&v1::Model { schedule_paused: true, ..record }, 51, DAY_MS));
     }
 

@@ -56,12 +56,18 @@ impl<'a> View<'a> {
     }
 
     /// The time that usage is recorded at, never ahead of log time.
-    pub(crate) const fn stamp_ms(&self) -> i64 { self.stamp_ms }
+    pub(crate) const fn stamp_ms(&self) -> i64 {
+        self.stamp_ms
+    }
 
     /// A hash seed that all nodes of the cluster share.
-    pub(crate) fn cluster_seed(&self) -> u64 { self.published.unit_key_id.unwrap_or(0) }
+    pub(crate) fn cluster_seed(&self) -> u64 {
+        self.published.unit_key_id.unwrap_or(0)
+    }
 
-    pub(crate) fn has_flags(&self) -> bool { self.published.snapshot.flags(self.environment).next().is_some() }
+    pub(crate) fn has_flags(&self) -> bool {
+        self.published.snapshot.flags(self.environment).next().is_some()
+    }
 
     /// How old the state is that answers rest on.
     #[must_use]

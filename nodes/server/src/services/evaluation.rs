@@ -130,7 +130,7 @@ impl Evaluations {
         let snapshot = &published.snapshot;
         let evaluation = evaluate(snapshot, view.environment(), &request.flag, &context, view.now_ms())
             .expecting(expected);
-usage::evaluated(&view, &request.flag, &context, &evaluation);
+        usage::evaluated(&view, &request.flag, &context, &evaluation);
         if !request.no_exposure {
             view.expose(&context, &evaluation);
         }
@@ -162,7 +162,7 @@ impl EvaluationService for Evaluations {
         let attributes = request.context.as_ref().unwrap_or(&nothing);
         let context = view.context(attributes);
         usage::evaluated_all(&view, &context);
-let mut walk = Walk::new(attributes, &extensions);
+        let mut walk = Walk::new(attributes, &extensions);
         let mut evaluations = Vec::new();
         for (flag, evaluation) in
             evaluate_all(&published.snapshot, view.environment(), &context, view.now_ms())

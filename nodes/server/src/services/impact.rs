@@ -27,18 +27,29 @@ pub struct Impacts(pub Arc<Host>);
 
 #[tonic::async_trait]
 impl ImpactService for Impacts {
-    async fn assess_impact(&self, request: Request<v1::AssessImpactRequest>) -> Result<Response<ImpactAssessment>, Status> {
+    async fn assess_impact(
+        &self,
+        request: Request<v1::AssessImpactRequest>,
+    ) -> Result<Response<ImpactAssessment>, Status> {
         let request = request.into_inner();
         let (environment, flag) = live_flag(&self.0, &request.name)?;
         usage::flush(&self.0).await;
         self.0.compiled().await;
-        offload(&self.0, move |host| impact::assess(host, &environment, &flag, request)).await.map(Response::new)
+        offload(&self.0, move |host| impact::assess(host, &environment, &flag, request))
+            .await
+            .map(Response::new)
     }
 
-    async fn test_draft(&self, request: Request<v1::TestDraftRequest>) -> Result<Response<TestDraftResponse>, Status> {
+    async fn test_draft(
+        &self,
+        request: Request<v1::TestDraftRequest>,
+    ) -> Result<Response<TestDraftResponse>, Status> {
         let v1::TestDraftRequest { name, draft, contexts } = request.into_inner();
-        if contexts.len() > MAX_CONTEXTS || contexts.iter().any(|context| context.encoded_len() > MAX_CONTEXT_BYTES) {
-            let message = format!("send at most {MAX_CONTEXTS} contexts of at most {MAX_CONTEXT_BYTES} bytes each");
+        if contexts.len() > MAX_CONTEXTS
+            || contexts.iter().any(|context| context.encoded_len() > MAX_CONTEXT_BYTES)
+        {
+            let message =
+                format!("send at most {MAX_CONTEXTS} contexts of at most {MAX_CONTEXT_BYTES} bytes each");
             return Err(refusal::invalid("contexts", contexts.len(), message));
         }
         let (environment, flag) = live_flag(&self.0, &name)?;
@@ -55,23 +66,32 @@ impl ImpactService for Impacts {
         .await
     }
 
-    async fn get_context_sample(&self, request: Request<v1::GetContextSampleRequest>) -> Result<Response<ContextSample>, Status> {
+    async fn get_context_sample(
+        &self,
+        request: Request<v1::GetContextSampleRequest>,
+    ) -> Result<Response<ContextSample>, Status> {
         let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
         self.0.usage.samples.refresh(&self.0.replica);
         Ok(Response::new(self.0.usage.samples.status(environment)))
     }
 
-    async fn set_context_sample(&self, request: Request<v1::SetContextSampleRequest>) -> Result<Response<ContextSample>, Status> {
+    async fn set_context_sample(
+        &self,
+        request: Request<v1::SetContextSampleRequest>,
+    ) -> Result<Response<ContextSample>, Status> {
         let (from, v1::SetContextSampleRequest { parent, sample, request_id, validate_only }) = sent(request);
         let environment = environment_of(&parent).map_err(refusal::bad_name("parent"))?;
         let sample = ContextSample { sampled_users: 0, ..required(sample, "sample")? };
         let is_valid = |name: &String| (1..=MAX_ATTRIBUTE_BYTES).contains(&name.len());
         if sample.attributes.len() > MAX_ATTRIBUTES || !sample.attributes.iter().all(is_valid) {
-            let message = format!("name at most {MAX_ATTRIBUTES} attributes of 1 to {MAX_ATTRIBUTE_BYTES} bytes");
+            let message =
+                format!("name at most {MAX_ATTRIBUTES} attributes of 1 to {MAX_ATTRIBUTE_BYTES} bytes");
             return Err(refusal::invalid("sample.attributes", sample.attributes.join(","), message));
         }
         let command = put_record(environment, "contexts", &sample, "");
-        self.0.write(Write { from: &from, request_id: &request_id, validate_only, command }, |_, _| Some(())).await?;
+        self.0
+            .write(Write { from: &from, request_id: &request_id, validate_only, command }, |_, _| Some(()))
+            .await?;
         self.0.usage.samples.refresh(&self.0.replica);
         Ok(Response::new(if validate_only { sample } else { self.0.usage.samples.status(environment) }))
     }

@@ -19,21 +19,21 @@ pub mod experiment;
 pub mod facts;
 pub mod flag;
 pub mod health;
+pub mod impact;
 pub mod insights;
 pub mod layer;
 pub mod ledger;
 pub mod metric;
+pub mod model;
 pub mod page;
 mod promotion;
 pub mod schedule;
 pub mod segment;
 pub mod sent;
-pub mod impact;
-pub mod model;
 pub mod stale;
-pub mod usage;
 pub mod token;
 pub mod upgrade;
+pub mod usage;
 
 use std::task::{Context, Poll};
 

@@ -7,7 +7,8 @@ use featureops_learning::Kind;
 use featureops_proto::ErrorCode;
 use featureops_proto::v1::training_run::State as RunState;
 use featureops_proto::v1::{
-    GetModelRequest, ListModelsRequest, ListModelsResponse, Model, RollbackModelRequest, TrainModelRequest, TrainingRun,
+    GetModelRequest, ListModelsRequest, ListModelsResponse, Model, RollbackModelRequest, TrainModelRequest,
+    TrainingRun,
 };
 use featureops_state::store::{CLUSTER, put_record};
 use tonic::{Code, Request, Response, Status};
@@ -56,7 +57,10 @@ impl Models {
 
 #[tonic::async_trait]
 impl ModelService for Models {
-    async fn list_models(&self, _: Request<ListModelsRequest>) -> Result<Response<ListModelsResponse>, Status> {
+    async fn list_models(
+        &self,
+        _: Request<ListModelsRequest>,
+    ) -> Result<Response<ListModelsResponse>, Status> {
         Ok(Response::new(ListModelsResponse { models: Kind::ALL.map(|kind| self.describe(kind)).into() }))
     }
 
@@ -74,21 +78,32 @@ impl ModelService for Models {
         self.update(&request.name, (&from, &request.request_id, request.validate_only), queue).await
     }
 
-    async fn rollback_model(&self, request: Request<RollbackModelRequest>) -> Result<Response<Model>, Status> {
+    async fn rollback_model(
+        &self,
+        request: Request<RollbackModelRequest>,
+    ) -> Result<Response<Model>, Status> {
         let (from, request) = sent(request);
         let roll_back = |record: &mut Model| {
             if record.versions.is_empty() {
-                return Err(refusal::coded(ErrorCode::WrongState, "the model has no trained version to roll back"));
+                return Err(refusal::coded(
+                    ErrorCode::WrongState,
+                    "the model has no trained version to roll back",
+                ));
             }
             let find = |number| record.versions.iter().find(|kept| kept.version == number);
             let previous = find(record.serving_version).map_or(0, |serving| serving.replaced_version);
             let target = request.to_version.unwrap_or(previous);
             if target != 0 && find(target).is_none() {
-                return Err(refusal::invalid("to_version", target, "is not kept; 'featureops model show' lists the versions"));
+                return Err(refusal::invalid(
+                    "to_version",
+                    target,
+                    "is not kept; 'featureops model show' lists the versions",
+                ));
             }
             (record.serving_version, record.schedule_paused) = (target, true);
             if let Some(run) = record.last_run.as_mut().filter(|run| models::is_unfinished(run)) {
-                (run.state, run.message) = (RunState::Cancelled.into(), "the model was rolled back".to_owned());
+                (run.state, run.message) =
+                    (RunState::Cancelled.into(), "the model was rolled back".to_owned());
             }
             Ok(())
         };

@@ -28,14 +28,20 @@ pub(super) fn live_flag(host: &Host, flag: &str) -> Result<(String, Flag), Statu
     let name = name(flag, Collection::Flags, "name")?;
     match host.replica.read(|state| state.flag(name.environment, name.id)) {
         Some(found) if !found.archived => Ok((name.environment.to_owned(), found)),
-        Some(_) => Err(refusal::coded(ErrorCode::WrongState, format!("flag {} is archived; 'featureops flag revert' restores it", name.id))),
+        Some(_) => Err(refusal::coded(
+            ErrorCode::WrongState,
+            format!("flag {} is archived; 'featureops flag revert' restores it", name.id),
+        )),
         None => Err(refusal::not_found("name", flag)),
     }
 }
 
 #[tonic::async_trait]
 impl StaleFlagService for StaleFlags {
-    async fn get_stale_report(&self, request: Request<v1::GetStaleReportRequest>) -> Result<Response<StaleReport>, Status> {
+    async fn get_stale_report(
+        &self,
+        request: Request<v1::GetStaleReportRequest>,
+    ) -> Result<Response<StaleReport>, Status> {
         let (prefix, request) = (visible_prefix(&request), request.into_inner());
         if request.page_token.is_empty() {
             usage::flush(&self.0).await;
@@ -43,34 +49,56 @@ impl StaleFlagService for StaleFlags {
         offload(&self.0, move |Host { replica, .. }| {
             let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
             let page = Page::of(request.page_size, &request.page_token, &["stale", environment])?;
-            let visible = flags(replica, environment, &page.after).filter(|flag| !flag.archived && key_of(flag).starts_with(&prefix));
+            let visible = flags(replica, environment, &page.after)
+                .filter(|flag| !flag.archived && key_of(flag).starts_with(&prefix));
             let (flags, next_page_token) = page.cut(visible, |flag| key_of(flag).to_owned());
-            Ok(Response::new(StaleReport { next_page_token, ..Evidence::load(replica, environment).report(flags, &prefix)? }))
+            Ok(Response::new(StaleReport {
+                next_page_token,
+                ..Evidence::load(replica, environment).report(flags, &prefix)?
+            }))
         })
         .await
     }
 
-    async fn get_weekly_stale_report(&self, request: Request<v1::GetWeeklyStaleReportRequest>) -> Result<Response<StaleReport>, Status> {
+    async fn get_weekly_stale_report(
+        &self,
+        request: Request<v1::GetWeeklyStaleReportRequest>,
+    ) -> Result<Response<StaleReport>, Status> {
         let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
         let saved = self.0.replica.read(|state| state.stored(environment, WEEKLY));
-        let message = "no weekly report yet: one is saved every Monday (UTC); 'featureops stale report' makes one now";
-        saved.map(|saved| Response::new(saved.value)).ok_or_else(|| refusal::coded(ErrorCode::NotFound, message))
+        let message =
+            "no weekly report yet: one is saved every Monday (UTC); 'featureops stale report' makes one now";
+        saved
+            .map(|saved| Response::new(saved.value))
+            .ok_or_else(|| refusal::coded(ErrorCode::NotFound, message))
     }
 
-    async fn explain_stale_flag(&self, request: Request<v1::ExplainStaleFlagRequest>) -> Result<Response<StaleAssessment>, Status> {
+    async fn explain_stale_flag(
+        &self,
+        request: Request<v1::ExplainStaleFlagRequest>,
+    ) -> Result<Response<StaleAssessment>, Status> {
         let (environment, flag) = live_flag(&self.0, &request.get_ref().name)?;
         usage::flush(&self.0).await;
-        offload(&self.0, move |host| Evidence::load(&host.replica, &environment).explain(&flag)).await.map(Response::new)
+        offload(&self.0, move |host| Evidence::load(&host.replica, &environment).explain(&flag))
+            .await
+            .map(Response::new)
     }
 
-    async fn keep_flag(&self, request: Request<v1::KeepFlagRequest>) -> Result<Response<CleanupDecision>, Status> {
+    async fn keep_flag(
+        &self,
+        request: Request<v1::KeepFlagRequest>,
+    ) -> Result<Response<CleanupDecision>, Status> {
         let (from, v1::KeepFlagRequest { name, reason, request_id, validate_only }) = sent(request);
         if reason.len() > MAX_REASON_BYTES {
             return Err(refusal::invalid("reason", reason, format!("use at most {MAX_REASON_BYTES} bytes")));
         }
         let (environment, flag) = live_flag(&self.0, &name)?;
         let (command, decision) = offload(&self.0, move |Host { replica, .. }| {
-            let decision = Evidence::load(replica, &environment).decision(&flag, Action::Keep, replica.read(State::log_time_ms));
+            let decision = Evidence::load(replica, &environment).decision(
+                &flag,
+                Action::Keep,
+                replica.read(State::log_time_ms),
+            );
             let decision = CleanupDecision { reason, ..decision };
             Ok((put_record(&environment, &record_id(key_of(&flag), "keep"), &decision, ""), decision))
         })
@@ -79,7 +107,10 @@ impl StaleFlagService for StaleFlags {
         self.0.write(write, |_, _| Some(Response::new(decision))).await
     }
 
-    async fn upload_code_scan(&self, request: Request<v1::UploadCodeScanRequest>) -> Result<Response<v1::UploadCodeScanResponse>, Status> {
+    async fn upload_code_scan(
+        &self,
+        request: Request<v1::UploadCodeScanRequest>,
+    ) -> Result<Response<v1::UploadCodeScanResponse>, Status> {
         let (from, v1::UploadCodeScanRequest { name, scan, request_id, validate_only }) = sent(request);
         let (environment, repository) = scan_name(&name)?;
         let command = put_record(environment, repository, &required(scan, "scan")?, "");
@@ -87,7 +118,10 @@ impl StaleFlagService for StaleFlags {
         self.0.write(write, |_, _| Some(Response::new(v1::UploadCodeScanResponse {}))).await
     }
 
-    async fn delete_code_scan(&self, request: Request<v1::DeleteCodeScanRequest>) -> Result<Response<v1::DeleteCodeScanResponse>, Status> {
+    async fn delete_code_scan(
+        &self,
+        request: Request<v1::DeleteCodeScanRequest>,
+    ) -> Result<Response<v1::DeleteCodeScanResponse>, Status> {
         let (from, v1::DeleteCodeScanRequest { name, request_id, validate_only }) = sent(request);
         let (environment, repository) = scan_name(&name)?;
         let command = delete_record::<CodeScan>(environment, repository, "");
@@ -98,7 +132,9 @@ impl StaleFlagService for StaleFlags {
 
 fn scan_name(name: &str) -> Result<(&str, &str), Status> {
     match parse_record_name::<CodeScan>(name).map_err(|error| refusal::refused(&error))? {
-        ("", _) => Err(refusal::invalid("name", name, "must be environments/{environment}/scans/{repository}")),
+        ("", _) => {
+            Err(refusal::invalid("name", name, "must be environments/{environment}/scans/{repository}"))
+        }
         parts => Ok(parts),
     }
 }

@@ -27,7 +27,8 @@ impl Usages {
     /// The number of days to report. Below the feature level, zeros would be mistaken for counts.
     fn days(&self, days: u32) -> Result<i64, Status> {
         if self.0.replica.read(|state| state.feature_level() < USAGE.level) {
-            let message = format!("usage is counted from feature level {}; see 'featureops upgrade plan'", USAGE.level);
+            let message =
+                format!("usage is counted from feature level {}; see 'featureops upgrade plan'", USAGE.level);
             return Err(refusal::coded(featureops_proto::ErrorCode::FeatureLevelTooLow, message));
         }
         match i64::from(days) {
@@ -40,18 +41,27 @@ impl Usages {
 
 #[tonic::async_trait]
 impl UsageService for Usages {
-    async fn get_flag_usage(&self, request: Request<GetFlagUsageRequest>) -> Result<Response<FlagUsage>, Status> {
+    async fn get_flag_usage(
+        &self,
+        request: Request<GetFlagUsageRequest>,
+    ) -> Result<Response<FlagUsage>, Status> {
         let request = request.into_inner();
         let (name, days) = (name(&request.name, Collection::Flags, "name")?, self.days(request.days)?);
         usage::flush(&self.0).await;
         self.0.replica.read(|state| {
             state.flag(name.environment, name.id).ok_or_else(|| refusal::not_found("name", &request.name))?;
             let hidden_clients = read::hidden_clients(state, name.environment);
-            Ok(Response::new(FlagUsage { hidden_clients, ..read::flag_usage(state, name.environment, name.id, days) }))
+            Ok(Response::new(FlagUsage {
+                hidden_clients,
+                ..read::flag_usage(state, name.environment, name.id, days)
+            }))
         })
     }
 
-    async fn list_flag_usage(&self, request: Request<ListFlagUsageRequest>) -> Result<Response<ListFlagUsageResponse>, Status> {
+    async fn list_flag_usage(
+        &self,
+        request: Request<ListFlagUsageRequest>,
+    ) -> Result<Response<ListFlagUsageResponse>, Status> {
         let (prefix, request) = (visible_prefix(&request), request.into_inner());
         let (days, is_first) = (self.days(request.days)?, request.page_token.is_empty());
         if is_first {
@@ -61,14 +71,19 @@ impl UsageService for Usages {
             let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
             let page = Page::of(request.page_size, &request.page_token, &["usage", environment])?;
             let hidden_clients = replica.read(|state| read::hidden_clients(state, environment));
-            let visible = flags(replica, environment, &page.after).filter(|flag| !flag.archived && key_of(flag).starts_with(&prefix));
+            let visible = flags(replica, environment, &page.after)
+                .filter(|flag| !flag.archived && key_of(flag).starts_with(&prefix));
             let usages = visible.map(|flag| FlagUsage {
                 hidden_clients,
                 days: Vec::new(),
                 ..replica.read(|state| read::flag_usage(state, environment, key_of(&flag), days))
             });
             let (flags, next_page_token) = page.cut(usages, |usage| usage.flag.clone());
-            let unknown_keys = if is_first { replica.read(|state| read::unknown_keys(state, environment, &prefix)) } else { Vec::new() };
+            let unknown_keys = if is_first {
+                replica.read(|state| read::unknown_keys(state, environment, &prefix))
+            } else {
+                Vec::new()
+            };
             Ok(Response::new(ListFlagUsageResponse { flags, next_page_token, unknown_keys }))
         })
         .await

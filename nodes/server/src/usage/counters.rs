@@ -79,7 +79,8 @@ mod tests {
             counters.add(Series::Unknown, &["test", &key.to_string()], 0);
         }
         counters.add(Series::Flag, &["test", "checkout", "on"], 0);
-        let (flags, unknown): (Vec<_>, Vec<_>) = counters.drain().partition(|(series, _)| *series == Series::Flag);
+        let (flags, unknown): (Vec<_>, Vec<_>) =
+            counters.drain().partition(|(series, _)| *series == Series::Flag);
         assert_eq!((flags.len(), unknown.len()), (1, UNKNOWN_KEYS.max_series));
     }
 

@@ -34,7 +34,8 @@ impl Registers {
     /// The blocks that changed since the last call, with their numbers.
     pub fn take_changed(&self) -> impl Iterator<Item = (usize, Vec<f64>)> {
         let changed = self.changed.swap(0, AcqRel);
-        let blocks = self.ranks.chunks(BLOCK).enumerate().filter(move |(block, _)| (changed >> block) & 1 == 1);
+        let blocks =
+            self.ranks.chunks(BLOCK).enumerate().filter(move |(block, _)| (changed >> block) & 1 == 1);
         blocks.map(|(block, ranks)| (block, ranks.iter().map(|rank| rank.load(Relaxed).into()).collect()))
     }
 }

@@ -71,7 +71,11 @@ pub(crate) fn evaluated(view: &View<'_>, key: &str, context: &Context<'_>, evalu
 /// Counts a request for an undefined or archived key.
 pub(crate) fn unknown(view: &View<'_>, key: &str) {
     let bounded = |text: &str| if text.len() > MAX_KEY_BYTES { clip(text) } else { text.to_owned() };
-    view.host().usage.counters.add(Series::Unknown, &[&bounded(view.environment()), &bounded(key)], view.stamp_ms());
+    view.host().usage.counters.add(
+        Series::Unknown,
+        &[&bounded(view.environment()), &bounded(key)],
+        view.stamp_ms(),
+    );
 }
 
 /// Counts a request for all flags, which does not show which of them the client reads.
@@ -120,7 +124,9 @@ async fn send(host: &Host) {
         writer.add(count.labels, count.last_ms, &values);
     }
     host.usage.samples.report_users(users);
-    if host.replica.health().leader.is_none() || host.replica.read(|state| state.feature_level() < USAGE.level) {
+    if host.replica.health().leader.is_none()
+        || host.replica.read(|state| state.feature_level() < USAGE.level)
+    {
         return;
     }
     for writer in writers.iter_mut() {

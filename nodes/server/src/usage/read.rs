@@ -28,7 +28,11 @@ pub fn flag_usage(state: &State, environment: &str, flag: &str, days: i64) -> Fl
         }
     }
     let day = |(start_ms, variants)| DailyUsage { start_time: Some(timestamp(start_ms)), variants };
-    FlagUsage { last_use_time: timestamp_if_set(last_ms), days: by_day.into_iter().map(day).collect(), ..usage }
+    FlagUsage {
+        last_use_time: timestamp_if_set(last_ms),
+        days: by_day.into_iter().map(day).collect(),
+        ..usage
+    }
 }
 
 /// Whether bulk or in-process clients read the environment in the last 30 days.
@@ -39,7 +43,8 @@ pub fn hidden_clients(state: &State, environment: &str) -> bool {
 /// The first day from which a missing count means zero.
 pub fn tracked_since_day(state: &State) -> i64 {
     let periods = state.aggregate_periods(&USAGE);
-    let after_overflow = periods.iter().rfind(|(_, dropped)| *dropped > 0).map(|(start_ms, _)| start_ms + DAY_MS);
+    let after_overflow =
+        periods.iter().rfind(|(_, dropped)| *dropped > 0).map(|(start_ms, _)| start_ms + DAY_MS);
     day_of(after_overflow.or(periods.first().map(|period| period.0)).unwrap_or(state.log_time_ms()))
 }
 
@@ -80,7 +85,9 @@ pub fn hourly_traffic(state: &State, environment: &str) -> Vec<u64> {
     }
     let mut hours = vec![0; 168];
     for point in points.iter().filter(|point| week.contains(&point.start_ms)) {
-        if let (Some(hour), Some(count)) = (hours.get_mut(hour_of_week(point.start_ms) as usize), point.values.first()) {
+        if let (Some(hour), Some(count)) =
+            (hours.get_mut(hour_of_week(point.start_ms) as usize), point.values.first())
+        {
             *hour += *count as u64;
         }
     }

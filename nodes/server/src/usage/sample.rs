@@ -31,7 +31,18 @@ const MAX_CONTEXT_BYTES: usize = 1_024;
 const MAX_FLAGS_PER_USER: usize = 128;
 const SEEN_SLOTS: usize = 1 << 15;
 const DEFAULT_ATTRIBUTES: [&str; 12] = [
-    "country", "region", "locale", "language", "plan", "tier", "platform", "device", "os", "browser", "version", "appVersion",
+    "country",
+    "region",
+    "locale",
+    "language",
+    "plan",
+    "tier",
+    "platform",
+    "device",
+    "os",
+    "browser",
+    "version",
+    "appVersion",
 ];
 
 struct User {
@@ -73,13 +84,18 @@ impl Day {
         }
         let flag = flag.map(flag_hash);
         let pair = hash ^ u64::from(flag.unwrap_or(0));
-        let Some(slot) = self.seen.get(pair as usize % SEEN_SLOTS).filter(|slot| slot.load(Relaxed) != pair) else {
+        let Some(slot) = self.seen.get(pair as usize % SEEN_SLOTS).filter(|slot| slot.load(Relaxed) != pair)
+        else {
             return;
         };
         // An evaluation never waits. The user is offered again with the next request.
         let Some(mut users) = self.users.try_lock() else { return };
         slot.store(pair, Relaxed);
-        let user = users.entry(hash).or_insert_with(|| User { unit: unit(), context: Arc::default(), flags: Some(Vec::new()) });
+        let user = users.entry(hash).or_insert_with(|| User {
+            unit: unit(),
+            context: Arc::default(),
+            flags: Some(Vec::new()),
+        });
         match (&mut user.flags, flag) {
             (None, _) => return,
             (Some(flags), Some(flag)) if flags.contains(&flag) => return,
@@ -92,7 +108,9 @@ impl Day {
         for path in &self.attributes {
             let mut parts = path.split('.');
             let value = parts.next().and_then(|first| descend(context.attribute(first)?, parts));
-            if let Some(value) = value.filter(|value| kept.encoded_len() + value.encoded_len() <= MAX_CONTEXT_BYTES) {
+            if let Some(value) =
+                value.filter(|value| kept.encoded_len() + value.encoded_len() <= MAX_CONTEXT_BYTES)
+            {
                 insert(&mut kept, path, value);
             }
         }
@@ -132,7 +150,8 @@ fn insert(object: &mut Struct, path: &str, value: &Value) {
         object.fields.insert(path.to_owned(), value.clone());
         return;
     };
-    let inner = object.fields.entry(first.to_owned()).or_insert_with(|| Kind::StructValue(Struct::default()).into());
+    let inner =
+        object.fields.entry(first.to_owned()).or_insert_with(|| Kind::StructValue(Struct::default()).into());
     if let Some(Kind::StructValue(inner)) = &mut inner.kind {
         insert(inner, rest, value);
     }
@@ -208,7 +227,8 @@ impl Samples {
     pub(crate) fn refresh(&self, replica: &Replica) {
         self.0.rcu(|all| {
             let (today, settings) = replica.read(|state| {
-                let settings = state.all_stored::<ContextSample>().map(|stored| (stored.environment, stored.value));
+                let settings =
+                    state.all_stored::<ContextSample>().map(|stored| (stored.environment, stored.value));
                 (day_of(state.log_time_ms()), settings.collect())
             });
             let mut next = Environments { settings, ..Environments::default() };
@@ -247,15 +267,26 @@ impl Samples {
     }
 
     /// At most `limit` users of a flag.
-    pub(crate) fn audience(&self, replica: &Replica, environment: &str, flag: &str, limit: usize) -> Audience {
+    pub(crate) fn audience(
+        &self,
+        replica: &Replica,
+        environment: &str,
+        flag: &str,
+        limit: usize,
+    ) -> Audience {
         let users = replica.read(|state| distinct::daily_users(state, environment));
         let all = self.0.load_full();
         let Some(day) = all.busier_day(environment) else {
-            return Audience { daily_users: users.round() as u64, error: distinct::ERROR, ..Audience::default() };
+            return Audience {
+                daily_users: users.round() as u64,
+                error: distinct::ERROR,
+                ..Audience::default()
+            };
         };
         let flag = flag_hash(flag);
         let requested = |user: &User| user.flags.as_ref().is_none_or(|flags| flags.contains(&flag));
-        let mut sample: Vec<_> = day.users.lock().values().map(|user| (requested(user), Arc::clone(&user.context))).collect();
+        let mut sample: Vec<_> =
+            day.users.lock().values().map(|user| (requested(user), Arc::clone(&user.context))).collect();
         let (total, whole_environment) = (sample.len().max(1) as f64, sample.iter().all(|user| !user.0));
         sample.retain(|user| user.0 || whole_environment);
         let (users, share) = (users.max(total), sample.len() as f64 / total);

@@ -28,7 +28,10 @@ use crate::world::{channel, checkout, reached, start_set};
 
 /// Scans and hidden clients apply to a whole environment, so there is one for each combination.
 fn environment(flag: &FlagHistory) -> String {
-    let scan = flag.code.as_ref().map_or("unscanned", |code| if code.dynamic_keys > 0 { "dynamic" } else { "scanned" });
+    let scan = flag
+        .code
+        .as_ref()
+        .map_or("unscanned", |code| if code.dynamic_keys > 0 { "dynamic" } else { "scanned" });
     format!("{scan}-{}", if flag.hidden_clients { "bulk" } else { "direct" })
 }
 
@@ -49,11 +52,19 @@ async fn found_cluster(data: &Path, flags: &[SimulatedFlag], now_ms: i64) {
     for flag in flags.iter().map(|flag| &flag.history) {
         for version in 0..flag.changes {
             let day = if version == 0 { flag.created_day } else { flag.changed_day };
-            edits.entry(day * DAY_MS).or_default().push(v1::Flag { description: version.to_string(), ..definition(flag) });
+            edits
+                .entry(day * DAY_MS)
+                .or_default()
+                .push(v1::Flag { description: version.to_string(), ..definition(flag) });
         }
         if flag.dependents > 0 {
-            let prerequisites = vec![v1::Prerequisite { flag: flag.key.clone(), variants: vec!["on".into()] }];
-            edits.entry(now_ms).or_default().push(v1::Flag { name: definition(flag).name + "-child", prerequisites, ..checkout() });
+            let prerequisites =
+                vec![v1::Prerequisite { flag: flag.key.clone(), variants: vec!["on".into()] }];
+            edits.entry(now_ms).or_default().push(v1::Flag {
+                name: definition(flag).name + "-child",
+                prerequisites,
+                ..checkout()
+            });
         }
     }
     let mut state = State::new();
@@ -72,18 +83,30 @@ async fn found_cluster(data: &Path, flags: &[SimulatedFlag], now_ms: i64) {
     }));
     for (now_ms, flags) in edits {
         apply(Command::Tick(log::Tick { now_ms, ..Default::default() }));
-        flags.into_iter().for_each(|flag| apply(Command::SetFlag(log::SetFlag { flag: Some(flag), ..Default::default() })));
+        flags.into_iter().for_each(|flag| {
+            apply(Command::SetFlag(log::SetFlag { flag: Some(flag), ..Default::default() }))
+        });
     }
     let (machine, keys) = (Environment::production(data), KeyFile::new(data));
-    let beginning = Beginning { node: 1, incarnation: 1, address: "127.0.0.1:0".into(), position: state.position(), state: state.encode().into() };
-    let keep = || keys.keep([1; 16]).and_then(|()| keys.keep_peer_key(&PeerKey::draw(machine.entropy.as_ref())?));
+    let beginning = Beginning {
+        node: 1,
+        incarnation: 1,
+        address: "127.0.0.1:0".into(),
+        position: state.position(),
+        state: state.encode().into(),
+    };
+    let keep =
+        || keys.keep([1; 16]).and_then(|()| keys.keep_peer_key(&PeerKey::draw(machine.entropy.as_ref())?));
     found(&machine, data, beginning, keep).await.unwrap();
 }
 
 /// Reports the flags' past usage, each day from another node.
 async fn report_usage(nodes: &[Node], flags: &[SimulatedFlag], now_ms: i64) {
     for node in nodes {
-        let (mut usage, mut traffic) = (AggregateWriter::new(&USAGE, node.number(), 1), AggregateWriter::new(&TRAFFIC, node.number(), 2));
+        let (mut usage, mut traffic) = (
+            AggregateWriter::new(&USAGE, node.number(), 1),
+            AggregateWriter::new(&TRAFFIC, node.number(), 2),
+        );
         for flag in flags.iter().map(|flag| &flag.history) {
             for day in flag.usage.iter().filter(|day| day.day as u64 % 3 == node.number() % 3) {
                 for (variant, count) in &day.variants {
@@ -106,7 +129,8 @@ async fn upload_scans(channel: &Channel, flags: &[SimulatedFlag]) {
         let Some(code) = &flag.code else { continue };
         let scan = scans.entry(format!("environments/{}/scans/shop", environment(flag))).or_default();
         scan.dynamic_keys = code.dynamic_keys;
-        scan.references.insert(flag.key.clone(), v1::CodeReferences { count: code.references, locations: vec![] });
+        scan.references
+            .insert(flag.key.clone(), v1::CodeReferences { count: code.references, locations: vec![] });
     }
     for (name, scan) in scans {
         let request = v1::UploadCodeScanRequest { name, scan: Some(scan), ..Default::default() };
@@ -123,14 +147,33 @@ fn precision_and_recall(flags: &[SimulatedFlag], chosen: impl Fn(&FlagHistory) -
 async fn check_report(channel: &Channel, flags: &[SimulatedFlag], version: u32, today: i64) {
     let mut safe = BTreeSet::new();
     for environment in flags.iter().map(|flag| environment(&flag.history)).collect::<BTreeSet<_>>() {
-        let request = v1::GetStaleReportRequest { parent: format!("environments/{environment}"), page_size: 1_000, ..Default::default() };
-        let report = StaleFlagServiceClient::new(channel.clone()).get_stale_report(request).await.unwrap().into_inner();
+        let request = v1::GetStaleReportRequest {
+            parent: format!("environments/{environment}"),
+            page_size: 1_000,
+            ..Default::default()
+        };
+        let report = StaleFlagServiceClient::new(channel.clone())
+            .get_stale_report(request)
+            .await
+            .unwrap()
+            .into_inner();
         assert_eq!(report.model_version, version);
-        safe.extend(report.flags.into_iter().filter(|flag| flag.category() == Category::SafeToRemove).map(|flag| flag.flag));
+        safe.extend(
+            report
+                .flags
+                .into_iter()
+                .filter(|flag| flag.category() == Category::SafeToRemove)
+                .map(|flag| flag.flag),
+        );
     }
     let model = precision_and_recall(flags, |flag| safe.contains(&flag.key));
-    let rule = precision_and_recall(flags, |flag| today - flag.usage.last().map_or(flag.created_day, |last| last.day) >= 30);
-    println!("version {version}, {} flags: precision and recall {model:.3?}; 30 days unused {rule:.3?}", flags.len());
+    let rule = precision_and_recall(flags, |flag| {
+        today - flag.usage.last().map_or(flag.created_day, |last| last.day) >= 30
+    });
+    println!(
+        "version {version}, {} flags: precision and recall {model:.3?}; 30 days unused {rule:.3?}",
+        flags.len()
+    );
     assert!(model.0 >= 0.95 && model.1 > rule.1);
 }
 
@@ -145,9 +188,15 @@ async fn clean_up(channel: &Channel, flags: &[SimulatedFlag]) -> u64 {
             StaleFlagServiceClient::new(channel.clone()).keep_flag(request).await.unwrap();
             continue;
         }
-        client.archive_flag(v1::ArchiveFlagRequest { name: name.clone(), ..Default::default() }).await.unwrap();
+        client
+            .archive_flag(v1::ArchiveFlagRequest { name: name.clone(), ..Default::default() })
+            .await
+            .unwrap();
         if !flag.safe_to_remove {
-            client.revert_flag(v1::RevertFlagRequest { name, to_version: 1, ..Default::default() }).await.unwrap();
+            client
+                .revert_flag(v1::RevertFlagRequest { name, to_version: 1, ..Default::default() })
+                .await
+                .unwrap();
             decisions += 1;
         }
     }
@@ -199,9 +248,11 @@ async fn three_nodes_find_stale_flags_and_learn_from_decisions() {
     check_report(&channels[2], undecided, 1, today).await;
 
     let request = v1::GetWeeklyStaleReportRequest { parent: "environments/scanned-direct".into() };
-    let weekly = StaleFlagServiceClient::new(channels[0].clone()).get_weekly_stale_report(request).await.unwrap();
+    let weekly =
+        StaleFlagServiceClient::new(channels[0].clone()).get_weekly_stale_report(request).await.unwrap();
     assert_eq!(weekly.get_ref().flags[0].category(), Category::SafeToRemove);
     let request = v1::RollbackModelRequest { name: model.name, ..Default::default() };
-    let model = ModelServiceClient::new(channels[1].clone()).rollback_model(request).await.unwrap().into_inner();
+    let model =
+        ModelServiceClient::new(channels[1].clone()).rollback_model(request).await.unwrap().into_inner();
     assert_eq!((model.serving_version, model.schedule_paused), (0, true));
 }

@@ -64,26 +64,38 @@ async fn every_protocol_is_counted_and_counts_survive_a_restart() {
 #[tokio::test]
 async fn an_in_process_client_marks_the_counts_incomplete() {
     let world = start().await;
-    let _stream = FlagSyncServiceClient::new(world.channel.clone()).sync_flags(SyncFlagsRequest::default()).await.unwrap();
+    let _stream = FlagSyncServiceClient::new(world.channel.clone())
+        .sync_flags(SyncFlagsRequest::default())
+        .await
+        .unwrap();
     reached("no hidden client", async || usage(&world).await.flags[0].hidden_clients.then_some(())).await;
 }
 
 #[tokio::test]
 async fn affected_users_are_within_two_points_of_the_truth() {
     let world = start().await;
-    world.flags().set_flag(set(v1::Flag { name: format!("{PARENT}/flags/other"), ..checkout() })).await.unwrap();
+    world
+        .flags()
+        .set_flag(set(v1::Flag { name: format!("{PARENT}/flags/other"), ..checkout() }))
+        .await
+        .unwrap();
     // 20,000 users request the flag. The 30% in Germany come four times as often, and 2,000 others never request it.
     let service = Evaluations(world.node.host().clone());
     for user in 0..22_000 {
         let (country, visits) = if user % 10 < 3 { ("DE", 4) } else { ("US", 1) };
-        let context = Some(context(&[("targetingKey", &user.to_string()), ("country", country), ("email", "e")]));
-        let request = v1::EvaluateRequest { context, ..evaluate(if user < 20_000 { "checkout" } else { "other" }, "") };
+        let context =
+            Some(context(&[("targetingKey", &user.to_string()), ("country", country), ("email", "e")]));
+        let request =
+            v1::EvaluateRequest { context, ..evaluate(if user < 20_000 { "checkout" } else { "other" }, "") };
         for _ in 0..visits {
             EvaluationService::evaluate(&service, Request::new(request.clone())).await.unwrap();
         }
     }
-    let ramp = r#"country = "US" -> ramp on from 1% at "2090-01-01T00:00:00Z" to 100% at "2090-01-02T00:00:00Z""#;
-    for (rule, truth) in [(r#"country = "DE" -> on"#, 0.3), ("always -> sticky on=10%,off=90%", 0.1), (ramp, 0.7)] {
+    let ramp =
+        r#"country = "US" -> ramp on from 1% at "2090-01-01T00:00:00Z" to 100% at "2090-01-02T00:00:00Z""#;
+    for (rule, truth) in
+        [(r#"country = "DE" -> on"#, 0.3), ("always -> sticky on=10%,off=90%", 0.1), (ramp, 0.7)]
+    {
         let assessed = assess(&world, rule).await.unwrap();
         let share = assessed.stages[1].affected_share.unwrap().estimate;
         println!("{share:.4} for {truth}; {} daily users", assessed.daily_users);
@@ -130,14 +142,24 @@ async fn a_tripped_experiment_becomes_a_failed_rollout_and_a_baseline() {
     }
     assert!(world.node.host().exposures.flush(std::time::Duration::from_secs(10)).await);
     world.facts().report_outcomes(outcomes("shop", 1, revenue)).await.unwrap();
-    let trip = v1::TripFlagRequest { name: checkout().name, reason: "revenue fell".into(), ..Default::default() };
+    let trip =
+        v1::TripFlagRequest { name: checkout().name, reason: "revenue fell".into(), ..Default::default() };
     world.administration().trip_flag(trip).await.unwrap();
 
     for _ in 0..2 {
         let model = train(&world.channel, "impact").await;
-        assert_eq!((model.available_examples, model.last_run.unwrap().state()), (1, v1::training_run::State::Skipped));
+        assert_eq!(
+            (model.available_examples, model.last_run.unwrap().state()),
+            (1, v1::training_run::State::Skipped)
+        );
     }
-    let rollout = world.node.host().replica.read(|state| state.all_stored::<v1::FinishedRollout>().next()).unwrap().value;
+    let rollout = world
+        .node
+        .host()
+        .replica
+        .read(|state| state.all_stored::<v1::FinishedRollout>().next())
+        .unwrap()
+        .value;
     assert!(rollout.failed && (rollout.revenue_loss() - 0.2).abs() < 0.01, "{rollout:?}");
     let assessed = assess(&world, "always -> on").await.unwrap();
     assert_eq!(assessed.recommended_guardrails[0].metric, "revenue");
