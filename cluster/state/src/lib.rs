@@ -32,6 +32,7 @@ mod flags;
 mod forwarded;
 mod invariant;
 mod layers;
+pub mod learning;
 mod ledger;
 mod ledger_view;
 mod levels;
@@ -79,5 +80,6 @@ pub use segments::{MAX_CHANGED as MAX_SEGMENT_UNITS_CHANGED, MAX_SEGMENTS, Shard
 pub use snapshot::{Section, SectionDigest, SectionStream, SnapshotError};
 pub use state::State;
 pub use summaries::DueSummary;
+pub use sticky::settle as settle_sticky_splits;
 pub use tokens::{JoinRefused, KEY_ID_DIGITS, MAX_TOKENS, SECRET_HASH_BYTES, expire_ms as token_expire_ms};
 pub use view::{ArmTotals, ExperimentView, OwnerView};

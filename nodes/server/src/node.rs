@@ -29,6 +29,7 @@ use crate::fronts::settings::Ports;
 use crate::host::{AWAY, Host, ReplicaFacts};
 use crate::ingest::anonymous::AnonymousProducer;
 use crate::ingest::exposures::Exposures;
+use crate::learning::training;
 use crate::observe::doctor;
 use crate::observe::observation::Observation;
 use crate::publish::publisher::Publisher;
@@ -48,6 +49,7 @@ use crate::transport::http;
 use crate::transport::serve::{Leaving, serve};
 use crate::transport::tls::Tls;
 use crate::transport::tls::peers::{PeerTls, Secured};
+use crate::usage::{self, Usage};
 
 /// How long a drain waits for implied exposures.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
@@ -104,6 +106,7 @@ struct Sink {
     bell: Arc<Bell>,
     schedules: Arc<schedules::Bell>,
     access: Arc<Access>,
+    usage: Arc<Usage>,
     owners: OnceLock<Owners>,
     exposures: OnceLock<Arc<Exposures>>,
 }
@@ -122,6 +125,7 @@ impl EffectSink<State> for Sink {
             for effect in effects {
                 if let Effect::UnitErased { unit } = effect {
                     exposures.forget(*unit);
+                    self.usage.samples.forget(Some(*unit));
                 }
             }
         }
@@ -133,6 +137,7 @@ impl EffectSink<State> for Sink {
         self.bell.ring();
         if let Some(exposures) = self.exposures.get() {
             exposures.forget_all();
+            self.usage.samples.forget(None);
         }
     }
 }
@@ -191,6 +196,7 @@ impl Node {
             bell: Arc::clone(&bell),
             schedules: Arc::clone(&due),
             access: Arc::clone(&access),
+            usage: Arc::new(Usage::new(config.node, environment.entropy.as_ref())),
             owners: OnceLock::new(),
             exposures: OnceLock::new(),
         });
@@ -285,6 +291,7 @@ impl Node {
         }
         let arrival = if replica.health().arrived { 0 } else { AWAY };
         publisher.publish(&replica);
+        sink.usage.samples.refresh(&replica);
 
         let observation = Arc::new(Observation::default());
         let producer = featureops_state::node_producer(config.node, environment.entropy.next_u64());
@@ -328,6 +335,8 @@ impl Node {
             entropy: Arc::clone(&environment.entropy),
             observation: Arc::clone(&observation),
             owners: owners.clone(),
+            usage: Arc::clone(&sink.usage),
+            reports: Arc::new(Semaphore::new(2)),
             limits: config.limits.clone(),
             observe_process: config.observe_process,
             exports_traces: config.otlp_endpoint.is_some(),
@@ -367,6 +376,8 @@ impl Node {
             tasks.spawn(vital.watched("placement", placing));
         }
         tasks.spawn(vital.watched("owners", owners.run(replica)));
+        tasks.spawn(usage::run(Arc::clone(&host)));
+        tasks.spawn(training::run(Arc::clone(&host)));
         if let Some(tls) = tls {
             tasks.spawn(tls.follow(Arc::clone(&environment.compute), Arc::clone(&environment.clock)));
         }
@@ -426,6 +437,12 @@ impl Node {
         self.host.peer_tls.as_ref()
     }
 
+    /// What the node's services share, for callers in the same process.
+    #[must_use]
+    pub fn host(&self) -> &Arc<Host> {
+        &self.host
+    }
+
     /// What the node counts of its work.
     #[must_use]
     pub fn observation(&self) -> &Arc<Observation> {
@@ -459,7 +476,8 @@ impl Node {
         };
         // Its owners go while requests in flight get their answers.
         tokio::join!(served, placement::leave(&host.replica));
-        if !host.exposures.flush(FLUSH_PATIENCE).await {
+        let (flushed, ()) = tokio::join!(host.exposures.flush(FLUSH_PATIENCE), usage::flush(&host));
+        if !flushed {
             tracing::warn!(waiting = host.exposures.waiting(), "implied exposures were lost in the drain");
         }
         host.owners.stop().await;

@@ -30,6 +30,7 @@ mod flag_files;
 mod flag_sets;
 mod hostile;
 mod kill;
+mod learning;
 mod ledger_cluster;
 mod monitoring;
 mod network;

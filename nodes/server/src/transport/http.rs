@@ -45,15 +45,19 @@ use crate::services::experiment::Experiments;
 use crate::services::facts::Facts;
 use crate::services::flag::Flags;
 use crate::services::health::Healths;
+use crate::services::impact::Impacts;
 use crate::services::insights::Analyses;
 use crate::services::layer::Layers;
 use crate::services::ledger::Ledgers;
 use crate::services::metric::Metrics;
+use crate::services::model::Models;
 use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
 use crate::services::summary::Summaries;
+use crate::services::stale::StaleFlags;
 use crate::services::token::Tokens;
 use crate::services::upgrade::Upgrades;
+use crate::services::usage::Usages;
 use crate::transport::middleware::{Front, Straight};
 use crate::transport::reply::{is_grpc, unknown_method};
 use featureops_api::flagd::evaluation::{v1, v2};
@@ -68,15 +72,19 @@ use featureops_api::rpc::evaluation_service_server::EvaluationServiceServer;
 use featureops_api::rpc::experiment_service_server::ExperimentServiceServer;
 use featureops_api::rpc::fact_service_server::FactServiceServer;
 use featureops_api::rpc::flag_service_server::FlagServiceServer;
+use featureops_api::rpc::impact_service_server::ImpactServiceServer;
 use featureops_api::rpc::insights_server::InsightsServer;
 use featureops_api::rpc::layer_service_server::LayerServiceServer;
 use featureops_api::rpc::ledger_service_server::LedgerServiceServer;
 use featureops_api::rpc::metric_service_server::MetricServiceServer;
+use featureops_api::rpc::model_service_server::ModelServiceServer;
 use featureops_api::rpc::schedule_service_server::ScheduleServiceServer;
 use featureops_api::rpc::segment_service_server::SegmentServiceServer;
 use featureops_api::rpc::summary_service_server::SummaryServiceServer;
+use featureops_api::rpc::stale_flag_service_server::StaleFlagServiceServer;
 use featureops_api::rpc::token_service_server::TokenServiceServer;
 use featureops_api::rpc::upgrade_service_server::UpgradeServiceServer;
+use featureops_api::rpc::usage_service_server::UsageServiceServer;
 
 /// Names by which gRPC health is asked.
 const SERVICES: &[&str] = &[
@@ -93,6 +101,10 @@ const SERVICES: &[&str] = &[
     <InsightsServer<Analyses> as NamedService>::NAME,
     <SummaryServiceServer<Summaries> as NamedService>::NAME,
     <DecisionServiceServer<Decisions> as NamedService>::NAME,
+    <UsageServiceServer<Usages> as NamedService>::NAME,
+    <ModelServiceServer<Models> as NamedService>::NAME,
+    <StaleFlagServiceServer<StaleFlags> as NamedService>::NAME,
+    <ImpactServiceServer<Impacts> as NamedService>::NAME,
     <ScheduleServiceServer<Schedules> as NamedService>::NAME,
     <AdministrationServiceServer<Administration> as NamedService>::NAME,
     <TokenServiceServer<Tokens> as NamedService>::NAME,
@@ -205,6 +217,10 @@ fn front(
         .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
         .add_service(SummaryServiceServer::new(Summaries(host.clone())).max_decoding_message_size(small))
         .add_service(DecisionServiceServer::new(Decisions(host.clone())).max_decoding_message_size(small))
+        .add_service(UsageServiceServer::new(Usages(host.clone())).max_decoding_message_size(small))
+        .add_service(ModelServiceServer::new(Models(host.clone())).max_decoding_message_size(small))
+        .add_service(StaleFlagServiceServer::new(StaleFlags(host.clone())).max_decoding_message_size(bytes))
+        .add_service(ImpactServiceServer::new(Impacts(host.clone())).max_decoding_message_size(bytes))
         .add_service(ScheduleServiceServer::new(Schedules(host.clone())).max_decoding_message_size(small))
         .add_service(
             AdministrationServiceServer::new(Administration(host.clone())).max_decoding_message_size(small),
