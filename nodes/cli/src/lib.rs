@@ -245,7 +245,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
     let session = Session::new(Settings::resolve(&cli.global)?)?;
     match request {
         Command::Flag(command) => flag::run(&session, command).await,
-        Command::Stale(command) => stale::run(&session, command),
+        Command::Stale(command) => stale::run(&session, command).await,
         Command::Environment(command) => environment::run(&session, command).await,
         Command::Segment(command) => segment::run(&session, command).await,
         Command::Schedule(command) => schedule::run(&session, command).await,

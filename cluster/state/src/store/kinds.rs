@@ -7,6 +7,12 @@ use super::resource::RecordKind;
 
 pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::ExperimentSummary>(),
+    RecordKind::of::<featureops_proto::v1::Model>(),
+    RecordKind::of::<featureops_proto::v1::CleanupDecision>(),
+    RecordKind::of::<featureops_proto::v1::FinishedRollout>(),
+    RecordKind::of::<featureops_proto::v1::CodeScan>(),
+    RecordKind::of::<featureops_proto::v1::StaleReport>(),
+    RecordKind::of::<featureops_proto::v1::ContextSample>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]
@@ -14,6 +20,10 @@ pub const RECORDS: &[RecordKind] = &[
 ];
 
 pub const AGGREGATES: &[&AggregateKind] = &[
+    &crate::learning::USAGE,
+    &crate::learning::UNKNOWN_KEYS,
+    &crate::learning::TRAFFIC,
+    &crate::learning::USERS,
     #[cfg(test)]
     &super::tests::LATENCY,
 ];

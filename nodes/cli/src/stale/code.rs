@@ -44,6 +44,12 @@ pub struct ScanArgs {
     /// The known flags: one key per line, or a JSON or YAML list or flag export.
     #[arg(long, value_name = "FILE")]
     flags: Option<PathBuf>,
+    /// Send keys and locations, but no code, to the server for `stale report`.
+    #[arg(long)]
+    pub upload: bool,
+    /// The name to upload under, which replaces its previous scan [default: the folder's name].
+    #[arg(long, value_name = "NAME", requires = "upload")]
+    pub repository: Option<String>,
     #[command(flatten)]
     source: SourceArgs,
 }

@@ -1,7 +1,9 @@
 //! `featureops stale`: find stale flags and remove them from code.
 
 mod code;
+mod live;
 mod pull_request;
+mod upload;
 
 use clap::Subcommand;
 
@@ -12,11 +14,16 @@ use code::CodeCommand;
 #[derive(Debug, Subcommand)]
 pub enum StaleCommand {
     #[command(flatten)]
+    Live(live::LiveCommand),
+    #[command(flatten)]
     Code(CodeCommand),
 }
 
-pub fn run(session: &Session, command: StaleCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure> {
     match command {
+StaleCommand::Live(command) => live::run(session, command).await,
+StaleCommand::Code(CodeCommand::Scan(args)) if args.upload => upload::run(session, &args).await,
+StaleCommand::Code(CodeCommand::Remove(args)) if args.pr => code::remove(session, &args, &live::evidence(session, &args.flag).await),
         StaleCommand::Code(CodeCommand::Scan(args)) => code::scan(session, &args, &[]).map(drop),
         StaleCommand::Code(CodeCommand::Remove(args)) => code::remove(session, &args, &[]),
     }
