@@ -75,7 +75,9 @@ const fn is_a_callers(kind: &C) -> bool {
         | C::SetFlagAutonomy(_)
         | C::SetBudgets(_)
         | C::EraseUnit(_)
-        | C::ConfirmTime(_) | C::RevokeLastToken(_) | C::RevokeToken(_) => true,
+        | C::ConfirmTime(_)
+        | C::RevokeLastToken(_)
+        | C::RevokeToken(_) => true,
         C::Initialize(_)
         | C::Tick(_)
         | C::Ingest(_)

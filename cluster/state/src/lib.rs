@@ -79,7 +79,7 @@ pub use restored::Restoration;
 pub use segments::{MAX_CHANGED as MAX_SEGMENT_UNITS_CHANGED, MAX_SEGMENTS, Shards};
 pub use snapshot::{Section, SectionDigest, SectionStream, SnapshotError};
 pub use state::State;
-pub use summaries::DueSummary;
 pub use sticky::settle as settle_sticky_splits;
+pub use summaries::DueSummary;
 pub use tokens::{JoinRefused, KEY_ID_DIGITS, MAX_TOKENS, SECRET_HASH_BYTES, expire_ms as token_expire_ms};
 pub use view::{ArmTotals, ExperimentView, OwnerView};

@@ -235,7 +235,8 @@ impl Host {
     /// The fold refused, or there was no answer.
     pub async fn propose(&self, entry: &Entry) -> Result<(u64, Done), Status> {
         if let Some(command) = &entry.command {
-            self.replica.check_feature_level(command).await?;
+            // Boxed: nested in every handler, this future exceeds the recursion limit of the compiler.
+            Box::pin(self.replica.check_feature_level(command)).await?;
         }
         let span = tracing::debug_span!("propose");
         let proposed = self.replica.propose(entry.encode_to_vec());

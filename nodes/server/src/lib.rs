@@ -6,6 +6,8 @@
 //!                                 +------------- publish <--- effects -------+--> tasks -> actors
 //! ```
 
+#![recursion_limit = "256"]
+
 pub mod access;
 pub mod backup;
 pub mod config;

@@ -37,7 +37,9 @@ impl State {
             folded: ledger.clusters.folded(),
             kept_parts: kept_parts(ledger.kept),
             thinned: ledger.thinned,
-            covariates_missing: ledger.missing.clone(), switched: ledger.switched, monitor: ledger.monitor.record(),
+            covariates_missing: ledger.missing.clone(),
+            switched: ledger.switched,
+            monitor: ledger.monitor.record(),
         }
     }
 
@@ -67,7 +69,9 @@ impl State {
                     self.begin_parts(experiment, &mut ledger);
                 }
                 ledger.rows = record.rows;
-                ledger.crossed = record.crossed; ledger.switched = record.switched; ledger.monitor.restore(record.monitor);
+                ledger.crossed = record.crossed;
+                ledger.switched = record.switched;
+                ledger.monitor.restore(record.monitor);
                 let fresh = record.fresh_marks.iter().map(|m| (m.since_ms, m.unit, m.arm as u8));
                 ledger.marks = Marks::restore(record.marked, fresh);
                 ledger.lost = record.lost;
@@ -160,7 +164,8 @@ fn frozen_record(frozen: &Frozen) -> FrozenRecord {
         rows: frozen.rows,
         sample_ratio: frozen.sample_ratio.clone(),
         kept_parts: kept_parts(frozen.kept),
-        thinned: frozen.thinned, recent_harm: frozen.recent_harm.clone(),
+        thinned: frozen.thinned,
+        recent_harm: frozen.recent_harm.clone(),
     }
 }
 
@@ -176,7 +181,8 @@ fn frozen_of(record: &FrozenRecord, shape: &Shape) -> Option<Frozen> {
         rows: record.rows,
         sample_ratio: record.sample_ratio.clone(),
         kept: kept_of(record.kept_parts)?,
-        thinned: record.thinned, recent_harm: record.recent_harm.clone(),
+        thinned: record.thinned,
+        recent_harm: record.recent_harm.clone(),
     })
 }
 
@@ -208,7 +214,9 @@ fn strata_of(messages: &[v1::Stratum], shape: &Shape, folded: bool) -> Strata {
         .map(|s| Stratum {
             generation: s.generation as u8,
             start: s.start_minute,
-            minutes: s.minutes, part: s.part as u8, confirming: s.confirming,
+            minutes: s.minutes,
+            part: s.part as u8,
+            confirming: s.confirming,
             cells: s.arms.iter().map(|arm| Cell::restore(arm, folded)).collect(),
         })
         .collect();

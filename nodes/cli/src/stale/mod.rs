@@ -21,9 +21,11 @@ pub enum StaleCommand {
 
 pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure> {
     match command {
-StaleCommand::Live(command) => live::run(session, command).await,
-StaleCommand::Code(CodeCommand::Scan(args)) if args.upload => upload::run(session, &args).await,
-StaleCommand::Code(CodeCommand::Remove(args)) if args.pr => code::remove(session, &args, &live::evidence(session, &args.flag).await),
+        StaleCommand::Live(command) => live::run(session, command).await,
+        StaleCommand::Code(CodeCommand::Scan(args)) if args.upload => upload::run(session, &args).await,
+        StaleCommand::Code(CodeCommand::Remove(args)) if args.pr => {
+            code::remove(session, &args, &live::evidence(session, &args.flag).await)
+        }
         StaleCommand::Code(CodeCommand::Scan(args)) => code::scan(session, &args, &[]).map(drop),
         StaleCommand::Code(CodeCommand::Remove(args)) => code::remove(session, &args, &[]),
     }

@@ -1,7 +1,7 @@
 //! Validates exposures, outcomes and alarms before they enter the log.
 
-pub mod anonymous;
 pub mod alerts;
+pub mod anonymous;
 pub mod covariates;
 pub mod dimensions;
 pub mod exposures;

@@ -243,8 +243,13 @@ fn checked(kind: Kind, training: Training) -> Trained {
     if let Some(model) = &training.promoted {
         Model::from_bytes(kind, &model.to_bytes())?;
     }
-    let mut scores = training.challengers.iter().map(|(_, scores)| scores).chain([&training.champion]);
-    if scores.any(|scores| !scores.log_loss.is_finite()) {
+    if training
+        .challengers
+        .iter()
+        .map(|(_, scores)| scores)
+        .chain([&training.champion])
+        .any(|scores| !scores.log_loss.is_finite())
+    {
         return Err(Error::Training("a held-out score is not a finite number".to_owned()));
     }
     Ok(training)

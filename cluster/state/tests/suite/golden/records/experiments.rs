@@ -156,7 +156,9 @@ pub fn experiment() -> ExperimentRecord {
         growth_before: 0,
         sample_ratio: None,
         units_since_allocation: Vec::new(),
-        shares_since_ms: 0, ..Default::default() }
+        shares_since_ms: 0,
+        ..Default::default()
+    }
 }
 
 pub fn experiment_given_growth() -> ExperimentRecord {

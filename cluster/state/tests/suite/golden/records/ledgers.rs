@@ -17,7 +17,9 @@ pub fn stratum() -> v1::Stratum {
             cross: vec![v1::Int128::new(3)],
             clusters: 0,
             units_squared: 0,
-        }], ..Default::default() }
+        }],
+        ..Default::default()
+    }
 }
 
 /// Moments of clusters, and half of the hash space.
@@ -68,7 +70,9 @@ pub fn frozen() -> FrozenRecord {
         rows: 400,
         sample_ratio: None,
         kept_parts: 0,
-        thinned: 0, ..Default::default() }
+        thinned: 0,
+        ..Default::default()
+    }
 }
 
 pub fn ledger() -> LedgerRecord {
@@ -88,7 +92,9 @@ pub fn ledger() -> LedgerRecord {
         folded: false,
         kept_parts: 0,
         thinned: 0,
-        covariates_missing: Vec::new(), ..Default::default() }
+        covariates_missing: Vec::new(),
+        ..Default::default()
+    }
 }
 
 pub fn side() -> SideRecord {
