@@ -1,5 +1,5 @@
 # From the top of the repository: docker build -f nodes/deploy/Dockerfile -t featureops:0.1.0 .
-FROM rust:1.89-slim-bookworm AS build
+FROM rust:1.90-slim-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked -p featureops

@@ -1,7 +1,7 @@
 //! One change of one flag among 100,000: from the noted effect to the published snapshot, beside the 5 ms that a recompile may
 //! take; and what the published snapshot holds of each flag, beside the kibibyte that it may be.
 //!
-//! `cargo bench -p featureops --bench publish` prints the median and the longest of 101 publications, and the bytes that are
+//! `cargo bench -p featureops-server --bench publish` prints the median and the longest of 101 publications, and the bytes that are
 //! allocated for a snapshot of flags with and without rules, over the bytes of their definitions.
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock; nothing under test does")]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a benchmark may stop on a wrong setup")]

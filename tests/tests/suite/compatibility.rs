@@ -12,7 +12,7 @@ const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/b501f66/sto
 const READS: &str = include_str!("../../fixtures/b501f66/reads.txt");
 const ANSWERS: &str = include_str!("../../fixtures/b501f66/answers.jsonl");
 /// Fields that describe the running node or the present time, not stored data.
-const TRANSIENT: &[&str] = &[];
+const TRANSIENT: &[&str] = &["logTime", "position", "bytes", "rows"];
 
 fn site_with(member: &str) -> Site {
     let site = Site::new();

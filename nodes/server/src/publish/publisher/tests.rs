@@ -184,7 +184,7 @@ fn who_rests_on_a_flag_changes_with_it_however_far_up() {
     hear(&[]);
 }
 
-/// Every node does this within the time a write waits for, so it must not grow with the flags. `cargo bench -p featureops
+/// Every node does this within the time a write waits for, so it must not grow with the flags. `cargo bench -p featureops-server
 /// --bench publish` times it.
 #[test]
 fn of_a_hundred_thousand_flags_one_change_compiles_one() {

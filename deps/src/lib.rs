@@ -1,1 +1,0 @@
-//! Keeps the features of shared dependencies stable while their crates are being added.
