@@ -80,6 +80,9 @@ fn analyze(
 }
 
 fn served_variant(state: &State, due: &DueSummary, experiment: &Experiment) -> Option<String> {
+    if !experiment.shipped_variant.is_empty() {
+        return Some(experiment.shipped_variant.clone());
+    }
     if let Some(provisional) = state.stored::<ExperimentSummary>(&due.environment, &due.experiment) {
         return Some(provisional.value.served_variant);
     }

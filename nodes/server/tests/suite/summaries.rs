@@ -51,6 +51,8 @@ async fn the_final_summary_keeps_effects_verdict_and_segments_across_a_restart()
     report_traffic(&world).await;
     let button = named("experiments", "button");
     ok(&world, "ExperimentService/StopExperiment", json!({ "name": button["name"], "serve": "on" })).await;
+    // A later change of the flag must not hide what was shipped.
+    world.flags().set_flag(set(checkout())).await.unwrap();
 
     let stored = summary(&world, "button", true).await;
     let (analysis, effect) = (&stored["analysis"], &stored["analysis"]["results"][0]["absolute"]);
@@ -60,6 +62,7 @@ async fn the_final_summary_keeps_effects_verdict_and_segments_across_a_restart()
     assert_eq!(analysis["decisions"][0]["verdict"], "SHIP");
     assert_eq!(analysis["segments"]["findings"][0]["conditions"][0]["attribute"], "os");
     assert_eq!(stored["servedVariant"], "on");
+    assert_eq!(stored["experiment"]["shippedVariant"], "on");
 
     let world = world.restart().await;
     assert_eq!(summary(&world, "button", true).await, stored);
