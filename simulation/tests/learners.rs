@@ -135,7 +135,7 @@ async fn scenario(host: &Arc<Host>, faults: &Mutex<Faults>, seed: u64) {
         v1::CleanupDecision { features: vec![f64::NAN; example.features.len()], ..example.clone() };
     put(host, "test", &example.flag, &poisoned).await;
     queue(None).await;
-    finished(State::Failed, "").await;
+    finished(State::Kept, "Invalid records skipped: 1").await;
     put(host, "test", &example.flag, &example).await;
 
     // A winning result that arrives after a rollback is discarded.

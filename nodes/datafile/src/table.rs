@@ -183,6 +183,11 @@ impl<'a> Row<'a> {
         self.cell(column).0 != Kind::Absent
     }
 
+    /// Whether the cell is CSV text, which may stand for any type.
+    pub fn is_untyped(&self, column: usize) -> bool {
+        self.cell(column).0 == Kind::Untyped
+    }
+
     /// Whether the cell is a JSON array or object.
     pub fn is_nested(&self, column: usize) -> bool {
         matches!(self.cell(column), (Kind::Json, text) if text.starts_with(['[', '{']))

@@ -17,6 +17,7 @@ use crate::model::{factors, notes, percent};
 use crate::page::{Cell, Page, Tone};
 use crate::render::count_text;
 use crate::session::{Session, WriteArgs, rehearsed};
+use crate::table_args::TableArgs;
 
 /// Rows of a table; JSON has all.
 const MAX_ROWS: usize = 20;
@@ -40,7 +41,7 @@ pub struct AssessArgs {
     /// Percent of users that get the draft at each stage, as 5,25,100 [default: 100].
     #[arg(long, value_name = "PERCENT", value_delimiter = ',', value_parser = parse_stage)]
     stages: Vec<f64>,
-    /// List which of these users would get another value: CSV with a header, JSON lines or a JSON array.
+    /// List which of these users would get another value: CSV, JSON, xlsx or Parquet.
     #[arg(long, value_name = "FILE")]
     users: Option<PathBuf>,
     /// Daily revenue per user [default: estimated from the metric `revenue`].
@@ -57,6 +58,8 @@ pub struct AssessArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     fields: Fields,
+    #[command(flatten)]
+    table: TableArgs,
 }
 
 #[derive(Debug, Args)]
@@ -103,7 +106,8 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
             return Err(Failure::usage("describe the draft with --file or with options, not both"));
         }
     };
-    let users = args.users.as_deref().map(users::read).transpose()?.unwrap_or_default();
+    let users =
+        args.users.as_deref().map(|path| users::read(path, &args.table)).transpose()?.unwrap_or_default();
     let request = v1::AssessImpactRequest {
         name: name.clone(),
         draft: draft.clone(),

@@ -2,79 +2,79 @@
 
 use std::path::Path;
 
+use featureops_datafile::{Options, Row, Table};
 use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use prost_types::Struct;
 use serde_json::{Map, Value};
 
 use crate::failure::Failure;
-use crate::render::read_text;
+use crate::table_args::{TableArgs, in_file, print_notes};
 
-/// Names of the targeting key's column in order of preference, without case and punctuation.
-const KEY_COLUMNS: [&str; 6] = ["targetingkey", "unit", "userid", "user", "key", "id"];
+/// Names of the targeting key's column in order of preference.
+const KEY_COLUMNS: [&str; 8] =
+    ["targetingKey", "targeting_key", "unit", "user_id", "userId", "user", "key", "id"];
+const MAX_USERS: usize = 1_000_000;
 
 type User = Map<String, Value>;
 
-pub fn read(path: &Path) -> Result<Vec<Struct>, Failure> {
-    parse(&read_text(path)?).map_err(|message| Failure::usage(format!("{}: {message}", path.display())))
+pub fn read(path: &Path, args: &TableArgs) -> Result<Vec<Struct>, Failure> {
+    let expected = KEY_COLUMNS.iter().map(|name| (*name).to_owned()).collect();
+    let mut table = Table::open(path, &Options { expected, ..args.options() }).map_err(in_file(path))?;
+    let users = contexts(&mut table).map_err(in_file(path))?;
+    print_notes(&table);
+    Ok(users)
 }
 
-fn parse(text: &str) -> Result<Vec<Struct>, String> {
-    let text = text.trim_start_matches('\u{feff}').trim_start();
-    let users: Vec<User> = match text.chars().next() {
-        Some('[') => serde_json::from_str(text).map_err(|error| error.to_string())?,
-        Some('{') => serde_json::Deserializer::from_str(text)
-            .into_iter()
-            .collect::<Result<_, _>>()
-            .map_err(|error| error.to_string())?,
-        _ => from_csv(text).map_err(|error| error.to_string())?,
-    };
+fn contexts(table: &mut Table) -> Result<Vec<Struct>, String> {
+    let mut users = Vec::new();
+    while let Some(row) = table.next_row()? {
+        if users.len() == MAX_USERS {
+            return Err(format!("has more than {MAX_USERS} users; split the file"));
+        }
+        users.push(context(row).map_err(|message| row.error(&message))?);
+    }
     if users.is_empty() {
         return Err("has no users; expected a header and one row per user".to_owned());
     }
-    let contexts = users.into_iter().zip(1_u64..).map(|(mut user, number)| {
-        let key = match key_column(user.keys().map(String::as_str)).and_then(|name| user.get(name)) {
-            Some(Value::String(key)) if !key.is_empty() => key.clone(),
-            Some(Value::Number(key)) => key.to_string(),
-            _ => {
-                return Err(format!("user {number} has no key; name its column targetingKey, user_id or id"));
-            }
+    Ok(users)
+}
+
+fn context(row: Row<'_>) -> Result<Struct, String> {
+    let key = KEY_COLUMNS
+        .iter()
+        .filter_map(|name| row.table().find(name))
+        .find(|column| row.has(*column) && !row.is_nested(*column))
+        .filter(|column| !row.raw(*column).is_empty())
+        .ok_or("has no user key; put it in a column named targetingKey, user_id or id")?;
+    let mut user = User::new();
+    for (column, name) in row.table().columns().iter().enumerate() {
+        let value = if !row.is_untyped(column) {
+            row.json(column)
+        } else if column == key {
+            Value::from(row.raw(column))
+        } else {
+            infer_type(row, column)?
         };
-        user.insert(TARGETING_KEY_ATTRIBUTE.to_owned(), key.into());
-        Ok(featureops_text::json::object(user))
-    });
-    contexts.collect()
-}
-
-fn key_column<'a>(names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let rank = |name: &str| {
-        KEY_COLUMNS.iter().position(|known| name.replace(['_', '-', ' '], "").eq_ignore_ascii_case(known))
-    };
-    names.filter_map(|name| Some((rank(name)?, name))).min().map(|(_, name)| name)
-}
-
-fn from_csv(text: &str) -> csv::Result<Vec<User>> {
-    let header = text.lines().next().unwrap_or_default();
-    let delimiter = b"|\t;,".iter().max_by_key(|delimiter| header.matches(char::from(**delimiter)).count());
-    let mut reader = csv::ReaderBuilder::new()
-        .delimiter(*delimiter.unwrap_or(&b','))
-        .trim(csv::Trim::All)
-        .from_reader(text.as_bytes());
-    let columns = reader.headers()?.clone();
-    let key = key_column(columns.iter());
-    let users = reader.records().map(|record| {
-        let mut user = User::new();
-        for (column, cell) in columns.iter().zip(&record?) {
-            if Some(column) == key {
-                user.insert(column.to_owned(), cell.into());
-            } else if !cell.is_empty() {
-                let boolean = cell.to_ascii_lowercase().parse().map(Value::Bool);
-                let value = boolean.or_else(|_| serde_json::from_str(cell)).unwrap_or_else(|_| cell.into());
-                insert(&mut user, &column.splitn(16, '.').collect::<Vec<_>>(), value);
-            }
+        if !value.is_null() {
+            insert(&mut user, &name.splitn(16, '.').collect::<Vec<_>>(), value);
         }
-        Ok(user)
-    });
-    users.collect()
+    }
+    user.insert(TARGETING_KEY_ATTRIBUTE.to_owned(), Value::from(row.raw(key)));
+    Ok(featureops_text::json::object(user))
+}
+
+/// Types a CSV cell. `NO` and `NA` are countries and `007` is a code, so they stay text.
+fn infer_type(row: Row<'_>, column: usize) -> Result<Value, String> {
+    let text = row.raw(column).trim();
+    if text.is_empty() {
+        return Ok(Value::Null);
+    }
+    let digits = text.replacen('.', "", 1).replacen(',', "", 1);
+    if digits.len() < text.len() && digits.parse::<i128>().is_ok() {
+        return Ok(row.number(column)?.map_or(Value::Null, Value::from));
+    }
+    let boolean = text.to_ascii_lowercase().parse::<bool>().map(Value::Bool);
+    Ok(boolean.or_else(|_| serde_json::from_str::<Value>(text)).unwrap_or_else(|_| Value::from(text)))
 }
 
 /// A dot in a column's name descends into an object, as it does in a rule.
@@ -91,6 +91,19 @@ fn insert(object: &mut User, path: &[&str], value: Value) {
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<Vec<Struct>, String> {
+        contexts(&mut Table::from_bytes(text, &Options::default())?)
+    }
+
+    #[test]
+    fn decimal_commas_are_numbers_and_codes_stay_text() {
+        let json = r#"{"id": "a", "spend": 2.5, "country": "NO", "zip": "007", "version": "1.2.3"}"#;
+        assert_eq!(
+            parse("id;spend;country;zip;version\na;2,50;NO;007;1.2.3\n").unwrap(),
+            parse(json).unwrap()
+        );
+    }
+
     #[test]
     fn csv_and_json_give_the_same_contexts_and_keys_stay_text() {
         let json = r#"{"user_id": "1e3", "beta": true, "org": {"seats": 5}}"#;
@@ -98,7 +111,7 @@ mod tests {
         assert_eq!(expected[0].fields["targetingKey"], "1e3".into());
         assert_eq!(parse(&format!("[{json}]")).unwrap(), expected);
         assert_eq!(parse("\u{feff}user_id;beta;org.seats;plan\r\n1e3;TRUE;5;\r\n").unwrap(), expected);
-        assert!(parse("country\nDE").unwrap_err().contains("user 1 has no key"));
+        assert!(parse("country\nDE").unwrap_err().contains("line 2: has no user key"));
         assert!(parse("id\n").unwrap_err().contains("no users"));
     }
 }
