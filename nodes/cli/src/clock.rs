@@ -68,5 +68,9 @@ fn describe(page: &mut Page, status: &v1::ClockStatus) {
             Tone::Warn,
             "If it is right, review 'featureops schedule list', then run 'featureops clock confirm DATE'.",
         );
+        page.line(
+            Tone::Warn,
+            "Until then, tokens that expire between these times can still evaluate and send events, unless you revoke them.",
+        );
     }
 }

@@ -128,22 +128,32 @@ fn a_token_that_may_have_expired_can_still_evaluate_but_not_edit() {
     };
     let root = create("root --role admin");
     let shop = create(&format!("shop --role evaluate --role edit --expires +90d --token {root}"));
+    let retired = create(&format!("retired --role evaluate --expires +90d --token {root}"));
     node.kill();
     mirror.move_clock(YEAR_MS);
     let _node = runtime.block_on(site.start()).unwrap();
-    let headers = format!("content-type: application/json\r\nauthorization: Bearer {shop}\r\n");
-    let evaluation = featureops_tests::http::request(
-        site.port,
-        "POST",
-        "/ofrep/v1/evaluate/flags/banner",
-        &headers,
-        b"{}",
-    );
-    assert_eq!(runtime.block_on(evaluation).unwrap().status, 200);
+    let evaluate = |token: &str| {
+        let headers = format!("content-type: application/json\r\nauthorization: Bearer {token}\r\n");
+        let evaluation = featureops_tests::http::request(
+            site.port,
+            "POST",
+            "/ofrep/v1/evaluate/flags/banner",
+            &headers,
+            b"{}",
+        );
+        runtime.block_on(evaluation).unwrap().status
+    };
+    assert_eq!((evaluate(&shop), evaluate(&retired)), (200, 200));
+    run(&site, &format!("token revoke retired --token {root}"));
+    eventually(|| evaluate(&retired) == 401);
     let edit = format!("flag set banner --update --default on --token {shop}");
     fails(&site, 9, "expired", &edit);
     mirror.move_clock(0);
     run(&site, &edit);
+
+    mirror.move_clock(YEAR_MS);
+    run(&site, &format!("{} --token {root}", confirm(YEAR_MS)));
+    eventually(|| evaluate(&shop) == 401);
 }
 
 #[test]

@@ -275,16 +275,10 @@ fn what_cannot_be_is_said_at_the_start_and_before_a_token_is_sent() {
         assert!(text(&ended.stderr).contains(word), "{arguments:?}: {}", text(&ended.stderr));
         assert!(!text(&ended.stderr).contains("fo_0123"), "a token is not shown");
     }
-    let list = [
-        "flag",
-        "list",
-        "--request-timeout",
-        "1s",
-        "--server",
-        "http://192.0.2.1:7400",
-        "--token",
-        "fo_0123",
-    ];
+    // 0.0.0.0 is not a loopback address to the CLI, but connections to it stay on this machine.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = format!("http://0.0.0.0:{}", listener.local_addr().unwrap().port());
+    let list = ["flag", "list", "--request-timeout", "1s", "--server", &server, "--token", "fo_0123"];
     let ended = site.command().args(list).output().unwrap();
     assert_eq!(ended.status.code(), Some(2), "{}", text(&ended.stderr));
     assert!(text(&ended.stderr).contains("--insecure-token"), "{}", text(&ended.stderr));

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use featureops_proto::v1::EvaluateRequest;
+use featureops_state::FEATURE_LEVEL;
 use featureops_tests::client::Client;
 use featureops_tests::load::{ENVIRONMENT, EXPERIMENT, Load, prepare};
 use featureops_tests::site::{Node, Site};
@@ -33,7 +34,7 @@ fn install(site: &mut Site, release: Release) {
         (Some(older), Release::Older) => site.run_by(Path::new(&older)),
         (Some(_), Release::Newer) => site.run_by(binary::featureops()),
         (None, Release::Older) => site.set(OLD, "1"),
-        (None, Release::Newer) => site.set(OLD, "3"),
+        (None, Release::Newer) => site.set(OLD, FEATURE_LEVEL.to_string()),
     }
 }
 
@@ -155,7 +156,8 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
         }
         let planned = plan(&sites[1]);
         let older = planned["featureLevel"].as_u64().unwrap();
-        assert!(older < 3 && planned["featureLevelMax"] == older, "{planned:#}");
+        let newer = FEATURE_LEVEL.to_string();
+        assert!(older < u64::from(FEATURE_LEVEL) && planned["featureLevelMax"] == older, "{planned:#}");
         let file = sites[0].beside("first.fobackup");
         let folder = file.to_str().unwrap().to_owned();
         patiently(&sites[0], &["backup", "create", &folder]).await;
@@ -172,8 +174,8 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             // Who follows first, the leader last.
             let leads = leader(&sites[..3], None).await;
             let at = left.iter().copied().find(|at| *at != leads).unwrap_or(leads);
-            let why = sites[2].ask(&["upgrade", "raise", "--to", "3"]).unwrap_err();
-            assert!(why.contains("not every member knows feature level 3"), "{why}");
+            let why = sites[2].ask(&["upgrade", "raise", "--to", &newer]).unwrap_err();
+            assert!(why.contains(&format!("not every member knows feature level {newer}")), "{why}");
             for old in &left {
                 assert!(why.contains(&format!("node {} ", old + 1)), "{why}");
             }
@@ -195,10 +197,13 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             left.retain(|old| *old != at);
         }
         let planned = plan(&sites[0]);
-        assert!(planned["steps"][0].as_str().unwrap().contains("raise --to 3"), "{planned:#}");
-        sites[1].ask(&["upgrade", "raise", "--to", "3", "--dry-run"]).unwrap();
+        assert!(
+            planned["steps"][0].as_str().unwrap().contains(&format!("raise --to {newer}")),
+            "{planned:#}"
+        );
+        sites[1].ask(&["upgrade", "raise", "--to", &newer, "--dry-run"]).unwrap();
         assert_eq!(plan(&sites[0])["featureLevel"], older);
-        patiently(&sites[1], &["upgrade", "raise", "--to", "3"]).await;
+        patiently(&sites[1], &["upgrade", "raise", "--to", &newer]).await;
         patiently(&sites[2], &["backup", "create", sites[0].beside("second.fobackup").to_str().unwrap()])
             .await;
         let known = load.end().await;
@@ -214,10 +219,12 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             let faults = check::settled(&site.client(), &known).await;
             assert!(faults.is_empty(), "node at {}: {faults:#?}", site.port);
             let planned = plan(site);
-            assert_eq!(planned["featureLevel"], 3, "{planned:#}");
+            assert_eq!(planned["featureLevel"], FEATURE_LEVEL, "{planned:#}");
             assert!(planned["steps"].as_array().is_none_or(Vec::is_empty), "{planned:#}");
             let audit = site.ask(&["audit", "list", "--limit", "300", "-o", "json"]).unwrap();
-            assert!(audit.contains("cluster.raise_level") && audit.contains(&format!("from {older} to 3")));
+            assert!(
+                audit.contains("cluster.raise_level") && audit.contains(&format!("from {older} to {newer}"))
+            );
             assert!(audit.contains("sha256"), "the second backup is noted");
         }
 
@@ -226,7 +233,7 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
         let begin = Instant::now();
         loop {
             let status = sites[3].ask(&["cluster", "status"]).unwrap();
-            if status.contains("is at feature level 3, and this build") {
+            if status.contains(&format!("is at feature level {newer}, and this build")) {
                 break;
             }
             assert!(begin.elapsed() < PATIENCE, "{status}");
@@ -242,7 +249,7 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             assert!(nodes[at].take().unwrap().drain().await.unwrap().success());
             install(&mut sites[at], Release::Older);
             let ended = sites[at].start_unready().await.unwrap_err();
-            assert!(ended.output.contains("the cluster is at feature level 3"), "{ended}");
+            assert!(ended.output.contains(&format!("the cluster is at feature level {newer}")), "{ended}");
             install(&mut sites[at], Release::Newer);
             nodes[at] =
                 Some(sites[at].start().await.unwrap_or_else(|ended| panic!("node {}: {ended}", at + 1)));
