@@ -164,6 +164,12 @@ fn add(
     }
     let find = |generation: u32, minute: u32| {
         let minute = base_minute.saturating_add(minute);
+        // With cohorts, a row's generation bits hold the part of the minute in which the user enrolled.
+        if strata.iter().any(|stratum| stratum.part != 0) {
+            return strata
+                .iter()
+                .rposition(|cohort| (cohort.start_minute, cohort.part) <= (minute, generation));
+        }
         strata.iter().position(|stratum| {
             let end = stratum.start_minute.saturating_add(stratum.minutes);
             stratum.generation == generation && stratum.start_minute <= minute && minute < end

@@ -147,6 +147,10 @@ impl Visits {
             visits.totals.exposed += 1;
             visits.totals.counted += 1;
             visits.stay(&mut chance, unit, arm, 60, &mut first);
+            if crosses {
+                // One outcome arrives after the switch and must count for the first arm.
+                visits.acts[2][producer].extend(first.pop().map(|event| Event { second: 180, ..event }));
+            }
             visits.astray(&mut chance, unit, &mut first);
             for event in first {
                 let lag = if matches!(event.what, What::Exposure(_)) { 0 } else { chance.below(LAG) };

@@ -125,7 +125,9 @@ pub fn units(_: &Plan, seen: &Seen) -> Finding {
                 format!("machine {machine} {experiment}: holds {rows} units, not {least} to {most}")
             });
             let by_arm: u64 = status.arms.iter().map(|arm| arm.units).sum();
-            let both = status.rows.saturating_add(status.crossed_units);
+            // Under first-exposure counting, a user who saw two arms still counts once.
+            let once = status.experiment.as_ref().is_some_and(|found| found.rules_version >= 2);
+            let both = status.rows.saturating_add(if once { 0 } else { status.crossed_units });
             finding.case((status.rows..=both).contains(&by_arm) && status.exposed_units == status.rows, || {
                 format!(
                     "machine {machine} {experiment}: arms hold {by_arm} units, {} are shown, rows {}, crossed {}",
