@@ -214,6 +214,10 @@ impl UpperTail {
         {
             return t;
         }
+        // The search in statrs overflows and never ends with very many degrees of freedom.
+        if freedom >= 1e5 {
+            return near;
+        }
         let Ok(student) = StudentsT::new(0.0, 1.0, freedom) else { return f64::INFINITY };
         // statrs loses digits far out in the tail; the log-space tail restores them.
         let t = -student.inverse_cdf(self.tail);
