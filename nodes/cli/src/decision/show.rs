@@ -87,7 +87,7 @@ pub(super) fn describe(page: &mut Page, decision: &v1::Decision) {
             ),
         ),
         ("policy", policy),
-        ("autonomy", super::autonomy::level_text(decision.autonomy()).to_owned()),
+        ("autonomy", level_text(decision.autonomy()).to_owned()),
         ("reason", decision.reason.clone()),
         ("expected effect", expected.unwrap_or_default()),
         ("traffic moved", moved),

@@ -159,6 +159,7 @@ impl<'a> Target<'a> {
     }
 
     fn create(&self, request: &Value) -> Result<String, Failure> {
+        #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds without CMake")]
         let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
         let agent = ureq::Agent::config_builder()
             .tls_config(ureq::tls::TlsConfig::builder().unversioned_rustls_crypto_provider(provider).build())
