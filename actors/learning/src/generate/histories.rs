@@ -130,6 +130,7 @@ fn configure(rng: &mut StdRng, pattern: Pattern, flag: &mut FlagHistory, today: 
     flag.changed_day = today - unchanged;
     flag.created_day = flag.changed_day - active;
     flag.fixed_variant = fixed.map(String::from);
+    flag.serves_false = fixed == Some("off");
     schedule
 }
 

@@ -9,12 +9,14 @@ use crate::classifier::{Feature, Task};
 const RECENT_DAYS: i64 = 14;
 const SCAN_VALID_DAYS: i64 = 30;
 const KEEP_DAYS: i64 = 90;
+/// How long a new flag may wait for its code to be written.
+const PLANNING_DAYS: i64 = 90;
 const SEASONAL_GAP_DAYS: i64 = 21;
 const SWITCH_WORDS: [&str; 8] =
     ["kill", "killswitch", "disable", "emergency", "maintenance", "breaker", "failover", "fallback"];
 
 pub(crate) const SAFETY: Task = Task {
-    intercept: -3.0,
+    intercept: -3.5,
     features: &[
         ("fixed_value", 3.5),
         ("days_unchanged", 2.0),
@@ -136,7 +138,9 @@ impl<'a> Evidence<'a> {
         };
         let (gone, silent) = (self.left_the_code(), !self.evaluated());
         let dormant = silent && !flag.hidden_clients && !gone;
-        let never_rolled_out = !gone && (flag.disabled || flag.changes <= 1);
+        // An experiment that ends on `false` has lost. Any other such flag may be waiting for its turn.
+        let off = flag.disabled || (flag.serves_false && flag.flag_type != FlagType::Experiment);
+        let never_rolled_out = !gone && (off || flag.changes <= 1);
         let owner_inactive = flag.owner_active_day.is_some_and(|day| self.since(day) > 90);
         let required = flag.running_experiment || flag.dependents > 0;
         vec![
@@ -172,7 +176,7 @@ impl<'a> Evidence<'a> {
             ),
             either(
                 never_rolled_out,
-                "Disabled or never changed, like a standby switch",
+                "Off or never changed, like a standby switch",
                 "Was rolled out or left the code",
             ),
             days(self.since(flag.created_day), "creation"),
@@ -220,7 +224,8 @@ impl<'a> Evidence<'a> {
         } else if self.dynamic_keys() && (flag.hidden_clients || self.seasonal || self.unused_days < 30) {
             Some("Code that builds keys at run time may still use it")
         } else if self.left_the_code() {
-            None
+            let planned = flag.usage.is_empty() && self.since(flag.created_day) < PLANNING_DAYS;
+            planned.then_some("New and never evaluated, so its code may not be merged yet")
         } else if flag.flag_type == FlagType::Operational {
             Some("Operational flags stay until a scan shows that they have left the code")
         } else if self.seasonal {

@@ -55,6 +55,8 @@ pub struct FlagHistory {
     pub usage: Vec<DailyUsage>,
     /// The variant that the configuration serves to everybody, if any.
     pub fixed_variant: Option<String>,
+    /// Whether that variant's value is `false`.
+    pub serves_false: bool,
     pub disabled: bool,
     /// Versions of the flag, including the first.
     pub changes: u32,

@@ -52,7 +52,7 @@ fn affected_user_intervals_cover_the_truth() {
 
 #[test]
 fn risk_beats_the_base_rate_and_revenue_intervals_cover() {
-    let (prior, runs) = (Model::prior(Kind::Impact), count(2, 20));
+    let (prior, runs) = (Model::prior(Kind::Impact), 20);
     for history in count(vec![1000], vec![0, 200, 1000]) {
         let (mut predictions, mut covered, mut failures) = (Vec::new(), 0.0, 0.0);
         for seed in 0..runs {

@@ -94,6 +94,7 @@ fn safety_rules_hold_against_a_model_that_approves_everything() {
     for (flag, category, reason) in [
         (launched(), SafeToRemove, "Serves `on`"),
         (FlagHistory { code: scan(1, 0, 0), ..silent() }, SafeToRemove, "No code references"),
+        (FlagHistory { code: scan(1, 0, 0), created_day: TODAY - 60, ..silent() }, Review, "not be merged"),
         (silent(), Review, "Zero evaluations"),
         (FlagHistory { hidden_clients: true, ..silent() }, Review, "Zero evaluations"),
         (FlagHistory { code: scan(31, 0, 0), ..silent() }, Review, "Zero evaluations"),

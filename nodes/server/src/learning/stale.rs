@@ -114,6 +114,8 @@ impl<'a> Evidence<'a> {
                 .map(|day| DailyUsage { day: day_of(millis(day.start_time)), variants: day.variants })
                 .collect(),
             fixed_variant: fixed_variant(flag, until_ms).cloned(),
+            serves_false: fixed_value(flag, until_ms)
+                .is_some_and(|value| matches!(value.kind, Some(prost_types::value::Kind::BoolValue(false)))),
             disabled: flag.disabled,
             changes: u32::try_from(flag.flag_version).unwrap_or(u32::MAX),
             running_experiment: flag.allocation.is_some(),

@@ -12,7 +12,7 @@ use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient;
 use featureops_cluster::restore::{Beginning, found};
 use featureops_cluster::{Environment, PeerKey, PeerKeyStore as _};
 use featureops_evaluation::UnitKey;
-use featureops_learning::generate::{self, SimulatedFlag};
+use featureops_learning::generate::{self, Pattern, SimulatedFlag};
 use featureops_learning::stale::FlagHistory;
 use featureops_proto::log::{self, Entry, entry::Command, reply};
 use featureops_proto::v1::{self, stale_assessment::Category};
@@ -144,7 +144,7 @@ fn precision_and_recall(flags: &[SimulatedFlag], chosen: impl Fn(&FlagHistory) -
     (right / count(&|flag| chosen(&flag.history)), right / count(&|flag| flag.safe_to_remove))
 }
 
-async fn check_report(channel: &Channel, flags: &[SimulatedFlag], version: u32, today: i64) {
+async fn safe_keys(channel: &Channel, flags: &[SimulatedFlag], version: u32) -> BTreeSet<String> {
     let mut safe = BTreeSet::new();
     for environment in flags.iter().map(|flag| environment(&flag.history)).collect::<BTreeSet<_>>() {
         let request = v1::GetStaleReportRequest {
@@ -166,6 +166,11 @@ async fn check_report(channel: &Channel, flags: &[SimulatedFlag], version: u32, 
                 .map(|flag| flag.flag),
         );
     }
+    safe
+}
+
+async fn check_report(channel: &Channel, flags: &[SimulatedFlag], version: u32, today: i64) {
+    let safe = safe_keys(channel, flags, version).await;
     let model = precision_and_recall(flags, |flag| safe.contains(&flag.key));
     let rule = precision_and_recall(flags, |flag| {
         today - flag.usage.last().map_or(flag.created_day, |last| last.day) >= 30
@@ -243,9 +248,27 @@ async fn three_nodes_find_stale_flags_and_learn_from_decisions() {
     let model = train(&channels[0], "stale").await;
     let run = model.last_run.unwrap();
     println!("{}", run.message);
-    assert_eq!((run.available_examples, model.serving_version), (decisions, 1), "{run:?}");
+    assert_eq!(run.available_examples, decisions, "{run:?}");
     assert_ne!(Some(run.node), nodes[0].host().replica.health().leader);
-    check_report(&channels[2], undecided, 1, today).await;
+    let version = model.serving_version;
+    check_report(&channels[2], undecided, version, today).await;
+
+    // Those decisions agree with the prior. Now the team restores its launched flags as rollback switches.
+    let launched = |flag: &&SimulatedFlag| flag.pattern == Pattern::Launched && flag.safe_to_remove;
+    let before = safe_keys(&channels[2], undecided, version).await;
+    for flag in decided.iter().filter(launched) {
+        let name = definition(&flag.history).name;
+        let request = v1::RevertFlagRequest { name, to_version: 1, ..Default::default() };
+        FlagServiceClient::new(channels[0].clone()).revert_flag(request).await.unwrap();
+    }
+    let model = train(&channels[2], "stale").await;
+    assert_eq!(model.serving_version, version + 1, "{model:?}");
+    let after = safe_keys(&channels[2], undecided, version + 1).await;
+    let [before, after] = [before, after].map(|safe| {
+        undecided.iter().filter(launched).filter(|flag| safe.contains(&flag.history.key)).count()
+    });
+    println!("launched flags called safe: {before} before the restores, {after} after");
+    assert!(after < before / 10);
 
     let request = v1::GetWeeklyStaleReportRequest { parent: "environments/scanned-direct".into() };
     let weekly =
@@ -254,5 +277,5 @@ async fn three_nodes_find_stale_flags_and_learn_from_decisions() {
     let request = v1::RollbackModelRequest { name: model.name, ..Default::default() };
     let model =
         ModelServiceClient::new(channels[1].clone()).rollback_model(request).await.unwrap().into_inner();
-    assert_eq!((model.serving_version, model.schedule_paused), (0, true));
+    assert_eq!((model.serving_version, model.schedule_paused), (version, true));
 }
