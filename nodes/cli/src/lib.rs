@@ -9,6 +9,8 @@
 //! error, and every way to end has its exit code in [`failure::Exit`]. Nothing here decides anything: what the server
 //! would refuse is refused by the server, with `--dry-run` too.
 
+#![recursion_limit = "256"]
+
 mod alarm;
 mod analyze;
 mod audit;
