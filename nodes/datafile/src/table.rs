@@ -85,6 +85,11 @@ impl Table {
         &self.batch.metadata.names
     }
 
+    /// The separator of a CSV or TSV file.
+    pub fn delimiter(&self) -> Option<u8> {
+        self.batch.metadata.delimiter
+    }
+
     /// The column with this exact name, or else with this name in another letter case.
     pub fn find(&self, name: &str) -> Option<usize> {
         let names = self.columns();

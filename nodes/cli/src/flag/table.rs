@@ -15,7 +15,7 @@
 
 use std::path::Path;
 
-use featureops_datafile::{Options, Table};
+use featureops_datafile::{Options, Row, Table};
 use featureops_proto::v1::{EvaluationError, Reason};
 use prost_types::{Struct, Value};
 use serde_json::Value as Json;
@@ -81,23 +81,18 @@ fn of_json(text: &str) -> Result<Vec<Case>, String> {
 
 fn of_table(path: &Path) -> Result<Vec<Case>, String> {
     let mut table = Table::open(path, &Options::default())?;
-    let columns = table.columns().to_vec();
     let mut cases = Vec::new();
     while cases.len() <= CASES_MAX
         && let Some(row) = table.next_row()?
     {
         let place = row.error("").trim_end_matches([':', ' ']).to_owned();
         let (mut fields, mut context) = (serde_json::Map::new(), serde_json::Map::new());
-        for (index, column) in columns.iter().enumerate() {
+        for (index, column) in row.table().columns().iter().enumerate() {
             let cell = row.raw(index).trim();
             if cell.is_empty() {
                 continue;
             }
-            let read = || match cell {
-                // As spreadsheets and pandas write booleans.
-                "TRUE" | "True" | "FALSE" | "False" => Json::Bool(cell.starts_with('T')),
-                _ => serde_json::from_str(cell).unwrap_or_else(|_| Json::String(cell.to_owned())),
-            };
+            let read = || cell_value(&row, index);
             let column = own_name(column);
             match column {
                 "variant" if cell == "null" => fields.insert(column.to_owned(), Json::Null),
@@ -124,6 +119,26 @@ fn of_table(path: &Path) -> Result<Vec<Case>, String> {
         crate::session::progress(&note);
     }
     Ok(cases)
+}
+
+/// A cell as an attribute or an expected value.
+fn cell_value(row: &Row<'_>, column: usize) -> Json {
+    let (cell, delimiter) = (row.raw(column).trim(), row.table().delimiter());
+    // Formats without a delimiter have types of their own, so the text "12345" stays text.
+    if delimiter.is_none() && !cell.starts_with(['{', '[']) {
+        return row.json(column);
+    }
+    if delimiter != Some(b',')
+        && cell.contains(',')
+        && let Ok(Some(number)) = row.number(column)
+    {
+        return number.into();
+    }
+    match cell {
+        // As spreadsheets and pandas write booleans.
+        "TRUE" | "True" | "FALSE" | "False" => Json::Bool(cell.starts_with('T')),
+        _ => serde_json::from_str(cell).unwrap_or_else(|_| Json::String(cell.to_owned())),
+    }
 }
 
 fn of_fields(place: &str, given: Json) -> Result<Case, String> {
@@ -228,6 +243,16 @@ mod tests {
         assert_eq!(places(of_csv(csv).unwrap()), places(first.clone()));
         assert_eq!(first[0].context.fields["targetingKey"], "u1".into());
         assert_eq!((first[1].variant.clone(), first[0].reason), (Some(None), Some(Reason::TargetingMatch)));
+    }
+
+    #[test]
+    fn cells_keep_their_types() {
+        let cases = of_csv("flag;variant;price;tags\nf;on;19,5;a,b\n").unwrap();
+        assert_eq!(cases[0].context.fields["price"], Value::from(19.5_f64));
+        assert_eq!(cases[0].context.fields["tags"], Value::from("a,b"));
+        let first = "{\"flag\": \"f\", \"value\": 1}\n".repeat(20_000);
+        let cases = of_csv(&(first + r#"{"flag": "f", "value": 1, "zip": "12345"}"#)).unwrap();
+        assert_eq!(cases[20_000].context.fields["zip"], Value::from("12345"));
     }
 
     #[test]

@@ -134,14 +134,19 @@ impl Sender<'_> {
                 Err(_) => Err(refusal::invalid("labels", &name, "need a valid 'environment' and 'flag'")),
             };
             results.push(match raised {
-Ok(raised) => serde_json::json!({"name": name, "tripped": raised.tripped, "decision": raised.decision}),
-Err(status) if code(&status) == ErrorCode::Tripped.as_str() => serde_json::json!({"name": name, "tripped": true}),
-Err(status) => {
-tracing::warn!(flag = refusal::clip(&name), error = status.message(), "an alert did not trip its flag");
-failures.push(http_status(status.code()));
-serde_json::json!({"name": name, "tripped": false, "code": code(&status), "message": status.message()})
-}
-});
+                Ok(Raised { tripped, decision }) => {
+                    serde_json::json!({"name": name, "tripped": tripped, "decision": decision})
+                }
+                Err(status) if code(&status) == ErrorCode::Tripped.as_str() => {
+                    serde_json::json!({"name": name, "tripped": true})
+                }
+                Err(status) => {
+                    let (code, error) = (code(&status), status.message());
+                    tracing::warn!(flag = refusal::clip(&name), error, "an alert did not trip its flag");
+                    failures.push(http_status(status.code()));
+                    serde_json::json!({"name": name, "tripped": false, "code": code, "message": error})
+                }
+            });
         }
         // Alertmanager retries only on 5xx.
         let retry = failures
