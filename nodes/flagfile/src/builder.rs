@@ -178,11 +178,15 @@ impl Builder {
 
     /// Compares an attribute that holds a date or an RFC 3339 time. The dialect has no dates, but UTC times sort as text.
     pub fn compare_time(&mut self, subject: &Value, operator: &str, time: Timestamp) -> Result<Value> {
-        self.note("times are compared to the second; send them in UTC");
+        self.note("times are compared to the second, and as UTC if they have no offset");
+        let relation = relation(operator)?;
         let padded = json!({"substr": [{"cat": [subject, "T00:00:00"]}, 0, 19]});
         let is_date = json!({"===": [{"substr": [padded, 10, 1]}, "T"]});
         let limit = time.strftime("%Y-%m-%dT%H:%M:%S").to_string();
-        Ok(all([is_text(subject), is_date, json!({relation(operator)?: [padded, limit]})]))
+        let marks = json!({"cat": [{"substr": [subject, -6, 1]}, {"substr": [subject, -3, 1]}]});
+        let with_offset = json!({relation: [seconds_after(subject, time), 0]});
+        let test = json!({"if": [{"in": [marks, ["+:", "-:"]]}, with_offset, {relation: [padded, limit]}]});
+        Ok(all([is_text(subject), is_date, test]))
     }
 
     pub fn finish(self, vendor: Vendor) -> FlagFile {
@@ -190,6 +194,24 @@ impl Builder {
         let document = flagd::document(self.flags, rules.filter(|(_, rule)| rule.is_object()).collect());
         FlagFile { vendor: Some(vendor), document, ..self.file }
     }
+}
+
+/// Seconds from `time` to an RFC 3339 time with an offset. More than a day apart, only the sign is exact.
+fn seconds_after(subject: &Value, time: Timestamp) -> Value {
+    const DAY: i64 = 86_400;
+    let part = |at: i32, length: i32| json!({"substr": [subject, at, length]});
+    let scaled = |at: i32, unit: i32| json!({"*": [part(at, 2), unit]});
+    let mut days = Vec::new();
+    for shift in [-2 * DAY, -DAY, 0, DAY] {
+        let day = Timestamp::from_second(time.as_second() + shift).unwrap_or(time);
+        let date = day.strftime("%Y-%m-%d").to_string();
+        days.extend([json!({"<=": [part(0, 10), date]}), json!(shift)]);
+    }
+    days.push(json!(2 * DAY));
+    let sign = json!({"if": [{"===": [part(-6, 1), "-"]}, 1, -1]});
+    let to_utc = json!({"*": [sign, {"+": [scaled(-5, 3_600), scaled(-2, 60)]}]});
+    let start = -time.as_second().rem_euclid(DAY);
+    json!({"+": [{"if": days}, scaled(11, 3_600), scaled(14, 60), scaled(17, 1), to_utc, start]})
 }
 
 /// Unix milliseconds, an RFC 3339 time or a date.

@@ -25,6 +25,9 @@ pub fn parse(text: &str) -> Result<Value> {
 
 pub(crate) fn documents(text: &str, zeros: LeadingZeros) -> Result<(Vec<Value>, Vec<Note>)> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    if ["//", "/*"].into_iter().any(|mark| text.trim_start().starts_with(mark)) {
+        return Err("not readable as JSON: it begins with a comment; remove the comments".to_owned());
+    }
     if !text.trim_start().starts_with(['{', '[']) {
         return yaml::documents(text, zeros);
     }

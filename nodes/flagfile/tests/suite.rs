@@ -60,6 +60,7 @@ fn bad_input_names_its_cause() {
         ("{a: ".repeat(50_000), "128 levels"),
         ("- ".repeat(100_000), "128 levels"),
         (format!("a0: &a0 x\n{aliases}"), "aliases expand"),
+        ("// flags\n{}".into(), "comment"),
         ("a: &a [*a]".into(), "no anchor"),
         ("size: 1\nsize: 2".into(), "'size' is written more than once"),
         ("a: [!x, 1]".into(), "quote"),
@@ -192,5 +193,14 @@ segments:
     let tiers = ["rank: '9'", "joined: 2019-12-31", "joined: 2020-01-01", ""]
         .map(|context| flags.ask("tier", context));
     assert_eq!(tiers, ["gold", "gold", "basic", "basic"]);
+    for (time, tier) in [
+        ("2020-01-01T05:29:59.5+05:30", "gold"),
+        ("2020-01-01T05:30:00+05:30", "basic"),
+        ("2019-12-31T16:00:00-08:00", "basic"),
+        ("2019-06-30T23:00:00-08:00", "gold"),
+        ("2021-01-01T00:00:00+09:00", "basic"),
+    ] {
+        assert_eq!(flags.ask("tier", &format!("joined: '{time}'")), tier, "{time}");
+    }
     assert_eq!(flags.ask("tier.attachment", "rank: 1"), json!({"badge": "star"}));
 }

@@ -128,8 +128,10 @@ fn cell_value(row: &Row<'_>, column: usize) -> Json {
     if delimiter.is_none() && !cell.starts_with(['{', '[']) {
         return row.json(column);
     }
+    // Attributes have no declared type, so versions, IP addresses and phone numbers must stay text.
+    let formatted = cell.contains([',', '\u{a0}', '\u{202f}']) || cell.matches('.').count() == 1;
     if delimiter != Some(b',')
-        && cell.contains(',')
+        && formatted
         && let Ok(Some(number)) = row.number(column)
     {
         return number.into();
