@@ -39,7 +39,10 @@ fn is_harmless(call: &Call<'_>) -> bool {
         || sdk_client()
         || match call.receiver {
             Some(_) => listed(METHODS_WITHOUT_EFFECT, name) || getter(),
-            None => listed(FUNCTIONS_WITHOUT_EFFECT, name),
+            None => {
+                listed(FUNCTIONS_WITHOUT_EFFECT, name)
+                    && call.name.declaration().is_none_or(|found| found.import().is_some())
+            }
         }
 }
 

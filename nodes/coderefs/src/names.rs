@@ -15,7 +15,6 @@ const SCOPES: &str = "block statement_block constructor_body class_body interfac
     function_signature_item record_declaration";
 const COMPREHENSIONS: &str =
     "list_comprehension set_comprehension dictionary_comprehension generator_expression";
-pub const IMPORTS: &str = "import_statement import_from_statement import_declaration use_declaration";
 pub const PARAMETERS: &str =
     "formal_parameters parameters parameter_list lambda_parameters closure_parameters inferred_parameters";
 
@@ -83,11 +82,21 @@ impl<'t> Node<'t> {
         self.pattern().parent().unwrap_or(self)
     }
 
+    /// Runs for every identifier, so it avoids the slower list search of `enclosing`.
+    pub fn enclosing_import(self) -> Option<Self> {
+        self.ancestors().find(|node| {
+            matches!(
+                node.kind(),
+                "import_statement" | "import_from_statement" | "import_declaration" | "use_declaration"
+            )
+        })
+    }
+
     pub fn role(self) -> Role {
         if self.is("property_identifier private_property_identifier field_identifier statement_identifier") {
             return Role::Other;
         }
-        if let Some(import) = self.enclosing(IMPORTS) {
+        if let Some(import) = self.enclosing_import() {
             return if self.is_bound_by(import) { Role::Declaration } else { Role::Other };
         }
         let parent = self.declarator();
@@ -247,7 +256,7 @@ impl<'t> Node<'t> {
             .parent_in("import_specifier aliased_import use_as_clause pair_pattern")
             .and_then(Self::first);
         let original = renamed.map_or(self, |node| node.descendants().last().unwrap_or(node));
-        let Some(import) = self.enclosing(IMPORTS) else {
+        let Some(import) = self.enclosing_import() else {
             let call =
                 self.declarator().field("value")?.call().filter(|call| call.name.text() == "require")?;
             return Some((call.arguments.first()?.string()?, original.text()));

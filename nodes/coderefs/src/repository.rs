@@ -10,7 +10,7 @@ const MAX_FILE_BYTES: u64 = 2 << 20;
 const MAX_TOTAL_BYTES: usize = 2 << 30;
 const DEPENDENCY_FOLDERS: &str = "node_modules vendor site-packages __pycache__";
 /// Languages without a grammar here; they are searched for quoted keys.
-const TEXT_EXTENSIONS: &str = "c cc cpp h hpp cs cshtml razor fs kt kts scala groovy clj rb erb php swift m mm dart ex exs erl lua vue svelte astro html";
+const TEXT_EXTENSIONS: &str = "c cc cpp h hpp cs cshtml razor fs kt kts scala groovy clj rb erb php swift m mm dart ex exs erl lua vue svelte astro html sh";
 
 /// Receives the number of steps done and their total.
 pub type Progress<'a> = &'a dyn Fn(usize, usize);

@@ -76,9 +76,15 @@ fn reference(node: Node<'_>, key: String, kind: Kind) -> Reference {
 /// Strings that equal one of the keys. Files that do not parse are searched as text.
 pub(crate) fn mentions(source: &Source, keys: &BTreeSet<&str>) -> Vec<Reference> {
     let mut found = Vec::new();
+    // A shell script's arguments need no quotes.
+    let separators: &[char] = if source.path.ends_with(".sh") {
+        &['"', '\'', '`', ' ', '/', '=', ')', ';']
+    } else {
+        &['"', '\'', '`']
+    };
     for (number, line) in source.text.lines().enumerate() {
         let mut column = 0;
-        for part in line.split(['"', '\'', '`']) {
+        for part in line.split(separators) {
             if column > 0 && keys.contains(part) {
                 let (path, test) = (source.path.clone(), is_test(&source.path));
                 found.push(Reference {

@@ -38,6 +38,12 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
     {
         return Err("the call takes a callback".into());
     }
+    if call.arguments.iter().any(|argument| !argument.contains(key_node) && has_hooks(*argument)) {
+        return Err("the call has hooks, which can have side effects or reject the value".into());
+    }
+    if method.field == Some("name") && Value::parse(rewriter.value, Type::Boolean).is_ok() {
+        return Err("the call returns a variant, which true or false does not determine".into());
+    }
     let is_stub = |other: Node<'_>| {
         other.call().is_some_and(|call| matches!(call.name.text(), "when" | "given" | "verify" | "EXPECT"))
     };
@@ -98,6 +104,12 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
         Edit::replace(whole, value.placeholder())
     };
     Ok(hoisted.and(edit))
+}
+
+/// Whether an argument, or the variable that it names, sets OpenFeature hooks.
+fn has_hooks(argument: Node<'_>) -> bool {
+    let options = argument.declaration().and_then(Node::initializer).unwrap_or(argument);
+    options.descendants().any(|node| node.is_name() && matches!(node.text(), "hook" | "hooks" | "WithHooks"))
 }
 
 fn is_only_tested(node: Node<'_>) -> bool {

@@ -3,7 +3,7 @@
 use super::edit::Edit;
 use super::unused::{delete_declarator, shifts_constants};
 use crate::constants::{Origin, defined_value};
-use crate::names::{IMPORTS, Role};
+use crate::names::Role;
 use crate::repository::{Repository, Source};
 use crate::syntax::{Language, Node, has_word, listed};
 
@@ -76,7 +76,7 @@ fn is_enumerated(sources: &[Source], name: Node<'_>) -> bool {
             || other.role() == Role::Read
                 && !other.is("type_identifier string_fragment string_content")
                 && other
-                    .enclosing(IMPORTS)
+                    .enclosing_import()
                     .or(other.enclosing("type type_query"))
                     .or(export_entry(other))
                     .is_none()

@@ -124,7 +124,10 @@ pub fn check_dropped(dropped: &[Node<'_>]) -> Result<(), String> {
                 && let Some(name) = node.declaration()
             {
                 let remaining: Vec<_> = name.uses().chain([name]).filter(stays).collect();
-                !remaining.is_empty() && remaining.iter().all(|other| other.role() != Role::Declaration)
+                !remaining.is_empty()
+                    && remaining.iter().all(|other| {
+                        other.role() != Role::Declaration && other.parent_in("global_statement").is_none()
+                    })
             } else {
                 false
             };

@@ -9,7 +9,7 @@ use super::flow::{terminates, unreachable_after};
 use super::value::Value;
 use super::{Rewriter, Rule, unsure};
 use crate::effects::is_pure;
-use crate::names::{IMPORTS, Role};
+use crate::names::Role;
 use crate::repository::Source;
 use crate::syntax::{FUNCTIONS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, has_word, listed};
 
@@ -76,7 +76,7 @@ fn is_unused(name: Node<'_>) -> bool {
         other != name
             && scope.contains(other)
             && if other.role() == Role::Other {
-                is_member && (other.enclosing(IMPORTS).is_none() || name.language() == Language::Rust)
+                is_member && (other.enclosing_import().is_none() || name.language() == Language::Rust)
             } else {
                 !name.is_local() || other.declaration() == Some(name)
             }
@@ -158,9 +158,11 @@ fn variable(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
             return None;
         }
     }
-    // A Rust variable may own a guard that was moved into it.
+    // A Rust variable may own a guard that was moved into it, and Python code relies on `KeyError`.
     let droppable = |value: Node<'_>| {
-        is_pure(value) && !(name.language() == Language::Rust && value.declaration().is_some())
+        is_pure(value)
+            && !value.is("subscript")
+            && !(name.language() == Language::Rust && value.declaration().is_some())
     };
     let removable = value.map_or(
         declarator.is("var_spec")
@@ -265,7 +267,7 @@ fn runs_on_import(rewriter: &Rewriter<'_>, name: Node<'_>) -> bool {
 }
 
 fn import(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
-    let statement = name.enclosing(IMPORTS).unwrap_or(name.declarator());
+    let statement = name.enclosing_import().unwrap_or(name.declarator());
     if is_used_implicitly(rewriter, name)
         || statement.token("visibility_modifier").is_some()
         || statement.enclosing("export_statement").is_some()

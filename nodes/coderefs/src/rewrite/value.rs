@@ -1,8 +1,9 @@
 //! Known values, the placeholder identifiers that stand for them during a rewrite, and their literals.
 
 use super::edit::Edit;
+use crate::repository::is_test;
 use crate::sdk::Type;
-use crate::syntax::{Language, NUMBERS, Node, STRINGS, Tree};
+use crate::syntax::{Language, NUMBERS, Node, STRINGS, Tree, contains_any};
 
 pub const PLACEHOLDER: &str = "__featureops_";
 /// Larger integers cannot be compared exactly as floats.
@@ -126,6 +127,14 @@ pub fn write_literals(tree: &Tree) -> Result<Edit, String> {
     let mut edit = Edit::default();
     for (node, value) in placeholders(tree) {
         let Some(parent) = node.parent() else { continue };
+        let asserted = parent.is("assert_statement")
+            || parent
+                .parent()
+                .and_then(Node::call)
+                .is_some_and(|call| contains_any(call.name.text(), "assert expect"));
+        if asserted && is_test(&tree.path) {
+            return Err("a test asserts the flag's value; update or delete the test".into());
+        }
         let is_string = matches!(value, Value::String(_));
         let is_receiver = matches!(node.slot(), "object" | "operand" | "value") && parent.member().is_some()
             || node.chained().is_some();

@@ -42,6 +42,14 @@ fn rewrites() {
             "def f():\n    n = 3\n    g(n)\n",
         ),
         ("py", "false", "def f():\n    if ON:\n        g()\n", "def f():\n    pass\n"),
+        ("py", "false", "def f():\n    global n\n    if ON:\n        n = 1\n", "def f():\n    global n\n"),
+        ("py", "false", "def f(d):\n    v = d[0]\n    if ON:\n        g(v)\n", "def f(d):\n    v = d[0]\n"),
+        (
+            "js",
+            "false",
+            "const len = () => s.pop();\nif (len() && ON) a();\n",
+            "const len = () => s.pop();\nlen();\n",
+        ),
     ];
     let after =
         |extension, value, code| removal(extension, value, code).changes.pop().map(|change| change.after);
@@ -60,6 +68,10 @@ fn leaves_unsafe_code_and_says_why() {
         ("js", "f(a() && client.getBooleanValue('k', false, next()));", "side effect"),
         ("js", "function on(key) { count++; return unleash.isEnabled(key); }\nf(on('k'));", "--wrapper on"),
         ("js", "if (ON) a();\nlet = = ;", "syntax error"),
+        ("js", "f(client.getBooleanValue('k', false, { hooks: [audit] }));", "hooks"),
+        ("js", "const o = { hooks };\nf(client.getBooleanValue('k', false, o));", "hooks"),
+        ("js", "if (unleash.getVariant('k').name === 'disabled') a();", "variant"),
+        ("test.js", "expect(ON).toBe(true);", "a test asserts"),
         ("js", "if (logger.isEnabled('k')) a();", "still mentioned"),
         ("py", "def f():\n    if ON:\n        yield 1\n", "yield"),
         ("java", "class A { void f() { try { if (ON) read(); } catch (IOException e) {} } }", "IOException"),

@@ -35,6 +35,13 @@ fn resolves_constants_enums_and_wrappers() {
 }
 
 #[test]
+fn finds_an_unquoted_key_in_a_shell_script() {
+    let repository = Repository::from_files([("start.sh", "count=$(fetch_flag max-users 5)")]);
+    let scan = scan(&repository, &[], &["max-users".into(), "users".into()], &|_, _| {});
+    assert_eq!(scan.unreferenced, ["users"]);
+}
+
+#[test]
 fn never_guesses_a_dynamic_key() {
     for file in [
         ("a.js", "useFlag(`cart-${region}`);"),
