@@ -202,13 +202,15 @@ fn arms(page: &mut Page, status: &v1::ExperimentStatus) {
         .unwrap_or_default();
     let mut headings = vec!["ARM", "TRAFFIC", "UNITS", "P(BEST)"];
     headings.extend(&metrics);
+    // After a stop the flag's own rules decide what is served.
+    let stopped = status.experiment.as_ref().is_some_and(|own| own.state() == v1::experiment::State::Stopped);
     let rows = status
         .arms
         .iter()
         .map(|arm| {
             let mut row = vec![
                 Cell::new(&arm.variant),
-                Cell::number(share_text(arm.weight_basis_points)),
+                Cell::number(if stopped { "-".to_owned() } else { share_text(arm.weight_basis_points) }),
                 Cell::number(count_text(arm.units)),
                 Cell::number(arm.probability_best.map_or_else(|| "-".to_owned(), |p| format!("{p:.3}"))),
             ];
@@ -229,6 +231,9 @@ fn contrasts(page: &mut Page, status: &v1::ExperimentStatus) {
         .iter()
         .map(|contrast| {
             let clear = contrast.lower > 0.0 || contrast.upper < 0.0;
+            // The guardrail's exact test finds gross harm long before this interval does.
+            let killed =
+                status.decisions.iter().any(|arm| arm.variant == contrast.variant && arm.verdict == "kill");
             vec![
                 Cell::new(&contrast.metric),
                 Cell::new(&contrast.role),
@@ -238,6 +243,8 @@ fn contrasts(page: &mut Page, status: &v1::ExperimentStatus) {
                 Cell::number(format!("[{}, {}]", number_text(contrast.lower), number_text(contrast.upper))),
                 if clear {
                     Cell::new("differs").tone(Tone::Strong)
+                } else if killed && contrast.role == "guardrail" {
+                    Cell::new("see the verdict").tone(Tone::Faint)
                 } else {
                     Cell::new("not known yet").tone(Tone::Faint)
                 },
