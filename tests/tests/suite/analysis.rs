@@ -331,6 +331,17 @@ fn golden_numbers_are_within_their_tolerance() {
     assert_eq!(all["outside"], serde_json::json!([]));
     let compared: u64 =
         all["files"].as_array().unwrap().iter().map(|file| file["compared"].as_u64().unwrap()).sum();
+    // The reference misleads twice: it finds no difference from a control without conversions, and one
+    // lift interval includes 0 although the difference is significant.
+    let deviations = all["deviations"].as_array().unwrap();
+    for deviation in deviations {
+        let at = deviation["at"].as_str().unwrap();
+        assert!(
+            at.starts_with("prop_zero_baseline.") || at.starts_with("mean_gb.relative.frequentist."),
+            "{at}"
+        );
+    }
+    let compared = compared + deviations.len() as u64;
     assert!(compared >= 1_500, "only {compared} numbers compared");
     // A check that cannot fail is a defect.
     desk.file(

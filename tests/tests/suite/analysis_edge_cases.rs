@@ -103,7 +103,8 @@ fn missing_values_are_skipped_or_counted_as_zero() {
 #[test]
 fn quantiles_and_caps_of_mostly_zero_values() {
     let text = table("y", |user, arm| if user < 50 + 100 * arm { "19.9" } else { "0" }.to_owned());
-    for (kind, note) in [("quantile@.5", "zero variance"), ("winsorised@.7", "cap is 0")] {
+    for (kind, note) in [("quantile@.5", "no clear effect on y, from 0 to 0"), ("winsorised@.7", "cap is 0")]
+    {
         let report = analyze(&text, kind, &[]);
         assert_eq!(means(&report), [0.0; 2]);
         assert_verdict(&report, "keep_running", note);

@@ -146,7 +146,7 @@ fn deviation(
     method: &str,
     field: &str,
 ) -> Option<&'static str> {
-    if reference.get("error").is_some_and(Value::is_string)
+    if absolute?.pointer("/frequentist/error").is_some_and(Value::is_string)
         && answer.pointer("/relative/frequentist/error")? == "BASELINE_VARIATION_ZERO"
     {
         return Some("the reference reports no difference when the control mean is 0");
