@@ -20,14 +20,18 @@ fn run(folder: &Path, line: &str) -> String {
     stdout(Command::new(program).args(arguments.split(' ')).current_dir(folder).output().unwrap())
 }
 
-fn stale(folder: &Path, token: &str, line: &str) -> Output {
-    Command::new(featureops())
-        .arg("stale")
+fn cli(folder: &Path, line: &str) -> Command {
+    let mut command = Command::new(featureops());
+    command
         .args(line.split(' '))
-        .env("GITHUB_TOKEN", token)
         .current_dir(folder)
-        .output()
-        .unwrap()
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap());
+    command
+}
+
+fn stale(folder: &Path, token: &str, line: &str) -> Output {
+    cli(folder, &format!("stale {line}")).env("GITHUB_TOKEN", token).output().unwrap()
 }
 
 fn repository() -> tempfile::TempDir {
@@ -55,11 +59,16 @@ fn scans_and_prints_a_patch_that_applies_in_a_subfolder() {
         sarif["runs"][0]["results"][0]["locations"][0]["physicalLocation"]["artifactLocation"]["uri"],
         "my%20app.js"
     );
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let without_token = format!(
+        "remove . --flag banner --value true --pr --request-timeout 200ms --server http://{}",
+        silent.local_addr().unwrap()
+    );
     for (line, code) in [
         ("scan missing", 2),
         ("remove . --flag other --value true", 3),
         ("remove . --flag banner --value blue", 4),
-        ("remove . --flag banner --value true --pr", 2),
+        (without_token.as_str(), 2),
     ] {
         assert_eq!(stale(&web, "", line).status.code(), Some(code), "{line}");
     }
@@ -123,9 +132,17 @@ fn opens_a_pull_request_on_gitea() {
     let token = admin("admin user generate-access-token --username shop --scopes all --raw");
     let token = token.lines().last().unwrap();
     let _server = Server(gitea(home, "web").stdout(Stdio::null()).spawn().unwrap());
+    let node = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let _node = Server(
+        cli(home, &format!("serve --listen {node}"))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap(),
+    );
     assert!((0..600).any(|_| {
         std::thread::sleep(Duration::from_millis(100));
-        TcpStream::connect(address).is_ok()
+        TcpStream::connect(address).is_ok() && TcpStream::connect(node).is_ok()
     }));
     run(root, &format!("git remote add origin http://shop:{token}@{address}/shop/web.git"));
     run(root, "git push origin main");
@@ -137,11 +154,15 @@ fn opens_a_pull_request_on_gitea() {
         ),
     );
 
+    let flag = "flag set banner --type boolean --variant on=true --variant off=false --default on --safe off";
+    stdout(cli(root, &format!("{flag} --server http://{node}")).output().unwrap());
     let remove = |token, value| {
         stale(
             root,
             token,
-            &format!("remove web --flag banner --value {value} --pr --api-url http://{address}/api/v1"),
+            &format!(
+                "remove web --flag banner --value {value} --pr --server http://{node} --api-url http://{address}/api/v1"
+            ),
         )
     };
     assert_eq!(remove("wrong", true).status.code(), Some(9));
@@ -149,7 +170,8 @@ fn opens_a_pull_request_on_gitea() {
     assert_eq!(remove(token, true).status.code(), Some(5), "the pull request exists");
     assert_eq!(remove(token, false).status.code(), Some(5), "the branch is not overwritten");
     let pull = format!("curl -sf http://{address}/api/v1/repos/shop/web/pulls/1");
-    assert!(run(root, &pull).contains("my app.js"));
+    let description = run(root, &pull);
+    assert!(description.contains("my app.js") && description.contains("Always serves true"), "{description}");
     assert!(run(root, &format!("{pull}.diff")).contains("+show();"));
     assert_eq!(run(root, "git status --porcelain"), "");
     run(root, "git commit --allow-empty -m Unpublished");
