@@ -93,8 +93,11 @@ impl SourceArgs {
 
 fn parse_keys(text: &str) -> Result<Vec<String>, String> {
     let text = text.trim_start_matches('\u{feff}');
-    let lines: Vec<_> =
-        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let lines: Vec<_> = text
+        .split(['\n', '\r'])
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .collect();
     let key = |item: &Value| {
         let name = || item.get("name")?.as_str()?.rsplit("/flags/").next();
         item.get("key").unwrap_or(item).as_str().or_else(name).map(str::to_owned)
@@ -269,6 +272,7 @@ mod tests {
     fn reads_key_lists_and_flag_exports() {
         for text in [
             "\u{feff}# known keys\r\na\r\n\r\nb",
+            "a\rb",
             "- a\n- b\n",
             r#"{"flags": {"a": {}, "b": {}}}"#,
             r#"{"items": [{"key": "a", "name": "First"}, {"name": "environments/production/flags/b"}]}"#,
