@@ -1,7 +1,7 @@
 //! Commands and snapshot formats of generic storage, and the stored resources.
 
 use featureops_proto::log::{self, Entry, entry::Command};
-use featureops_proto::v1::{Experiment, ExperimentAnalysis, ExperimentSummary};
+use featureops_proto::v1::{self, Experiment, ExperimentAnalysis, ExperimentSummary};
 use featureops_state::store::{delete_record, put_record};
 
 use crate::golden::{Golden, text};
@@ -42,5 +42,56 @@ fn storage_reads_and_writes_its_golden_bytes() {
     golden.keeps("record", &record);
     golden.keeps("blob", &log::StoredBlob { size: 3, data: vec![1], update_ms: 4 });
     golden.keeps("period", &log::StoredPeriod { start_ms: 60_000, points, dropped: 2 });
+    golden.has_nothing_else();
+}
+
+#[test]
+fn learning_records_read_and_write_their_golden_bytes() {
+    let mut golden = Golden::open("store/learning");
+    let time = featureops_proto::timestamp_if_set(60_000);
+    let model = v1::Model {
+        name: text("models/stale"),
+        serving_version: 2,
+        versions: vec![v1::ModelVersion { digest: text("ab"), ..Default::default() }],
+        last_run: Some(v1::TrainingRun::default()),
+        schedule_paused: true,
+        ..Default::default()
+    };
+    let cleanup = v1::CleanupDecision {
+        flag: text("checkout"),
+        action: v1::cleanup_decision::Action::Keep.into(),
+        time,
+        features: vec![1.5],
+        reason: text("reason"),
+    };
+    let rollout = v1::FinishedRollout {
+        flag: text("checkout"),
+        end_time: time,
+        failed: true,
+        revenue_loss: Some(0.25),
+        change: text("{}"),
+    };
+    let scan = v1::CodeScan {
+        references: [(text("checkout"), v1::CodeReferences::default())].into(),
+        dynamic_keys: 2,
+    };
+    let report = v1::StaleReport {
+        flags: vec![v1::StaleAssessment::default()],
+        totals: [(text("review"), 1_u32)].into(),
+        model_version: 2,
+        create_time: time,
+        ..Default::default()
+    };
+    let sample = v1::ContextSample { attributes: vec![text("country")], disabled: true, sampled_users: 2 };
+    for (name, command) in [
+        ("model", put_record("", "stale", &model, "")),
+        ("cleanup", put_record("production", "a", &cleanup, "")),
+        ("rollout", put_record("production", "a", &rollout, "")),
+        ("scan", put_record("production", "a", &scan, "")),
+        ("report", put_record("production", "a", &report, "")),
+        ("sample", put_record("production", "a", &sample, "")),
+    ] {
+        golden.keeps(name, &Entry { command: Some(command), ..Entry::default() });
+    }
     golden.has_nothing_else();
 }
