@@ -88,7 +88,13 @@ fn standard_variables_are_honoured() {
             assert_eq!(found, ["banner", "on", "featureops"]);
             assert!(seen.services.contains_key("flags-eu") && seen.instance == "1");
         });
-        site.set("FEATUREOPS_PORT", "8080");
-        Line(&site).says(2, "is not known", &["flag", "list"]);
+        let server = format!("127.0.0.1:{}", site.port);
+        for (value, code) in [("tcp://127.0.0.1:8080", 0), ("8080", 2)] {
+            let mut command = site.command();
+            command.env("FEATUREOPS_PORT", value).args(["--server", server.as_str(), "flag", "list"]);
+            let ended = command.output().unwrap();
+            assert_eq!(ended.status.code(), Some(code), "{ended:?}");
+            assert_eq!(String::from_utf8_lossy(&ended.stderr).contains("is not known"), code == 2);
+        }
     });
 }

@@ -8,6 +8,7 @@ use crate::collector::{Collector, Seen, attribute};
 use featureops_proto::v1::{
     EvaluateRequest, Exposure, Metric, ReportExposuresRequest, SetMetricRequest, metric,
 };
+use featureops_testkit::count;
 use featureops_tests::client::Client;
 use featureops_tests::load::{ARMS, ENVIRONMENT, EXPERIMENT, prepare};
 use featureops_tests::runtime;
@@ -26,6 +27,7 @@ const NEVER_MS: u64 = 3_600_000;
 fn site(endpoint: &str, every_ms: u64) -> Site {
     Site::new()
         .with("FEATUREOPS_OTLP_ENDPOINT", endpoint)
+        .with("OTEL_BSP_MAX_QUEUE_SIZE", count("128", "2048"))
         .with("OTEL_BSP_SCHEDULE_DELAY", every_ms.to_string())
         .with("OTEL_METRIC_EXPORT_INTERVAL", every_ms.to_string())
 }
@@ -155,11 +157,12 @@ fn what_is_left_is_sent_at_the_end() {
 
 /// More evaluations than the exporters hold spans for, and writes between them; returns their number.
 async fn hurry(client: &Client, round: u64) -> i64 {
+    let turns: u32 = count(100, 750);
     let mut callers = JoinSet::new();
     for caller in 0..4_u64 {
         let client = client.clone();
         callers.spawn(async move {
-            for turn in 0..750 {
+            for turn in 0..u64::from(turns) {
                 let begin = Instant::now();
                 evaluate(&client, &format!("unit-{round}-{caller}-{turn}"), None).await;
                 if turn % 75 == 0 {
@@ -172,7 +175,7 @@ async fn hurry(client: &Client, round: u64) -> i64 {
     while let Some(ended) = callers.join_next().await {
         ended.unwrap();
     }
-    3_000
+    4 * i64::from(turns)
 }
 
 #[test]
