@@ -38,13 +38,20 @@ pub fn align(analysis: &mut ExperimentAnalysis, assessment: &Assessment, default
             }
         } else if default_test {
             shown.verdict = own.verdict.into();
-            shown.narrative = vec![say(own.reason.clone())];
+            // "Keep running" gets no label, because the experiment may have ended.
+            let label = match own.verdict {
+                Verdict::Ship => "Ship: ",
+                Verdict::Kill => "Kill: ",
+                Verdict::Blocked => "Blocked: ",
+                Verdict::Unspecified | Verdict::Iterate | Verdict::KeepRunning => "",
+            };
+            shown.narrative = vec![say(format!("{label}{}", own.reason))];
             for open in
                 results().filter(|result| own.verdict == Verdict::Ship && result.non_inferior == Some(false))
             {
                 let margin = open.guardrail_margin.unwrap_or_default() * 100.0;
                 shown.narrative.push(say(format!(
-                    "{} shows no harm, but a {margin:.1}% regression cannot be ruled out.",
+                    "{} is not significantly worse, but a {margin:.1}% regression cannot be ruled out.",
                     open.metric
                 )));
             }
