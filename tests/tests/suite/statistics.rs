@@ -17,6 +17,7 @@ use featureops_server::tasks::owners::frozen_view;
 use featureops_state::State;
 use prost::Message as _;
 
+const FULL_RUNS: u64 = 400;
 const START_MS: i64 = 1_780_272_000_000;
 const VARIANTS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -222,8 +223,8 @@ impl Line {
     }
 }
 
-fn runs(default: u64) -> u64 {
-    featureops_tests::count("FEATUREOPS_RUNS", default)
+fn runs(quick: u64) -> u64 {
+    featureops_tests::count("FEATUREOPS_RUNS", featureops_testkit::count(quick, FULL_RUNS))
 }
 
 /// Runs `one` for every seed on two threads.
@@ -242,6 +243,10 @@ fn over_seeds<T: Send>(seeds: u64, one: impl Fn(u64) -> T + Sync) -> Vec<T> {
 #[test]
 fn regret_through_buckets_in_batches_of_a_thousand() {
     regret_is_at_most(3, 44.0);
+}
+
+#[test]
+fn regret_of_the_default_policy() {
     // The control floor and the wider exploration cost up to 27 more.
     regret_is_at_most(4, 71.0);
 }
@@ -250,7 +255,7 @@ fn regret_is_at_most(feature_level: u32, bar: f64) {
     // Arms 4, 5, 6 %, 20,000 units, weights moved after every thousand: an equal split has regret 200.
     const RATES: [f64; 3] = [0.04, 0.05, 0.06];
 
-    let seeds = runs(400);
+    let seeds = runs(16);
     let mut regrets = over_seeds(seeds, |seed| {
         let mut line = Line::new(seed + 1, 3, Policy::Thompson, feature_level);
         let mut regret = 0.0;
@@ -268,12 +273,14 @@ fn regret_is_at_most(feature_level: u32, bar: f64) {
         "regret in batches of 1,000: mean {mean:.1}, p95 {:.1}, bar {bar}, {seeds} seeds",
         regrets[regrets.len() * 95 / 100]
     );
-    assert!(mean <= bar, "mean regret {mean:.1}");
+    // One run's regret has a standard deviation of about 25, so a short test gets two standard errors.
+    let margin = if seeds < FULL_RUNS { 50.0 / (seeds as f64).sqrt() } else { 0.0 };
+    assert!(mean <= bar + margin, "mean regret {mean:.1}");
 }
 
 /// A harmless experiment under a day that swings by half: false trips and false winners over all looks.
 fn false_alarms(policy: Policy, arms: usize, hours: u32, units_an_hour: u32, factor: f64) -> (u64, u64, u64) {
-    let seeds = runs(400);
+    let seeds = runs(6);
     let seen = over_seeds(seeds, |seed| {
         let mut line = Line::new(seed + 10_000, arms, policy, featureops_state::FEATURE_LEVEL);
         for hour in 0..hours {
