@@ -125,6 +125,7 @@ fn a_leader_that_is_killed_and_back_at_once_leaves_one_log() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_cluster_grows_to_five_loses_leaders_and_a_disk_replaces_a_node_and_shrinks_again_under_load() {
     runtime().block_on(async {
         let mut many = Several::start(3).await;

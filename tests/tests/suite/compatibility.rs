@@ -32,6 +32,7 @@ fn differences(path: &str, released: &Value, now: &Value) -> Vec<String> {
         (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
             old.iter().zip(new).flat_map(|(old, new)| differences(&format!("{path}[]"), old, new)).collect()
         }
+        (Value::Number(old), Value::Number(new)) if old.as_f64() == new.as_f64() => Vec::new(),
         _ if released == now => Vec::new(),
         _ => vec![format!("{path}: was {released}, is {now}")],
     }

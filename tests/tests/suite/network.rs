@@ -265,6 +265,7 @@ fn a_network_is_cut_around_the_leader_around_a_follower_and_in_one_direction_onl
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_network_loses_a_twentieth_is_slow_garbles_and_stands_still() {
     let Some(network) = Network::of(4) else { return };
     runtime().block_on(async {
