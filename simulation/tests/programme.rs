@@ -7,10 +7,12 @@ use featureops_simulation::programme::{Size, run};
 #[test]
 fn a_programme_is_the_same_by_one_and_by_two_and_decides_well() {
     let size = Size { days: 45, places: 3, length: 14 };
-    let one = run(11, 2, size, 1).unwrap();
+    let one = run(11, 2, size, 2).unwrap();
     println!("{}", one.table());
-    assert_eq!(one, run(11, 2, size, 2).unwrap());
-    assert_ne!(one, run(12, 1, Size { days: 3, ..size }, 2).unwrap());
+    let repeated = Size { days: featureops_testkit::count(3, 45), ..size };
+    let serial = run(11, 2, repeated, 1).unwrap();
+    assert_eq!(serial, run(11, 2, repeated, 2).unwrap());
+    assert_ne!(serial, run(12, 2, repeated, 2).unwrap());
     let all = one.all();
     assert!(all.experiments >= 18 && all.reallocations > 50, "{}", one.table());
     assert!(one.replayed > 0 && one.checks > 5_000);

@@ -173,10 +173,11 @@ impl Team {
             }))?;
         }
         let name = resource("experiments", &id);
-        let step = |basis_points, hours: i64| v1::RampStep {
+        let step = |basis_points: u32, hours: i64| v1::RampStep {
             basis_points,
             hold_seconds: hours * 3_600,
-            minimum_units: 200,
+            // Most sites here never have 200 users in a 1% step.
+            minimum_units: if basis_points < 2_000 { 20 } else { 200 },
             approval: false,
         };
         let ramp = truth.policy == Policy::Ramp;
