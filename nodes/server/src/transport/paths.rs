@@ -52,7 +52,7 @@ const STREAM_FACTS: &str = "/featureops.v1.FactService/StreamFacts";
 
 /// A gRPC method's path: its service has a package.
 pub(crate) fn is_method(path: &str) -> bool {
-    path.split('/').nth(1).is_some_and(|service| service.contains('.'))
+    path != "/openapi.json" && path.split('/').nth(1).is_some_and(|service| service.contains('.'))
 }
 
 /// Whether it streams, one way or both.
