@@ -93,7 +93,7 @@ pub const SMALL_BYTES_MAX: usize = 1 << 20;
 pub const SYNC_BYTES_MAX: usize = 64 << 10;
 /// Bytes of one request, as flagd bounds it.
 pub const FLAGD_REQUEST_BYTES_MAX: usize = 1_000_000;
-/// JSON objects in an OFREP or flagd evaluation request.
+/// JSON objects in a request to OFREP, flagd evaluation or the JSON API.
 pub const CONTEXT_OBJECTS_MAX: usize = 20_000;
 /// JSON objects in an imported flag document.
 pub const DOCUMENT_OBJECTS_MAX: usize = 200_000;

@@ -104,7 +104,7 @@ async fn bad_requests_get_errors_that_name_the_cause() {
     let objects = vec![json!({ "": { "": { "": { "": 0 } } } }); 12_000];
     let large_once_decoded = json!({ "outcomes": [{ "attributes": { "a": objects } }] });
     for (method, content, status, cause) in [
-        (REPORT, large_once_decoded.to_string(), 400, "more than 32 MiB"),
+        (REPORT, large_once_decoded.to_string(), 400, "more than 20000 JSON objects"),
         (get, json!({ "name": FLAG }).to_string(), 404, "checkout"),
         (get, r#"{"nmae":""}"#.into(), 400, "nmae"),
         (get, r#"{"name":7}"#.into(), 400, "column 9"),

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::{Call, Framing, envelope};
 use crate::host::Host;
-use crate::limits::{EVALUATION_BYTES_MAX, SYNC_BYTES_MAX};
+use crate::limits::{CONTEXT_OBJECTS_MAX, EVALUATION_BYTES_MAX, SYNC_BYTES_MAX};
 use crate::refusal;
 use crate::transport::paths::evaluates;
 
@@ -51,6 +51,10 @@ impl Call {
             if json.is_empty() { b"{}" } else { json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json) };
         if count_values(json) > VALUES_MAX {
             return Err(too_large(VALUES_MAX, "JSON values"));
+        }
+        // The codec checks the decoded size only after this parse, in which one object takes kilobytes.
+        if featureops_text::json::has_more_objects_than(json, CONTEXT_OBJECTS_MAX) {
+            return Err(too_large(CONTEXT_OBJECTS_MAX, "JSON objects"));
         }
         // Ignoring a misspelled `validateOnly` or `etag` would be dangerous. flagd's clients may be newer than this server.
         let options = DeserializeOptions::new().deny_unknown_fields(self.is_native());
