@@ -1,5 +1,6 @@
 //! What a node does over its own sockets, each story with a node of its own.
 
+#![recursion_limit = "256"]
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,

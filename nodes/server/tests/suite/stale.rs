@@ -10,7 +10,7 @@ use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_api::rpc::model_service_client::ModelServiceClient;
 use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient;
 use featureops_cluster::restore::{Beginning, found};
-use featureops_cluster::{Environment, PeerKey, PeerKeyStore as _};
+use featureops_cluster::{Environment, Fold as _, PeerKey, PeerKeyStore as _};
 use featureops_evaluation::UnitKey;
 use featureops_learning::generate::{self, Pattern, SimulatedFlag};
 use featureops_learning::stale::FlagHistory;
@@ -240,12 +240,12 @@ async fn three_nodes_find_stale_flags_and_learn_from_decisions() {
         nodes.push(node);
     }
     report_usage(&nodes, &flags, now_ms).await;
-    upload_scans(&channels[1], &flags).await;
+    upload_scans(&channels[2], &flags).await;
     check_report(&channels[2], &flags, 0, today).await;
 
     let (decided, undecided) = flags.split_at(150);
     let decisions = clean_up(&channels[0], decided).await;
-    let model = train(&channels[0], "stale").await;
+    let model = train(&channels[2], "stale").await;
     let run = model.last_run.unwrap();
     println!("{}", run.message);
     assert_eq!(run.available_examples, decisions, "{run:?}");
@@ -276,6 +276,6 @@ async fn three_nodes_find_stale_flags_and_learn_from_decisions() {
     assert_eq!(weekly.get_ref().flags[0].category(), Category::SafeToRemove);
     let request = v1::RollbackModelRequest { name: model.name, ..Default::default() };
     let model =
-        ModelServiceClient::new(channels[1].clone()).rollback_model(request).await.unwrap().into_inner();
+        ModelServiceClient::new(channels[2].clone()).rollback_model(request).await.unwrap().into_inner();
     assert_eq!((model.serving_version, model.schedule_paused), (version, true));
 }
