@@ -159,6 +159,7 @@ async fn folded(several: &Several, node: u64) -> (bool, u64) {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn sums_fold_while_nodes_fail_and_every_node_holds_the_same() {
     const SUMS: u64 = 3_000;
     runtime().block_on(async {

@@ -332,6 +332,7 @@ async fn tell(seed: u64, units: u32, trouble: Trouble) -> Told {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn what_is_held_is_what_single_units_did() {
     let (units, seed) = (count("FEATUREOPS_UNITS", 30_000), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_UNITS={units} FEATUREOPS_SEED={seed}");

@@ -57,7 +57,7 @@ pub async fn run(
             let command = if dry_run {
                 format!("experiment stop {key} --ship {variant}")
             } else {
-                format!("flag set {} --default {variant}", stopped.flag)
+                format!("flag set {} --update --default {variant}", stopped.flag)
             };
             progress(&format!(
                 "warning: the winner is not shipped. {reason} To ship it: featureops {command}"
