@@ -144,9 +144,14 @@ fn mismatch_hint(report: &Report<'_>) -> String {
 
 /// Warns when an arm is too small for the normal approximation.
 pub fn few_units(report: &Report<'_>) -> Option<Finding> {
-    (report.method != Method::Exact && report.arms.iter().any(|(_, units)| *units < FEW_UNITS)).then(|| {
+    // Missing values can leave a metric with far fewer units than its arm has.
+    let few = report.arms.iter().any(|(_, units)| *units < FEW_UNITS)
+        || report.lines.iter().any(|line| {
+            line.segment.is_none() && line.control_units.min(line.treatment_units) < FEW_UNITS as f64
+        });
+    (report.method != Method::Exact && few).then(|| {
         let text = format!(
-            "an arm has fewer than {FEW_UNITS} units, so the intervals are approximate; `analyze FILE --method exact` is valid at any size"
+            "an arm has fewer than {FEW_UNITS} units with a value, so the intervals are approximate; `analyze FILE --method exact` is valid at any size"
         );
         Finding { id: "few_units", text, blocks: false, arm: None }
     })

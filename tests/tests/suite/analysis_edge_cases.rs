@@ -98,6 +98,8 @@ fn missing_values_are_skipped_or_counted_as_zero() {
     let text = table("y", |user, _| ["4", "8", "", "NA"][user as usize % 4].to_owned());
     assert_eq!(means(&analyze(&text, "mean", &[])), [6.0; 2]);
     assert_eq!(means(&analyze(&text, "mean", &["--missing", "zero"])), [3.0; 2]);
+    let sparse = table("y", |user, _| if user < 20 { user.to_string() } else { String::new() });
+    assert_verdict(&analyze(&sparse, "mean", &[]), "keep_running", "fewer than 100 units with a value");
 }
 
 #[test]

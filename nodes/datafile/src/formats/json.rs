@@ -22,8 +22,10 @@ pub fn read_lines(text: &mut Decoded<'_>, sink: &mut Sink) -> Result<(), String>
         }
         match serde_json::from_slice(bytes.trim_ascii_end()) {
             Ok(value) => push_object(&value, sink)?,
-            Err(error) => sink
-                .reject(format!("is not valid JSON at column {}; write one object per line", error.column())),
+            Err(error) => sink.reject(format!(
+                "is not valid JSON at column {}; write one object per line, with null instead of NaN",
+                error.column()
+            )),
         }
         sink.end_row(line)?;
     }

@@ -46,6 +46,10 @@ pub fn align(analysis: &mut ExperimentAnalysis, assessment: &Assessment, default
                 Verdict::Unspecified | Verdict::Iterate | Verdict::KeepRunning => "",
             };
             shown.narrative = vec![say(format!("{label}{}", own.reason))];
+            if own.verdict == Verdict::KeepRunning && own.contrast.is_none() {
+                let text = format!("A verdict needs at least {} users in each arm.", verdict::USERS_MIN);
+                shown.narrative.push(say(text));
+            }
             for open in
                 results().filter(|result| own.verdict == Verdict::Ship && result.non_inferior == Some(false))
             {
