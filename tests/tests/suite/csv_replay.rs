@@ -237,6 +237,7 @@ fn a_generated_file() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn cookie_cats() {
     let Some(file) = featureops_testkit::shared_data("experiments/cookie_cats.csv") else { return };
     let text = std::fs::read_to_string(&file).unwrap();
