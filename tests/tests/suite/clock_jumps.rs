@@ -69,7 +69,7 @@ fn a_wrong_clock_changes_nothing_and_correcting_it_needs_no_restart() {
     mirror.move_clock(YEAR_MS);
     let _node = runtime.block_on(site.start()).unwrap();
     assert_held(&site);
-    assert!(site.diagnosis().contains("clock confirm"));
+    fails(&site, 4, "clock confirm", "doctor");
     fails(&site, 8, "does not match", &confirm(0));
 
     // The machine was really off for two days, which cluster time must catch up.

@@ -58,6 +58,7 @@ fn restoring_a_backup_without_tokens_warns() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn an_encrypted_backup_restores_only_with_its_passphrase_and_keeps_authentication_on() {
     let (site, restored) = (Site::new(), Site::new());
     let (_node, line) = (runtime().block_on(site.start()).unwrap(), Line(&site));

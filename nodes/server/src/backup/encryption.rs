@@ -10,7 +10,7 @@ use age::{DecryptError, Decryptor, Encryptor, scrypt};
 /// The first bytes of an age file.
 pub(super) const MAGIC: &[u8; 8] = b"age-encr";
 /// log2 of scrypt's cost, which takes 256 MiB. Fixed, so that a busy machine does not choose a weaker one.
-const WORK_FACTOR: u8 = 18;
+const WORK_FACTOR: u8 = if cfg!(test) { 10 } else { 18 };
 /// The highest cost accepted from a file that another tool encrypted: 1 GiB.
 const WORK_FACTOR_MAX: u8 = 20;
 
@@ -81,4 +81,32 @@ pub(super) fn open(file: File, passphrase: Option<&Passphrase>) -> Result<Box<dy
         Err(_) => "its header is damaged; use another copy",
     };
     Err(format!("cannot be decrypted: {cause}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_complete_file_with_the_right_passphrase_is_decrypted() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("backup");
+        let passphrase = Passphrase::new("two words");
+        let mut writer = Writer::new(File::create(&path).unwrap(), passphrase.as_ref()).unwrap();
+        writer.write_all(b"receipt key").unwrap();
+        writer.finish().unwrap();
+        let read = |passphrase: &str| -> Result<String, String> {
+            let reader = open(File::open(&path).unwrap(), Passphrase::new(passphrase).as_ref())?;
+            io::read_to_string(reader).map_err(|error| error.to_string())
+        };
+        assert_eq!(read("two words").unwrap(), "receipt key");
+        assert!(read("").unwrap_err().contains("is encrypted"));
+        assert!(read("other").unwrap_err().contains("passphrase is wrong"));
+
+        let mut bytes = std::fs::read(&path).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("receipt key"));
+        bytes.pop();
+        std::fs::write(&path, bytes).unwrap();
+        read("two words").unwrap_err();
+    }
 }
