@@ -75,6 +75,7 @@ async fn faults_without(ignored: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_log_that_is_never_synced_is_noticed_by_the_node() {
     let faults = runtime().block_on(faults_without(&["log"]));
     assert!(
@@ -90,6 +91,7 @@ fn a_log_and_marks_that_are_never_synced_are_noticed_by_the_check() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn snapshots_that_are_never_synced_are_noticed() {
     let faults = runtime().block_on(faults_without(&["values"]));
     assert!(

@@ -24,7 +24,8 @@ impl Replica {
     /// # Errors
     /// There was no answer.
     pub async fn propose(&self, entry: Vec<u8>) -> Result<(u64, Reply), Failure> {
-        self.0.propose(entry.into()).await.map_err(failure)
+        // Boxed, so that the futures of callers stay within the default recursion limit.
+        Box::pin(self.0.propose(entry.into())).await.map_err(failure)
     }
 
     /// The same as the leader, for what only a leader may say: never handed to another.
@@ -82,7 +83,7 @@ impl Replica {
     /// # Errors
     /// Nobody can say what that is: there is no leader with a majority.
     pub async fn current(&self) -> Result<(), Failure> {
-        self.0.linearizable().await.map(drop).map_err(failure)
+        Box::pin(self.0.linearizable()).await.map(drop).map_err(failure)
     }
 
     /// The member of the cluster behind it.
