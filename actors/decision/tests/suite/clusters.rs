@@ -180,12 +180,14 @@ fn all_cover(shares: [[f64; 2]; 3]) {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn intervals_cover_before_and_after_the_fold() {
     let world = World { strata: 12, units: 1_000, learns: false, shift: 0.1 };
     all_cover(coverage(world, runs(2_000)));
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn intervals_cover_before_and_after_the_fold_while_the_allocation_learns() {
     let world = World { strata: 12, units: 1_000, learns: true, shift: 0.1 };
     all_cover(coverage(world, runs(2_000)));

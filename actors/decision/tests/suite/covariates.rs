@@ -236,6 +236,7 @@ fn all_cover(shown: [[(f64, f64, f64); 2]; 3]) {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn intervals_cover_before_and_after_the_fold() {
     all_cover(coverage(WORLD, runs(2_000)));
 }
@@ -258,6 +259,7 @@ fn intervals_cover_where_covariates_are_missing() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_correlation_of_seven_tenths_takes_half_of_the_variance() {
     let shown = coverage(World { skewed: false, units: 2_000, ..WORLD }, runs(1_000));
     for (covered, variance, spread) in shown[0] {

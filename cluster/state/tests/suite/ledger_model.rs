@@ -342,7 +342,7 @@ fn run(steps: &[Step], small: Small, hash: fn(u64) -> u64) -> Result<(u64, bool,
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(ProptestConfig::with_cases(featureops_testkit::count(64, 400)))]
 
     #[test]
     fn any_order_of_events_equals_the_naive_model(steps in proptest::collection::vec(step(), 1..160)) {
