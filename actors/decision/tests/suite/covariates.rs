@@ -242,6 +242,7 @@ fn intervals_cover_before_and_after_the_fold() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn intervals_cover_before_and_after_the_fold_while_the_allocation_learns() {
     all_cover(coverage(World { learns: true, ..WORLD }, runs(2_000)));
 }
@@ -544,7 +545,7 @@ fn any_look(folded: bool, thompson_learns: bool, seed: u64) -> (bool, bool, bool
 
 #[test]
 fn adjusted_evidence_holds_at_every_look() {
-    let runs = runs(200);
+    let runs = featureops_testkit::count(60, 1_000);
     for (folded, learns) in [(false, true), (true, true), (false, false), (true, false)] {
         let all = on_two_threads(runs, |seed| any_look(folded, learns, seed));
         let share = |of: &dyn Fn(&(bool, bool, bool)) -> bool| {

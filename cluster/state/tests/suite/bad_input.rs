@@ -73,7 +73,8 @@ fn the_65_537th_producer_is_refused_and_nobody_is_evicted() {
     let e = d.running();
     let of = |n: u64| {
         let mut facts = batch(&format!("p{n}"), 1);
-        facts.exposures.push(exposure(e, n));
+        // Spread like real hashes: consecutive values all collide in the ledger's table.
+        facts.exposures.push(exposure(e, n.wrapping_mul(0x9E37_79B9_7F4A_7C15)));
         facts
     };
     let mut refused = 0;
