@@ -365,6 +365,10 @@ pub(super) async fn read(body: Body) -> Result<Vec<u8>, Refusal> {
         bytes.extend_from_slice(&frame);
     }
     if featureops_text::json::has_more_objects_than(&bytes, CONTEXT_OBJECTS_MAX) {
+        // Malformed JSON keeps the protocol's own error. This check builds no values.
+        if serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_err() {
+            return Err(Refusal::context("Provider context is not valid"));
+        }
         let details =
             format!("the body has more than {CONTEXT_OBJECTS_MAX} JSON objects: send fewer attributes");
         return Err(Refusal { status: StatusCode::PAYLOAD_TOO_LARGE, code: None, details });

@@ -407,6 +407,9 @@ async fn no_method_lets_a_token_out_of_its_environment() {
             .iter()
             .any(|open| path.contains(open))
     });
+    // The clock and the models belong to no environment.
+    passed
+        .retain(|path| !["/GetClock:", "/ListModels:", "/GetModel:"].iter().any(|open| path.contains(open)));
     assert!(passed.is_empty(), "{passed:#?}");
     assert!(refused > 200, "{refused}");
     let mut environments = EnvironmentServiceClient::new(shown(&world, &scoped));
