@@ -222,6 +222,7 @@ pub async fn train(channel: &Channel, model: &str) -> v1::Model {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/long"]
 async fn three_nodes_find_stale_flags_and_learn_from_decisions() {
     let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let now_ms = Environment::production(folders[0].path()).clock.unix_ms();

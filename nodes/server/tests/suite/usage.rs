@@ -161,7 +161,13 @@ async fn a_tripped_experiment_becomes_a_failed_rollout_and_a_baseline() {
         .unwrap()
         .value;
     assert!(rollout.failed && (rollout.revenue_loss() - 0.2).abs() < 0.01, "{rollout:?}");
-    let assessed = assess(&world, "always -> on").await.unwrap();
+    // A draft of the tripped flag reaches nobody, so the baseline is checked on the next flag.
+    let name = format!("{PARENT}/flags/next");
+    world.flags().set_flag(set(v1::Flag { name: name.clone(), ..checkout() })).await.unwrap();
+    let request = v1::AssessImpactRequest { name, ..Default::default() };
+    let assessed =
+        ImpactServiceClient::new(world.channel.clone()).assess_impact(request).await.unwrap().into_inner();
+    assert_eq!(assessed.recommended_guardrails.len(), 1, "{assessed:?}");
     assert_eq!(assessed.recommended_guardrails[0].metric, "revenue");
     assert!(assessed.notes.concat().contains("Revenue of 10.0"), "{assessed:?}");
 }
