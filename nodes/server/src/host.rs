@@ -234,9 +234,11 @@ impl Host {
     /// # Errors
     /// The fold refused, or there was no answer.
     pub async fn propose(&self, entry: &Entry) -> Result<(u64, Done), Status> {
-        if let Some(command) = &entry.command {
-            // Boxed: nested in every handler, this future exceeds the recursion limit of the compiler.
-            Box::pin(self.replica.check_feature_level(command)).await?;
+        // Every release decodes a backup note, and the state machine audits its rejection.
+        if let Some(command) = &entry.command
+            && !matches!(command, featureops_proto::log::entry::Command::NoteBackup(_))
+        {
+            self.replica.check_feature_level(command).await?;
         }
         let span = tracing::debug_span!("propose");
         let proposed = self.replica.propose(entry.encode_to_vec());
