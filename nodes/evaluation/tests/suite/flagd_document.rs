@@ -355,6 +355,7 @@ fn the_public_suites_flags_come_out_as_they_went_in() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_hundred_thousand_flags_are_taken_in() {
     let flag = r#"{"state": "ENABLED", "variants": {"on": true, "off": false}, "defaultVariant": "off",
         "targeting": {"if": [{"in": [{"var": "country"}, ["DE", "FR"]]}, "on", {"fractional": [["on", 10], ["off", 90]]}]}}"#;

@@ -179,6 +179,7 @@ async fn experiments_of_a_layer_share_nobody_and_a_share_grows_without_losing_an
 }
 
 #[tokio::test]
+#[ignore = "run by .ci/long"]
 async fn a_holdout_holds_its_units_out_of_every_experiment_and_only_grows() {
     let world = World::start().await;
     world.metrics().set_metric(world::metric("revenue", metric::Kind::Mean)).await.unwrap();

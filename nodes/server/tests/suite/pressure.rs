@@ -82,6 +82,7 @@ fn one_event(stream: u64, sequence: u64) -> FactBatch {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/long"]
 async fn one_event_a_message_at_full_speed_is_taken() {
     let world = World::start().await;
     world.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
@@ -314,6 +315,7 @@ const FLAGS_LABORIOUS_MAX: usize = 960;
 const LABOUR_MIN: Duration = Duration::from_millis(60);
 
 #[tokio::test]
+#[ignore = "run by .ci/long"]
 async fn evaluating_all_flags_keeps_no_one_waiting_and_hears_its_deadline() {
     let world = World::start().await;
     world.flags().set_flag(set(checkout())).await.unwrap();
