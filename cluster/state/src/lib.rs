@@ -55,6 +55,7 @@ mod state;
 mod sticky;
 pub mod store;
 mod summaries;
+pub mod telemetry;
 mod tokens;
 mod view;
 

@@ -8,6 +8,7 @@ use super::resource::RecordKind;
 pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::ExperimentSummary>(),
     RecordKind::of::<featureops_proto::v1::Model>(),
+    RecordKind::of::<featureops_proto::v1::TelemetrySettings>(),
     RecordKind::of::<featureops_proto::v1::CleanupDecision>(),
     RecordKind::of::<featureops_proto::v1::FinishedRollout>(),
     RecordKind::of::<featureops_proto::v1::CodeScan>(),
@@ -23,6 +24,12 @@ pub const AGGREGATES: &[&AggregateKind] = &[
     &crate::learning::USAGE,
     &crate::learning::UNKNOWN_KEYS,
     &crate::learning::TRAFFIC,
+    &crate::telemetry::TOTALS,
+    &crate::telemetry::SEGMENTS,
+    &crate::telemetry::BUCKETS,
+    &crate::telemetry::LOGS,
+    &crate::telemetry::HOURLY,
+    &crate::telemetry::RECEIVED,
     &crate::learning::USERS,
     #[cfg(test)]
     &super::tests::LATENCY,
