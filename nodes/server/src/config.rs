@@ -117,6 +117,8 @@ pub struct NodeConfig {
     pub log_format: LogFormat,
     /// Which log lines are written, as `info,featureops=debug`.
     pub log_filter: String,
+    /// Language models; none by default.
+    pub llm: featureops_llm::Settings,
     /// The bounds.
     pub limits: Limits,
     /// flagd's and OFREP's fronts.
@@ -159,6 +161,7 @@ impl Default for NodeConfig {
             log_format: LogFormat::Text,
             // openraft's lines are long, come with every heartbeat to a node that is down, and are nobody's but a developer's.
             log_filter: "info,openraft=error".to_owned(),
+            llm: featureops_llm::Settings::default(),
             limits: Limits::default(),
             fronts: Settings::default(),
             anonymous: Anonymous::default(),
@@ -246,6 +249,13 @@ pub const KEYS: &[Key] = keys! {
         => otlp_endpoint = collector;
     "log_format", "text or json" => log_format = log_format;
     "log_filter", "which log lines are written, as info,featureops=debug,openraft=warn" => log_filter = any;
+    "llm.provider", "openai (also for compatible servers), anthropic or ollama" => llm.provider = featureops_llm::settings::provider;
+    "llm.endpoint", "base URL of the model API; empty: the provider's own" => llm.endpoint = featureops_llm::settings::endpoint;
+    "llm.api_key", "key for the model API" => llm.api_key = featureops_llm::settings::api_key;
+    "llm.model", "chat model for ask and for variations; empty: none" => llm.model = any;
+    "llm.embedding_model", "embedding model for memory search; empty: none" => llm.embedding_model = any;
+    "llm.image_model", "image model for variations; empty: none" => llm.image_model = any;
+    "llm.timeout_seconds", "deadline of a model call, including retries" => llm.timeout = seconds(1..=600);
     "flagd_ports", "true opens 8013 (evaluation), 8014 (management), 8015 (sync), 8016 (OFREP); or four addresses"
         => fronts.ports = settings::ports;
     "flagd_environments", "what flagd and OFREP clients see, as base,production: of equal keys the later one's flag"

@@ -77,6 +77,8 @@ pub struct Host {
     pub owners: Owners,
     /// Unsent usage counts and the samples of contexts.
     pub usage: Arc<Usage>,
+    /// The configured language, embedding and image models.
+    pub llm: featureops_llm::Llm,
     /// Limits how many usage, stale-flag and impact reports are computed at once.
     pub reports: Arc<Semaphore>,
     /// The bounds.

@@ -336,6 +336,7 @@ impl Node {
             observation: Arc::clone(&observation),
             owners: owners.clone(),
             usage: Arc::clone(&sink.usage),
+            llm: featureops_llm::Llm::new(config.llm.clone()),
             reports: Arc::new(Semaphore::new(2)),
             limits: config.limits.clone(),
             observe_process: config.observe_process,

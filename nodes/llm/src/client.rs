@@ -1,0 +1,256 @@
+//! Model calls, with a deadline, retries and a concurrency limit.
+
+use std::pin::Pin;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use base64::Engine as _;
+use genai::adapter::AdapterKind;
+use genai::chat::{ChatOptions, ChatRequest, JsonSpec};
+use genai::resolver::{AuthData, Endpoint};
+use genai::{ModelIden, ServiceTarget, webc};
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+
+use crate::Error;
+use crate::redact::redact;
+use crate::settings::{Provider, Settings};
+
+const MAX_CONCURRENT_CALLS: usize = 4;
+const RETRY_DELAYS_MS: [u64; 2] = [200, 800];
+const MAX_CHAT_BYTES: usize = 64 << 10;
+const MAX_IMAGE_BYTES: usize = 8 << 20;
+const EMBEDDING_BATCH: usize = 64;
+
+/// Boxed, so that callers do not compile genai's futures.
+pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+
+#[derive(Debug, Clone)]
+pub struct Prompt {
+    /// Trusted instructions.
+    pub system: String,
+    /// Everything that users wrote, including names.
+    pub user: String,
+    /// JSON Schema of an object. OpenAI requires every property to be listed in `required`.
+    pub schema: Value,
+    pub max_tokens: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Image {
+    pub media_type: &'static str,
+    pub bytes: Vec<u8>,
+}
+
+pub struct Llm {
+    settings: Settings,
+    http: OnceLock<Result<reqwest::Client, Error>>,
+    calls: Semaphore,
+}
+
+impl Llm {
+    /// Does no I/O.
+    pub fn new(settings: Settings) -> Self {
+        Self { settings, http: OnceLock::new(), calls: Semaphore::new(MAX_CONCURRENT_CALLS) }
+    }
+
+    pub fn has_chat(&self) -> bool {
+        !self.settings.model.is_empty()
+    }
+
+    pub fn has_embeddings(&self) -> bool {
+        !self.settings.embedding_model.is_empty()
+    }
+
+    pub fn has_images(&self) -> bool {
+        !self.settings.image_model.is_empty()
+    }
+
+    /// Returns the JSON object that the model replied with. It may not match the schema.
+    pub fn chat(&self, prompt: Prompt) -> Reply<'_, Value> {
+        self.limited(Box::pin(async move {
+            let target = self.target(&self.settings.model, "llm.model")?;
+            let client = genai::Client::builder().with_reqwest(self.http()?).build();
+            let request =
+                ChatRequest::from_user(self.redact(&prompt.user)).with_system(self.redact(&prompt.system));
+            let options = ChatOptions::default()
+                .with_max_tokens(prompt.max_tokens)
+                .with_response_format(JsonSpec::new("reply", prompt.schema));
+            let response = retry(|| async {
+                client.exec_chat(target.clone(), request.clone(), Some(&options)).await.map_err(classify)
+            })
+            .await?;
+            json_object(response.first_text().unwrap_or_default())
+        }))
+    }
+
+    /// Returns one finite vector per text, in order and all of one length.
+    pub fn embed(&self, texts: Vec<String>) -> Reply<'_, Vec<Vec<f32>>> {
+        self.limited(Box::pin(async move {
+            let target = self.target(&self.settings.embedding_model, "llm.embedding_model")?;
+            let client = genai::Client::builder().with_reqwest(self.http()?).build();
+            let mut vectors = Vec::new();
+            for batch in texts.chunks(EMBEDDING_BATCH) {
+                let batch: Vec<String> = batch.iter().map(|text| self.redact(text)).collect();
+                let mut response = retry(|| async {
+                    client.embed_batch(target.clone(), batch.clone(), None).await.map_err(classify)
+                })
+                .await?;
+                response.embeddings.sort_by_key(|embedding| embedding.index);
+                vectors.extend(response.into_vectors());
+            }
+            let length = vectors.first().map_or(1, Vec::len).max(1);
+            let is_valid = |vector: &Vec<f32>| vector.len() == length && vector.iter().all(|x| x.is_finite());
+            if vectors.len() != texts.len() || !vectors.iter().all(is_valid) {
+                return Err(Error::Malformed("expected one vector per text, all of the same length"));
+            }
+            Ok(vectors)
+        }))
+    }
+
+    /// Generates one PNG, JPEG or WebP image. A reply that only links to the image is rejected.
+    pub fn image(&self, prompt: String) -> Reply<'_, Image> {
+        self.limited(Box::pin(async move {
+            if !self.has_images() {
+                return Err(Error::NotConfigured("llm.image_model"));
+            }
+            let (model, prompt) = (&self.settings.image_model, self.redact(&prompt));
+            // These models always return base64 and reject the parameter.
+            let body = if model.starts_with("gpt-image") {
+                json!({"model": model, "prompt": prompt})
+            } else {
+                json!({"model": model, "prompt": prompt, "response_format": "b64_json"})
+            };
+            let reply = retry(|| self.post_image(&body)).await?;
+            decode_image(&reply).ok_or(Error::Malformed("expected a base64 PNG, JPEG or WebP image"))
+        }))
+    }
+
+    async fn post_image(&self, body: &Value) -> Result<Vec<u8>, Error> {
+        let url = format!("{}images/generations", self.settings.base_url());
+        let request = self.http()?.post(url).bearer_auth(&self.settings.api_key.0).json(body);
+        let mut response = request.send().await.map_err(|_| Error::Unreachable)?;
+        if !response.status().is_success() {
+            return Err(Error::Status(response.status().as_u16()));
+        }
+        let mut bytes = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(|_| Error::Unreachable)? {
+            bytes.extend_from_slice(&chunk);
+            if bytes.len() > MAX_IMAGE_BYTES {
+                return Err(Error::Malformed("it is larger than 8 MiB"));
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn limited<'a, T: 'a>(&'a self, call: Reply<'a, T>) -> Reply<'a, T> {
+        Box::pin(async move {
+            let queued = async {
+                let _permit = self.calls.acquire().await;
+                call.await
+            };
+            let timeout = self.settings.timeout;
+            tokio::time::timeout(timeout, queued).await.unwrap_or(Err(Error::Timeout(timeout.as_secs())))
+        })
+    }
+
+    fn redact(&self, text: &str) -> String {
+        redact(text, &self.settings.api_key.0)
+    }
+
+    fn target(&self, model: &str, setting: &'static str) -> Result<ServiceTarget, Error> {
+        if model.is_empty() {
+            return Err(Error::NotConfigured(setting));
+        }
+        let adapter = match self.settings.provider {
+            Provider::Anthropic => AdapterKind::Anthropic,
+            // genai's native Ollama adapter drops the schema, so use Ollama's OpenAI-compatible API.
+            Provider::OpenAi | Provider::Ollama => AdapterKind::OpenAI,
+        };
+        Ok(ServiceTarget {
+            endpoint: Endpoint::from_owned(self.settings.base_url()),
+            auth: AuthData::from_single(self.settings.api_key.0.as_str()),
+            model: ModelIden::new(adapter, model.to_owned()),
+        })
+    }
+
+    fn http(&self) -> Result<reqwest::Client, Error> {
+        let build = || {
+            // Fails only if a provider is installed already.
+            let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+            let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).no_gzip();
+            builder.build().map_err(|error| Error::Setup(error.to_string()))
+        };
+        self.http.get_or_init(build).clone()
+    }
+}
+
+async fn retry<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Error> {
+    for delay in RETRY_DELAYS_MS {
+        match call().await {
+            Err(Error::Unreachable | Error::Status(408 | 429 | 500..)) => {}
+            result => return result,
+        }
+        tokio::time::sleep(Duration::from_millis(delay)).await;
+    }
+    call().await
+}
+
+/// genai's messages quote prompts and replies, so only the kind of failure is kept.
+fn classify(error: genai::Error) -> Error {
+    match error {
+        genai::Error::WebModelCall {
+            webc_error: webc::Error::ResponseFailedStatus { status, .. }, ..
+        } => Error::Status(status.as_u16()),
+        genai::Error::WebModelCall { webc_error: webc::Error::Reqwest(_), .. } => Error::Unreachable,
+        genai::Error::AdapterNotSupported { feature, .. } => {
+            Error::Setup(format!("this provider has no {feature}"))
+        }
+        _ => Error::Malformed("it does not follow the protocol of llm.provider"),
+    }
+}
+
+/// Servers that ignore the schema tend to wrap the object in a code fence.
+fn json_object(text: &str) -> Result<Value, Error> {
+    if text.len() > MAX_CHAT_BYTES {
+        return Err(Error::Malformed("it is larger than 64 KiB"));
+    }
+    let text = text.trim().trim_start_matches("```json").trim_matches('`');
+    serde_json::from_str(text)
+        .ok()
+        .filter(Value::is_object)
+        .ok_or(Error::Malformed("it is not a JSON object"))
+}
+
+fn decode_image(reply: &[u8]) -> Option<Image> {
+    let reply: Value = serde_json::from_slice(reply).ok()?;
+    let bytes = base64::engine::general_purpose::STANDARD
+        .decode(reply.pointer("/data/0/b64_json")?.as_str()?)
+        .ok()?;
+    let media_type = match bytes.as_slice() {
+        [0x89, b'P', b'N', b'G', ..] => "image/png",
+        [0xff, 0xd8, 0xff, ..] => "image/jpeg",
+        [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => "image/webp",
+        _ => return None,
+    };
+    Some(Image { media_type, bytes })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_json_objects_and_raster_images_are_accepted() {
+        assert_eq!(json_object("```json\n{\"a\": 1}\n```"), Ok(json!({"a": 1})));
+        for text in ["", "[1]", "{\"a\":", &"{\"a\":".repeat(5_000)] {
+            assert!(json_object(text).is_err());
+        }
+        assert_eq!(
+            decode_image(br#"{"data": [{"b64_json": "iVBORw0KGgo="}]}"#).unwrap().media_type,
+            "image/png"
+        );
+        assert_eq!(decode_image(br#"{"data": [{"b64_json": "PHN2Zy8+"}]}"#), None);
+        assert_eq!(decode_image(br#"{"data": [{"url": "https://images.example/a.png"}]}"#), None);
+    }
+}
