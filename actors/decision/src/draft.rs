@@ -126,6 +126,17 @@ pub fn units_needed(draft: &Draft<'_>) -> Option<f64> {
     (most > 0.0).then_some(most)
 }
 
+/// The units needed when the test is tuned to that same number. `draft.planned` is ignored.
+#[must_use]
+pub fn units_to_plan(mut draft: Draft<'_>) -> Option<u64> {
+    draft.planned = crate::confidence::planned(0);
+    // The size depends only weakly on the tuning, so the iteration settles quickly.
+    for _ in 0..4 {
+        draft.planned = units_needed(&draft)?.ceil() as u64;
+    }
+    Some(draft.planned)
+}
+
 /// All points. `days`: until the units needed have come, at the traffic seen.
 #[must_use]
 pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<Point> {

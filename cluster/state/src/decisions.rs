@@ -45,6 +45,11 @@ impl State {
         all.take(limit).map(|(_, d)| d.clone()).collect()
     }
 
+    /// Borrows an environment's decisions, newest first.
+    pub fn environment_decisions<'s>(&'s self, environment: &'s str) -> impl Iterator<Item = &'s Decision> {
+        self.decisions.newest(0).filter(move |(key, _)| key.0 == environment).map(|(_, decision)| decision)
+    }
+
     /// A flag's records, newest first, lent and not copied.
     pub fn flag_decisions<'s>(
         &'s self,

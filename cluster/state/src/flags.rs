@@ -175,6 +175,11 @@ impl State {
             .collect()
     }
 
+    /// Borrows an environment's flags by key, including archived ones.
+    pub fn environment_flags<'s>(&'s self, environment: &'s str) -> impl Iterator<Item = &'s FlagRecord> {
+        above(&self.flags, environment, "").map(Arc::as_ref)
+    }
+
     /// Versions of a flag; none when there is no such flag.
     #[must_use]
     pub fn flag_history(&self, environment: &str, flag: &str) -> Option<History> {

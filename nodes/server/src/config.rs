@@ -123,6 +123,8 @@ pub struct NodeConfig {
     pub limits: Limits,
     /// flagd's and OFREP's fronts.
     pub fronts: Settings,
+    /// The web console and its sign-in.
+    pub console: crate::transport::console::Settings,
     /// Where callers without a token may evaluate.
     pub anonymous: Anonymous,
     /// Certificates of the listeners; absent: plain text.
@@ -164,6 +166,7 @@ impl Default for NodeConfig {
             llm: featureops_llm::Settings::default(),
             limits: Limits::default(),
             fronts: Settings::default(),
+            console: Default::default(),
             anonymous: Anonymous::default(),
             tls: tls::Files::default(),
             plain_text: false,
@@ -278,6 +281,13 @@ pub const KEYS: &[Key] = keys! {
     "tls.client_ca", "PEM file of authorities: whoever connects must show a certificate of one of them"
         => tls.client_ca = file;
     "plain_text", "true listens beyond loopback without TLS, behind a proxy that speaks it" => plain_text = settings::truth;
+    "console.disabled", "true turns the web console off" => console.disabled = settings::truth;
+    "console.url", "the address that browsers use, as https://flags.example; needed for OIDC" => console.url = any;
+    "oidc.issuer", "URL of the OpenID Connect provider for console sign-in" => console.oidc_issuer = any;
+    "oidc.client_id", "the console's client id at that provider" => console.oidc_client_id = any;
+    "oidc.client_secret_file", "file with its client secret" => console.oidc_client_secret_file = file;
+    "oidc.token_file", "file with the admin token that issues users' tokens" => console.oidc_token_file = file;
+    "oidc.roles", "who may sign in, as group:sre=edit+operate,*@example.com=view" => console.oidc_roles = any;
     "feature_level_max", "the highest feature level that this node takes part in, as an older release would: for trying an upgrade out"
         => feature_level_max = level;
     "cors_origins", "web pages whose scripts may evaluate flags and report events, as https://shop.example; * lets all evaluate"

@@ -47,6 +47,8 @@ pub const AWAY: u64 = u64::MAX;
 
 /// What one node's services share.
 pub struct Host {
+    /// The web console, once it is mounted.
+    pub console: OnceLock<crate::transport::console::Handler>,
     /// The replicated state and the way into its log.
     pub replica: Replica,
     /// What evaluations read.

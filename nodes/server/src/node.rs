@@ -317,6 +317,7 @@ impl Node {
         let vital = Arc::new(Vital::default());
         let parting = Arc::new(Parting::default());
         let host = Arc::new(Host {
+            console: OnceLock::new(),
             replica: replica.clone(),
             publisher: Arc::clone(&publisher),
             arrival: AtomicU64::new(arrival),

@@ -103,6 +103,12 @@ impl Grant {
         self.principal.as_ref().map_or("anonymous", |principal| principal.id.as_str())
     }
 
+    /// Its roles, including implied ones.
+    #[must_use]
+    pub fn roles(&self) -> &[Role] {
+        &self.roles
+    }
+
     pub(super) fn key_id(&self) -> &str {
         &self.key_id
     }

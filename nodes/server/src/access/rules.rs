@@ -180,6 +180,17 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("RebalanceOwners", ADMIN),
         ],
     ),
+    (
+        "featureops.v1.OverviewService",
+        &[
+            ("GetCaller", view(Listed, Any)),
+            ("GetOverview", view(Names(&["parent"]), Flags::Left)),
+            ("ListFlagMatches", view(Names(&["parent"]), Flags::Left)),
+            ("GetAllocationHistory", view(Names(&["name"]), ByName)),
+            ("GetSampleSize", view(Names(&["parent"]), Any)),
+            ("WatchRevision", view(Names(&["parent"]), Any)),
+        ],
+    ),
     ("featureops.v1.ClockService", &[("GetClock", view(Nothing, Any)), ("ConfirmTime", ADMIN)]),
     ("featureops.v1.BackupService", &[("StreamBackup", ADMIN), ("RecordBackup", ADMIN)]),
     ("featureops.v1.UpgradeService", &[("GetUpgradePlan", view(Nothing, Any)), ("RaiseLevel", ADMIN)]),
@@ -359,6 +370,8 @@ pub fn of(path: &str) -> Option<&'static Rule> {
         "/metrics" => Some(&METRICS),
         "/v1/alarms" => Some(&ALARM),
         _ if path.starts_with("/ofrep/v1/") => Some(&EVALUATE),
+        // Each API call that the console makes is admitted separately, with the user's token.
+        _ if crate::transport::console::owns(path) => Some(&PUBLIC),
         _ => None,
     }
 }

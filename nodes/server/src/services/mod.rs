@@ -26,6 +26,7 @@ pub mod layer;
 pub mod ledger;
 pub mod metric;
 pub mod model;
+pub mod overview;
 pub mod page;
 mod promotion;
 pub mod schedule;

@@ -3,6 +3,7 @@
 //! ```text
 //!   /featureops.v1.*/..  /grpc.*/..      gRPC (HTTP/2), gRPC-web and JSON (HTTP/1.1 too)
 //!   /openapi.json                        description of the JSON API
+//!   /console/..                          the web console (see `console`)
 //!   /livez  /readyz[?verbose]            for orchestrators
 //!   /metrics                             Prometheus text
 //!   /v1/alarms                           webhook of an outside monitor
@@ -51,6 +52,7 @@ use crate::services::layer::Layers;
 use crate::services::ledger::Ledgers;
 use crate::services::metric::Metrics;
 use crate::services::model::Models;
+use crate::services::overview::Overviews;
 use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
 use crate::services::stale::StaleFlags;
@@ -78,6 +80,7 @@ use featureops_api::rpc::layer_service_server::LayerServiceServer;
 use featureops_api::rpc::ledger_service_server::LedgerServiceServer;
 use featureops_api::rpc::metric_service_server::MetricServiceServer;
 use featureops_api::rpc::model_service_server::ModelServiceServer;
+use featureops_api::rpc::overview_service_server::OverviewServiceServer;
 use featureops_api::rpc::schedule_service_server::ScheduleServiceServer;
 use featureops_api::rpc::segment_service_server::SegmentServiceServer;
 use featureops_api::rpc::stale_flag_service_server::StaleFlagServiceServer;
@@ -108,6 +111,7 @@ const SERVICES: &[&str] = &[
     <ScheduleServiceServer<Schedules> as NamedService>::NAME,
     <AdministrationServiceServer<Administration> as NamedService>::NAME,
     <TokenServiceServer<Tokens> as NamedService>::NAME,
+    <OverviewServiceServer<Overviews> as NamedService>::NAME,
     <ClockServiceServer<Clocks> as NamedService>::NAME,
     <ClusterServiceServer<Clusters> as NamedService>::NAME,
     <BackupServiceServer<Backups> as NamedService>::NAME,
@@ -226,6 +230,7 @@ fn front(
             AdministrationServiceServer::new(Administration(host.clone())).max_decoding_message_size(small),
         )
         .add_service(TokenServiceServer::new(Tokens(host.clone())).max_decoding_message_size(small))
+        .add_service(OverviewServiceServer::new(Overviews(host.clone())).max_decoding_message_size(small))
         .add_service(ClockServiceServer::new(Clocks(host.clone())).max_decoding_message_size(small))
         .add_service(ClusterServiceServer::new(Clusters(host.clone())).max_decoding_message_size(small))
         .add_service(BackupServiceServer::new(Backups(host.clone())).max_decoding_message_size(small))

@@ -39,6 +39,7 @@ use crate::refusal;
 use crate::replication::freshness;
 use crate::services::evaluation::Evaluations;
 use crate::transport::budget::{Account, Connection};
+use crate::transport::console;
 use crate::transport::json::{self, Call};
 use crate::transport::meter::{Form, Metered, meter};
 use crate::transport::outgoing::{Lasting, Outgoing};
@@ -115,7 +116,32 @@ impl Front {
         self.host.tls.as_ref()
     }
 
+    /// Serves a gRPC request from this process, with the same authorization as one from this connection.
+    pub fn call_api(&self, mut request: Request<Body>) -> console::Reply {
+        let front = self.clone();
+        Box::pin(async move {
+            if let Err(refusal) = front.admit(&mut request, None) {
+                return *refusal;
+            }
+            front.through_router(request.map(axum::body::Body::new)).await
+        })
+    }
+
+    /// The node behind this connection.
+    #[must_use]
+    pub const fn host(&self) -> &Arc<Host> {
+        &self.host
+    }
+
+    /// The console is served on the main port only.
+    fn console(&self) -> Option<&console::Handler> {
+        self.straight.own.as_ref().and(self.host.console.get())
+    }
+
     async fn answer(self, mut request: Request<Incoming>, account: Arc<Account>) -> Response<Outgoing> {
+        if self.console().is_some() {
+            console::claim_root(&mut request);
+        }
         let json = Call::begin(&mut request);
         let streams = streams(request.uri().path());
         let allowed = allowed(request.headers(), streams, self.host.limits.request_timeout);
@@ -171,9 +197,9 @@ impl Front {
     }
 
     /// Lets a request in, in whose name it comes put into its extensions; or says why not.
-    fn admit(
+    fn admit<B>(
         &self,
-        request: &mut Request<Incoming>,
+        request: &mut Request<B>,
         json: Option<&Call>,
     ) -> Result<Option<Arc<Grant>>, Box<Response<Body>>> {
         let (uri, headers) = (request.uri(), request.headers());
@@ -293,6 +319,9 @@ impl Front {
         if let Some(call) = json {
             return Box::pin(self.route_json(call, request.map(axum::body::Body::new))).await;
         }
+        if let Some(handler) = self.console().filter(|_| console::owns(request.uri().path())) {
+            return handler(request.map(Body::new), self.clone()).await;
+        }
         let Straight { own, v1, v2 } = &mut self.straight;
         let answered = match (plain_evaluation(&request), own, v1, v2) {
             (Some(Plain::Own), Some(own), _, _) => own.call(request).await,
@@ -353,8 +382,10 @@ impl Front {
 
     /// Refuses names that are not loopback: a web page whose own name was made to lead here would otherwise speak to the
     /// node as its visitor, where nobody needs a token that it lacked.
-    fn foreign(&self, request: &Request<Incoming>) -> Option<Response<Body>> {
-        if !self.host.loopback_only {
+    fn foreign<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+        // With tokens the console requires sign-in, so a proxy may serve it under any name.
+        if !self.host.loopback_only || (console::owns(request.uri().path()) && self.host.access.has_tokens())
+        {
             return None;
         }
         let authority = request.uri().authority();

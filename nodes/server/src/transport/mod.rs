@@ -1,6 +1,7 @@
 //! Connections, TLS, routing and request limits.
 
 pub mod budget;
+pub mod console;
 pub mod draining;
 pub mod http;
 mod json;

@@ -18,6 +18,8 @@ const STREAMING: &[&str] = &[
     "/flagd.evaluation.v2.Service/EventStream",
     "/flagd.sync.v1.FlagSyncService/SyncFlags",
     EVENTS,
+    super::console::EVENTS,
+    "/featureops.v1.OverviewService/WatchRevision",
 ];
 
 /// Those of them whose caller streams.

@@ -27,6 +27,7 @@ mod layers;
 mod ledger;
 mod operations;
 mod oversized;
+mod overview;
 mod pressure;
 mod promotion;
 mod ramps;

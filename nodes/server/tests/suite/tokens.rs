@@ -403,7 +403,7 @@ async fn no_method_lets_a_token_out_of_its_environment() {
         }
     }
     passed.retain(|path| {
-        !["GetNodeHealth", "GetBudgets", "GetCluster", "GetUpgradePlan", "ListEnvironments"]
+        !["GetNodeHealth", "GetCaller", "GetBudgets", "GetCluster", "GetUpgradePlan", "ListEnvironments"]
             .iter()
             .any(|open| path.contains(open))
     });

@@ -1,0 +1,224 @@
+//! Overviews: the caller, counts, flag search and change notifications.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_api::rpc::overview_service_server::OverviewService;
+use featureops_decision::draft::{Draft, units_to_plan};
+use featureops_proto::log::FlagRecord;
+use featureops_proto::v1::list_flag_matches_request::Filter;
+use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{self, allocation_history, decision};
+use featureops_proto::{Collection, environment_of, unix_ms};
+use featureops_state::State;
+use featureops_text::format::key_of;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use crate::access::grant::granted;
+use crate::host::Host;
+use crate::refusal;
+use crate::services::page::Page;
+use crate::services::{Streamed, name, until_drain};
+
+const WEEK_MS: i64 = 7 * 86_400_000;
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+const ENVIRONMENTS_MAX: usize = 100;
+const WEEKLY_DECISIONS_MAX: usize = 10;
+const QUERY_WORDS_MAX: usize = 16;
+const POINTS_MAX: usize = 1_000;
+
+/// The service.
+pub struct Overviews(pub Arc<Host>);
+
+#[tonic::async_trait]
+impl OverviewService for Overviews {
+    type WatchRevisionStream = Streamed<v1::ClusterRevision>;
+
+    async fn get_caller(
+        &self,
+        request: Request<v1::GetCallerRequest>,
+    ) -> Result<Response<v1::Caller>, Status> {
+        use Role::{Admin, Approve, Edit, Evaluate, Operate, Track, View};
+        let grant = granted(request.extensions());
+        let all = [Evaluate, Track, View, Edit, Approve, Operate, Admin];
+        let roles = grant.map_or(all.as_slice(), |grant| grant.roles());
+        let environments = match grant.and_then(|grant| grant.environments()) {
+            Some(scope) => scope.to_vec(),
+            None => self.0.replica.read(|state| state.environments_after("", ENVIRONMENTS_MAX)),
+        };
+        Ok(Response::new(v1::Caller {
+            id: grant.map(|grant| grant.id().to_owned()).unwrap_or_default(),
+            roles: roles.iter().map(|role| i32::from(*role)).collect(),
+            environments,
+            revision: self.0.replica.read(revision),
+        }))
+    }
+
+    async fn get_overview(
+        &self,
+        request: Request<v1::GetOverviewRequest>,
+    ) -> Result<Response<v1::Overview>, Status> {
+        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+        let prefix = granted(request.extensions()).map_or("", |grant| grant.flag_prefix());
+        let since_ms = self.0.log_time_ms().saturating_sub(WEEK_MS);
+        Ok(Response::new(self.0.replica.read(|state| overview(state, environment, prefix, since_ms))))
+    }
+
+    async fn list_flag_matches(
+        &self,
+        request: Request<v1::ListFlagMatchesRequest>,
+    ) -> Result<Response<v1::ListFlagMatchesResponse>, Status> {
+        let prefix = granted(request.extensions()).map_or("", |grant| grant.flag_prefix());
+        let request = request.get_ref();
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let (query, filter) = (request.query.to_lowercase(), request.filter());
+        let words: Vec<&str> = query.split_whitespace().collect();
+        if words.len() > QUERY_WORDS_MAX {
+            return Err(refusal::invalid("query", &query, format!("has more than {QUERY_WORDS_MAX} words")));
+        }
+        let scope = ["flag matches", environment, &query, filter.as_str_name()];
+        let page = Page::of(request.page_size, &request.page_token, &scope)?;
+        Ok(Response::new(self.0.replica.read(|state| {
+            let keys: Vec<&str> = state
+                .environment_flags(environment)
+                .filter(|record| record.flag.starts_with(prefix) && matches(record, filter, &words))
+                .map(|record| record.flag.as_str())
+                .collect();
+            let remaining = keys.iter().filter(|key| **key > page.after.as_str());
+            let (flags, next_page_token) = page
+                .cut(remaining.filter_map(|key| state.flag(environment, key)), |flag| {
+                    key_of(&flag.name).to_owned()
+                });
+            v1::ListFlagMatchesResponse { flags, next_page_token, total: keys.len() as u64 }
+        })))
+    }
+
+    async fn get_allocation_history(
+        &self,
+        request: Request<v1::GetAllocationHistoryRequest>,
+    ) -> Result<Response<v1::AllocationHistory>, Status> {
+        let request = request.into_inner();
+        let name = name(&request.name, Collection::Experiments, "name")?;
+        let points = self.0.replica.read(|state| {
+            let flag = state.experiment(name.environment, name.id)?.flag;
+            let decisions = state.flag_decisions(name.environment, &flag);
+            let own = decisions.filter(|decision| key_of(&decision.experiment) == name.id);
+            Some(own.take(POINTS_MAX).map(point).collect::<Vec<_>>())
+        });
+        let mut points = points.ok_or_else(|| refusal::not_found("name", &request.name))?;
+        points.reverse();
+        Ok(Response::new(v1::AllocationHistory { points }))
+    }
+
+    async fn get_sample_size(
+        &self,
+        request: Request<v1::GetSampleSizeRequest>,
+    ) -> Result<Response<v1::SampleSizeEstimate>, Status> {
+        let v1::GetSampleSizeRequest {
+            baseline, standard_deviation, minimum_effect, arms, new_arm_cap, ..
+        } = request.into_inner();
+        if !(2..=32).contains(&arms) {
+            return Err(refusal::invalid("arms", arms, "must be 2 to 32, including control"));
+        }
+        let variance =
+            standard_deviation.map_or(baseline * (1.0 - baseline), |deviation| deviation * deviation);
+        for (field, value, fix) in [
+            ("baseline", variance, "give a rate between 0 and 100%, or a mean with its standard deviation"),
+            ("minimum_effect", minimum_effect, "must be above 0"),
+            ("new_arm_cap", new_arm_cap, "must be above 0"),
+        ] {
+            if !value.is_finite() || value <= 0.0 {
+                return Err(refusal::invalid(field, "", fix));
+            }
+        }
+        let treatments = f64::from(arms - 1);
+        let each = (new_arm_cap / treatments).min(1.0 / f64::from(arms));
+        let shares: Vec<f64> =
+            (0..arms).map(|arm| if arm == 0 { 1.0 - each * treatments } else { each }).collect();
+        let history = Some((baseline, variance));
+        let draft = Draft { shares: &shares, lift: minimum_effect, alpha: 0.05, history, ..Draft::default() };
+        let users = units_to_plan(draft).ok_or_else(|| {
+            refusal::invalid(
+                "minimum_effect",
+                minimum_effect,
+                "has no sample size at this baseline; try another",
+            )
+        })?;
+        Ok(Response::new(v1::SampleSizeEstimate { users }))
+    }
+
+    async fn watch_revision(
+        &self,
+        _request: Request<v1::WatchRevisionRequest>,
+    ) -> Result<Response<Self::WatchRevisionStream>, Status> {
+        let replica = self.0.replica.clone();
+        let (sender, receiver) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let mut sent = None;
+            while let Ok(slot) = sender.reserve().await {
+                let revision = replica.read(revision);
+                if sent.replace(revision) != Some(revision) {
+                    slot.send(Ok(v1::ClusterRevision { revision }));
+                }
+                tokio::time::sleep(WATCH_INTERVAL).await;
+            }
+        });
+        Ok(Response::new(until_drain(&self.0, ReceiverStream::new(receiver), None)))
+    }
+}
+
+fn revision(state: &State) -> u64 {
+    state.audit(0, 1).first().map_or(0, |record| record.number)
+}
+
+fn overview(state: &State, environment: &str, prefix: &str, since_ms: i64) -> v1::Overview {
+    let mut overview = v1::Overview::default();
+    for record in state.environment_flags(environment).filter(|record| record.flag.starts_with(prefix)) {
+        overview.flags += u64::from(!record.archived);
+        overview.active_experiments += u64::from(record.experiment != 0);
+    }
+    for found in
+        state.environment_decisions(environment).filter(|found| key_of(&found.flag).starts_with(prefix))
+    {
+        overview.proposals += u64::from(found.status() == decision::Status::Proposed);
+        let was_applied = matches!(found.status(), decision::Status::Applied | decision::Status::Reverted);
+        if !was_applied || found.time.as_ref().map_or(0, unix_ms) < since_ms {
+            continue;
+        }
+        *overview.weekly_actions.entry(found.action().as_str_name().to_owned()).or_default() += 1;
+        let shown = &mut overview.weekly_decisions;
+        if shown.len() < WEEKLY_DECISIONS_MAX
+            && !shown.iter().any(|other| other.flag == found.flag && other.action == found.action)
+        {
+            shown.push(v1::Decision { inputs: None, ..found.clone() });
+        }
+    }
+    overview
+}
+
+fn matches(record: &FlagRecord, filter: Filter, words: &[&str]) -> bool {
+    let Some(flag) = &record.definition else { return false };
+    let passes = match filter {
+        Filter::Unspecified | Filter::Archived => true,
+        Filter::InExperiment => record.experiment != 0,
+        Filter::Tripped => record.trip.is_some(),
+        Filter::Disabled => flag.disabled,
+    };
+    let texts = || [&record.flag, &flag.description, &flag.owner].into_iter().chain(&flag.tags);
+    passes
+        && record.archived == (filter == Filter::Archived)
+        && words.iter().all(|word| texts().any(|text| text.to_lowercase().contains(*word)))
+}
+
+fn point(decision: &v1::Decision) -> allocation_history::Point {
+    let probability = |number: &v1::Number| {
+        Some((number.name.strip_prefix("p_best.")?.to_owned(), number.value.parse::<f64>().ok()?))
+    };
+    allocation_history::Point {
+        time: decision.time,
+        weights_basis_points: decision.weights_applied.clone(),
+        probability_best: decision.statistics.iter().filter_map(probability).collect(),
+    }
+}
