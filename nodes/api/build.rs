@@ -4,13 +4,14 @@
 use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed=../../proto/featureops");
-    println!("cargo:rerun-if-changed=../../proto/flagd");
-    let entries = std::fs::read_dir("../../proto/featureops/v1")?;
+    let root = std::env::var("DEP_FEATUREOPS_PROTO_ROOT")?;
+    println!("cargo:rerun-if-changed={root}/featureops");
+    println!("cargo:rerun-if-changed={root}/flagd");
+    let entries = std::fs::read_dir(format!("{root}/featureops/v1"))?;
     let mut files = entries.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
     files.sort();
-    let descriptors = protox::compile(files, ["../../proto"])?;
+    let descriptors = protox::compile(files, [&root])?;
     tonic_prost_build::configure()
         .build_transport(true)
         .codec_path("crate::codec::BoundedCodec")
@@ -19,7 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let files = ["evaluation/v1/evaluation", "evaluation/v2/evaluation", "sync/v1/sync"]
         .map(|name| format!("flagd/{name}.proto"));
-    let mut compiler = protox::Compiler::new(["../../proto"])?;
+    let mut compiler = protox::Compiler::new([&root])?;
     compiler.include_imports(true).open_files(files)?;
     // For reflection.
     let out = PathBuf::from(std::env::var("OUT_DIR")?);

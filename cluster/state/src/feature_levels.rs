@@ -14,6 +14,7 @@
 
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{RaiseLevel, Refusal};
+use featureops_proto::v1::{Token, token::Role};
 use featureops_proto::{ErrorCode, log};
 
 use crate::State;
@@ -57,8 +58,13 @@ pub const FEATURE_LEVELS: [(u32, &str); 4] = [
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
-const fn needed(kind: &C) -> u32 {
+fn needed(kind: &C) -> u32 {
     match kind {
+        C::CreateToken(create)
+            if create.token.iter().flat_map(Token::roles).any(|role| role == Role::Browser) =>
+        {
+            crate::BATCH_ID_LEVEL
+        }
         C::RevokeLastToken(_) | C::ConfirmTime(_) => OPERATOR_LEVEL,
         C::NoteBackup(_) => 2,
         C::NoteLiveness(_) => MARKS_LEVEL,

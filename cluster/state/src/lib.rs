@@ -17,6 +17,7 @@
 mod allocation;
 mod apply;
 mod audit;
+mod batch_ids;
 mod budgets;
 mod clock;
 mod command;
@@ -61,6 +62,7 @@ mod view;
 
 pub use allocation::{BUCKETS, MAX_RUNS, initial_weights, move_buckets, runs_of, weights_of};
 pub use audit::hash_of as audit_hash;
+pub use batch_ids::{BATCH_ID_BIT, BATCH_ID_LEVEL};
 pub use command::{Command, DecodeError, MAX_ENTRY_BYTES};
 pub use effect::Effect;
 pub use enrollments::Enrollments;

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{BatchReply, DoorVerdict, ProducerRecord, Refusal, RememberedRecord};
 
+use crate::batch_ids::{BatchIds, is_batch_id};
+
 /// Sequences remembered below the high mark.
 pub const WINDOW: u64 = 4_096;
 /// Replies kept to be given again.
@@ -77,6 +79,7 @@ pub struct Producers {
     oldest: BTreeSet<(u64, Arc<str>)>,
     /// What all verdicts take.
     verdict_bytes: u64,
+    batch_ids: Arc<BatchIds>,
 }
 
 impl Producers {
@@ -94,6 +97,12 @@ impl Producers {
     pub fn admit(&self, producer: &str, sequence: u64, content_hash: u64) -> Admission {
         let refuse =
             |code, message: String| Admission::Refused(Refusal::new(code, "sequence", sequence, message));
+        if is_batch_id(producer, sequence) {
+            return match self.batch_ids.contains(sequence) {
+                true => Admission::Answered(BatchReply { duplicate: true, ..BatchReply::default() }),
+                false => Admission::New,
+            };
+        }
         if producer.is_empty() || producer.len() > MAX_PRODUCER_BYTES {
             let message = format!("producer must have 1 to {MAX_PRODUCER_BYTES} bytes");
             return Admission::Refused(Refusal::new(
@@ -159,6 +168,9 @@ impl Producers {
         reply: &BatchReply,
         now_ms: i64,
     ) {
+        if is_batch_id(producer, sequence) {
+            return Arc::make_mut(&mut self.batch_ids).insert(sequence);
+        }
         if !self.by_id.contains_key(producer) {
             let first =
                 Producer { high: sequence, seen: [0; WORDS], replies: VecDeque::new(), last_used_ms: now_ms };
@@ -251,7 +263,8 @@ impl Producers {
 
     /// As snapshot records, by id.
     pub fn records(&self) -> impl Iterator<Item = ProducerRecord> {
-        self.by_id.iter().map(|(id, p)| ProducerRecord {
+        let ids = ProducerRecord { seen: self.batch_ids.to_bytes(), ..ProducerRecord::default() };
+        let named = self.by_id.iter().map(|(id, p)| ProducerRecord {
             producer: id.to_string(),
             high: p.high,
             seen: p.seen.iter().flat_map(|word| word.to_le_bytes()).collect(),
@@ -265,7 +278,8 @@ impl Producers {
                 })
                 .collect(),
             last_used_ms: p.last_used_ms,
-        })
+        });
+        named.chain((!ids.seen.is_empty()).then_some(ids))
     }
 
     /// The sweep's place, for the snapshot's header.
@@ -280,6 +294,11 @@ impl Producers {
 
     /// Restores one; false when it cannot be right.
     pub fn restore(&mut self, record: ProducerRecord) -> bool {
+        if record.producer.is_empty() {
+            let Some(ids) = BatchIds::from_bytes(&record.seen) else { return false };
+            self.batch_ids = Arc::new(ids);
+            return true;
+        }
         if record.seen.len() != WORDS * 8 || record.replies.len() > REPLIES {
             return false;
         }

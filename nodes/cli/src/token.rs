@@ -54,6 +54,8 @@ pub enum RoleName {
     Join,
     /// View and edit as an agent: what takes a person it may not do; goes with no approve and no admin
     Agent,
+    /// Evaluate and track from a web page or app, without access to flag rules
+    Browser,
 }
 
 impl RoleName {
@@ -68,6 +70,7 @@ impl RoleName {
             Self::Admin => Role::Admin,
             Self::Join => Role::Join,
             Self::Agent => Role::Agent,
+            Self::Browser => Role::Browser,
         }
     }
 }

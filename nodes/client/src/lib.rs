@@ -12,6 +12,8 @@
 
 #![forbid(unsafe_code)]
 
+mod connection;
+mod flags;
 mod sender;
 
 use std::sync::Arc;
@@ -22,11 +24,12 @@ use featureops_proto::v1::{Exposure, Outcome, Verdict};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Uri};
+use tonic::transport::Uri;
 
 /// The messages of the API.
 pub use featureops_proto::v1;
 
+pub use flags::{Context, Flags};
 use sender::{Item, Sender};
 
 mod rpc {
@@ -268,35 +271,7 @@ impl Facts {
         if settings.producer.is_empty() || settings.producer.len() > 100 {
             return bad("producer", settings.producer.clone(), "must have 1 to 100 bytes");
         }
-        let endpoint = Endpoint::from_shared(settings.url.clone())
-            .map_err(|error| BadSettings(format!("url: '{}' is no address: {error}", settings.url)))?;
-        let endpoint = match &settings.ca_certificate {
-            None => endpoint,
-            Some(pem) => endpoint
-                .tls_config(ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)))
-                .map_err(|error| BadSettings(format!("ca_certificate: cannot be used: {error}")))?,
-        };
-        if settings.token.is_some() && !settings.insecure_token && is_open_way(endpoint.uri()) {
-            return bad(
-                "token",
-                settings.url.clone(),
-                "is plain text to another machine, where everybody on the way could read it: use https, or set insecure_token",
-            );
-        }
-        let bearer = match &settings.token {
-            None => None,
-            Some(token) => match token.bearer() {
-                None => {
-                    return bad(
-                        "token",
-                        String::new(),
-                        "cannot be sent: it holds other than printable ASCII",
-                    );
-                }
-                bearer => bearer,
-            },
-        };
-        let channel = endpoint.timeout(settings.timeout).connect_timeout(settings.timeout).connect_lazy();
+        let (channel, bearer) = connection::connect(&settings)?;
         let chance = chance().map_err(BadSettings)?;
         let (queue, items) = mpsc::channel(settings.queue_events);
         let counters = Arc::new(Counters::default());

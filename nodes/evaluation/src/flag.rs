@@ -257,6 +257,11 @@ impl CompiledFlag {
         self.allocation.as_ref().map(|allocation| allocation.experiment)
     }
 
+    #[must_use]
+    pub fn has_variant(&self, name: &str) -> bool {
+        find(&self.variants, name).is_some()
+    }
+
     /// Archived flags evaluate as unknown ones.
     #[must_use]
     pub fn is_archived(&self) -> bool {

@@ -110,3 +110,30 @@ fn without_a_node_nothing_waits_and_what_is_lost_is_said() {
         assert_eq!((counts.unanswered, heard.load(Ordering::Relaxed)), (counts.taken, counts.taken));
     });
 }
+
+#[test]
+fn evaluation_serves_both_arms_and_falls_back_to_the_default() {
+    use featureops_client::{Context, Flags};
+    use featureops_proto::v1::{EvaluationError, ValueType};
+
+    runtime().block_on(async {
+        let site = Site::new();
+        let node = site.start().await.unwrap_or_else(|ended| panic!("start: {ended}"));
+        prepare(&site.client()).await.unwrap();
+        let flags =
+            Flags::new(&Settings::new(format!("http://127.0.0.1:{}", site.port), "production", "test"))
+                .unwrap();
+        let mut served = std::collections::BTreeSet::new();
+        for user in 0..100 {
+            let context = Context::new(&format!("user-{user}")).with("country", "DE");
+            served.insert(flags.string(EXPERIMENT, "default", &context).await);
+        }
+        assert_eq!(served, ["0", "1"].map(String::from).into());
+        let user = Context::new("user-1");
+        assert!(flags.boolean(EXPERIMENT, true, &user).await);
+        let missing = flags.details("missing", ValueType::String, &user).await.unwrap();
+        assert_eq!(missing.error(), EvaluationError::FlagNotFound);
+        node.kill();
+        assert_eq!(flags.string(EXPERIMENT, "default", &user).await, "default");
+    });
+}

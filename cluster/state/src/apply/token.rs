@@ -182,6 +182,10 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
             "an agent never approves and is no admin: give a person a token of their own".to_owned();
         return bad("roles", told(given), message);
     }
+    if has(Role::Browser) && roles.len() > 1 {
+        let message = "a browser token is public and cannot have other roles; create a separate token";
+        return bad("roles", told(given), message.to_owned());
+    }
     if has(Role::Join) {
         if roles.len() > 1 || !given.environments.is_empty() || !given.flag_prefix.is_empty() {
             let message = "join lets nodes into the cluster and does nothing else: no other role, no environment, no flags";

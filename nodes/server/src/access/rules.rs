@@ -1,7 +1,9 @@
 //! The table: what each way in takes. What is not in it is not there, so a method that is forgotten is closed, and a test that
 //! walks every service fails until somebody has decided.
 
-use featureops_proto::v1::token::Role::{self, Admin, Agent, Approve, Edit, Evaluate, Operate, Track, View};
+use featureops_proto::v1::token::Role::{
+    self, Admin, Agent, Approve, Browser, Edit, Evaluate, Operate, Track, View,
+};
 
 use At::{Handler, Listed, Names, Nothing, Whole};
 use Flags::{All, Any, ByName, In};
@@ -97,7 +99,9 @@ const fn edit(at: At, flags: Flags) -> Rule {
     rule(&[Edit], at, flags)
 }
 
-const EVALUATE: Rule = Rule { roles: &[Evaluate], strangers: Strangers::Evaluate, at: Handler, flags: Any };
+const EVALUATE: Rule = Rule { roles: &[Evaluate, Browser], ..SYNC };
+/// Definitions can name users, so a browser token may not fetch them.
+const SYNC: Rule = Rule { roles: &[Evaluate], strangers: Strangers::Evaluate, at: Handler, flags: Any };
 const TRACK: Rule = rule(&[Track], Handler, Any);
 const ADMIN: Rule = rule(&[Admin], Whole, All);
 const PUBLIC: Rule = Rule { roles: &[], strangers: Strangers::Always, at: Nothing, flags: Any };
@@ -143,6 +147,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         "featureops.v1.FactService",
         &[("ReportExposures", TRACK), ("ReportOutcomes", TRACK), ("StreamFacts", TRACK)],
     ),
+    ("featureops.v1.TrackingService", &[("ReportActivity", rule(&[Track, Browser], Handler, Any))]),
     (
         "featureops.v1.AdministrationService",
         &[
@@ -342,10 +347,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("TestSegment", view(Names(&["name"]), Any)),
         ],
     ),
-    (
-        "flagd.sync.v1.FlagSyncService",
-        &[("SyncFlags", EVALUATE), ("FetchAllFlags", EVALUATE), ("GetMetadata", EVALUATE)],
-    ),
+    ("flagd.sync.v1.FlagSyncService", &[("SyncFlags", SYNC), ("FetchAllFlags", SYNC), ("GetMetadata", SYNC)]),
 ];
 
 /// Services of everybody: an orchestrator has no token, and what there is to call is no secret.

@@ -9,8 +9,9 @@ use tonic::body::Body;
 
 use crate::refusal;
 
-/// The path prefix of the methods that report events.
+/// The path prefixes of the methods that report events.
 const REPORT: &str = "/featureops.v1.FactService/Report";
+const TRACK: &str = "/featureops.v1.TrackingService/";
 
 /// What these clients send beside what a browser always may.
 const ALLOWED: HeaderValue = HeaderValue::from_static(
@@ -31,7 +32,8 @@ pub fn admitted<B>(origins: &[String], request: &Request<B>) -> Option<HeaderVal
         return None;
     }
     let origin = request.headers().get(header::ORIGIN)?;
-    if origins.iter().any(|named| named == "*") && !request.uri().path().starts_with(REPORT) {
+    let reports = [REPORT, TRACK].iter().any(|prefix| request.uri().path().starts_with(prefix));
+    if origins.iter().any(|named| named == "*") && !reports {
         return Some(ANY);
     }
     let text = origin.to_str().ok()?;
@@ -71,6 +73,7 @@ fn is_open(path: &str) -> bool {
         "/flagd.evaluation.v2.Service/",
         "/featureops.v1.EvaluationService/Evaluate",
         REPORT,
+        TRACK,
     ]
     .iter()
     .any(|open| path.starts_with(open))

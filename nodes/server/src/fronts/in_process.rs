@@ -10,8 +10,8 @@ use crate::fronts::selector::Scope;
 use crate::host::Host;
 
 pub(crate) const WARNING: &str = "in-process clients record no exposures, and assign other arms if their \
-    `fractional` version differs from the environment's; use the provider's rpc resolver, or report exposures \
-    yourself and check `environment set --fractional`";
+    `fractional` version differs from the environment's; use the provider's rpc resolver, or wrap it in the \
+    featureops SDK, which reports exposures, and check `environment set --fractional`";
 
 /// Open sync streams by scope.
 #[derive(Default)]

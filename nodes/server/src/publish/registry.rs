@@ -146,6 +146,11 @@ impl Registry {
         self.experiments.get(environment)?.get(key).map(AsRef::as_ref)
     }
 
+    pub(crate) fn experiment_key(&self, number: u32) -> Option<&str> {
+        let experiments = self.experiments.get(&self.numbers.get(&number)?.environment)?;
+        experiments.iter().find(|(_, entry)| entry.number == number).map(|(key, _)| key.as_ref())
+    }
+
     /// The experiment of a number.
     #[must_use]
     pub fn experiment_by_number(&self, number: u32) -> Option<&ExperimentEntry> {

@@ -1,7 +1,7 @@
 //! One request's view: what is published, and now. Every protocol's evaluation looks through it, so that a receipt and an
 //! exposure are the same thing in all of them.
 
-use featureops_evaluation::{Context, Evaluation, Receipt, minute};
+use featureops_evaluation::{CompiledFlag, Context, Evaluation, Receipt, minute};
 use prost_types::Struct;
 
 use crate::host::Host;
@@ -64,6 +64,10 @@ impl<'a> View<'a> {
     /// A hash seed that all nodes of the cluster share.
     pub(crate) fn cluster_seed(&self) -> u64 {
         self.published.unit_key_id.unwrap_or(0)
+    }
+
+    pub(crate) fn flag(&self, key: &str) -> Option<&'a CompiledFlag> {
+        self.published.snapshot.get(self.environment, key).filter(|flag| !flag.is_archived())
     }
 
     pub(crate) fn has_flags(&self) -> bool {

@@ -33,7 +33,10 @@ impl Host {
 
     /// The time at which a request's token must be valid. A token that may have expired can only evaluate and send events.
     pub(crate) fn token_time_ms(&self, path: &str) -> i64 {
-        if evaluates(path) || path.starts_with("/featureops.v1.FactService/") {
+        if evaluates(path)
+            || path.starts_with("/featureops.v1.FactService/")
+            || path.starts_with("/featureops.v1.TrackingService/")
+        {
             return self.log_time_ms();
         }
         self.unconfirmed_time_ms().unwrap_or_else(|| self.log_time_ms())

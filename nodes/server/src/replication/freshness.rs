@@ -35,7 +35,8 @@ pub const ABOUT_NODE: &[&str] = &[
     "UpgradeService/GetUpgradePlan",
 ];
 /// Services and methods that do not wait here: evaluation never does, the others ask themselves where they must.
-const OWN_DOOR: &[&str] = &["BackupService/StreamBackup", "EvaluationService/", "FactService/"];
+const OWN_DOOR: &[&str] =
+    &["BackupService/StreamBackup", "EvaluationService/", "FactService/", "TrackingService/"];
 
 /// Those who wait for one thing: one asks, and who came before it began goes with it.
 #[derive(Debug, Default)]

@@ -51,7 +51,16 @@ impl Facts {
     ///
     /// # Errors
     /// The batch was refused as a whole, or there was no answer.
-    pub async fn take(&self, mut batch: FactBatch) -> Result<ReportFactsResponse, Status> {
+    pub async fn take(&self, batch: FactBatch) -> Result<ReportFactsResponse, Status> {
+        self.take_with_id(batch, None).await
+    }
+
+    /// With an id, a batch that has no producer is deduplicated by that id.
+    pub(super) async fn take_with_id(
+        &self,
+        mut batch: FactBatch,
+        id: Option<u64>,
+    ) -> Result<ReportFactsResponse, Status> {
         let host = &self.0;
         host.accepts_writes()?;
         let is_anonymous = batch.producer.is_empty() && batch.sequence == 0;
@@ -67,12 +76,15 @@ impl Facts {
         host.observation.covariates_unusable.fetch_add(unusable, Ordering::Relaxed);
         let events = batch.exposures.len() + batch.outcomes.len();
         drop(batch);
+        if let Some(id) = id {
+            (admitted.producer, admitted.sequence) = (String::new(), id | featureops_state::BATCH_ID_BIT);
+        }
         // A batch of nothing is answered here, so that whoever sends such under ever new names takes no place from others.
         let nothing = admitted.exposures.is_empty() && admitted.outcomes.is_empty();
         let answered = nothing.then(|| host.replica.read(|state| state.unrecorded(&admitted))).flatten();
         let reply = match answered {
             Some(reply) => reply,
-            None if is_anonymous => host.anonymous.record(host, admitted).await?,
+            None if is_anonymous && id.is_none() => host.anonymous.record(host, admitted).await?,
             None => host.replica.record(admitted).await?,
         };
         if let Some(refusal) = &reply.refusal {

@@ -35,6 +35,7 @@ pub mod sent;
 pub mod stale;
 pub mod summary;
 pub mod token;
+pub mod tracking;
 pub mod upgrade;
 pub mod usage;
 

@@ -58,6 +58,7 @@ use crate::services::segment::Segments;
 use crate::services::stale::StaleFlags;
 use crate::services::summary::Summaries;
 use crate::services::token::Tokens;
+use crate::services::tracking::Tracking;
 use crate::services::upgrade::Upgrades;
 use crate::services::usage::Usages;
 use crate::transport::middleware::{Front, Straight};
@@ -86,6 +87,7 @@ use featureops_api::rpc::segment_service_server::SegmentServiceServer;
 use featureops_api::rpc::stale_flag_service_server::StaleFlagServiceServer;
 use featureops_api::rpc::summary_service_server::SummaryServiceServer;
 use featureops_api::rpc::token_service_server::TokenServiceServer;
+use featureops_api::rpc::tracking_service_server::TrackingServiceServer;
 use featureops_api::rpc::upgrade_service_server::UpgradeServiceServer;
 use featureops_api::rpc::usage_service_server::UsageServiceServer;
 
@@ -209,6 +211,7 @@ fn front(
         EvaluationServiceServer::new(Evaluations(host.clone())).max_decoding_message_size(evaluation);
     grpc.add_service(evaluation.clone())
         .add_service(FactServiceServer::new(Facts(host.clone())).max_decoding_message_size(bytes))
+        .add_service(TrackingServiceServer::new(Tracking(host.clone())).max_decoding_message_size(bytes))
         .add_service(FlagServiceServer::new(Flags(host.clone())).max_decoding_message_size(bytes))
         .add_service(
             EnvironmentServiceServer::new(Environments(host.clone())).max_decoding_message_size(bytes),

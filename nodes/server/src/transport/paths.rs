@@ -36,6 +36,7 @@ pub(crate) const BULK: &[&str] = &[
     "/featureops.v1.FactService/ReportExposures",
     "/featureops.v1.FactService/ReportOutcomes",
     "/featureops.v1.SegmentService/UpdateSegmentUnits",
+    "/featureops.v1.TrackingService/ReportActivity",
     STREAM_FACTS,
 ];
 

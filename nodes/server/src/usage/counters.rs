@@ -43,6 +43,10 @@ impl Counters {
     }
 
     pub fn add(&self, series: Series, labels: &[&str], time_ms: i64) {
+        self.add_many(series, labels, time_ms, 1);
+    }
+
+    pub fn add_many(&self, series: Series, labels: &[&str], time_ms: i64, requests: u64) {
         let seed = self.seed ^ (time_ms / HOUR_MS) as u64;
         let key = labels.iter().fold(seed, |seed, label| xxh3_64_with_seed(label.as_bytes(), seed));
         let Some(shard) = self.shards.get(SHARD.with(|shard| *shard)) else { return };
@@ -50,11 +54,11 @@ impl Counters {
         let Some(counts) = shard.get_mut(series as usize) else { return };
         let limit = if series == Series::Unknown { UNKNOWN_KEYS.max_series } else { 2 * USAGE.max_series };
         if let Some(count) = counts.get_mut(&key) {
-            count.requests += 1;
+            count.requests = count.requests.saturating_add(requests);
             count.last_ms = count.last_ms.max(time_ms);
         } else if counts.len() < limit {
             let labels = labels.iter().map(|&label| label.to_owned()).collect();
-            counts.insert(key, Count { labels, requests: 1, last_ms: time_ms });
+            counts.insert(key, Count { labels, requests, last_ms: time_ms });
         }
     }
 

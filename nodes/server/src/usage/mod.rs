@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use featureops_cluster::environment::Entropy;
 use featureops_evaluation::{Context, Evaluation};
-use featureops_proto::v1::EvaluationError;
+use featureops_proto::v1::{EvaluationError, LocalEvaluation};
 use featureops_state::learning::{DAY_MS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
 use tokio::sync::Mutex;
 
@@ -66,6 +66,16 @@ pub(crate) fn evaluated(view: &View<'_>, key: &str, context: &Context<'_>, evalu
         usage.counters.add(Series::Flag, &labels, view.stamp_ms());
         usage.samples.offer(view, Some(key), context);
     }
+}
+
+/// Counts evaluations that an SDK answered locally.
+pub(crate) fn reported(view: &View<'_>, local: &LocalEvaluation, context: &Context<'_>) {
+    let Some(flag) = view.flag(&local.flag) else { return unknown(view, &local.flag) };
+    // Only defined variants become labels, so that a client cannot fill the table.
+    let variant = if flag.has_variant(&local.variant) { local.variant.as_str() } else { "" };
+    let (usage, labels) = (&view.host().usage, [view.environment(), &local.flag, variant]);
+    usage.counters.add_many(Series::Flag, &labels, view.stamp_ms(), local.count.max(1).into());
+    usage.samples.offer(view, Some(&local.flag), context);
 }
 
 /// Counts a request for an undefined or archived key.

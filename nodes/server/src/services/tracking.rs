@@ -1,0 +1,121 @@
+//! The tracking service: turns the SDKs' local evaluations into usage and exposures, and records their outcomes.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::tracking_service_server::TrackingService;
+use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
+use featureops_evaluation::{Context, Evaluation, evaluate};
+use featureops_proto::ErrorCode;
+use featureops_proto::v1::{
+    EventVerdict, Exposure, FactBatch, LocalEvaluation, ReportActivityRequest, ReportActivityResponse,
+};
+use featureops_state::BATCH_ID_LEVEL;
+use prost::Message as _;
+use prost_types::Struct;
+use tonic::{Request, Response, Status};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::access::grant::{check, granted};
+use crate::host::Host;
+use crate::limits::EVENTS_MAX;
+use crate::publish::registry::Registry;
+use crate::publish::view::View;
+use crate::services::facts::Facts;
+use crate::{refusal, usage};
+
+pub struct Tracking(pub Arc<Host>);
+
+/// The exposure to the variant that the client served, if the node's own evaluation puts the user in an experiment.
+fn exposure(
+    registry: &Registry,
+    local: &LocalEvaluation,
+    context: &Context<'_>,
+    evaluation: &Evaluation<'_>,
+) -> Option<Exposure> {
+    let number = evaluation.assignment.filter(|_| !local.no_exposure)?.experiment;
+    let experiment = registry.experiment_by_number(number)?;
+    let declared = experiment
+        .dimensions
+        .iter()
+        .chain(experiment.covariates.iter().map(|covariate| &covariate.attribute));
+    Some(Exposure {
+        experiment: registry.experiment_key(number)?.to_owned(),
+        unit: context.unit()?.to_owned(),
+        variant: local.variant.clone(),
+        attributes: declared
+            .filter_map(|name| Some((name.to_string(), context.attribute(name)?.clone())))
+            .collect(),
+        ..Exposure::default()
+    })
+}
+
+impl Tracking {
+    fn validate(&self, request: &ReportActivityRequest) -> Result<(), Status> {
+        if !(16..=128).contains(&request.batch_id.len()) {
+            let fix = "must be a random string of 16 to 128 bytes, such as a UUID";
+            return Err(refusal::invalid("batch_id", &request.batch_id, fix));
+        }
+        let events = request.evaluations.len() + request.outcomes.len();
+        if events > EVENTS_MAX {
+            let fix = format!("events are too many; send at most {EVENTS_MAX} per batch");
+            return Err(refusal::invalid("outcomes", events, fix));
+        }
+        if self.0.replica.read(|state| state.feature_level() < BATCH_ID_LEVEL) {
+            let message =
+                format!("SDK tracking needs feature level {BATCH_ID_LEVEL}; see 'featureops upgrade plan'");
+            return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+        }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl TrackingService for Tracking {
+    async fn report_activity(
+        &self,
+        request: Request<ReportActivityRequest>,
+    ) -> Result<Response<ReportActivityResponse>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let grant = granted(&extensions);
+        check(grant, &request.environment, "")?;
+        self.validate(&request)?;
+        let ReportActivityRequest { environment, batch_id, mut evaluations, outcomes } = request;
+        let environment = super::environment(&environment, "environment")?;
+        evaluations.retain(|local| grant.is_none_or(|grant| grant.covers_flag(&local.flag)));
+
+        let published = arc_swap::Guard::into_inner(self.0.publisher.load());
+        let (view, empty) = (View::new(&self.0, &published, environment), Struct::default());
+        let mut exposures = Vec::new();
+        for local in &mut evaluations {
+            local.context.take_if(|context| context.encoded_len() > MAX_CONTEXT_BYTES);
+            tokio::task::coop::consume_budget().await;
+            let context = view.context(local.context.as_ref().unwrap_or(&empty));
+            let evaluation = evaluate(&published.snapshot, environment, &local.flag, &context, view.now_ms());
+            exposures.extend(exposure(&published.registry, local, &context, &evaluation));
+        }
+
+        let mut response = ReportActivityResponse::default();
+        if !exposures.is_empty() || !outcomes.is_empty() {
+            let first_outcome = exposures.len() as u32;
+            let batch = FactBatch {
+                environment: environment.to_owned(),
+                exposures,
+                outcomes,
+                ..FactBatch::default()
+            };
+            let facts = Facts(Arc::clone(&self.0));
+            let answer = Box::pin(facts.take_with_id(batch, Some(xxh3_64(batch_id.as_bytes())))).await?;
+            if answer.duplicate {
+                return Ok(Response::new(ReportActivityResponse { duplicate: true, ..response }));
+            }
+            response.verdicts.extend(answer.verdicts.into_iter().filter_map(|verdict| {
+                Some(EventVerdict { index: verdict.index.checked_sub(first_outcome)?, ..verdict })
+            }));
+        }
+        // Last, so that the retry of a failed batch does not count its usage again.
+        for local in &evaluations {
+            usage::reported(&view, local, &view.context(local.context.as_ref().unwrap_or(&empty)));
+        }
+        Ok(Response::new(response))
+    }
+}
