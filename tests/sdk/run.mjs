@@ -1,0 +1,133 @@
+// Runs the installed SDKs against three nodes, through lost responses and a leader kill, and expects exact counts.
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { createServer } from "node:http";
+import { tmpdir } from "node:os";
+import { createInterface } from "node:readline";
+import { text } from "node:stream/consumers";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+import { buildSync } from "esbuild";
+import { chromium } from "playwright-core";
+
+const [binary, python, executablePath] = process.argv.slice(2);
+const folder = mkdtempSync(`${tmpdir()}/featureops-sdk-`);
+const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("FEATUREOPS_")));
+const children = [];
+process.on("exit", () => {
+  for (const child of children) child.kill("SIGKILL");
+  rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
+});
+setTimeout(() => assert.fail("the test timed out"), 400_000);
+
+function start(program, args) {
+  children.push(spawn(program, args, { env, stdio: ["pipe", "pipe", "inherit"] }));
+  return children.at(-1);
+}
+
+async function listen(handler) {
+  const server = createServer(handler).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  return Object.assign(server, { host: `127.0.0.1:${server.address().port}` });
+}
+
+async function eventually(check) {
+  for (let left = 100; ; left--) {
+    try {
+      return await check();
+    } catch (error) {
+      if (left === 0) throw error;
+      await sleep(300);
+    }
+  }
+}
+
+const reserved = await Promise.all(Array.from({ length: 6 }, () => listen()));
+const hosts = reserved.map((server) => server.close().host);
+async function cli(line, host = hosts[1]) {
+  const { stdout } = await promisify(execFile)(binary, `--server ${host} ${line} -o json`.split(" "), { env });
+  return JSON.parse(stdout);
+}
+
+// A load balancer that loses the first response to every batch and sends the retry to another node.
+const answered = new Set();
+const proxy = await listen(async (request, response) => {
+  if (request.url.startsWith("/down")) return response.writeHead(503).end();
+  const body = await text(request);
+  const { batchId } = JSON.parse(body);
+  const headers = { "content-type": "application/json", authorization: request.headers.authorization };
+  const answer = await fetch(`http://${hosts[answered.has(batchId) ? 2 : 1]}${request.url}`, { method: "POST", headers, body });
+  const content = await answer.text();
+  if (!batchId || answered.has(batchId)) return response.writeHead(answer.status, { "content-type": "application/json" }).end(content);
+  answered.add(batchId);
+  response.destroy();
+});
+const bundle = buildSync({ entryPoints: ["page.mjs"], bundle: true, write: false }).outputFiles[0].text;
+const site = await listen((request, response) =>
+  response.end(request.url === "/page.js" ? bundle : '<!doctype html><script src="/page.js"></script>'),
+);
+
+for (const node of [1, 2, 3]) {
+  const join = node > 1 ? ` --join ${hosts[3]}` : "";
+  const line = `serve --data ${folder}/${node} --node ${node} --listen ${hosts[node - 1]} --peer-listen ${hosts[node + 2]}`;
+  start(binary, `${line}${join} --set log_filter=error --cors-origin http://${site.host}`.split(" "));
+  await eventually(() => cli(node > 1 ? `cluster promote ${node}` : "flag list", hosts[0]));
+}
+await cli("metric set revenue --kind mean --direction higher");
+for (const flag of ["python", "python-local", "node", "node-local", "web", "unread"]) {
+  await cli(`flag set ${flag} --type string --variant a=a --variant b=b --default a --safe a --rule plan="staff"->b`);
+  await cli(`experiment create ${flag} --flag ${flag} --arm a --arm b --established b --primary-metric revenue`);
+  await cli(`experiment start ${flag}`);
+}
+env.FEATUREOPS_TOKEN = (await cli("token create root --role admin")).secret;
+const service = (await cli("token create shop --role evaluate --role track")).secret;
+const token = (await cli("token create site --role browser --in production")).secret;
+
+async function expectCounts(flag, served) {
+  await eventually(async () => {
+    const { arms } = await cli(`experiment status ${flag}`);
+    const counts = arms.map((arm) => [Number(arm.units ?? 0), Number(arm.metrics?.[0].total ?? 0)]);
+    const users = ["a", "b"].map((arm) => served.filter((variant) => variant === arm).length);
+    assert.equal(users[0] + users[1], served.length);
+    assert.deepEqual(counts, users.map((count) => [count, count * 2.5]), `${flag}: ${JSON.stringify(arms)}`);
+  });
+  console.log(`${flag}: ${served.length} users and their revenue were counted once`);
+}
+
+const shops = [];
+for (const flag of ["python", "python-local", "node", "node-local"]) {
+  const [program, script] = flag.startsWith("python") ? [python, "shop.py"] : [process.execPath, "shop.mjs"];
+  const port = flag.endsWith("local") ? [hosts[1].split(":")[1]] : [];
+  const child = start(program, [script, `http://${proxy.host}`, service, flag, ...port]);
+  const exit = once(child, "exit").then(([code]) => assert.equal(code, 0, flag));
+  shops.push({ flag, child, exit, served: JSON.parse((await once(createInterface(child.stdout), "line"))[0]) });
+}
+const { leader } = await cli("cluster status");
+assert.equal(Number(leader), 1);
+children[0].kill("SIGKILL");
+for (const { child } of shops) child.stdin.end("\n");
+for (const { flag, exit, served } of shops) {
+  await exit;
+  await expectCounts(flag, served);
+  await eventually(async () => assert.equal(Number((await cli(`flag usage ${flag}`)).evaluations), 200, flag));
+}
+
+const browser = await chromium.launch({ executablePath, chromiumSandbox: process.getuid() !== 0 });
+const [page, url, served] = [await browser.newPage(), `http://${hosts[1]}`, []];
+for (let n = 0; n < 8; n++) {
+  await page.goto(`http://${site.host}/`);
+  served.push(await page.evaluate((options) => globalThis.visit(options), { url, token, targetingKey: `web-${n}` }));
+  await page.waitForURL("**/thanks");
+}
+await expectCounts("web", served);
+await expectCounts("unread", []);
+await browser.close();
+
+const own = ["FlagService/ListFlags", "FlagService/SetFlag", "EvaluationService/Explain", "FactService/ReportOutcomes"];
+for (const method of ["flagd.sync.v1.FlagSyncService/FetchAllFlags", ...own.map((name) => `featureops.v1.${name}`)]) {
+  const headers = { "content-type": "application/json", authorization: `Bearer ${token}` };
+  assert.equal((await fetch(`${url}/${method}`, { method: "POST", headers, body: "{}" })).status, 403, method);
+}
+process.exit(0);
