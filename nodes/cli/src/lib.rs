@@ -38,6 +38,7 @@ mod listing;
 mod metric;
 mod model;
 mod page;
+mod reference;
 mod render;
 mod replay;
 mod schedule;
@@ -175,6 +176,8 @@ enum Command {
     Bench(bench::BenchArgs),
     /// Print a completion script for a shell.
     Completions(completions::CompletionsArgs),
+    /// Print the command reference, or write man pages.
+    Reference(reference::ReferenceArgs),
 }
 
 /// The commands as clap knows them, with the exit codes below every help.
@@ -236,6 +239,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
     // These talk to no server that is there already, and a node's configuration file is not the client's.
     let request = match cli.command {
         Command::Completions(args) => return completions::run(&args, command()),
+        Command::Reference(args) => return reference::run(&args, command()),
         Command::Demo(args) => return demo::run(args).await,
         Command::Bench(args) => return bench::run(cli.global.output, args).await,
         Command::Serve(args) => return serve::run(cli.global.config.as_deref(), *args).await,
@@ -278,6 +282,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Doctor => doctor::run(&session).await,
         Command::Serve(_)
         | Command::Completions(_)
+        | Command::Reference(_)
         | Command::Demo(_)
         | Command::Bench(_)
         | Command::Analyze(_)

@@ -161,6 +161,10 @@ impl State {
                 if let Some(definition) = self.flag_mut(flag).and_then(|f| f.definition.as_mut()) {
                     definition.default_variant = inverse.default_variant;
                 }
+                if let Some(definition) = self.experiment_mut(experiment).and_then(|e| e.definition.as_mut())
+                {
+                    definition.shipped_variant.clear();
+                }
                 self.change_flag(ctx, flag, Change::Set, &decision.name);
                 effects.push(flag_changed(flag));
                 Ok(())

@@ -84,7 +84,8 @@ fn served_variant(state: &State, due: &DueSummary, experiment: &Experiment) -> O
         return Some(experiment.shipped_variant.clone());
     }
     if let Some(provisional) = state.stored::<ExperimentSummary>(&due.environment, &due.experiment) {
-        return Some(provisional.value.served_variant);
+        let was_reverted = provisional.value.experiment.is_some_and(|then| !then.shipped_variant.is_empty());
+        return (!was_reverted).then_some(provisional.value.served_variant);
     }
     let flag = state.flag(&due.environment, &experiment.flag)?;
     let is_unchanged = unix_ms(flag.update_time.as_ref()?) <= unix_ms(experiment.end_time.as_ref()?);
