@@ -101,6 +101,12 @@ impl Decisions {
         }
         if let Some(at) = records.len().checked_sub(MAX_WITH_INPUTS + 1)
             && let Some((_, old)) = records.get_mut(at)
+            && let Some(inputs) = Arc::make_mut(old).guard.as_mut().and_then(|guard| guard.inputs.as_mut())
+        {
+            (inputs.series, inputs.baselines) = (Vec::new(), Vec::new());
+        }
+        if let Some(at) = records.len().checked_sub(MAX_WITH_INPUTS + 1)
+            && let Some((_, old)) = records.get_mut(at)
             && let Some(inputs) = &mut Arc::make_mut(old).inputs
         {
             inputs.strata.clear();

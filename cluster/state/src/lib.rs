@@ -31,6 +31,7 @@ mod experiments;
 mod feature_levels;
 mod flags;
 mod forwarded;
+pub mod guards;
 mod invariant;
 mod layers;
 pub mod learning;

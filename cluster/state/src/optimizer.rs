@@ -5,7 +5,7 @@
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, OptimizerRecord, Refusal};
 use featureops_proto::v1::experiment::Policy;
-use featureops_proto::v1::{AutonomyLevel, Confirmation, Experiment, OptimizerInputs, Role};
+use featureops_proto::v1::{AutonomyLevel, Confirmation, Experiment, Guardrail, OptimizerInputs, Role};
 use prost::Message as _;
 
 use crate::State;
@@ -69,6 +69,11 @@ impl State {
         let given = Experiment { rules_version: 0, shipped_variant: String::new(), ..given.clone() };
         if self.feature_level() < LEVEL {
             return Ok(Experiment {
+                guardrails: given
+                    .guardrails
+                    .iter()
+                    .map(|g| Guardrail { statistic: String::new(), ..g.clone() })
+                    .collect(),
                 min_duration_seconds: None,
                 no_sticky: false,
                 no_control_floor: false,
@@ -98,8 +103,9 @@ impl State {
         definition.rules_version = RULES_VERSION;
         // Only a minimum that was asked for delays a trip on gross harm.
         let guardrails = record.metrics.iter_mut().filter(|metric| metric.role() == Role::Guardrail);
-        for (metric, guardrail) in guardrails.zip(&definition.guardrails) {
-            metric.minimum_units = guardrail.minimum_units;
+        for metric in guardrails {
+            let guardrail = definition.guardrails.iter().find(|guardrail| guardrail.metric == metric.metric);
+            metric.minimum_units = guardrail.map_or(0, |guardrail| guardrail.minimum_units);
         }
         record.optimizer = Some(OptimizerRecord { arms_digest, ..OptimizerRecord::default() });
         if let Some(record) = self.experiments.get(&number)

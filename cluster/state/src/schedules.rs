@@ -173,6 +173,7 @@ impl State {
     pub fn due_schedules(&self, limit: usize) -> Vec<Schedule> {
         let due = self.schedules.due(self.clock.now_ms());
         due.filter(|record| self.frozen_until(&record.environment).is_none())
+            .filter(|record| self.guard_hold_ms(&flag_of(record)) == 0)
             .take(limit)
             .map(message)
             .collect()

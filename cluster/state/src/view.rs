@@ -122,7 +122,7 @@ impl State {
             seed: definition.seed,
             reallocate: self.effective_level(&flag, ActionClass::Reallocate),
             trip: self.effective_level(&flag, ActionClass::Trip),
-            cool_down_until_ms: self.holding(held.cool_down_until_ms),
+            cool_down_until_ms: self.holding(held.cool_down_until_ms.max(self.guard_hold_ms(&flag))),
             frozen_until_ms: self.frozen_until(&record.environment).unwrap_or(0),
             last_decision_ms: record.last_decision_ms,
             epoch: owner.epoch,
@@ -222,7 +222,8 @@ impl State {
                 .then(|| crate::ledger_view::sample_status(record, Some(ledger))),
             autonomy: held.and_then(|f| f.autonomy).unwrap_or_else(crate::oversight::default_levels),
             reallocate: self.effective_level(&flag, ActionClass::Reallocate),
-            cool_down_until_ms: held.map_or(0, |f| self.holding(f.cool_down_until_ms)),
+            cool_down_until_ms: held
+                .map_or(0, |f| self.holding(f.cool_down_until_ms.max(self.guard_hold_ms(&flag)))),
             frozen_until_ms: self.frozen_until(environment).unwrap_or(0),
             last_decision: last_decision.unwrap_or_default(),
             weights: weights_of(&record.runs, definition.arms.len()),

@@ -170,6 +170,7 @@ impl Operator {
                     limit_basis_points: 500,
                     // Low enough for a small world to reach it.
                     minimum_units: 20,
+                    statistic: String::new(),
                 }],
                 secondary_metrics,
                 policy: if climbs { v1::experiment::Policy::Ramp } else { v1::experiment::Policy::Thompson }

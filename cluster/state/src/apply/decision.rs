@@ -39,6 +39,10 @@ impl State {
         let Some(decision) = &c.decision else {
             return refuse(ErrorCode::InvalidArgument, "decision", "", "missing");
         };
+        if let Some(guard) = decision.guard.as_ref().filter(|_| self.feature_level() >= crate::guards::LEVEL)
+        {
+            return self.submit_guard_decision(ctx, decision, guard, effects);
+        }
         let number = self.named_experiment(&decision.experiment)?;
         let Some(record) = self.experiments.get(&number).cloned() else {
             return refuse(
@@ -380,7 +384,8 @@ impl State {
         effects: &mut Vec<Effect>,
     ) {
         for number in self.decisions.proposed(flag) {
-            let same = self.decisions.get(number).is_some_and(|(_, d)| d.action() == action);
+            let same =
+                self.decisions.get(number).is_some_and(|(_, d)| d.action() == action && d.guard.is_none());
             if number != newest && same {
                 self.resolve(ctx, number, Status::Superseded, "", effects);
             }

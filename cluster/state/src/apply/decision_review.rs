@@ -96,6 +96,9 @@ impl State {
         decision: &Decision,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
+        if decision.guard.is_some() {
+            return self.approve_guard_decision(ctx, flag, number, decision, effects);
+        }
         if decision.action() == Action::Trip && experiment == 0 {
             // An alarm on a flag without an experiment.
             self.can_trip(flag, &decision.flag)?;
@@ -139,6 +142,9 @@ impl State {
     ) -> Result<(), Refusal> {
         let inverse = decision.inverse.clone().unwrap_or_default();
         match decision.action() {
+            Action::Reallocate if decision.guard.is_some() => {
+                self.revert_guard_decision(ctx, flag, decision, effects)
+            }
             Action::Reallocate => self.revert_allocation(ctx, flag, experiment, decision, inverse, effects),
             Action::Trip => {
                 let trip = self.flags.get(flag).and_then(|f| f.trip.as_ref());
@@ -227,7 +233,7 @@ impl State {
     /// An autonomous act that a person took back costs the flag its level.
     fn demote(&mut self, ctx: &Context, flag: &Key, decision: &Decision, effects: &mut Vec<Effect>) {
         let autonomous = decision.resolved_by.is_none();
-        if !autonomous || decision.action() == Action::Trip {
+        if !autonomous || decision.action() == Action::Trip || decision.guard.is_some() {
             return;
         }
         let Some(record) = self.flag_mut(flag) else { return };

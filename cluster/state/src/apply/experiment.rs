@@ -389,6 +389,9 @@ impl State {
         if let Some(record) = self.experiment_mut(number) {
             record.counts_until_ms = counts_until_ms;
         }
+        if self.flags.get(flag).is_some_and(|stored| stored.experiment == number) {
+            self.reset_guard(ctx, flag);
+        }
         let mut holds = false;
         if let Some(stored) = self.flag_mut(flag)
             && stored.experiment == number
@@ -442,7 +445,7 @@ impl State {
         if let Some(until) = self.frozen_until(&flag.0) {
             return Some((ErrorCode::Frozen, until));
         }
-        let until = self.flags.get(flag)?.cool_down_until_ms;
+        let until = self.flags.get(flag)?.cool_down_until_ms.max(self.guard_hold_ms(flag));
         (until > now).then_some((ErrorCode::CoolDown, until))
     }
 }

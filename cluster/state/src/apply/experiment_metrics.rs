@@ -37,10 +37,18 @@ impl State {
 
     /// Slots and metric inputs in the order primary, guardrails, secondary; covariates' slots behind all of them.
     pub(super) fn shape(&self, id: &Key, given: &Experiment) -> Result<(Shape, Vec<MetricInput>), Refusal> {
+        for guardrail in given.guardrails.iter().filter(|guardrail| self.compares_events(&id.0, guardrail)) {
+            let kind = self.metric(&id.0, &guardrail.metric).map(|metric| metric.kind());
+            crate::guards::check_statistic("experiment.guardrails.statistic", &guardrail.statistic, kind)?;
+        }
         let mut shape = Shape { arms: given.arms.len(), ..Shape::default() };
         let mut inputs: Vec<MetricInput> = Vec::new();
         let primary = std::iter::once((&given.primary_metric, Role::Primary, 0, 0));
         let guardrails = given.guardrails.iter().map(|g| {
+            if self.compares_events(&id.0, g) {
+                // The flag's guard judges it. Users' totals are still shown.
+                return (&g.metric, Role::Secondary, 0, 0);
+            }
             let limit = if g.limit_basis_points == 0 { 500 } else { g.limit_basis_points };
             let minimum = if g.minimum_units == 0 { 1_000 } else { g.minimum_units };
             (&g.metric, Role::Guardrail, limit, minimum)

@@ -199,6 +199,9 @@ impl State {
 
     /// A command from outside the loop wins: growth rests for a while and what was proposed is overtaken.
     pub(super) fn overrule(&mut self, ctx: &Context, key: &Key, effects: &mut Vec<Effect>) {
+        if self.guard_hold_ms(key) != 0 {
+            self.reset_guard(ctx, key);
+        }
         self.cool_down(ctx, key);
         self.supersede(ctx, key, effects);
     }

@@ -11,6 +11,7 @@ mod experiment_allocation;
 mod experiment_definition;
 mod experiment_metrics;
 mod flag;
+mod guard;
 pub(crate) mod held;
 mod identity;
 mod ingest;

@@ -200,6 +200,7 @@ impl State {
         if let Some(record) = self.flag_mut(key) {
             record.trip = None;
         }
+        self.reset_guard(ctx, key);
         self.change_flag(ctx, key, Change::Other("resume"), decision);
         effects.push(flag_changed(key));
         Ok(())

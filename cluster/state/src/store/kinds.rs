@@ -8,6 +8,10 @@ use super::resource::RecordKind;
 pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::ExperimentSummary>(),
     RecordKind::of::<featureops_proto::v1::Model>(),
+    RecordKind::of::<featureops_proto::v1::Guard>(),
+    RecordKind::of::<featureops_proto::v1::GuardOwner>(),
+    RecordKind::of::<featureops_proto::v1::GuardModel>(),
+    RecordKind::of::<featureops_proto::v1::Incident>(),
     RecordKind::of::<featureops_proto::v1::TelemetrySettings>(),
     RecordKind::of::<featureops_proto::v1::CleanupDecision>(),
     RecordKind::of::<featureops_proto::v1::FinishedRollout>(),
@@ -21,6 +25,12 @@ pub const RECORDS: &[RecordKind] = &[
 ];
 
 pub const AGGREGATES: &[&AggregateKind] = &[
+    &crate::guards::OUTCOMES,
+    &crate::guards::BUCKETS,
+    &crate::guards::OTHER_FLAGS,
+    &crate::guards::SEGMENTS,
+    &crate::guards::USERS,
+    &crate::guards::HISTORY,
     &crate::learning::USAGE,
     &crate::learning::UNKNOWN_KEYS,
     &crate::learning::TRAFFIC,

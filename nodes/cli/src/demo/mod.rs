@@ -328,6 +328,7 @@ async fn furnish(channel: &Channel) -> Result<(), Failure> {
             metric: "error".to_owned(),
             limit_basis_points: 1_000,
             minimum_units: 0,
+            statistic: String::new(),
         }],
         control_floor_basis_points: 500,
         hypothesis: "another button sells more".to_owned(),

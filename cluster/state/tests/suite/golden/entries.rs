@@ -205,6 +205,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                         metric: text("errors"),
                         limit_basis_points: 500,
                         minimum_units: 1_000,
+                        statistic: String::new(),
                     }],
                     policy: v1::experiment::Policy::Thompson as i32,
                     new_arm_cap_basis_points: Some(2_000),

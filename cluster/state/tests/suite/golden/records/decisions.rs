@@ -85,6 +85,7 @@ pub fn decision() -> v1::Decision {
         resolved_by: Some(ada()),
         resolve_time: Some(at(1_780_272_120)),
         resolve_note: text("no"),
+        guard: None,
     }
 }
 

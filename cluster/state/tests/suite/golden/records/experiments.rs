@@ -48,6 +48,7 @@ pub fn experiment_definition() -> v1::Experiment {
             metric: text("revenue"),
             limit_basis_points: 200,
             minimum_units: 1_000,
+            statistic: String::new(),
         }],
         secondary_metrics: vec![text("revenue-per-click")],
         policy: v1::experiment::Policy::Thompson as i32,

@@ -1,0 +1,307 @@
+//! Decisions of a guarded flag's owner. They are fenced like an experiment's, and can only move users to control.
+
+use featureops_proto::log::Refusal;
+use featureops_proto::v1::decision::{Action, Status};
+use featureops_proto::v1::{
+    AutonomyLevel, Decision, Flag, GuardAction, GuardDecision, GuardProgress, Inverse,
+};
+use featureops_proto::{Collection, ErrorCode, Name};
+use prost::Message as _;
+
+use super::{Context, Outcome, flag_changed, refuse};
+use crate::State;
+use crate::allocation::{BUCKETS, move_exactly};
+use crate::effect::Effect;
+use crate::flags::Change;
+use crate::guards::{GuardPlan, shares};
+use crate::learning::DAY_MS;
+use crate::optimizer::Cause;
+use crate::state::Key;
+
+/// How long a hold lasts, in telemetry periods.
+const HOLD_PERIODS: i64 = 15;
+/// After traffic was reduced, growth waits for a person.
+const UNTIL_RELEASED_MS: i64 = 366 * DAY_MS;
+const MAX_BYTES: usize = 1 << 20;
+
+/// A checked decision that can no longer fail.
+struct Step {
+    action: GuardAction,
+    weights: Vec<u32>,
+    /// The flag's new definition, if it changes.
+    definition: Option<Flag>,
+}
+
+fn stale<T>(decision: &Decision, message: &str) -> Result<T, Refusal> {
+    refuse(ErrorCode::StaleDecision, "decision", &decision.flag, message)
+}
+
+impl State {
+    pub(super) fn submit_guard_decision(
+        &mut self,
+        ctx: &Context,
+        decision: &Decision,
+        guard: &GuardDecision,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        let flag = self.live_flag(&decision.flag)?;
+        let epoch = self.guard_owner(&flag.0, &flag.1).map(|(_, epoch)| epoch);
+        let Some(stamp) = ctx.owner.filter(|stamp| Some(stamp.epoch) == epoch) else {
+            return refuse(ErrorCode::Fenced, "owner.epoch", &decision.flag, "the flag has another owner");
+        };
+        let (plan, step) = self.check_guard_step(&flag, decision)?;
+        if stamp.expected_flag_version != plan.flag_version
+            || stamp.sequence != plan.progress.last_decision + 1
+        {
+            return stale(decision, "the flag changed after the owner looked");
+        }
+        if plan.rules.is_empty() {
+            return stale(decision, "the flag is no longer guarded");
+        }
+        if decision.encoded_len() > MAX_BYTES {
+            let message = format!("at most {MAX_BYTES} bytes");
+            return refuse(ErrorCode::InvalidArgument, "decision", decision.encoded_len(), message);
+        }
+        let status = match plan.autonomy {
+            AutonomyLevel::Unspecified | AutonomyLevel::A0Off => {
+                return refuse(
+                    ErrorCode::AutonomyTooLow,
+                    "autonomy",
+                    "A0_OFF",
+                    "protection is off for this flag",
+                );
+            }
+            AutonomyLevel::A1Observe => Status::Shadow,
+            AutonomyLevel::A2Recommend => Status::Proposed,
+            _ if guard.needs_approval => Status::Proposed,
+            _ => Status::Applied,
+        };
+        let experiment = self.experiments.get(&plan.experiment);
+        let is_rollback = step.action == GuardAction::Rollback;
+        let stored = Decision {
+            action: if is_rollback { Action::Trip } else { Action::Reallocate }.into(),
+            status: status.into(),
+            experiment: experiment
+                .map(|e| Name::format(&flag.0, Collection::Experiments, &e.experiment))
+                .unwrap_or_default(),
+            generation: experiment.map_or(0, |record| record.generations.len() as u32),
+            weights_before: plan.arms.iter().map(|arm| arm.basis_points).collect(),
+            bounds: vec![
+                "users move only to control".to_owned(),
+                "made on the current flag version".to_owned(),
+            ],
+            inverse: Some(Inverse { resume: is_rollback, ..Inverse::default() }),
+            autonomy: plan.autonomy.into(),
+            inputs: None,
+            ..decision.clone()
+        };
+        let number = self.file_decision(ctx, &flag, stored, effects);
+        if let Some(record) = self.flag_mut(&flag) {
+            record.guard.get_or_insert_default().last_decision = number;
+        }
+        for older in self.decisions.proposed(&flag) {
+            let is_replaced = |old: &Decision| {
+                old.variant == decision.variant
+                    && old.guard.as_ref().is_some_and(|old| old.action <= guard.action)
+            };
+            if older != number && self.decisions.get(older).is_some_and(|(_, old)| is_replaced(old)) {
+                self.resolve(ctx, older, Status::Superseded, "", effects);
+            }
+        }
+        if status == Status::Applied {
+            self.take_guard_step(ctx, &plan, number, step, effects);
+        }
+        let touched = Some(plan.experiment).filter(|number| *number != 0);
+        Ok(self.decision_done(number, status == Status::Applied, touched.into_iter().collect()))
+    }
+
+    fn check_guard_step(&self, flag: &Key, decision: &Decision) -> Result<(GuardPlan, Step), Refusal> {
+        let current = self.flags.get(flag).and_then(|record| record.definition.as_ref());
+        let (Some(plan), Some(current)) = (self.guard_plan(&flag.0, &flag.1), current) else {
+            return stale(decision, "the flag is archived");
+        };
+        if plan.tripped {
+            return refuse(ErrorCode::Tripped, "decision", &decision.flag, "the flag is tripped already");
+        }
+        let action = decision.guard.as_ref().map(GuardDecision::action).unwrap_or_default();
+        let mut weights: Vec<u32> = plan.arms.iter().map(|arm| arm.basis_points).collect();
+        let definition = if action == GuardAction::Rollback {
+            let safe_variant = Some(plan.control().to_owned());
+            current.safe_variant.is_none().then(|| Flag { safe_variant, ..current.clone() })
+        } else {
+            let arm = plan.arms.iter().position(|arm| arm.variant == decision.variant).filter(|arm| *arm > 0);
+            let cap = match action {
+                GuardAction::Hold => Some(BUCKETS),
+                GuardAction::StepDown => arm.and_then(|arm| decision.weights_after.get(arm).copied()),
+                GuardAction::RemoveArm => Some(0),
+                GuardAction::Rollback | GuardAction::Unspecified => None,
+            };
+            let (Some(weight), Some(cap)) = (arm.and_then(|arm| weights.get_mut(arm)), cap) else {
+                return stale(decision, "it needs an action, and a served variant other than control");
+            };
+            let moved = weight.saturating_sub(cap);
+            if moved == 0 && action == GuardAction::StepDown {
+                return stale(decision, "a step down must lower the variant's share");
+            }
+            *weight -= moved;
+            if let Some(control) = weights.first_mut() {
+                *control = control.saturating_add(moved).min(BUCKETS);
+            }
+            let capped = shares::capped(current, &decision.variant, cap, plan.control(), self.log_time_ms())?;
+            Some(capped).filter(|capped| capped != current)
+        };
+        Ok((plan, Step { action, weights, definition }))
+    }
+
+    fn take_guard_step(
+        &mut self,
+        ctx: &Context,
+        plan: &GuardPlan,
+        number: u64,
+        step: Step,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some((flag, decision)) = self.decisions.get(number) else { return };
+        let (flag, name, variant) = (flag.clone(), decision.name.clone(), decision.variant.clone());
+        let hold_ms = if step.action == GuardAction::Hold {
+            HOLD_PERIODS * self.telemetry_period_ms()
+        } else {
+            UNTIL_RELEASED_MS
+        };
+        let Some(record) = self.flag_mut(&flag) else { return };
+        let progress = record.guard.get_or_insert_default();
+        progress.action = progress.action.max(step.action.into());
+        progress.hold_until_ms = progress.hold_until_ms.max(ctx.now_ms.saturating_add(hold_ms));
+        if step.action == GuardAction::StepDown {
+            progress.step_down_ms.insert(variant, ctx.now_ms);
+        }
+        let changed = record.definition.as_ref().filter(|_| step.definition.is_some());
+        let rules_before = changed.map(|old| old.rules.clone()).unwrap_or_default();
+        let change = if step.definition.is_some() { Change::Set } else { Change::Other("guardrail") };
+        if step.definition.is_some() {
+            self.define(&flag, step.definition);
+        }
+        if step.action == GuardAction::Rollback {
+            if change == Change::Set {
+                self.change_flag(ctx, &flag, change, &name);
+            }
+            return self.carry_out(ctx, &flag, plan.experiment, number, Vec::new(), effects);
+        }
+        let experiment = self.experiments.get(&plan.experiment).filter(|_| step.action != GuardAction::Hold);
+        let runs = experiment.map(|record| record.runs.clone()).unwrap_or_default();
+        if !runs.is_empty() {
+            self.override_allocation(plan.experiment, move_exactly(&runs, &step.weights), effects);
+        }
+        let version = self.change_flag(ctx, &flag, change, &name);
+        effects.push(flag_changed(&flag));
+        if let Some(decision) = self.decisions.get_mut(number) {
+            (decision.weights_applied, decision.flag_version_after) = (step.weights, version);
+            decision.inverse.get_or_insert_default().runs = runs;
+            decision.guard.get_or_insert_default().rules_before = rules_before;
+        }
+        for older in self.decisions.proposed(&flag) {
+            if self
+                .decisions
+                .get(older)
+                .is_some_and(|(_, old)| old.guard.is_none() && old.action() != Action::Trip)
+            {
+                self.resolve(ctx, older, Status::Superseded, "", effects);
+            }
+        }
+    }
+
+    /// Like weights set by hand, this reaches enrolled users, and reverting an earlier reallocation cannot undo it.
+    fn override_allocation(
+        &mut self,
+        number: u32,
+        runs: Vec<featureops_proto::v1::Run>,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.reallocate(number, runs, Cause::Person);
+        if let Some(record) = self.experiment_mut(number) {
+            record.human_allocation_version = record.allocation_version;
+            record.version += 1;
+        }
+        effects.push(Effect::ExperimentChanged { number });
+    }
+
+    pub(super) fn approve_guard_decision(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        number: u64,
+        decision: &Decision,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        let (plan, step) = self.check_guard_step(flag, decision)?;
+        let same_arms =
+            step.action != GuardAction::StepDown || plan.arms.len() == decision.weights_after.len();
+        if !same_arms || plan.experiment != self.named_experiment(&decision.experiment).unwrap_or(0) {
+            return stale(decision, "the flag's variants or experiment changed since it was proposed");
+        }
+        self.take_guard_step(ctx, &plan, number, step, effects);
+        Ok(())
+    }
+
+    /// Restores the shares from before a hold, a step down or a removal.
+    pub(super) fn revert_guard_decision(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        decision: &Decision,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        let Some(record) = self.flags.get(flag).cloned() else { return Ok(()) };
+        let history = self.history(flag);
+        let is_undone = |name: &str| {
+            self.decisions.of_flag(flag).any(|(_, d)| d.name == name && d.status() == Status::Reverted)
+        };
+        let mut later =
+            history.newest_first().take_while(|version| version.flag_version > decision.flag_version_after);
+        if !later.all(|version| {
+            matches!(version.change.as_str(), "trip" | "resume") || is_undone(&version.decision)
+        }) {
+            return stale(
+                decision,
+                "the flag changed since; revert the later decisions first, or set its shares by hand",
+            );
+        }
+        let runs = decision.inverse.as_ref().map(|inverse| inverse.runs.clone()).unwrap_or_default();
+        if let Some(experiment) = self.experiments.get(&record.experiment).filter(|_| !runs.is_empty()) {
+            self.check_bounds(experiment, &runs)?;
+            self.override_allocation(record.experiment, runs, effects);
+        }
+        let rules = decision.guard.as_ref().map(|guard| guard.rules_before.clone()).unwrap_or_default();
+        let mut change = Change::Other("revert decision");
+        if let Some(current) = record.definition.as_ref().filter(|_| !rules.is_empty()) {
+            self.define(flag, Some(Flag { rules, ..current.clone() }));
+            change = Change::Revert;
+        }
+        self.change_flag(ctx, flag, change, &decision.name);
+        effects.push(flag_changed(flag));
+        Ok(())
+    }
+
+    /// Ends the guard's hold and discards its evidence, so that it does not repeat what a person has just overruled.
+    pub(super) fn reset_guard(&mut self, ctx: &Context, flag: &Key) {
+        let has_progress = self.flags.get(flag).is_some_and(|record| record.guard.is_some());
+        let is_guarded =
+            has_progress || self.guard_plan(&flag.0, &flag.1).is_some_and(|plan| !plan.rules.is_empty());
+        if is_guarded && let Some(record) = self.flag_mut(flag) {
+            let last_decision = record.guard.as_ref().map_or(0, |progress| progress.last_decision);
+            record.guard =
+                Some(GuardProgress { last_decision, reset_ms: ctx.now_ms, ..GuardProgress::default() });
+        }
+    }
+
+    /// Log time until which the guard keeps the flag from growing, or 0.
+    pub(crate) fn guard_hold_ms(&self, flag: &Key) -> i64 {
+        let until_ms = self
+            .flags
+            .get(flag)
+            .and_then(|record| record.guard.as_ref())
+            .map_or(0, |guard| guard.hold_until_ms);
+        let is_guarded = || self.guard_plan(&flag.0, &flag.1).is_some_and(|plan| !plan.rules.is_empty());
+        if until_ms > self.log_time_ms() && is_guarded() { until_ms } else { 0 }
+    }
+}

@@ -1,0 +1,316 @@
+//! What a guarded flag's owner needs to know about its flag, and which arm an experiment serves a user.
+
+use std::collections::BTreeSet;
+
+use featureops_proto::log::ExperimentRecord;
+use featureops_proto::unix_ms;
+use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::metric::{Direction, Kind};
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{AutonomyLevel, Flag, Guard, GuardArm, GuardProgress, GuardRule, Guardrail, Role};
+
+use super::{LEVEL, PER_USER, shares};
+use crate::State;
+use crate::allocation::{BUCKETS, weights_of};
+use crate::flags::above;
+use crate::oversight::ActionClass;
+use crate::state::key;
+use crate::store::Resource as _;
+
+const DEFAULT_WINDOW: u32 = 60;
+const MAX_ARMS: usize = 32;
+
+/// A flag as its guardrails see it.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct GuardPlan {
+    pub environment: String,
+    pub flag: String,
+    pub flag_version: u64,
+    /// With defaults filled in. Empty for a flag that is not guarded.
+    pub rules: Vec<GuardRule>,
+    /// Those of `rules` that come from the experiment.
+    pub experiment_rules: Vec<GuardRule>,
+    /// Control first.
+    pub arms: Vec<GuardArm>,
+    /// Number of the experiment that holds the flag, or 0.
+    pub experiment: u32,
+    pub window_periods: u32,
+    /// Evidence up to this time does not count.
+    pub reset_ms: i64,
+    pub progress: GuardProgress,
+    pub autonomy: AutonomyLevel,
+    pub tripped: bool,
+    /// It may serve something other than control.
+    pub active: bool,
+    /// Its share can grow without a person.
+    pub grows: bool,
+    /// Not all users get a variant with the same probability.
+    pub targeted: bool,
+    /// It splits users in JsonLogic, with weights that are not known here.
+    pub fractional: bool,
+}
+
+impl GuardPlan {
+    #[must_use]
+    pub fn control(&self) -> &str {
+        self.arms.first().map_or("", |arm| &arm.variant)
+    }
+
+    /// Whether users are assigned at random to control or another variant.
+    #[must_use]
+    pub fn has_control(&self) -> bool {
+        let mut served = self.arms.iter().map(|arm| arm.basis_points > 0);
+        self.fractional || (served.next() == Some(true) && served.any(|served| served))
+    }
+}
+
+/// The guardrails that the experiment leaves to the flag's guard.
+fn per_event(record: &ExperimentRecord) -> impl Iterator<Item = &Guardrail> {
+    record.definition.iter().flat_map(|definition| &definition.guardrails).filter(|guardrail| {
+        record.metrics.iter().any(|input| input.metric == guardrail.metric && input.role() == Role::Secondary)
+    })
+}
+
+fn splits_in_logic(flag: &Flag) -> bool {
+    flag.targeting.contains("\"fractional\"")
+}
+
+fn serves_alike(a: &Flag, b: &Flag) -> bool {
+    (&a.rules, &a.targeting, &a.default_variant, &a.variants, &a.prerequisites, a.disabled)
+        == (&b.rules, &b.targeting, &b.default_variant, &b.variants, &b.prerequisites, b.disabled)
+}
+
+impl State {
+    /// Whether a new experiment's guardrail compares events. A user's total latency grows with their number of requests.
+    pub(crate) fn compares_events(&self, environment: &str, guardrail: &Guardrail) -> bool {
+        self.feature_level() >= LEVEL
+            && match guardrail.statistic.as_str() {
+                PER_USER => false,
+                "" => self.metric(environment, &guardrail.metric).is_some_and(|metric| {
+                    (metric.kind(), metric.direction()) == (Kind::Mean, Direction::LowerIsBetter)
+                        && metric.cap.is_none()
+                }),
+                _ => true,
+            }
+    }
+
+    pub(super) fn resolve_rule(&self, environment: &str, rule: &GuardRule) -> GuardRule {
+        let mut rule = rule.clone();
+        if rule.limit_basis_points == 0 {
+            rule.limit_basis_points = 500;
+        }
+        let metric = self.metric(environment, &rule.metric).filter(|_| rule.source() != Source::Telemetry);
+        if rule.source() == Source::Unspecified {
+            rule.set_source(if metric.is_some() { Source::Outcomes } else { Source::Telemetry });
+        }
+        if rule.statistic.is_empty() {
+            let is_rate =
+                !rule.per.is_empty() || metric.as_ref().is_some_and(|metric| metric.kind() != Kind::Mean);
+            rule.statistic = if is_rate { "rate" } else { "mean" }.to_owned();
+        }
+        if let Some(metric) = metric {
+            rule.higher_is_better.get_or_insert(metric.direction() != Direction::LowerIsBetter);
+            if metric.kind() == Kind::Ratio {
+                (rule.metric, rule.per) = (metric.numerator, metric.denominator);
+            }
+        }
+        rule
+    }
+
+    /// Environment and key of every flag that has guardrails on recent events, its own or its experiment's.
+    #[must_use]
+    pub fn guarded_flags(&self) -> BTreeSet<(String, String)> {
+        let records =
+            self.store.tables.get(Guard::COLLECTION).into_iter().flat_map(|table| table.oldest_first());
+        let live = self
+            .unarchived_experiments()
+            .filter(|record| record.end_ms == 0 && !record.generations.is_empty());
+        let experiments = live
+            .filter(|record| per_event(record).next().is_some())
+            .filter_map(|record| Some(key(&record.environment, &record.definition.as_ref()?.flag)));
+        let all = records.map(|record| key(&record.environment, &record.id)).chain(experiments);
+        all.filter(|key| self.flags.get(key).is_some_and(|record| !record.archived)).collect()
+    }
+
+    /// The flags that split users at random, most recently changed first.
+    #[must_use]
+    pub fn split_flags(&self, environment: &str, limit: usize) -> Vec<String> {
+        let splits = |flag: &Flag| {
+            splits_in_logic(flag)
+                || flag.rules.iter().any(|rule| matches!(rule.serve, Some(Serve::Split(_) | Serve::Ramp(_))))
+        };
+        let mut found: Vec<_> = above(&self.flags, environment, "")
+            .filter(|record| {
+                !record.archived && (record.experiment != 0 || record.definition.as_ref().is_some_and(splits))
+            })
+            .collect();
+        found.sort_by_key(|record| std::cmp::Reverse(record.update_ms));
+        found.iter().take(limit).map(|record| record.flag.clone()).collect()
+    }
+
+    /// When something other than a decision last changed what a flag serves. A new description does not count.
+    #[must_use]
+    pub fn flag_change_ms(&self, environment: &str, flag: &str) -> i64 {
+        let history = self.history(&key(environment, flag));
+        let mut versions = history.newest_first().filter(|version| version.definition.is_some()).peekable();
+        let mut change_ms = 0;
+        while let Some(version) = versions.next() {
+            let older = versions.peek().and_then(|older| older.definition.as_ref());
+            if version.decision.is_empty()
+                && !version.definition.as_ref().zip(older).is_some_and(|(a, b)| serves_alike(a, b))
+            {
+                change_ms = version.time.as_ref().map_or(0, unix_ms);
+                break;
+            }
+        }
+        let experiment =
+            self.flag_record(environment, flag).and_then(|record| self.experiments.get(&record.experiment));
+        change_ms.max(experiment.map_or(0, |record| record.start_ms.max(record.allocated_ms)))
+    }
+
+    /// Up to 64 flags whose last such change lies between two times, with its time.
+    #[must_use]
+    pub fn flag_changes(&self, environment: &str, from_ms: i64, to_ms: i64) -> Vec<(String, i64)> {
+        above(&self.flags, environment, "")
+            .filter(|record| record.update_ms >= from_ms)
+            .map(|record| (record.flag.clone(), self.flag_change_ms(environment, &record.flag)))
+            .filter(|(_, change_ms)| (from_ms..=to_ms).contains(change_ms))
+            .take(64)
+            .collect()
+    }
+
+    /// Describes any flag that is not archived, guarded or not.
+    #[must_use]
+    pub fn guard_plan(&self, environment: &str, flag: &str) -> Option<GuardPlan> {
+        let record = self.flag_record(environment, flag).filter(|record| !record.archived)?;
+        let definition = record.definition.as_ref()?;
+        let guard = self.stored::<Guard>(environment, flag).map(|stored| stored.value).unwrap_or_default();
+        let progress = record.guard.clone().unwrap_or_default();
+        let mut plan = GuardPlan {
+            environment: environment.to_owned(),
+            flag: flag.to_owned(),
+            flag_version: record.flag_version,
+            experiment: record.experiment,
+            window_periods: if guard.window_periods == 0 { DEFAULT_WINDOW } else { guard.window_periods },
+            reset_ms: progress.reset_ms,
+            progress,
+            autonomy: self.effective_level(&key(environment, flag), ActionClass::Trip),
+            tripped: record.trip.is_some(),
+            active: record.trip.is_none() && !definition.disabled,
+            grows: self.schedules.pending_of(&key(environment, flag)) > 0,
+            targeted: !definition.prerequisites.is_empty(),
+            ..GuardPlan::default()
+        };
+        match self.experiments.get(&record.experiment) {
+            Some(experiment) => self.plan_experiment(&mut plan, experiment)?,
+            None => self.plan_rules(&mut plan, definition, &guard)?,
+        }
+        for rule in guard.rules.iter().map(|rule| self.resolve_rule(environment, rule)) {
+            if !plan.rules.contains(&rule) {
+                plan.rules.push(rule);
+            }
+        }
+        Some(plan)
+    }
+
+    fn plan_experiment(&self, plan: &mut GuardPlan, record: &ExperimentRecord) -> Option<()> {
+        let definition = record.definition.as_ref()?;
+        let arms = definition.arms.iter().zip(weights_of(&record.runs, definition.arms.len()));
+        plan.arms = arms
+            .map(|(arm, basis_points)| GuardArm {
+                variant: arm.variant.clone(),
+                basis_points,
+                users: 0,
+                adjustable: true,
+            })
+            .collect();
+        plan.grows |= definition.policy() != Policy::Fixed;
+        plan.targeted |=
+            !definition.layer.is_empty() || !matches!(definition.policy(), Policy::Fixed | Policy::Ramp);
+        let rules = per_event(record).map(|guardrail| GuardRule {
+            metric: guardrail.metric.clone(),
+            statistic: guardrail.statistic.clone(),
+            limit_basis_points: guardrail.limit_basis_points,
+            minimum_events: guardrail.minimum_units,
+            ..GuardRule::default()
+        });
+        plan.experiment_rules = rules.map(|rule| self.resolve_rule(&record.environment, &rule)).collect();
+        plan.rules.clone_from(&plan.experiment_rules);
+        Some(())
+    }
+
+    fn plan_rules(&self, plan: &mut GuardPlan, flag: &Flag, guard: &Guard) -> Option<()> {
+        let now_ms = self.log_time_ms();
+        let candidates = flag.safe_variant.iter().chain([&guard.control]).chain(&flag.default_variant);
+        let control =
+            candidates.chain(flag.variants.keys()).find(|variant| flag.variants.contains_key(*variant))?;
+        let splits: Vec<_> =
+            flag.rules.iter().map(|rule| shares::weights(flag, rule, control, now_ms)).collect();
+        let default = flag
+            .default_variant
+            .as_ref()
+            .filter(|_| flag.rules.iter().all(|rule| !rule.conditions.is_empty()));
+        let is_served = |variant: &&String| {
+            let names = |serve: &Serve| matches!(serve, Serve::Variant(served) if served == *variant);
+            !flag.targeting.is_empty()
+                || default == Some(*variant)
+                || flag.rules.iter().filter_map(|rule| rule.serve.as_ref()).any(names)
+                || splits.iter().any(|weights| shares::share(weights, variant) > 0)
+        };
+        let others = flag.variants.keys().filter(|variant| *variant != control).filter(is_served);
+        for variant in std::iter::once(control).chain(others).take(MAX_ARMS) {
+            let basis_points =
+                splits.iter().map(|weights| shares::share(weights, variant)).max().unwrap_or(0);
+            let adjustable = basis_points > 0 && default != Some(variant);
+            plan.arms.push(GuardArm { variant: variant.clone(), basis_points, users: 0, adjustable });
+        }
+        plan.active &= plan.arms.len() > 1;
+        plan.grows |= flag.rules.iter().any(|rule| shares::is_growing(rule, now_ms));
+        plan.fractional = splits_in_logic(flag);
+        plan.targeted |= flag.targeting.contains("\"if\"")
+            || flag
+                .rules
+                .iter()
+                .zip(&splits)
+                .any(|(rule, weights)| !weights.is_empty() && !rule.conditions.is_empty());
+        Some(())
+    }
+
+    /// The arm that an enrolled user is served now, however long ago they enrolled, and the probability of that.
+    #[must_use]
+    pub fn served_arm(&self, experiment: u32, unit_hash: u64, bucket: u16) -> Option<(usize, f64)> {
+        let (record, ledger) = (self.experiments.get(&experiment)?, self.ledgers.get(&experiment)?);
+        let (definition, row) = (record.definition.as_ref()?, ledger.row(unit_hash)?);
+        let is_sticky = definition.policy() == Policy::Thompson && !definition.no_sticky;
+        let mut runs = &record.runs;
+        if let Some(optimizer) = &record.optimizer {
+            let is_moved = row.minute <= optimizer.override_minute.saturating_sub(ledger.base_minute);
+            if !is_moved && (is_sticky || optimizer.last_reallocation_ms == 0) {
+                let cells = &ledger.strata.all().get(ledger.strata.find(row.generation, row.minute)?)?.cells;
+                let (own, all) = (
+                    cells.get(usize::from(row.arm))?.units,
+                    cells.iter().map(|cell| cell.units).sum::<u64>(),
+                );
+                // A small cohort says little about the probability, so the current weight stands in.
+                let weight = *weights_of(runs, cells.len()).get(usize::from(row.arm))?;
+                let share = if all < 100 && weight > 0 {
+                    f64::from(weight) / f64::from(BUCKETS)
+                } else {
+                    own as f64 / all as f64
+                };
+                return (share > 0.0).then_some((row.arm.into(), share));
+            }
+            if is_sticky {
+                runs = &optimizer.override_runs;
+            }
+        }
+        let mut end = 0;
+        let run = runs.iter().find(|run| {
+            end += run.length;
+            u32::from(bucket) < end
+        })?;
+        let weight: u32 = runs.iter().filter(|other| other.arm == run.arm).map(|other| other.length).sum();
+        Some((run.arm as usize, f64::from(weight) / f64::from(BUCKETS)))
+    }
+}
