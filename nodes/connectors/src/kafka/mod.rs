@@ -1,0 +1,201 @@
+//! Kafka settings and connections.
+
+mod consumer;
+mod mapping;
+mod producer;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rskafka::BackoffConfig;
+use rskafka::client::error::Error;
+use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
+use rustls::pki_types::pem::{self, PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+pub use consumer::{Consumer, Message, Offsets, Polled};
+pub use mapping::{Event, Mapping};
+pub use producer::{Outgoing, Producer};
+
+use crate::Result;
+use crate::settings::{Secret, choice};
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A SASL mechanism.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sasl {
+    Plain,
+    ScramSha256,
+    ScramSha512,
+}
+
+impl Sasl {
+    pub fn parse(text: &str) -> Result<Option<Self>> {
+        let choices = [
+            ("none", None),
+            ("plain", Some(Self::Plain)),
+            ("scram-sha-256", Some(Self::ScramSha256)),
+            ("scram-sha-512", Some(Self::ScramSha512)),
+        ];
+        choice(text, &choices)
+    }
+}
+
+/// Where to begin in a topic that has no stored offsets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    Earliest,
+    Latest,
+}
+
+impl Start {
+    pub fn parse(text: &str) -> Result<Self> {
+        choice(text, &[("earliest", Self::Earliest), ("latest", Self::Latest)])
+    }
+}
+
+/// The `kafka.*` settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    pub brokers: Vec<String>,
+    pub topics: Vec<String>,
+    pub environment: String,
+    pub start: Start,
+    pub mapping: Mapping,
+    pub exposure_events: Vec<String>,
+    /// Event name and metric key. An event may feed several metrics.
+    pub metrics: Vec<(String, String)>,
+    pub dead_letter_topic: String,
+    pub publish_topic: String,
+    pub tls: bool,
+    pub tls_ca: Option<PathBuf>,
+    pub tls_cert: Option<PathBuf>,
+    pub tls_key: Option<PathBuf>,
+    pub sasl: Option<Sasl>,
+    pub username: String,
+    pub password: Secret,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            brokers: Vec::new(),
+            topics: Vec::new(),
+            environment: "production".to_owned(),
+            start: Start::Earliest,
+            mapping: Mapping::default(),
+            exposure_events: vec!["Experiment Viewed".to_owned()],
+            metrics: Vec::new(),
+            dead_letter_topic: String::new(),
+            publish_topic: String::new(),
+            tls: false,
+            tls_ca: None,
+            tls_cert: None,
+            tls_key: None,
+            sasl: None,
+            username: String::new(),
+            password: Secret::default(),
+        }
+    }
+}
+
+impl Settings {
+    /// Checks that the settings fit together and that the certificates can be read.
+    pub fn check(&self) -> Result<()> {
+        let has_topic = !self.topics.is_empty() || !self.publish_topic.is_empty();
+        let login = [&self.username, &self.password.0];
+        let problem = if self.brokers.is_empty() == has_topic {
+            "set kafka.brokers together with kafka.topics or kafka.publish_topic"
+        } else if self.topics.contains(&self.dead_letter_topic) || self.topics.contains(&self.publish_topic) {
+            "kafka.topics must not include kafka.dead_letter_topic or kafka.publish_topic"
+        } else if login.iter().any(|part| part.is_empty() == self.sasl.is_some()) {
+            "set kafka.sasl, kafka.username and kafka.password together"
+        } else if self.tls_cert.is_some() != self.tls_key.is_some() {
+            "set kafka.tls_cert and kafka.tls_key together"
+        } else {
+            return self.tls_config().map(drop);
+        };
+        Err(problem.to_owned())
+    }
+
+    fn tls_config(&self) -> Result<Option<rustls::ClientConfig>> {
+        if !self.tls && self.tls_ca.is_none() && self.tls_cert.is_none() {
+            return Ok(None);
+        }
+        crate::install_tls_provider();
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(match &self.tls_ca {
+            Some(path) => certificates(path)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        if roots.is_empty() {
+            return Err("found no CA certificate for Kafka; set kafka.tls_ca to a PEM file".to_owned());
+        }
+        let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
+        let (Some(cert), Some(key)) = (&self.tls_cert, &self.tls_key) else {
+            return Ok(Some(builder.with_no_client_auth()));
+        };
+        let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, &error))?;
+        let config = builder.with_client_auth_cert(certificates(cert)?, key);
+        config.map(Some).map_err(|error| format!("kafka.tls_cert: {error}"))
+    }
+
+    async fn connect(&self) -> Result<Client> {
+        // Without a deadline the client retries forever, and no error is ever reported.
+        let backoff = BackoffConfig {
+            max_backoff: Duration::from_millis(300),
+            deadline: Some(Duration::from_millis(500)),
+            ..BackoffConfig::default()
+        };
+        let mut builder = ClientBuilder::new(self.brokers.clone()).client_id("featureops").backoff_config(backoff);
+        if let Some(config) = self.tls_config()? {
+            builder = builder.tls_config(Arc::new(config));
+        }
+        if let Some(sasl) = self.sasl {
+            let credentials = Credentials::new(self.username.clone(), self.password.0.clone());
+            builder = builder.sasl_config(match sasl {
+                Sasl::Plain => SaslConfig::Plain(credentials),
+                Sasl::ScramSha256 => SaslConfig::ScramSha256(credentials),
+                Sasl::ScramSha512 => SaslConfig::ScramSha512(credentials),
+            });
+        }
+        request("connect to", &self.brokers.join(","), builder.build()).await
+    }
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, &error))
+}
+
+fn unreadable(path: &Path, error: &pem::Error) -> String {
+    format!("cannot read the Kafka TLS file {}: {error}", path.display())
+}
+
+/// Adds a timeout, and names the operation in the error.
+async fn request<T>(verb: &str, object: &str, call: impl Future<Output = std::result::Result<T, Error>>) -> Result<T> {
+    let result = tokio::time::timeout(TIMEOUT, Box::pin(call)).await.unwrap_or(Err(Error::Timeout));
+    result.map_err(|error| format!("cannot {verb} {object}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incomplete_settings_name_what_is_missing() {
+        let valid = || Settings { brokers: vec!["broker:9092".into()], topics: vec!["in".into()], ..Settings::default() };
+        assert_eq!((valid().check(), Settings::default().check()), (Ok(()), Ok(())));
+        for (settings, expected) in [
+            (Settings { brokers: Vec::new(), ..valid() }, "kafka.brokers"),
+            (Settings { dead_letter_topic: "in".into(), ..valid() }, "must not include"),
+            (Settings { password: Secret("hunter2".into()), ..valid() }, "kafka.sasl"),
+            (Settings { tls_key: Some("key.pem".into()), ..valid() }, "kafka.tls_cert"),
+            (Settings { tls_ca: Some("missing.pem".into()), ..valid() }, "missing.pem"),
+        ] {
+            assert!(settings.check().unwrap_err().contains(expected), "{expected}");
+            assert!(!format!("{settings:?}").contains("hunter2"));
+        }
+    }
+}
