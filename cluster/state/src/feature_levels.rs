@@ -67,6 +67,7 @@ fn needed(kind: &C) -> u32 {
         }
         C::RevokeLastToken(_) | C::ConfirmTime(_) => OPERATOR_LEVEL,
         C::NoteBackup(_) => 2,
+        C::IngestStream(_) => STORE_LEVEL,
         C::NoteLiveness(_) => MARKS_LEVEL,
         C::PutRecord(_) | C::DeleteRecord(_) | C::PutBlobChunk(_) | C::AddAggregates(_) => STORE_LEVEL,
         C::Initialize(_)

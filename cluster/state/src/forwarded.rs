@@ -19,7 +19,7 @@ impl State {
     /// What is wrong with it, in words.
     pub fn inspect(entry: &[u8]) -> Result<(), String> {
         let command = Command::decode(entry).map_err(|error| error.to_string())?;
-        if matches!(command.kind, C::Tick(_) | C::Ingest(_)) {
+        if matches!(command.kind, C::Tick(_) | C::Ingest(_) | C::IngestStream(_)) {
             return Err("ticks and facts are the leader's to write".to_owned());
         }
         let level = match &command.kind {
@@ -81,6 +81,7 @@ const fn is_a_callers(kind: &C) -> bool {
         C::Initialize(_)
         | C::Tick(_)
         | C::Ingest(_)
+        | C::IngestStream(_)
         | C::StartExperiment(_)
         | C::PauseExperiment(_)
         | C::StopExperiment(_)

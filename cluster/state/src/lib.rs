@@ -21,6 +21,7 @@ mod batch_ids;
 mod budgets;
 mod clock;
 mod command;
+pub mod connectors;
 mod covariates;
 mod decisions;
 mod dimensions;

@@ -39,11 +39,18 @@ pub struct Attribute {
 impl Attribute {
     /// Parses a list such as `plan,spend:number`.
     pub fn parse_list(text: &str) -> Result<Vec<Self>> {
-        let types = [("string", Type::String), ("number", Type::Number), ("boolean", Type::Boolean), ("json", Type::Json)];
+        let types = [
+            ("string", Type::String),
+            ("number", Type::Number),
+            ("boolean", Type::Boolean),
+            ("json", Type::Json),
+        ];
         let parse = |entry: &String| {
             let (name, kind) = entry.rsplit_once(':').unwrap_or((entry, "string"));
             if name.is_empty() || name.contains('.') {
-                return Err(format!("'{entry}' needs a name without dots; use the type json for nested values"));
+                return Err(format!(
+                    "'{entry}' needs a name without dots; use the type json for nested values"
+                ));
             }
             Ok(Self { name: name.to_owned(), kind: choice(kind, &types)? })
         };
@@ -55,7 +62,9 @@ impl Attribute {
         match self.kind {
             Type::String => Some(text.into()),
             Type::Number => serde_json::Number::from_f64(text.trim().parse().ok()?).map(Value::Number),
-            Type::Boolean => choice(text, &[("true", true), ("1", true), ("false", false), ("0", false)]).ok().map(Value::Bool),
+            Type::Boolean => choice(text, &[("true", true), ("1", true), ("false", false), ("0", false)])
+                .ok()
+                .map(Value::Bool),
             Type::Json => serde_json::from_str(text).ok(),
         }
     }
@@ -173,7 +182,8 @@ impl FeatureStore {
     pub fn check_connection(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let result = self.ping().await;
-            *self.connection.lock() = result.map_err(|error| self.report(format!("cannot reach Redis: {error}"))).ok();
+            *self.connection.lock() =
+                result.map_err(|error| self.report(format!("cannot reach Redis: {error}"))).ok();
         })
     }
 
@@ -214,14 +224,22 @@ impl FeatureStore {
         let (store, user) = (Arc::clone(self), Arc::from(user));
         let fetch = tokio::spawn(async move {
             let _permit = permit;
-            store.fetch(connection, user).await.map_err(|error| store.report(format!("lookup failed: {error}"))).ok()
+            store
+                .fetch(connection, user)
+                .await
+                .map_err(|error| store.report(format!("lookup failed: {error}")))
+                .ok()
         });
         let timeout_ms = self.settings.timeout_ms;
         let result = tokio::time::timeout(Duration::from_millis(timeout_ms), fetch).await;
         result.map_err(|_| self.report(format!("a lookup took more than {timeout_ms} ms"))).ok()?.ok()?
     }
 
-    async fn fetch(&self, mut connection: MultiplexedConnection, user: Arc<str>) -> redis::RedisResult<Features> {
+    async fn fetch(
+        &self,
+        mut connection: MultiplexedConnection,
+        user: Arc<str>,
+    ) -> redis::RedisResult<Features> {
         let mut command = redis::cmd("HMGET");
         command.arg(self.settings.key.replace(PLACEHOLDER, &user));
         for attribute in &self.settings.attributes {
@@ -233,7 +251,9 @@ impl FeatureStore {
             let (name, Some(bytes)) = (&attribute.name, bytes) else { continue };
             match attribute.decode(&bytes) {
                 Some(value) => features.push((name.clone(), value)),
-                None => self.report(format!("ignored a value of {name} with the wrong type or over {MAX_VALUE_BYTES} bytes")),
+                None => self.report(format!(
+                    "ignored a value of {name} with the wrong type or over {MAX_VALUE_BYTES} bytes"
+                )),
             }
         }
         let features = Features::from(features);

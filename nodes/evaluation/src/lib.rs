@@ -19,6 +19,7 @@ mod evaluate;
 mod explain;
 mod flag;
 pub mod flagd;
+mod inputs;
 pub mod limits;
 pub mod logic;
 pub mod minute;

@@ -64,8 +64,8 @@ pub struct CompiledSegment {
     update_ms: i64,
     /// How many of the conditions are each clause's own.
     clauses: Box<[usize]>,
-    conditions: Box<[Condition]>,
-    attributes: Box<[Path]>,
+    pub(crate) conditions: Box<[Condition]>,
+    pub(crate) attributes: Box<[Path]>,
     list: Option<UnitList>,
 }
 

@@ -137,7 +137,7 @@ impl State {
         if i64::from(minute) < oldest { Err(Verdict::Late) } else { Ok(minute) }
     }
 
-    fn exposure(&mut self, batch: &Batch, fact: &ExposureFact) -> Verdict {
+    pub(super) fn exposure(&mut self, batch: &Batch, fact: &ExposureFact) -> Verdict {
         let verdict = self.try_exposure(batch, fact);
         if let Some(ledger) = self.ledgers.get_mut(&fact.experiment) {
             ledger.count(verdict);
@@ -372,7 +372,7 @@ impl State {
     }
 }
 
-fn completed(position: u64, batch: &Batch, list: Verdicts) -> BatchReply {
+pub(super) fn completed(position: u64, batch: &Batch, list: Verdicts) -> BatchReply {
     let counted = list.iter().filter(|(_, verdict)| *verdict == Verdict::Counted).count() as u32;
     let mut verdicts: Vec<DoorVerdict> = list
         .into_iter()

@@ -25,6 +25,7 @@ mod oversight;
 mod owner;
 mod schedule;
 mod segment;
+mod stream;
 mod tick;
 mod token;
 mod trip;
@@ -143,9 +144,19 @@ impl State {
             entry::Command::Ingest(ingest) => {
                 self.position = position;
                 let ingested = self.ingest(&ingest);
+                self.queue_events(entry, &ingest.batches, &ingested);
                 self.fold_heaviest();
                 self.record_happened(effects);
                 Reply { result: Some(reply::Result::Ingested(ingested)) }
+            }
+            entry::Command::IngestStream(stream) => {
+                self.position = position;
+                self.ingest_stream(command.principal, &stream).map_or_else(refused, |ingested| {
+                    self.queue_events(entry, &stream.batches, &ingested);
+                    self.fold_heaviest();
+                    self.record_happened(effects);
+                    Reply { result: Some(reply::Result::Ingested(ingested)) }
+                })
             }
             _ => {
                 let content_hash = meant(&command);
@@ -165,6 +176,7 @@ impl State {
                 }
             }
         };
+        self.queue_changes(effects.get(first_effect..).unwrap_or_default());
         self.before.clear();
         Ok(reply)
     }
@@ -322,8 +334,8 @@ impl State {
             C::RaiseLevel(c) => self.raise_level(ctx, c),
             C::NoteBackup(c) => self.note_backup(ctx, c),
             C::NoteLiveness(c) => self.note_liveness(ctx, c, effects),
-            // These two never come here: `apply` took them out.
-            C::Tick(_) | C::Ingest(_) => Ok(Outcome::default()),
+            // These never come here: `apply` took them out.
+            C::Tick(_) | C::Ingest(_) | C::IngestStream(_) => Ok(Outcome::default()),
         }
     }
 
@@ -471,6 +483,6 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::NoteBackup(_) => ("cluster.note_backup", String::new()),
         C::NoteLiveness(_) => ("cluster.liveness", String::new()),
         C::Tick(_) => ("tick", String::new()),
-        C::Ingest(_) => ("ingest", String::new()),
+        C::Ingest(_) | C::IngestStream(_) => ("ingest", String::new()),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use featureops_proto::log::{AggregatePoint, StoredBlob, StoredPeriod, StoredRecord};
+use featureops_proto::log::{AggregatePoint, OutboxEntry, StoredBlob, StoredPeriod, StoredRecord};
 
 use super::{Section, SnapshotError, error, records, section};
 use crate::store::kinds::{AGGREGATES, RECORDS};
@@ -16,6 +16,13 @@ impl Store {
             if table.oldest_first().next().is_some() {
                 sections.push(section(&format!("records/{collection}"), table.oldest_first()));
             }
+        }
+        for (id, outbox) in &self.outboxes {
+            sections.push(section(&format!("outboxes/{id}"), [&outbox.header]));
+            sections.push(section::<OutboxEntry>(
+                &format!("outbox-entries/{id}"),
+                outbox.entries().map(AsRef::as_ref),
+            ));
         }
         for (digest, blob) in &self.blobs {
             sections.push(section(&format!("blobs/{digest}"), [blob.as_ref()]));
@@ -40,6 +47,14 @@ impl Store {
             match (parts.next(), parts.next()) {
                 (Some("records"), Some(collection)) => store.restore_table(collection, section)?,
                 (Some("blobs"), Some(digest)) => store.restore_blob(digest, section)?,
+                (Some("outboxes"), Some(id)) => {
+                    store.outboxes.entry(id.to_owned()).or_default().header =
+                        records(section)?.pop().unwrap_or_default();
+                }
+                (Some("outbox-entries"), Some(id)) => {
+                    let outbox = store.outboxes.entry(id.to_owned()).or_default();
+                    records(section)?.into_iter().for_each(|entry| outbox.restore(entry));
+                }
                 (Some("aggregates"), Some(kind)) => store.restore_period(kind, section)?,
                 _ => {}
             }

@@ -16,6 +16,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::CleanupDecision>(),
     RecordKind::of::<featureops_proto::v1::FinishedRollout>(),
     RecordKind::of::<featureops_proto::v1::CodeScan>(),
+    RecordKind::of::<featureops_proto::log::ConnectorCheckpoint>(),
     RecordKind::of::<featureops_proto::v1::StaleReport>(),
     RecordKind::of::<featureops_proto::v1::ContextSample>(),
     #[cfg(test)]

@@ -25,6 +25,7 @@ use featureops_proto::v1::principal::Kind;
 
 pub use aggregates::{AggregateKind, MAX_BATCH_POINTS, MAX_LABEL_BYTES, Merge, Point};
 pub use blobs::{MAX_BLOB_BYTES, blob_digest, put_blob};
+pub use records::etag_at;
 pub use resource::{
     ABSENT, CLUSTER, Change, Resource, Stored, WhenFull, delete_record, parse_record_name, put_record,
     record_name,
@@ -42,6 +43,8 @@ pub(crate) struct Store {
     pub tables: BTreeMap<&'static str, Arc<records::Table>>,
     /// By digest.
     pub blobs: BTreeMap<String, Arc<StoredBlob>>,
+    /// By connector.
+    pub outboxes: BTreeMap<String, crate::connectors::Outbox>,
     /// By kind, then by start of the period.
     pub aggregates: BTreeMap<&'static str, BTreeMap<i64, Arc<aggregates::Period>>>,
 }

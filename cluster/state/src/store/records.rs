@@ -30,6 +30,10 @@ impl Table {
         self.by_position.values().map(AsRef::as_ref)
     }
 
+    pub fn written_at(&self, position: u64) -> Option<&StoredRecord> {
+        self.by_position.get(&position).map(AsRef::as_ref)
+    }
+
     pub fn insert(&mut self, record: StoredRecord) {
         let (id, record) = (key(&record.environment, &record.id), Arc::new(record));
         self.remove(&id);
@@ -191,7 +195,13 @@ impl State {
 
 /// Derived from the position, so a record that is deleted and created again never repeats an etag.
 fn etag(record: &StoredRecord) -> String {
-    format!("r{}", record.position)
+    etag_at(record.position)
+}
+
+/// The etag of the record that the log entry at `position` wrote.
+#[must_use]
+pub fn etag_at(position: u64) -> String {
+    format!("r{position}")
 }
 
 /// Values are checked when they are written or restored, so this does not fail for the collection's own type.

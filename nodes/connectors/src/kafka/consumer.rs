@@ -72,7 +72,13 @@ impl Consumer {
     pub fn connect(settings: &Settings, stored: Offsets) -> BoxFuture<'_, Result<Self>> {
         Box::pin(async move {
             let client = settings.connect().await?;
-            Ok(Self { client, settings: settings.clone(), stored, partitions: Vec::new(), next_discovery: Instant::now() })
+            Ok(Self {
+                client,
+                settings: settings.clone(),
+                stored,
+                partitions: Vec::new(),
+                next_discovery: Instant::now(),
+            })
         })
     }
 
@@ -83,13 +89,16 @@ impl Consumer {
                 self.discover().await?;
             }
             let bytes = FETCH_BYTES.min(TOTAL_FETCH_BYTES / self.partitions.len().max(1));
-            let fetches: Vec<_> = self.partitions.iter_mut().map(|partition| partition.refill(bytes)).collect();
+            let fetches: Vec<_> =
+                self.partitions.iter_mut().map(|partition| partition.refill(bytes)).collect();
             let lost = try_join_all(fetches).await?.into_iter().sum();
-            let messages = merge(self.partitions.iter_mut().map(|partition| &mut partition.buffer).collect(), limit);
+            let messages =
+                merge(self.partitions.iter_mut().map(|partition| &mut partition.buffer).collect(), limit);
             let mut polled = Polled { messages, offsets: self.stored.clone(), lag: 0, lost };
             for Partition { name, buffer, .. } in &self.partitions {
                 polled.offsets.insert(name.clone(), buffer.next_offset);
-                polled.lag += u64::try_from(buffer.end_offset.saturating_sub(buffer.next_offset)).unwrap_or(0);
+                polled.lag +=
+                    u64::try_from(buffer.end_offset.saturating_sub(buffer.next_offset)).unwrap_or(0);
             }
             Ok(polled)
         })
@@ -100,7 +109,8 @@ impl Consumer {
         let is_first = self.partitions.is_empty();
         for topic in &self.settings.topics {
             let found = existing.iter().find(|found| found.name == *topic && !found.partitions.is_empty());
-            let found = found.ok_or_else(|| format!("topic {topic} does not exist, or this user may not read it"))?;
+            let found =
+                found.ok_or_else(|| format!("topic {topic} does not exist, or this user may not read it"))?;
             // A partition that was added later is read from its beginning.
             let is_new_topic = is_first && !self.stored.contains_key(&format!("{topic}/0"));
             let start = match self.settings.start {
@@ -115,13 +125,18 @@ impl Consumer {
                 if self.partitions.len() == MAX_PARTITIONS {
                     return Err(format!("kafka.topics have more than {MAX_PARTITIONS} partitions"));
                 }
-                let opening = self.client.partition_client(topic.clone(), number, UnknownTopicHandling::Error);
+                let opening =
+                    self.client.partition_client(topic.clone(), number, UnknownTopicHandling::Error);
                 let client = request("open", &name, opening).await?;
                 let next_offset = match self.stored.get(&name) {
                     Some(offset) => *offset,
                     None => request("read", &name, client.get_offset(start)).await?,
                 };
-                self.partitions.push(Partition { name, client, buffer: Buffer { next_offset, ..Buffer::default() } });
+                self.partitions.push(Partition {
+                    name,
+                    client,
+                    buffer: Buffer { next_offset, ..Buffer::default() },
+                });
             }
         }
         self.next_discovery = Instant::now() + DISCOVERY_INTERVAL;
@@ -137,7 +152,9 @@ impl Partition {
             let offset = self.buffer.next_offset;
             let fetch = async {
                 match self.client.fetch_records(offset, 1..bytes as i32, 0).await {
-                    Err(Error::ServerError { protocol_error: ProtocolError::OffsetOutOfRange, .. }) => Ok(None),
+                    Err(Error::ServerError { protocol_error: ProtocolError::OffsetOutOfRange, .. }) => {
+                        Ok(None)
+                    }
                     other => other.map(Some),
                 }
             };
@@ -185,7 +202,8 @@ impl Partition {
 /// Takes the oldest records. Stops when a partition runs out whose unfetched records might be older than the rest.
 fn merge(mut buffers: Vec<&mut Buffer>, limit: usize) -> Vec<Message> {
     let head = |index: usize, buffer: &Buffer| Some(Reverse((buffer.messages.front()?.time_ms, index)));
-    let mut heads: BinaryHeap<_> = buffers.iter().enumerate().filter_map(|(index, buffer)| head(index, buffer)).collect();
+    let mut heads: BinaryHeap<_> =
+        buffers.iter().enumerate().filter_map(|(index, buffer)| head(index, buffer)).collect();
     let mut merged = Vec::new();
     while merged.len() < limit
         && let Some(Reverse((_, index))) = heads.pop()
@@ -208,7 +226,8 @@ mod tests {
     use super::*;
 
     fn buffer(times: &[i64], end_offset: i64) -> Buffer {
-        let messages = (0..).zip(times).map(|(offset, &time_ms)| Message { offset, time_ms, ..Message::default() });
+        let messages =
+            (0..).zip(times).map(|(offset, &time_ms)| Message { offset, time_ms, ..Message::default() });
         Buffer { messages: messages.collect(), next_offset: 0, end_offset }
     }
 

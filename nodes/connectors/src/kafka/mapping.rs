@@ -117,9 +117,12 @@ impl Mapping {
         let overrides = pairs(text)?;
         for (field, paths) in &overrides {
             choice(field, &FIELDS)?;
-            let is_invalid = |path: &str| path.split('.').any(str::is_empty) || path.split('.').count() > MAX_DEPTH;
+            let is_invalid =
+                |path: &str| path.split('.').any(str::is_empty) || path.split('.').count() > MAX_DEPTH;
             if paths.split('|').map(str::trim).any(|path| path != "." && is_invalid(path)) {
-                return Err(format!("'{paths}' must be paths of 1 to {MAX_DEPTH} keys, such as user.id|device"));
+                return Err(format!(
+                    "'{paths}' must be paths of 1 to {MAX_DEPTH} keys, such as user.id|device"
+                ));
             }
         }
         Ok(Self::with(&overrides))
@@ -145,7 +148,8 @@ impl Mapping {
         }
         let mut found = Found::default();
         self.0.collect(json, &mut found).map_err(|error| format!("invalid JSON: {error}"))?;
-        let [name, user, time, value, experiment, variant, receipt, attributes] = found.map(|slot| Some(slot?.1));
+        let [name, user, time, value, experiment, variant, receipt, attributes] =
+            found.map(|slot| Some(slot?.1));
         Ok(Event { name, user, time, value, experiment, variant, receipt, attributes })
     }
 }
@@ -224,7 +228,9 @@ fn scalar(json: &str) -> Option<Cow<'_, str>> {
 }
 
 fn required(field: &str, json: Option<&str>) -> Result<String> {
-    json.and_then(scalar).map(Cow::into_owned).ok_or_else(|| format!("{field} is missing; check kafka.mapping"))
+    json.and_then(scalar)
+        .map(Cow::into_owned)
+        .ok_or_else(|| format!("{field} is missing; check kafka.mapping"))
 }
 
 #[cfg(test)]
@@ -245,7 +251,8 @@ mod tests {
     fn reads_custom_paths_and_numeric_fields() {
         let mapping = Mapping::parse("user=login|who.id, time=at, attributes=.").unwrap();
         for time in ["1800000000", "1800000000000"] {
-            let record = format!(r#"{{"login": "", "who": {{"id": 9007199254740993}}, "at": {time}, "plan": "pro"}}"#);
+            let record =
+                format!(r#"{{"login": "", "who": {{"id": 9007199254740993}}, "at": {time}, "plan": "pro"}}"#);
             let event = mapping.read(record.as_bytes()).unwrap();
             assert_eq!(event.user().unwrap(), "9007199254740993");
             assert_eq!(event.time_ms(), Ok(Some(1_800_000_000_000)));

@@ -149,7 +149,8 @@ impl Settings {
             deadline: Some(Duration::from_millis(500)),
             ..BackoffConfig::default()
         };
-        let mut builder = ClientBuilder::new(self.brokers.clone()).client_id("featureops").backoff_config(backoff);
+        let mut builder =
+            ClientBuilder::new(self.brokers.clone()).client_id("featureops").backoff_config(backoff);
         if let Some(config) = self.tls_config()? {
             builder = builder.tls_config(Arc::new(config));
         }
@@ -174,7 +175,11 @@ fn unreadable(path: &Path, error: &pem::Error) -> String {
 }
 
 /// Adds a timeout, and names the operation in the error.
-async fn request<T>(verb: &str, object: &str, call: impl Future<Output = std::result::Result<T, Error>>) -> Result<T> {
+async fn request<T>(
+    verb: &str,
+    object: &str,
+    call: impl Future<Output = std::result::Result<T, Error>>,
+) -> Result<T> {
     let result = tokio::time::timeout(TIMEOUT, Box::pin(call)).await.unwrap_or(Err(Error::Timeout));
     result.map_err(|error| format!("cannot {verb} {object}: {error}"))
 }
@@ -185,7 +190,11 @@ mod tests {
 
     #[test]
     fn incomplete_settings_name_what_is_missing() {
-        let valid = || Settings { brokers: vec!["broker:9092".into()], topics: vec!["in".into()], ..Settings::default() };
+        let valid = || Settings {
+            brokers: vec!["broker:9092".into()],
+            topics: vec!["in".into()],
+            ..Settings::default()
+        };
         assert_eq!((valid().check(), Settings::default().check()), (Ok(()), Ok(())));
         for (settings, expected) in [
             (Settings { brokers: Vec::new(), ..valid() }, "kafka.brokers"),

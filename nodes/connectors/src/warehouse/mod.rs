@@ -32,7 +32,9 @@ impl Credentials {
 
     fn check(self, builder: &AmazonS3Builder) -> Result<()> {
         let is_set = |key| builder.get_config_value(&key).is_some_and(|value| !value.is_empty());
-        if self == Self::Role || is_set(AmazonS3ConfigKey::AccessKeyId) && is_set(AmazonS3ConfigKey::SecretAccessKey) {
+        if self == Self::Role
+            || is_set(AmazonS3ConfigKey::AccessKeyId) && is_set(AmazonS3ConfigKey::SecretAccessKey)
+        {
             return Ok(());
         }
         Err("S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; to use the machine's cloud role instead, set \
@@ -84,7 +86,9 @@ impl Destination {
 
     /// Creates or replaces a file, atomically and durably.
     pub fn put<'a>(&'a self, path: &'a str, bytes: Vec<u8>) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move { self.write(path, bytes).await.map_err(|error| format!("cannot write {path}: {error}")) })
+        Box::pin(async move {
+            self.write(path, bytes).await.map_err(|error| format!("cannot write {path}: {error}"))
+        })
     }
 
     async fn write(&self, path: &str, bytes: Vec<u8>) -> std::io::Result<()> {
@@ -94,7 +98,9 @@ impl Destination {
                 let folder = LocalFileSystem::new_with_prefix(root)?.with_fsync(true);
                 folder.put(&Path::from(path), bytes.into()).await?
             }
-            Store::S3 { bucket, prefix } => bucket.put(&Path::from(format!("{prefix}/{path}")), bytes.into()).await?,
+            Store::S3 { bucket, prefix } => {
+                bucket.put(&Path::from(format!("{prefix}/{path}")), bytes.into()).await?
+            }
         };
         Ok(())
     }
@@ -102,16 +108,20 @@ impl Destination {
 
 fn s3(settings: &Settings, location: &str) -> Result<Store> {
     let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-    if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
+    if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+    {
         return Err("warehouse.url has no valid bucket name; use s3://bucket/prefix".to_owned());
     }
     let retry = RetryConfig { max_retries: 2, ..RetryConfig::default() };
     let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
     settings.credentials.check(&builder)?;
     if !settings.endpoint.is_empty() {
-        let endpoint = url::Url::parse(&settings.endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let endpoint =
+            url::Url::parse(&settings.endpoint).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let endpoint = endpoint.ok_or("warehouse.endpoint must be an http:// or https:// URL")?;
-        builder = builder.with_allow_http(endpoint.scheme() == "http").with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+        builder = builder
+            .with_allow_http(endpoint.scheme() == "http")
+            .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
     crate::install_tls_provider();
     let bucket = builder.build().map_err(|error| format!("warehouse.url: {error}"))?;

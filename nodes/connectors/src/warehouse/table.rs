@@ -59,7 +59,8 @@ impl Column {
                 self.levels.push(1);
             }
             (Values::Texts(values), Cell::Text(text)) if !text.is_empty() => {
-                let recent = values.iter().rev().take(RECENT_TEXTS).find(|recent| recent.data() == text.as_bytes());
+                let recent =
+                    values.iter().rev().take(RECENT_TEXTS).find(|recent| recent.data() == text.as_bytes());
                 values.push(recent.cloned().unwrap_or_else(|| text.into()));
                 self.levels.push(1);
             }
@@ -124,7 +125,12 @@ mod tests {
     fn values_and_nulls_are_read_back() {
         let mut table = Table::default();
         for (id, value, text) in [(1, None, ""), (u64::MAX, Some(0.5), "é")] {
-            table.push(&[("id", Cell::Integer(id)), ("time", Cell::Time(7)), ("value", Cell::Number(value)), ("text", Cell::Text(text))]);
+            table.push(&[
+                ("id", Cell::Integer(id)),
+                ("time", Cell::Time(7)),
+                ("value", Cell::Number(value)),
+                ("text", Cell::Text(text)),
+            ]);
         }
         let reader = SerializedFileReader::new(bytes::Bytes::from(table.encode().unwrap())).unwrap();
         let fields = reader.into_iter().flat_map(|row| row.unwrap().into_columns()).map(|(_, field)| field);

@@ -19,6 +19,7 @@
 mod cbor;
 mod evaluate;
 mod fractional;
+mod inputs;
 mod lists;
 mod node;
 mod parse;

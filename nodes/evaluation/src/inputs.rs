@@ -1,0 +1,69 @@
+//! Which context attributes an evaluation may read, so that a caller fetches them only when they matter.
+
+use std::collections::BTreeSet;
+
+use crate::condition::{Condition, Test};
+use crate::context::Path;
+use crate::flag::State;
+use crate::{CompiledFlag, Snapshot};
+
+impl Snapshot {
+    /// Whether the flag, its segments or its prerequisites may read a top-level attribute that `attribute` accepts, or run an
+    /// experiment whose number `experiment` accepts.
+    pub fn depends_on(
+        &self,
+        flag: &CompiledFlag,
+        attribute: &dyn Fn(&str) -> bool,
+        experiment: &dyn Fn(u32) -> bool,
+    ) -> bool {
+        let environment = flag.environment();
+        Search {
+            snapshot: self,
+            environment,
+            attribute,
+            experiment,
+            flags: BTreeSet::new(),
+            segments: BTreeSet::new(),
+        }
+        .flag(flag)
+    }
+}
+
+struct Search<'a> {
+    snapshot: &'a Snapshot,
+    environment: &'a str,
+    attribute: &'a dyn Fn(&str) -> bool,
+    experiment: &'a dyn Fn(u32) -> bool,
+    /// Those already visited.
+    flags: BTreeSet<&'a str>,
+    segments: BTreeSet<&'a str>,
+}
+
+impl<'a> Search<'a> {
+    fn flag(&mut self, flag: &'a CompiledFlag) -> bool {
+        if flag.state != State::Serving {
+            return false;
+        }
+        flag.targeting.as_ref().is_some_and(|program| program.reads(self.attribute))
+            || flag.allocation.as_ref().is_some_and(|allocation| (self.experiment)(allocation.experiment))
+            || self.conditions(&flag.attributes, &flag.conditions)
+            || flag.prerequisites.iter().any(|needed| {
+                self.flags.insert(&needed.flag)
+                    && self.snapshot.get(self.environment, &needed.flag).is_some_and(|flag| self.flag(flag))
+            })
+    }
+
+    fn conditions(&mut self, paths: &[Path], conditions: &'a [Condition]) -> bool {
+        paths.iter().filter_map(|path| path.text.split('.').next()).any(self.attribute)
+            || conditions.iter().any(|condition| match &condition.test {
+                Test::InSegment(ids) | Test::NotInSegment(ids) => ids.iter().any(|id| self.segment(id)),
+                _ => false,
+            })
+    }
+
+    fn segment(&mut self, id: &'a str) -> bool {
+        let segment = self.snapshot.segment(self.environment, id);
+        self.segments.insert(id)
+            && segment.is_some_and(|segment| self.conditions(&segment.attributes, &segment.conditions))
+    }
+}
