@@ -41,6 +41,24 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 /// Policy of the decisions that alarms of outside monitors make: the fold writes it, replay knows it by it.
 pub const ALARM_POLICY: &str = "alarm/1";
 
+/// The last arm of a contextual bandit. It is not a variant: a model picks one for each of its users.
+pub const PERSONALIZED_ARM: &str = "personalized";
+
+impl v1::BanditSettings {
+    /// Whether the experiment has a [`PERSONALIZED_ARM`].
+    #[must_use]
+    pub fn is_contextual(&self) -> bool {
+        use v1::bandit_settings::Algorithm;
+        matches!(self.algorithm(), Algorithm::Linucb | Algorithm::Tree)
+    }
+
+    /// Whether the experiment searches numeric parameters, with one arm per trial.
+    #[must_use]
+    pub fn is_search(&self) -> bool {
+        self.algorithm() == v1::bandit_settings::Algorithm::GaussianProcess
+    }
+}
+
 impl v1::Int128 {
     /// Splits a two's-complement value into its halves.
     #[must_use]

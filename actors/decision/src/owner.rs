@@ -20,11 +20,14 @@
 //! seen one view decides as the old one would. What it holds beyond that (the change in flight, a
 //! refusal's pause, the last note) may be lost without harm.
 
+use std::sync::Arc;
+
 use featureops_proto::v1::{self, AutonomyLevel, decision::Action as Kind, decision::Status};
 use featureops_proto::{ErrorCode, log, timestamp};
 
 use crate::blocks::blocks;
 use crate::chance::Chance;
+use crate::policy::engine::{self, Evidence, Trainer};
 use crate::policy::thompson::{self, Verdict, moved};
 use crate::policy::{bandit, promotion, ramp};
 use crate::{guardrail, harm, record, verdict, winner};
@@ -154,6 +157,7 @@ pub struct Owner {
     /// No growth before this log time.
     pause_until_ms: i64,
     last_note: String,
+    trainer: Option<Arc<dyn Trainer>>,
 }
 
 impl Owner {
@@ -167,7 +171,14 @@ impl Owner {
             settled_sequence: None,
             pause_until_ms: i64::MIN,
             last_note: String::new(),
+            trainer: None,
         }
+    }
+
+    /// The same with a trainer, which contextual bandits and parameter searches need.
+    #[must_use]
+    pub fn with_trainer(self, trainer: Arc<dyn Trainer>) -> Self {
+        Self { trainer: Some(trainer), ..self }
     }
 
     /// One step. At most one `Submit`. `now_ms` is the node's clock and stamps notes only: rules read the view's log time.
@@ -269,6 +280,9 @@ impl Owner {
             None => guardrail::trip(inputs)?.map(|judgement| record::trip(inputs, &judgement)),
         };
         if let Some(trip) = trip {
+            if let Some(retirement) = self.retire(view)? {
+                return Ok(retirement);
+            }
             let note = format!(
                 "{} trips {}; level {} leaves it to a person",
                 trip.variant,
@@ -278,6 +292,39 @@ impl Owner {
             return self.protect(view, trip).ok_or(Wait::Because(note));
         }
         self.grow(view)
+    }
+
+    /// A search withdraws a harmful trial instead of tripping, but only if that needs no approval and nothing delays it.
+    fn retire(&self, view: &FrozenView) -> Result<Option<v1::Decision>, Wait> {
+        let now = view.inputs.log_time_ms;
+        let searches = engine::configuration(&view.inputs).is_some_and(|(settings, _)| settings.is_search());
+        let held = view.cool_down_until_ms.max(view.frozen_until_ms).max(self.pause_until_ms) > now;
+        if !searches || held || view.growth < AutonomyLevel::A4Bounded {
+            return Ok(None);
+        }
+        if now.saturating_sub(view.last_decision_ms) < self.config.pace_ms {
+            return Err(Wait::Quiet);
+        }
+        let decision = verdict::assess(&view.inputs).ok().and_then(|found| {
+            crate::policy::search::retirement(&Evidence::of(&view.inputs, &found)?).ok()?
+        });
+        let (status, autonomy) = (Status::Applied as i32, view.growth as i32);
+        Ok(decision.map(|decision| v1::Decision { status, autonomy, ..decision }))
+    }
+
+    /// The reallocation that the experiment's bandit wants.
+    fn reallocate(&self, view: &FrozenView, assessment: &verdict::Assessment) -> Result<v1::Decision, Wait> {
+        let Some(evidence) = Evidence::of(&view.inputs, assessment) else {
+            return bandit::decide(&view.inputs, assessment)?.ok_or(Wait::Quiet);
+        };
+        // A model that was only proposed leaves the state as it was, and would be fitted again at every tick.
+        let just_proposed = view.growth < AutonomyLevel::A4Bounded
+            && view.inputs.log_time_ms.saturating_sub(view.last_decision_ms) < self.config.repropose_after_ms;
+        if just_proposed && evidence.policy().needs_fit(&evidence) {
+            return Err(Wait::Quiet);
+        }
+        // The status gives the reason for a hold.
+        evidence.decide(|| evidence.fit(self.trainer.as_deref())).ok().flatten().ok_or(Wait::Quiet)
     }
 
     /// A trip as the level of protection allows; `None` when nothing is to be submitted.
@@ -383,7 +430,7 @@ impl Owner {
         }
         let decision = match reallocation {
             Some(decision) => decision,
-            None => bandit::decide(&view.inputs, assessment)?.ok_or(Wait::Quiet)?,
+            None => self.reallocate(view, assessment)?,
         };
         let status = self.reallocation_status(view, &decision, status)?;
         Ok((decision, status))
@@ -495,7 +542,7 @@ fn reduces_exposure(decision: &v1::Decision) -> bool {
         }
         less |= after < before;
     }
-    less
+    less && decision.policy_state.as_ref().is_none_or(|state| state.model.is_none())
 }
 
 /// Fills what belongs to the moment: names, seed, inverse, time, principal.

@@ -9,6 +9,7 @@ use featureops_proto::{ALARM_POLICY, v1};
 
 use crate::ENGINE;
 use crate::error::InputError;
+use crate::policy::engine::{self, Evidence};
 use crate::policy::thompson::{self, Verdict};
 use crate::policy::{bandit, promotion, ramp};
 use crate::{guardrail, harm, record, verdict, winner};
@@ -84,7 +85,7 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
             promotion::Step::Decide(decision) => *decision,
             promotion::Step::None | promotion::Step::Wait(_) => return Err(Unavailable::NoAction),
         },
-        other => return Err(Unavailable::Policy(other.to_owned())),
+        _ => of_configured_policy(recorded, inputs)?,
     };
     Ok(v1::Decision {
         action: recomputed.action,
@@ -101,6 +102,23 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
         narrative: recomputed.narrative,
         variant: recomputed.variant,
         reason: recomputed.reason,
+        policy_state: recomputed.policy_state,
         ..recorded.clone()
     })
+}
+
+/// A fitted model is taken from the record: its training data is not kept.
+fn of_configured_policy(
+    recorded: &v1::Decision,
+    inputs: &v1::DecisionInputs,
+) -> Result<v1::Decision, Unavailable> {
+    let name = engine::configuration(inputs).map(|(settings, _)| engine::policy(settings.algorithm()).name());
+    if name != Some(recorded.policy.as_str()) {
+        return Err(Unavailable::Policy(recorded.policy.clone()));
+    }
+    let assessment = verdict::assess(inputs)?;
+    let evidence = Evidence::of(inputs, &assessment).ok_or(Unavailable::NoInputs)?;
+    crate::policy::search::retirement(&evidence)?
+        .or_else(|| evidence.decide(|| recorded.policy_state.clone().unwrap_or_default()).ok()?)
+        .ok_or(Unavailable::NoAction)
 }

@@ -108,6 +108,8 @@ pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
             (Verdict::Kill, format!("{name} harms a guardrail: {}", harm.text))
         } else if optimizer.is_some_and(|optimizer| optimizer.tripped_variant == name) {
             (Verdict::Kill, format!("{name} tripped a guardrail."))
+        } else if crate::policy::search::is_retired(inputs, arm) {
+            (Verdict::Kill, format!("{name} harmed a guardrail and was retired."))
         } else if let Some(block) = &block {
             (Verdict::Blocked, format!("The data cannot be trusted: {block}."))
         } else if worse >= found.ln_threshold && !leads {

@@ -110,6 +110,7 @@ impl Decisions {
             && let Some(inputs) = &mut Arc::make_mut(old).inputs
         {
             inputs.strata.clear();
+            crate::policies::drop_models(Arc::make_mut(old));
         }
         self.flag_of.insert(number, flag.clone());
     }

@@ -6,6 +6,7 @@ use featureops_proto::v1::Experiment;
 
 use crate::State;
 use crate::ledger::{Ledger, MAX_DIMENSION_BYTES, MAX_DIMENSIONS, Sample, Series};
+use crate::policies::is_contextual;
 
 /// Experiments that keep a sample at once: a sample may take some 6 MB.
 pub const MAX_SAMPLES: usize = 64;
@@ -40,12 +41,13 @@ pub fn check(given: &Experiment) -> Result<(), Refusal> {
 impl State {
     /// There is room for one sample more, if the experiment declares dimensions.
     pub(crate) fn check_room_for_sample(&self, definition: &Experiment) -> Result<(), Refusal> {
+        let samples = |own: &Experiment| !own.dimensions.is_empty() || is_contextual(own);
         let keeps = |number: &u32, ledger: &Ledger| {
             let record = self.experiments.get(number);
-            !ledger.released && record.is_some_and(|r| !crate::ledger_view::dimensions(r).is_empty())
+            !ledger.released && record.and_then(|r| r.definition.as_ref()).is_some_and(samples)
         };
         let kept = || self.ledgers.iter().filter(|(number, ledger)| keeps(number, ledger)).count();
-        if definition.dimensions.is_empty() || kept() < MAX_SAMPLES {
+        if !samples(definition) || kept() < MAX_SAMPLES {
             return Ok(());
         }
         let message = format!(
@@ -62,6 +64,8 @@ impl State {
             ledger.first_exposure = true;
             ledger.monitor = crate::ledger::Monitor::watching(&record.metrics);
         }
-        ledger.sample = Sample::new(crate::ledger_view::dimensions(record).len(), record.slots.len());
+        let contextual = record.definition.as_ref().is_some_and(is_contextual);
+        let sample = if contextual { Sample::with_contexts } else { Sample::new };
+        ledger.sample = sample(crate::ledger_view::dimensions(record).len(), record.slots.len());
     }
 }

@@ -57,6 +57,14 @@ impl Enrollments {
         run.map(|run| run.arm as u16)
     }
 
+    /// The arm whose variant a contextual bandit first served the user, unless a person has overridden it since.
+    #[must_use]
+    pub fn served(&self, experiment: u32, unit_hash: u64) -> Option<u16> {
+        let enrollment = self.0.get(&experiment)?;
+        let row = enrollment.shards.get(shard_of(unit_hash))?.get(key_of(unit_hash))?;
+        crate::policies::served_arm(row).filter(|_| row.minute > enrollment.override_minute)
+    }
+
     /// Brings the view up to date. Call it after reading the allocations that it is published with.
     pub fn refresh(&mut self, state: &State) {
         let live = state.experiments.values().filter(|record| record.end_ms == 0);

@@ -162,6 +162,7 @@ impl State {
             layer: definition.layer.clone(),
             slots: record.layer_slots.clone(),
             holdouts: self.holdouts_of(record),
+            model: crate::policies::served_model(record),
         })
     }
 

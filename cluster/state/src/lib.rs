@@ -45,6 +45,7 @@ mod metrics;
 mod optimizer;
 mod oversight;
 pub mod placement;
+mod policies;
 mod prerequisites;
 mod producers;
 mod ramps;
@@ -79,6 +80,7 @@ pub use ledger::{Group, MAX_DIMENSION_BYTES, MAX_DIMENSIONS, SERIES_HOURS, Serie
 pub use ledger_view::{LedgerUsage, PeriodView, SampleView, SeriesView};
 pub use members::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 pub use optimizer::{control_floor, min_duration_seconds};
+pub use policies::{ContextLog, LoggedUser};
 pub use producers::{is_node_producer, node_producer};
 pub use restored::Restoration;
 pub use segments::{MAX_CHANGED as MAX_SEGMENT_UNITS_CHANGED, MAX_SEGMENTS, Shards};

@@ -118,7 +118,7 @@ impl State {
         }
     }
 
-    fn arms_digest(&self, number: u32) -> Option<u64> {
+    pub(crate) fn arms_digest(&self, number: u32) -> Option<u64> {
         let record = self.experiments.get(&number)?;
         let definition = record.definition.as_ref()?;
         let flag = self.flag_record(&record.environment, &definition.flag)?.definition.as_ref()?;
@@ -199,6 +199,7 @@ impl State {
         let Some(optimizer) = &record.optimizer else { return false };
         before_ms / REVIEW_MS != self.clock.now_ms() / REVIEW_MS
             && (before_ms < optimizer.last_reallocation_ms.saturating_add(2 * REVIEW_MS)
+                || record.definition.as_ref().is_some_and(crate::policies::is_contextual)
                 || self.auto_promotes(record))
     }
 
@@ -210,6 +211,8 @@ impl State {
         let optimizer = record.optimizer.as_ref()?;
         let (earliest_promotion_ms, confirmation_ms) = schedule(record);
         Some(OptimizerInputs {
+            bandit: record.definition.as_ref()?.bandit.clone(),
+            policy_state: optimizer.policy_state.as_ref().map(crate::policies::without_model),
             auto_promote: self.auto_promotes(record),
             earliest_promotion_ms,
             confirmation_ms,

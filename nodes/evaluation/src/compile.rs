@@ -457,7 +457,12 @@ fn allocation(given: &v1::Allocation, variants: &[Variant], generation: Generati
     within("allocation.runs", given.runs.len(), limits::MAX_RUNS, "runs")?;
     let mut arms = Vec::with_capacity(given.variants.len());
     for (nth, name) in given.variants.iter().enumerate() {
-        let variant = index_of(variants, name, || format!("allocation.variants[{nth}]"))?;
+        // The personalized arm has no variant of its own.
+        let variant = if given.model.is_some() && nth + 1 == given.variants.len() {
+            u16::MAX
+        } else {
+            index_of(variants, name, || format!("allocation.variants[{nth}]"))?
+        };
         arms.push(Arm { variant, weight_basis_points: 0 });
     }
     let sum: u64 = given.runs.iter().map(|run| u64::from(run.length)).sum();
@@ -493,5 +498,6 @@ fn allocation(given: &v1::Allocation, variants: &[Variant], generation: Generati
         placement: Placement::of(given, generation)?,
         stretches: stretches.into(),
         arms: arms.into(),
+        model: given.model.clone().map(Box::new),
     })
 }

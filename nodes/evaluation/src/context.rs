@@ -75,6 +75,11 @@ impl<'c> Context<'c> {
         sticky.arm(experiment, self.unit_hash()?.1, bucket)
     }
 
+    /// The arm whose variant a contextual bandit first served the user.
+    pub(crate) fn sticky_variant(&self, experiment: u32) -> Option<u16> {
+        self.sticky.filter(|sticky| sticky.covers(experiment))?.served(experiment, self.unit_hash()?.1)
+    }
+
     /// The unit, if it is of a length that lists take.
     pub(crate) fn listable_unit(&self) -> Option<&'c str> {
         self.unit().filter(|unit| unit.len() <= MAX_UNIT_BYTES)

@@ -274,7 +274,10 @@ pub(crate) fn after_prerequisites<'s>(
                 trace.step(|| step("sticky", "the user is already enrolled and keeps their arm", true));
             }
             let arm = enrolled.unwrap_or(arm);
-            return Evaluation { bucket: Some(bucket), ..serve_arm(flag, allocation, arm, None, trace) };
+            return Evaluation {
+                bucket: Some(bucket),
+                ..serve_arm(flag, allocation, arm, None, context, trace)
+            };
         }
     }
     serve_default(flag, trace)
@@ -439,7 +442,7 @@ fn honour_receipt<'s>(
         };
         step("receipt", finding, honoured)
     });
-    honoured.then(|| serve_arm(flag, allocation, arm, Some(receipt.propensity_basis_points), trace))
+    honoured.then(|| serve_arm(flag, allocation, arm, Some(receipt.propensity_basis_points), context, trace))
 }
 
 /// Serves an arm. `recorded` is the propensity in the receipt that chose it.
@@ -448,10 +451,18 @@ fn serve_arm<'s>(
     allocation: &Allocation,
     arm: u16,
     recorded: Option<u32>,
+    context: &Context<'_>,
     trace: &mut impl Trace,
 ) -> Evaluation<'s> {
-    let Some(served) = allocation.arms.get(usize::from(arm)) else { return serve_default(flag, trace) };
-    let propensity_basis_points = recorded.unwrap_or(served.weight_basis_points);
+    let (chosen, propensity) = allocation
+        .model
+        .as_deref()
+        .map(|model| crate::personalized::resolve(flag, (allocation, model), arm.into(), context, trace))
+        .unzip();
+    let Some(served) = allocation.arms.get(chosen.unwrap_or(usize::from(arm))) else {
+        return serve_default(flag, trace);
+    };
+    let propensity_basis_points = recorded.or(propensity).unwrap_or(served.weight_basis_points);
     trace.step(|| {
         let finding = format!(
             "arm {arm} at {propensity_basis_points} of 10,000, experiment {}, generation {}, allocation {}",

@@ -123,6 +123,8 @@ pub(crate) struct Allocation {
     /// Stretches of buckets to arms.
     pub(crate) stretches: Box<[Stretch]>,
     pub(crate) arms: Box<[Arm]>,
+    /// Picks the variant in the last arm of a contextual bandit.
+    pub(crate) model: Option<Box<v1::ContextModel>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -236,7 +238,9 @@ impl CompiledFlag {
         const TARGETING: usize = 64;
         /// Clauses and lists of the segments that its conditions name are looked through: most are few.
         const SEGMENTS: usize = 64;
+        let model = self.allocation.as_ref().and_then(|allocation| allocation.model.as_ref());
         self.conditions.len()
+            + model.map_or(0, |model| model.rules.len() + model.regressions.len() * model.features.len())
             + if self.targeting.is_some() { TARGETING } else { 0 }
             + if self.asks_segments { SEGMENTS } else { 0 }
     }

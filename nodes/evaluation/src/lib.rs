@@ -25,6 +25,7 @@ pub mod logic;
 pub mod minute;
 mod murmur;
 mod number;
+pub mod personalized;
 mod placement;
 mod prerequisite;
 mod ramp;

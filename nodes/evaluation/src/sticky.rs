@@ -10,4 +10,9 @@ pub trait StickyArms: Debug + Sync + RefUnwindSafe {
 
     /// The arm of an enrolled user.
     fn arm(&self, experiment: u32, unit_hash: u64, bucket: u16) -> Option<u16>;
+
+    /// For a contextual bandit, the arm whose variant the user was first served.
+    fn served(&self, _experiment: u32, _unit_hash: u64) -> Option<u16> {
+        None
+    }
 }

@@ -10,6 +10,7 @@
 
 pub mod access;
 pub mod backup;
+mod bandits;
 pub mod config;
 pub mod fronts;
 pub mod host;

@@ -26,7 +26,7 @@ const EXPLORATION_UNPROVEN: f64 = 0.25;
 const EXPLORATION_PROVEN: f64 = 0.1;
 const LEADER_ALPHA: f64 = 0.05;
 /// Every reallocation starts a cohort, so small ones are not worth making.
-const MOVE_MIN_BASIS_POINTS: u32 = 200;
+pub(super) const MOVE_MIN_BASIS_POINTS: u32 = 200;
 /// Shares of the newest users that are tested against the rest for drift.
 const WINDOWS: [f64; 6] = [0.75, 0.5, 0.35, 0.25, 0.125, 0.0625];
 const DRIFT_Z: f64 = 2.5;
@@ -42,8 +42,10 @@ pub struct Beliefs {
     pub p_best: Vec<f64>,
     /// The arm with the highest one.
     pub leader: usize,
-    posteriors: Vec<Posterior>,
-    exploration: f64,
+    pub(super) posteriors: Vec<Posterior>,
+    pub(super) exploration: f64,
+    /// The metric may have a heavy tail, or a promotion is automatic.
+    pub(super) needs_evidence: bool,
     /// Cohorts dropped because the best arm changed.
     dropped: usize,
 }
@@ -65,7 +67,7 @@ fn estimates(table: &Table, sign: f64) -> Result<Vec<Estimate>, InputError> {
     Ok(arms.collect())
 }
 
-fn largest(values: impl Iterator<Item = f64>) -> usize {
+pub(super) fn largest(values: impl Iterator<Item = f64>) -> usize {
     values.enumerate().max_by(|a, b| a.1.total_cmp(&b.1)).map_or(0, |(at, _)| at)
 }
 
@@ -101,6 +103,13 @@ fn change_point(table: &Table, sign: f64) -> Result<usize, InputError> {
     Ok(best.1)
 }
 
+fn probability_best_among(arms: &[usize], all: &[Posterior], lower_is_better: bool) -> Option<Vec<f64>> {
+    let own: Vec<Posterior> = arms.iter().filter_map(|arm| all.get(*arm).copied()).collect();
+    let found = if own.len() == 1 { vec![1.0] } else { probability_best(&own, lower_is_better)? };
+    let of = |arm: usize| arms.iter().zip(&found).find(|(own, _)| **own == arm).map_or(0.0, |(_, p)| *p);
+    Some((0..all.len()).map(of).collect())
+}
+
 /// The beliefs; `None` without data.
 ///
 /// # Errors
@@ -126,7 +135,11 @@ pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputErro
             *sd = sd.max(libm::sqrt(arm.variance));
         }
     }
-    let p_best = probability_best(&posteriors, metric.lower_is_better).ok_or(InputError::Degenerate)?;
+    let p_best = match super::search::contenders(inputs) {
+        Some(contenders) => probability_best_among(&contenders, &posteriors, metric.lower_is_better),
+        None => probability_best(&posteriors, metric.lower_is_better),
+    }
+    .ok_or(InputError::Degenerate)?;
     let leader = largest(p_best.iter().copied());
     let planned = planned_for_pair(inputs.planned_units, arms.len());
     let beats = |best: &Estimate, other: &Estimate| {
@@ -140,7 +153,7 @@ pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputErro
     let ships = inputs.optimizer.as_ref().is_some_and(|optimizer| optimizer.auto_promote);
     let needs_evidence = ships || metric.kind() != v1::metric::Kind::Proportion;
     let exploration = if proven || !needs_evidence { EXPLORATION_PROVEN } else { EXPLORATION_UNPROVEN };
-    Ok(Some(Beliefs { p_best, leader, posteriors, exploration, dropped }))
+    Ok(Some(Beliefs { p_best, leader, posteriors, exploration, needs_evidence, dropped }))
 }
 
 /// The weights that the policy wants; `None` without data.
@@ -157,7 +170,19 @@ pub fn allocation(
     let sharp = || p_best.iter().map(|p| libm::pow(*p, SHARPNESS));
     let (sum, even) = (sharp().sum::<f64>(), exploration / p_best.len() as f64);
     let shares: Vec<f64> = sharp().map(|share| (1.0 - exploration) * share / sum + even).collect();
-    let mut weights = bounds_of(inputs)?.weights(&shares)?;
+    let weights = bounded(inputs, assessment, &shares)?;
+    let unbounded = Bounds::new(0, WHOLE, vec![true; p_best.len()])?.weights(&p_best)?;
+    let moved = moved(&inputs.weights, &weights);
+    Ok(Some(Allocation { p_best, posteriors, unbounded, weights, moved }))
+}
+
+/// Weights for the shares that keep the floor and the cap, and give a held arm no more than it has.
+pub(super) fn bounded(
+    inputs: &v1::DecisionInputs,
+    assessment: &Assessment,
+    shares: &[f64],
+) -> Result<Vec<u32>, InputError> {
+    let mut weights = bounds_of(inputs)?.weights(shares)?;
     if let Some((control, treatments)) = weights.split_first_mut() {
         for (weight, (arm, before)) in treatments.iter_mut().zip(inputs.weights.iter().enumerate().skip(1)) {
             if assessment.is_held(arm) && *weight > *before {
@@ -166,9 +191,16 @@ pub fn allocation(
             }
         }
     }
-    let unbounded = Bounds::new(0, WHOLE, vec![true; p_best.len()])?.weights(&p_best)?;
-    let moved = moved(&inputs.weights, &weights);
-    Ok(Some(Allocation { p_best, posteriors, unbounded, weights, moved }))
+    Ok(weights)
+}
+
+/// Whether a confirmation phase, or too many cohorts in this minute, forbid a reallocation.
+pub(super) fn must_wait(inputs: &v1::DecisionInputs) -> bool {
+    inputs.optimizer.as_ref().is_none_or(|optimizer| {
+        let paced = inputs.strata.last().is_some_and(|last| last.part >= FAST_COHORTS)
+            && inputs.log_time_ms.saturating_sub(optimizer.last_reallocation_ms) < SLOW_PACE_MS;
+        paced || optimizer.confirmation.is_some()
+    })
 }
 
 /// The record of a reallocation, if one is worth making now.
@@ -179,10 +211,8 @@ pub fn decide(
     inputs: &v1::DecisionInputs,
     assessment: &Assessment,
 ) -> Result<Option<v1::Decision>, InputError> {
-    let (Some(optimizer), Some(beliefs)) = (&inputs.optimizer, &assessment.beliefs) else { return Ok(None) };
-    let paced = inputs.strata.last().is_some_and(|last| last.part >= FAST_COHORTS)
-        && inputs.log_time_ms.saturating_sub(optimizer.last_reallocation_ms) < SLOW_PACE_MS;
-    if paced || optimizer.confirmation.is_some() || inputs.policy() != v1::experiment::Policy::Thompson {
+    let Some(beliefs) = &assessment.beliefs else { return Ok(None) };
+    if must_wait(inputs) || inputs.policy() != v1::experiment::Policy::Thompson {
         return Ok(None);
     }
     let Some(wanted) = allocation(inputs, assessment)?.filter(|wanted| wanted.moved >= MOVE_MIN_BASIS_POINTS)

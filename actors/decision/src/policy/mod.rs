@@ -2,7 +2,12 @@
 //! version never changes its arithmetic: a recorded decision must replay to the same bytes, or be refused by name.
 
 pub mod bandit;
+pub mod contextual;
+pub mod engine;
+mod greedy;
 pub mod promotion;
 pub mod ramp;
+mod sampling;
+pub mod search;
 pub mod thompson;
 pub mod weights;

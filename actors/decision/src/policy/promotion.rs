@@ -45,6 +45,9 @@ pub enum Step {
 /// When the inputs are inconsistent.
 pub fn next(inputs: &v1::DecisionInputs, assessment: &Assessment) -> Result<Step, InputError> {
     let Some(optimizer) = &inputs.optimizer else { return Ok(Step::None) };
+    if !super::engine::may_promote(inputs) {
+        return Ok(Step::None);
+    }
     if let Some(phase) = &optimizer.confirmation {
         return confirm(inputs, optimizer, phase, assessment);
     }

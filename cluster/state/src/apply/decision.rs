@@ -159,6 +159,7 @@ impl State {
             }
         }
         self.check_inputs(record, decision)?;
+        crate::policies::check_decision(record, decision)?;
         if decision.action() != Action::Reallocate
             && !definition.arms.iter().any(|arm| arm.variant == decision.variant)
         {
@@ -192,7 +193,9 @@ impl State {
         let status = if class == ActionClass::Promote && self.is_confirmed(record, &decision.variant) {
             Some(Status::Applied)
         } else {
-            disposition(class, level, reduces_exposure(&definition, &record.runs, &runs))
+            // A new model may give any variant more traffic.
+            let same_model = decision.policy_state.as_ref().is_none_or(|state| state.model.is_none());
+            disposition(class, level, same_model && reduces_exposure(&definition, &record.runs, &runs))
         };
         let Some(status) = status.map(|status| ramps::at_most(status, approval)) else {
             return refuse(
@@ -217,6 +220,7 @@ impl State {
             status: status as i32,
             weights_before,
             weights_applied: Vec::new(),
+            policy_state_before: self.policy_state(record.number).cloned(),
             bounds: bounds_held(class, &definition, self.new_arm_cap(record)),
             inverse: Some(self.inverse_of(class, record, &flag)),
             autonomy: level as i32,
@@ -322,6 +326,7 @@ impl State {
                 applied = weights_of(&runs, arms);
                 let cause = if variant.is_empty() { Cause::Policy } else { Cause::Confirmation(&variant) };
                 self.reallocate(experiment, runs, cause);
+                self.commit_policy_state(experiment, number);
                 self.change_flag(ctx, flag, Change::Other("reallocate"), &name);
                 effects.push(Effect::ExperimentChanged { number: experiment });
                 effects.push(flag_changed(flag));

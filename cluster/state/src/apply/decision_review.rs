@@ -217,6 +217,7 @@ impl State {
             self.resolve(ctx, number, Status::Reverted, &format!("with {}", decision.name), effects);
         }
         self.reallocate(experiment, inverse.runs, Cause::Person);
+        self.revert_policy_state(experiment, decision);
         if let Some(record) = self.experiment_mut(experiment) {
             record.human_allocation_version = record.allocation_version;
             // The record's version rises even when an earlier record is restored.

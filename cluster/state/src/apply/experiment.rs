@@ -46,6 +46,7 @@ impl State {
         if let Some(limit) = self.experiment_limit_reached() {
             return refuse(ErrorCode::LimitReached, "experiment", &given.name, format!("{limit} are kept"));
         }
+        let given = &self.with_bandit(&id, given)?;
         self.check_definition(&id, given)?;
         self.check_placement(&id.0, given)?;
         loosened(given).map_or(Ok(()), |what| ctx.require_human(what))?;
@@ -238,6 +239,8 @@ impl State {
                 message,
             );
         };
+        let mut current = definition.clone();
+        self.read_initial_values(&record.environment, &mut current)?;
         self.check_room_for_sample(definition)?;
         let slots = self.take_share(record)?;
         let base = self.clock.minute().saturating_sub(BASE_MARGIN_MINUTES);
@@ -257,6 +260,7 @@ impl State {
         }
         self.ramp_allocated(record.number);
         self.start_optimizer(record.number);
+        self.start_policy(record.number, current.bandit);
         if let Some(stored) = self.flag_mut(flag) {
             stored.experiment = record.number;
             // What a person did before the start is what the experiment starts from.

@@ -46,7 +46,7 @@ impl State {
         }
         for (at, arm) in given.arms.iter().enumerate() {
             let field = format!("experiment.arms[{at}].variant");
-            if !flag.variants.contains_key(&arm.variant) {
+            if !flag.variants.contains_key(&arm.variant) && !crate::policies::is_generated_arm(given, arm) {
                 return bad(&field, arm.variant.clone(), "not among the flag's variants");
             }
             if given.arms.iter().take(at).any(|earlier| earlier.variant == arm.variant) {

@@ -163,7 +163,11 @@ impl State {
                 return refuse(ErrorCode::WrongState, "flag.safe_variant", "", message);
             }
             for arm in experiment.definition.iter().flat_map(|d| &d.arms) {
-                if !definition.variants.contains_key(&arm.variant) {
+                let personalized = experiment
+                    .definition
+                    .as_ref()
+                    .is_some_and(|own| crate::policies::is_personalized_arm(own, arm));
+                if !personalized && !definition.variants.contains_key(&arm.variant) {
                     let message =
                         format!("it is an arm of experiment {}; stop that first", experiment.experiment);
                     return refuse(ErrorCode::WrongState, "flag.variants", &arm.variant, message);

@@ -170,6 +170,7 @@ impl State {
                     self.expose(fact.experiment, arm, generation, fact.unit_hash, minute, None, &told);
                 if let Some(ledger) = self.ledgers.get_mut(&fact.experiment) {
                     ledger.sample.describe(fact.unit_hash, &fact.dimensions);
+                    ledger.log_context(fact);
                 }
                 verdict
             }

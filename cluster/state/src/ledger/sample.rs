@@ -48,6 +48,9 @@ struct Sampled {
     stay: Stay,
     /// The unit crossed from here.
     first: Option<Box<Stay>>,
+    /// For a contextual bandit: the propensity in basis points, and the encoded context.
+    propensity: u16,
+    context: Option<Arc<[u8]>>,
 }
 
 /// Tuples by index, with the units that have each.
@@ -120,6 +123,8 @@ pub struct Sample {
     other: u64,
     unknown: u64,
     thinned: u64,
+    keeps_contexts: bool,
+    context_bytes: usize,
 }
 
 /// Scatters the keyed hash anew: no bit of it says which bucket, shard or layer slot the unit has.
@@ -139,6 +144,39 @@ impl Sample {
     pub fn new(dimensions: usize, slots: usize) -> Self {
         let shards = if dimensions == 0 { Vec::new() } else { vec![Arc::default(); SHARDS] };
         Self { dimensions, slots, shards, ..Self::default() }
+    }
+
+    /// An empty sample that also keeps the contexts of a contextual bandit, with or without dimensions.
+    pub fn with_contexts(dimensions: usize, slots: usize) -> Self {
+        Self {
+            dimensions,
+            slots,
+            shards: vec![Arc::default(); SHARDS],
+            keeps_contexts: true,
+            ..Self::default()
+        }
+    }
+
+    pub fn keeps_contexts(&self) -> bool {
+        self.keeps_contexts
+    }
+
+    /// Does nothing if the user is not sampled.
+    pub fn set_context(&mut self, unit: u64, propensity: u16, context: Arc<[u8]>) {
+        let shard = self
+            .shards
+            .get_mut(shard_of(unit))
+            .filter(|shard| !context.is_empty() && shard.contains_key(&unit));
+        if let Some(sampled) = shard.and_then(|shard| Arc::make_mut(shard).get_mut(&unit)) {
+            self.context_bytes += context.len();
+            (sampled.propensity, sampled.context) = (propensity, Some(context));
+        }
+    }
+
+    /// The hash, propensity, context and sums of each user who has a context.
+    pub fn contexts(&self) -> impl Iterator<Item = (u64, u16, &[u8], &Stay)> {
+        let all = self.shards.iter().flat_map(|shard| shard.iter());
+        all.filter_map(|(unit, own)| Some((*unit, own.propensity, own.context.as_deref()?, &own.stay)))
     }
 
     /// Units held.
@@ -174,7 +212,8 @@ impl Sample {
             sampled.first.get_or_insert(Box::new(first));
             return;
         }
-        shard.insert(unit, Sampled { tuple: UNKNOWN, stay: empty, first: None });
+        shard
+            .insert(unit, Sampled { tuple: UNKNOWN, stay: empty, first: None, propensity: 0, context: None });
         self.len += 1;
         self.unknown += 1;
         while self.len > MAX_SAMPLED {
@@ -242,6 +281,8 @@ impl Sample {
     }
 
     fn leave(&mut self, gone: &Sampled) {
+        self.context_bytes =
+            self.context_bytes.saturating_sub(gone.context.as_deref().map_or(0, <[u8]>::len));
         self.len = self.len.saturating_sub(1);
         match gone.tuple {
             OTHER => self.other = self.other.saturating_sub(1),
@@ -289,7 +330,9 @@ impl Sample {
         let unit = 8 + size_of::<Sampled>() + self.slots * 8;
         let tuple =
             |(values, _): &(Tuple, u64)| values.iter().map(|value| 16 + value.len()).sum::<usize>() + 64;
-        self.len as usize * unit + self.dictionary.tuples.values().map(tuple).sum::<usize>()
+        self.len as usize * unit
+            + self.context_bytes
+            + self.dictionary.tuples.values().map(tuple).sum::<usize>()
     }
 
     /// The snapshot's record of it; none while it never held a unit.
@@ -315,6 +358,8 @@ impl Sample {
                 tuple: u32::from(sampled.tuple),
                 stay: Some(stay_record(&sampled.stay)),
                 first: sampled.first.as_deref().map(stay_record),
+                propensity_basis_points: u32::from(sampled.propensity),
+                context: sampled.context.as_deref().unwrap_or_default().to_vec(),
             };
             (at, shard.iter().map(record).collect())
         })
@@ -357,7 +402,10 @@ impl Sample {
             Some(first) => Some(Box::new(stay(first)?)),
             None => None,
         };
-        let sampled = Sampled { tuple, stay: stay(record.stay.as_ref()?)?, first };
+        let propensity = u16::try_from(record.propensity_basis_points).ok()?;
+        let context = (!record.context.is_empty()).then(|| record.context.as_slice().into());
+        self.context_bytes += record.context.len();
+        let sampled = Sampled { tuple, stay: stay(record.stay.as_ref()?)?, first, propensity, context };
         let shard = Arc::make_mut(self.shards.get_mut(shard_of(record.unit))?);
         self.len += 1;
         shard.insert(record.unit, sampled).is_none().then_some(())

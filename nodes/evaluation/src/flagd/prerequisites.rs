@@ -25,7 +25,7 @@ use featureops_proto::v1::{self, FractionalVersion, rule};
 use serde_json::{Value as Json, json};
 
 use super::export::{Others, SyncForm, parsed};
-use super::rules::{admits, all, matches, not, ramp_stretches};
+use super::rules::{admits, all, by_leaf, matches, not, ramp_stretches};
 use super::segments::Inlining;
 use crate::limits;
 use crate::ramp::Shares;
@@ -218,11 +218,7 @@ impl<'i, 'f> Inlined<'i, 'f> {
         }
         let last = match &flag.allocation {
             Some(given) => {
-                let runs = given.runs.iter().map(|run| {
-                    let variant = given.variants.get(run.arm as usize);
-                    (variant.map_or("", String::as_str), run.length)
-                });
-                let found = self.bucketed(id, runs, wanted, &default);
+                let found = by_leaf(given, |runs| self.bucketed(id, runs.into_iter(), wanted, &default));
                 match admits(given) {
                     Some(admits) if found != default => json!({ "if": [admits, found, default] }),
                     _ => found,

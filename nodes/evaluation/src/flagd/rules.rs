@@ -31,6 +31,7 @@ use serde_json::{Value as Json, json};
 use super::segments::{Inlining, every};
 use super::value::{number_to_json, to_json};
 use crate::bucket::BUCKETS;
+use crate::personalized;
 use crate::placement;
 use crate::ramp::Shares;
 use crate::split;
@@ -78,14 +79,43 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
 
 /// An experiment's allocation; null for whom its layer or a holdout keeps out.
 pub(super) fn allocation(given: &v1::Allocation) -> Json {
-    let arms = fractional(given.runs.iter().map(|run| {
-        let variant = given.variants.get(run.arm as usize);
-        (variant.map_or("", String::as_str), run.length)
-    }));
+    let arms = by_leaf(given, |stretches| fractional(stretches.into_iter()));
     match admits(given) {
         Some(admits) => json!({ "if": [admits, arms] }),
         None => arms,
     }
+}
+
+/// The split of an allocation. A contextual bandit has one for each leaf of its tree, chosen by an `if`.
+pub(super) fn by_leaf<'a>(
+    given: &'a v1::Allocation,
+    mut split: impl FnMut(Vec<(&'a str, u32)>) -> Json,
+) -> Json {
+    let (mut arguments, mut last) = (Vec::new(), None);
+    for (model, leaf) in
+        given.model.iter().flat_map(|model| model.rules.iter().map(move |leaf| (model, leaf)))
+    {
+        let test = |test: &v1::ContextTest| {
+            let x = attribute(model.attributes.get(test.attribute as usize)?);
+            match &test.equals {
+                Some(value) => equals(&x, value),
+                None => ordered("<", &x, &Value::from(test.below)),
+            }
+        };
+        let Some(condition) =
+            all(leaf.tests.iter().map(|own| test(own).unwrap_or(Json::Bool(false))).collect())
+        else {
+            last = Some(leaf);
+            break;
+        };
+        arguments.extend([condition, split(personalized::stretches(given, Some(leaf)))]);
+    }
+    let otherwise = split(personalized::stretches(given, last));
+    if arguments.is_empty() {
+        return otherwise;
+    }
+    arguments.push(otherwise);
+    json!({ "if": arguments })
 }
 
 /// Whether layer and holdouts leave the unit to the experiment; `None` when they always do. A flag's key is no part of it, so

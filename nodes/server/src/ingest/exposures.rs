@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use featureops_cluster::environment::BoxFuture;
 use featureops_proto::log::{Batch, BatchReply, CovariateFact, ExposureFact, LostExposures};
-use featureops_proto::v1::Verdict;
+use featureops_proto::v1::{ContextExposure, Verdict};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
@@ -124,6 +124,10 @@ pub struct Told {
     pub dimensions: Vec<String>,
     /// Values of its covariates.
     pub covariates: Vec<CovariateFact>,
+    /// The probability of the variant served.
+    pub propensity_basis_points: u32,
+    /// For a contextual bandit.
+    pub context: Option<ContextExposure>,
 }
 
 /// The way of a batch into the log.
@@ -346,6 +350,8 @@ impl Sender {
                 generation: waiting.exposed.generation,
                 dimensions: waiting.told.dimensions.clone(),
                 covariates: waiting.told.covariates.clone(),
+                propensity_basis_points: waiting.told.propensity_basis_points,
+                context: waiting.told.context.clone(),
             })
             .collect();
         let mut batch = Batch {

@@ -105,13 +105,34 @@ impl Door<'_> {
         let Some(experiment) = self.published.registry.experiment(environment, &event.experiment) else {
             return Err(Verdict::UnknownExperiment);
         };
-        let arm = experiment.arm(&event.variant).ok_or(Verdict::UnknownVariant)?;
+        let served = experiment.arm(&event.variant).ok_or(Verdict::UnknownVariant)?;
+        let flag = self.published.snapshot.get(environment, &experiment.flag);
+        let flag = flag.filter(|flag| flag.experiment() == Some(experiment.number));
+        let attributes = flag.and_then(|flag| flag.model_attributes());
+        if attributes.is_some() && event.variant == featureops_proto::PERSONALIZED_ARM {
+            return Err(Verdict::UnknownVariant);
+        }
         // A receipt of another experiment or arm proves nothing about this exposure; the running generation counts then.
-        let generation = self
-            .open(&event.receipt, &event.unit)
-            .filter(|receipt| receipt.experiment == experiment.number && u32::from(receipt.arm) == arm)
-            .map_or(0, |receipt| receipt.generation);
+        let receipt = self.open(&event.receipt, &event.unit).filter(|receipt| {
+            receipt.experiment == experiment.number
+                && (attributes.is_some() || u32::from(receipt.arm) == served)
+        });
+        // Under a contextual bandit the variant does not tell the arm; the receipt or the user's bucket does.
+        let by_bucket = || {
+            flag?.reported_assignment(&event.unit, served as usize, &|at| {
+                event.attributes.get(attributes?.get(at)?)
+            })
+        };
+        let (arm, propensity_basis_points) = match receipt {
+            Some(receipt) => (u32::from(receipt.arm), receipt.propensity_basis_points),
+            None => by_bucket().map_or((served, 0), |(arm, propensity)| (arm as u32, propensity)),
+        };
+        let generation = receipt.map_or(0, |receipt| receipt.generation);
         Ok(ExposureFact {
+            propensity_basis_points,
+            context: attributes.map(|names| {
+                crate::bandits::context_exposure(names, served, |name| event.attributes.get(name))
+            }),
             index,
             experiment: experiment.number,
             arm,

@@ -2,6 +2,7 @@
 //!
 //! Nothing is computed here but means; the statistics are `featureops_decision`'s, the integers are State's.
 
+use featureops_decision::policy::engine::Evidence;
 use featureops_decision::policy::{bandit, ramp, thompson};
 use featureops_decision::verdict::Assessment;
 use featureops_decision::{analysis, blocks, sample_ratio};
@@ -21,12 +22,13 @@ use crate::services;
 /// The status; nothing when there is no such experiment.
 #[must_use]
 pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentStatus> {
-    let (material, safe_variant) = replica.read(|state| {
+    let (material, safe_variant, policy_state) = replica.read(|state| {
         let material = Material::of(state, environment, id)?;
         let tripped = material.view.experiment.state() == experiment::State::Tripped;
         let safe_variant =
             tripped.then(|| state.flag(environment, &material.view.experiment.flag)?.safe_variant).flatten();
-        Some((material, safe_variant))
+        let policy_state = state.policy_state(material.view.experiment.number).cloned();
+        Some((material, safe_variant, policy_state))
     })?;
     let assessment = verdicts::assess(&material.view.inputs);
     let decisions = assessment.as_ref().and_then(|assessment| {
@@ -63,7 +65,12 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         established: arm.established,
     });
     let hygiene = look.findings(&view).iter().map(hygiene::message).collect();
+    let evidence = assessment.as_ref().and_then(|found| Evidence::of(&view.inputs, found));
+    let bandit = evidence
+        .zip(policy_state)
+        .map(|(evidence, state)| featureops_bandits::live::status(&evidence, &state, running.is_some()));
     Some(ExperimentStatus {
+        bandit,
         arms: arms.collect(),
         exposed_units: view.rows,
         blocked: blocked(&view, running),

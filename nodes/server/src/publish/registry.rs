@@ -47,6 +47,8 @@ pub struct ExperimentEntry {
     pub dimensions: Box<[Box<str>]>,
     /// Numbers that go with an exposure.
     pub covariates: Box<[CovariateEntry]>,
+    /// The flag's key.
+    pub flag: Box<str>,
 }
 
 impl ExperimentEntry {
@@ -96,6 +98,10 @@ pub struct Registry {
 }
 
 impl StickyArms for Registry {
+    fn served(&self, experiment: u32, unit_hash: u64) -> Option<u16> {
+        self.enrollments.served(experiment, unit_hash)
+    }
+
     fn covers(&self, experiment: u32) -> bool {
         self.enrollments.covers(experiment)
     }
@@ -175,6 +181,7 @@ impl Registry {
         let entry = Arc::new(ExperimentEntry {
             environment: name.environment.into(),
             number: experiment.number,
+            flag: experiment.flag.as_str().into(),
             arms: experiment.arms.iter().map(|arm| arm.variant.as_str().into()).collect(),
             running: experiment.state() == experiment::State::Running,
             bulk_exposes: experiment.bulk_exposes,

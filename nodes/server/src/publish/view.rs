@@ -135,7 +135,18 @@ impl<'a> View<'a> {
             let names = experiment.map(|experiment| &*experiment.dimensions).unwrap_or_default();
             let numbers = experiment.map(|experiment| &*experiment.covariates).unwrap_or_default();
             let unusable = &self.host.observation.covariates_unusable;
+            let logged = experiment.and_then(|experiment| {
+                let attributes = self
+                    .published
+                    .snapshot
+                    .get(&experiment.environment, &experiment.flag)?
+                    .model_attributes()?;
+                let served = experiment.arm(evaluation.variant?)?;
+                Some(crate::bandits::context_exposure(attributes, served, |name| context.attribute(name)))
+            });
             Told {
+                propensity_basis_points: assignment.propensity_basis_points,
+                context: logged,
                 dimensions: dimensions::of(names, |name| context.attribute(name)),
                 covariates: covariates::of(numbers, |name| context.attribute(name), unusable),
             }

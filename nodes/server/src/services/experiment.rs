@@ -87,7 +87,8 @@ impl ExperimentService for Experiments {
     ) -> Result<Response<Experiment>, Status> {
         let (from, request) = sent(request);
         let mut experiment = required(request.experiment, "experiment")?;
-        name(&experiment.name, Collection::Experiments, "experiment.name")?;
+        let environment =
+            name(&experiment.name, Collection::Experiments, "experiment.name")?.environment.to_owned();
         if experiment::Policy::try_from(experiment.policy).is_err() {
             let policy = experiment.policy;
             return Err(refusal::invalid(
@@ -96,6 +97,7 @@ impl ExperimentService for Experiments {
                 "is no policy; send THOMPSON, FIXED or RAMP",
             ));
         }
+        crate::bandits::prepare(&self.0, &environment, &mut experiment).await?;
         if experiment.seed == 0 {
             // Drawn here, once: the log carries it, so every replica and every replay has the same.
             experiment.seed = self.0.entropy.next_u64().max(1);

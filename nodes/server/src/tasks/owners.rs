@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_actors::directory::Standing;
-use featureops_actors::mind::OwnerMinds;
 use featureops_actors::ports::{
     Answer, Clock, Compute, OwnerView, Ports, Proposal, Proposer, Submission, Views, Work, Worked,
 };
@@ -82,7 +81,7 @@ impl Owners {
             views: Arc::new(StateViews(replica.clone())),
             clock: Arc::new(NodeClock(Arc::clone(&environment.clock))),
             compute: Arc::new(Beside(Arc::clone(&environment.compute))),
-            minds: Arc::new(OwnerMinds::default()),
+            minds: Arc::new(crate::bandits::TrainingOwners(replica.clone())),
         };
         let actors = featureops_actors::Owners::start(ports, Restarts::default()).await;
         Ok(Self { actors: actors.map_err(|error| error.to_string())?, bell })

@@ -1,0 +1,247 @@
+//! The [`Policy`] trait, and the code that turns any policy's shares into a bounded, replayable decision.
+
+use std::fmt::Debug;
+
+use featureops_proto::v1;
+use featureops_proto::v1::bandit_settings::Algorithm;
+
+use super::bandit::{self, Beliefs};
+use super::thompson::{Allocation, moved};
+use super::weights::{Bounds, WHOLE};
+use super::{contextual, greedy, sampling, search};
+use crate::error::InputError;
+use crate::moments::metric_of;
+use crate::number::number;
+use crate::record::{self, sentence};
+use crate::verdict::Assessment;
+
+/// Every reallocation starts a cohort, so smaller ones are not made.
+const MOVE_MIN_BASIS_POINTS: u32 = 100;
+const REFIT_MIN_MS: i64 = 3_000;
+/// Without new users, a model is refitted this often to take in late outcomes.
+const REFIT_IDLE_MS: i64 = 60_000;
+/// Large samples change slowly, so each user adds this much to that wait, up to an hour.
+const REFIT_MS_PER_USER: u64 = 10;
+
+/// A rule for sharing new users among arms. Implementations are pure functions of the [`Evidence`].
+pub trait Policy {
+    /// Name and version, as recorded in decisions. Changing the arithmetic needs a new version.
+    fn name(&self) -> &'static str;
+
+    /// Whether a [`Trainer`] should produce a new state before [`Policy::propose`] is called.
+    fn needs_fit(&self, _evidence: &Evidence<'_>) -> bool {
+        false
+    }
+
+    /// The wanted shares. The control floor, the cap and guardrail holds are applied afterwards.
+    ///
+    /// # Errors
+    /// Why the current allocation stays.
+    fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold>;
+}
+
+/// The implementation of an algorithm.
+#[must_use]
+pub fn policy(algorithm: Algorithm) -> &'static dyn Policy {
+    match algorithm {
+        Algorithm::Unspecified => &sampling::Thompson,
+        Algorithm::TopTwo => &sampling::TopTwo,
+        Algorithm::Ucb1 => &greedy::Ucb::Hoeffding,
+        Algorithm::KlUcb => &greedy::Ucb::KullbackLeibler,
+        Algorithm::EpsilonGreedy => &greedy::EpsilonGreedy,
+        Algorithm::Linucb => &contextual::Contextual("linucb/1"),
+        Algorithm::Tree => &contextual::Contextual("tree/1"),
+        Algorithm::GaussianProcess => &search::Search,
+    }
+}
+
+/// Fits models. The result is stored in the decision, so a replay needs no trainer.
+pub trait Trainer: Debug + Send + Sync {
+    /// The policy's next state.
+    ///
+    /// # Errors
+    /// Why no model could be fitted.
+    fn fit(&self, inputs: &v1::DecisionInputs) -> Result<v1::PolicyState, String>;
+}
+
+/// What a policy may look at.
+#[derive(Debug, Clone, Copy)]
+pub struct Evidence<'a> {
+    pub inputs: &'a v1::DecisionInputs,
+    pub assessment: &'a Assessment,
+    pub settings: &'a v1::BanditSettings,
+    pub state: &'a v1::PolicyState,
+    /// `state` has just come from the trainer.
+    pub fitted: bool,
+}
+
+/// What a policy wants.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Proposal {
+    /// One per arm, on any scale.
+    pub shares: Vec<f64>,
+    /// The decision's reason.
+    pub reason: String,
+}
+
+/// Why the current allocation stays.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hold(pub String);
+
+impl From<InputError> for Hold {
+    fn from(error: InputError) -> Self {
+        Self(format!("inputs refused: {error}"))
+    }
+}
+
+/// The settings and committed state of an experiment that uses a [`Policy`].
+#[must_use]
+pub fn configuration(inputs: &v1::DecisionInputs) -> Option<(&v1::BanditSettings, &v1::PolicyState)> {
+    let optimizer = inputs.optimizer.as_ref()?;
+    optimizer.bandit.as_ref().zip(optimizer.policy_state.as_ref())
+}
+
+/// Users of an arm since the last start or resume.
+#[must_use]
+pub fn users(inputs: &v1::DecisionInputs, arm: usize) -> u64 {
+    let cells = inputs.strata.iter().filter_map(|cohort| cohort.arms.get(arm));
+    cells.fold(0, |sum, cell| sum.saturating_add(cell.units))
+}
+
+/// 1 if more of the primary metric is better, otherwise -1.
+#[must_use]
+pub fn direction(inputs: &v1::DecisionInputs) -> f64 {
+    if metric_of(inputs, v1::Role::Primary).is_ok_and(|metric| metric.lower_is_better) { -1.0 } else { 1.0 }
+}
+
+/// A contextual bandit has no single winner, and a search has none before its last trial.
+pub(super) fn may_promote(inputs: &v1::DecisionInputs) -> bool {
+    configuration(inputs).is_none_or(|(settings, state)| {
+        !settings.is_contextual() && state.trials.len() >= settings.trials as usize
+    })
+}
+
+impl<'a> Evidence<'a> {
+    /// `None` unless the experiment uses a [`Policy`].
+    #[must_use]
+    pub fn of(inputs: &'a v1::DecisionInputs, assessment: &'a Assessment) -> Option<Self> {
+        let (settings, state) = configuration(inputs)?;
+        Some(Self { inputs, assessment, settings, state, fitted: false })
+    }
+
+    /// The experiment's policy.
+    #[must_use]
+    pub fn policy(&self) -> &'static dyn Policy {
+        policy(self.settings.algorithm())
+    }
+
+    pub(super) fn beliefs(&self) -> Result<&'a Beliefs, Hold> {
+        let beliefs = self.assessment.beliefs.as_ref();
+        beliefs.ok_or_else(|| Hold("waiting for events of the primary metric".to_owned()))
+    }
+
+    /// The share of new users who are assigned at random.
+    pub(super) fn exploration(&self, default: f64) -> f64 {
+        match self.settings.exploration_basis_points {
+            0 => default,
+            stated => f64::from(stated) / f64::from(WHOLE),
+        }
+    }
+
+    /// Mixes shares with an equal split, which is larger while a promotion or a heavy-tailed metric needs evidence.
+    pub(super) fn explore(&self, shares: &[f64], default: f64, reason: &str) -> Proposal {
+        let needed = self.assessment.beliefs.as_ref().filter(|beliefs| beliefs.needs_evidence);
+        let spread = self.exploration(needed.map_or(default, |beliefs| beliefs.exploration));
+        let (sum, even) = (shares.iter().sum::<f64>(), spread / shares.len() as f64);
+        let shares = shares.iter().map(|share| (1.0 - spread) * share / sum + even).collect();
+        Proposal { shares, reason: reason.to_owned() }
+    }
+
+    /// Whether enough has changed since the last attempt to fit.
+    pub(super) fn refit_is_due(&self) -> bool {
+        let (inputs, state) = (self.inputs, self.state);
+        let grown = inputs.exposed_units > state.fit_users.saturating_add(state.fit_users / 10);
+        let idle_ms = REFIT_IDLE_MS + state.fit_users.saturating_mul(REFIT_MS_PER_USER).min(3_600_000) as i64;
+        inputs.digest != state.fit_digest
+            && inputs.log_time_ms.saturating_sub(state.fit_ms) >= if grown { REFIT_MIN_MS } else { idle_ms }
+    }
+
+    /// Runs the trainer. A failure is part of the state, so that every node can report it.
+    #[must_use]
+    pub fn fit(&self, trainer: Option<&dyn Trainer>) -> v1::PolicyState {
+        let fitted = trainer.ok_or_else(|| "no trainer is configured".to_owned());
+        let state = match fitted.and_then(|trainer| trainer.fit(self.inputs)) {
+            Ok(state) => v1::PolicyState { fit_error: String::new(), ..state },
+            Err(fit_error) => v1::PolicyState { fit_error, ..self.state.clone() },
+        };
+        v1::PolicyState {
+            fit_ms: self.inputs.log_time_ms,
+            fit_users: self.inputs.exposed_units,
+            fit_digest: self.inputs.digest,
+            ..state
+        }
+    }
+
+    /// The reallocation to make now, if any. `fit` is called if the policy needs a new model.
+    ///
+    /// # Errors
+    /// Why the current allocation stays.
+    pub fn decide(&self, fit: impl FnOnce() -> v1::PolicyState) -> Result<Option<v1::Decision>, Hold> {
+        if self.inputs.strata.is_empty() || bandit::must_wait(self.inputs) {
+            return Ok(None);
+        }
+        let fitted = self.policy().needs_fit(self).then(fit);
+        let next =
+            Evidence { state: fitted.as_ref().unwrap_or(self.state), fitted: fitted.is_some(), ..*self };
+        let proposal = if next.fitted && !next.state.fit_error.is_empty() {
+            self.unchanged(format!("keep the allocation: {}", next.state.fit_error))
+        } else {
+            self.policy().propose(&next)?
+        };
+        let weights = bandit::bounded(self.inputs, self.assessment, &proposal.shares)?;
+        let steady = self.beliefs().is_ok_and(|beliefs| beliefs.needs_evidence);
+        let smallest = if steady { bandit::MOVE_MIN_BASIS_POINTS } else { MOVE_MIN_BASIS_POINTS };
+        if !next.fitted && moved(&self.inputs.weights, &weights) < smallest {
+            return Ok(None);
+        }
+        Ok(Some(self.record(proposal, weights, next.state.clone())?))
+    }
+
+    pub(super) fn unchanged(&self, reason: String) -> Proposal {
+        Proposal { shares: self.inputs.weights.iter().copied().map(f64::from).collect(), reason }
+    }
+
+    pub(super) fn record(
+        &self,
+        proposal: Proposal,
+        weights: Vec<u32>,
+        state: v1::PolicyState,
+    ) -> Result<v1::Decision, InputError> {
+        // Posteriors say nothing about untried values or a new model.
+        let beliefs =
+            self.beliefs().ok().filter(|_| !self.settings.is_search() && !self.settings.is_contextual());
+        let allocation = Allocation {
+            p_best: beliefs.map(|beliefs| beliefs.p_best.clone()).unwrap_or_default(),
+            posteriors: beliefs.map(|beliefs| beliefs.posteriors.clone()).unwrap_or_default(),
+            unbounded: Bounds::new(0, WHOLE, vec![true; weights.len()])?.weights(&proposal.shares)?,
+            moved: moved(&self.inputs.weights, &weights),
+            weights,
+        };
+        let mut decision = record::reallocation(self.inputs, &allocation)?;
+        let version = self.state.version.saturating_add(1);
+        decision.statistics.push(number("state_version", f64::from(version)));
+        decision.thresholds.retain(|threshold| threshold.name == "interval_alpha");
+        if state.model.is_some() {
+            let text = format!("Model version {version} now picks the variant for new personalized users.");
+            decision.narrative.insert(0, sentence(text, &["state_version"]));
+        }
+        let reason = "the policy's shares before the floor, the cap and guardrail holds".to_owned();
+        Ok(v1::Decision {
+            policy: self.policy().name().to_owned(),
+            policy_state: Some(v1::PolicyState { version, ..state }),
+            alternatives: vec![v1::Alternative { weights: allocation.unbounded, reason }],
+            reason: proposal.reason,
+            ..decision
+        })
+    }
+}

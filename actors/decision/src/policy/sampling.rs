@@ -1,0 +1,143 @@
+//! Thompson sampling and top-two Thompson sampling, and the priors that warm-start a policy.
+
+use featureops_proto::v1;
+
+use super::engine::{Evidence, Hold, Policy, Proposal, direction};
+use super::thompson::{self, SHARPNESS};
+use crate::best::{Posterior, probability_best};
+use crate::error::InputError;
+use crate::moments::{Scope, Table, metric_of, table};
+
+/// Keeps every arm in every cohort, which comparisons within cohorts need.
+pub(super) const EXPLORATION: f64 = 0.01;
+/// Standard errors by which an arm must fall before the others are checked again.
+const DECLINE_Z: f64 = 2.8;
+const DECLINE_USERS_MIN: f64 = 200.0;
+
+/// Probability matching that explores again when an arm's own rate falls.
+pub(super) struct Thompson;
+
+impl Policy for Thompson {
+    fn name(&self) -> &'static str {
+        "thompson/3"
+    }
+
+    fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
+        let mut p_best = warm_p_best(evidence)?;
+        if evidence.beliefs().is_ok_and(|beliefs| !beliefs.needs_evidence)
+            && let Some(recent) = p_best_since_decline(evidence.inputs)?
+        {
+            // A decline may be a quiet hour for all arms. The Bayes factor for that is how well the two rankings agree.
+            let agreement: f64 = p_best.iter().zip(&recent).map(|(all, recent)| all * recent).sum();
+            let changed = 1.0 / (1.0 + agreement * recent.len() as f64);
+            for (all, recent) in p_best.iter_mut().zip(recent) {
+                *all += changed * (recent - *all);
+            }
+        }
+        let shares: Vec<f64> = p_best.iter().map(|p| libm::pow(*p, SHARPNESS)).collect();
+        Ok(evidence.explore(&shares, EXPLORATION, "probability of being best changed"))
+    }
+}
+
+/// Half of the users get a sampled leader, and half the best other arm (Russo 2016).
+pub(super) struct TopTwo;
+
+impl Policy for TopTwo {
+    fn name(&self) -> &'static str {
+        "top-two/1"
+    }
+
+    fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
+        let shares = top_two(&warm_p_best(evidence)?);
+        Ok(evidence.explore(&shares, EXPLORATION, "the leader or its challengers changed"))
+    }
+}
+
+fn top_two(p_best: &[f64]) -> Vec<f64> {
+    // A certain leader still needs a challenger.
+    let positive = || p_best.iter().map(|p| p.max(1e-9));
+    let sum: f64 = positive().sum();
+    let odds: f64 = positive().map(|p| p / (sum - p)).sum();
+    positive().map(|p| 0.5 * p * (1.0 + odds - p / (sum - p))).collect()
+}
+
+fn warm_p_best(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
+    if evidence.settings.priors.is_empty() {
+        return Ok(evidence.beliefs()?.p_best.clone());
+    }
+    let lower_is_better = direction(evidence.inputs) < 0.0;
+    Ok(probability_best(&warm_posteriors(evidence)?, lower_is_better).ok_or(InputError::Degenerate)?)
+}
+
+/// The posteriors, with each treatment's difference from control shrunk towards its prior. For two arms this is the
+/// exact normal posterior of the difference.
+pub(super) fn warm_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>, Hold> {
+    let (inputs, priors) = (evidence.inputs, &evidence.settings.priors);
+    let mut posteriors = evidence.beliefs()?.posteriors.clone();
+    let Some((control, treatments)) = posteriors.split_first_mut() else { return Ok(Vec::new()) };
+    let (base, base_sd) = (control.mean(), control.sd());
+    if priors.is_empty() || base == 0.0 {
+        return Ok(posteriors);
+    }
+    let mut mean_trust = 1.0;
+    let count = treatments.len() as f64;
+    for (posterior, arm) in treatments.iter_mut().zip(inputs.arms.iter().skip(1)) {
+        // All arms must be of one family.
+        *posterior = Posterior::Normal { mean: posterior.mean(), sd: posterior.sd() };
+        let Some(prior) = priors.iter().find(|prior| prior.variant == arm.variant) else { continue };
+        let expected = base + direction(inputs) * prior.lift * base.abs();
+        let (spread, sd) = (prior.standard_deviation * base, posterior.sd());
+        let trust = spread * spread / (spread * spread + sd * sd + base_sd * base_sd);
+        let mean = expected + trust * (posterior.mean() - expected);
+        *posterior = Posterior::Normal { mean, sd: sd * libm::sqrt(trust) };
+        mean_trust -= (1.0 - trust) / count;
+    }
+    *control = Posterior::Normal { mean: base, sd: base_sd * libm::sqrt(mean_trust.max(1e-12)) };
+    Ok(posteriors)
+}
+
+fn p_best_since_decline(inputs: &v1::DecisionInputs) -> Result<Option<Vec<f64>>, InputError> {
+    let metric = metric_of(inputs, v1::Role::Primary)?;
+    let mut table = table(inputs, metric, Scope::Learner)?;
+    let Some(first) = decline(&table, direction(inputs)) else { return Ok(None) };
+    table.strata.drain(..first);
+    let posteriors = thompson::posteriors(&table, inputs.learner.as_ref())?;
+    Ok(posteriors.and_then(|posteriors| probability_best(&posteriors, metric.lower_is_better)))
+}
+
+/// The first cohort after the clearest decline in any arm's conversion rate.
+fn decline(table: &Table, sign: f64) -> Option<usize> {
+    let mut clearest = (DECLINE_Z, None);
+    for arm in 0..table.arms {
+        let cells = || table.strata.iter().filter_map(|cells| cells.get(arm));
+        let users: f64 = cells().map(|cell| cell.units).sum();
+        let rate = cells().map(|cell| cell.units * cell.mean).sum::<f64>() / users;
+        let (mut earlier, mut excess) = (0.0, 0.0);
+        for (at, cell) in cells().enumerate() {
+            let z = sign * excess / libm::sqrt(rate * (1.0 - rate) * earlier * (users - earlier) / users);
+            if f64::min(earlier, users - earlier) >= DECLINE_USERS_MIN && z > clearest.0 {
+                clearest = (z, Some(at));
+            }
+            earlier += cell.units;
+            excess += cell.units * (cell.mean - rate);
+        }
+    }
+    clearest.1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::top_two;
+
+    #[test]
+    fn top_two_splits_between_the_leader_and_its_challengers() {
+        for (p_best, expected) in [
+            (vec![0.9, 0.1], vec![0.5, 0.5]),
+            (vec![1.0, 0.0, 0.0], vec![0.5, 0.25, 0.25]),
+            (vec![0.5, 0.25, 0.25], vec![5.0 / 12.0, 7.0 / 24.0, 7.0 / 24.0]),
+        ] {
+            let shares = top_two(&p_best);
+            assert!(shares.iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-5), "{shares:?}");
+        }
+    }
+}
