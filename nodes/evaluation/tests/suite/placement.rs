@@ -20,6 +20,7 @@ fn flag(change: impl FnOnce(&mut v1::Allocation)) -> Flag {
         layer: "page".to_owned(),
         slots: [(6_000, 500), (1_000, 2_000)].map(|(start, length)| v1::SlotRange { start, length }).into(),
         holdouts: vec![v1::HoldoutShare { holdout: "q3".to_owned(), basis_points: 500 }],
+        model: None,
     };
     change(&mut allocation);
     Flag {

@@ -141,6 +141,8 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                         generation: 1,
                         dimensions: Vec::new(),
                         covariates: Vec::new(),
+                        propensity_basis_points: 0,
+                        context: None,
                     }],
                     outcomes: vec![log::OutcomeFact {
                         index: 1,

@@ -92,6 +92,8 @@ fn sampled() -> SampledRecord {
         tuple: 4_097,
         stay: Some(SampledStayRecord { arm: 1, sums: vec![1, -250] }),
         first: Some(SampledStayRecord { arm: 0, sums: vec![0, 1 << 40] }),
+        propensity_basis_points: 0,
+        context: Vec::new(),
     }
 }
 

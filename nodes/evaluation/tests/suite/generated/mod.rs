@@ -276,6 +276,7 @@ fn allocation(names: Vec<String>) -> impl Strategy<Value = v1::Allocation> {
                 layer,
                 slots,
                 holdouts,
+                model: None,
             }
         })
 }

@@ -86,6 +86,8 @@ pub fn decision() -> v1::Decision {
         resolve_time: Some(at(1_780_272_120)),
         resolve_note: text("no"),
         guard: None,
+        policy_state: None,
+        policy_state_before: None,
     }
 }
 
