@@ -1,0 +1,114 @@
+//! Builds memory entries from experiment summaries, and validates imported ones.
+
+use std::collections::BTreeSet;
+
+use featureops_proto::v1::{EffectResult, ExperimentSummary, MemoryEffect, MemoryEntry};
+use featureops_proto::{Collection, id_of};
+
+use crate::text::{spaced, string_of};
+use crate::{Error, MAX_TEXT_BYTES, patterns, require};
+
+const MAX_EFFECTS: usize = 1_024;
+
+/// `None` for an experiment that never started. One that failed a data-quality check has no effects.
+pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
+    let experiment = summary.experiment.as_ref().filter(|experiment| experiment.start_time.is_some())?;
+    let analysis = summary.analysis.iter().filter(|analysis| !analysis.hygiene.iter().any(|finding| finding.blocks));
+    let effect = |result: &EffectResult| {
+        let relative = result.relative.as_ref().filter(|relative| relative.undefined.is_empty())?;
+        Some(MemoryEffect {
+            metric: result.metric.clone(),
+            variant: result.variant.clone(),
+            lift: relative.estimate,
+            standard_error: relative.standard_error,
+            lower_is_better: result.lower_is_better,
+            secondary: result.metric != experiment.primary_metric,
+            value: summary.variant_values.get(&result.variant).cloned(),
+            ..MemoryEffect::default()
+        })
+    };
+    let mut texts = vec![experiment.hypothesis.as_str(), summary.flag_description.as_str()];
+    texts.retain(|text| !text.is_empty());
+    texts.dedup();
+    Some(MemoryEntry {
+        id: id_of(&experiment.name, Collection::Experiments).to_owned(),
+        source: String::new(),
+        flag: experiment.flag.clone(),
+        description: texts.join("; "),
+        tags: summary.flag_tags.clone(),
+        end_time: experiment.end_time,
+        effects: analysis.flat_map(|analysis| &analysis.results).filter_map(effect).filter(is_usable).collect(),
+        shipped_variant: summary.served_variant.clone(),
+        guardrails: experiment.guardrails.iter().map(|guardrail| guardrail.metric.clone()).collect(),
+        control_value: experiment.arms.first().and_then(|arm| summary.variant_values.get(&arm.variant)).cloned(),
+    })
+}
+
+/// Whether the lift has a logarithm and a usable standard error.
+pub fn is_usable(effect: &MemoryEffect) -> bool {
+    effect.lift > -1.0 && effect.lift <= 1e3 && (1e-9..=1e3).contains(&effect.standard_error)
+}
+
+/// # Errors
+/// Names the first experiment that cannot be imported.
+pub fn check_import(entries: &[MemoryEntry]) -> Result<(), Error> {
+    require(!entries.is_empty(), "the import has no experiments")?;
+    let mut ids = BTreeSet::new();
+    let mut check = |entry: &MemoryEntry| {
+        require((1..=200).contains(&entry.id.len()), "its id must have 1 to 200 bytes")?;
+        require(ids.insert(entry.id.clone()), "it is listed twice; put all its effects in one entry")?;
+        require(entry.description.len() <= MAX_TEXT_BYTES, "its description exceeds 2,000 bytes")?;
+        require(entry.effects.len() <= MAX_EFFECTS, "it has more than 1,024 effects")?;
+        require(
+            entry.effects.iter().all(|effect| effect.metric.len().max(effect.pattern.len()) <= 128),
+            "a metric or pattern exceeds 128 bytes",
+        )?;
+        require(
+            entry.effects.iter().all(is_usable),
+            "an effect must be a relative lift above -1 (0.05 is +5%) with a positive standard error",
+        )
+    };
+    entries.iter().try_for_each(|entry| {
+        check(entry).map_err(|error| Error(format!("experiment '{:.60}': {error}", entry.id)))
+    })
+}
+
+/// The text that is searched and embedded.
+pub fn text(entry: &MemoryEntry) -> String {
+    let mut parts = vec![entry.description.as_str(), &entry.id, &entry.flag];
+    parts.extend(entry.tags.iter().map(String::as_str));
+    for effect in entry.effects.iter().filter(|effect| !effect.secondary) {
+        parts.extend([effect.metric.as_str(), &effect.variant, &effect.pattern, copy(effect)]);
+    }
+    let mut seen = BTreeSet::new();
+    parts.retain(|part| !part.is_empty() && seen.insert(*part));
+    parts.join(" ").chars().take(2 * MAX_TEXT_BYTES).collect()
+}
+
+fn copy(effect: &MemoryEffect) -> &str {
+    effect.value.as_ref().and_then(string_of).filter(|text| !text.starts_with("data:")).unwrap_or_default()
+}
+
+/// `Social proof` and `social_proof` are both `social-proof`.
+pub(crate) fn pattern_id(name: &str) -> String {
+    spaced(name).trim().replace(' ', "-")
+}
+
+/// Drops unusable effects and gives each remaining one a pattern.
+pub(crate) fn normalize(entry: &mut MemoryEntry) {
+    entry.effects.retain(is_usable);
+    let described = std::cell::LazyCell::new(|| {
+        patterns::classify(&entry.tags.join(" "))
+            .or_else(|| patterns::classify(&entry.description))
+            .or_else(|| patterns::classify(&format!("{} {}", entry.id, entry.flag)))
+    });
+    for effect in &mut entry.effects {
+        effect.pattern = pattern_id(&effect.pattern);
+        if effect.pattern.is_empty() {
+            let found = patterns::of_variant(&effect.variant)
+                .or_else(|| *described)
+                .or_else(|| patterns::classify(&format!("{} {}", effect.variant, copy(effect))));
+            effect.pattern = found.unwrap_or(patterns::OTHER).to_owned();
+        }
+    }
+}

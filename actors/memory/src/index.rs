@@ -1,0 +1,192 @@
+//! The searchable memory of one environment.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+use bm25::{Embedder, EmbedderBuilder, Scorer, Tokenizer};
+use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryForecast, MemoryMatch};
+
+use crate::prior::{Prior, count_experiments, group_by, observations};
+use crate::text::{spaced, stems};
+use crate::{MIN_HISTORY, entry, patterns};
+
+/// Experiments from which a metric gets its own prior.
+const OWN_PRIOR: usize = 20;
+const MAX_QUERY_TERMS: usize = 32;
+/// The constant of reciprocal rank fusion (Cormack, Clarke and Büttcher 2009).
+const FUSION: f64 = 60.0;
+
+/// Reads text that is already stemmed.
+#[derive(Default)]
+struct Stemmed;
+
+impl Tokenizer for Stemmed {
+    fn tokenize(&self, text: &str) -> Vec<String> {
+        text.split_whitespace().map(str::to_owned).collect()
+    }
+}
+
+struct TextIndex {
+    embedder: Embedder<u64, Stemmed>,
+    scorer: Scorer<usize, u64>,
+}
+
+impl TextIndex {
+    fn new(entries: &[MemoryEntry]) -> Self {
+        let documents: Vec<_> = entries.iter().map(|entry| stems(&entry::text(entry))).collect();
+        let length = documents.iter().map(Vec::len).sum::<usize>().max(1) as f32 / documents.len().max(1) as f32;
+        let embedder = EmbedderBuilder::<u64, Stemmed>::with_avgdl(length).build();
+        let mut scorer = Scorer::new();
+        for (at, document) in documents.iter().enumerate() {
+            scorer.upsert(&at, embedder.embed(&document.join(" ")));
+        }
+        Self { embedder, scorer }
+    }
+}
+
+/// A search. Empty fields do not apply.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Query<'a> {
+    pub text: &'a str,
+    /// Filters for [`Memory::search`], and preferences for [`Memory::similar`].
+    pub metric: &'a str,
+    pub pattern: &'a str,
+    /// The id of an experiment to leave out.
+    pub except: &'a str,
+    /// Positions in [`Memory::entries`], each with its embedding's cosine similarity to the text.
+    pub semantic: &'a [(usize, f64)],
+    pub limit: usize,
+}
+
+/// Past experiments with their priors. The default has no history.
+#[derive(Default)]
+pub struct Memory {
+    entries: Vec<MemoryEntry>,
+    primary: Option<Prior>,
+    by_metric: BTreeMap<String, Prior>,
+    /// Built by the first search.
+    text: OnceLock<TextIndex>,
+}
+
+/// Best first, and newest first among equals.
+fn sort(ranking: &mut [(usize, f64)]) {
+    ranking.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then(b.0.cmp(&a.0)));
+}
+
+impl Memory {
+    /// Classifies the results, fits the priors and shrinks every effect.
+    pub fn new(mut entries: Vec<MemoryEntry>) -> Self {
+        entries.sort_by_key(|entry| entry.end_time.map(|time| (time.seconds, time.nanos)));
+        entries.iter_mut().for_each(entry::normalize);
+        // Side effects are smaller than intended ones, so they have a separate prior.
+        let secondary = Prior::fit(&observations(&entries, |effect| effect.secondary));
+        let results = observations(&entries, |effect| !effect.secondary);
+        let by_metric = group_by(&results, |effect| effect.metric.as_str())
+            .into_iter()
+            .filter(|(metric, group)| !metric.is_empty() && count_experiments(group) >= OWN_PRIOR)
+            .filter_map(|(metric, group)| Some((metric.to_owned(), Prior::fit(&group)?)));
+        let memory = Self { primary: Prior::fit(&results), by_metric: by_metric.collect(), ..Self::default() };
+        for effect in entries.iter_mut().flat_map(|entry| &mut entry.effects) {
+            let prior = if effect.secondary { secondary.as_ref() } else { memory.prior(&effect.metric) };
+            effect.shrunken = prior.map(|prior| prior.shrink(effect));
+        }
+        Self { entries, ..memory }
+    }
+
+    /// Oldest first.
+    pub fn entries(&self) -> &[MemoryEntry] {
+        &self.entries
+    }
+
+    /// Why there are no forecasts, if there are none.
+    pub fn history_note(&self) -> Option<String> {
+        let state = if self.entries.is_empty() { "no experiment history" } else { "too little experiment history" };
+        self.primary.is_none().then(|| {
+            format!(
+                "There is {state}: priors and chances of success need {MIN_HISTORY} ended experiments with results. \
+                 `featureops memory import` adds results from another system."
+            )
+        })
+    }
+
+    pub(crate) fn prior(&self, metric: &str) -> Option<&Prior> {
+        self.by_metric.get(metric).or(self.primary.as_ref())
+    }
+
+    /// The pattern of a described change: a tested one that it names, or else the best keyword match.
+    pub fn pattern_of(&self, description: &str) -> &str {
+        let words = spaced(description);
+        let tested = self.primary.iter().flat_map(Prior::patterns).filter(|id| *id != patterns::OTHER);
+        let named = tested.filter(|id| words.contains(&spaced(id))).max_by_key(|id| id.len());
+        named.or_else(|| patterns::classify(description)).unwrap_or(patterns::OTHER)
+    }
+
+    /// What to expect of a described change. `None` without enough history.
+    pub fn forecast(&self, description: &str, metric: &str) -> Option<MemoryForecast> {
+        self.forecast_pattern(self.pattern_of(description), metric)
+    }
+
+    pub fn forecast_pattern(&self, pattern: &str, metric: &str) -> Option<MemoryForecast> {
+        self.prior(metric).map(|prior| prior.forecast(pattern))
+    }
+
+    /// Every entry's BM25 score, as a share of the best one.
+    fn relevance(&self, text: &str) -> Vec<f64> {
+        let index = self.text.get_or_init(|| TextIndex::new(&self.entries));
+        let mut terms = stems(text);
+        terms.truncate(MAX_QUERY_TERMS);
+        let found = index.scorer.matches(&index.embedder.embed(&terms.join(" ")));
+        let best = found.first().map_or(1.0, |document| document.score);
+        let mut scores = vec![0.0; self.entries.len()];
+        for document in found {
+            if let Some(score) = scores.get_mut(document.id) {
+                *score = f64::from(document.score / best);
+            }
+        }
+        scores
+    }
+
+    /// Experiments that match the text and pass the filters. Empty text matches all.
+    pub fn search(&self, query: &Query) -> Vec<MemoryMatch> {
+        let pattern = entry::pattern_id(query.pattern);
+        let passes = |effect: &MemoryEffect| {
+            (query.metric.is_empty() || effect.metric == query.metric) && (pattern.is_empty() || effect.pattern == pattern)
+        };
+        let is_unfiltered = query.metric.is_empty() && pattern.is_empty();
+        let scores = if query.text.trim().is_empty() { vec![1.0; self.entries.len()] } else { self.relevance(query.text) };
+        self.best(scores, query, &|entry| is_unfiltered || entry.effects.iter().any(passes))
+    }
+
+    /// Experiments ranked by text, kind of change and primary metric.
+    pub fn similar(&self, query: &Query) -> Vec<MemoryMatch> {
+        let mut scores = self.relevance(query.text);
+        for (score, entry) in scores.iter_mut().zip(&self.entries) {
+            let primary = || entry.effects.iter().filter(|effect| !effect.secondary);
+            let same_pattern = query.pattern != patterns::OTHER && primary().any(|effect| effect.pattern == query.pattern);
+            let same_metric = !query.metric.is_empty() && primary().any(|effect| effect.metric == query.metric);
+            *score = 0.6 * *score + 0.25 * f64::from(same_pattern) + 0.15 * f64::from(same_metric);
+        }
+        self.best(scores, query, &|_| true)
+    }
+
+    fn best(&self, scores: Vec<f64>, query: &Query, keep: &dyn Fn(&MemoryEntry) -> bool) -> Vec<MemoryMatch> {
+        let ranked = |mut ranking: Vec<(usize, f64)>| {
+            let is_kept = |entry: &MemoryEntry| (query.except.is_empty() || entry.id != query.except) && keep(entry);
+            ranking.retain(|(at, score)| *score > 0.0 && self.entries.get(*at).is_some_and(is_kept));
+            sort(&mut ranking);
+            ranking
+        };
+        let mut ranking = ranked(scores.into_iter().enumerate().collect());
+        if !query.semantic.is_empty() {
+            let mut fused = BTreeMap::<usize, f64>::new();
+            for list in [ranking, ranked(query.semantic.to_vec())] {
+                for (rank, (at, _)) in list.into_iter().enumerate() {
+                    *fused.entry(at).or_default() += 0.5 * FUSION / (FUSION + rank as f64);
+                }
+            }
+            ranking = ranked(fused.into_iter().collect());
+        }
+        let found = ranking.into_iter().take(query.limit);
+        found.map(|(at, score)| MemoryMatch { entry: self.entries.get(at).cloned(), score }).collect()
+    }
+}

@@ -1,0 +1,150 @@
+//! Finds what is worth testing: weak segments, the weakest funnel step, and patterns that won before.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use featureops_decision::analysis::distribution::normal_quantile;
+use featureops_proto::v1::{MemoryEffect, MemoryGroup, SegmentBaseline};
+
+use crate::prior::{is_win, observations};
+use crate::stats::by_pattern;
+use crate::text::{mentions, spaced};
+use crate::{Memory, Query, patterns};
+
+const MAX_SEGMENTS: usize = 200;
+const MIN_SEGMENT_USERS: u32 = 100;
+
+/// Keywords of a goal, and the patterns that suit it.
+const PLAYBOOKS: &[(&str, &[&str])] = &[
+    ("latenc|speed|slow|load|error|crash|timeout", &["performance", "simplification"]),
+    ("checkout|cart|purchas|order|payment", &["simplification", "trust", "payment", "progress", "copy"]),
+    ("retention|retain|churn|engag|activ|onboard", &["progress", "reminder", "personalization", "performance"]),
+    ("revenue|pric|upgrade|subscri", &["pricing", "benefit", "personalization", "social-proof"]),
+];
+const DEFAULT_PLAYBOOK: &[&str] = &["simplification", "benefit", "social-proof", "copy", "layout"];
+
+pub(crate) struct Opportunity<'a> {
+    pub source: &'static str,
+    pub pattern: String,
+    /// The subject of the hypothesis.
+    pub change: String,
+    pub evidence: String,
+    pub segment: Option<&'a SegmentBaseline>,
+}
+
+/// Summarizes users, each with values of the dimensions and an outcome, for the most common values.
+pub fn segment_baselines(dimensions: &[String], users: &[(&[Box<str>], f64)]) -> Vec<SegmentBaseline> {
+    let add = |[count, sum, squares]: [f64; 3], y: f64| [count + 1.0, sum + y, squares + y * y];
+    let (mut total, mut cells) = ([0.0; 3], BTreeMap::<(&str, &str), [f64; 3]>::new());
+    for (values, outcome) in users {
+        total = add(total, *outcome);
+        for (attribute, value) in dimensions.iter().zip(*values).filter(|(_, value)| !value.is_empty()) {
+            let cell = cells.entry((attribute, value)).or_default();
+            *cell = add(*cell, *outcome);
+        }
+    }
+    let moments = |[count, sum, squares]: [f64; 3]| {
+        (count as u32, sum / count, (squares / count - (sum / count).powi(2)).max(0.0))
+    };
+    let mut found = Vec::new();
+    for ((attribute, value), cell) in cells {
+        let (users, mean, variance) = moments(cell);
+        let (other_users, other_mean, other_variance) = moments([total[0] - cell[0], total[1] - cell[1], total[2] - cell[2]]);
+        if users.min(other_users) >= MIN_SEGMENT_USERS {
+            let (attribute, value) = (attribute.to_owned(), value.to_owned());
+            found.push(SegmentBaseline { attribute, value, users, mean, variance, other_users, other_mean, other_variance });
+        }
+    }
+    found.sort_by_key(|segment| Reverse(segment.users));
+    found.truncate(MAX_SEGMENTS);
+    found
+}
+
+/// The two segments that lose the most, among those that trail the other users at a Bonferroni-corrected 5%.
+pub(crate) fn weak_segments<'a>(
+    segments: &'a [SegmentBaseline],
+    metric: &str,
+    lower_is_better: bool,
+    pattern: &str,
+) -> Vec<Opportunity<'a>> {
+    let critical = normal_quantile(1.0 - 0.025 / segments.len().max(1) as f64);
+    let gap = |segment: &SegmentBaseline| (segment.other_mean - segment.mean) * if lower_is_better { -1.0 } else { 1.0 };
+    let is_weak = |segment: &&SegmentBaseline| {
+        // A small segment without conversions has no variance of its own, so take the larger one.
+        let variance = segment.variance.max(segment.other_variance);
+        gap(segment) > critical * (variance / f64::from(segment.users) + variance / f64::from(segment.other_users)).sqrt()
+    };
+    let mut weak: Vec<_> = segments.iter().filter(is_weak).collect();
+    weak.sort_by(|a, b| (gap(b) * f64::from(b.users)).total_cmp(&(gap(a) * f64::from(a.users))));
+    let describe = |segment: &'a SegmentBaseline| {
+        let SegmentBaseline { attribute, value, users, mean, other_mean, .. } = segment;
+        Opportunity {
+            source: "segment",
+            pattern: pattern.to_owned(),
+            change: format!("{} for users with {attribute} = {value}", patterns::change(pattern)),
+            evidence: format!("{metric} is {mean:.4} for these {users} sampled users and {other_mean:.4} for the others"),
+            segment: Some(segment),
+        }
+    };
+    weak.into_iter().take(2).map(describe).collect()
+}
+
+/// The step that keeps the smallest share of the step before it.
+pub(crate) fn funnel_drop(steps: &[(&str, f64)]) -> Option<Opportunity<'static>> {
+    let pairs = steps.iter().zip(steps.iter().skip(1)).filter(|(from, to)| to.1 < from.1);
+    let ((from, before), (to, after)) = pairs.min_by(|a, b| (a.1.1 / a.0.1).total_cmp(&(b.1.1 / b.0.1)))?;
+    Some(Opportunity {
+        source: "funnel",
+        pattern: "simplification".to_owned(),
+        change: format!("{} between {from} and {to}", patterns::change("simplification")),
+        evidence: format!(
+            "{:.1}% of users reach {from} and {:.1}% reach {to}, the funnel's largest drop",
+            before * 100.0,
+            after * 100.0
+        ),
+        segment: None,
+    })
+}
+
+/// Patterns that won in related experiments, best first, then the goal's playbook without the patterns that lost.
+pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> Vec<Opportunity<'static>> {
+    let related = memory.similar(&Query { text: goal, metric, limit: 200, ..Query::default() });
+    let related: Vec<_> = related.into_iter().filter_map(|found| found.entry).collect();
+    let mut groups = by_pattern("", &observations(&related, |effect| !effect.secondary));
+    let pooled = |group: &MemoryGroup| group.improvement.unwrap_or_default();
+    groups.sort_by(|a, b| pooled(b).lower.total_cmp(&pooled(a).lower));
+    let record = |group: &MemoryGroup| {
+        format!(
+            "{} of {} related variants of this kind won, with a mean improvement of {:+.1}%",
+            group.wins,
+            group.variants,
+            pooled(group).estimate * 100.0
+        )
+    };
+    let mut found = Vec::new();
+    for group in groups.iter().filter(|group| pooled(group).estimate > 0.0) {
+        let won = |effect: &MemoryEffect| !effect.secondary && effect.pattern == group.pattern && is_win(effect);
+        let Some(example) = related.iter().find(|entry| entry.effects.iter().any(won)) else { continue };
+        let change = match group.pattern.as_str() {
+            patterns::OTHER => format!("Extending the change tested in {}", example.id),
+            pattern => patterns::change(pattern),
+        };
+        let evidence = format!("{}; see {}", record(group), example.id);
+        found.push(Opportunity { source: "history", pattern: group.pattern.clone(), change, evidence, segment: None });
+    }
+    let words = spaced(&format!("{goal} {metric}"));
+    let playbook = PLAYBOOKS.iter().find(|(keywords, _)| mentions(&words, keywords) > 0);
+    for pattern in playbook.map_or(DEFAULT_PLAYBOOK, |(_, patterns)| *patterns) {
+        let tested = groups.iter().find(|group| group.pattern == *pattern);
+        if tested.is_none_or(|group| pooled(group).upper > 0.0) && found.iter().all(|known| known.pattern != *pattern) {
+            found.push(Opportunity {
+                source: "pattern",
+                pattern: (*pattern).to_owned(),
+                change: patterns::change(pattern),
+                evidence: tested.map_or_else(|| "a common pattern for this goal; no related experiment has tested it".to_owned(), record),
+                segment: None,
+            });
+        }
+    }
+    found
+}

@@ -1,0 +1,236 @@
+//! The empirical-Bayes prior over true improvements, on the scale of log ratios.
+//!
+//! Each pattern has a partially pooled mean. Around it, effects follow a scale mixture of normals (Stephens 2017),
+//! because most changes do little and a few do a lot.
+
+use std::collections::BTreeMap;
+
+use featureops_decision::special::normal_cdf;
+use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryEstimate, MemoryForecast};
+
+use crate::meta::{Method, Study, pool};
+use crate::{MIN_HISTORY, Z_95};
+
+/// The mixture's standard deviations, as multiples of the overall one.
+const SCALES: [f64; 6] = [0.125, 0.25, 0.5, 1.0, 2.0, 4.0];
+/// Pseudo-observations per component, which keep a short history from ruling any out.
+const PSEUDO_COUNTS: [f64; 6] = [0.25, 0.25, 0.5, 1.0, 0.5, 0.05];
+const EM_ROUNDS: usize = 40;
+/// At this many results, a pattern's observed success rate counts as much as the modelled one.
+const MODEL_WEIGHT: f64 = 30.0;
+
+/// One result, oriented so that positive is better.
+#[derive(Clone, Copy)]
+pub struct Observation<'a> {
+    pub experiment: usize,
+    pub effect: &'a MemoryEffect,
+    pub study: Study,
+    /// Variants of one experiment share a control, so k of them count as 2k / (k + 1).
+    weight: f64,
+}
+
+fn sign(effect: &MemoryEffect) -> f64 {
+    if effect.lower_is_better { -1.0 } else { 1.0 }
+}
+
+fn study(effect: &MemoryEffect) -> Study {
+    Study { effect: sign(effect) * effect.lift.ln_1p(), standard_error: effect.standard_error / (1.0 + effect.lift) }
+}
+
+pub fn is_win(effect: &MemoryEffect) -> bool {
+    sign(effect) * effect.lift > Z_95 * effect.standard_error
+}
+
+pub fn is_loss(effect: &MemoryEffect) -> bool {
+    sign(effect) * effect.lift < -Z_95 * effect.standard_error
+}
+
+/// Converts a log ratio to a lift. The cap keeps the interval of a very noisy result finite.
+pub fn lift_of(log_ratio: f64) -> f64 {
+    log_ratio.min(20.0).exp_m1()
+}
+
+/// The results that pass `keep`, in the entries' order.
+pub fn observations(entries: &[MemoryEntry], keep: impl Fn(&MemoryEffect) -> bool) -> Vec<Observation<'_>> {
+    let mut found = Vec::new();
+    for (experiment, entry) in entries.iter().enumerate() {
+        for effect in entry.effects.iter().filter(|effect| keep(effect)) {
+            let variants = entry.effects.iter().filter(|other| other.metric == effect.metric).count();
+            found.push(Observation { experiment, effect, study: study(effect), weight: 2.0 / (variants + 1) as f64 });
+        }
+    }
+    found
+}
+
+pub fn group_by<'a, K: Ord>(
+    observations: &[Observation<'a>],
+    key: impl Fn(&'a MemoryEffect) -> K,
+) -> BTreeMap<K, Vec<Observation<'a>>> {
+    let mut groups = BTreeMap::<K, Vec<_>>::new();
+    for observation in observations {
+        groups.entry(key(observation.effect)).or_default().push(*observation);
+    }
+    groups
+}
+
+pub fn count_experiments(observations: &[Observation]) -> usize {
+    observations.chunk_by(|a, b| a.experiment == b.experiment).count()
+}
+
+/// What is known of one pattern.
+#[derive(Clone, Copy, Default)]
+struct Center {
+    mean: f64,
+    /// Of the mean.
+    variance: f64,
+    experiments: usize,
+    results: f64,
+    wins: f64,
+}
+
+pub struct Prior {
+    patterns: BTreeMap<String, Center>,
+    untested: Center,
+    /// Weights and variances.
+    components: Vec<(f64, f64)>,
+    /// Evenly spaced quantiles of past standard errors.
+    errors: Vec<f64>,
+    experiments: usize,
+}
+
+/// The posterior probability of each component, given its weight and variance and a residual with its own variance.
+fn responsibilities(components: &[(f64, f64)], residual: f64, noise: f64) -> Vec<f64> {
+    let log_density = |(weight, variance): &(f64, f64)| {
+        weight.ln() - 0.5 * ((variance + noise).ln() + residual * residual / (variance + noise))
+    };
+    let logs: Vec<f64> = components.iter().map(log_density).collect();
+    let largest = logs.iter().copied().fold(f64::MIN, f64::max);
+    let total: f64 = logs.iter().map(|log| (log - largest).exp()).sum();
+    logs.iter().map(|log| (log - largest).exp() / total).collect()
+}
+
+impl Prior {
+    /// `None` with fewer than [`MIN_HISTORY`] experiments.
+    pub fn fit(observations: &[Observation]) -> Option<Self> {
+        let experiments = Some(count_experiments(observations)).filter(|count| *count >= MIN_HISTORY)?;
+        let studies: Vec<Study> = observations.iter().map(|observation| observation.study).collect();
+        let mut errors: Vec<f64> = studies.iter().map(|study| study.standard_error).collect();
+        errors.sort_by(f64::total_cmp);
+        let pooled = pool(&studies, Method::DerSimonianLaird).ok()?;
+        // An estimate of zero only shows that the spread is below what this much data can resolve.
+        let resolution = errors.get(errors.len() / 2)?.powi(2) * (2.0 / experiments as f64).sqrt();
+        // One imagined experiment without effect keeps a short run of wins from promising another.
+        let doubt = 1.0 / (experiments + 1) as f64;
+        let spread = pooled.tau_squared.max(resolution) + doubt * pooled.estimate.powi(2);
+        let mut prior = Self {
+            patterns: BTreeMap::new(),
+            untested: Center {
+                mean: pooled.estimate * (1.0 - doubt),
+                variance: pooled.standard_error.powi(2),
+                ..Center::default()
+            },
+            components: SCALES.iter().map(|scale| (1.0, spread * scale * scale)).collect(),
+            errors: (0..20).filter_map(|at| errors.get((2 * at + 1) * errors.len() / 40).copied()).collect(),
+            experiments,
+        };
+        prior.fit_patterns(observations, spread)?;
+        prior.fit_mixture(observations);
+        Some(prior)
+    }
+
+    fn fit_patterns(&mut self, observations: &[Observation], spread: f64) -> Option<()> {
+        let groups = group_by(observations, |effect| effect.pattern.as_str());
+        let precision = |each: &Observation| each.weight / (spread + each.study.standard_error.powi(2));
+        let means = groups.values().map(|group| {
+            let total: f64 = group.iter().map(precision).sum();
+            let sum: f64 = group.iter().map(|each| precision(each) * each.study.effect).sum();
+            Study { effect: sum / total, standard_error: total.sqrt().recip() }
+        });
+        let means: Vec<Study> = means.collect();
+        let between = pool(&means, Method::DerSimonianLaird).ok()?.tau_squared.max(spread / 10.0);
+        for ((pattern, group), own) in groups.iter().zip(means) {
+            let pooling = 1.0 - between / (between + own.standard_error.powi(2));
+            let center = Center {
+                mean: own.effect + pooling * (self.untested.mean - own.effect),
+                variance: pooling * between + pooling * pooling * self.untested.variance,
+                experiments: count_experiments(group),
+                results: group.len() as f64,
+                wins: group.iter().filter(|each| is_win(each.effect)).count() as f64,
+            };
+            self.patterns.insert((*pattern).to_owned(), center);
+        }
+        self.untested.variance += between;
+        Some(())
+    }
+
+    /// Expectation-maximization of the weights, which start equal.
+    fn fit_mixture(&mut self, observations: &[Observation]) {
+        let likelihood = |each: &Observation| {
+            let residual = each.study.effect - self.center(&each.effect.pattern).mean;
+            responsibilities(&self.components, residual, each.study.standard_error.powi(2))
+        };
+        let likelihoods: Vec<Vec<f64>> = observations.iter().map(likelihood).collect();
+        let mut weights = PSEUDO_COUNTS;
+        for _ in 0..EM_ROUNDS {
+            let mut counts = PSEUDO_COUNTS;
+            for row in &likelihoods {
+                let total: f64 = row.iter().zip(&weights).map(|(likelihood, weight)| likelihood * weight).sum();
+                for ((count, likelihood), weight) in counts.iter_mut().zip(row).zip(&weights) {
+                    *count += likelihood * weight / total;
+                }
+            }
+            weights = counts;
+        }
+        let total: f64 = weights.iter().sum();
+        for (component, weight) in self.components.iter_mut().zip(weights) {
+            component.0 = weight / total;
+        }
+    }
+
+    fn center(&self, pattern: &str) -> Center {
+        self.patterns.get(pattern).copied().unwrap_or(self.untested)
+    }
+
+    pub fn patterns(&self) -> impl Iterator<Item = &str> {
+        self.patterns.keys().map(String::as_str)
+    }
+
+    /// The posterior of a result's lift.
+    pub fn shrink(&self, effect: &MemoryEffect) -> MemoryEstimate {
+        let (center, study) = (self.center(&effect.pattern), study(effect));
+        let (residual, noise) = (study.effect - center.mean, study.standard_error.powi(2));
+        let shares = responsibilities(&self.components, residual, noise + center.variance);
+        let (mut mean, mut square) = (0.0, 0.0);
+        for (share, (_, variance)) in shares.iter().zip(&self.components) {
+            let kept = 1.0 - noise / (variance + center.variance + noise);
+            mean += share * kept * residual;
+            square += share * (kept * noise + (kept * residual).powi(2));
+        }
+        let radius = Z_95 * (square - mean * mean).max(0.0).sqrt();
+        let log_ratio = sign(effect) * (center.mean + mean);
+        MemoryEstimate { estimate: lift_of(log_ratio), lower: lift_of(log_ratio - radius), upper: lift_of(log_ratio + radius) }
+    }
+
+    /// The probability that a new estimate with this standard error exceeds the threshold.
+    pub fn exceeds(&self, pattern: &str, error: f64, threshold: f64) -> f64 {
+        let center = self.center(pattern);
+        let tail = |variance: f64| normal_cdf((center.mean - threshold) / (variance + center.variance + error * error).sqrt());
+        self.components.iter().map(|(weight, variance)| weight * tail(*variance)).sum()
+    }
+
+    pub fn forecast(&self, pattern: &str) -> MemoryForecast {
+        let center = self.center(pattern);
+        let spread: f64 = self.components.iter().map(|(weight, variance)| weight * variance).sum();
+        let modelled = self.errors.iter().map(|error| self.exceeds(pattern, *error, Z_95 * error)).sum::<f64>()
+            / self.errors.len() as f64;
+        MemoryForecast {
+            improvement: lift_of(center.mean),
+            standard_deviation: (spread + center.variance).sqrt(),
+            probability_better: self.exceeds(pattern, 0.0, 0.0),
+            probability_of_success: (MODEL_WEIGHT * modelled + center.wins) / (MODEL_WEIGHT + center.results),
+            pattern: pattern.to_owned(),
+            experiments: self.experiments as u32,
+            pattern_experiments: center.experiments as u32,
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! English copy from templates. They rephrase an action and state no fact.
+
+use featureops_proto::v1::{Variation, VariationBrief};
+
+use super::constraints::current_text;
+use super::{Winner, candidate};
+use crate::text::{mentions, spaced, string_of};
+use crate::{Error, patterns, require};
+
+/// Keywords of an action, and labels for it. The first label is the usual one.
+const ACTIONS: &[(&str, &[&str])] = &[
+    ("add to", &["Add to cart", "Add to your cart", "Add this item", "Put it in your cart"]),
+    (
+        "checkout|check out|buy|purchase|order|pay ",
+        &["Check out", "Complete your order", "Place your order", "Complete your purchase", "Finish checkout", "Confirm your order"],
+    ),
+    ("trial", &["Start trial", "Start your trial", "Begin your trial", "Try it out"]),
+    ("subscri|newsletter", &["Subscribe", "Start your subscription", "Sign up", "Become a subscriber"]),
+    ("signup|sign up|regist|join|get started", &["Sign up", "Create your account", "Get started", "Set up your account"]),
+    ("download|install", &["Download", "Start your download", "Get your copy"]),
+    ("upgrade", &["Upgrade", "Upgrade your plan", "Choose your plan"]),
+    ("demo ", &["Request a demo", "Book your demo", "See it in action"]),
+    ("book |booking|reserv", &["Book", "Complete your booking", "Make your reservation"]),
+    ("donat", &["Donate", "Make your donation", "Contribute"]),
+    ("contact", &["Contact us", "Get in touch", "Send your message"]),
+    ("learn more|read more", &["Learn more", "See how it works", "Take a closer look"]),
+    ("continue|next ", &["Continue", "Take your next step", "Keep going"]),
+];
+/// Verbs that make a text an instruction, which can follow "Ready to".
+const VERBS: &str = "add become begin book build buy check choose complete confirm contact continue contribute create discover donate \
+    download explore find finish get grow join keep learn make manage order pay place plan put read register request run save see send \
+    set ship shop sign start submit subscribe take track try upgrade view watch";
+/// Sentences to put after a headline, with their patterns.
+const FOLLOW_UPS: &[(&str, &str)] = &[
+    ("See how it works.", "copy"),
+    ("Get started today.", "urgency"),
+    ("Ready to start?", "question"),
+    ("Take a look →", "direction"),
+    ("See what it can do for you.", "benefit"),
+    ("See for yourself.", "copy"),
+    ("Start now.", "urgency"),
+    ("Want to know more?", "question"),
+];
+
+fn labels(brief: &VariationBrief) -> &'static [&'static str] {
+    let find = |text: &str| ACTIONS.iter().find(|(keywords, _)| mentions(&spaced(text), keywords) > 0);
+    find(current_text(brief)).or_else(|| find(&brief.element)).map_or(&[], |(_, labels)| *labels)
+}
+
+pub fn is_button(brief: &VariationBrief) -> bool {
+    let element = spaced(&brief.element);
+    let text = undecorated(current_text(brief), brief);
+    mentions(&element, "button|cta |link |call to action") > 0
+        || (mentions(&element, "headline|title|heading|subject|tagline|banner|image") == 0
+            && text.split_whitespace().count() <= 4
+            && is_instruction(&text))
+}
+
+fn is_instruction(text: &str) -> bool {
+    text.split_whitespace().next().is_some_and(|first| VERBS.split(' ').any(|verb| verb.eq_ignore_ascii_case(first)))
+}
+
+pub fn resolve(brief: &mut VariationBrief, notes: &mut Vec<String>) -> Result<(), Error> {
+    if brief.current.is_none()
+        && let Some(usual) = labels(brief).first().copied().or(is_button(brief).then_some("Continue"))
+    {
+        notes.push(format!("The current text is assumed to be \"{usual}\". Set it with --current."));
+        brief.current = Some(usual.into());
+    }
+    require(!current_text(brief).trim().is_empty(), "copy variations need the current text; pass --current, or --flag with a string flag")
+}
+
+fn with_initial(text: &str, convert: fn(&str) -> String) -> String {
+    text.split_at_checked(1).map_or_else(|| text.to_owned(), |(first, rest)| convert(first) + rest)
+}
+
+/// Removes what an earlier round added, so that decorations do not pile up.
+fn undecorated(text: &str, brief: &VariationBrief) -> String {
+    let mut text = text.trim();
+    if let Some((start, _)) = text.rsplit_once(" – ").filter(|(_, end)| brief.claims.iter().any(|claim| claim == end)) {
+        text = start;
+    }
+    for ending in FOLLOW_UPS.iter().map(|(ending, _)| *ending).chain(["→", "!", ".", " now", " Now", " today", " Today"]) {
+        text = text.strip_suffix(ending).filter(|rest| !rest.is_empty()).unwrap_or(text).trim_end();
+    }
+    let inner = text.strip_prefix("Ready to ").and_then(|rest| rest.strip_suffix('?')).or_else(|| text.strip_prefix("Yes, "));
+    inner.map_or_else(|| text.to_owned(), |inner| with_initial(inner, str::to_uppercase))
+}
+
+/// Rewrites of one text, each with its pattern.
+fn rewrites(text: &str, brief: &VariationBrief) -> Vec<(String, &'static str)> {
+    let (base, is_button) = (undecorated(text, brief), is_button(brief));
+    let mut found: Vec<_> = brief.claims.iter().map(|claim| (format!("{base} – {claim}"), "benefit")).collect();
+    if is_button || is_instruction(&base) {
+        found.extend([(format!("{base} now"), "urgency"), (format!("{base} today"), "urgency"), (format!("{base} →"), "direction")]);
+    }
+    if is_instruction(&base) {
+        let action = with_initial(&base, str::to_lowercase).replace(" my ", " your ");
+        found.push((format!("Ready to {action}?"), "question"));
+        if is_button && action.contains(" your ") {
+            found.extend([base.clone(), format!("Yes, {action}")].map(|text| (text.replace(" your ", " my "), "first-person")));
+        }
+    }
+    if is_button {
+        found.push((base, "copy"));
+    } else {
+        let stop = if base.ends_with(['?', '。']) { "" } else { "." };
+        found.extend(FOLLOW_UPS.iter().map(|(ending, pattern)| (format!("{base}{stop} {ending}"), *pattern)));
+    }
+    found
+}
+
+pub fn candidates(brief: &VariationBrief, winners: &[Winner]) -> Vec<Variation> {
+    let mut found = Vec::new();
+    for (winner, text) in winners.iter().filter_map(|winner| Some((winner, string_of(&winner.value)?))) {
+        found.push(winner.inspire(text.into(), patterns::classify(text).unwrap_or("copy")));
+        found.extend(rewrites(text, brief).into_iter().take(2).map(|(text, pattern)| winner.inspire(text.into(), pattern)));
+    }
+    let alternatives = if is_button(brief) { labels(brief) } else { &[] };
+    for text in [current_text(brief)].iter().chain(alternatives) {
+        found.extend(rewrites(text, brief).into_iter().map(|(text, pattern)| candidate(text.into(), pattern, patterns::change(pattern))));
+    }
+    found
+}
