@@ -10,8 +10,8 @@ use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
-    Arm, Condition, DaysLeft, DesignExperimentRequest, Experiment, Flag, GoalDesign, GoalHypothesis, Guardrail, Metric,
-    Purpose, Rule, SegmentBaseline, ValueType,
+    Arm, Condition, DaysLeft, DesignExperimentRequest, Experiment, Flag, GoalDesign, GoalHypothesis,
+    Guardrail, Metric, Purpose, Rule, SegmentBaseline, ValueType,
 };
 use featureops_proto::{Collection, id_of};
 use prost_types::Value;
@@ -30,8 +30,13 @@ const DECREASE: &str = "reduc|lower|decreas|cut |fewer|less |minimi";
 const FILLER: &str = "improv|increas|rais|boost|grow |optimi|maximi|lift |want|need|like |help |get |make |better|higher|rate |rates |\
     please|could|would|design |experiment|test |suggest|idea";
 /// Words that teams use for the same metric.
-const SYNONYMS: &[&str] =
-    &["conver|purchas|order|bought|buy|sale", "revenue|spend|gmv|aov", "signup|sign up|regist", "latenc|speed|slow|load time", "click|ctr "];
+const SYNONYMS: &[&str] = &[
+    "conver|purchas|order|bought|buy|sale",
+    "revenue|spend|gmv|aov",
+    "signup|sign up|regist",
+    "latenc|speed|slow|load time",
+    "click|ctr ",
+];
 
 /// What the latest experiment that measured a metric saw in its control arm.
 #[derive(Default)]
@@ -66,9 +71,14 @@ fn check(request: &DesignExperimentRequest, metrics: &[Metric]) -> Result<(), Er
     require(request.goal.len() <= MAX_TEXT_BYTES, "the goal exceeds 2,000 bytes; state it in one sentence")?;
     require(request.limit <= 10, "the limit is at most 10 hypotheses")?;
     require(request.funnel.len() <= 32, "a funnel has at most 32 steps")?;
-    require((0.0..1.0).contains(&request.minimum_effect), "the minimum effect must be between 0 and 1; 0.05 is 5%")?;
     require(
-        [request.baseline, request.daily_users, request.standard_deviation].iter().all(|value| (0.0..1e15).contains(value)),
+        (0.0..1.0).contains(&request.minimum_effect),
+        "the minimum effect must be between 0 and 1; 0.05 is 5%",
+    )?;
+    require(
+        [request.baseline, request.daily_users, request.standard_deviation]
+            .iter()
+            .all(|value| (0.0..1e15).contains(value)),
         "the baseline, its standard deviation and the daily users must be positive numbers",
     )?;
     let mut named = request.funnel.iter().chain([&request.metric]).filter(|name| !name.is_empty());
@@ -82,7 +92,9 @@ fn check(request: &DesignExperimentRequest, metrics: &[Metric]) -> Result<(), Er
 fn subject(goal: &str) -> String {
     let is_content = |word: &&str| {
         let alone = spaced(word);
-        mentions(&alone, FILLER) + mentions(&alone, DECREASE) == 0 && !stems(word).is_empty() && word.parse::<u64>().is_err()
+        mentions(&alone, FILLER) + mentions(&alone, DECREASE) == 0
+            && !stems(word).is_empty()
+            && word.parse::<u64>().is_err()
     };
     spaced(goal).split_whitespace().filter(is_content).collect::<Vec<_>>().join(" ")
 }
@@ -97,12 +109,14 @@ fn matching_metric<'a>(subject: &str, decrease: bool, metrics: &'a [Metric]) -> 
         };
         let (own, described) = (stems(&self::subject(key(metric))), stems(&metric.description));
         let matched: f64 = own.iter().map(credit).sum();
-        let explained = wanted.iter().filter(|stem| described.contains(stem)).count() as f64 / wanted.len().max(1) as f64;
+        let explained =
+            wanted.iter().filter(|stem| described.contains(stem)).count() as f64 / wanted.len().max(1) as f64;
         // "Improve checkout conversion" is not about checkout_errors.
         let is_opposed = decrease != (metric.direction() == Direction::LowerIsBetter);
         matched / own.len().max(1) as f64 + 0.1 * matched + 0.7 * explained - 0.3 * f64::from(is_opposed)
     };
-    let scored = metrics.iter().rev().map(|metric| (metric, score(metric))).filter(|(_, score)| *score >= 0.45);
+    let scored =
+        metrics.iter().rev().map(|metric| (metric, score(metric))).filter(|(_, score)| *score >= 0.45);
     scored.max_by(|a, b| a.1.total_cmp(&b.1)).map(|(metric, _)| metric)
 }
 
@@ -129,9 +143,14 @@ fn guardrails(memory: &Memory, metrics: &[Metric], primary: &str) -> Vec<Guardra
             || metric.direction() == Direction::LowerIsBetter
             || mentions(&spaced(key(metric)), "revenue|retention") > 0
     };
-    let mut found: Vec<&str> = metrics.iter().filter(protects).map(key).filter(|metric| *metric != primary).collect();
+    let mut found: Vec<&str> =
+        metrics.iter().filter(protects).map(key).filter(|metric| *metric != primary).collect();
     found.sort_by_key(|metric| Reverse(uses.get(metric).copied()));
-    let guardrail = |metric: &str| Guardrail { metric: metric.to_owned(), limit_basis_points: 500, ..Guardrail::default() };
+    let guardrail = |metric: &str| Guardrail {
+        metric: metric.to_owned(),
+        limit_basis_points: 500,
+        ..Guardrail::default()
+    };
     found.into_iter().take(3).map(guardrail).collect()
 }
 
@@ -148,7 +167,8 @@ fn typical_win(memory: &Memory, metric: &str) -> Option<f64> {
 fn sample_size(baseline: (f64, f64), lift: f64) -> Option<f64> {
     (0..6).try_fold(20_000.0, |planned: f64, _| {
         let (planned, history) = (planned as u64, Some(baseline));
-        units_needed(&Draft { shares: &SHARES, planned, lift, alpha: 0.05, history, ..Draft::default() }).map(f64::ceil)
+        units_needed(&Draft { shares: &SHARES, planned, lift, alpha: 0.05, history, ..Draft::default() })
+            .map(f64::ceil)
     })
 }
 
@@ -159,7 +179,11 @@ fn exclusion_rule(segment: &SegmentBaseline) -> Rule {
     values.extend(segment.value.parse::<f64>().ok().filter(|number| number.abs() < 1e15).map(Value::from));
     Rule {
         id: "outside-segment".to_owned(),
-        conditions: vec![Condition { attribute: segment.attribute.clone(), operator: Operator::NotIn.into(), values }],
+        conditions: vec![Condition {
+            attribute: segment.attribute.clone(),
+            operator: Operator::NotIn.into(),
+            values,
+        }],
         serve: Some(Serve::Variant("off".to_owned())),
     }
 }
@@ -179,7 +203,11 @@ struct Plan<'a> {
 impl Plan<'_> {
     fn duration(&self, users: f64) -> Option<DaysLeft> {
         let at_rate = |daily: f64| {
-            (daily > 0.0 && daily.is_finite()).then(|| DaysLeft { days: users / daily, lower: 0.0, upper: f64::INFINITY })
+            (daily > 0.0 && daily.is_finite()).then(|| DaysLeft {
+                days: users / daily,
+                lower: 0.0,
+                upper: f64::INFINITY,
+            })
         };
         at_rate(self.request.daily_users)
             .or_else(|| self.observed.traffic.as_ref().and_then(|days| days(users)))
@@ -197,13 +225,17 @@ impl Plan<'_> {
         let Opportunity { source, pattern, change, evidence, segment } = opportunity;
         let (metric, parent) = (key(self.metric), &self.request.parent);
         let verb = if self.metric.direction() == Direction::LowerIsBetter { "lowers" } else { "raises" };
-        let amount = self.effect.map(|effect| format!(" by at least {:.1}%", effect * 100.0)).unwrap_or_default();
+        let amount =
+            self.effect.map(|effect| format!(" by at least {:.1}%", effect * 100.0)).unwrap_or_default();
         let hypothesis = format!("{change} {verb} {metric}{amount}");
         let baseline = segment.map(|segment| (segment.mean, segment.variance)).or(self.baseline);
-        let share = segment.map_or(1.0, |segment| f64::from(segment.users) / f64::from(segment.users + segment.other_users));
+        let share = segment
+            .map_or(1.0, |segment| f64::from(segment.users) / f64::from(segment.users + segment.other_users));
         let users = baseline.zip(self.effect).and_then(|(baseline, effect)| sample_size(baseline, effect));
         let prior = self.memory.forecast_pattern(&pattern, metric);
-        let is_new = |step: &&str| *step != metric && self.guardrails.iter().all(|guardrail| guardrail.metric != *step);
+        let is_new = |step: &&str| {
+            *step != metric && self.guardrails.iter().all(|guardrail| guardrail.metric != *step)
+        };
         let steps: BTreeSet<&str> = self.funnel.iter().map(|step| step.0).filter(is_new).take(8).collect();
         GoalHypothesis {
             flag: Some(Flag {
@@ -221,7 +253,9 @@ impl Plan<'_> {
             experiment: Some(Experiment {
                 name: format!("{parent}/experiments/{id}"),
                 flag: id.to_owned(),
-                arms: ["off", "on"].map(|variant| Arm { variant: variant.to_owned(), established: false }).into(),
+                arms: ["off", "on"]
+                    .map(|variant| Arm { variant: variant.to_owned(), established: false })
+                    .into(),
                 primary_metric: metric.to_owned(),
                 secondary_metrics: steps.into_iter().map(str::to_owned).collect(),
                 guardrails: self.guardrails.clone(),
@@ -249,14 +283,20 @@ impl Plan<'_> {
 
     fn notes(&self, hypotheses: &[GoalHypothesis]) -> Vec<String> {
         let (request, observed, metric) = (self.request, self.observed, key(self.metric));
-        let days = || hypotheses.iter().filter_map(|hypothesis| hypothesis.duration).map(|duration| duration.days);
+        let days =
+            || hypotheses.iter().filter_map(|hypothesis| hypothesis.duration).map(|duration| duration.days);
         let mut notes: Vec<String> = self.memory.history_note().into_iter().collect();
         let mut note = |applies: bool, text: &str| notes.extend(applies.then(|| text.to_owned()));
         note(
             self.baseline.is_none(),
-            &format!("No experiment has measured {metric}, so sample size and duration are unknown. Pass --baseline and --daily-users."),
+            &format!(
+                "No experiment has measured {metric}, so sample size and duration are unknown. Pass --baseline and --daily-users."
+            ),
         );
-        note(!observed.experiment.is_empty(), &format!("Observed figures come from experiment {}.", observed.experiment));
+        note(
+            !observed.experiment.is_empty(),
+            &format!("Observed figures come from experiment {}.", observed.experiment),
+        );
         note(
             self.effect.is_some() && request.minimum_effect == 0.0,
             match typical_win(self.memory, metric) {
@@ -264,15 +304,30 @@ impl Plan<'_> {
                 None => "The minimum effect of 5% is a default, not a forecast. Change it with --lift.",
             },
         );
-        note(self.baseline.is_some() && days().next().is_none(), "No traffic is on record. Pass --daily-users for a duration.");
+        note(
+            self.baseline.is_some() && days().next().is_none(),
+            "No traffic is on record. Pass --daily-users for a duration.",
+        );
         note(
             days().next().is_some() && request.daily_users == 0.0 && observed.days < 1.0,
             "Durations are extrapolated from less than a day of traffic.",
         );
-        note(days().any(|days| days > MAX_DAYS), "A test of more than eight weeks is rarely worth it. Consider a larger --lift.");
-        note(request.funnel.is_empty() && self.funnel.len() > 1, "The funnel's order is inferred from its rates. Set it with --funnel.");
-        note(self.funnel.len() < request.funnel.len(), "Funnel steps that were not measured with the primary metric are left out.");
-        note(self.guardrails.is_empty(), "No metric can serve as a guardrail. Define one for errors, latency or revenue.");
+        note(
+            days().any(|days| days > MAX_DAYS),
+            "A test of more than eight weeks is rarely worth it. Consider a larger --lift.",
+        );
+        note(
+            request.funnel.is_empty() && self.funnel.len() > 1,
+            "The funnel's order is inferred from its rates. Set it with --funnel.",
+        );
+        note(
+            self.funnel.len() < request.funnel.len(),
+            "Funnel steps that were not measured with the primary metric are left out.",
+        );
+        note(
+            self.guardrails.is_empty(),
+            "No metric can serve as a guardrail. Define one for errors, latency or revenue.",
+        );
         notes
     }
 }
@@ -286,34 +341,58 @@ fn stated_baseline(request: &DesignExperimentRequest, metric: &Metric) -> Result
         require(mean < 1.0, "the baseline of a proportion must be below 1; 0.04 is 4%")?;
         return Ok(Some((mean, mean * (1.0 - mean))));
     }
-    require(request.standard_deviation > 0.0, "the metric is not a proportion, so the baseline needs a standard deviation (--sd)")?;
+    require(
+        request.standard_deviation > 0.0,
+        "the metric is not a proportion, so the baseline needs a standard deviation (--sd)",
+    )?;
     Ok(Some((mean, request.standard_deviation.powi(2))))
 }
 
 /// The named steps, or else the desirable proportions that are at least as common as the primary metric.
-fn funnel<'a>(named: &'a [String], metrics: &'a [Metric], primary: &Metric, observed: &Observed) -> Vec<(&'a str, f64)> {
+fn funnel<'a>(
+    named: &'a [String],
+    metrics: &'a [Metric],
+    primary: &Metric,
+    observed: &Observed,
+) -> Vec<(&'a str, f64)> {
     let rate = |metric: &'a str| Some((metric, observed.baselines.get(metric)?.0));
     if !named.is_empty() {
         return named.iter().map(String::as_str).filter_map(rate).collect();
     }
-    let is_step = |metric: &&Metric| metric.kind() == Kind::Proportion && metric.direction() != Direction::LowerIsBetter;
-    let Some((last, _)) = observed.baselines.get(key(primary)).filter(|_| is_step(&primary)) else { return Vec::new() };
-    let mut steps: Vec<_> = metrics.iter().filter(is_step).map(key).filter_map(rate).filter(|step| step.1 >= *last).collect();
+    let is_step = |metric: &&Metric| {
+        metric.kind() == Kind::Proportion && metric.direction() != Direction::LowerIsBetter
+    };
+    let Some((last, _)) = observed.baselines.get(key(primary)).filter(|_| is_step(&primary)) else {
+        return Vec::new();
+    };
+    let mut steps: Vec<_> =
+        metrics.iter().filter(is_step).map(key).filter_map(rate).filter(|step| step.1 >= *last).collect();
     steps.sort_by(|a, b| b.1.total_cmp(&a.1));
     steps
 }
 
 /// # Errors
 /// The goal is empty, a number is out of range, or a named metric does not exist.
-pub fn design(request: &DesignExperimentRequest, memory: &Memory, environment: &Environment) -> Result<GoalDesign, Error> {
+pub fn design(
+    request: &DesignExperimentRequest,
+    memory: &Memory,
+    environment: &Environment,
+) -> Result<GoalDesign, Error> {
     let metrics = environment.metrics;
     check(request, metrics)?;
-    let subject = Some(subject(&request.goal)).filter(|subject| !subject.is_empty()).unwrap_or_else(|| request.metric.clone());
-    require(!subject.is_empty(), "the goal does not say what to improve; try \"improve checkout conversion\"")?;
+    let subject = Some(subject(&request.goal))
+        .filter(|subject| !subject.is_empty())
+        .unwrap_or_else(|| request.metric.clone());
+    require(
+        !subject.is_empty(),
+        "the goal does not say what to improve; try \"improve checkout conversion\"",
+    )?;
     let decrease = mentions(&spaced(&request.goal), DECREASE) > 0;
     let proposed = new_metric(&request.parent, &subject, decrease);
     let named = |name: &str| metrics.iter().find(|metric| key(metric) == name);
-    let existing = named(&request.metric).or_else(|| named(key(&proposed))).or_else(|| matching_metric(&subject, decrease, metrics));
+    let existing = named(&request.metric)
+        .or_else(|| named(key(&proposed)))
+        .or_else(|| matching_metric(&subject, decrease, metrics));
     let metric = existing.unwrap_or(&proposed);
     let observed = (environment.observe)(key(metric)).unwrap_or_default();
     let baseline = stated_baseline(request, metric)?.or_else(|| observed.baselines.get(key(metric)).copied());
@@ -334,7 +413,8 @@ pub fn design(request: &DesignExperimentRequest, memory: &Memory, environment: &
     let patterns = promising_patterns(memory, &subject, key(metric));
     let best = patterns.iter().map(|each| each.pattern.as_str()).find(|id| *id != crate::patterns::OTHER);
     let lower_is_better = metric.direction() == Direction::LowerIsBetter;
-    let mut opportunities = weak_segments(&observed.segments, key(metric), lower_is_better, best.unwrap_or("simplification"));
+    let mut opportunities =
+        weak_segments(&observed.segments, key(metric), lower_is_better, best.unwrap_or("simplification"));
     opportunities.extend(funnel_drop(&plan.funnel));
     opportunities.extend(patterns);
     opportunities.truncate(if request.limit == 0 { 5 } else { request.limit as usize });
@@ -343,13 +423,18 @@ pub fn design(request: &DesignExperimentRequest, memory: &Memory, environment: &
     for opportunity in opportunities {
         let topic = opportunity.segment.map_or(&opportunity.pattern, |segment| &segment.value);
         let stem = format!("{}-{}", slug(&subject, "goal"), slug(topic, "test"));
-        let mut candidates = std::iter::once(stem.clone()).chain((2_u32..).map(|number| format!("{stem}-{number}")));
-        let id = candidates.find(|id| !(environment.is_taken)(id) && ids.insert(id.clone())).unwrap_or_default();
+        let mut candidates =
+            std::iter::once(stem.clone()).chain((2_u32..).map(|number| format!("{stem}-{number}")));
+        let id =
+            candidates.find(|id| !(environment.is_taken)(id) && ids.insert(id.clone())).unwrap_or_default();
         hypotheses.push(plan.hypothesis(opportunity, &id));
     }
     let mut notes = plan.notes(&hypotheses);
     if existing.is_none() {
-        notes.push(format!("No metric matches the goal, so {} would be created. Choose another with --metric.", key(metric)));
+        notes.push(format!(
+            "No metric matches the goal, so {} would be created. Choose another with --metric.",
+            key(metric)
+        ));
     }
     Ok(GoalDesign {
         goal: request.goal.clone(),

@@ -13,7 +13,8 @@ const MAX_EFFECTS: usize = 1_024;
 /// `None` for an experiment that never started. One that failed a data-quality check has no effects.
 pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
     let experiment = summary.experiment.as_ref().filter(|experiment| experiment.start_time.is_some())?;
-    let analysis = summary.analysis.iter().filter(|analysis| !analysis.hygiene.iter().any(|finding| finding.blocks));
+    let analysis =
+        summary.analysis.iter().filter(|analysis| !analysis.hygiene.iter().any(|finding| finding.blocks));
     let effect = |result: &EffectResult| {
         let relative = result.relative.as_ref().filter(|relative| relative.undefined.is_empty())?;
         Some(MemoryEffect {
@@ -23,7 +24,11 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
             standard_error: relative.standard_error,
             lower_is_better: result.lower_is_better,
             secondary: result.metric != experiment.primary_metric,
-            value: summary.variant_values.get(&result.variant).cloned(),
+            value: summary
+                .variant_values
+                .get(&result.variant)
+                .filter(|_| result.metric == experiment.primary_metric)
+                .cloned(),
             ..MemoryEffect::default()
         })
     };
@@ -37,10 +42,18 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
         description: texts.join("; "),
         tags: summary.flag_tags.clone(),
         end_time: experiment.end_time,
-        effects: analysis.flat_map(|analysis| &analysis.results).filter_map(effect).filter(is_usable).collect(),
+        effects: analysis
+            .flat_map(|analysis| &analysis.results)
+            .filter_map(effect)
+            .filter(is_usable)
+            .collect(),
         shipped_variant: summary.served_variant.clone(),
         guardrails: experiment.guardrails.iter().map(|guardrail| guardrail.metric.clone()).collect(),
-        control_value: experiment.arms.first().and_then(|arm| summary.variant_values.get(&arm.variant)).cloned(),
+        control_value: experiment
+            .arms
+            .first()
+            .and_then(|arm| summary.variant_values.get(&arm.variant))
+            .cloned(),
     })
 }
 
@@ -58,6 +71,10 @@ pub fn check_import(entries: &[MemoryEntry]) -> Result<(), Error> {
         require((1..=200).contains(&entry.id.len()), "its id must have 1 to 200 bytes")?;
         require(ids.insert(entry.id.clone()), "it is listed twice; put all its effects in one entry")?;
         require(entry.description.len() <= MAX_TEXT_BYTES, "its description exceeds 2,000 bytes")?;
+        let is_date = |time: prost_types::Timestamp| {
+            (0..=253_402_300_799).contains(&time.seconds) && (0..1_000_000_000).contains(&time.nanos)
+        };
+        require(entry.end_time.is_none_or(is_date), "its date must be between 1970 and 9999")?;
         require(entry.effects.len() <= MAX_EFFECTS, "it has more than 1,024 effects")?;
         require(
             entry.effects.iter().all(|effect| effect.metric.len().max(effect.pattern.len()) <= 128),

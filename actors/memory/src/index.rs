@@ -1,7 +1,7 @@
 //! The searchable memory of one environment.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bm25::{Embedder, EmbedderBuilder, Scorer, Tokenizer};
 use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryForecast, MemoryMatch};
@@ -13,6 +13,8 @@ use crate::{MIN_HISTORY, entry, patterns};
 /// Experiments from which a metric gets its own prior.
 const OWN_PRIOR: usize = 20;
 const MAX_QUERY_TERMS: usize = 32;
+/// Below this, embeddings count as unrelated.
+const MIN_COSINE: f64 = 0.2;
 /// The constant of reciprocal rank fusion (Cormack, Clarke and Büttcher 2009).
 const FUSION: f64 = 60.0;
 
@@ -34,7 +36,8 @@ struct TextIndex {
 impl TextIndex {
     fn new(entries: &[MemoryEntry]) -> Self {
         let documents: Vec<_> = entries.iter().map(|entry| stems(&entry::text(entry))).collect();
-        let length = documents.iter().map(Vec::len).sum::<usize>().max(1) as f32 / documents.len().max(1) as f32;
+        let length =
+            documents.iter().map(Vec::len).sum::<usize>().max(1) as f32 / documents.len().max(1) as f32;
         let embedder = EmbedderBuilder::<u64, Stemmed>::with_avgdl(length).build();
         let mut scorer = Scorer::new();
         for (at, document) in documents.iter().enumerate() {
@@ -73,6 +76,20 @@ fn sort(ranking: &mut [(usize, f64)]) {
     ranking.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then(b.0.cmp(&a.0)));
 }
 
+/// The 20 embeddings with the highest cosine similarity to the query's, for [`Query::semantic`].
+pub fn nearest(query: &[f32], embeddings: &[(usize, Arc<[f32]>)]) -> Vec<(usize, f64)> {
+    let dot = |a: &[f32], b: &[f32]| f64::from(a.iter().zip(b).map(|(x, y)| x * y).sum::<f32>());
+    let length = dot(query, query);
+    let comparable = embeddings.iter().filter(|(_, vector)| vector.len() == query.len());
+    let mut ranking: Vec<_> = comparable
+        .map(|(at, vector)| (*at, dot(query, vector) / (length * dot(vector, vector)).sqrt()))
+        .collect();
+    ranking.retain(|(_, cosine)| cosine.is_finite() && *cosine >= MIN_COSINE);
+    sort(&mut ranking);
+    ranking.truncate(20);
+    ranking
+}
+
 impl Memory {
     /// Classifies the results, fits the priors and shrinks every effect.
     pub fn new(mut entries: Vec<MemoryEntry>) -> Self {
@@ -85,7 +102,8 @@ impl Memory {
             .into_iter()
             .filter(|(metric, group)| !metric.is_empty() && count_experiments(group) >= OWN_PRIOR)
             .filter_map(|(metric, group)| Some((metric.to_owned(), Prior::fit(&group)?)));
-        let memory = Self { primary: Prior::fit(&results), by_metric: by_metric.collect(), ..Self::default() };
+        let memory =
+            Self { primary: Prior::fit(&results), by_metric: by_metric.collect(), ..Self::default() };
         for effect in entries.iter_mut().flat_map(|entry| &mut entry.effects) {
             let prior = if effect.secondary { secondary.as_ref() } else { memory.prior(&effect.metric) };
             effect.shrunken = prior.map(|prior| prior.shrink(effect));
@@ -100,7 +118,8 @@ impl Memory {
 
     /// Why there are no forecasts, if there are none.
     pub fn history_note(&self) -> Option<String> {
-        let state = if self.entries.is_empty() { "no experiment history" } else { "too little experiment history" };
+        let state =
+            if self.entries.is_empty() { "no experiment history" } else { "too little experiment history" };
         self.primary.is_none().then(|| {
             format!(
                 "There is {state}: priors and chances of success need {MIN_HISTORY} ended experiments with results. \
@@ -150,10 +169,15 @@ impl Memory {
     pub fn search(&self, query: &Query) -> Vec<MemoryMatch> {
         let pattern = entry::pattern_id(query.pattern);
         let passes = |effect: &MemoryEffect| {
-            (query.metric.is_empty() || effect.metric == query.metric) && (pattern.is_empty() || effect.pattern == pattern)
+            (query.metric.is_empty() || effect.metric == query.metric)
+                && (pattern.is_empty() || effect.pattern == pattern)
         };
         let is_unfiltered = query.metric.is_empty() && pattern.is_empty();
-        let scores = if query.text.trim().is_empty() { vec![1.0; self.entries.len()] } else { self.relevance(query.text) };
+        let scores = if query.text.trim().is_empty() {
+            vec![1.0; self.entries.len()]
+        } else {
+            self.relevance(query.text)
+        };
         self.best(scores, query, &|entry| is_unfiltered || entry.effects.iter().any(passes))
     }
 
@@ -162,8 +186,10 @@ impl Memory {
         let mut scores = self.relevance(query.text);
         for (score, entry) in scores.iter_mut().zip(&self.entries) {
             let primary = || entry.effects.iter().filter(|effect| !effect.secondary);
-            let same_pattern = query.pattern != patterns::OTHER && primary().any(|effect| effect.pattern == query.pattern);
-            let same_metric = !query.metric.is_empty() && primary().any(|effect| effect.metric == query.metric);
+            let same_pattern =
+                query.pattern != patterns::OTHER && primary().any(|effect| effect.pattern == query.pattern);
+            let same_metric =
+                !query.metric.is_empty() && primary().any(|effect| effect.metric == query.metric);
             *score = 0.6 * *score + 0.25 * f64::from(same_pattern) + 0.15 * f64::from(same_metric);
         }
         self.best(scores, query, &|_| true)
@@ -171,7 +197,8 @@ impl Memory {
 
     fn best(&self, scores: Vec<f64>, query: &Query, keep: &dyn Fn(&MemoryEntry) -> bool) -> Vec<MemoryMatch> {
         let ranked = |mut ranking: Vec<(usize, f64)>| {
-            let is_kept = |entry: &MemoryEntry| (query.except.is_empty() || entry.id != query.except) && keep(entry);
+            let is_kept =
+                |entry: &MemoryEntry| (query.except.is_empty() || entry.id != query.except) && keep(entry);
             ranking.retain(|(at, score)| *score > 0.0 && self.entries.get(*at).is_some_and(is_kept));
             sort(&mut ranking);
             ranking

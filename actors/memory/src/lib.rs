@@ -13,7 +13,7 @@ pub mod stats;
 mod text;
 pub mod variations;
 
-pub use index::{Memory, Query};
+pub use index::{Memory, Query, nearest};
 
 /// Experiments with results that shrinkage and forecasts need.
 pub const MIN_HISTORY: usize = 3;

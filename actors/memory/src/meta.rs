@@ -91,7 +91,8 @@ pub fn pool(studies: &[Study], method: Method) -> Result<Pooled, Error> {
     };
     let (estimate, total, _) = weighted(studies, tau_squared);
     let standard_error = total.sqrt().recip();
-    let shrink = |study: &Study| estimate + (study.effect - estimate) * tau_squared * study.weight(tau_squared);
+    let shrink =
+        |study: &Study| estimate + (study.effect - estimate) * tau_squared * study.weight(tau_squared);
     Ok(Pooled {
         studies: studies.len(),
         estimate,

@@ -18,7 +18,10 @@ const MIN_SEGMENT_USERS: u32 = 100;
 const PLAYBOOKS: &[(&str, &[&str])] = &[
     ("latenc|speed|slow|load|error|crash|timeout", &["performance", "simplification"]),
     ("checkout|cart|purchas|order|payment", &["simplification", "trust", "payment", "progress", "copy"]),
-    ("retention|retain|churn|engag|activ|onboard", &["progress", "reminder", "personalization", "performance"]),
+    (
+        "retention|retain|churn|engag|activ|onboard",
+        &["progress", "reminder", "personalization", "performance"],
+    ),
     ("revenue|pric|upgrade|subscri", &["pricing", "benefit", "personalization", "social-proof"]),
 ];
 const DEFAULT_PLAYBOOK: &[&str] = &["simplification", "benefit", "social-proof", "copy", "layout"];
@@ -49,10 +52,20 @@ pub fn segment_baselines(dimensions: &[String], users: &[(&[Box<str>], f64)]) ->
     let mut found = Vec::new();
     for ((attribute, value), cell) in cells {
         let (users, mean, variance) = moments(cell);
-        let (other_users, other_mean, other_variance) = moments([total[0] - cell[0], total[1] - cell[1], total[2] - cell[2]]);
+        let (other_users, other_mean, other_variance) =
+            moments([total[0] - cell[0], total[1] - cell[1], total[2] - cell[2]]);
         if users.min(other_users) >= MIN_SEGMENT_USERS {
             let (attribute, value) = (attribute.to_owned(), value.to_owned());
-            found.push(SegmentBaseline { attribute, value, users, mean, variance, other_users, other_mean, other_variance });
+            found.push(SegmentBaseline {
+                attribute,
+                value,
+                users,
+                mean,
+                variance,
+                other_users,
+                other_mean,
+                other_variance,
+            });
         }
     }
     found.sort_by_key(|segment| Reverse(segment.users));
@@ -68,11 +81,15 @@ pub(crate) fn weak_segments<'a>(
     pattern: &str,
 ) -> Vec<Opportunity<'a>> {
     let critical = normal_quantile(1.0 - 0.025 / segments.len().max(1) as f64);
-    let gap = |segment: &SegmentBaseline| (segment.other_mean - segment.mean) * if lower_is_better { -1.0 } else { 1.0 };
+    let gap = |segment: &SegmentBaseline| {
+        (segment.other_mean - segment.mean) * if lower_is_better { -1.0 } else { 1.0 }
+    };
     let is_weak = |segment: &&SegmentBaseline| {
         // A small segment without conversions has no variance of its own, so take the larger one.
         let variance = segment.variance.max(segment.other_variance);
-        gap(segment) > critical * (variance / f64::from(segment.users) + variance / f64::from(segment.other_users)).sqrt()
+        gap(segment)
+            > critical
+                * (variance / f64::from(segment.users) + variance / f64::from(segment.other_users)).sqrt()
     };
     let mut weak: Vec<_> = segments.iter().filter(is_weak).collect();
     weak.sort_by(|a, b| (gap(b) * f64::from(b.users)).total_cmp(&(gap(a) * f64::from(a.users))));
@@ -82,7 +99,9 @@ pub(crate) fn weak_segments<'a>(
             source: "segment",
             pattern: pattern.to_owned(),
             change: format!("{} for users with {attribute} = {value}", patterns::change(pattern)),
-            evidence: format!("{metric} is {mean:.4} for these {users} sampled users and {other_mean:.4} for the others"),
+            evidence: format!(
+                "{metric} is {mean:.4} for these {users} sampled users and {other_mean:.4} for the others"
+            ),
             segment: Some(segment),
         }
     };
@@ -123,25 +142,37 @@ pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> V
     };
     let mut found = Vec::new();
     for group in groups.iter().filter(|group| pooled(group).estimate > 0.0) {
-        let won = |effect: &MemoryEffect| !effect.secondary && effect.pattern == group.pattern && is_win(effect);
+        let won =
+            |effect: &MemoryEffect| !effect.secondary && effect.pattern == group.pattern && is_win(effect);
         let Some(example) = related.iter().find(|entry| entry.effects.iter().any(won)) else { continue };
         let change = match group.pattern.as_str() {
             patterns::OTHER => format!("Extending the change tested in {}", example.id),
             pattern => patterns::change(pattern),
         };
         let evidence = format!("{}; see {}", record(group), example.id);
-        found.push(Opportunity { source: "history", pattern: group.pattern.clone(), change, evidence, segment: None });
+        found.push(Opportunity {
+            source: "history",
+            pattern: group.pattern.clone(),
+            change,
+            evidence,
+            segment: None,
+        });
     }
     let words = spaced(&format!("{goal} {metric}"));
     let playbook = PLAYBOOKS.iter().find(|(keywords, _)| mentions(&words, keywords) > 0);
     for pattern in playbook.map_or(DEFAULT_PLAYBOOK, |(_, patterns)| *patterns) {
         let tested = groups.iter().find(|group| group.pattern == *pattern);
-        if tested.is_none_or(|group| pooled(group).upper > 0.0) && found.iter().all(|known| known.pattern != *pattern) {
+        if tested.is_none_or(|group| pooled(group).upper > 0.0)
+            && found.iter().all(|known| known.pattern != *pattern)
+        {
             found.push(Opportunity {
                 source: "pattern",
                 pattern: (*pattern).to_owned(),
                 change: patterns::change(pattern),
-                evidence: tested.map_or_else(|| "a common pattern for this goal; no related experiment has tested it".to_owned(), record),
+                evidence: tested.map_or_else(
+                    || "a common pattern for this goal; no related experiment has tested it".to_owned(),
+                    record,
+                ),
                 segment: None,
             });
         }

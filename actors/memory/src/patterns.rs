@@ -29,11 +29,19 @@ pub const PATTERNS: &[Pattern] = &[
         "Showing ratings and reviews",
         "social proof|reviews|rating|testimonial|popular|bestsell|best sell",
     ),
-    pattern("progress", "Showing progress and the next step", "progress|checklist|onboarding|tutorial|wizard|tour "),
+    pattern(
+        "progress",
+        "Showing progress and the next step",
+        "progress|checklist|onboarding|tutorial|wizard|tour ",
+    ),
     pattern("performance", "Loading faster", "performance|faster|speed|cach|lazy|preload|prefetch"),
     pattern("personalization", "Personalizing the content", "personali|recommend|tailor|ranking"),
     pattern("reminder", "Reminding users who left", "remind|notif|email|push |nudge"),
-    pattern("urgency", "Prompting users to act now", "urgen|countdown|timer|scarcity|limited|hurry|now |today "),
+    pattern(
+        "urgency",
+        "Prompting users to act now",
+        "urgen|countdown|timer|scarcity|limited|hurry|now |today ",
+    ),
     pattern("incentive", "Offering an incentive", "incentiv|discount|coupon|free |promo |reward|voucher"),
     pattern("payment", "Offering more ways to pay", "payment|wallet|paypal|apple pay|installment"),
     pattern("price-decrease", "Lowering the price", "price decrease|lower price|cheaper|price cut"),
@@ -43,10 +51,22 @@ pub const PATTERNS: &[Pattern] = &[
     pattern("first-person", "Writing in the user's voice", "first person|my "),
     pattern("question", "Asking a question", "question|ready to"),
     pattern("direction", "Pointing to the next step", "direction|arrow"),
-    pattern("color", "Using a more prominent color", "color|colour|contrast|green |blue |red |orange |dark |theme"),
+    pattern(
+        "color",
+        "Using a more prominent color",
+        "color|colour|contrast|green |blue |red |orange |dark |theme",
+    ),
     pattern("imagery", "Changing the main image", "imag|photo|video|illustrat|banner"),
-    pattern("layout", "Moving the main action into view", "layout|sticky|column|grid|position|redesign|navigation|sidebar"),
-    pattern("copy", "Rewording the call to action", "copy|wording|reword|headline|label|text |cta |call to action"),
+    pattern(
+        "layout",
+        "Moving the main action into view",
+        "layout|sticky|column|grid|position|redesign|navigation|sidebar",
+    ),
+    pattern(
+        "copy",
+        "Rewording the call to action",
+        "copy|wording|reword|headline|label|text |cta |call to action",
+    ),
 ];
 
 /// The pattern with the most keywords in the text.

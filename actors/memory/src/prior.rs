@@ -34,7 +34,10 @@ fn sign(effect: &MemoryEffect) -> f64 {
 }
 
 fn study(effect: &MemoryEffect) -> Study {
-    Study { effect: sign(effect) * effect.lift.ln_1p(), standard_error: effect.standard_error / (1.0 + effect.lift) }
+    Study {
+        effect: sign(effect) * effect.lift.ln_1p(),
+        standard_error: effect.standard_error / (1.0 + effect.lift),
+    }
 }
 
 pub fn is_win(effect: &MemoryEffect) -> bool {
@@ -56,7 +59,12 @@ pub fn observations(entries: &[MemoryEntry], keep: impl Fn(&MemoryEffect) -> boo
     for (experiment, entry) in entries.iter().enumerate() {
         for effect in entry.effects.iter().filter(|effect| keep(effect)) {
             let variants = entry.effects.iter().filter(|other| other.metric == effect.metric).count();
-            found.push(Observation { experiment, effect, study: study(effect), weight: 2.0 / (variants + 1) as f64 });
+            found.push(Observation {
+                experiment,
+                effect,
+                study: study(effect),
+                weight: 2.0 / (variants + 1) as f64,
+            });
         }
     }
     found
@@ -174,7 +182,8 @@ impl Prior {
         for _ in 0..EM_ROUNDS {
             let mut counts = PSEUDO_COUNTS;
             for row in &likelihoods {
-                let total: f64 = row.iter().zip(&weights).map(|(likelihood, weight)| likelihood * weight).sum();
+                let total: f64 =
+                    row.iter().zip(&weights).map(|(likelihood, weight)| likelihood * weight).sum();
                 for ((count, likelihood), weight) in counts.iter_mut().zip(row).zip(&weights) {
                     *count += likelihood * weight / total;
                 }
@@ -208,21 +217,28 @@ impl Prior {
         }
         let radius = Z_95 * (square - mean * mean).max(0.0).sqrt();
         let log_ratio = sign(effect) * (center.mean + mean);
-        MemoryEstimate { estimate: lift_of(log_ratio), lower: lift_of(log_ratio - radius), upper: lift_of(log_ratio + radius) }
+        MemoryEstimate {
+            estimate: lift_of(log_ratio),
+            lower: lift_of(log_ratio - radius),
+            upper: lift_of(log_ratio + radius),
+        }
     }
 
     /// The probability that a new estimate with this standard error exceeds the threshold.
     pub fn exceeds(&self, pattern: &str, error: f64, threshold: f64) -> f64 {
         let center = self.center(pattern);
-        let tail = |variance: f64| normal_cdf((center.mean - threshold) / (variance + center.variance + error * error).sqrt());
+        let tail = |variance: f64| {
+            normal_cdf((center.mean - threshold) / (variance + center.variance + error * error).sqrt())
+        };
         self.components.iter().map(|(weight, variance)| weight * tail(*variance)).sum()
     }
 
     pub fn forecast(&self, pattern: &str) -> MemoryForecast {
         let center = self.center(pattern);
         let spread: f64 = self.components.iter().map(|(weight, variance)| weight * variance).sum();
-        let modelled = self.errors.iter().map(|error| self.exceeds(pattern, *error, Z_95 * error)).sum::<f64>()
-            / self.errors.len() as f64;
+        let modelled =
+            self.errors.iter().map(|error| self.exceeds(pattern, *error, Z_95 * error)).sum::<f64>()
+                / self.errors.len() as f64;
         MemoryForecast {
             improvement: lift_of(center.mean),
             standard_deviation: (spread + center.variance).sqrt(),

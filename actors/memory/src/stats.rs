@@ -18,7 +18,8 @@ const BACKTEST_START: usize = 10;
 
 /// Everything but the list of imports. An empty metric stands for each experiment's primary one.
 pub fn stats(memory: &Memory, metric: &str, benchmarks: Vec<(String, Vec<MemoryEntry>)>) -> MemoryStats {
-    let keep = |effect: &MemoryEffect| if metric.is_empty() { !effect.secondary } else { effect.metric == metric };
+    let keep =
+        |effect: &MemoryEffect| if metric.is_empty() { !effect.secondary } else { effect.metric == metric };
     let results = observations(memory.entries(), keep);
     let all = observations(memory.entries(), |effect| metric.is_empty() || effect.metric == metric);
     let edges = group_by(&all, |effect| (effect.pattern.as_str(), effect.metric.as_str()));
@@ -26,7 +27,9 @@ pub fn stats(memory: &Memory, metric: &str, benchmarks: Vec<(String, Vec<MemoryE
         experiments: memory.entries().len() as u32,
         overall: group("", metric, &results),
         patterns: by_pattern(metric, &results),
-        graph: most_tested(edges.iter().filter_map(|((pattern, metric), edge)| group(pattern, metric, edge)).collect()),
+        graph: most_tested(
+            edges.iter().filter_map(|((pattern, metric), edge)| group(pattern, metric, edge)).collect(),
+        ),
         calibration: backtest(memory.entries(), metric),
         notes: memory.history_note().into_iter().collect(),
         ..MemoryStats::default()
@@ -38,7 +41,8 @@ pub fn stats(memory: &Memory, metric: &str, benchmarks: Vec<(String, Vec<MemoryE
         entries.iter_mut().for_each(entry::normalize);
         let results = observations(&entries, keep);
         for benchmark in group("", metric, &results).into_iter().chain(by_pattern(metric, &results)) {
-            let own = stats.overall.iter().chain(&stats.patterns).find(|own| own.pattern == benchmark.pattern);
+            let own =
+                stats.overall.iter().chain(&stats.patterns).find(|own| own.pattern == benchmark.pattern);
             stats.benchmarks.push(MemoryComparison {
                 source: source.clone(),
                 verdict: own.and_then(|own| compare(own, &benchmark)).unwrap_or("untested").to_owned(),
@@ -77,7 +81,8 @@ fn group(pattern: &str, metric: &str, results: &[Observation]) -> Option<MemoryG
     let wins = results.iter().filter(|each| is_win(each.effect)).count();
     // Halving a lower-is-better metric improves it by 50%, not by 100%.
     let sign = if results.iter().all(|each| each.effect.lower_is_better) { -1.0 } else { 1.0 };
-    let [estimate, lower, upper] = [pooled.estimate, pooled.lower, pooled.upper].map(|log| sign * lift_of(sign * log));
+    let [estimate, lower, upper] =
+        [pooled.estimate, pooled.lower, pooled.upper].map(|log| sign * lift_of(sign * log));
     Some(MemoryGroup {
         pattern: pattern.to_owned(),
         metric: metric.to_owned(),
@@ -114,7 +119,9 @@ fn backtest(entries: &[MemoryEntry], metric: &str) -> Option<MemoryCalibration> 
     while let Some((earlier, later)) = entries.split_at_checked(known) {
         let memory = Memory::new(earlier.to_vec());
         let effects = later.iter().take(known).flat_map(|entry| &entry.effects);
-        for effect in effects.filter(|effect| !effect.secondary && (metric.is_empty() || effect.metric == metric)) {
+        for effect in
+            effects.filter(|effect| !effect.secondary && (metric.is_empty() || effect.metric == metric))
+        {
             let Some(forecast) = memory.forecast_pattern(&effect.pattern, &effect.metric) else { continue };
             let (predicted, observed) = (forecast.probability_of_success, f64::from(is_win(effect)));
             let bin = bins.entry((predicted * 10.0) as u8).or_default();
@@ -133,7 +140,8 @@ fn backtest(entries: &[MemoryEntry], metric: &str) -> Option<MemoryCalibration> 
     Some(MemoryCalibration {
         forecasts,
         brier_score: squares / f64::from(forecasts),
-        error: bins.values().map(|bin| (bin.predicted - bin.observed).abs()).sum::<f64>() / f64::from(forecasts),
+        error: bins.values().map(|bin| (bin.predicted - bin.observed).abs()).sum::<f64>()
+            / f64::from(forecasts),
         bins: bins.values().map(average).collect(),
     })
 }

@@ -34,7 +34,8 @@ pub fn stems(text: &str) -> Vec<String> {
 
 /// A short valid id, or `fallback` if the text has no ASCII letters or digits.
 pub fn slug(text: &str, fallback: &str) -> String {
-    let words: Vec<_> = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+    let words: Vec<_> =
+        text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     let slug: String = words.join("-").to_ascii_lowercase().chars().take(48).collect();
     if slug.is_empty() { fallback.to_owned() } else { slug.trim_end_matches('-').to_owned() }
 }

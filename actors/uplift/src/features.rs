@@ -57,7 +57,9 @@ impl Column {
             _ => Vec::new(),
         };
         let label = |row: usize| match &self.values {
-            Values::Categories { levels, codes } => levels.get(codes[row] as usize).cloned().unwrap_or_default(),
+            Values::Categories { levels, codes } => {
+                levels.get(codes[row] as usize).cloned().unwrap_or_default()
+            }
             Values::Numbers(numbers) if !is_present(numbers[row]) => String::new(),
             Values::Numbers(numbers) if quartiles.is_empty() => numbers[row].to_string(),
             Values::Numbers(numbers) => match quartiles.iter().rfind(|cut| numbers[row] >= **cut) {
@@ -82,7 +84,8 @@ fn is_present(number: f64) -> bool {
 fn cuts(numbers: &[f64], bins: usize) -> Vec<f64> {
     let mut sorted: Vec<f64> = numbers.iter().copied().filter(|number| is_present(*number)).collect();
     sorted.sort_unstable_by(f64::total_cmp);
-    let mut cuts: Vec<f64> = (0..bins).filter_map(|bin| sorted.get(bin * sorted.len() / bins).copied()).collect();
+    let mut cuts: Vec<f64> =
+        (0..bins).filter_map(|bin| sorted.get(bin * sorted.len() / bins).copied()).collect();
     cuts.dedup();
     sorted.dedup();
     if sorted.len() <= bins || cuts.len() == 1 {
@@ -93,7 +96,9 @@ fn cuts(numbers: &[f64], bins: usize) -> Vec<f64> {
 
 enum Encoding {
     /// A missing number is in the lowest bin, because it fails every comparison in a flag rule too.
-    Number { cuts: Vec<f64> },
+    Number {
+        cuts: Vec<f64>,
+    },
     Level(String),
     Missing,
 }
@@ -119,7 +124,8 @@ impl Feature {
             _ => *number as u8,
         };
         let bins: Vec<u8> = numbers.iter().map(bin).collect();
-        let standardize = |number: &f64| if is_present(*number) { ((number - mean) / deviation) as f32 } else { 0.0 };
+        let standardize =
+            |number: &f64| if is_present(*number) { ((number - mean) / deviation) as f32 } else { 0.0 };
         (deviation > 0.0 && bins.iter().any(|bin| *bin > 0)).then(|| Self {
             attribute: attribute.to_owned(),
             standardized: numbers.iter().map(standardize).collect(),
@@ -176,15 +182,21 @@ impl Matrix {
         for column in columns {
             match &column.values {
                 Values::Numbers(numbers) => {
-                    let missing: Vec<f64> = numbers.iter().map(|number| f64::from(!is_present(*number))).collect();
-                    features.extend(Feature::new(&column.name, Encoding::Number { cuts: cuts(numbers, BINS) }, numbers));
+                    let missing: Vec<f64> =
+                        numbers.iter().map(|number| f64::from(!is_present(*number))).collect();
+                    features.extend(Feature::new(
+                        &column.name,
+                        Encoding::Number { cuts: cuts(numbers, BINS) },
+                        numbers,
+                    ));
                     features.extend(Feature::new(&column.name, Encoding::Missing, &missing));
                 }
                 Values::Categories { .. } => {
                     for (level, members) in column.groups(&all, MIN_LEVEL_USERS) {
                         let mut indicator = vec![0.0; rows];
                         members.into_iter().for_each(|row| indicator[row] = 1.0);
-                        let encoding = if level.is_empty() { Encoding::Missing } else { Encoding::Level(level) };
+                        let encoding =
+                            if level.is_empty() { Encoding::Missing } else { Encoding::Level(level) };
                         features.extend(Feature::new(&column.name, encoding, &indicator));
                     }
                 }
@@ -206,7 +218,9 @@ impl Matrix {
     /// The rows' standardized features and a last column of ones. Clipping keeps an outlier from dominating a linear model.
     pub fn design(&self, rows: &[usize]) -> Array2<f64> {
         Array2::from_shape_fn((rows.len(), self.features.len() + 1), |(at, column)| {
-            self.features.get(column).map_or(1.0, |feature| f64::from(feature.standardized[rows[at]].clamp(-5.0, 5.0)))
+            self.features
+                .get(column)
+                .map_or(1.0, |feature| f64::from(feature.standardized[rows[at]].clamp(-5.0, 5.0)))
         })
     }
 }

@@ -57,7 +57,11 @@ struct Candidates {
     assignment: Vec<f64>,
 }
 
-fn candidates(problem: &Problem, split: &Split, step: &mut dyn FnMut() -> Result<(), Error>) -> Result<Candidates, Error> {
+fn candidates(
+    problem: &Problem,
+    split: &Split,
+    step: &mut dyn FnMut() -> Result<(), Error>,
+) -> Result<Candidates, Error> {
     let treated = |at: usize| f64::from(problem.data.treated[split.rows[at]]);
     let untreated = |at: usize| 1.0 - treated(at);
     let reward = |at: usize| problem.rewards[split.rows[at]];
@@ -68,7 +72,8 @@ fn candidates(problem: &Problem, split: &Split, step: &mut dyn FnMut() -> Result
     let (without, with) = (nuisance(&untreated, &reward)?, nuisance(&treated, &reward)?);
     let share = (0..split.training).map(treated).sum::<f64>() / split.training as f64;
     let (low, high) = ((share / 2.0).clamp(1e-6, 0.1), (0.5 + share / 2.0).clamp(0.9, 1.0 - 1e-6));
-    let assignment: Vec<f64> = split.held_out(&nuisance(&|_| 1.0, &treated)?).iter().map(|e| e.clamp(low, high)).collect();
+    let assignment: Vec<f64> =
+        split.held_out(&nuisance(&|_| 1.0, &treated)?).iter().map(|e| e.clamp(low, high)).collect();
     let (base, lifted) = (split.held_out(&without), split.held_out(&with));
     let score = |at: usize| {
         lifted[at] - base[at] + treated(at) * (reward(at) - lifted[at]) / assignment[at]
@@ -80,7 +85,8 @@ fn candidates(problem: &Problem, split: &Split, step: &mut dyn FnMut() -> Result
     let dr = Regression::new(split, &|at| assignment[at] * (1.0 - assignment[at]), &|_, at| robust[at]);
     let linear = dr.linear();
     let [dr_linear, dr_trees, dr_both] =
-        [linear.clone(), dr.boost(dr.constant(), EFFECT_DEPTH), dr.boost(linear, EFFECT_DEPTH)].map(|each| split.held_out(&each));
+        [linear.clone(), dr.boost(dr.constant(), EFFECT_DEPTH), dr.boost(linear, EFFECT_DEPTH)]
+            .map(|each| split.held_out(&each));
     let constant = vec![robust[..split.training].iter().sum::<f64>() / split.training as f64; robust.len()];
 
     step()?;
@@ -92,8 +98,13 @@ fn candidates(problem: &Problem, split: &Split, step: &mut dyn FnMut() -> Result
         assignment.iter().enumerate().map(|(at, e)| e * of_control[at] + (1.0 - e) * of_treated[at]).collect()
     };
     let x_linear = combine(arms.each_ref().map(|arm| split.held_out(&arm.linear())));
-    let x_trees = combine(arms.each_ref().map(|arm| split.held_out(&arm.boost(arm.constant(), EFFECT_DEPTH))));
-    Ok(Candidates { effects: [constant, dr_linear, dr_trees, dr_both, x_linear, x_trees], robust, assignment })
+    let x_trees =
+        combine(arms.each_ref().map(|arm| split.held_out(&arm.boost(arm.constant(), EFFECT_DEPTH))));
+    Ok(Candidates {
+        effects: [constant, dr_linear, dr_trees, dr_both, x_linear, x_trees],
+        robust,
+        assignment,
+    })
 }
 
 /// Convex weights by greedy selection with replacement (Caruana et al. 2004), on the inner folds' DR loss.
@@ -158,10 +169,18 @@ impl CrossFit {
     fn add_fold(&mut self, problem: &Problem, split: &Split, found: &Candidates) {
         let Split { matrix, rows, training, design } = split;
         let weights = blend(found, *training);
-        let blended = |at: usize| found.effects.iter().zip(weights).map(|(effect, weight)| weight * (effect[at] - found.effects[0][at])).sum();
+        let blended = |at: usize| {
+            found
+                .effects
+                .iter()
+                .zip(weights)
+                .map(|(effect, weight)| weight * (effect[at] - found.effects[0][at]))
+                .sum()
+        };
         let improvements: Vec<f64> = (0..rows.len()).map(blended).collect();
         let center = improvements[..*training].iter().sum::<f64>() / *training as f64;
-        let policy = Policy::learn(matrix, &rows[..*training], &improvements, &found.robust, problem.options.cost);
+        let policy =
+            Policy::learn(matrix, &rows[..*training], &improvements, &found.robust, problem.options.cost);
         let engagement = engagement(problem, &rows[..*training]);
         for (at, row) in rows.iter().enumerate().skip(*training) {
             let robust = found.robust[at];

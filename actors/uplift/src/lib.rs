@@ -1,6 +1,9 @@
 //! Uplift models: how a treatment's effect differs between users, and whom to target.
 
-#![allow(clippy::indexing_slicing, reason = "`fit` checks that all columns have one length, and rows are drawn from that range")]
+#![allow(
+    clippy::indexing_slicing,
+    reason = "`fit` checks that all columns have one length, and rows are drawn from that range"
+)]
 
 mod features;
 mod learners;
@@ -109,11 +112,15 @@ fn mean_and_error(rows: &[usize], value: impl Fn(usize) -> f64) -> (f64, f64) {
 /// An arm is too small, the outcome or all features are constant, the input is too large, or `monitor` cancels.
 pub fn fit(data: &Data, options: &Options, monitor: Monitor) -> Result<Fit, Error> {
     let rows = data.outcomes.len();
-    if data.treated.len() != rows || data.features.iter().chain(&data.groups).any(|column| column.rows() != rows) {
+    if data.treated.len() != rows
+        || data.features.iter().chain(&data.groups).any(|column| column.rows() != rows)
+    {
         return Err(Error::InvalidInput("the columns differ in length".to_owned()));
     }
     if !options.cost.is_finite() || data.outcomes.iter().any(|outcome| outcome.abs() > 1e50) {
-        return Err(Error::InvalidInput("the cost and the outcomes must be between -1e50 and 1e50".to_owned()));
+        return Err(Error::InvalidInput(
+            "the cost and the outcomes must be between -1e50 and 1e50".to_owned(),
+        ));
     }
     let labelled: Vec<usize> = (0..rows).filter(|row| !data.outcomes[*row].is_nan()).collect();
     let treated = labelled.iter().filter(|row| data.treated[**row]).count();
@@ -124,9 +131,17 @@ pub fn fit(data: &Data, options: &Options, monitor: Monitor) -> Result<Fit, Erro
         )));
     }
     if labelled.iter().all(|row| data.outcomes[*row] == data.outcomes[labelled[0]]) {
-        return Err(Error::NotEnoughData(format!("{} is the same for every user; choose an outcome that varies", options.outcome)));
+        return Err(Error::NotEnoughData(format!(
+            "{} is the same for every user; choose an outcome that varies",
+            options.outcome
+        )));
     }
-    let rewards = data.outcomes.iter().map(|outcome| if options.lower_is_better { 1.0 - outcome } else { *outcome }).collect();
-    let problem = Problem { matrix: features::Matrix::new(&data.features, rows)?, data, options, labelled, rewards };
+    let rewards = data
+        .outcomes
+        .iter()
+        .map(|outcome| if options.lower_is_better { 1.0 - outcome } else { *outcome })
+        .collect();
+    let problem =
+        Problem { matrix: features::Matrix::new(&data.features, rows)?, data, options, labelled, rewards };
     Ok(report::build(&problem, &learners::cross_fit(&problem, monitor)?))
 }

@@ -63,7 +63,9 @@ fn curve(sorted: &[Ranked], height: fn(Totals) -> f64, weight: &mut dyn FnMut() 
 /// The area above the straight line from the first point to the last.
 fn area(points: &[(f64, f64)]) -> f64 {
     let (width, height) = points.last().copied().unwrap_or_default();
-    (points.windows(2).map(|pair| (pair[1].0 - pair[0].0) * (pair[1].1 + pair[0].1)).sum::<f64>() - width * height) / 2.0
+    (points.windows(2).map(|pair| (pair[1].0 - pair[0].0) * (pair[1].1 + pair[0].1)).sum::<f64>()
+        - width * height)
+        / 2.0
 }
 
 /// The interval comes from a double-or-nothing bootstrap of the users, with their scores fixed.
@@ -76,15 +78,20 @@ pub fn qini(users: &[Ranked], seed: u64) -> Qini {
         let center = users.iter().map(|user| user.outcome).sum::<f64>() / count;
         users.iter_mut().for_each(|user| user.outcome -= center);
     }
-    let area_by = |height, score: &dyn Fn(&Ranked) -> f64| area(&curve(&sorted(&users, score), height, &mut || 1.0));
+    let area_by =
+        |height, score: &dyn Fn(&Ranked) -> f64| area(&curve(&sorted(&users, score), height, &mut || 1.0));
     let perfect = area_by(qini_height, &|user| if user.treated { user.outcome } else { -user.outcome });
     let points = curve(&users, qini_height, &mut || 1.0);
     let (actual, mut rng) = (area(&points), StdRng::seed_from_u64(seed));
-    let resample = |_| (area(&curve(&users, qini_height, &mut || 2.0 * f64::from(rng.r#gen::<bool>()))) - actual).powi(2);
+    let resample = |_| {
+        (area(&curve(&users, qini_height, &mut || 2.0 * f64::from(rng.r#gen::<bool>()))) - actual).powi(2)
+    };
     let error = ((0..RESAMPLES).map(resample).sum::<f64>() / RESAMPLES as f64).sqrt();
 
     let auuc = is_binary.then(|| {
-        let cell = |treated: bool, outcome: f64| users.iter().filter(|user| user.treated == treated && user.outcome == outcome).count();
+        let cell = |treated: bool, outcome: f64| {
+            users.iter().filter(|user| user.treated == treated && user.outcome == outcome).count()
+        };
         let by_outcome = cell(false, 1.0) > cell(true, 0.0);
         let ideal = |user: &Ranked| {
             let treated = f64::from(user.treated);
@@ -98,14 +105,21 @@ pub fn qini(users: &[Ranked], seed: u64) -> Qini {
         let Some([from, to]) = points.windows(2).find(|pair| pair[1].0 >= x) else { return 0.0 };
         rate((treated, from.1 + (to.1 - from.1) * (x - from.0) / (to.0 - from.0)))
     };
-    Qini { coefficient: rate((perfect, actual)), radius: rate((perfect, Z_95 * error)), auuc, curve: (0..=20).map(height_at).collect() }
+    Qini {
+        coefficient: rate((perfect, actual)),
+        radius: rate((perfect, Z_95 * error)),
+        auuc,
+        curve: (0..=20).map(height_at).collect(),
+    }
 }
 
 /// Each value's mid-rank, between 0 and 1.
 pub(crate) fn percentiles(values: &[f64]) -> Vec<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
-    let rank = |value: &f64| sorted.partition_point(|other| other < value) + sorted.partition_point(|other| other <= value);
+    let rank = |value: &f64| {
+        sorted.partition_point(|other| other < value) + sorted.partition_point(|other| other <= value)
+    };
     values.iter().map(|value| rank(value) as f64 / (2 * values.len()) as f64).collect()
 }
 

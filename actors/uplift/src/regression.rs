@@ -33,7 +33,9 @@ impl Split<'_> {
     /// For each position, the mean prediction of the models that did not train on it.
     pub fn held_out(&self, predictions: &Predictions) -> Vec<f64> {
         let average = |at: usize| predictions.iter().map(|model| model[at]).sum::<f64>() / INNER_FOLDS as f64;
-        (0..self.rows.len()).map(|at| if at < self.training { predictions[at % INNER_FOLDS][at] } else { average(at) }).collect()
+        (0..self.rows.len())
+            .map(|at| if at < self.training { predictions[at % INNER_FOLDS][at] } else { average(at) })
+            .collect()
     }
 }
 
@@ -47,17 +49,30 @@ pub struct Regression<'a> {
 
 impl<'a> Regression<'a> {
     /// `target` takes the inner model and the position. Positions with no weight are left out.
-    pub fn new(split: &'a Split<'a>, weight: &dyn Fn(usize) -> f64, target: &dyn Fn(usize, usize) -> f64) -> Self {
+    pub fn new(
+        split: &'a Split<'a>,
+        weight: &dyn Fn(usize) -> f64,
+        target: &dyn Fn(usize, usize) -> f64,
+    ) -> Self {
         let samples = |model: usize, is_validation: bool| {
-            let positions = (0..split.training).filter(|at| (at % INNER_FOLDS == model) == is_validation && weight(*at) > 0.0);
+            let positions = (0..split.training)
+                .filter(|at| (at % INNER_FOLDS == model) == is_validation && weight(*at) > 0.0);
             positions.map(|at| Sample { row: at, target: target(model, at), weight: weight(at) }).collect()
         };
-        Self { split, training: from_fn(|model| samples(model, false)), validation: from_fn(|model| samples(model, true)) }
+        Self {
+            split,
+            training: from_fn(|model| samples(model, false)),
+            validation: from_fn(|model| samples(model, true)),
+        }
     }
 
     fn loss(&self, predictions: &Predictions) -> f64 {
         let models = self.validation.iter().zip(predictions);
-        models.map(|(samples, own)| samples.iter().map(|s| s.weight * (s.target - own[s.row]).powi(2)).sum::<f64>()).sum()
+        models
+            .map(|(samples, own)| {
+                samples.iter().map(|s| s.weight * (s.target - own[s.row]).powi(2)).sum::<f64>()
+            })
+            .sum()
     }
 
     pub fn constant(&self) -> Predictions {
@@ -74,7 +89,9 @@ impl<'a> Regression<'a> {
         let equations = self.training.each_ref().map(|samples| {
             let roots = Array1::from_iter(samples.iter().map(|s| s.weight.sqrt()));
             let targets = Array1::from_iter(samples.iter().map(|s| s.target)) * &roots;
-            let rows = Array2::from_shape_fn((samples.len(), design.ncols()), |(at, column)| design[(samples[at].row, column)] * roots[at]);
+            let rows = Array2::from_shape_fn((samples.len(), design.ncols()), |(at, column)| {
+                design[(samples[at].row, column)] * roots[at]
+            });
             (rows.t().dot(&rows), rows.t().dot(&targets.insert_axis(Axis(1))).remove_axis(Axis(1)))
         });
         let mut best = self.constant();
@@ -96,10 +113,12 @@ impl<'a> Regression<'a> {
     /// Adds gradient-boosted trees to a start for as long as they help.
     pub fn boost(&self, start: Predictions, depth: usize) -> Predictions {
         let Split { matrix, rows, .. } = self.split;
-        let (mut best_loss, mut best, mut current, mut stalled) = (self.loss(&start), start.clone(), start, 0);
+        let (mut best_loss, mut best, mut current, mut stalled) =
+            (self.loss(&start), start.clone(), start, 0);
         for _ in 0..MAX_TREES {
             for (samples, predictions) in self.training.iter().zip(&mut current) {
-                let residual = |s: &Sample| Sample { row: rows[s.row], target: s.target - predictions[s.row], ..*s };
+                let residual =
+                    |s: &Sample| Sample { row: rows[s.row], target: s.target - predictions[s.row], ..*s };
                 let residuals: Vec<Sample> = samples.iter().map(residual).collect();
                 let count = samples.len().max(1) as f64;
                 let leaf_rows = count.sqrt().max(5.0);

@@ -1,6 +1,8 @@
 //! Turns out-of-fold predictions into a report: heterogeneity, segments, look-alikes and fairness.
 
-use featureops_proto::v1::{UpliftEstimate, UpliftFairness, UpliftLearner, UpliftReport, UpliftSegment, UpliftTrait};
+use featureops_proto::v1::{
+    UpliftEstimate, UpliftFairness, UpliftLearner, UpliftReport, UpliftSegment, UpliftTrait,
+};
 
 use crate::learners::{CrossFit, LEARNERS, Prediction};
 use crate::metrics::{Ranked, auc, percentiles, qini};
@@ -20,7 +22,8 @@ fn estimate(rows: &[usize], value: impl Fn(usize) -> f64) -> UpliftEstimate {
 /// One-sided test that predictions and doubly robust scores covary.
 fn heterogeneity_p_value(rows: &[usize], users: &[Prediction]) -> f64 {
     let average = mean(rows, |row| users[row].robust);
-    let (covariance, error) = mean_and_error(rows, |row| (users[row].improvement - average) * (users[row].robust - average));
+    let (covariance, error) =
+        mean_and_error(rows, |row| (users[row].improvement - average) * (users[row].robust - average));
     // Each pair of users enters twice, once in either's training set, which doubles the variance under the null.
     if error > 1e-12 * average * average { 0.5 * libm::erfc(covariance / error / 2.0) } else { 1.0 }
 }
@@ -41,7 +44,11 @@ impl Reporter<'_> {
             predicted_effect: sign * mean(rows, |row| users[row].improvement),
             effect: Some(estimate(rows, |row| sign * users[row].robust)),
             targeted: mean(rows, |row| f64::from(self.targeted[row])),
-            propensity: rows.iter().map(|row| users[*row].engagement).sum::<Option<f64>>().map(|sum| sum / rows.len() as f64),
+            propensity: rows
+                .iter()
+                .map(|row| users[*row].engagement)
+                .sum::<Option<f64>>()
+                .map(|sum| sum / rows.len() as f64),
         }
     }
 
@@ -62,9 +69,17 @@ impl Reporter<'_> {
             }
         }
         if groups.len() < 2 {
-            warnings.push(format!("{} has fewer than two groups of {MIN_USERS} users, so nothing was compared.", column.name));
+            warnings.push(format!(
+                "{} has fewer than two groups of {MIN_USERS} users, so nothing was compared.",
+                column.name
+            ));
         }
-        UpliftFairness { attribute: column.name.clone(), parity_ratio: groups.iter().map(parity).fold(1.0, f64::min), groups, warnings }
+        UpliftFairness {
+            attribute: column.name.clone(),
+            parity_ratio: groups.iter().map(parity).fold(1.0, f64::min),
+            groups,
+            warnings,
+        }
     }
 
     /// The traits of the first fifth of `ranking`, and every row's resemblance to it on those traits.
@@ -72,13 +87,20 @@ impl Reporter<'_> {
         let (responders, others) = ranking.split_at(ranking.len() / 5);
         let features = self.problem.matrix.features.iter();
         let mut found: Vec<_> = features
-            .map(|feature| (feature, [responders, others].map(|rows| mean(rows, |row| feature.standardized[row].into()))))
+            .map(|feature| {
+                (feature, [responders, others].map(|rows| mean(rows, |row| feature.standardized[row].into())))
+            })
             .collect();
         let distance = |[own, other]: [f64; 2]| (own - other).abs();
         found.retain(|(_, means)| distance(*means) >= MIN_TRAIT);
         found.sort_by(|a, b| distance(b.1).total_cmp(&distance(a.1)));
         found.truncate(5);
-        let projection = |row: usize| found.iter().map(|(feature, [own, other])| (own - other) * f64::from(feature.standardized[row])).sum();
+        let projection = |row: usize| {
+            found
+                .iter()
+                .map(|(feature, [own, other])| (own - other) * f64::from(feature.standardized[row]))
+                .sum()
+        };
         let resemblance = percentiles(&(0..self.users.len()).map(projection).collect::<Vec<f64>>());
         let traits = found.iter().map(|(feature, means)| {
             let [responders_mean, others_mean] = means.map(|z| feature.mean + z * feature.deviation);
@@ -98,11 +120,17 @@ impl Reporter<'_> {
     fn summary(&self, heterogeneity: bool) -> String {
         let Options { treatment, control, .. } = self.problem.options;
         let share = mean(&self.problem.labelled, |row| f64::from(self.targeted[row]));
-        let finding = if heterogeneity { "The effect differs between users." } else { "No evidence of heterogeneity." };
+        let finding =
+            if heterogeneity { "The effect differs between users." } else { "No evidence of heterogeneity." };
         match share {
-            0.0 => format!("{finding} Keep '{control}': no group is shown to gain enough from '{treatment}'."),
+            0.0 => {
+                format!("{finding} Keep '{control}': no group is shown to gain enough from '{treatment}'.")
+            }
             1.0 => format!("{finding} Serve '{treatment}' to everyone."),
-            _ => format!("{finding} Serve '{treatment}' to the {:.0}% who are shown to gain from it.", share * 100.0),
+            _ => format!(
+                "{finding} Serve '{treatment}' to the {:.0}% who are shown to gain from it.",
+                share * 100.0
+            ),
         }
     }
 }
@@ -110,13 +138,18 @@ impl Reporter<'_> {
 fn notes(problem: &Problem, fit: &CrossFit, used: &[String]) -> Vec<String> {
     let (rows, data) = (&problem.labelled, problem.data);
     let unused = data.features.iter().filter(|column| !used.contains(&column.name));
-    let mut notes: Vec<_> = unused.map(|column| format!("{} is not used: it is constant or has no common value.", column.name)).collect();
+    let mut notes: Vec<_> = unused
+        .map(|column| format!("{} is not used: it is constant or has no common value.", column.name))
+        .collect();
     let unlabelled = fit.users.len() - rows.len();
     if unlabelled > 0 {
-        notes.push(format!("{unlabelled} rows have no outcome or are in neither arm. They are scored but not learned from."));
+        notes.push(format!(
+            "{unlabelled} rows have no outcome or are in neither arm. They are scored but not learned from."
+        ));
     }
     notes.extend(fit.subsampled.map(|rows| format!("Each fold trained on a random {rows} users.")));
-    let (scores, labels): (Vec<f64>, Vec<bool>) = rows.iter().map(|row| (fit.users[*row].assignment, data.treated[*row])).unzip();
+    let (scores, labels): (Vec<f64>, Vec<bool>) =
+        rows.iter().map(|row| (fit.users[*row].assignment, data.treated[*row])).unzip();
     let share = mean(rows, |row| f64::from(data.treated[row]));
     let error = (12.0 * rows.len() as f64 * share * (1.0 - share)).sqrt().recip();
     if let Some(auc) = auc(&scores, &labels).filter(|auc| *auc > 0.5 + 4.0 * error) {
@@ -133,25 +166,43 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
     let users = fit.users.as_slice();
     let p_value = heterogeneity_p_value(rows, users);
     let heterogeneity = p_value < 0.05;
-    let (predicted, robust): (Vec<f64>, Vec<f64>) =
-        rows.iter().map(|row| (if heterogeneity { users[*row].improvement } else { 0.0 }, users[*row].robust)).unzip();
+    let (predicted, robust): (Vec<f64>, Vec<f64>) = rows
+        .iter()
+        .map(|row| (if heterogeneity { users[*row].improvement } else { 0.0 }, users[*row].robust))
+        .unzip();
     let policy = Policy::learn(matrix, rows, &predicted, &robust, options.cost);
     let rules = policy.rules(matrix, options);
-    let reporter = Reporter { problem, users, targeted: (0..users.len()).map(|row| policy.treats(matrix, row)).collect() };
+    let reporter = Reporter {
+        problem,
+        users,
+        targeted: (0..users.len()).map(|row| policy.treats(matrix, row)).collect(),
+    };
 
-    let ranked = |row: &usize| Ranked { score: users[*row].improvement, treated: data.treated[*row], outcome: rewards[*row] };
+    let ranked = |row: &usize| Ranked {
+        score: users[*row].improvement,
+        treated: data.treated[*row],
+        outcome: rewards[*row],
+    };
     let qini = qini(&rows.iter().map(ranked).collect::<Vec<_>>(), options.seed);
     // Ties are scattered, because a file may be sorted by arm or outcome.
     let scatter = |row: usize| (row as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut ranking = rows.clone();
-    ranking.sort_by(|a, b| users[*b].improvement.total_cmp(&users[*a].improvement).then(scatter(*a).cmp(&scatter(*b))));
-    let quintile = |(at, rows): (usize, &[usize])| reporter.segment(&format!("{}-{}%", at * 20, at * 20 + 20), rows);
-    let (look_alikes, resemblance) = if heterogeneity { reporter.look_alikes(&ranking) } else { Default::default() };
+    ranking.sort_by(|a, b| {
+        users[*b].improvement.total_cmp(&users[*a].improvement).then(scatter(*a).cmp(&scatter(*b)))
+    });
+    let quintile =
+        |(at, rows): (usize, &[usize])| reporter.segment(&format!("{}-{}%", at * 20, at * 20 + 20), rows);
+    let (look_alikes, resemblance) =
+        if heterogeneity { reporter.look_alikes(&ranking) } else { Default::default() };
     let net = |row: usize| users[row].robust - options.cost;
     let treats_all = f64::from(mean(rows, net) > 0.0);
     let mut features: Vec<String> = matrix.features.iter().map(|feature| feature.attribute.clone()).collect();
     features.dedup();
-    let learner = |at: usize| UpliftLearner { name: LEARNERS[at].to_owned(), dr_loss: fit.losses[at], weight: fit.weights[at] };
+    let learner = |at: usize| UpliftLearner {
+        name: LEARNERS[at].to_owned(),
+        dr_loss: fit.losses[at],
+        weight: fit.weights[at],
+    };
 
     let report = UpliftReport {
         outcome: options.outcome.clone(),
@@ -170,8 +221,14 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
         summary: reporter.summary(heterogeneity),
         learners: (0..LEARNERS.len()).map(learner).collect(),
         quintiles: ranking.chunks(rows.len().div_ceil(5)).enumerate().map(quintile).collect(),
-        segments: policy.segments.iter().filter(|_| heterogeneity).map(|(name, rows)| reporter.segment(name, rows)).collect(),
-        targeting_gain: (!rules.is_empty()).then(|| estimate(rows, |row| (f64::from(users[row].targeted) - treats_all) * net(row))),
+        segments: policy
+            .segments
+            .iter()
+            .filter(|_| heterogeneity)
+            .map(|(name, rows)| reporter.segment(name, rows))
+            .collect(),
+        targeting_gain: (!rules.is_empty())
+            .then(|| estimate(rows, |row| (f64::from(users[row].targeted) - treats_all) * net(row))),
         rules,
         engagement_auc: reporter.engagement_auc(),
         look_alikes,

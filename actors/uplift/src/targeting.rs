@@ -37,7 +37,8 @@ impl Evidence<'_> {
             return Tree::Leaf(f64::from(improvement - Z_ONE_SIDED * error > self.cost));
         };
         let column = &self.matrix.features[feature];
-        let (upper, lower): (Vec<usize>, Vec<usize>) = positions.iter().partition(|at| column.bins[self.rows[**at]] >= bin);
+        let (upper, lower): (Vec<usize>, Vec<usize>) =
+            positions.iter().partition(|at| column.bins[self.rows[**at]] >= bin);
         let path = |holds: bool| [path, &[column.describe(bin, holds)]].concat();
         match (self.decide(above, &upper, &path(true)), self.decide(below, &lower, &path(false))) {
             (Tree::Leaf(one), Tree::Leaf(other)) if one == other => Tree::Leaf(one),
@@ -50,9 +51,17 @@ impl Policy {
     /// `predicted` shapes the tree and `robust` decides its leaves. Both follow the order of `rows`.
     pub fn learn(matrix: &Matrix, rows: &[usize], predicted: &[f64], robust: &[f64], cost: f64) -> Self {
         let (positions, count) = (Vec::from_iter(0..rows.len()), rows.len() as f64);
-        let samples: Vec<Sample> = rows.iter().zip(predicted).map(|(row, target)| Sample { row: *row, target: *target, weight: 1.0 }).collect();
+        let samples: Vec<Sample> = rows
+            .iter()
+            .zip(predicted)
+            .map(|(row, target)| Sample { row: *row, target: *target, weight: 1.0 })
+            .collect();
         let squares = (mean_and_error(&positions, |at| predicted[at]).1 * count).powi(2);
-        let limits = Limits { depth: DEPTH, leaf_weight: (MIN_SHARE * count).max(MIN_USERS as f64), gain: MIN_SHARE * squares };
+        let limits = Limits {
+            depth: DEPTH,
+            leaf_weight: (MIN_SHARE * count).max(MIN_USERS as f64),
+            gain: MIN_SHARE * squares,
+        };
         let mut evidence = Evidence { matrix, rows, robust, cost, segments: Vec::new() };
         let tree = evidence.decide(&Tree::grow(matrix, &samples, limits), &positions, &[]);
         Self { tree, segments: evidence.segments }

@@ -20,12 +20,19 @@ pub struct Limits {
 pub enum Tree {
     Leaf(f64),
     /// Rows from `bin` up go to `above`.
-    Split { feature: usize, bin: u8, above: Box<Tree>, below: Box<Tree> },
+    Split {
+        feature: usize,
+        bin: u8,
+        above: Box<Tree>,
+        below: Box<Tree>,
+    },
 }
 
 impl Tree {
     pub fn grow(matrix: &Matrix, samples: &[Sample], limits: Limits) -> Self {
-        let (sum, weight) = samples.iter().fold((0.0, 0.0), |(sum, weight), s| (sum + s.weight * s.target, weight + s.weight));
+        let (sum, weight) = samples
+            .iter()
+            .fold((0.0, 0.0), |(sum, weight), s| (sum + s.weight * s.target, weight + s.weight));
         let (mut best, mut best_gain) = (None, limits.gain);
         for (feature, column) in matrix.features.iter().enumerate().filter(|_| limits.depth > 0) {
             let mut histogram = [(0.0, 0.0); BINS];
@@ -39,16 +46,22 @@ impl Tree {
                 let lower_weight = weight - upper_weight;
                 let difference = upper_sum / upper_weight - (sum - upper_sum) / lower_weight;
                 // Of two complementary categories, prefer to name the one with the higher target.
-                let gain = difference * difference * upper_weight * lower_weight / weight * (1.0 + 1e-9 * difference.signum());
+                let gain = difference * difference * upper_weight * lower_weight / weight
+                    * (1.0 + 1e-9 * difference.signum());
                 if upper_weight.min(lower_weight) >= limits.leaf_weight && gain > best_gain {
                     (best, best_gain) = (Some((feature, bin as u8)), gain);
                 }
             }
         }
-        let Some((feature, bin)) = best else { return Self::Leaf(if weight > 0.0 { sum / weight } else { 0.0 }) };
+        let Some((feature, bin)) = best else {
+            return Self::Leaf(if weight > 0.0 { sum / weight } else { 0.0 });
+        };
         let bins = &matrix.features[feature].bins;
-        let (above, below): (Vec<Sample>, Vec<Sample>) = samples.iter().partition(|sample| bins[sample.row] >= bin);
-        let grow = |samples: &[Sample]| Box::new(Self::grow(matrix, samples, Limits { depth: limits.depth - 1, ..limits }));
+        let (above, below): (Vec<Sample>, Vec<Sample>) =
+            samples.iter().partition(|sample| bins[sample.row] >= bin);
+        let grow = |samples: &[Sample]| {
+            Box::new(Self::grow(matrix, samples, Limits { depth: limits.depth - 1, ..limits }))
+        };
         Self::Split { feature, bin, above: grow(&above), below: grow(&below) }
     }
 

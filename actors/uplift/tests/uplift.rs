@@ -10,7 +10,12 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 fn options() -> Options {
-    Options { outcome: "purchase".into(), treatment: "on".into(), control: "off".into(), ..Options::default() }
+    Options {
+        outcome: "purchase".into(),
+        treatment: "on".into(),
+        control: "off".into(),
+        ..Options::default()
+    }
 }
 
 fn run(data: &Data) -> Fit {
@@ -23,12 +28,14 @@ fn shop(users: usize, seed: u64, effects: [f64; 2]) -> Data {
     let (mut data, mut tenures) = (Data::default(), Vec::new());
     for row in 0..users {
         let (tenure, treated) = (rng.r#gen::<f64>(), rng.gen_ratio(1, 3));
-        data.outcomes.push(f64::from(rng.gen_bool(0.2 + 0.4 * tenure + f64::from(treated) * effects[row % 2])));
+        data.outcomes
+            .push(f64::from(rng.gen_bool(0.2 + 0.4 * tenure + f64::from(treated) * effects[row % 2])));
         data.treated.push(treated);
         tenures.push(if row % 17 == 0 { f64::NAN } else { tenure });
     }
     let device = Column::categorical("device", (0..users).map(|row| ["mobile", "desktop"][row % 2]));
-    data.groups = vec![device.clone(), Column::categorical("region", (0..users).map(|row| ["a", "b", "c"][row % 3]))];
+    data.groups =
+        vec![device.clone(), Column::categorical("region", (0..users).map(|row| ["a", "b", "c"][row % 3]))];
     data.features = vec![device, Column { name: "tenure".into(), values: Values::Numbers(tenures) }];
     data
 }
@@ -60,9 +67,14 @@ fn a_constant_effect_is_rarely_called_heterogeneous() {
         alarms += u64::from(report.heterogeneity);
         covered += u64::from((average.lower..=average.upper).contains(&0.1));
         qini_covered += u64::from((report.qini_lower..=report.qini_upper).contains(&0.0));
-        assert!(report.heterogeneity || (report.rules.is_empty() && report.summary.starts_with("No evidence of heterogeneity")));
+        assert!(
+            report.heterogeneity
+                || (report.rules.is_empty() && report.summary.starts_with("No evidence of heterogeneity"))
+        );
     }
-    println!("{runs} runs: {alarms} false alarms; intervals cover the average effect in {covered} and Qini in {qini_covered}");
+    println!(
+        "{runs} runs: {alarms} false alarms; intervals cover the average effect in {covered} and Qini in {qini_covered}"
+    );
     assert!(alarms <= runs / 20 + 1 && covered.min(qini_covered) >= runs * 92 / 100);
 }
 
@@ -78,7 +90,9 @@ fn opposite_effects_give_a_rule_look_alikes_and_a_fairness_warning() {
     let gain = report.targeting_gain.unwrap();
     assert!(gain.lower < 0.075 && gain.upper > 0.075, "{gain:?}");
     assert!(report.look_alikes[0].name.starts_with("device") && report.engagement_auc.unwrap() > 0.58);
-    assert!(report.fairness[0].warnings[0].contains("device = desktop") && report.fairness[1].warnings.is_empty());
+    assert!(
+        report.fairness[0].warnings[0].contains("device = desktop") && report.fairness[1].warnings.is_empty()
+    );
     assert!(scores[0].uplift > 0.0 && scores[1].uplift < 0.0 && scores[0].look_alike > scores[1].look_alike);
 
     let reversed = fit(&data, &Options { lower_is_better: true, ..options() }, &|_| false).unwrap().scores;
@@ -124,7 +138,11 @@ fn qini_and_auuc_equal_scikit_uplift() {
     let file: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
     let golden = &file["metric_golden"];
     let number = |name: &str, at: usize| golden[name][at].as_f64().unwrap();
-    let user = |at| Ranked { score: number("score", at), treated: number("treatment", at) == 1.0, outcome: number("y", at) };
+    let user = |at| Ranked {
+        score: number("score", at),
+        treated: number("treatment", at) == 1.0,
+        outcome: number("y", at),
+    };
     let found = qini(&(0..400).map(user).collect::<Vec<_>>(), 0);
     assert!((found.coefficient - golden["sklift"]["qini"].as_f64().unwrap()).abs() < 1e-9);
     assert!((found.auuc.unwrap() - golden["sklift"]["auuc"].as_f64().unwrap()).abs() < 1e-9);
@@ -150,7 +168,10 @@ fn hillstrom_womens_email_has_uplift_on_visits() {
     };
     for seed in 0..count(1, 3) {
         let report = fit(&data, &Options { seed, ..options() }, &|_| false).unwrap().report;
-        println!("Hillstrom, {} users: Qini {:.4} ({:.4} to {:.4})", report.users, report.qini, report.qini_lower, report.qini_upper);
+        println!(
+            "Hillstrom, {} users: Qini {:.4} ({:.4} to {:.4})",
+            report.users, report.qini, report.qini_lower, report.qini_upper
+        );
         assert!(report.heterogeneity && report.qini_lower > 0.0);
     }
 }

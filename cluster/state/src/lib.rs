@@ -41,6 +41,7 @@ mod ledger_view;
 mod levels;
 pub mod liveness;
 mod members;
+mod memory;
 mod metrics;
 mod optimizer;
 mod oversight;

@@ -83,6 +83,8 @@ pub struct Host {
     pub llm: featureops_llm::Llm,
     /// Limits how many usage, stale-flag and impact reports are computed at once.
     pub reports: Arc<Semaphore>,
+    /// Search indexes and priors over past experiments.
+    pub memory: crate::memory::Cache,
     /// The bounds.
     pub limits: Limits,
     /// Whether the operating system is asked about the process; a simulated one has none of its own.

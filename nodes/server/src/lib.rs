@@ -18,6 +18,7 @@ pub mod ingest;
 pub mod insights;
 pub mod learning;
 pub mod limits;
+pub mod memory;
 pub mod node;
 pub mod observe;
 pub mod publish;

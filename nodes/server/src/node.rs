@@ -339,6 +339,7 @@ impl Node {
             usage: Arc::clone(&sink.usage),
             llm: featureops_llm::Llm::new(config.llm.clone()),
             reports: Arc::new(Semaphore::new(2)),
+            memory: crate::memory::Cache::default(),
             limits: config.limits.clone(),
             observe_process: config.observe_process,
             exports_traces: config.otlp_endpoint.is_some(),

@@ -9,6 +9,8 @@ use super::{copy, image, layout};
 use crate::text::{mentions, number_of, spaced, string_of};
 use crate::{Error, MAX_TEXT_BYTES, require};
 
+/// Values that one brief can exclude.
+pub const MAX_EXCLUDED: usize = 1_000;
 /// Words that state a fact about price, delivery, terms, scarcity, popularity or quality.
 const CLAIM_WORDS: &str = "free |complimentary|gratis|on us |no |not |never|without|zero|save |saving|discount|off |sale |deal|offer|\
     cheap|afford|lowest|less |half|double|twice|percent|bonus|gift|reward|cash|coupon|promo|win |earn|includ|trial|\
@@ -51,9 +53,17 @@ pub(super) fn check_banned(brief: &VariationBrief, text: &str) -> Result<(), Err
         if phrase.trim().is_empty() || !banned.is_ascii() {
             return lowercase.contains(&banned.to_lowercase());
         }
-        ["", "s", "es", "d", "ed", "ing", "ly"].iter().any(|ending| words.contains(&format!("{}{ending} ", phrase.trim_end())))
+        ["", "s", "es", "d", "ed", "ing", "ly"]
+            .iter()
+            .any(|ending| words.contains(&format!("{}{ending} ", phrase.trim_end())))
     };
-    match brief.banned_words.iter().map(|banned| banned.trim()).filter(|banned| !banned.is_empty()).find(is_used) {
+    match brief
+        .banned_words
+        .iter()
+        .map(|banned| banned.trim())
+        .filter(|banned| !banned.is_empty())
+        .find(is_used)
+    {
         Some(banned) => Err(Error(format!("it uses the banned word '{banned}'"))),
         None => Ok(()),
     }
@@ -65,7 +75,8 @@ pub(super) fn check_banned(brief: &VariationBrief, text: &str) -> Result<(), Err
 /// Names the constraint that it breaks, without quoting the text.
 pub fn check_text(brief: &VariationBrief, text: &str) -> Result<(), Error> {
     let is_invisible = |c: char| {
-        c.is_control() || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+        c.is_control()
+            || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
     };
     require(text.chars().any(char::is_alphanumeric), "it has no text")?;
     require(text.chars().count() <= brief.max_length as usize, "it is too long")?;
@@ -80,7 +91,10 @@ pub(super) fn check(brief: &VariationBrief, value: &Value, from_model: bool) -> 
         Kind::Copy | Kind::Unspecified => check_text(brief, text),
         Kind::Price => {
             let price = number_of(value);
-            require(price >= brief.min_price && price <= brief.max_price, "it is not a price within the bounds")
+            require(
+                price >= brief.min_price && price <= brief.max_price,
+                "it is not a price within the bounds",
+            )
         }
         Kind::Layout => layout::check(brief, value),
         // A template's caption is checked before it is rendered.
@@ -88,9 +102,10 @@ pub(super) fn check(brief: &VariationBrief, value: &Value, from_model: bool) -> 
     }
 }
 
-fn infer_kind(brief: &VariationBrief) -> Kind {
+pub(super) fn infer_kind(brief: &VariationBrief) -> Kind {
     let words = spaced(&brief.element);
     match brief.current.as_ref().and_then(|value| value.kind.as_ref()) {
+        _ if brief.kind() != Kind::Unspecified => brief.kind(),
         Some(value::Kind::NumberValue(_)) => Kind::Price,
         Some(value::Kind::StructValue(_)) => Kind::Layout,
         _ if !brief.factors.is_empty() => Kind::Layout,
@@ -105,9 +120,14 @@ fn infer_kind(brief: &VariationBrief) -> Kind {
 
 fn resolve_price(brief: &mut VariationBrief) -> Result<(), Error> {
     let is_price = |price: &f64| (0.0..=1e12).contains(price);
-    require(brief.min_price.iter().chain(&brief.max_price).all(is_price), "price bounds must be between 0 and 1e12")?;
+    require(
+        brief.min_price.iter().chain(&brief.max_price).all(is_price),
+        "price bounds must be between 0 and 1e12",
+    )?;
     let current = brief.current.as_ref().and_then(number_of).filter(is_price);
-    let current = current.ok_or_else(|| Error("price variations need the current price as a positive number; pass --current".to_owned()))?;
+    let current = current.ok_or_else(|| {
+        Error("price variations need the current price as a positive number; pass --current".to_owned())
+    })?;
     let low = brief.min_price.unwrap_or(0.8 * current.min(brief.max_price.unwrap_or(current)));
     let high = brief.max_price.unwrap_or(1.2 * current.max(low));
     (brief.min_price, brief.max_price) = (Some(low), Some(high));
@@ -120,19 +140,29 @@ fn resolve_price(brief: &mut VariationBrief) -> Result<(), Error> {
 /// The brief is incomplete, too large, or contradicts itself.
 pub fn resolve(given: &VariationBrief) -> Result<(VariationBrief, Vec<String>), Error> {
     require(Kind::try_from(given.kind).is_ok(), "the kind must be copy, layout, price or image")?;
-    require(!given.element.trim().is_empty() || given.current.is_some(), "name the element to vary, such as \"checkout button\"")?;
+    require(
+        !given.element.trim().is_empty() || given.current.is_some(),
+        "name the element to vary, such as \"checkout button\"",
+    )?;
     require(given.element.len() <= MAX_TEXT_BYTES, "the element's description exceeds 2,000 bytes")?;
     require(given.count <= 20, "the count is at most 20")?;
-    require(given.exclude.len() <= 1_000, "at most 1,000 values can be excluded")?;
-    require(given.claims.len() <= 20 && given.banned_words.len() <= 500, "the limits are 20 claims and 500 banned words")?;
-    require(given.claims.iter().chain(&given.banned_words).all(|text| text.len() <= 200), "a claim or banned word exceeds 200 bytes")?;
+    require(given.exclude.len() <= MAX_EXCLUDED, "at most 1,000 values can be excluded")?;
+    require(
+        given.claims.len() <= 20 && given.banned_words.len() <= 500,
+        "the limits are 20 claims and 500 banned words",
+    )?;
+    require(
+        given.claims.iter().chain(&given.banned_words).all(|text| text.len() <= 200),
+        "a claim or banned word exceeds 200 bytes",
+    )?;
     let (mut brief, mut notes) = (given.clone(), Vec::new());
     brief.claims.retain(|claim| !claim.trim().is_empty());
-    if brief.kind() == Kind::Unspecified {
-        brief.set_kind(infer_kind(given));
-    }
+    brief.set_kind(infer_kind(given));
     let is_image_url = brief.kind() == Kind::Image && image::is_url(current_text(given));
-    require(is_image_url || given.current.as_ref().is_none_or(|value| value.encoded_len() <= 4_096), "the current value exceeds 4 KiB")?;
+    require(
+        is_image_url || given.current.as_ref().is_none_or(|value| value.encoded_len() <= 4_096),
+        "the current value exceeds 4 KiB",
+    )?;
     if brief.count == 0 {
         brief.count = 5;
     }

@@ -12,11 +12,21 @@ const ACTIONS: &[(&str, &[&str])] = &[
     ("add to", &["Add to cart", "Add to your cart", "Add this item", "Put it in your cart"]),
     (
         "checkout|check out|buy|purchase|order|pay ",
-        &["Check out", "Complete your order", "Place your order", "Complete your purchase", "Finish checkout", "Confirm your order"],
+        &[
+            "Check out",
+            "Complete your order",
+            "Place your order",
+            "Complete your purchase",
+            "Finish checkout",
+            "Confirm your order",
+        ],
     ),
     ("trial", &["Start trial", "Start your trial", "Begin your trial", "Try it out"]),
     ("subscri|newsletter", &["Subscribe", "Start your subscription", "Sign up", "Become a subscriber"]),
-    ("signup|sign up|regist|join|get started", &["Sign up", "Create your account", "Get started", "Set up your account"]),
+    (
+        "signup|sign up|regist|join|get started",
+        &["Sign up", "Create your account", "Get started", "Set up your account"],
+    ),
     ("download|install", &["Download", "Start your download", "Get your copy"]),
     ("upgrade", &["Upgrade", "Upgrade your plan", "Choose your plan"]),
     ("demo ", &["Request a demo", "Book your demo", "See it in action"]),
@@ -57,7 +67,9 @@ pub fn is_button(brief: &VariationBrief) -> bool {
 }
 
 fn is_instruction(text: &str) -> bool {
-    text.split_whitespace().next().is_some_and(|first| VERBS.split(' ').any(|verb| verb.eq_ignore_ascii_case(first)))
+    text.split_whitespace()
+        .next()
+        .is_some_and(|first| VERBS.split(' ').any(|verb| verb.eq_ignore_ascii_case(first)))
 }
 
 pub fn resolve(brief: &mut VariationBrief, notes: &mut Vec<String>) -> Result<(), Error> {
@@ -67,7 +79,10 @@ pub fn resolve(brief: &mut VariationBrief, notes: &mut Vec<String>) -> Result<()
         notes.push(format!("The current text is assumed to be \"{usual}\". Set it with --current."));
         brief.current = Some(usual.into());
     }
-    require(!current_text(brief).trim().is_empty(), "copy variations need the current text; pass --current, or --flag with a string flag")
+    require(
+        !current_text(brief).trim().is_empty(),
+        "copy variations need the current text; pass --current, or --flag with a string flag",
+    )
 }
 
 fn with_initial(text: &str, convert: fn(&str) -> String) -> String {
@@ -77,28 +92,45 @@ fn with_initial(text: &str, convert: fn(&str) -> String) -> String {
 /// Removes what an earlier round added, so that decorations do not pile up.
 fn undecorated(text: &str, brief: &VariationBrief) -> String {
     let mut text = text.trim();
-    if let Some((start, _)) = text.rsplit_once(" – ").filter(|(_, end)| brief.claims.iter().any(|claim| claim == end)) {
+    if let Some((start, _)) =
+        text.rsplit_once(" – ").filter(|(_, end)| brief.claims.iter().any(|claim| claim == end))
+    {
         text = start;
     }
-    for ending in FOLLOW_UPS.iter().map(|(ending, _)| *ending).chain(["→", "!", ".", " now", " Now", " today", " Today"]) {
+    for ending in FOLLOW_UPS
+        .iter()
+        .map(|(ending, _)| *ending)
+        .chain(["→", "!", ".", " now", " Now", " today", " Today"])
+    {
         text = text.strip_suffix(ending).filter(|rest| !rest.is_empty()).unwrap_or(text).trim_end();
     }
-    let inner = text.strip_prefix("Ready to ").and_then(|rest| rest.strip_suffix('?')).or_else(|| text.strip_prefix("Yes, "));
+    let inner = text
+        .strip_prefix("Ready to ")
+        .and_then(|rest| rest.strip_suffix('?'))
+        .or_else(|| text.strip_prefix("Yes, "));
     inner.map_or_else(|| text.to_owned(), |inner| with_initial(inner, str::to_uppercase))
 }
 
 /// Rewrites of one text, each with its pattern.
 fn rewrites(text: &str, brief: &VariationBrief) -> Vec<(String, &'static str)> {
     let (base, is_button) = (undecorated(text, brief), is_button(brief));
-    let mut found: Vec<_> = brief.claims.iter().map(|claim| (format!("{base} – {claim}"), "benefit")).collect();
+    let mut found: Vec<_> =
+        brief.claims.iter().map(|claim| (format!("{base} – {claim}"), "benefit")).collect();
     if is_button || is_instruction(&base) {
-        found.extend([(format!("{base} now"), "urgency"), (format!("{base} today"), "urgency"), (format!("{base} →"), "direction")]);
+        found.extend([
+            (format!("{base} now"), "urgency"),
+            (format!("{base} today"), "urgency"),
+            (format!("{base} →"), "direction"),
+        ]);
     }
     if is_instruction(&base) {
         let action = with_initial(&base, str::to_lowercase).replace(" my ", " your ");
         found.push((format!("Ready to {action}?"), "question"));
         if is_button && action.contains(" your ") {
-            found.extend([base.clone(), format!("Yes, {action}")].map(|text| (text.replace(" your ", " my "), "first-person")));
+            found.extend(
+                [base.clone(), format!("Yes, {action}")]
+                    .map(|text| (text.replace(" your ", " my "), "first-person")),
+            );
         }
     }
     if is_button {
@@ -114,11 +146,20 @@ pub fn candidates(brief: &VariationBrief, winners: &[Winner]) -> Vec<Variation> 
     let mut found = Vec::new();
     for (winner, text) in winners.iter().filter_map(|winner| Some((winner, string_of(&winner.value)?))) {
         found.push(winner.inspire(text.into(), patterns::classify(text).unwrap_or("copy")));
-        found.extend(rewrites(text, brief).into_iter().take(2).map(|(text, pattern)| winner.inspire(text.into(), pattern)));
+        found.extend(
+            rewrites(text, brief)
+                .into_iter()
+                .take(2)
+                .map(|(text, pattern)| winner.inspire(text.into(), pattern)),
+        );
     }
     let alternatives = if is_button(brief) { labels(brief) } else { &[] };
     for text in [current_text(brief)].iter().chain(alternatives) {
-        found.extend(rewrites(text, brief).into_iter().map(|(text, pattern)| candidate(text.into(), pattern, patterns::change(pattern))));
+        found.extend(
+            rewrites(text, brief)
+                .into_iter()
+                .map(|(text, pattern)| candidate(text.into(), pattern, patterns::change(pattern))),
+        );
     }
     found
 }

@@ -7,7 +7,7 @@ use featureops_proto::v1::{Flag, Purpose, ValueType, VariationBrief, VariationSe
 use featureops_proto::{Collection, id_of};
 use prost::Message as _;
 
-use super::constraints::current_text;
+use super::constraints::{current_text, infer_kind};
 use super::image::is_url;
 use crate::text::slug;
 use crate::{Error, require};
@@ -21,16 +21,31 @@ pub fn flag_key(element: &str) -> String {
     ["the-", "our-", "my-"].iter().find_map(|article| key.strip_prefix(article)).unwrap_or(&key).to_owned()
 }
 
+fn value_type(brief: &VariationBrief) -> ValueType {
+    match infer_kind(brief) {
+        Kind::Price => ValueType::Number,
+        Kind::Layout => ValueType::Object,
+        Kind::Copy | Kind::Image | Kind::Unspecified => ValueType::String,
+    }
+}
+
+/// Whether the flag can hold the brief's variations.
+pub fn fits(flag: &Flag, brief: &VariationBrief) -> bool {
+    let current = brief.current.as_ref().or_else(|| flag.variants.values().next()).cloned();
+    flag.r#type() == value_type(&VariationBrief { current, ..brief.clone() })
+}
+
 /// Adds the variations to the existing flag, or to a new one that serves the resolved brief's current value.
 ///
 /// # Errors
 /// The existing flag has another type.
-pub fn configure(set: &mut VariationSet, brief: &VariationBrief, name: &str, existing: Option<Flag>) -> Result<(), Error> {
-    let value_type = match brief.kind() {
-        Kind::Price => ValueType::Number,
-        Kind::Layout => ValueType::Object,
-        Kind::Copy | Kind::Image | Kind::Unspecified => ValueType::String,
-    };
+pub fn configure(
+    set: &mut VariationSet,
+    brief: &VariationBrief,
+    name: &str,
+    existing: Option<Flag>,
+) -> Result<(), Error> {
+    let value_type = value_type(brief);
     let mut flag = existing.unwrap_or_else(|| {
         let mut control = brief.current.clone().unwrap_or_default();
         if brief.kind() == Kind::Image && !is_url(current_text(brief)) {
@@ -48,7 +63,10 @@ pub fn configure(set: &mut VariationSet, brief: &VariationBrief, name: &str, exi
             ..Flag::default()
         }
     });
-    require(flag.r#type() == value_type, "the flag's type does not fit this kind of variation; name another with --flag")?;
+    require(
+        flag.r#type() == value_type,
+        "the flag's type does not fit this kind of variation; name another with --flag",
+    )?;
     for variation in &set.variations {
         let (variant, value) = (&variation.variant, variation.value.clone().unwrap_or_default());
         if value.encoded_len() <= MAX_INLINE_BYTES {

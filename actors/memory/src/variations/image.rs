@@ -23,7 +23,8 @@ const SHAPES: [(&str, &str); 4] = [
     ("corners", r#"<path d="M0 0H320L0 190ZM1200 630H880L1200 440Z"/>"#),
     ("an underline", r#"<rect x="450" y="380" width="300" height="14" rx="7"/>"#),
 ];
-const RASTER_FORMATS: [(&str, &[u8]); 3] = [("png", b"\x89PNG"), ("jpeg", b"\xff\xd8\xff"), ("webp", b"RIFF")];
+const RASTER_FORMATS: [(&str, &[u8]); 3] =
+    [("png", b"\x89PNG"), ("jpeg", b"\xff\xd8\xff"), ("webp", b"RIFF")];
 
 pub fn is_url(text: &str) -> bool {
     ["data:image/", "https://", "http://", "/"].iter().any(|start| text.starts_with(start))
@@ -41,7 +42,10 @@ pub fn is_raster(url: &str) -> bool {
 
 pub fn check_brief(brief: &VariationBrief) -> Result<(), Error> {
     let template = &brief.svg_template;
-    require(brief.current.iter().all(|value| string_of(value).is_some()), "an image's current value must be its caption or URL")?;
+    require(
+        brief.current.iter().all(|value| string_of(value).is_some()),
+        "an image's current value must be its caption or URL",
+    )?;
     require(template.len() <= 32 << 10, "the SVG template exceeds 32 KiB")?;
     require(
         template.is_empty() || (template.contains("<svg") && template.contains("{{")),
@@ -63,19 +67,24 @@ fn banner(shape: &str, caption: &str) -> String {
 }
 
 fn escape(text: &str) -> String {
-    text.chars().map(|c| if "&<>\"'".contains(c) { format!("&#{};", u32::from(c)) } else { c.to_string() }).collect()
+    text.chars()
+        .map(|c| if "&<>\"'".contains(c) { format!("&#{};", u32::from(c)) } else { c.to_string() })
+        .collect()
 }
 
 pub fn candidates(brief: &VariationBrief) -> Vec<Variation> {
     let supplied = [current_text(brief)].into_iter().chain(brief.claims.iter().map(String::as_str));
-    let mut captions: Vec<&str> = supplied.filter(|text| !is_url(text) && check_text(brief, text).is_ok()).collect();
+    let mut captions: Vec<&str> =
+        supplied.filter(|text| !is_url(text) && check_text(brief, text).is_ok()).collect();
     if captions.is_empty() {
         captions.push("");
     }
     // The lengths are coprime, so cycling through both lists gives every pair.
     let styles = PALETTES.iter().cycle().zip(SHAPES.iter().cycle()).take(PALETTES.len() * SHAPES.len());
     let mut found = Vec::new();
-    for (([palette, background, foreground, accent], (motif, shape)), caption) in styles.zip(captions.iter().cycle()) {
+    for (([palette, background, foreground, accent], (motif, shape)), caption) in
+        styles.zip(captions.iter().cycle())
+    {
         let (template, rationale) = match brief.svg_template.as_str() {
             "" => (banner(shape, caption), format!("A {palette} banner with {motif}")),
             own => (own.to_owned(), format!("The template in {palette}")),
@@ -85,7 +94,11 @@ pub fn candidates(brief: &VariationBrief) -> Vec<Variation> {
             .replace("{{foreground}}", foreground)
             .replace("{{accent}}", accent)
             .replacen("{{text}}", &escape(caption), 8);
-        found.push(candidate(format!("data:image/svg+xml;base64,{}", STANDARD.encode(svg)).into(), "imagery", rationale));
+        found.push(candidate(
+            format!("data:image/svg+xml;base64,{}", STANDARD.encode(svg)).into(),
+            "imagery",
+            rationale,
+        ));
     }
     found
 }

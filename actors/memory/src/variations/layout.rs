@@ -51,18 +51,26 @@ fn neighbors(value: &Value) -> Vec<Value> {
 }
 
 pub fn resolve(brief: &mut VariationBrief, notes: &mut Vec<String>) -> Result<(), Error> {
-    require(brief.current.iter().all(|value| fields(value).is_some()), "the current layout must be a JSON object")?;
+    require(
+        brief.current.iter().all(|value| fields(value).is_some()),
+        "the current layout must be a JSON object",
+    )?;
     let mut current = brief.current.as_ref().and_then(fields).cloned().unwrap_or_default();
     if brief.factors.is_empty() {
         if current.is_empty() {
             notes.push("The parameters are examples. Name your own with --factor or --current.".to_owned());
-            let example = [("columns", 2.0.into()), ("density", "comfortable".into()), ("sticky_action", false.into())];
+            let example =
+                [("columns", 2.0.into()), ("density", "comfortable".into()), ("sticky_action", false.into())];
             current = example.map(|(name, value): (&str, Value)| (name.to_owned(), value)).into();
         }
-        let factors = current.iter().map(|(name, value)| (name.clone(), ListValue { values: neighbors(value) }));
+        let factors =
+            current.iter().map(|(name, value)| (name.clone(), ListValue { values: neighbors(value) }));
         brief.factors = factors.filter(|(_, levels)| !levels.values.is_empty()).take(16).collect();
     }
-    require((1..=16).contains(&brief.factors.len()), "name 1 to 16 layout parameters, such as --factor columns=1,2,3")?;
+    require(
+        (1..=16).contains(&brief.factors.len()),
+        "name 1 to 16 layout parameters, such as --factor columns=1,2,3",
+    )?;
     for (name, levels) in &brief.factors {
         let is_valid = (1..=32).contains(&levels.values.len()) && name.len() + levels.encoded_len() <= 4_096;
         require(is_valid, "a layout parameter needs 1 to 32 values, of at most 4 KiB in total")?;
@@ -72,12 +80,27 @@ pub fn resolve(brief: &mut VariationBrief, notes: &mut Vec<String>) -> Result<()
     Ok(())
 }
 
+/// Adds the current parameters that a proposed layout leaves out. Other kinds of value are unchanged.
+pub fn complete(brief: &VariationBrief, value: &Value) -> Value {
+    match brief.current.as_ref().and_then(fields).zip(fields(value)) {
+        Some((current, changes)) => {
+            current.clone().into_iter().chain(changes.clone()).collect::<Fields>().into()
+        }
+        None => value.clone(),
+    }
+}
+
 pub fn check(brief: &VariationBrief, value: &Value) -> Result<(), Error> {
-    let both = fields(value).zip(brief.current.as_ref().and_then(fields)).filter(|(new, old)| new.keys().eq(old.keys()));
+    let both = fields(value)
+        .zip(brief.current.as_ref().and_then(fields))
+        .filter(|(new, old)| new.keys().eq(old.keys()));
     let (new, old) = both.ok_or_else(|| Error("it does not have the layout's parameters".to_owned()))?;
     for (name, value) in new.iter().filter(|(name, value)| old.get(*name) != Some(value)) {
         let text = string_of(value).unwrap_or_default();
-        require(brief.factors.get(name).is_some_and(|levels| levels.values.contains(value)), "a parameter's value is not allowed")?;
+        require(
+            brief.factors.get(name).is_some_and(|levels| levels.values.contains(value)),
+            "a parameter's value is not allowed",
+        )?;
         require(text.chars().count() <= brief.max_length as usize, "it is too long")?;
         check_banned(brief, text)?;
     }
@@ -100,7 +123,12 @@ pub fn candidates(brief: &VariationBrief, winners: &[Winner]) -> Vec<Variation> 
     }
     // Single changes come first, because their results can be attributed.
     for level in 0..32 {
-        found.extend(brief.factors.iter().filter_map(|(name, levels)| Some(change(vec![(name, levels.values.get(level)?)]))));
+        found.extend(
+            brief
+                .factors
+                .iter()
+                .filter_map(|(name, levels)| Some(change(vec![(name, levels.values.get(level)?)]))),
+        );
     }
     for draw in 0..COMBINATIONS {
         let picks = brief.factors.iter().filter_map(|(name, levels)| {

@@ -15,8 +15,8 @@ use prost::Message as _;
 use prost_types::Value;
 use siphasher::sip::SipHasher13;
 
-pub use constraints::{check_text, resolve};
-pub use flag::{configure, flag_key};
+pub use constraints::{MAX_EXCLUDED, resolve};
+pub use flag::{configure, fits, flag_key};
 pub use image::data_url;
 
 use crate::prior::is_win;
@@ -35,7 +35,10 @@ struct Winner {
 
 impl Winner {
     fn inspire(&self, value: Value, pattern: &str) -> Variation {
-        Variation { source: "winner".to_owned(), ..candidate(value, pattern, format!("Based on the winner of {}", self.experiment)) }
+        Variation {
+            source: "winner".to_owned(),
+            ..candidate(value, pattern, format!("Based on the winner of {}", self.experiment))
+        }
     }
 }
 
@@ -81,14 +84,21 @@ fn proposal(brief: &VariationBrief, value: &Value) -> Variation {
         Kind::Image => "imagery",
         Kind::Copy | Kind::Unspecified => string_of(value).and_then(patterns::classify).unwrap_or("copy"),
     };
-    Variation { source: "model".to_owned(), ..candidate(value.clone(), pattern, "Proposed by the model".to_owned()) }
+    Variation {
+        source: "model".to_owned(),
+        ..candidate(layout::complete(brief, value), pattern, "Proposed by the model".to_owned())
+    }
 }
 
 /// Returns up to `brief.count` variations, without flag or snippets. Valid values in `from_model` come first.
 ///
 /// # Errors
 /// The brief is incomplete or contradicts itself.
-pub fn generate(brief: &VariationBrief, memory: &Memory, from_model: &[Value]) -> Result<VariationSet, Error> {
+pub fn generate(
+    brief: &VariationBrief,
+    memory: &Memory,
+    from_model: &[Value],
+) -> Result<VariationSet, Error> {
     let (brief, mut notes) = resolve(brief)?;
     let winners = winners(memory, &brief.element);
     let mut built_in = match brief.kind() {
@@ -98,14 +108,19 @@ pub fn generate(brief: &VariationBrief, memory: &Memory, from_model: &[Value]) -
         Kind::Image => image::candidates(&brief),
     };
     if brief.seed != 0 {
-        built_in.sort_by_cached_key(|each| (each.source != "winner", hash(brief.seed, each.variant.as_bytes())));
+        built_in
+            .sort_by_cached_key(|each| (each.source != "winner", hash(brief.seed, each.variant.as_bytes())));
     }
     let proposals = from_model.iter().take(MAX_PROPOSALS).map(|value| proposal(&brief, value));
 
-    let mut seen: BTreeSet<_> = brief.exclude.iter().chain(&brief.current).map(Value::encode_to_vec).collect();
-    let (mut ranked, mut uses, mut rejections) = (Vec::new(), BTreeMap::<String, usize>::new(), BTreeSet::new());
+    let mut seen: BTreeSet<_> =
+        brief.exclude.iter().chain(&brief.current).map(Value::encode_to_vec).collect();
+    let (mut ranked, mut uses, mut rejections) =
+        (Vec::new(), BTreeMap::<String, usize>::new(), BTreeSet::new());
     for mut variation in proposals.chain(built_in) {
-        let Some(value) = variation.value.as_ref().filter(|value| seen.insert(value.encode_to_vec())) else { continue };
+        let Some(value) = variation.value.as_ref().filter(|value| seen.insert(value.encode_to_vec())) else {
+            continue;
+        };
         let is_model = variation.source == "model";
         if let Err(reason) = constraints::check(&brief, value, is_model) {
             rejections.extend(is_model.then(|| format!("A proposal of the model was dropped: {reason}.")));
@@ -120,11 +135,16 @@ pub fn generate(brief: &VariationBrief, memory: &Memory, from_model: &[Value]) -
     }
     let expected = |variation: &Variation| variation.prior.as_ref().map_or(0.0, |prior| prior.improvement);
     ranked.sort_by(|a, b| a.0.cmp(&b.0).then(expected(&b.1).total_cmp(&expected(&a.1))));
-    let variations: Vec<_> = ranked.into_iter().take(brief.count as usize).map(|(_, variation)| variation).collect();
+    let variations: Vec<_> =
+        ranked.into_iter().take(brief.count as usize).map(|(_, variation)| variation).collect();
 
     notes.extend(rejections.into_iter().take(5));
     if variations.len() < brief.count as usize {
-        notes.push(format!("Only {} of {} variations are new and meet the constraints.", variations.len(), brief.count));
+        notes.push(format!(
+            "Only {} of {} variations are new and meet the constraints.",
+            variations.len(),
+            brief.count
+        ));
     }
     notes.extend(memory.history_note());
     Ok(VariationSet { kind: brief.kind, variations, notes, ..VariationSet::default() })

@@ -26,11 +26,15 @@ pub fn candidates(brief: &VariationBrief, winners: &[Winner]) -> Vec<Variation> 
     let ending_in_nine = |price: f64| {
         let step = 10_f64.powf((price.max(1.0).log10().floor() - 1.0).max(0.0));
         let nearest = (price / step).round() * step - if step * scale > 1.0 { 1.0 / scale } else { 0.0 };
-        [nearest, nearest + step, nearest - step].map(exact).into_iter().find(|price| (low..=high).contains(price))
+        [nearest, nearest + step, nearest - step]
+            .map(exact)
+            .into_iter()
+            .find(|price| (low..=high).contains(price))
     };
     let mut found = Vec::new();
     for winner in winners {
-        let ratio = number_of(&winner.value).zip(number_of(&winner.control)).map(|(won, control)| won / control);
+        let ratio =
+            number_of(&winner.value).zip(number_of(&winner.control)).map(|(won, control)| won / control);
         let value = ratio.and_then(|ratio| ending_in_nine(current * ratio)).map(Value::from);
         found.extend(value.map(|value| winner.inspire(value.clone(), pattern(brief, &value))));
     }

@@ -7,6 +7,8 @@ use super::resource::RecordKind;
 
 pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::ExperimentSummary>(),
+    RecordKind::of::<featureops_proto::v1::MemoryImport>(),
+    RecordKind::of::<featureops_proto::v1::Uplift>(),
     RecordKind::of::<featureops_proto::v1::Model>(),
     RecordKind::of::<featureops_proto::v1::Guard>(),
     RecordKind::of::<featureops_proto::v1::GuardOwner>(),

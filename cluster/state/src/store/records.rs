@@ -107,6 +107,14 @@ impl State {
         table.flat_map(|table| table.oldest_first()).filter_map(decode)
     }
 
+    /// The number of records in a collection and the position of the newest. Equal revisions mean equal contents.
+    #[must_use]
+    pub fn stored_revision<R: Resource>(&self) -> (usize, u64) {
+        let newest =
+            self.store.tables.get(R::COLLECTION).and_then(|table| table.by_position.keys().next_back());
+        (self.stored_count::<R>(), newest.copied().unwrap_or(0))
+    }
+
     /// The number of records in a collection.
     #[must_use]
     pub fn stored_count<R: Resource>(&self) -> usize {

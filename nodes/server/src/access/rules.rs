@@ -268,6 +268,22 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         ],
     ),
     (
+        "featureops.v1.MemoryService",
+        &[
+            ("SearchMemory", view(Names(&["parent"]), All)),
+            ("FindSimilarExperiments", view(Names(&["parent"]), All)),
+            ("GetMemoryStats", view(Names(&["parent"]), All)),
+            ("DesignExperiment", view(Names(&["parent"]), All)),
+            ("ImportMemory", edit(Names(&["name"]), All)),
+            ("DeleteMemoryImport", edit(Names(&["name"]), All)),
+        ],
+    ),
+    ("featureops.v1.VariationService", &[("GenerateVariations", view(Names(&["parent"]), All))]),
+    (
+        "featureops.v1.UpliftService",
+        &[("GetUplift", view(Names(&["name"]), ByName)), ("TrainUplift", edit(Names(&["name"]), ByName))],
+    ),
+    (
         "featureops.v1.SummaryService",
         &[
             ("GetExperimentSummary", view(Names(&["name"]), Flags::Left)),

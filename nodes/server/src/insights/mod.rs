@@ -14,7 +14,7 @@ pub mod hygiene;
 pub mod message;
 mod segments;
 pub mod status;
-mod traffic;
+pub(crate) mod traffic;
 mod verdicts;
 
 use featureops_decision::analysis::bayes::Prior;

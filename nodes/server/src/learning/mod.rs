@@ -6,6 +6,7 @@ pub mod impact;
 pub mod models;
 pub mod stale;
 pub(crate) mod training;
+pub(crate) mod uplift;
 
 use std::sync::Arc;
 

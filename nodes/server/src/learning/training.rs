@@ -23,9 +23,9 @@ use crate::host::Host;
 use crate::store;
 use crate::usage::day_of;
 
-const TASK: &str = "learner";
+pub(super) const TASK: &str = "learner";
 const MAX_VERSIONS: usize = 10;
-const MAX_ATTEMPTS: u32 = 3;
+pub(super) const MAX_ATTEMPTS: u32 = 3;
 /// How often examples are collected, and the least time between scheduled runs.
 const INTERVAL_MS: i64 = 300_000;
 /// How far back a new learner looks for events that nobody recorded.
@@ -44,6 +44,11 @@ impl Compute for Pool {
 /// Runs one learner per model until it is dropped. They idle unless their model is placed on this node.
 pub async fn run(host: Arc<Host>) {
     let mut learners = Vec::new();
+    let uplift = super::uplift::Trainer::new(Arc::clone(&host));
+    match learner::start(uplift, Arc::new(Pool(Arc::clone(&host.compute)))).await {
+        Ok(handle) => learners.push(handle),
+        Err(error) => tracing::error!(model = "uplift", %error, "learner did not start"),
+    }
     for kind in Kind::ALL {
         // Wait a little before the first collection, so that it does not compete with the node's start.
         let due_ms = AtomicI64::new(host.clock.monotonic_ms() as i64 + 60_000);

@@ -24,6 +24,7 @@ pub mod impact;
 pub mod insights;
 pub mod layer;
 pub mod ledger;
+pub mod memory;
 pub mod metric;
 pub mod model;
 pub mod overview;
@@ -37,6 +38,7 @@ pub mod summary;
 pub mod token;
 pub mod tracking;
 pub mod upgrade;
+pub mod uplift;
 pub mod usage;
 
 use std::task::{Context, Poll};

@@ -120,6 +120,9 @@ meant! {
     CreateScheduleRequest { ; schedule: scheduled }
     CancelScheduleRequest { etag }
     TrainModelRequest {}
+    TrainUpliftRequest {}
+    ImportMemoryRequest {}
+    DeleteMemoryImportRequest {}
     RollbackModelRequest {}
     KeepFlagRequest {}
     UploadCodeScanRequest {}

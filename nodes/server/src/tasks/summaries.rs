@@ -53,6 +53,7 @@ fn summarize(replica: &Replica, due: &DueSummary) -> Option<ExperimentSummary> {
         ))
     })?;
     let analysis = analyze(replica, &experiment, &material);
+    let context = crate::memory::summary::context(replica, due, &experiment);
     Some(ExperimentSummary {
         name: record_name::<ExperimentSummary>(&due.environment, &due.experiment),
         served_variant: replica.read(|state| served_variant(state, due, &experiment)).unwrap_or_default(),
@@ -64,6 +65,7 @@ fn summarize(replica: &Replica, due: &DueSummary) -> Option<ExperimentSummary> {
             .unwrap_or_default(),
         analysis: analysis.ok(),
         archived: due.is_final,
+        ..context
     })
 }
 

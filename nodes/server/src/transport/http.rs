@@ -50,6 +50,7 @@ use crate::services::impact::Impacts;
 use crate::services::insights::Analyses;
 use crate::services::layer::Layers;
 use crate::services::ledger::Ledgers;
+use crate::services::memory::Memories;
 use crate::services::metric::Metrics;
 use crate::services::model::Models;
 use crate::services::overview::Overviews;
@@ -60,6 +61,7 @@ use crate::services::summary::Summaries;
 use crate::services::token::Tokens;
 use crate::services::tracking::Tracking;
 use crate::services::upgrade::Upgrades;
+use crate::services::uplift::Uplifts;
 use crate::services::usage::Usages;
 use crate::transport::middleware::{Front, Straight};
 use crate::transport::reply::{is_grpc, unknown_method};
@@ -79,6 +81,7 @@ use featureops_api::rpc::impact_service_server::ImpactServiceServer;
 use featureops_api::rpc::insights_server::InsightsServer;
 use featureops_api::rpc::layer_service_server::LayerServiceServer;
 use featureops_api::rpc::ledger_service_server::LedgerServiceServer;
+use featureops_api::rpc::memory_service_server::MemoryServiceServer;
 use featureops_api::rpc::metric_service_server::MetricServiceServer;
 use featureops_api::rpc::model_service_server::ModelServiceServer;
 use featureops_api::rpc::overview_service_server::OverviewServiceServer;
@@ -89,7 +92,9 @@ use featureops_api::rpc::summary_service_server::SummaryServiceServer;
 use featureops_api::rpc::token_service_server::TokenServiceServer;
 use featureops_api::rpc::tracking_service_server::TrackingServiceServer;
 use featureops_api::rpc::upgrade_service_server::UpgradeServiceServer;
+use featureops_api::rpc::uplift_service_server::UpliftServiceServer;
 use featureops_api::rpc::usage_service_server::UsageServiceServer;
+use featureops_api::rpc::variation_service_server::VariationServiceServer;
 
 /// Names by which gRPC health is asked.
 const SERVICES: &[&str] = &[
@@ -104,6 +109,9 @@ const SERVICES: &[&str] = &[
     <LayerServiceServer<Layers> as NamedService>::NAME,
     <LedgerServiceServer<Ledgers> as NamedService>::NAME,
     <InsightsServer<Analyses> as NamedService>::NAME,
+    <MemoryServiceServer<Memories> as NamedService>::NAME,
+    <VariationServiceServer<Memories> as NamedService>::NAME,
+    <UpliftServiceServer<Uplifts> as NamedService>::NAME,
     <SummaryServiceServer<Summaries> as NamedService>::NAME,
     <DecisionServiceServer<Decisions> as NamedService>::NAME,
     <UsageServiceServer<Usages> as NamedService>::NAME,
@@ -222,6 +230,9 @@ fn front(
         .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
         .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
+        .add_service(MemoryServiceServer::new(Memories(host.clone())).max_decoding_message_size(bytes))
+        .add_service(VariationServiceServer::new(Memories(host.clone())).max_decoding_message_size(small))
+        .add_service(UpliftServiceServer::new(Uplifts(host.clone())).max_decoding_message_size(small))
         .add_service(SummaryServiceServer::new(Summaries(host.clone())).max_decoding_message_size(small))
         .add_service(DecisionServiceServer::new(Decisions(host.clone())).max_decoding_message_size(small))
         .add_service(UsageServiceServer::new(Usages(host.clone())).max_decoding_message_size(small))

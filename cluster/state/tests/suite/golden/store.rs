@@ -16,6 +16,7 @@ fn storage_reads_and_writes_its_golden_bytes() {
         analysis_unavailable: text("reason"),
         served_variant: text("on"),
         archived: true,
+        ..Default::default()
     };
     let points = vec![log::AggregatePoint { labels: vec![text("a")], time_ms: 60_000, values: vec![1.5] }];
     let batch =
@@ -42,6 +43,39 @@ fn storage_reads_and_writes_its_golden_bytes() {
     golden.keeps("record", &record);
     golden.keeps("blob", &log::StoredBlob { size: 3, data: vec![1], update_ms: 4 });
     golden.keeps("period", &log::StoredPeriod { start_ms: 60_000, points, dropped: 2 });
+    golden.has_nothing_else();
+}
+
+#[test]
+fn memory_records_read_and_write_their_golden_bytes() {
+    let mut golden = Golden::open("store/memory");
+    let effects =
+        vec![v1::MemoryEffect { metric: text("m"), lift: 0.5, standard_error: 0.25, ..Default::default() }];
+    let import = v1::MemoryImport {
+        entries: vec![v1::MemoryEntry { id: text("e"), effects, ..Default::default() }],
+        benchmark: true,
+    };
+    let uplift = v1::Uplift {
+        name: text("environments/production/experiments/e"),
+        options: Some(v1::UpliftOptions { cost: 0.5, ..Default::default() }),
+        run: Some(v1::TrainingRun::default()),
+        report: Some(v1::UpliftReport { qini: 0.25, ..Default::default() }),
+        flag: text("checkout"),
+    };
+    let summary = ExperimentSummary {
+        flag_description: text("description"),
+        flag_tags: vec![text("tag")],
+        variant_values: [(text("on"), true.into())].into(),
+        segment_baselines: vec![v1::SegmentBaseline { users: 2, ..Default::default() }],
+        ..Default::default()
+    };
+    for (name, command) in [
+        ("import", put_record("production", "a", &import, "")),
+        ("uplift", put_record("production", "e", &uplift, "")),
+        ("summary", put_record("production", "e", &summary, "")),
+    ] {
+        golden.keeps(name, &Entry { command: Some(command), ..Entry::default() });
+    }
     golden.has_nothing_else();
 }
 

@@ -1,0 +1,20 @@
+//! Imported experiment results and uplift reports. The limits are part of the state machine.
+
+use featureops_proto::v1;
+
+use crate::store::{Resource, WhenFull};
+
+impl Resource for v1::MemoryImport {
+    const COLLECTION: &'static str = "memory-imports";
+    const LEVEL: u32 = 4;
+    const MAX_RECORDS: usize = 64;
+    const MAX_BYTES: usize = 3 << 20;
+}
+
+impl Resource for v1::Uplift {
+    const COLLECTION: &'static str = "uplifts";
+    const LEVEL: u32 = 4;
+    const MAX_RECORDS: usize = 1_000;
+    const MAX_BYTES: usize = 256 << 10;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+}

@@ -1,0 +1,89 @@
+//! Gathers the metrics, baselines, segments and traffic that a design from a goal needs.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use featureops_decision::analysis::running::baseline;
+use featureops_memory::design::{Environment, Observed};
+use featureops_proto::v1::{
+    DecisionInputs, DesignExperimentRequest, Experiment, ExperimentSummary, GoalDesign, MetricInput,
+};
+use featureops_proto::{Collection, environment_of, id_of, unix_ms};
+use featureops_state::State;
+use featureops_state::learning::DAY_MS;
+use tonic::Status;
+
+use super::{current, invalid, summary};
+use crate::host::Host;
+use crate::insights::traffic::Traffic;
+use crate::learning::offload;
+use crate::refusal;
+
+/// The fewest control users that give a baseline.
+const MIN_USERS: u64 = 100;
+
+/// # Errors
+/// The goal is empty, a number is out of range, or a named metric does not exist.
+pub async fn design(host: &Arc<Host>, request: DesignExperimentRequest) -> Result<GoalDesign, Status> {
+    let name = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?.to_owned();
+    let memory = current(host, &name).await?;
+    let run = move |host: &Host| {
+        let state = host.replica.copy();
+        let environment = Environment {
+            metrics: &state.metrics(&name, "", usize::MAX),
+            observe: &|metric| observe(&state, &name, metric),
+            is_taken: &|id| state.flag(&name, id).is_some() || state.experiment(&name, id).is_some(),
+        };
+        featureops_memory::design::design(&request, &memory, &environment).map_err(invalid)
+    };
+    offload(host, run).await
+}
+
+/// The latest experiment with enough data on the metric.
+fn observe(state: &State, environment: &str, metric: &str) -> Option<Observed> {
+    let mut experiments = state.experiments(environment, "", usize::MAX);
+    experiments.retain(|experiment| {
+        let guardrails = experiment.guardrails.iter().map(|guardrail| &guardrail.metric);
+        guardrails
+            .chain(&experiment.secondary_metrics)
+            .chain([&experiment.primary_metric])
+            .any(|own| own == metric)
+    });
+    experiments.sort_by_key(|experiment| Reverse(experiment.start_time.as_ref().map(unix_ms)));
+    experiments.iter().find_map(|experiment| measure(state, environment, experiment, metric))
+}
+
+fn measure(state: &State, environment: &str, experiment: &Experiment, metric: &str) -> Option<Observed> {
+    let id = id_of(&experiment.name, Collection::Experiments);
+    let start_ms = unix_ms(experiment.start_time.as_ref()?);
+    let view = state
+        .experiment_view(environment, id)
+        .filter(|view| view.arms.first().is_some_and(|arm| arm.units >= MIN_USERS))?;
+    let (traffic, kept) = (Traffic::of(state, environment, id, &view), view.kept);
+    let inputs = DecisionInputs { strata: view.strata, ..view.inputs };
+    let measured = |input: &MetricInput| {
+        let found =
+            baseline(&inputs, input).ok()?.filter(|(mean, variance)| *mean != 0.0 && *variance > 0.0)?;
+        Some((input.metric.clone(), found))
+    };
+    let stored =
+        state.stored::<ExperimentSummary>(environment, id).filter(|_| experiment.primary_metric == metric);
+    let mut observed = Observed {
+        experiment: id.to_owned(),
+        baselines: inputs.metrics.iter().filter_map(measured).collect(),
+        segments: stored.map_or_else(
+            || summary::segment_baselines(state, environment, id, metric),
+            |stored| stored.value.segment_baselines,
+        ),
+        dimensions: experiment.dimensions.clone(),
+        days: (experiment.end_time.as_ref().map_or(state.log_time_ms(), unix_ms) - start_ms) as f64
+            / DAY_MS as f64,
+        users: view.arms.iter().map(|arm| arm.units).sum::<u64>() as f64 / kept,
+        traffic: None,
+    };
+    // An ended experiment's series would count the days since its end as days without traffic.
+    if experiment.end_time.is_none() && kept >= 1.0 {
+        observed.traffic = Some(Box::new(move |users| traffic.days_of_all(users)));
+    }
+    observed.baselines.contains_key(metric).then_some(observed)
+}

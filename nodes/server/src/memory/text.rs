@@ -1,0 +1,120 @@
+//! Plain-text renderings of matches, designs and variations, for the command line and `ask`.
+
+use featureops_proto::v1::{
+    DaysLeft, GoalDesign, GoalHypothesis, MemoryEffect, MemoryEstimate, MemoryForecast, MemoryMatches,
+    VariationSet,
+};
+use featureops_text::format::{count_text, digits, key_of, value_text};
+
+const MAX_EFFECTS: usize = 5;
+
+/// `+4.2% (+1.0% to +7.5%)`.
+pub fn lift(estimate: MemoryEstimate) -> String {
+    format!(
+        "{:+.1}% ({:+.1}% to {:+.1}%)",
+        estimate.estimate * 100.0,
+        estimate.lower * 100.0,
+        estimate.upper * 100.0
+    )
+}
+
+fn forecast(prior: &MemoryForecast) -> String {
+    format!(
+        "{:+.1}% (standard deviation {:.1}%), {:.0}% likely to be better; from {} experiments, {} of them {}",
+        prior.improvement * 100.0,
+        prior.standard_deviation * 100.0,
+        prior.probability_better * 100.0,
+        prior.experiments,
+        prior.pattern_experiments,
+        prior.pattern
+    )
+}
+
+/// Line breaks and escape sequences in users' text become spaces.
+fn finish(mut lines: Vec<String>, notes: &[String]) -> String {
+    lines.extend(notes.first().map(|_| String::new()));
+    lines.extend_from_slice(notes);
+    lines.iter().map(|line| line.replace(char::is_control, " ").trim_end().to_owned() + "\n").collect()
+}
+
+fn effect(effect: &MemoryEffect) -> String {
+    let shrunken =
+        effect.shrunken.map(|estimate| format!(", shrunken {}", lift(estimate))).unwrap_or_default();
+    let direction = if effect.lower_is_better { "; lower is better" } else { "" };
+    let subject = format!("{} [{}] {}", effect.variant, effect.pattern, effect.metric);
+    format!("  {}: measured {:+.1}%{shrunken}{direction}", subject.trim(), effect.lift * 100.0)
+}
+
+pub fn matches(found: &MemoryMatches) -> String {
+    let mut lines = Vec::new();
+    for entry in found.matches.iter().filter_map(|found| found.entry.as_ref()) {
+        lines.push(format!("{}  {}", entry.id, entry.description));
+        lines.extend(entry.effects.iter().take(MAX_EFFECTS).map(effect));
+        match entry.effects.len() {
+            0 => lines.push("  no usable result".to_owned()),
+            1..=MAX_EFFECTS => {}
+            count => lines.push(format!("  and {} more results", count - MAX_EFFECTS)),
+        }
+    }
+    if lines.is_empty() {
+        lines.push(format!("No match among {} past experiments.", found.searched));
+    }
+    if let Some(prior) = &found.forecast {
+        let success = format!("Chance of a significant win: {:.0}%", prior.probability_of_success * 100.0);
+        lines.extend([String::new(), format!("Expected improvement: {}", forecast(prior)), success]);
+    }
+    finish(lines, &found.notes)
+}
+
+fn duration(left: DaysLeft) -> String {
+    match left.days {
+        ..1.0 => "less than a day".to_owned(),
+        days if left.upper.is_finite() => format!("{days:.1} days ({:.1} to {:.1})", left.lower, left.upper),
+        days => format!("{days:.1} days"),
+    }
+}
+
+fn details(hypothesis: &GoalHypothesis) -> Vec<String> {
+    let experiment = hypothesis.experiment.clone().unwrap_or_default();
+    let guardrails: Vec<&str> =
+        experiment.guardrails.iter().map(|guardrail| guardrail.metric.as_str()).collect();
+    let rows = [
+        ("Evidence", Some(hypothesis.evidence.clone())),
+        ("Flag", Some(experiment.flag.clone())),
+        ("Guardrails", (!guardrails.is_empty()).then(|| guardrails.join(", "))),
+        ("Baseline", hypothesis.baseline.map(|mean| digits(mean, 3))),
+        (
+            "Sample size",
+            hypothesis.sample_size.map(|users| format!("{} users, split 80/20", count_text(users as u64))),
+        ),
+        ("Duration", hypothesis.duration.map(duration)),
+        (
+            "Chance of success",
+            hypothesis.probability_of_success.map(|chance| format!("{:.0}%", chance * 100.0)),
+        ),
+    ];
+    rows.into_iter().filter_map(|(label, value)| Some(format!("   {label}: {}", value?))).collect()
+}
+
+pub fn design(design: &GoalDesign) -> String {
+    let mut lines = vec![format!("Primary metric: {}", design.metric)];
+    for (at, hypothesis) in design.hypotheses.iter().enumerate() {
+        lines.extend([String::new(), format!("{}. {}", at + 1, hypothesis.hypothesis)]);
+        lines.extend(details(hypothesis));
+    }
+    finish(lines, &design.notes)
+}
+
+pub fn variations(set: &VariationSet) -> String {
+    let mut lines =
+        vec![format!("Variations for flag {}:", set.flag.as_ref().map_or("", |flag| key_of(&flag.name)))];
+    for (at, variation) in set.variations.iter().enumerate() {
+        let value = variation.value.as_ref().map(value_text).unwrap_or_default();
+        let value = if value.starts_with("\"data:image/") { "an image" } else { value.as_str() };
+        lines.push(format!("{}. {} = {value}  ({})", at + 1, variation.variant, variation.rationale));
+        lines.extend(variation.prior.as_ref().map(|prior| format!("   Prior: {}", forecast(prior))));
+    }
+    lines.push(String::new());
+    lines.extend(set.snippets.iter().map(|(language, code)| format!("{language}: {code}")));
+    finish(lines, &set.notes)
+}

@@ -1,0 +1,125 @@
+//! The memory and variation services.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::memory_service_server::MemoryService;
+use featureops_api::rpc::variation_service_server::VariationService;
+use featureops_memory::entry::check_import;
+use featureops_memory::stats::stats;
+use featureops_proto::environment_of;
+use featureops_proto::v1::{
+    DeleteMemoryImportRequest, DesignExperimentRequest, FindSimilarExperimentsRequest,
+    GenerateVariationsRequest, GetMemoryStatsRequest, GoalDesign, ImportMemoryRequest, MemoryImport,
+    MemoryMatches, MemorySource, MemoryStats, SearchMemoryRequest, VariationSet,
+};
+use featureops_state::store::{CLUSTER, delete_record, parse_record_name, put_record, record_name};
+use tonic::{Request, Response, Status};
+
+use crate::host::{Host, Write};
+use crate::learning::offload;
+use crate::memory::{self, design, search, variations};
+use crate::refusal;
+use crate::services::sent::sent;
+
+pub struct Memories(pub Arc<Host>);
+
+fn import_name(name: &str) -> Result<(&str, &str), Status> {
+    match parse_record_name::<MemoryImport>(name).map_err(|error| refusal::refused(&error))? {
+        (CLUSTER, _) => Err(refusal::invalid("name", name, "must start with environments/{environment}/")),
+        parsed => Ok(parsed),
+    }
+}
+
+fn source(environment: &str, id: &str, import: &MemoryImport) -> MemorySource {
+    let name = record_name::<MemoryImport>(environment, id);
+    MemorySource { name, experiments: import.entries.len() as u32, benchmark: import.benchmark }
+}
+
+#[tonic::async_trait]
+impl MemoryService for Memories {
+    async fn search_memory(
+        &self,
+        request: Request<SearchMemoryRequest>,
+    ) -> Result<Response<MemoryMatches>, Status> {
+        search::search(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn find_similar_experiments(
+        &self,
+        request: Request<FindSimilarExperimentsRequest>,
+    ) -> Result<Response<MemoryMatches>, Status> {
+        search::similar(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_memory_stats(
+        &self,
+        request: Request<GetMemoryStatsRequest>,
+    ) -> Result<Response<MemoryStats>, Status> {
+        let request = request.into_inner();
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?.to_owned();
+        let memory = memory::current(&self.0, &environment).await?;
+        let run = move |host: &Host| {
+            let (state, mut imports, mut benchmarks) = (host.replica.copy(), Vec::new(), Vec::new());
+            for import in state.stored_in::<MemoryImport>(&environment, "") {
+                imports.push(source(&environment, &import.id, &import.value));
+                benchmarks.extend(import.value.benchmark.then_some((import.id, import.value.entries)));
+            }
+            Ok(MemoryStats { imports, ..stats(&memory, &request.metric, benchmarks) })
+        };
+        offload(&self.0, run).await.map(Response::new)
+    }
+
+    async fn import_memory(
+        &self,
+        request: Request<ImportMemoryRequest>,
+    ) -> Result<Response<MemorySource>, Status> {
+        let (from, request) = sent(request);
+        let (environment, id) = import_name(&request.name)?;
+        check_import(&request.entries).map_err(memory::invalid)?;
+        let import = MemoryImport { entries: request.entries, benchmark: request.benchmark };
+        let command = put_record(environment, id, &import, "");
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        self.0.write(write, |_, _| Some(source(environment, id, &import))).await.map(Response::new)
+    }
+
+    async fn delete_memory_import(
+        &self,
+        request: Request<DeleteMemoryImportRequest>,
+    ) -> Result<Response<MemorySource>, Status> {
+        let (from, request) = sent(request);
+        let (environment, id) = import_name(&request.name)?;
+        let command = delete_record::<MemoryImport>(environment, id, "");
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        self.0
+            .write(write, |_, _| Some(source(environment, id, &MemoryImport::default())))
+            .await
+            .map(Response::new)
+    }
+
+    async fn design_experiment(
+        &self,
+        request: Request<DesignExperimentRequest>,
+    ) -> Result<Response<GoalDesign>, Status> {
+        design::design(&self.0, request.into_inner()).await.map(Response::new)
+    }
+}
+
+#[tonic::async_trait]
+impl VariationService for Memories {
+    async fn generate_variations(
+        &self,
+        request: Request<GenerateVariationsRequest>,
+    ) -> Result<Response<VariationSet>, Status> {
+        variations::generate(&self.0, request.into_inner()).await.map(Response::new)
+    }
+}

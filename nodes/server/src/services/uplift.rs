@@ -1,0 +1,58 @@
+//! The uplift service. It only queues a run; the learner, on whichever node, trains.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::uplift_service_server::UpliftService;
+use featureops_proto::v1::training_run::State as RunState;
+use featureops_proto::v1::{GetUpliftRequest, TrainUpliftRequest, TrainingRun, Uplift};
+use featureops_proto::{Collection, ErrorCode};
+use featureops_state::State;
+use featureops_state::store::put_record;
+use tonic::{Request, Response, Status};
+
+use crate::host::{Host, Write};
+use crate::learning::uplift::Plan;
+use crate::refusal;
+use crate::services::name;
+use crate::services::sent::sent;
+
+pub struct Uplifts(pub Arc<Host>);
+
+#[tonic::async_trait]
+impl UpliftService for Uplifts {
+    async fn train_uplift(&self, request: Request<TrainUpliftRequest>) -> Result<Response<Uplift>, Status> {
+        let (from, request) = sent(request);
+        let name = name(&request.name, Collection::Experiments, "name")?;
+        let options = request.options.unwrap_or_default();
+        let plan = self.0.replica.read(|state| Plan::new(state, name.environment, name.id, &options))?;
+        let read =
+            |state: &State| state.stored::<Uplift>(name.environment, name.id).map(|stored| stored.value);
+        let record = Uplift {
+            name: request.name.clone(),
+            options: Some(options),
+            run: Some(TrainingRun { state: RunState::Queued.into(), ..TrainingRun::default() }),
+            report: self.0.replica.read(read).and_then(|previous| previous.report),
+            flag: plan.experiment.flag,
+        };
+        let command = put_record(name.environment, name.id, &record, "");
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        self.0.write(write, |state, _| read(state)).await.map(Response::new)
+    }
+
+    async fn get_uplift(&self, request: Request<GetUpliftRequest>) -> Result<Response<Uplift>, Status> {
+        let name = name(&request.get_ref().name, Collection::Experiments, "name")?;
+        let stored = self.0.replica.read(|state| state.stored::<Uplift>(name.environment, name.id));
+        stored.map(|stored| Response::new(stored.value)).ok_or_else(|| {
+            let message = format!(
+                "no uplift model was trained for '{0}'; run 'featureops experiment uplift {0}'",
+                name.id
+            );
+            refusal::coded(ErrorCode::NotFound, message)
+        })
+    }
+}
