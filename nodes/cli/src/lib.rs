@@ -22,6 +22,7 @@ mod client;
 mod clock;
 mod cluster;
 mod completions;
+mod connector;
 mod decision;
 mod demo;
 mod design;
@@ -155,6 +156,9 @@ enum Command {
     /// Show cluster time, or confirm it after a clock jump.
     #[command(subcommand)]
     Clock(clock::ClockCommand),
+    /// Connectors: status of Kafka, Redis and the warehouse export.
+    #[command(subcommand)]
+    Connector(connector::ConnectorCommand),
     /// Backups: a cluster's state in a file.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
@@ -276,6 +280,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Audit(command) => audit::run(&session, command).await,
         Command::Cluster(command) => cluster::run(&session, command).await,
         Command::Clock(command) => clock::run(&session, command).await,
+        Command::Connector(command) => connector::run(&session, command).await,
         Command::Backup(command) => backup::run(&session, command).await,
         Command::Restore(args) => backup::run_restore(&session, args).await,
         Command::Upgrade(command) => upgrade::run(&session, command).await,

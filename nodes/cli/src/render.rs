@@ -35,6 +35,8 @@ named!(
     BudgetsStatus,
     ClockStatus,
     CreateTokenResponse,
+    ListConnectorsResponse,
+    ResetConnectorResponse,
     ListTokensResponse,
     RebalanceOwnersResponse,
     RevokeTokenResponse,

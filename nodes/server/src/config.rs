@@ -12,6 +12,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use featureops_cluster::options::{ROUND_TRIP_MS, ROUND_TRIP_MS_MAX};
+use featureops_connectors::settings::{Secret, list, pairs};
+use featureops_connectors::{features, kafka, warehouse};
 use featureops_state::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 
 use crate::access::Anonymous;
@@ -127,6 +129,8 @@ pub struct NodeConfig {
     pub console: crate::transport::console::Settings,
     /// Where callers without a token may evaluate.
     pub anonymous: Anonymous,
+    /// Kafka, Redis and the warehouse; none by default.
+    pub connectors: featureops_connectors::Settings,
     /// Certificates of the listeners; absent: plain text.
     pub tls: tls::Files,
     /// Listens beyond loopback without TLS of its own: another one speaks it before the node.
@@ -168,6 +172,7 @@ impl Default for NodeConfig {
             fronts: Settings::default(),
             console: Default::default(),
             anonymous: Anonymous::default(),
+            connectors: featureops_connectors::Settings::default(),
             tls: tls::Files::default(),
             plain_text: false,
             recover_admin: false,
@@ -296,6 +301,33 @@ pub const KEYS: &[Key] = keys! {
         => fronts.context_values = settings::context_values;
     "context_from_headers", "headers added to the context over both, as X-Region=region"
         => fronts.context_headers = settings::context_headers;
+    "kafka.brokers", "bootstrap brokers, as kafka-1:9092,kafka-2:9092" => connectors.kafka.brokers = reachables;
+    "kafka.topics", "topics to read exposures and outcomes from" => connectors.kafka.topics = list;
+    "kafka.environment", "the environment of those events" => connectors.kafka.environment = any;
+    "kafka.start", "where to begin in a new topic: earliest or latest" => connectors.kafka.start = kafka::Start::parse;
+    "kafka.mapping", "JSON paths of event fields, as user=customer.id,event=name" => connectors.kafka.mapping = kafka::Mapping::parse;
+    "kafka.exposure_events", "names of the events that are exposures" => connectors.kafka.exposure_events = list;
+    "kafka.metrics", "event names and their metrics, as Order Completed=revenue" => connectors.kafka.metrics = pairs;
+    "kafka.dead_letter_topic", "topic for copies of invalid records" => connectors.kafka.dead_letter_topic = any;
+    "kafka.publish_topic", "topic for decisions, incidents and audit records" => connectors.kafka.publish_topic = any;
+    "kafka.tls", "true connects with TLS" => connectors.kafka.tls = settings::truth;
+    "kafka.tls_ca", "PEM file of the brokers' CA, instead of the system's" => connectors.kafka.tls_ca = file;
+    "kafka.tls_cert", "PEM file of a client certificate" => connectors.kafka.tls_cert = file;
+    "kafka.tls_key", "PEM file of its private key" => connectors.kafka.tls_key = file;
+    "kafka.sasl", "none, plain, scram-sha-256 or scram-sha-512" => connectors.kafka.sasl = kafka::Sasl::parse;
+    "kafka.username", "SASL user name" => connectors.kafka.username = any;
+    "kafka.password", "SASL password" => connectors.kafka.password = Secret::parse;
+    "redis.url", "the feature store, as redis://host:6379; rediss:// for TLS" => connectors.redis.url = Secret::parse;
+    "redis.key", "key of a user's hash, as user:{targetingKey}" => connectors.redis.key = any;
+    "redis.attributes", "hash fields added to contexts, as plan,spend:number" => connectors.redis.attributes = features::Attribute::parse_list;
+    "redis.timeout_ms", "how long an evaluation waits for Redis" => connectors.redis.timeout_ms = whole(1..=1_000);
+    "redis.cache_seconds", "how long attributes are cached" => connectors.redis.cache_ttl = seconds(0..=86_400);
+    "redis.cache_users", "users in the cache" => connectors.redis.cache_users = whole(0..=10_000_000);
+    "warehouse.url", "folder or s3://bucket/prefix for the Parquet export" => connectors.warehouse.url = any;
+    "warehouse.endpoint", "URL of an S3-compatible server" => connectors.warehouse.endpoint = any;
+    "warehouse.credentials", "keys (AWS_* variables), or role to ask the cloud's metadata service" => connectors.warehouse.credentials = warehouse::Credentials::parse;
+    "warehouse.interval_seconds", "longest wait before records are written" => connectors.warehouse.interval = seconds(1..=600);
+    "warehouse.buffer_bytes", "unsent records kept during an outage" => connectors.warehouse.buffer_bytes = whole(65_536..=1_073_741_824);
     "limits.connections", "connections served at once" => limits.connections = whole(1..=1_000_000);
     "limits.streams_per_connection", "requests in flight on one HTTP/2 connection"
         => limits.streams_per_connection = whole(1..=65_536);

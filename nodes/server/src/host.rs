@@ -93,6 +93,8 @@ pub struct Host {
     pub exports_traces: bool,
     /// What flagd's and OFREP's fronts share.
     pub fronts: Fronts,
+    /// Kafka, Redis and the warehouse.
+    pub connectors: crate::connectors::Connectors,
     /// Who may do what.
     pub access: Arc<Access>,
     /// Certificates of the listeners; absent: plain text.

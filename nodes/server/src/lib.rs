@@ -12,6 +12,7 @@ pub mod access;
 pub mod backup;
 mod bandits;
 pub mod config;
+pub mod connectors;
 pub mod fronts;
 pub mod host;
 pub mod ingest;

@@ -24,6 +24,7 @@ use tonic_health::server::HealthReporter;
 use crate::access::Access;
 use crate::access::recovery;
 use crate::config::NodeConfig;
+use crate::connectors::{self, Connectors};
 use crate::fronts::Fronts;
 use crate::fronts::settings::Ports;
 use crate::host::{AWAY, Host, ReplicaFacts};
@@ -170,6 +171,7 @@ impl Node {
             ));
         }
         let peer_tls = PeerTls::open(&config.peer_tls).map_err(StartError::new)?.map(Arc::new);
+        let connectors = Connectors::open(&config.connectors).await.map_err(StartError::new)?;
         let is_secret = tls.is_some() || config.plain_text;
         // The ports before the disk: of two nodes started by mistake, the second one touches nothing.
         let (listener, address) = listen(&environment, &config, "listen", config.listen, is_secret).await?;
@@ -344,6 +346,7 @@ impl Node {
             observe_process: config.observe_process,
             exports_traces: config.otlp_endpoint.is_some(),
             fronts: Fronts::new(config.fronts.clone()),
+            connectors,
             access,
             tls: tls.clone(),
             peer_tls: peer_tls.clone(),
@@ -387,6 +390,7 @@ impl Node {
         if let Some(tls) = peer_tls {
             tasks.spawn(tls.follow(Arc::clone(&environment.compute), Arc::clone(&environment.clock)));
         }
+        connectors::spawn(&host, &mut tasks);
         tasks.spawn(follow_readiness(Arc::clone(&host), health.clone()));
         if peer_address.is_some() {
             tasks.spawn(vital.watched("unit key", follow_key(Arc::clone(&host))));

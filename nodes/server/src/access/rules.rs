@@ -198,6 +198,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
     ),
     ("featureops.v1.ClockService", &[("GetClock", view(Nothing, Any)), ("ConfirmTime", ADMIN)]),
     ("featureops.v1.BackupService", &[("StreamBackup", ADMIN), ("RecordBackup", ADMIN)]),
+    ("featureops.v1.ConnectorService", &[("ListConnectors", view(Whole, All)), ("ResetConnector", ADMIN)]),
     ("featureops.v1.UpgradeService", &[("GetUpgradePlan", view(Nothing, Any)), ("RaiseLevel", ADMIN)]),
     (
         "featureops.v1.DecisionService",

@@ -10,6 +10,7 @@ use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 use tonic::{Request, Response, Status};
 
+use crate::connectors::features::{self, Flags};
 use crate::fronts::events::{self, Event};
 use crate::fronts::outcome::{self, Failure, Outcome, bad_selector};
 use crate::fronts::values::{as_boolean, as_float, as_integer, as_object, as_text};
@@ -28,14 +29,15 @@ use featureops_api::flagd::evaluation::v1::{
 pub struct EvaluationV1(pub Arc<Host>);
 
 impl EvaluationV1 {
-    fn ask<Q, T>(
+    async fn ask<Q, T>(
         &self,
         request: Request<Q>,
         split: impl FnOnce(Q) -> (String, Option<Struct>),
         read: impl FnOnce(&Value) -> Option<T>,
     ) -> Result<Resolved<T>, Status> {
         let (metadata, extensions, message) = request.into_parts();
-        let (key, context) = split(message);
+        let (key, mut context) = split(message);
+        features::enrich_flagd(&self.0, metadata.as_ref(), &extensions, &key, &mut context).await;
         let resolved = ask(&self.0, metadata.as_ref(), &extensions, &key, context, read)?;
         if resolved.served.is_none() && !resolved.disabled {
             return Err(self.0.fronts.status(Failure::NotFound));
@@ -46,7 +48,7 @@ impl EvaluationV1 {
 
 macro_rules! answer {
     ($self:ident, $request:ident, $read:expr, $response:ident) => {{
-        let resolved = $self.ask($request, |asked| (asked.flag_key, asked.context), $read)?;
+        let resolved = $self.ask($request, |asked| (asked.flag_key, asked.context), $read).await?;
         let (value, variant) = resolved.served.unwrap_or_default();
         let (reason, metadata) = (resolved.reason.to_owned(), resolved.metadata);
         Ok(Response::new($response { value, reason, variant, metadata }))
@@ -62,7 +64,8 @@ impl Service for EvaluationV1 {
         let (headers, extensions, message) = request.into_parts();
         let fronts = &self.0.fronts;
         let scope = fronts.scope(headers.as_ref(), &extensions, "").map_err(|fault| bad_selector(&fault))?;
-        let attributes = fronts.overlay.over(message.context, headers.as_ref());
+        let mut attributes = fronts.overlay.over(message.context, headers.as_ref());
+        features::enrich(&self.0, Flags::Scope(&scope), None, &mut attributes).await;
         let published = Guard::into_inner(self.0.publisher.load());
         let selection = scope.select(&published);
         let asked = (&attributes, &extensions);
@@ -102,7 +105,7 @@ impl Service for EvaluationV1 {
         &self,
         request: Request<ResolveObjectRequest>,
     ) -> Result<Response<ResolveObjectResponse>, Status> {
-        let resolved = self.ask(request, |asked| (asked.flag_key, asked.context), as_object)?;
+        let resolved = self.ask(request, |asked| (asked.flag_key, asked.context), as_object).await?;
         let (value, variant) = resolved.served.unwrap_or_default();
         let (reason, metadata) = (resolved.reason.to_owned(), resolved.metadata);
         Ok(Response::new(ResolveObjectResponse { value: Some(value), reason, variant, metadata }))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use prost_types::{Struct, Value};
 use tonic::{Request, Response, Status};
 
+use crate::connectors::features;
 use crate::fronts::events::{self, Event};
 use crate::fronts::values::{as_boolean, as_float, as_integer, as_object, as_text};
 use crate::fronts::{Resolved, ask};
@@ -21,21 +22,22 @@ use featureops_api::flagd::evaluation::v2::{
 pub struct EvaluationV2(pub Arc<Host>);
 
 impl EvaluationV2 {
-    fn ask<Q, T>(
+    async fn ask<Q, T>(
         &self,
         request: Request<Q>,
         split: impl FnOnce(Q) -> (String, Option<Struct>),
         read: impl FnOnce(&Value) -> Option<T>,
     ) -> Result<Resolved<T>, Status> {
         let (metadata, extensions, message) = request.into_parts();
-        let (key, context) = split(message);
+        let (key, mut context) = split(message);
+        features::enrich_flagd(&self.0, metadata.as_ref(), &extensions, &key, &mut context).await;
         ask(&self.0, metadata.as_ref(), &extensions, &key, context, read)
     }
 }
 
 macro_rules! answer {
     ($self:ident, $request:ident, $read:expr, $response:ident) => {{
-        let resolved = $self.ask($request, |asked| (asked.flag_key, asked.context), $read)?;
+        let resolved = $self.ask($request, |asked| (asked.flag_key, asked.context), $read).await?;
         let (value, variant) = resolved.served.unzip();
         let (reason, metadata) = (resolved.reason.to_owned(), resolved.metadata);
         Ok(Response::new($response { value, reason, variant, metadata }))

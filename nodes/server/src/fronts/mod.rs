@@ -36,6 +36,7 @@ use prost_types::{Struct, Value};
 use tonic::Status;
 
 use crate::access::grant::granted;
+use crate::connectors::features;
 use crate::fronts::context::Overlay;
 use crate::fronts::outcome::{Failure, Outcome};
 use crate::fronts::selector::{Called, Scope, Selection, Selector, Views};
@@ -229,6 +230,9 @@ fn metadata(
     }
     if evaluation.reason == Reason::Tripped {
         fields.insert(REASON_ATTRIBUTE.to_owned(), Value::from(Reason::Tripped.as_str_name()));
+    }
+    if let Some(status) = features::degraded(view.host(), flag.environment(), flag.key(), context) {
+        fields.insert(features::STATUS_ATTRIBUTE.to_owned(), Value::from(status));
     }
     (!fields.is_empty()).then_some(Struct { fields })
 }

@@ -28,6 +28,7 @@ use serde::Serialize;
 use tokio_stream::StreamExt as _;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
+use crate::connectors::features::{self, Flags};
 use crate::fronts::json::{Json, Object, object};
 use crate::fronts::outcome::{self, Failure, Outcome, selector_fault};
 use crate::fronts::selector::Scope;
@@ -108,7 +109,7 @@ struct Asked {
 
 async fn one(State(host): State<Arc<Host>>, Path(key): Path<String>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    let asked = match asked(&host, &parts, body).await {
+    let asked = match asked(&host, &parts, body, Some(&key)).await {
         Ok(asked) => asked,
         Err(refusal) => return refusal.response(Some(&key)),
     };
@@ -137,7 +138,7 @@ async fn one(State(host): State<Arc<Host>>, Path(key): Path<String>, request: Re
 
 async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    let asked = match asked(&host, &parts, body).await {
+    let asked = match asked(&host, &parts, body, None).await {
         Ok(asked) => asked,
         Err(refusal) => return refusal.response(None),
     };
@@ -315,13 +316,15 @@ pub fn turned_away(status: &tonic::Status) -> Response {
     Refusal { status: http, code, details: status.message().to_owned() }.response(None)
 }
 
-async fn asked(host: &Host, parts: &Parts, body: Body) -> Result<Asked, Refusal> {
+async fn asked(host: &Host, parts: &Parts, body: Body, key: Option<&str>) -> Result<Asked, Refusal> {
     let scope = host.fronts.scope(&parts.headers, &parts.extensions, "");
     let scope = scope.map_err(|fault| Refusal::selector(&fault))?;
     check_type(&parts.headers)?;
     let body = read(body).await?;
     let context = context(&body)?;
-    Ok(Asked { scope, attributes: host.fronts.overlay.over(context, &parts.headers) })
+    let mut attributes = host.fronts.overlay.over(context, &parts.headers);
+    features::enrich(host, Flags::Scope(&scope), key, &mut attributes).await;
+    Ok(Asked { scope, attributes })
 }
 
 /// An evaluation may imply an exposure. A web page cannot send JSON to another site without asking first, so that no page

@@ -6,6 +6,7 @@
 
 mod around;
 mod certificates;
+mod connectors;
 
 use std::sync::atomic::Ordering;
 
@@ -99,11 +100,12 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
         findings.push(erasure_finding(&erasures, &health));
     }
     let ready = ready(&findings);
+    let connectors = crate::connectors::status(host).into_iter().map(connectors::check);
     let published = host.publisher.load();
     let snapshot = &published.snapshot;
     let flags = snapshot.environments().map(|environment| snapshot.flags(environment).count() as u64).sum();
     NodeHealth {
-        checks: findings.into_iter().map(Finding::check).collect(),
+        checks: findings.into_iter().map(Finding::check).chain(connectors).collect(),
         ready,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         node: health.node,

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use featureops_proto::unix_ms;
-use featureops_proto::v1::{Decision, decision};
+use featureops_proto::v1::{Connector, Decision, decision};
 use featureops_state::State;
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
@@ -73,6 +73,7 @@ pub fn exposition(host: &Host) -> String {
     if host.observe_process {
         metrics.gauge("process_resident_bytes", "memory the process holds", doctor::resident_bytes());
     }
+    metrics.connectors(&crate::connectors::status(host));
     metrics.text()
 }
 
@@ -111,6 +112,34 @@ impl Metrics {
             family.get_or_create(&[(label, of)]).inc_by(value);
         }
         self.0.register(name, help, family);
+    }
+
+    fn connectors(&mut self, all: &[Connector]) {
+        if all.is_empty() {
+            return;
+        }
+        let label = |connector: &Connector| [("connector", connector.id.clone())];
+        let mut gauge = |name: &str, help: &str, value: fn(&Connector) -> f64| {
+            let family = Family::<[(&str, String); 1], Gauge<f64, AtomicU64>>::default();
+            for connector in all {
+                family.get_or_create(&label(connector)).set(value(connector));
+            }
+            self.0.register(name, help, family);
+        };
+        gauge("connector_up", "1 while the connector works", |one| f64::from(one.healthy));
+        gauge("connector_lag_records", "records not yet read or delivered", |one| one.lag_records as f64);
+        gauge("connector_lag_seconds", "age of the oldest waiting record", |one| one.lag_seconds);
+        let mut counter = |name: &str, help: &str, value: fn(&Connector) -> u64| {
+            let family = Family::<[(&str, String); 1], Counter>::default();
+            for connector in all {
+                family.get_or_create(&label(connector)).inc_by(value(connector));
+            }
+            self.0.register(name, help, family);
+        };
+        counter("connector_records", "records read or delivered, or lookups", |one| one.records);
+        counter("connector_failed", "invalid records, or failed lookups", |one| one.failed);
+        counter("connector_skipped", "records about no known metric or experiment", |one| one.skipped);
+        counter("connector_lost", "records lost to retention or a full buffer", |one| one.lost);
     }
 
     fn text(self) -> String {

@@ -17,7 +17,7 @@ use crate::ingest::fixed_point::{Unscalable, scaled};
 use crate::publish::fingerprint::Shared;
 
 /// Decimal places of a metric that names none.
-const DECIMAL_SCALE_DEFAULT: u32 = 6;
+pub(crate) const DECIMAL_SCALE_DEFAULT: u32 = 6;
 
 /// A metric as facts see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +52,12 @@ pub struct ExperimentEntry {
 }
 
 impl ExperimentEntry {
+    /// Every context attribute that the experiment declares.
+    pub(crate) fn attributes(&self) -> impl Iterator<Item = &str> {
+        let covariates = self.covariates.iter().map(|covariate| &covariate.attribute);
+        self.dimensions.iter().chain(covariates).map(|name| &**name)
+    }
+
     /// The index of a variant's arm.
     #[must_use]
     pub fn arm(&self, variant: &str) -> Option<u32> {

@@ -23,6 +23,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::access::grant::{Grant, check, granted};
+use crate::connectors::features::{self, Flags};
 use crate::host::Host;
 use crate::observe::spans::EvaluationSpan;
 use crate::publish::view::View;
@@ -54,6 +55,9 @@ fn response(
             Some(error) => message(error, flag, view.environment()),
         },
         state_age_ms: view.state_age_ms(),
+        feature_store: features::degraded(view.host(), view.environment(), flag, context)
+            .unwrap_or_default()
+            .to_owned(),
         flag: echo(flag),
         ..EvaluateResponse::from(evaluation)
     }
@@ -109,9 +113,22 @@ fn message(error: EvaluationError, flag: &str, environment: &str) -> String {
 }
 
 impl Evaluations {
-    fn evaluate(
+    /// The caller's context, completed from the feature store.
+    async fn attributes(
         &self,
-        request: &EvaluateRequest,
+        environment: &str,
+        flag: Option<&str>,
+        context: Option<Struct>,
+    ) -> Result<Struct, Status> {
+        bounded(context.as_ref())?;
+        let mut attributes = context.unwrap_or_default();
+        features::enrich(&self.0, Flags::Environment(environment), flag, &mut attributes).await;
+        Ok(attributes)
+    }
+
+    async fn evaluate(
+        &self,
+        request: &mut EvaluateRequest,
         grant: Option<&Arc<Grant>>,
     ) -> Result<EvaluateResponse, Status> {
         check(grant, &request.environment, &request.flag)?;
@@ -122,12 +139,12 @@ impl Evaluations {
                 "is no value type; send BOOLEAN, STRING, NUMBER, OBJECT, or nothing for any",
             )
         })?;
-        bounded(request.context.as_ref())?;
+        let attributes =
+            self.attributes(&request.environment, Some(&request.flag), request.context.take()).await?;
         let span = EvaluationSpan::start(&request.flag);
         let published = self.0.publisher.load();
         let view = View::new(&self.0, &published, &request.environment);
-        let nothing = Struct::default();
-        let context = view.context(request.context.as_ref().unwrap_or(&nothing));
+        let context = view.context(&attributes);
         let snapshot = &published.snapshot;
         let evaluation = evaluate(snapshot, view.environment(), &request.flag, &context, view.now_ms())
             .expecting(expected);
@@ -146,25 +163,24 @@ impl EvaluationService for Evaluations {
         &self,
         request: Request<EvaluateRequest>,
     ) -> Result<Response<EvaluateResponse>, Status> {
-        Self::evaluate(self, request.get_ref(), granted(request.extensions())).map(Response::new)
+        let (_, extensions, mut request) = request.into_parts();
+        Self::evaluate(self, &mut request, granted(&extensions)).await.map(Response::new)
     }
 
     async fn evaluate_all(
         &self,
         request: Request<EvaluateAllRequest>,
     ) -> Result<Response<EvaluateAllResponse>, Status> {
-        let (_, extensions, request) = request.into_parts();
+        let (_, extensions, mut request) = request.into_parts();
         let grant = granted(&extensions);
         check(grant, &request.environment, "")?;
-        bounded(request.context.as_ref())?;
+        let attributes = self.attributes(&request.environment, None, request.context.take()).await?;
         // One snapshot for all flags, however long they take.
         let published = Guard::into_inner(self.0.publisher.load());
         let view = View::new(&self.0, &published, &request.environment);
-        let nothing = Struct::default();
-        let attributes = request.context.as_ref().unwrap_or(&nothing);
-        let context = view.context(attributes);
+        let context = view.context(&attributes);
         usage::evaluated_all(&view, &context);
-        let mut walk = Walk::new(attributes, &extensions);
+        let mut walk = Walk::new(&attributes, &extensions);
         let mut evaluations = Vec::new();
         for (flag, evaluation) in
             evaluate_all(&published.snapshot, view.environment(), &context, view.now_ms())
@@ -188,28 +204,32 @@ impl EvaluationService for Evaluations {
         request: Request<Streaming<EvaluateRequest>>,
     ) -> Result<Response<Self::EvaluateStreamStream>, Status> {
         let (service, grant) = (self.clone(), granted(request.extensions()).cloned());
-        let answers = request.into_inner().map(move |request| {
-            let request = request?;
-            // A fault of one request is its own answer; the stream goes on.
-            Ok(Self::evaluate(&service, &request, grant.as_ref()).unwrap_or_else(|status| EvaluateResponse {
-                reason: Reason::Error.into(),
-                error: EvaluationError::General.into(),
-                error_message: status.message().to_owned(),
-                flag: echo(&request.flag),
-                ..EvaluateResponse::default()
-            }))
+        let answers = request.into_inner().then(move |request| {
+            let (service, grant) = (service.clone(), grant.clone());
+            async move {
+                let mut request = request?;
+                // A fault of one request is its own answer; the stream goes on.
+                let answer = Self::evaluate(&service, &mut request, grant.as_ref()).await;
+                Ok(answer.unwrap_or_else(|status| EvaluateResponse {
+                    reason: Reason::Error.into(),
+                    error: EvaluationError::General.into(),
+                    error_message: status.message().to_owned(),
+                    flag: echo(&request.flag),
+                    ..EvaluateResponse::default()
+                }))
+            }
         });
         Ok(Response::new(until_drain(&self.0, answers, None)))
     }
 
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
-        let (_, extensions, request) = request.into_parts();
+        let (_, extensions, mut request) = request.into_parts();
         check(granted(&extensions), &request.environment, &request.flag)?;
-        bounded(request.context.as_ref())?;
+        let attributes =
+            self.attributes(&request.environment, Some(&request.flag), request.context.take()).await?;
         let published = self.0.publisher.load();
         let view = View::new(&self.0, &published, &request.environment);
-        let nothing = Struct::default();
-        let context = view.context(request.context.as_ref().unwrap_or(&nothing));
+        let context = view.context(&attributes);
         let explanation =
             explain(&published.snapshot, view.environment(), &request.flag, &context, view.now_ms());
         let evaluation = explanation.evaluation;

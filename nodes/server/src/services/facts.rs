@@ -33,7 +33,7 @@ pub struct Facts(pub Arc<Host>);
 
 impl Facts {
     /// The batch as the log holds it, by what is published here; and how many values of covariates cannot be kept.
-    fn admit(&self, batch: &FactBatch) -> Result<(Batch, u64), Status> {
+    pub(crate) fn admit(&self, batch: &FactBatch) -> Result<(Batch, u64), Status> {
         let host = &self.0;
         let (published, unusable) = (host.publisher.load(), AtomicU64::new(0));
         let door = Door {

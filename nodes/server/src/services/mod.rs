@@ -13,6 +13,7 @@ pub mod backup;
 pub mod clock;
 pub mod cluster;
 pub mod compiled;
+pub mod connector;
 pub mod decision;
 pub mod environment;
 pub mod evaluation;

@@ -131,6 +131,7 @@ meant! {
     CreateTokenRequest { ; token: token::definition }
     RevokeTokenRequest {}
     ConfirmTimeRequest {}
+    ResetConnectorRequest {}
     RaiseLevelRequest {}
     RecordBackupRequest { ; backup: backup::noted }
     DrainMemberRequest {}

@@ -39,6 +39,7 @@ use crate::services::administration::Administration;
 use crate::services::backup::Backups;
 use crate::services::clock::Clocks;
 use crate::services::cluster::Clusters;
+use crate::services::connector::Connectors;
 use crate::services::decision::Decisions;
 use crate::services::environment::Environments;
 use crate::services::evaluation::Evaluations;
@@ -71,6 +72,7 @@ use featureops_api::rpc::administration_service_server::AdministrationServiceSer
 use featureops_api::rpc::backup_service_server::BackupServiceServer;
 use featureops_api::rpc::clock_service_server::ClockServiceServer;
 use featureops_api::rpc::cluster_service_server::ClusterServiceServer;
+use featureops_api::rpc::connector_service_server::ConnectorServiceServer;
 use featureops_api::rpc::decision_service_server::DecisionServiceServer;
 use featureops_api::rpc::environment_service_server::EnvironmentServiceServer;
 use featureops_api::rpc::evaluation_service_server::EvaluationServiceServer;
@@ -124,6 +126,7 @@ const SERVICES: &[&str] = &[
     <OverviewServiceServer<Overviews> as NamedService>::NAME,
     <ClockServiceServer<Clocks> as NamedService>::NAME,
     <ClusterServiceServer<Clusters> as NamedService>::NAME,
+    <ConnectorServiceServer<Connectors> as NamedService>::NAME,
     <BackupServiceServer<Backups> as NamedService>::NAME,
     <UpgradeServiceServer<Upgrades> as NamedService>::NAME,
     <v1::service_server::ServiceServer<EvaluationV1> as NamedService>::NAME,
@@ -247,6 +250,7 @@ fn front(
         .add_service(OverviewServiceServer::new(Overviews(host.clone())).max_decoding_message_size(small))
         .add_service(ClockServiceServer::new(Clocks(host.clone())).max_decoding_message_size(small))
         .add_service(ClusterServiceServer::new(Clusters(host.clone())).max_decoding_message_size(small))
+        .add_service(ConnectorServiceServer::new(Connectors(host.clone())).max_decoding_message_size(small))
         .add_service(BackupServiceServer::new(Backups(host.clone())).max_decoding_message_size(small))
         .add_service(UpgradeServiceServer::new(Upgrades(host.clone())).max_decoding_message_size(small))
         .add_service(alive(host, health))

@@ -14,3 +14,5 @@ pub mod serve;
 pub mod slice;
 pub mod slots;
 pub mod tls;
+
+pub(crate) use json::stored_json;

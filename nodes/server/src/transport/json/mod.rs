@@ -32,6 +32,16 @@ static DESCRIPTORS: LazyLock<Vec<DescriptorPool>> = LazyLock::new(|| {
         .collect()
 });
 
+/// An encoded `featureops.v1` message as protobuf JSON.
+pub(crate) fn stored_json(name: &str, bytes: &[u8]) -> Result<serde_json::Value, String> {
+    let name = format!("{NATIVE_PACKAGE}.{name}");
+    let descriptor = DESCRIPTORS.iter().find_map(|pool| pool.get_message_by_name(&name));
+    let message =
+        descriptor.and_then(|descriptor| prost_reflect::DynamicMessage::decode(descriptor, bytes).ok());
+    serde_json::to_value(message.ok_or_else(|| format!("cannot decode a {name}"))?)
+        .map_err(|error| error.to_string())
+}
+
 /// How JSON messages are delimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {

@@ -1,0 +1,88 @@
+//! `connector list|reset`: the Kafka, Redis and warehouse connectors.
+
+use clap::Subcommand;
+use featureops_api::rpc::connector_service_client::ConnectorServiceClient;
+use featureops_proto::v1;
+use featureops_text::span::moment_text;
+
+use crate::failure::Failure;
+use crate::page::{Cell, Page, Tone};
+use crate::render::count_text;
+use crate::session::{Session, WriteArgs, verb};
+
+#[derive(Debug, Subcommand)]
+pub enum ConnectorCommand {
+    /// Show each connector's lag, counters and last error.
+    #[command(after_help = "Example:\n  featureops connector list")]
+    List,
+    /// Delete a connector's offsets and unsent records. Kafka records that are then read again count again.
+    #[command(after_help = "Example:\n  featureops connector reset warehouse")]
+    Reset {
+        /// The connector. If it is still configured, it starts again as new.
+        #[arg(value_parser = ["kafka-in", "kafka-out", "warehouse"])]
+        id: String,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+}
+
+pub async fn run(session: &Session, command: ConnectorCommand) -> Result<(), Failure> {
+    match command {
+        ConnectorCommand::List => {
+            let call = |channel, request| async move {
+                ConnectorServiceClient::new(channel).list_connectors(request).await
+            };
+            let all = session.client.read(v1::ListConnectorsRequest {}, call).await?;
+            session.show(&all, |page| describe(page, &all.connectors))
+        }
+        ConnectorCommand::Reset { id, write } => {
+            let request_id = write.id()?;
+            let request = v1::ResetConnectorRequest {
+                name: format!("connectors/{id}"),
+                request_id: request_id.clone(),
+                validate_only: write.dry_run,
+            };
+            let call = |channel, request| async move {
+                ConnectorServiceClient::new(channel).reset_connector(request).await
+            };
+            let done = session.client.write(&request_id, request, call).await?;
+            session.show(&done, |page| {
+                page.line(Tone::Good, format!("{} {id}", verb(write.dry_run, "reset", "would reset")))
+            })
+        }
+    }
+}
+
+fn describe(page: &mut Page, connectors: &[v1::Connector]) {
+    let headings = ["CONNECTOR", "STATE", "TARGET", "DELAY", "LAG", "RECORDS", "SKIPPED", "FAILED", "LOST"];
+    page.table(&headings, connectors.iter().map(row).collect(), "no connectors are configured");
+    for connector in connectors {
+        if !connector.last_error.is_empty() {
+            page.heading(&format!("Last error of {}", connector.id));
+            page.facts([
+                ("time", moment_text(connector.last_error_time.as_ref())),
+                ("error", connector.last_error.clone()),
+            ]);
+        }
+        if !connector.rejections.is_empty() {
+            page.heading("Latest invalid records");
+        }
+        for v1::ConnectorRejection { topic, partition, offset, reason } in &connector.rejections {
+            page.line(Tone::Warn, format!("{topic}/{partition} offset {offset}: {reason}"));
+        }
+    }
+}
+
+fn row(connector: &v1::Connector) -> Vec<Cell> {
+    let (state, tone) = if connector.healthy { ("ok", Tone::Good) } else { ("DOWN", Tone::Bad) };
+    let mut cells = vec![
+        Cell::new(&connector.id),
+        Cell::new(state).tone(tone),
+        Cell::new(&connector.target),
+        Cell::number(format!("{:.0} s", connector.lag_seconds)),
+    ];
+    let counts =
+        [connector.lag_records, connector.records, connector.skipped, connector.failed, connector.lost];
+    cells.extend(counts.map(|count| Cell::number(count_text(count))));
+    cells
+}

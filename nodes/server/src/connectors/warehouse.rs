@@ -1,0 +1,56 @@
+//! Exports the outbox as Parquet files.
+//!
+//! The range of entries is committed before any file is written, and it determines the files' names and rows. Whoever
+//! repeats an interrupted export therefore replaces its files with the same ones.
+
+use std::sync::Arc;
+
+use featureops_connectors::Result;
+use featureops_connectors::warehouse::Settings;
+use featureops_proto::log::OutboxEntry;
+use featureops_state::State;
+use featureops_state::connectors::WAREHOUSE;
+
+use super::checkpoint::{Checkpoint, POLL_INTERVAL};
+use super::rows;
+use crate::host::Host;
+
+const BATCH_BYTES: u64 = 2 << 20;
+
+pub async fn run(host: &Host, checkpoint: &mut Checkpoint) -> Result<()> {
+    let destination = host.connectors.destination.as_ref().ok_or("warehouse.url is not set")?;
+    loop {
+        if checkpoint.value.writing <= checkpoint.value.delivered {
+            let Some(last) = host.replica.read(|state| due(state, &host.connectors.settings.warehouse))
+            else {
+                checkpoint.heartbeat().await?;
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            checkpoint.save(|value, _| value.writing = last).await?;
+        }
+        let entries = host.replica.read(|state| entries_through(state, checkpoint.value.writing));
+        let (replica, input) = (host.replica.clone(), entries.clone());
+        for (path, bytes) in super::compute(move || rows::files(&replica, &input)).await? {
+            destination.put(&path, bytes).await?;
+        }
+        checkpoint.acknowledge(&entries).await?;
+    }
+}
+
+/// The last sequence of the next batch, once it is old or large enough.
+fn due(state: &State, settings: &Settings) -> Option<u64> {
+    let outbox = state.outbox(WAREHOUSE)?;
+    let age_ms = state.log_time_ms().abs_diff(outbox.entries().next()?.time_ms);
+    if u128::from(age_ms) < settings.interval.as_millis()
+        && outbox.bytes() < BATCH_BYTES.min(settings.buffer_bytes / 4)
+    {
+        return None;
+    }
+    outbox.oldest(BATCH_BYTES).last().map(|entry| entry.sequence)
+}
+
+fn entries_through(state: &State, last: u64) -> Vec<Arc<OutboxEntry>> {
+    let entries = state.outbox(WAREHOUSE).into_iter().flat_map(|outbox| outbox.entries());
+    entries.take_while(|entry| entry.sequence <= last).cloned().collect()
+}
