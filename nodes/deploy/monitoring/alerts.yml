@@ -1,0 +1,61 @@
+# Prometheus alert rules. Scrape each cluster as one job.
+groups:
+  - name: featureops
+    rules:
+      - alert: FeatureOpsNodeDown
+        expr: up == 0 and on (job, instance) last_over_time(featureops_raft_leads[1d])
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped."
+      - alert: FeatureOpsNoLeader
+        expr: max by (job) (featureops_raft_leads) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster has no leader. Flags are served but cannot change."
+      - alert: FeatureOpsStateMachineHalted
+        expr: featureops_fold_halted == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} stopped applying the log. Run featureops doctor."
+      - alert: FeatureOpsStaleNode
+        expr: featureops_log_time_lag_seconds > 30
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is behind the cluster, or its clock is wrong."
+      - alert: FeatureOpsExposuresLost
+        expr: increase(featureops_exposures_lost_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} dropped exposures, which can block automatic decisions."
+      - alert: FeatureOpsEvaluationErrors
+        expr: sum by (job) (rate(featureops_evaluations_total{reason="ERROR"}[5m])) / sum by (job) (rate(featureops_evaluations_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 5% of evaluations fail."
+      - alert: FeatureOpsConnectorDown
+        expr: min by (job, connector) (featureops_connector_up) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.connector }} is down. Run featureops connector list."
+      - alert: FeatureOpsConnectorLag
+        expr: max by (job, connector) (featureops_connector_lag_seconds) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.connector }} is more than 15 minutes behind."
+      - alert: FeatureOpsConnectorLostRecords
+        expr: max by (job, connector) (increase(featureops_connector_lost_total[15m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.connector }} lost records."
+      - alert: FeatureOpsConnectorFailures
+        expr: max by (job, connector) (rate(featureops_connector_failed_total[5m]) / rate(featureops_connector_records_total[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 5% of the records or lookups of {{ $labels.connector }} fail."
