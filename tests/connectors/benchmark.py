@@ -59,7 +59,11 @@ def main() -> None:
         for partition, topic in enumerate(topics):
             numbers = range(partition * EVENTS_PER_PARTITION, (partition + 1) * EVENTS_PER_PARTITION)
             kafka.produce(topic, partition % 4, (record(number, now) for number in numbers), "lz4")
-        plain: dict[str, object] = {"kafka.brokers": kafka.address, "kafka.topics": ",".join(topics), "kafka.metrics": "Order Completed=revenue"}
+        plain: dict[str, object] = {
+            "kafka.brokers": kafka.address,
+            "kafka.topics": ",".join(topics),
+            "kafka.metrics": "Order Completed=revenue",
+        }
         exporting = plain | {"warehouse.url": "export", "warehouse.interval_seconds": 1}
         rates = [(measure(plain, events), measure(exporting, events)) for _ in range(arguments.rounds)]
     alone, with_export = map(statistics.median, zip(*rates, strict=True))

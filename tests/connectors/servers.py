@@ -115,7 +115,7 @@ class Node:
     def totals(self) -> list[tuple[str, int, float]]:
         """Users and revenue per arm."""
         arms = self.call("ExperimentService/GetExperimentStatus", name=EXPERIMENT)["arms"]
-        return [(arm["variant"], int(arm.get("units", 0)), arm["metrics"][0].get("sum", 0)) for arm in arms]
+        return [(arm["variant"], int(arm.get("units", 0)), arm["metrics"][0].get("total", 0)) for arm in arms]
 
 
 def cluster(sandbox: Sandbox, settings: dict[str, object]) -> list[Node]:

@@ -7,7 +7,20 @@ import unittest
 import boto3
 import export
 from gateway import Gateway
-from servers import Kafka, Node, Redis, Sandbox, cluster, free_port, http, kill_leader, one_order_each, ordered, viewed, wait_for
+from servers import (
+    Kafka,
+    Node,
+    Redis,
+    Sandbox,
+    cluster,
+    free_port,
+    http,
+    kill_leader,
+    one_order_each,
+    ordered,
+    viewed,
+    wait_for,
+)
 from test_single_node import BOOLEAN, evaluate_everywhere, report
 
 EVENTS: dict[str, object] = {"kafka.topics": "events", "kafka.metrics": "Order Completed=revenue"}
@@ -35,7 +48,12 @@ class Failures(unittest.TestCase):
             shop(kafka, range(1_000))
             nodes[0].wait_healthy("warehouse", healthy=False)
             gateway.fail_after_write = True
-            nodes[0].call("AdministrationService/RaiseAlarm", name="environments/production/flags/risky", source="test", reason="errors")
+            nodes[0].call(
+                "AdministrationService/RaiseAlarm",
+                name="environments/production/flags/risky",
+                source="test",
+                reason="errors",
+            )
             nodes[0].wait_healthy("kafka-in", "kafka-out", healthy=False)
             shop(kafka, range(1_000, 40_000))
             former = kill_leader(nodes)
@@ -73,7 +91,7 @@ class Failures(unittest.TestCase):
         redis = Redis(self.sandbox)
         redis.run("hset user:1 plan pro")
         nodes = cluster(self.sandbox, {"redis.url": redis.url, "redis.attributes": "plan", "redis.timeout_ms": 1_000})
-        nodes[0].run(f"flag set rule {BOOLEAN} --rule 'plan == pro => on'")
+        nodes[0].run(f"flag set rule {BOOLEAN} --rule 'plan = \"pro\" -> on'")
         kill_leader(nodes)
         node = nodes[0]
         self.assertEqual(evaluate_everywhere(node, "rule", "1"), {("on", None)})
@@ -92,13 +110,17 @@ class Failures(unittest.TestCase):
         endpoint = f"http://127.0.0.1:{port}"
         self.sandbox.spawn(sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", port, log="s3.log")
         wait_for(lambda: bool(http(endpoint)))
-        nodes = cluster(self.sandbox, export.SETTINGS | {"warehouse.url": "s3://data/export", "warehouse.endpoint": endpoint})
+        nodes = cluster(
+            self.sandbox, export.SETTINGS | {"warehouse.url": "s3://data/export", "warehouse.endpoint": endpoint}
+        )
         nodes[0].start_experiment()
         nodes[0].wait_healthy("warehouse")
         report(nodes[0], range(1_000))
         wait_for(lambda: "NoSuchBucket" in nodes[0].connector("warehouse").get("lastError", ""))
         kill_leader(nodes)
-        s3 = boto3.client("s3", "us-east-1", endpoint_url=endpoint, aws_access_key_id="test", aws_secret_access_key="test")
+        s3 = boto3.client(
+            "s3", "us-east-1", endpoint_url=endpoint, aws_access_key_id="test", aws_secret_access_key="test"
+        )
         s3.create_bucket(Bucket="data")
         wait_for(lambda: nodes[0].count("warehouse", "records"), 2_000)
         for item in s3.list_objects_v2(Bucket="data")["Contents"]:

@@ -25,6 +25,11 @@ class Monitoring(unittest.TestCase):
     def test_every_metric_exists(self) -> None:
         node = Node(self.enterContext(Sandbox()), export.SETTINGS)
         node.start_experiment()
-        node.call("AdministrationService/RaiseAlarm", name="environments/production/flags/checkout", source="test", reason="errors")
+        node.call(
+            "AdministrationService/RaiseAlarm",
+            name="environments/production/flags/checkout",
+            source="test",
+            reason="errors",
+        )
         used = {name for path in FOLDER.iterdir() for name in re.findall(r"featureops_\w+", path.read_text())}
         self.assertEqual(used - set(re.findall(r"^\w+", node.get("metrics"), re.MULTILINE)), set())

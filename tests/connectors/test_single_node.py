@@ -7,7 +7,16 @@ from typing import Any
 
 import export
 from gateway import Gateway
-from servers import Kafka, Node, Redis, Sandbox, one_order_each, ordered, viewed, wait_for
+from servers import (
+    Kafka,
+    Node,
+    Redis,
+    Sandbox,
+    one_order_each,
+    ordered,
+    viewed,
+    wait_for,
+)
 
 BOOLEAN = "--type boolean --variant on=true --variant off=false --default off --safe off"
 
@@ -40,7 +49,9 @@ def report(node: Node, users: range) -> None:
     batch = {"environment": "production", "producer": f"shop-{users.start}"}
     for _ in range(2):
         node.call("FactService/ReportOutcomes", sequence=1, outcomes=outcomes, **batch)
-        node.call("FactService/ReportExposures", sequence=2, exposures=[e | {"eventTime": now} for e in exposures], **batch)
+        node.call(
+            "FactService/ReportExposures", sequence=2, exposures=[e | {"eventTime": now} for e in exposures], **batch
+        )
 
 
 class SingleNode(unittest.TestCase):
@@ -50,9 +61,16 @@ class SingleNode(unittest.TestCase):
     def test_kafka_sets_bad_records_aside(self) -> None:
         kafka = Kafka(self.sandbox, "events", "invalid")
         topics = {"kafka.topics": "events", "kafka.dead_letter_topic": "invalid"}
-        node = Node(self.sandbox, Gateway(self.sandbox, kafka).settings | topics | {"kafka.metrics": "Order Completed=revenue"})
+        node = Node(
+            self.sandbox, Gateway(self.sandbox, kafka).settings | topics | {"kafka.metrics": "Order Completed=revenue"}
+        )
         node.start_experiment()
-        bad = ["{not json", '{"event": "Order Completed"}', viewed(1, variation_id="z"), ordered(1).replace("2.5", "1e99")]
+        bad = [
+            "{not json",
+            '{"event": "Order Completed"}',
+            viewed(1, variation_id="z"),
+            ordered(1).replace("2.5", "1e99"),
+        ]
         unrelated = ['{"type": "identify"}', '{"event": "Signed In"}', viewed(1, experiment_id="other")]
         kafka.produce("events", 0, [*bad, *unrelated, *map(viewed, range(100))])
         for partition, codec in enumerate(["gzip", "snappy", "lz4", "zstd"]):
@@ -83,12 +101,12 @@ class SingleNode(unittest.TestCase):
         self.assertEqual(node.count("redis", "records"), 0)
 
         logic = json.dumps({"if": [{">": [{"var": "spend"}, 100]}, "on", "off"]})
-        node.run("segment set paying --clause 'plan == pro'")
+        node.run("segment set paying --clause 'plan = \"pro\"'")
         flags = {
-            "rule": "--rule 'plan == pro => on'",
+            "rule": "--rule 'plan = \"pro\" -> on'",
             "logic": f"--targeting '{logic}'",
-            "segment": "--rule 'in segment paying => on'",
-            "dependent": "--prerequisite rule=on --rule 'targetingKey exists => on'",
+            "segment": "--rule 'in-segment(paying) -> on'",
+            "dependent": "--prerequisite rule=on --rule 'always -> on'",
         }
         for flag, definition in flags.items():
             node.run(f"flag set {flag} {BOOLEAN} {definition}")
@@ -142,7 +160,9 @@ class SingleNode(unittest.TestCase):
         node.start_experiment("--policy linucb --context plan")
         node.wait_healthy("warehouse", "redis")
         for _ in range(3):
-            answer = node.call("EvaluationService/Evaluate", environment="production", flag="checkout", context={"targetingKey": "1"})
+            answer = node.call(
+                "EvaluationService/Evaluate", environment="production", flag="checkout", context={"targetingKey": "1"}
+            )
         self.assertIn("cmdstat_hmget:calls=1,", redis.run("info commandstats"))
         expected = [(answer["variant"], answer["propensityBasisPoints"] / 1e4, '{"plan":"pro"}')]
         wait_for(lambda: export.select(self.sandbox, "variant, propensity, attributes", "exposures"), expected)

@@ -9,6 +9,7 @@ use featureops_connectors::warehouse::{Table, date};
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{Batch, BatchReply, Entry, ExposureFact, Ingested, OutboxEntry, entry::Command};
 use featureops_proto::v1::{Decision, Experiment, ExperimentSummary, Verdict};
+use featureops_text::json::Json;
 use prost::Message;
 use serde_json::{Map, Value};
 
@@ -204,14 +205,13 @@ fn variant(experiment: &Experiment, arm: u32) -> &str {
 /// The declared attributes as a JSON object, or empty if there are none.
 fn attributes(experiment: &Experiment, event: &ExposureFact) -> String {
     let mut fields = Map::new();
-    let context = experiment
-        .bandit
-        .iter()
-        .zip(&event.context)
-        .flat_map(|(bandit, context)| bandit.attributes.iter().zip(&context.values));
-    for (name, value) in experiment.dimensions.iter().zip(&event.dimensions).chain(context) {
+    for (bandit, context) in experiment.bandit.iter().zip(&event.context) {
+        let values = context.values.iter().map(|value| serde_json::to_value(Json(value)).unwrap_or_default());
+        fields.extend(bandit.attributes.iter().cloned().zip(values));
+    }
+    for (name, value) in experiment.dimensions.iter().zip(&event.dimensions) {
         if !value.is_empty() {
-            fields.insert(name.clone(), value.as_str().into());
+            fields.entry(name).or_insert_with(|| value.as_str().into());
         }
     }
     for (covariate, reported) in experiment.covariates.iter().zip(&event.covariates) {

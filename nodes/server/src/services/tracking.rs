@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::access::grant::{check, granted};
+use crate::connectors::features::{self, Flags};
 use crate::host::Host;
 use crate::limits::EVENTS_MAX;
 use crate::publish::registry::Registry;
@@ -89,6 +90,9 @@ impl TrackingService for Tracking {
         for local in &mut evaluations {
             local.context.take_if(|context| context.encoded_len() > MAX_CONTEXT_BYTES);
             tokio::task::coop::consume_budget().await;
+            if let Some(context) = local.context.as_mut().filter(|_| !local.no_exposure) {
+                features::enrich(&self.0, Flags::Environment(environment), Some(&local.flag), context).await;
+            }
             let context = view.context(local.context.as_ref().unwrap_or(&empty));
             let evaluation = evaluate(&published.snapshot, environment, &local.flag, &context, view.now_ms());
             exposures.extend(exposure(&published.registry, local, &context, &evaluation));
