@@ -76,7 +76,8 @@ class Node:
 
     def start(self) -> None:
         self.process = self.sandbox.spawn(BINARY, "serve", *(f"--set={k}={v}" for k, v in self.settings.items()))
-        wait_for(lambda: bool(self.get("readyz")))
+        wait_for(lambda: self.process.poll() is not None or bool(self.get("readyz")))
+        assert self.process.returncode is None, "the node did not start"
 
     def kill(self) -> None:
         self.process.kill()

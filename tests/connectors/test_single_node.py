@@ -135,7 +135,7 @@ class SingleNode(unittest.TestCase):
         node.start()
         node.run("experiment stop checkout")
         wait_for(lambda: export.select(self.sandbox, "experiment, status", "summaries"), [("checkout", "PROVISIONAL")])
-        self.assertEqual(export.select(self.sandbox, "count(*)", "exposures"), [(4_000,)])
+        self.assertEqual(export.select(self.sandbox, "count(*), avg(propensity)", "exposures"), [(4_000, 0.5)])
         self.assertEqual(export.documented_totals(self.sandbox), one_order_each(4_000))
         self.assertEqual(node.totals(), one_order_each(4_000))
 

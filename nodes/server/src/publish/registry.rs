@@ -47,6 +47,8 @@ pub struct ExperimentEntry {
     pub dimensions: Box<[Box<str>]>,
     /// Numbers that go with an exposure.
     pub covariates: Box<[CovariateEntry]>,
+    /// The attributes of a contextual bandit.
+    pub bandit_attributes: Box<[Box<str>]>,
     /// The flag's key.
     pub flag: Box<str>,
 }
@@ -55,7 +57,7 @@ impl ExperimentEntry {
     /// Every context attribute that the experiment declares.
     pub(crate) fn attributes(&self) -> impl Iterator<Item = &str> {
         let covariates = self.covariates.iter().map(|covariate| &covariate.attribute);
-        self.dimensions.iter().chain(covariates).map(|name| &**name)
+        self.dimensions.iter().chain(covariates).chain(&self.bandit_attributes).map(|name| &**name)
     }
 
     /// The index of a variant's arm.
@@ -193,6 +195,12 @@ impl Registry {
             bulk_exposes: experiment.bulk_exposes,
             dimensions: experiment.dimensions.iter().map(|name| name.as_str().into()).collect(),
             covariates: experiment.covariates.iter().map(covariate).collect(),
+            bandit_attributes: experiment
+                .bandit
+                .iter()
+                .flat_map(|bandit| &bandit.attributes)
+                .map(|name| name.as_str().into())
+                .collect(),
         });
         Arc::make_mut(&mut self.numbers).insert(experiment.number, Arc::clone(&entry));
         let experiments = Arc::make_mut(&mut self.experiments).entry(name.environment.into()).or_default();
