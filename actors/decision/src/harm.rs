@@ -246,6 +246,7 @@ pub fn findings(inputs: &v1::DecisionInputs) -> Result<Vec<Harm>, InputError> {
     }
     found.retain(|harm| !crate::policy::search::is_retired(inputs, harm.arm));
     found.sort_by(|a, b| (a.ln_threshold - a.ln_evidence).total_cmp(&(b.ln_threshold - b.ln_evidence)));
+    found.retain(|harm| Some(harm.arm) != crate::campaign::holdout::arm(inputs));
     Ok(found)
 }
 

@@ -16,6 +16,7 @@
 pub mod analysis;
 pub mod best;
 pub mod blocks;
+pub mod campaign;
 pub mod chance;
 pub mod confidence;
 pub mod contrast;

@@ -66,6 +66,7 @@ fn needed(kind: &C) -> u32 {
             crate::BATCH_ID_LEVEL
         }
         C::RevokeLastToken(_) | C::ConfirmTime(_) => OPERATOR_LEVEL,
+        C::ChangeCampaign(_) => STORE_LEVEL,
         C::NoteBackup(_) => 2,
         C::IngestStream(_) => STORE_LEVEL,
         C::NoteLiveness(_) => MARKS_LEVEL,

@@ -93,6 +93,7 @@ const fn is_a_callers(kind: &C) -> bool {
         | C::AssignOwners(_)
         | C::RotateReceiptKey(_)
         | C::SetLayerShare(_)
+        | C::ChangeCampaign(_)
         | C::ExecuteSchedule(_)
         | C::PutRecord(_)
         | C::DeleteRecord(_)

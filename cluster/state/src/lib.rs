@@ -19,6 +19,7 @@ mod apply;
 mod audit;
 mod batch_ids;
 mod budgets;
+pub mod campaigns;
 mod clock;
 mod command;
 pub mod connectors;
@@ -63,6 +64,7 @@ mod summaries;
 pub mod telemetry;
 mod tokens;
 mod view;
+mod webhooks;
 
 pub use allocation::{BUCKETS, MAX_RUNS, initial_weights, move_buckets, runs_of, weights_of};
 pub use audit::hash_of as audit_hash;

@@ -219,6 +219,7 @@ impl State {
             confirmation: optimizer.confirmation.clone(),
             recent_harm: frozen.recent_harm.clone(),
             arms_edited: optimizer.arms_edited,
+            holdout: optimizer.holdout,
             tripped_variant: optimizer.tripped_variant.clone(),
             last_reallocation_ms: optimizer.last_reallocation_ms,
         })

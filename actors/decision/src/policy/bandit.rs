@@ -191,6 +191,7 @@ pub(super) fn bounded(
             }
         }
     }
+    crate::campaign::holdout::keep(inputs, &mut weights);
     Ok(weights)
 }
 

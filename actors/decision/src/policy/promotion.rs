@@ -67,7 +67,9 @@ pub fn next(inputs: &v1::DecisionInputs, assessment: &Assessment) -> Result<Step
     } else {
         let shares: Vec<f64> =
             (0..inputs.arms.len()).map(|arm| f64::from(arm == 0 || arm == winner.arm)).collect();
-        bounds_of(inputs)?.weights(&shares)?
+        let mut weights = bounds_of(inputs)?.weights(&shares)?;
+        crate::campaign::holdout::keep(inputs, &mut weights);
+        weights
     };
     let decision =
         phase_change(inputs, assessment, winner, weights, format!("confirm {name} at fixed weights"));

@@ -188,6 +188,18 @@ impl State {
                 message,
             );
         }
+        let holdout_weight = |runs: &[Run]| weights_of(runs, definition.arms.len()).pop();
+        if record.optimizer.as_ref().is_some_and(|optimizer| optimizer.holdout)
+            && holdout_weight(&runs) != holdout_weight(&record.runs)
+        {
+            let weights = format!("{:?}", decision.weights_after);
+            return refuse(
+                ErrorCode::NotPermitted,
+                "decision.weights_after",
+                weights,
+                "a policy must not move the holdout",
+            );
+        }
         let level = self.effective_level(&flag, class);
         let approval = self.check_ramp(record, decision)?;
         let status = if class == ActionClass::Promote && self.is_confirmed(record, &decision.variant) {

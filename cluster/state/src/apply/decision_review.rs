@@ -155,6 +155,9 @@ impl State {
                 self.resume(ctx, flag, &decision.name, effects)
             }
             Action::Promote => {
+                if self.revert_campaign_promotion(ctx, flag, decision, effects) {
+                    return Ok(());
+                }
                 let Some(record) = self.flags.get(flag) else { return Ok(()) };
                 let variants = record.definition.as_ref().map(|d| &d.variants);
                 let gone = |v: &String| variants.is_none_or(|variants| !variants.contains_key(v));

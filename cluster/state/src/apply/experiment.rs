@@ -177,7 +177,7 @@ impl State {
         Ok(outcome)
     }
 
-    fn first_start(
+    pub(super) fn first_start(
         &mut self,
         ctx: &Context,
         record: &ExperimentRecord,

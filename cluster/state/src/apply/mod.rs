@@ -2,6 +2,8 @@
 //! against the invariants before it stands.
 
 pub(crate) mod budgets;
+mod campaign;
+mod campaign_round;
 mod clock;
 mod decision;
 mod decision_review;
@@ -308,6 +310,7 @@ impl State {
             C::StopExperiment(c) => self.stop_experiment(ctx, c, effects),
             C::SetAllocation(c) => self.set_allocation(ctx, c, effects),
             C::SetLayerShare(c) => self.set_layer_share(ctx, c, effects),
+            C::ChangeCampaign(c) => self.change_campaign(ctx, c, effects),
             C::SetLayer(c) => self.set_layer(ctx, c),
             C::DeleteLayer(c) => self.delete_layer(c),
             C::SetHoldout(c) => self.set_holdout(ctx, c, effects),
@@ -450,6 +453,7 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::StopExperiment(c) => ("experiment.stop", c.name.clone()),
         C::SetAllocation(c) => ("experiment.set_allocation", c.name.clone()),
         C::SetLayerShare(c) => ("experiment.set_layer_share", c.name.clone()),
+        C::ChangeCampaign(c) => (campaign::action(c), c.name.clone()),
         C::SetLayer(c) => ("layer.set", c.layer.as_ref().map(|l| l.name.clone()).unwrap_or_default()),
         C::DeleteLayer(c) => ("layer.delete", c.name.clone()),
         C::SetHoldout(c) => ("holdout.set", c.holdout.as_ref().map(|h| h.name.clone()).unwrap_or_default()),

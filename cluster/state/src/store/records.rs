@@ -34,6 +34,11 @@ impl Table {
         self.by_position.get(&position).map(AsRef::as_ref)
     }
 
+    /// Those written after a log position, in that order.
+    pub fn written_after(&self, position: u64) -> impl Iterator<Item = &StoredRecord> {
+        self.by_position.range(position.saturating_add(1)..).map(|(_, record)| record.as_ref())
+    }
+
     pub fn insert(&mut self, record: StoredRecord) {
         let (id, record) = (key(&record.environment, &record.id), Arc::new(record));
         self.remove(&id);

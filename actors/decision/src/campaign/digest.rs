@@ -1,0 +1,102 @@
+//! The digest of an environment's automatic decisions, rendered from numbers.
+
+use featureops_proto::v1::decision::{Action, Status};
+use featureops_proto::v1::{Campaign, Decision, DecisionDigest, DigestEntry};
+use featureops_proto::{Collection, id_of, timestamp, unix_ms};
+
+const MAX_ENTRIES: usize = 100;
+
+/// Summarizes decisions, given newest first, and campaigns with their scorecards.
+pub fn digest<'a>(
+    decisions: impl Iterator<Item = &'a Decision>,
+    campaigns: Vec<Campaign>,
+    start_ms: i64,
+    end_ms: i64,
+) -> DecisionDigest {
+    let mut digest = DecisionDigest {
+        start_time: Some(timestamp(start_ms)),
+        end_time: Some(timestamp(end_ms)),
+        ..DecisionDigest::default()
+    };
+    for decision in decisions {
+        if decision.status() == Status::Proposed && digest.pending.len() < MAX_ENTRIES {
+            digest.pending.push(decision.name.clone());
+        }
+        if decision.resolve_time.or(decision.time).is_some_and(|time| unix_ms(&time) >= start_ms) {
+            count(&mut digest, decision);
+        }
+    }
+    let waiting = campaigns.iter().filter(|campaign| campaign.needs_approval).take(MAX_ENTRIES);
+    digest.pending.extend(waiting.map(|campaign| campaign.name.clone()));
+    let applied: Vec<String> =
+        digest.applied.iter().map(|(action, count)| format!("{action} {count}")).collect();
+    digest.summary.push(format!(
+        "Decisions applied: {}. Reverted: {}. Rejected: {}. Waiting for approval: {}.",
+        if applied.is_empty() { "none".to_owned() } else { applied.join(", ") },
+        digest.reverted,
+        digest.rejected,
+        digest.pending.len()
+    ));
+    for campaign in campaigns {
+        let id = campaign.name.rsplit('/').next().unwrap_or_default();
+        let state = campaign.state().as_str_name().to_lowercase();
+        digest.summary.push(format!(
+            "Campaign {id} on {} is {state}. {}",
+            campaign.flag,
+            achievement(&campaign)
+        ));
+        digest.campaigns.push(Campaign {
+            ideas: Vec::new(),
+            blocked: Vec::new(),
+            rounds: Vec::new(),
+            ..campaign
+        });
+    }
+    digest
+}
+
+fn count(digest: &mut DecisionDigest, decision: &Decision) {
+    let (action, status) = (decision.action().as_str_name().to_lowercase(), decision.status());
+    match status {
+        Status::Applied => *digest.applied.entry(action.clone()).or_default() += 1,
+        Status::Reverted => digest.reverted += 1,
+        Status::Rejected => digest.rejected += 1,
+        _ => return,
+    }
+    if (decision.action() != Action::Reallocate || status == Status::Reverted)
+        && digest.highlights.len() < MAX_ENTRIES
+    {
+        digest.highlights.push(DigestEntry {
+            decision: decision.name.clone(),
+            flag: id_of(&decision.flag, Collection::Flags).to_owned(),
+            action,
+            status: status.as_str_name().to_lowercase(),
+            reason: decision.reason.clone(),
+            time: decision.time,
+        });
+    }
+}
+
+/// A campaign's scorecard in sentences.
+#[must_use]
+pub fn achievement(campaign: &Campaign) -> String {
+    let score = campaign.scorecard.clone().unwrap_or_default();
+    let percent = |share: f64| format!("{:+.1}%", 100.0 * share);
+    let counts = format!(
+        "Shipped: {}, reverted: {}, stopped for harm: {}.",
+        score.shipped, score.reverted, score.harmful
+    );
+    let Some(lift) = score.holdout_lift else {
+        return format!("{counts} No lift has been measured against a holdout.");
+    };
+    let predicted = score.predicted_lift.map(|lift| format!("; the promotions predicted {}", percent(lift)));
+    format!(
+        "{counts} Against the holdout, the lift of {} in {} is {} (95% interval {} to {}){}.",
+        score.measured_variant,
+        campaign.primary_metric,
+        percent(lift.estimate),
+        percent(lift.lower),
+        percent(lift.upper),
+        predicted.unwrap_or_default()
+    )
+}

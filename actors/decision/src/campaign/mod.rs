@@ -1,0 +1,153 @@
+//! The next step of a campaign, from replicated state alone.
+//!
+//! ```text
+//!   opportunity ─> proposal ─> approval ─> round: bandit, confirmation, promotion ─┐
+//!        ^                                                                         │
+//!        └──────────────────────────── shipped, or no winner ──────────────────────┘
+//! ```
+//!
+//! The experiment's owner runs the round. The campaign chooses what to test and gives up on unpromising rounds early.
+//! Giving up never causes a false promotion in that round.
+
+pub mod digest;
+pub mod holdout;
+pub mod results;
+mod selection;
+#[cfg(test)]
+mod tests;
+
+use featureops_proto::v1::arm_decision::Verdict;
+use featureops_proto::v1::campaign::State;
+use featureops_proto::v1::campaign_round::Outcome;
+use featureops_proto::v1::{Campaign, CampaignResults, CampaignRound, DecisionInputs};
+use featureops_proto::{timestamp, unix_ms};
+
+pub use selection::Plan;
+
+use crate::verdict::assess;
+
+/// A round runs for at least and at most these multiples of the minimum duration.
+const SHORTEST_ROUND: f64 = 2.0 / 7.0;
+const LONGEST_ROUND: f64 = 4.0;
+/// After this many rounds in a row without a winner, the campaign rests for one minimum duration.
+const ROUNDS_BEFORE_REST: usize = 10;
+
+/// What a step depends on.
+#[derive(Debug, Clone, Default)]
+pub struct Situation {
+    /// With `needs_approval` set.
+    pub campaign: Campaign,
+    pub now_ms: i64,
+    /// The data of the open round.
+    pub inputs: Option<DecisionInputs>,
+    /// The open round has shipped or tripped, or a person has ended it.
+    pub round_is_over: bool,
+    /// Why the campaign must pause.
+    pub interruption: Option<String>,
+    /// Why it must wait.
+    pub hold: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Step {
+    /// Nothing to do; the text is the campaign's status.
+    Wait(String),
+    Pause(String),
+    Propose(Plan),
+    StartRound,
+    EndRound(CampaignResults),
+}
+
+/// The time since `since_ms` as a multiple of the minimum duration.
+fn age(campaign: &Campaign, since_ms: i64, now_ms: i64) -> f64 {
+    now_ms.saturating_sub(since_ms).max(0) as f64 / (1_000.0 * campaign.min_duration_seconds.max(1) as f64)
+}
+
+fn end_ms(round: &CampaignRound) -> i64 {
+    round.end_time.as_ref().map_or(0, unix_ms)
+}
+
+/// Decides the next step.
+#[must_use]
+pub fn next(situation: &Situation) -> Step {
+    let Situation { campaign, now_ms, inputs, .. } = situation;
+    if situation.round_is_over {
+        return Step::EndRound(inputs.as_ref().map(results::of_round).unwrap_or_default());
+    }
+    if campaign.state() != State::Active {
+        return Step::Wait(campaign.status.clone());
+    }
+    if let Some(reason) = &situation.interruption {
+        return Step::Pause(reason.clone());
+    }
+    if let Some(reason) = &situation.hold {
+        return Step::Wait(format!("waiting because {reason}"));
+    }
+    if let Some((round, inputs)) = campaign.rounds.last().zip(inputs.as_ref()) {
+        return review_round(inputs, age(campaign, round.start_time.as_ref().map_or(0, unix_ms), *now_ms));
+    }
+    match &campaign.proposal {
+        Some(round) if campaign.needs_approval => {
+            Step::Wait(format!("round {} needs approval", round.number))
+        }
+        Some(_) => Step::StartRound,
+        None => find_opportunity(campaign, *now_ms),
+    }
+}
+
+/// The lead in standard errors that keeps a round alive. A real effect's lead grows with the square root of time.
+fn futility_bound(age: f64) -> f64 {
+    (0.5 + 1.5 * libm::sqrt(age)).min(3.0)
+}
+
+fn review_round(inputs: &DecisionInputs, age: f64) -> Step {
+    let assessment = match assess(inputs) {
+        Ok(assessment) => assessment,
+        Err(error) => return Step::Wait(format!("the round's data cannot be analyzed: {error}")),
+    };
+    let (results, optimizer) = (results::of_round(inputs), inputs.optimizer.clone().unwrap_or_default());
+    let leader = results.lifts.iter().max_by(|a, b| results::lead(a.1).total_cmp(&results::lead(b.1)));
+    let Some((variant, lift)) = leader else {
+        return Step::Wait("waiting for users and metric events".to_owned());
+    };
+    let has_winner = assessment.winner().is_some();
+    if has_winner && !optimizer.auto_promote {
+        Step::Wait("the winner's promotion needs 'featureops decision approve'".to_owned())
+    } else if age >= LONGEST_ROUND {
+        Step::EndRound(results)
+    } else if let Some(blocked) = assessment.arms.iter().find(|arm| arm.verdict == Verdict::Blocked) {
+        Step::Wait(blocked.reason.clone())
+    } else if let Some(confirmation) = optimizer.confirmation {
+        Step::Wait(format!("confirming {} at fixed weights", confirmation.variant))
+    } else if !has_winner && age >= SHORTEST_ROUND && results::lead(lift) < futility_bound(age) {
+        Step::EndRound(results)
+    } else {
+        Step::Wait(format!(
+            "testing; the best new variant so far is {variant} at {:+.1}%",
+            100.0 * lift.estimate
+        ))
+    }
+}
+
+fn find_opportunity(campaign: &Campaign, now_ms: i64) -> Step {
+    let propose = |reason: &str| Step::Propose(Plan::new(campaign, reason, now_ms));
+    let Some(last) = campaign.rounds.last() else { return propose("the flag has not been optimized yet") };
+    let fruitless =
+        campaign.rounds.iter().rev().take_while(|round| round.outcome() == Outcome::NoWinner).count();
+    if last.outcome() == Outcome::Shipped {
+        propose("a new champion can be varied further")
+    } else if results::lift_has_faded(campaign) {
+        propose("the champion's lift over the holdout has faded")
+    } else if selection::untested_ideas(campaign).next().is_some() {
+        propose("there are untested ideas")
+    } else if fruitless > 0
+        && fruitless.is_multiple_of(ROUNDS_BEFORE_REST)
+        && age(campaign, end_ms(last), now_ms) < 1.0
+    {
+        let until =
+            timestamp(end_ms(last).saturating_add(campaign.min_duration_seconds.saturating_mul(1_000)));
+        Step::Wait(format!("{fruitless} rounds found no winner; resting until {until}"))
+    } else {
+        propose("the traffic for new variants is unused")
+    }
+}

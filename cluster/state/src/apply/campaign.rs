@@ -1,0 +1,363 @@
+//! The campaign command, and a campaign's life cycle: create, pause, resume, stop and review.
+//!
+//! The actor's steps must carry the etag that they were planned on. So a step takes effect at most once, and an actor that
+//! was replaced or overtaken by a person changes nothing.
+
+use featureops_proto::ErrorCode;
+use featureops_proto::log::change_campaign::Change as Step;
+use featureops_proto::log::{ChangeCampaign, DeleteRecord, Refusal};
+use featureops_proto::v1::campaign::State as Status;
+use featureops_proto::v1::campaign_round::Outcome as RoundOutcome;
+use featureops_proto::v1::principal::Kind;
+use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Campaign};
+use prost::Message as _;
+
+use super::campaign_round::experiment_of;
+use super::{Context, Outcome, done, flag_changed, refuse};
+use crate::State;
+use crate::campaigns::check_variant;
+use crate::effect::Effect;
+use crate::experiments::DEFAULT_NEW_ARM_CAP;
+use crate::flags::{Change, check_etag};
+use crate::oversight::default_levels;
+use crate::state::{Key, key};
+use crate::store::{Resource as _, parse_record_name};
+
+const DAY_SECONDS: i64 = 86_400;
+const MAX_REASON_CHARACTERS: usize = 1_000;
+
+/// The command's name in the audit log.
+pub(super) const fn action(command: &ChangeCampaign) -> &'static str {
+    match &command.change {
+        Some(Step::Create(_)) | None => "campaign.create",
+        Some(Step::Pause(_)) => "campaign.pause",
+        Some(Step::Resume(_)) => "campaign.resume",
+        Some(Step::Stop(_)) => "campaign.stop",
+        Some(Step::Review(_)) => "campaign.review",
+        Some(Step::Propose(_)) => "campaign.propose",
+        Some(Step::StartRound(_)) => "campaign.start_round",
+        Some(Step::EndRound(_)) => "campaign.end_round",
+    }
+}
+
+/// The given settings with their defaults, and no output fields.
+fn settings(given: &Campaign) -> Campaign {
+    let or = |value: u32, default: u32| if value == 0 { default } else { value };
+    Campaign {
+        flag: given.flag.clone(),
+        primary_metric: given.primary_metric.clone(),
+        guardrails: given.guardrails.clone(),
+        brief: given.brief.clone(),
+        no_generation: given.no_generation,
+        no_approval: given.no_approval,
+        autonomy: if given.autonomy == 0 { AutonomyLevel::A5Autopilot.into() } else { given.autonomy },
+        variants_per_round: or(given.variants_per_round, 5),
+        new_arm_cap_basis_points: or(given.new_arm_cap_basis_points, DEFAULT_NEW_ARM_CAP),
+        holdout_basis_points: given.holdout_basis_points.or(Some(500)),
+        min_duration_seconds: if given.min_duration_seconds == 0 {
+            7 * DAY_SECONDS
+        } else {
+            given.min_duration_seconds
+        },
+        max_rounds: given.max_rounds,
+        state: Status::Active.into(),
+        ..Campaign::default()
+    }
+}
+
+fn check_settings(id: &str, given: &Campaign, campaign: &Campaign) -> Result<(), Refusal> {
+    let limit = campaign.guardrails.iter().map(|guardrail| guardrail.limit_basis_points).max().unwrap_or(0);
+    for (field, value, range) in [
+        ("length of the id", id.len() as i64, 1..=100),
+        ("size in bytes", given.encoded_len() as i64, 0..=Campaign::MAX_BYTES as i64),
+        ("number of ideas", given.ideas.len() as i64, i64::from(given.no_generation)..=100),
+        ("variants_per_round", campaign.variants_per_round.into(), 3..=5),
+        ("new_arm_cap_basis_points", campaign.new_arm_cap_basis_points.into(), 100..=2_000),
+        ("holdout_basis_points", campaign.holdout_basis_points().into(), 0..=2_000),
+        ("min_duration_seconds", campaign.min_duration_seconds, 1..=366 * DAY_SECONDS),
+        ("guardrails.limit_basis_points", limit.into(), 0..=10_000),
+    ] {
+        if !range.contains(&value) {
+            let message = format!("must be from {} to {}", range.start(), range.end());
+            return refuse(ErrorCode::InvalidArgument, field, value, message);
+        }
+    }
+    if campaign.autonomy() < AutonomyLevel::A4Bounded {
+        return refuse(
+            ErrorCode::InvalidArgument,
+            "autonomy",
+            campaign.autonomy().as_str_name(),
+            "must be A4 or A5",
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn require_state(campaign: &Campaign, wanted: Status) -> Result<(), Refusal> {
+    if campaign.state() == wanted {
+        return Ok(());
+    }
+    let message = format!("the campaign must be {}", wanted.as_str_name());
+    refuse(ErrorCode::WrongState, "state", campaign.state().as_str_name(), message)
+}
+
+fn review(ctx: &Context, campaign: &mut Campaign, rejected: &[String]) -> Result<String, Refusal> {
+    ctx.require_human("reviewing variants")?;
+    let Some(mut round) = campaign.proposal.take() else {
+        return refuse(ErrorCode::WrongState, "name", &campaign.name, "has no proposed variants");
+    };
+    if let Some(unknown) = rejected.iter().find(|name| round.variants.iter().all(|own| own.variant != **name))
+    {
+        return refuse(ErrorCode::InvalidArgument, "rejected_variants", unknown, "is not a proposed variant");
+    }
+    let proposed = round.variants.len();
+    campaign.blocked.extend(round.variants.extract_if(.., |own| rejected.contains(&own.variant)));
+    round.approved_by = ctx.caller();
+    let detail =
+        format!("{} of {proposed} variants approved for round {}", round.variants.len(), round.number);
+    campaign.proposal = (!round.variants.is_empty()).then_some(round);
+    Ok(detail)
+}
+
+impl State {
+    pub(super) fn change_campaign(
+        &mut self,
+        ctx: &Context,
+        command: &ChangeCampaign,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        let (environment, id) = parse_record_name::<Campaign>(&command.name)?;
+        let (stored, id) = (self.stored::<Campaign>(environment, id), key(environment, id));
+        let (campaign, detail) = match (&command.change, stored) {
+            (None, _) => return refuse(ErrorCode::InvalidArgument, "change", "", "is missing"),
+            (Some(Step::Create(given)), None) => {
+                let created = self.create_campaign(ctx, &id, given, effects)?;
+                let detail =
+                    format!("optimizes {} at {}", created.primary_metric, created.autonomy().as_str_name());
+                (Campaign { name: command.name.clone(), ..created }, detail)
+            }
+            (Some(_), None) => return refuse(ErrorCode::NotFound, "name", &command.name, "no such campaign"),
+            (Some(step), Some(stored)) => {
+                if ctx.principal.kind() == Kind::System && command.etag != stored.etag {
+                    return refuse(
+                        ErrorCode::Fenced,
+                        "etag",
+                        &command.etag,
+                        "the campaign has changed since",
+                    );
+                }
+                check_etag(&command.etag, &stored.etag)?;
+                let mut campaign = stored.value;
+                let detail = self.take_campaign_step(ctx, &id, &mut campaign, step, effects)?;
+                (campaign, detail)
+            }
+        };
+        let version = self.save_campaign(ctx, &id, &campaign);
+        let experiment = self.flag_record(environment, &campaign.flag).map(|flag| flag.experiment);
+        let touched = experiment.into_iter().filter(|number| *number != 0).collect();
+        Ok(Outcome { done: done(&command.name, version, format!("r{}", ctx.position)), detail, touched })
+    }
+
+    /// Returns the text for the audit log.
+    fn take_campaign_step(
+        &mut self,
+        ctx: &Context,
+        id: &Key,
+        campaign: &mut Campaign,
+        step: &Step,
+        effects: &mut Vec<Effect>,
+    ) -> Result<String, Refusal> {
+        let environment = id.0.as_str();
+        match step {
+            Step::Create(_) => refuse(ErrorCode::AlreadyExists, "name", &campaign.name, "choose another id"),
+            _ if campaign.state() == Status::Stopped => {
+                refuse(ErrorCode::WrongState, "name", &campaign.name, "is stopped; create a new campaign")
+            }
+            Step::Pause(reason) => {
+                require_state(campaign, Status::Active)?;
+                let reason =
+                    if reason.is_empty() { format!("requested by {}", ctx.caller()) } else { reason.clone() };
+                self.pause_campaign(ctx, environment, campaign, &reason, effects);
+                Ok(format!("paused: {reason}"))
+            }
+            Step::Resume(_) => self.resume_campaign(ctx, environment, campaign, effects),
+            Step::Stop(_) => {
+                ctx.require_human("stopping a campaign")?;
+                let outcome =
+                    self.campaign_round_outcome(environment, campaign).unwrap_or(RoundOutcome::Canceled);
+                self.close_round(ctx, environment, campaign, outcome, effects);
+                self.stop_campaign(
+                    ctx,
+                    environment,
+                    campaign,
+                    format!("requested by {}", ctx.caller()),
+                    effects,
+                );
+                Ok(format!("stopped with champion {}", campaign.champion))
+            }
+            Step::Review(given) => review(ctx, campaign, &given.rejected_variants),
+            _ if ctx.principal.kind() != Kind::System => refuse(
+                ErrorCode::NotPermitted,
+                "principal",
+                ctx.caller(),
+                "only the campaign's actor runs rounds",
+            ),
+            Step::Propose(round) => self.propose_round(id, campaign, round),
+            Step::StartRound(_) => self.start_round(ctx, environment, campaign, effects),
+            Step::EndRound(results) => self.end_round(ctx, environment, campaign, results, effects),
+        }
+    }
+
+    fn create_campaign(
+        &mut self,
+        ctx: &Context,
+        id: &Key,
+        given: &Campaign,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Campaign, Refusal> {
+        ctx.require_human("creating a campaign")?;
+        let mut campaign = settings(given);
+        check_settings(&id.1, given, &campaign)?;
+        let flag = self.optimizable_flag(&id.0, &campaign)?;
+        campaign.baseline = flag.default_variant().to_owned();
+        campaign.champion = flag.default_variant().to_owned();
+        for mut idea in given.ideas.iter().cloned() {
+            idea.value = idea.value.or_else(|| flag.variants.get(&idea.variant).cloned());
+            check_variant(&campaign, flag, &idea)?;
+            if campaign.ideas.iter().any(|other| other.variant == idea.variant || other.value == idea.value) {
+                return refuse(
+                    ErrorCode::InvalidArgument,
+                    "ideas",
+                    &idea.variant,
+                    "repeats a name or a value",
+                );
+            }
+            campaign.ideas.push(idea);
+        }
+        self.shape(id, &experiment_of(&campaign))?;
+        let mut others = self.stored_in::<Campaign>(&id.0, "");
+        let rival =
+            others.find(|other| other.value.flag == campaign.flag && other.value.state() != Status::Stopped);
+        drop(others);
+        if let Some(rival) = rival {
+            let message = format!("campaign {} uses the flag; stop it first", rival.id);
+            return refuse(ErrorCode::WrongState, "flag", &campaign.flag, message);
+        }
+        if self.stored_count::<Campaign>() >= Campaign::MAX_RECORDS {
+            let oldest = self.all_stored::<Campaign>().find(|other| other.value.state() == Status::Stopped);
+            let Some(oldest) = oldest else {
+                let message = format!("{} campaigns are running; stop one first", Campaign::MAX_RECORDS);
+                return refuse(ErrorCode::LimitReached, "name", &id.1, message);
+            };
+            self.delete_record(ctx, &DeleteRecord { name: oldest.value.name, etag: String::new() })?;
+        }
+        let level = campaign.autonomy();
+        campaign.previous_autonomy =
+            self.update_growth(ctx, &key(&id.0, &campaign.flag), |_| level, effects).into();
+        Ok(campaign)
+    }
+
+    /// The flag, if a campaign may start or resume on it. Raising its autonomy must not affect somebody else's experiment.
+    fn optimizable_flag(
+        &self,
+        environment: &str,
+        campaign: &Campaign,
+    ) -> Result<&featureops_proto::v1::Flag, Refusal> {
+        let record = self.flag_record(environment, &campaign.flag);
+        let Some((record, flag)) = record.zip(self.campaign_flag(environment, campaign)) else {
+            return refuse(ErrorCode::NotFound, "flag", &campaign.flag, "no such flag in this environment");
+        };
+        let own = campaign.rounds.last().map(|round| &round.experiment);
+        let other = self.experiments.get(&record.experiment).filter(|held| Some(&held.experiment) != own);
+        if record.trip.is_some() {
+            refuse(ErrorCode::Tripped, "flag", &campaign.flag, "is tripped; resume the flag first")
+        } else if flag.default_variant.is_none() || flag.safe_variant.is_none() {
+            refuse(ErrorCode::InvalidArgument, "flag", &campaign.flag, "needs a default and a safe variant")
+        } else if let Some(other) = other {
+            let message = format!("experiment {} uses the flag; stop it first", other.experiment);
+            refuse(ErrorCode::WrongState, "flag", &campaign.flag, message)
+        } else {
+            Ok(flag)
+        }
+    }
+
+    fn resume_campaign(
+        &mut self,
+        ctx: &Context,
+        environment: &str,
+        campaign: &mut Campaign,
+        effects: &mut Vec<Effect>,
+    ) -> Result<String, Refusal> {
+        ctx.require_human("resuming a campaign")?;
+        require_state(campaign, Status::Paused)?;
+        let default = self.optimizable_flag(environment, campaign)?.default_variant().to_owned();
+        if let Some(outcome) = self.campaign_round_outcome(environment, campaign) {
+            self.close_round(ctx, environment, campaign, outcome, effects);
+        }
+        if default != campaign.champion {
+            self.replace_champion(environment, campaign, default);
+        }
+        // The flag may have changed so that the proposal can never start.
+        if campaign
+            .proposal
+            .as_ref()
+            .is_some_and(|round| self.check_variants(environment, campaign, round).is_err())
+        {
+            campaign.proposal = None;
+        }
+        campaign.set_state(Status::Active);
+        campaign.status.clear();
+        let level = campaign.autonomy();
+        self.update_growth(ctx, &key(environment, &campaign.flag), |_| level, effects);
+        Ok(format!("resumed at {}", level.as_str_name()))
+    }
+
+    /// Lowers autonomy rather than pausing the experiment, because a paused experiment has no guardrails.
+    pub(super) fn pause_campaign(
+        &mut self,
+        ctx: &Context,
+        environment: &str,
+        campaign: &mut Campaign,
+        reason: &str,
+        effects: &mut Vec<Effect>,
+    ) {
+        campaign.set_state(Status::Paused);
+        campaign.status = reason.chars().take(MAX_REASON_CHARACTERS).collect();
+        let lower = |level: AutonomyLevel| level.min(AutonomyLevel::A2Recommend);
+        self.update_growth(ctx, &key(environment, &campaign.flag), lower, effects);
+    }
+
+    pub(super) fn stop_campaign(
+        &mut self,
+        ctx: &Context,
+        environment: &str,
+        campaign: &mut Campaign,
+        reason: String,
+        effects: &mut Vec<Effect>,
+    ) {
+        campaign.set_state(Status::Stopped);
+        (campaign.status, campaign.proposal) = (reason, None);
+        let previous = campaign.previous_autonomy();
+        self.update_growth(ctx, &key(environment, &campaign.flag), |level| level.min(previous), effects);
+    }
+
+    /// Changes a flag's growth autonomy and returns the earlier level.
+    fn update_growth(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        update: impl Fn(AutonomyLevel) -> AutonomyLevel,
+        effects: &mut Vec<Effect>,
+    ) -> AutonomyLevel {
+        let levels = self.flags.get(flag).and_then(|record| record.autonomy).unwrap_or_else(default_levels);
+        let growth = update(levels.growth());
+        if growth != levels.growth()
+            && let Some(record) = self.flag_mut(flag)
+        {
+            record.autonomy = Some(AutonomyLevels { growth: growth.into(), ..levels });
+            self.change_flag(ctx, flag, Change::Other("set autonomy"), "");
+            effects.push(flag_changed(flag));
+        }
+        levels.growth()
+    }
+}
