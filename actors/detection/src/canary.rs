@@ -1,0 +1,329 @@
+//! Compares a treated arm with its concurrent control over many metrics, minute by minute.
+//!
+//! Each metric has an e-process: a likelihood ratio averaged over start times and effect sizes. The e-BH
+//! procedure combines them, whatever the dependence between metrics. The error rates hold as far as the
+//! standardized differences are normal, which [`crate::simulation`] measures.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Moments;
+use crate::contrast::{self, Contrast};
+use crate::dispersion::{Noise, SharedNoise};
+use crate::forecast::{self, Features};
+use crate::sample::square;
+use crate::trend::Trend;
+
+/// The effect sizes are this many standard errors per minute, times 1, 2, 4 and 8.
+const SMALLEST_EFFECT: f64 = 0.3;
+/// exp(−SMALLEST_EFFECT² / 2).
+const SMALLEST_EFFECT_COST: f64 = 0.955_997_481_833_1;
+/// Limits what one minute can prove.
+const MAX_Z: f64 = 3.5;
+/// Half of the prior on the start time lies within this many comparisons.
+const START_PRIOR_MEDIAN: f64 = 60.0;
+/// Limits the evidence, so that it fades soon after a recovery.
+const MAX_EVIDENCE: f64 = 1e13;
+/// Minutes are pooled until the smaller arm expects this many events, or they stand out anyway.
+const MIN_EVENTS: f64 = 2.0;
+const MAX_POOLED_MINUTES: i64 = 10;
+const STANDS_OUT_Z: f64 = 2.5;
+const TREND_GAIN: f64 = 0.2;
+/// Breach probabilities at which the rollout is held and stepped down.
+const HOLD_PROBABILITY: f64 = 0.6;
+const STEP_DOWN_PROBABILITY: f64 = 0.9;
+
+/// What counts as harm for a metric.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct MetricRule {
+    pub higher_is_better: bool,
+    /// The tolerated difference, relative to the control mean.
+    pub margin: f64,
+    /// Other metrics can only hold a rollout.
+    pub guardrail: bool,
+}
+
+impl Default for MetricRule {
+    fn default() -> Self {
+        Self { higher_is_better: false, margin: 0.05, guardrail: true }
+    }
+}
+
+impl MetricRule {
+    pub(crate) fn sign(&self) -> f64 {
+        if self.higher_is_better { -1.0 } else { 1.0 }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Settings {
+    pub rollback_alpha: f64,
+    pub step_down_alpha: f64,
+    /// Minutes are pooled until each arm has this many observations.
+    pub min_count: f64,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { rollback_alpha: 0.01, step_down_alpha: 0.05, min_count: 30.0 }
+    }
+}
+
+/// Ordered by severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Hold,
+    StepDown,
+    Rollback,
+}
+
+impl Action {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Hold => "hold",
+            Self::StepDown => "step_down",
+            Self::Rollback => "rollback",
+        }
+    }
+}
+
+/// A metric behind an action. The means and the count cover the time since `onset`.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Finding {
+    pub metric: String,
+    pub log_e: f64,
+    pub onset: i64,
+    pub control_mean: f64,
+    pub treated_mean: f64,
+    pub treated_count: f64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+pub struct Assessment {
+    pub action: Option<Action>,
+    /// Strongest first; empty without an action.
+    pub findings: Vec<Finding>,
+    /// A guardrail failed so badly that one minute was enough.
+    pub catastrophic: bool,
+    /// The probability that a guardrail reaches the rollback threshold within 15 minutes.
+    pub breach_probability: f64,
+}
+
+/// Both arms over consecutive minutes.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Span {
+    start: i64,
+    control: Moments,
+    treated: Moments,
+}
+
+impl Span {
+    fn extend(&mut self, later: Self) {
+        if self.treated.n == 0.0 {
+            self.start = later.start;
+        }
+        self.control += later.control;
+        self.treated += later.treated;
+    }
+
+    fn is_sparse(&self) -> bool {
+        let pooled = self.control + self.treated;
+        self.control.sum.min(self.treated.sum) >= 0.0
+            && self.control.n.min(self.treated.n) * square(pooled.mean()) < MIN_EVENTS * pooled.variance()
+    }
+
+    /// A rate that is at least 25 points worse, with five times the failures or a fifth of the successes.
+    fn is_catastrophic(&self, rule: MetricRule) -> bool {
+        let (control, treated) = (self.control.mean(), self.treated.mean());
+        let (low, high) = if rule.higher_is_better { (treated, control) } else { (control, treated) };
+        low >= 0.0
+            && high <= 1.0
+            && high - low >= 0.25
+            && (high >= 5.0 * low || (rule.higher_is_better && 1.0 - low >= 5.0 * (1.0 - high)))
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Metric {
+    name: Box<str>,
+    rule: MetricRule,
+    last_minute: Option<i64>,
+    pending: Span,
+    comparisons: f64,
+    noise: Noise,
+    previous_excess: f64,
+    /// One e-process per effect size.
+    evidence: [f64; 4],
+    /// A CUSUM, whose last zero dates the onset.
+    cusum: f64,
+    since_onset: Span,
+    /// The standardized difference, and the margin on the same scale.
+    trend: Trend,
+    margin_z: f64,
+    catastrophic: bool,
+}
+
+impl Metric {
+    fn e_value(&self) -> f64 {
+        self.evidence.iter().sum::<f64>() / 4.0
+    }
+
+    fn compare(&mut self, contrast: Contrast, shared: &mut SharedNoise) {
+        let span = std::mem::take(&mut self.pending);
+        let (correlation, scale) = self.noise.update(contrast.difference, shared);
+        let whitened = (contrast.excess - correlation * self.previous_excess.max(-scale)) / scale;
+        // Nothing is known yet about the noise in the first comparison.
+        let z = whitened.clamp(-MAX_Z, if self.comparisons == 0.0 { 2.0 } else { MAX_Z });
+        self.previous_excess = contrast.excess;
+
+        // These weights sum to one, so the error rate covers a rollout of any length.
+        let age = self.comparisons + START_PRIOR_MEDIAN;
+        let start_weight = START_PRIOR_MEDIAN / (age * (age + 1.0));
+        self.comparisons += 1.0;
+        let (mut gain, mut cost) = (libm::exp(SMALLEST_EFFECT * z), SMALLEST_EFFECT_COST);
+        for evidence in &mut self.evidence {
+            *evidence = ((*evidence + start_weight) * gain * cost).min(MAX_EVIDENCE);
+            (gain, cost) = (square(gain), square(square(cost)));
+        }
+
+        if self.cusum == 0.0 {
+            self.since_onset = Span::default();
+        }
+        self.since_onset.extend(span);
+        self.cusum = (self.cusum + z - 0.5).clamp(0.0, 10.0 * MAX_Z);
+        let long_run_scale = scale / (1.0 - correlation);
+        let error = contrast.difference / long_run_scale - self.trend.forecast(1);
+        self.trend.update(error.clamp(-MAX_Z, MAX_Z), TREND_GAIN);
+        self.margin_z = (contrast.difference - contrast.excess) / long_run_scale;
+        self.catastrophic = self.rule.guardrail
+            && contrast.excess >= 8.0
+            && whitened >= MAX_Z
+            && span.is_catastrophic(self.rule);
+    }
+
+    fn finding(&self) -> Finding {
+        Finding {
+            metric: self.name.to_string(),
+            log_e: libm::log(self.e_value()),
+            onset: self.since_onset.start,
+            control_mean: self.since_onset.control.mean(),
+            treated_mean: self.since_onset.treated.mean(),
+            treated_count: self.since_onset.treated.n,
+        }
+    }
+}
+
+/// The detector for one treated arm. The same calls in the same order give the same result.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Canary {
+    settings: Settings,
+    metrics: Vec<Metric>,
+    noise: SharedNoise,
+}
+
+impl Canary {
+    /// Memory for both arms of a metric, apart from its name.
+    pub const BYTES_PER_METRIC: usize = size_of::<Metric>();
+
+    pub fn new(settings: Settings) -> Self {
+        Self { settings, ..Self::default() }
+    }
+
+    /// Returns the index to pass to [`Self::observe`].
+    pub fn add_metric(&mut self, name: &str, rule: MetricRule) -> usize {
+        self.metrics.push(Metric { name: name.into(), rule, ..Metric::default() });
+        self.metrics.len() - 1
+    }
+
+    /// Adds a finished minute. Repeated and late minutes, and those that an arm lacks, are ignored.
+    pub fn observe(&mut self, metric: usize, minute: i64, control: Moments, treated: Moments) {
+        let Some(metric) = self.metrics.get_mut(metric) else { return };
+        if !control.is_usable() || !treated.is_usable() || metric.last_minute >= Some(minute) {
+            return;
+        }
+        metric.last_minute = Some(minute);
+        metric.catastrophic = false;
+        metric.pending.extend(Span { start: minute, control, treated });
+        let span = metric.pending;
+        if span.control.n.min(span.treated.n) < self.settings.min_count {
+            return;
+        }
+        let Some(contrast) = Contrast::new(span.control, span.treated, metric.rule) else {
+            // Identical arms, such as no errors in either: earlier evidence fades.
+            metric.pending = Span::default();
+            metric.evidence = metric.evidence.map(|evidence| evidence * 0.9);
+            metric.trend = Trend::default();
+            return;
+        };
+        let overdue = minute.saturating_sub(span.start) >= MAX_POOLED_MINUTES;
+        if overdue || contrast.excess >= STANDS_OUT_Z || !span.is_sparse() {
+            metric.compare(contrast, &mut self.noise);
+        }
+    }
+
+    /// How many metrics have had enough data for a comparison.
+    pub fn compared_metrics(&self) -> usize {
+        self.metrics.iter().filter(|metric| metric.comparisons > 0.0).count()
+    }
+
+    /// The inputs of the breach forecast; `None` until a guardrail has been compared.
+    pub fn features(&self) -> Option<Features> {
+        let mut peaks = None;
+        for metric in self.metrics.iter().filter(|metric| metric.rule.guardrail && metric.comparisons > 0.0) {
+            let [evidence, projected, drift] = peaks.get_or_insert([f64::MIN; 3]);
+            *evidence = metric.e_value().max(*evidence);
+            *projected = (metric.trend.forecast(forecast::HORIZON) - metric.margin_z).max(*projected);
+            *drift = metric.trend.slope.max(*drift);
+        }
+        let [evidence, projected, drift] = peaks?;
+        let count = self.metrics.len() as f64;
+        Some(forecast::features(evidence * self.settings.rollback_alpha / count, projected, drift, count))
+    }
+
+    /// What the evidence so far calls for.
+    pub fn assess(&self) -> Assessment {
+        let mut suspects: Vec<&Metric> =
+            self.metrics.iter().filter(|metric| metric.catastrophic || metric.e_value() > 1.0).collect();
+        suspects.sort_by(|left, right| right.e_value().total_cmp(&left.e_value()));
+        // e-BH rejects the k largest e-values, for the largest k whose e-value reaches m / (α k).
+        let rejected = |alpha: f64| {
+            let passes = |(index, metric): (usize, &&Metric)| {
+                metric.e_value() * alpha * (index + 1) as f64 >= self.metrics.len() as f64
+            };
+            let count = suspects.iter().enumerate().rposition(passes).map_or(0, |index| index + 1);
+            suspects.iter().copied().take(count).collect::<Vec<_>>()
+        };
+        let has_guardrail = |metrics: &[&Metric]| metrics.iter().any(|metric| metric.rule.guardrail);
+        let catastrophes: Vec<&Metric> =
+            suspects.iter().copied().filter(|metric| metric.catastrophic).collect();
+        let catastrophic = !catastrophes.is_empty();
+        let (certain, likely) =
+            (rejected(self.settings.rollback_alpha), rejected(self.settings.step_down_alpha));
+        let probability = self.features().map_or(0.0, |features| forecast::probability(&features));
+
+        let (action, metrics) = match suspects.iter().find(|metric| metric.rule.guardrail) {
+            _ if has_guardrail(&certain) => (Some(Action::Rollback), certain),
+            _ if catastrophic => (Some(Action::Rollback), catastrophes),
+            _ if has_guardrail(&likely) => (Some(Action::StepDown), likely),
+            Some(worst) if probability >= STEP_DOWN_PROBABILITY => (Some(Action::StepDown), vec![*worst]),
+            Some(worst) if probability >= HOLD_PROBABILITY => (Some(Action::Hold), vec![*worst]),
+            _ => ((!likely.is_empty()).then_some(Action::Hold), likely),
+        };
+        Assessment {
+            action,
+            findings: metrics.into_iter().map(Metric::finding).collect(),
+            catastrophic,
+            breach_probability: if action == Some(Action::Rollback) { 1.0 } else { probability },
+        }
+    }
+}
+
+/// The traffic share after a step down. A share of 1% or less stays.
+pub fn next_stage(basis_points: u32) -> u32 {
+    [5_000, 2_500, 1_000, 500, 100].into_iter().find(|stage| *stage < basis_points).unwrap_or(basis_points)
+}
+
+/// The log e-value for harm beyond the margin in a single comparison; zero without data.
+pub fn contrast_log_e(control: Moments, treated: Moments, rule: MetricRule) -> f64 {
+    Contrast::new(control, treated, rule).map_or(0.0, |contrast| contrast::log_e(contrast.excess))
+}
