@@ -26,6 +26,7 @@ mod connector;
 mod decision;
 mod demo;
 mod design;
+mod detection;
 mod doctor;
 mod environment;
 mod experiment;
@@ -174,6 +175,12 @@ enum Command {
     Design(design::DesignCommand),
     /// Test for a sample ratio mismatch. Needs no server.
     Srm(srm::SrmArgs),
+    /// Score a time series for anomalies. Needs no server.
+    Detect(detection::detect::DetectArgs),
+    /// Rank metrics as the root cause of an incident. Needs no server.
+    Rca(detection::rca::RcaArgs),
+    /// Find the segments behind a change in a total. Needs no server.
+    Localize(detection::localize::LocalizeArgs),
     /// Check the node and print the way out of what is wrong.
     Doctor,
     /// Measure this machine: each figure beside its limit.
@@ -248,6 +255,9 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Bench(args) => return bench::run(cli.global.output, args).await,
         Command::Serve(args) => return serve::run(cli.global.config.as_deref(), *args).await,
         Command::Analyze(args) => return analyze::run(cli.global.output, &args),
+        Command::Detect(args) => return detection::detect::run(cli.global.output, &args),
+        Command::Rca(args) => return detection::rca::run(cli.global.output, &args),
+        Command::Localize(args) => return detection::localize::run(cli.global.output, &args),
         Command::Design(command) => return design::run(cli.global.output, &command),
         Command::Srm(args) => return srm::run(cli.global.output, &args),
         request => request,
@@ -289,6 +299,9 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         | Command::Completions(_)
         | Command::Reference(_)
         | Command::Demo(_)
+        | Command::Detect(_)
+        | Command::Rca(_)
+        | Command::Localize(_)
         | Command::Bench(_)
         | Command::Analyze(_)
         | Command::Design(_)

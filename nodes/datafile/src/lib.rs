@@ -12,5 +12,5 @@ mod table;
 mod tests;
 pub mod values;
 
-pub use options::{Format, Header, Options};
+pub use options::{Format, Header, Options, same_name};
 pub use table::{Row, Table};

@@ -39,10 +39,12 @@ pub struct Options {
     pub numeric: Vec<String>,
     /// Compute [`crate::Table::digest`].
     pub digest: bool,
+    /// Give columns with equal names their own cells, for tables with several header rows.
+    pub repeated_names: bool,
 }
 
 /// Whether two column names are equal apart from letter case and word separators.
-pub(crate) fn same_name(left: &str, right: &str) -> bool {
+pub fn same_name(left: &str, right: &str) -> bool {
     let unify = |each| if matches!(each, ' ' | '-') { '_' } else { each };
     let [left, right] = [left, right].map(|name| name.chars().map(unify).flat_map(char::to_lowercase));
     left.eq(right)

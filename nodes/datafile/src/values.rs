@@ -43,7 +43,8 @@ pub fn boolean(text: &str) -> Option<bool> {
 
 const NOT_A_TIME: &str = "is not a time; write RFC 3339 (2026-03-01T12:00:00Z) or Unix time";
 
-pub(crate) fn time(text: &str) -> Result<Timestamp, &'static str> {
+/// Parses a date, a time or Unix time. Without a time zone it is UTC.
+pub fn time(text: &str) -> Result<Timestamp, &'static str> {
     let text = text.trim();
     let convert =
         |time: jiff::Timestamp| Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() };
@@ -97,6 +98,6 @@ pub(crate) fn time_text(seconds: i64, nanos: i32) -> String {
 }
 
 /// The start of a value, safe to print in an error message.
-pub(crate) fn excerpt(text: &str) -> String {
+pub fn excerpt(text: &str) -> String {
     text.chars().take(60).map(|each| if each.is_control() { '\u{fffd}' } else { each }).collect()
 }

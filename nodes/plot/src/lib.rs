@@ -1,4 +1,5 @@
 //! SVG charts.
 
+pub mod charts;
 pub mod effects;
 pub mod svg;

@@ -43,6 +43,21 @@ pub fn escaped(text: &str) -> String {
     safe
 }
 
+/// The start of an SVG file, up to its headings.
+pub(crate) fn document(title: &str, subtitle: &str, height: f64) -> String {
+    format!(
+        r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height:.0}" width="{WIDTH}" height="{height:.0}" role="img" aria-label="{}">
+<style>{STYLE}</style>
+<rect class="paper" width="{WIDTH}" height="{height:.0}" rx="6"/>
+<text x="24" y="34" class="title">{}</text>
+<text x="24" y="55" class="faint">{}</text>
+"#,
+        escaped(title),
+        escaped(title),
+        escaped(subtitle)
+    )
+}
+
 /// A picture being drawn.
 #[derive(Debug)]
 pub struct Picture {
@@ -127,17 +142,7 @@ impl Picture {
     #[must_use]
     pub fn finish(self, title: &str, subtitle: &str, note: &str) -> String {
         let height = self.y + FOOT;
-        let mut text = format!(
-            r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height:.0}" width="{WIDTH}" height="{height:.0}" role="img" aria-label="{}">
-<style>{STYLE}</style>
-<rect class="paper" width="{WIDTH}" height="{height:.0}" rx="6"/>
-<text x="24" y="34" class="title">{}</text>
-<text x="24" y="55" class="faint">{}</text>
-"#,
-            escaped(title),
-            escaped(title),
-            escaped(subtitle)
-        );
+        let mut text = document(title, subtitle, height);
         let step = step(self.to - self.from);
         let decimals = (-(step * 100.0).log10().floor()).clamp(0.0, 6.0) as usize;
         let mut tick = (self.from / step).ceil();

@@ -20,6 +20,7 @@
 //! command still succeeds.
 
 mod analyze;
+mod detection;
 mod echo;
 mod etcd;
 mod evaluate;
@@ -67,6 +68,10 @@ pub enum Measurement {
     Flagd,
     /// What usage tracking and model training cost evaluations.
     Learning,
+    /// Speed of the regression detector, root-cause ranking and localization.
+    Detection,
+    /// False rollbacks, faults caught and delay on simulated rollouts. Runs only when named.
+    Canary,
     /// Durable facts a second over gRPC.
     Facts,
     /// From an outcome's acknowledgement to the allocation it leads to.
@@ -158,6 +163,7 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
             measurement,
             Measurement::Fleet
                 | Measurement::Sticky
+                | Measurement::Canary
                 | Measurement::Failover
                 | Measurement::Replicated
                 | Measurement::Owners
@@ -191,6 +197,8 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
             Measurement::Sticky => sticky::measure(&plan).await?,
             Measurement::Flagd => flagd::measure(&plan).await?,
             Measurement::Learning => learning::measure(&plan).await?,
+            Measurement::Detection => detection::speed(),
+            Measurement::Canary => detection::accuracy(),
             Measurement::Facts => facts::measure(&plan).await?,
             Measurement::Lag => lag::measure(&plan).await?,
             Measurement::Scale => scale::measure(&plan).await?,

@@ -11,6 +11,7 @@ use featureops_proto::v1::{self, impact_assessment::Interval};
 use featureops_text::span::parse_moment;
 use prost_types::{FieldMask, Timestamp};
 
+use crate::detection::causal;
 use crate::failure::Failure;
 use crate::flag::{Fields, named, read_flag};
 use crate::model::{factors, notes, percent};
@@ -28,6 +29,8 @@ pub enum ImpactCommand {
     Assess(Box<AssessArgs>),
     /// Show or change which context attributes are sampled.
     Sample(SampleArgs),
+    /// Estimate the effect of a past change from time series. Needs no server.
+    Causal(Box<causal::CausalArgs>),
 }
 
 #[derive(Debug, Args)]
@@ -92,6 +95,7 @@ pub async fn run(session: &Session, command: ImpactCommand) -> Result<(), Failur
     match command {
         ImpactCommand::Assess(args) => assess(session, *args).await,
         ImpactCommand::Sample(args) => sample(session, args).await,
+        ImpactCommand::Causal(args) => causal::run(Some(session.settings.output), &args),
     }
 }
 

@@ -119,11 +119,15 @@ impl Sink {
         let mut selected = BTreeMap::new();
         for (position, name) in names.iter().enumerate() {
             if let Some(index) = self.column(name)?
-                && selected.insert(index, position).is_some()
+                && let Some(earlier) = selected.insert(index, position)
                 && is_first
             {
                 // Listed twice, so that `Table::column` reports the duplicate.
-                self.add_column(name);
+                let repeated = self.add_column(name);
+                if self.options.repeated_names {
+                    self.columns_read += 1;
+                    selected.extend([(index, earlier), (repeated, position)]);
+                }
             }
         }
         self.partition.retain(|(index, _)| !selected.contains_key(index));

@@ -1,0 +1,139 @@
+//! `detect`: anomaly scores for one series.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use featureops_detection::baseline::{ALERT_SCORE, Baseline, MAX_SEASON, Reading};
+use featureops_lstm::Model;
+use featureops_plot::charts::{Panel, lines};
+use serde_json::json;
+
+use super::frame::{Frame, MIN_UNIX_TIME};
+use super::{FileArgs, SHOWN_ROWS, note_count};
+use crate::analyze::print_value;
+use crate::failure::Failure;
+use crate::page::{Cell, Tone};
+use crate::render::digits;
+use crate::session::progress;
+use crate::settings::Output;
+use crate::table_args::in_file;
+
+const DAY_SECONDS: f64 = 86_400.0;
+/// The sampling interval is taken from this many rows. They always score 0, so this is no look-ahead.
+const INTERVAL_ROWS: usize = 16;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  featureops detect latency.csv --plot charts")]
+pub struct DetectArgs {
+    /// A table with the columns timestamp and value, or - for standard input.
+    file: PathBuf,
+    /// The time column [default: detected].
+    #[arg(long, value_name = "COLUMN")]
+    time: Option<String>,
+    /// The column to score [default: `value`, or the first numeric column].
+    #[arg(long, value_name = "COLUMN")]
+    value: Option<String>,
+    /// Points in one season, or 0 for none [default: a day, or a week for daily data].
+    #[arg(long, value_name = "POINTS", value_parser = clap::value_parser!(u32).range(..=MAX_SEASON as i64))]
+    season: Option<u32>,
+    /// Train an LSTM on this many leading points, and use it for the rest if it wins its backtest.
+    #[arg(long, value_name = "POINTS")]
+    lstm: Option<usize>,
+    #[command(flatten)]
+    files: FileArgs,
+}
+
+fn interval(frame: &Frame) -> Option<f64> {
+    let pairs = frame.times.iter().zip(frame.times.iter().skip(1)).take(INTERVAL_ROWS);
+    let mut gaps: Vec<f64> =
+        pairs.map(|(earlier, later)| later.value - earlier.value).filter(|gap| *gap > 0.0).collect();
+    gaps.sort_by(f64::total_cmp);
+    gaps.get(gaps.len() / 2).copied()
+}
+
+fn train(values: &[f64], points: usize, season: usize) -> Result<Option<Model>, String> {
+    let history = values.get(..points).ok_or_else(|| format!("has {} rows; lower --lstm", values.len()))?;
+    let trained = featureops_lstm::train(history, season, 0).map_err(|error| error.0)?;
+    let backtest = trained.backtest;
+    progress(&format!(
+        "backtest error: LSTM {}, baseline {}; using the {}",
+        digits(backtest.lstm_error, 3),
+        digits(backtest.baseline_error, 3),
+        if backtest.wins { "LSTM" } else { "baseline" }
+    ));
+    backtest.wins.then(|| Model::from_bytes(&trained.bytes).map_err(|error| error.0)).transpose()
+}
+
+/// A reading per point, and the name of the forecaster.
+fn score(frame: &Frame, values: &[f64], args: &DetectArgs) -> Result<(Vec<Reading>, &'static str), String> {
+    let (start, interval) = (frame.times.first().map_or(0.0, |time| time.value), interval(frame));
+    let season = match (args.season, interval) {
+        (Some(points), _) => points as usize,
+        (None, Some(interval)) if start >= MIN_UNIX_TIME => {
+            let days = if interval > DAY_SECONDS / 4.0 { 7.0 } else { 1.0 };
+            (days * DAY_SECONDS / interval).round() as usize
+        }
+        _ => 0,
+    };
+    let model = args.lstm.map(|points| train(values, points, season)).transpose()?.flatten();
+    let (mut baseline, mut readings) = (Baseline::new(season), Vec::new());
+    for (index, (time, value)) in frame.times.iter().zip(values).enumerate() {
+        baseline.seek(interval.map_or(index, |interval| ((time.value - start) / interval).round() as usize));
+        let trained = model.as_ref().filter(|_| Some(index) >= args.lstm);
+        readings.push(
+            baseline.observe_with(*value, trained.and_then(|model| model.predict(values.get(..index)?))),
+        );
+    }
+    Ok((readings, if model.is_some() { "lstm" } else { "baseline" }))
+}
+
+pub fn run(output: Option<Output>, args: &DetectArgs) -> Result<(), Failure> {
+    let invalid = in_file(&args.file);
+    let frame = Frame::read(&args.file, &args.files, args.time.as_deref()).map_err(invalid)?;
+    let column = frame.main_column(args.value.as_deref(), &[]).map_err(invalid)?;
+    note_count(
+        "rows without a value, which score 0",
+        column.values.iter().filter(|value| value.is_nan()).count(),
+    );
+    let (readings, forecaster) = score(&frame, &column.values, args).map_err(invalid)?;
+
+    args.files.plot("detect.svg", || {
+        let (expected, scores): (Vec<f64>, Vec<f64>) =
+            readings.iter().map(|reading| (reading.expected, reading.score)).unzip();
+        let panels = [
+            Panel { name: &column.name, values: &column.values, reference: Some(("expected", &expected)) },
+            Panel { name: "anomaly score", values: &scores, reference: None },
+        ];
+        lines("Anomaly detection", &frame.labels(), &panels, &[])
+    })?;
+
+    let mut points: Vec<_> = frame.times.iter().zip(&column.values).zip(&readings).collect();
+    points.sort_by_key(|((time, _), _)| time.row);
+    let scores: Vec<f64> = points.iter().map(|(_, reading)| reading.score).collect();
+    points.retain(|(_, reading)| reading.score >= ALERT_SCORE);
+    let anomalies = points.iter().map(|((time, value), reading)| {
+        json!({"index": time.row, "time": time.label, "value": value, "expected": reading.expected, "score": reading.score})
+    });
+    let value = json!({"scores": scores, "threshold": ALERT_SCORE, "anomalies": anomalies.collect::<Vec<_>>(), "forecaster": forecaster});
+    print_value(output, &value, |page| {
+        page.line(
+            Tone::Plain,
+            format!("{} of {} points score at least {ALERT_SCORE}.", points.len(), scores.len()),
+        );
+        points.sort_by(|left, right| right.1.score.total_cmp(&left.1.score));
+        let rows = points.iter().take(SHOWN_ROWS).map(|((time, value), reading)| {
+            vec![
+                Cell::new(&time.label),
+                Cell::number(digits(**value, 4)),
+                Cell::number(digits(reading.expected, 4)),
+                Cell::number(format!("{:.2}", reading.score)),
+            ]
+        });
+        page.table(
+            &["TIME", "VALUE", "EXPECTED", "SCORE"],
+            rows.collect(),
+            "No anomalies. The first 50 points are used only for learning.",
+        );
+    })
+}

@@ -1,0 +1,98 @@
+//! `localize`: the segments behind a change in a total.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use clap::Args;
+use featureops_detection::localize::{Leaf, Segment, localize};
+use featureops_plot::charts::bars;
+use serde_json::json;
+
+use super::{FileArgs, note_count, read_rows};
+use crate::analyze::print_value;
+use crate::failure::Failure;
+use crate::page::Cell;
+use crate::render::digits;
+use crate::settings::Output;
+use crate::table_args::in_file;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  featureops localize orders.csv --dimensions platform,country --actual orders --expected forecast")]
+pub struct LocalizeArgs {
+    /// A table with one row per combination of dimension values, or - for standard input.
+    file: PathBuf,
+    /// The columns that define segments. Rows with equal values in all of them are added up.
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',', required = true)]
+    dimensions: Vec<String>,
+    /// The observed count or amount.
+    #[arg(long, value_name = "COLUMN")]
+    actual: String,
+    /// Its forecast, or the control arm's value scaled to the same traffic.
+    #[arg(long, value_name = "COLUMN")]
+    expected: String,
+    #[command(flatten)]
+    files: FileArgs,
+}
+
+fn read(args: &LocalizeArgs) -> Result<Vec<Leaf>, String> {
+    let names: Vec<&str> =
+        args.dimensions.iter().chain([&args.actual, &args.expected]).map(String::as_str).collect();
+    if let Some(name) = names.iter().find(|name| names.iter().filter(|other| other == name).count() > 1) {
+        return Err(format!("column '{name}' is named twice in the options; use each column once"));
+    }
+    let mut table = args.files.open(&args.file, &names)?;
+    let dimensions = args.dimensions.iter().map(|name| table.column(name)).collect::<Result<Vec<_>, _>>()?;
+    let (actual, expected) = (table.column(&args.actual)?, table.column(&args.expected)?);
+    let (mut totals, mut incomplete) = (BTreeMap::<Vec<String>, (f64, f64)>::new(), 0);
+    read_rows(&mut table, |row| {
+        if let Some((actual, expected)) = row.number(actual)?.zip(row.number(expected)?) {
+            let total = totals
+                .entry(dimensions.iter().map(|column| row.raw(*column).to_owned()).collect())
+                .or_default();
+            *total = (total.0 + actual, total.1 + expected);
+        } else {
+            incomplete += 1;
+        }
+        Ok(())
+    })?;
+    if totals.is_empty() {
+        return Err("has no row with both an actual and an expected value".to_owned());
+    }
+    note_count("rows skipped for a missing value", incomplete);
+    Ok(totals.into_iter().map(|(values, (actual, expected))| Leaf { values, actual, expected }).collect())
+}
+
+fn conditions<'a>(segment: &'a Segment, dimensions: &'a [String]) -> BTreeMap<&'a String, &'a String> {
+    segment.conditions.iter().filter_map(|(index, value)| Some((dimensions.get(*index)?, value))).collect()
+}
+
+pub fn run(output: Option<Output>, args: &LocalizeArgs) -> Result<(), Failure> {
+    let segments = localize(&read(args).map_err(in_file(&args.file))?);
+    let label = |segment: &Segment| {
+        conditions(segment, &args.dimensions)
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect::<Vec<_>>()
+            .join(" and ")
+    };
+    args.files.plot("localize.svg", || {
+        let rows: Vec<_> =
+            segments.iter().map(|segment| (label(segment), segment.actual - segment.expected)).collect();
+        bars("Actual minus expected, by segment", &rows)
+    })?;
+    let found = segments.iter().map(|segment| {
+        json!({"where": conditions(segment, &args.dimensions), "actual": segment.actual, "expected": segment.expected, "leaves": segment.leaves})
+    });
+    print_value(output, &json!({"segments": found.collect::<Vec<_>>()}), |page| {
+        let rows = segments.iter().map(|segment| {
+            vec![
+                Cell::new(label(segment)),
+                Cell::number(digits(segment.actual, 4)),
+                Cell::number(digits(segment.expected, 4)),
+                Cell::number(segment.leaves.to_string()),
+            ]
+        });
+        page.table(&["SEGMENT", "ACTUAL", "EXPECTED", "LEAVES"], rows.collect(), "No segment stands out.");
+    })
+}
