@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 pub mod directory;
+pub mod guard;
 pub mod learner;
 pub mod mind;
 mod owner;

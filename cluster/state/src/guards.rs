@@ -7,7 +7,7 @@ use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::principal::Kind;
-use featureops_proto::v1::{Guard, GuardModel, GuardOwner, GuardRule, Incident, metric};
+use featureops_proto::v1::{Guard, GuardModel, GuardOwner, GuardRule, Incident, IncidentEvent, metric};
 
 pub use plan::GuardPlan;
 
@@ -193,6 +193,15 @@ impl Resource for Incident {
     const MAX_RECORDS: usize = 1_000;
     const MAX_BYTES: usize = 128 << 10;
     const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+}
+
+impl Resource for IncidentEvent {
+    const COLLECTION: &'static str = "incident-events";
+    const LEVEL: u32 = LEVEL;
+    const MAX_RECORDS: usize = 2_000;
+    const MAX_BYTES: usize = 2 << 10;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+    const RETENTION_MS: Option<i64> = Some(DAY_MS);
 }
 
 impl State {

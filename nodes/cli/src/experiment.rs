@@ -140,6 +140,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "METRIC")]
     primary_metric: Option<String>,
     /// A metric that stops an arm when harmed, as latency:limit=500,minimum=1000 (basis points, units). Repeatable.
+    /// The option mean, rate or a quantile such as p99 compares recent events; per-user compares users' totals.
     #[arg(long, value_name = "METRIC[:OPTIONS]")]
     guardrail: Vec<String>,
     /// A further metric, counted and shown. Repeatable.
@@ -431,7 +432,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
                     guardrail.minimum_units
                 };
                 vec![
-                    Cell::new(&guardrail.metric),
+                    Cell::new(format!("{} {}", guardrail.statistic, guardrail.metric).trim()),
                     Cell::number(share_text(limit)),
                     Cell::number(render::count_text(units)),
                 ]
@@ -541,13 +542,14 @@ fn guardrail(text: &str) -> Result<v1::Guardrail, Failure> {
     let (metric, options) = text.split_once(':').unwrap_or((text, ""));
     let mut guardrail = v1::Guardrail { metric: metric.to_owned(), ..v1::Guardrail::default() };
     for option in options.split(',').filter(|option| !option.is_empty()) {
-        let parsed = option.split_once('=').and_then(|(key, value)| Some((key, value.parse::<u32>().ok()?)));
+        let parsed = option.split_once('=').and_then(|(key, value)| Some((key, if key == "limit" { crate::guardrail::parse_limit(value)? } else { value.parse().ok()? })));
         match parsed {
             Some(("limit", value)) => guardrail.limit_basis_points = value,
             Some(("minimum", value)) => guardrail.minimum_units = value.into(),
+            _ if option == "per-user" || crate::guardrail::is_statistic(option) => guardrail.statistic = option.to_owned(),
             _ => {
                 return Err(Failure::usage(format!(
-                    "--guardrail {metric}: '{option}' is neither limit=BASIS_POINTS nor minimum=UNITS"
+                    "--guardrail {metric}: '{option}' is neither limit=BASIS_POINTS nor minimum=UNITS, nor one of mean, rate, p99, per-user"
                 )));
             }
         }

@@ -35,6 +35,8 @@ pub mod failure;
 mod files;
 mod flag;
 mod impact;
+mod guardrail;
+mod incident;
 mod layer;
 mod listing;
 mod metric;
@@ -101,6 +103,12 @@ enum Command {
     /// Metrics: what an outcome means.
     #[command(subcommand)]
     Metric(metric::MetricCommand),
+    /// Guardrails: step a flag down or roll it back when its metrics get worse.
+    #[command(subcommand)]
+    Guardrail(guardrail::GuardrailCommand),
+    /// Incidents: what went wrong, which flag caused it, and what to do next.
+    #[command(subcommand)]
+    Incident(incident::IncidentCommand),
     /// Experiments: arms on a flag, a primary metric, guardrails.
     #[command(subcommand)]
     Experiment(experiment::ExperimentCommand),
@@ -270,6 +278,8 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Segment(command) => segment::run(&session, command).await,
         Command::Schedule(command) => schedule::run(&session, command).await,
         Command::Metric(command) => metric::run(&session, command).await,
+        Command::Guardrail(command) => Box::pin(guardrail::run(&session, command)).await,
+        Command::Incident(command) => Box::pin(incident::run(&session, command)).await,
         Command::Experiment(command) => experiment::run(&session, command).await,
         Command::Impact(command) => impact::run(&session, command).await,
         Command::Model(command) => model::run(&session, command).await,

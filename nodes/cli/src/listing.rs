@@ -39,6 +39,8 @@ macro_rules! listings {
 
 listings!(
     ListAuditResponse.records: AuditRecord,
+    ListGuardsResponse.guards: Guard,
+    ListIncidentsResponse.incidents: Incident,
     ListDecisionsResponse.decisions: Decision,
     ListEnvironmentsResponse.environments: Environment,
     ListExperimentSummariesResponse.summaries: ExperimentSummary,

@@ -159,6 +159,16 @@ impl Ramp {
         if self.shares.grown_to(hash, second) { Some(self.grows) } else { self.shrinks }
     }
 
+    /// A variant's share at a second, from 0 to 1.
+    pub(crate) fn share(&self, variant: u16, second: i64) -> f64 {
+        let grown = self.shares.weight(second) as f64 / self.shares.sum as f64;
+        match variant {
+            _ if variant == self.grows => grown,
+            _ if Some(variant) == self.shrinks => 1.0 - grown,
+            _ => 0.0,
+        }
+    }
+
     pub(crate) fn describe(&self, second: i64) -> String {
         let Shares { start, end, sum, .. } = self.shares;
         let weight = self.shares.weight(second);

@@ -61,6 +61,8 @@ pub struct Host {
     pub barrier: Barrier,
     /// Numbers event batches that arrive without a producer.
     pub anonymous: AnonymousProducer,
+    /// Outcomes on their way to the guardrails.
+    pub guards: crate::guard::outcomes::GuardQueue,
     /// Implied exposures.
     pub exposures: Arc<Exposures>,
     /// By which units are hashed; facts are refused without it. A node that joins gets it later.

@@ -14,6 +14,7 @@ mod bandits;
 pub mod config;
 pub mod connectors;
 pub mod fronts;
+pub mod guard;
 pub mod host;
 pub mod ingest;
 pub mod insights;

@@ -329,6 +329,7 @@ impl Node {
                 environment.clock.as_ref(),
             ),
             barrier: Barrier::default(),
+            guards: crate::guard::outcomes::GuardQueue::default(),
             anonymous: AnonymousProducer::default(),
             exposures,
             unit_key: unit_key.map_or_else(OnceLock::new, OnceLock::from),
@@ -381,6 +382,7 @@ impl Node {
             let placing = placement::run(replica.clone(), clock, Arc::clone(&bell));
             tasks.spawn(vital.watched("placement", placing));
         }
+        tasks.spawn(vital.watched("guardrails", Box::pin(crate::guard::run(Arc::clone(&host)))));
         tasks.spawn(vital.watched("owners", owners.run(replica)));
         tasks.spawn(usage::run(Arc::clone(&host)));
         tasks.spawn(training::run(Arc::clone(&host)));

@@ -33,6 +33,8 @@ pub struct GuardPlan {
     pub experiment_rules: Vec<GuardRule>,
     /// Control first.
     pub arms: Vec<GuardArm>,
+    /// A campaign's holdout arm, which serves an old variant on purpose and is not judged.
+    pub holdout: String,
     /// Number of the experiment that holds the flag, or 0.
     pub experiment: u32,
     pub window_periods: u32,
@@ -217,12 +219,14 @@ impl State {
     fn plan_experiment(&self, plan: &mut GuardPlan, record: &ExperimentRecord) -> Option<()> {
         let definition = record.definition.as_ref()?;
         let arms = definition.arms.iter().zip(weights_of(&record.runs, definition.arms.len()));
+        // A personalized arm could go on serving a variant whose own arm was removed.
+        let adjustable = definition.arms.iter().all(|arm| arm.variant != featureops_proto::PERSONALIZED_ARM);
         plan.arms = arms
             .map(|(arm, basis_points)| GuardArm {
                 variant: arm.variant.clone(),
                 basis_points,
                 users: 0,
-                adjustable: true,
+                adjustable,
             })
             .collect();
         plan.grows |= definition.policy() != Policy::Fixed;

@@ -14,6 +14,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::GuardOwner>(),
     RecordKind::of::<featureops_proto::v1::GuardModel>(),
     RecordKind::of::<featureops_proto::v1::Incident>(),
+    RecordKind::of::<featureops_proto::v1::IncidentEvent>(),
     RecordKind::of::<featureops_proto::v1::TelemetrySettings>(),
     RecordKind::of::<featureops_proto::v1::Campaign>(),
     RecordKind::of::<featureops_proto::v1::Webhook>(),

@@ -23,6 +23,7 @@ pub(super) fn status_of(decision: &v1::Decision) -> (String, Tone) {
 pub(super) fn headline(decision: &v1::Decision) -> String {
     use v1::decision::Action;
     match decision.action() {
+        _ if decision.guard.is_some() => decision.reason.clone(),
         Action::Trip => {
             // An alarm is about the whole flag, a guardrail about one arm.
             let what = if decision.variant.is_empty() { key_of(&decision.flag) } else { &decision.variant };
@@ -50,6 +51,9 @@ pub(super) fn headline(decision: &v1::Decision) -> String {
 
 /// The arms' variants, or their numbers where the record has no inputs.
 fn arm_names(decision: &v1::Decision) -> Vec<String> {
+    if let Some(inputs) = decision.guard.as_ref().and_then(|guard| guard.inputs.as_ref()) {
+        return inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
+    }
     match &decision.inputs {
         Some(inputs) if !inputs.arms.is_empty() => {
             inputs.arms.iter().map(|arm| arm.variant.clone()).collect()
@@ -197,6 +201,7 @@ fn way_back(page: &mut Page, decision: &v1::Decision, number: &str) {
                 Some(v1::Inverse { default_variant: Some(variant), .. }) => {
                     format!("makes {variant} the default again")
                 }
+                Some(_) if decision.guard.is_some() => "restores the shares and ends the hold".to_owned(),
                 Some(_) => "restores the allocation and the learner's record before it".to_owned(),
                 None => "restores what was before it".to_owned(),
             };

@@ -166,6 +166,24 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         ],
     ),
     (
+        "featureops.v1.GuardrailService",
+        &[
+            ("SetGuard", rule(&[Operate, Agent], Names(&["guard.name"]), Flags::Left)),
+            ("GetGuard", view(Names(&["name"]), Flags::Left)),
+            ("ListGuards", view(Names(&["parent"]), Flags::Left)),
+            ("DeleteGuard", rule(&[Operate], Names(&["name"]), Flags::Left)),
+        ],
+    ),
+    (
+        "featureops.v1.IncidentService",
+        &[
+            ("GetIncident", view(Names(&["name"]), All)),
+            ("ListIncidents", view(Names(&["parent"]), All)),
+            ("ResolveIncident", rule(&[Operate], Names(&["name"]), All)),
+            ("RecordIncidentEvent", rule(&[Operate, Edit, Agent], Names(&["parent"]), Any)),
+        ],
+    ),
+    (
         "featureops.v1.TokenService",
         &[("CreateToken", ADMIN), ("GetToken", ADMIN), ("ListTokens", ADMIN), ("RevokeToken", ADMIN)],
     ),

@@ -70,3 +70,16 @@ pub fn read(body: &[u8]) -> Result<(Vec<RaiseAlarmRequest>, usize), String> {
     }
     Ok((alarms.into_values().collect(), ignored))
 }
+
+/// Environment and description of up to 16 firing alerts that name an environment but no flag.
+#[must_use]
+pub fn without_flag(body: &[u8]) -> Vec<(String, String)> {
+    let Ok(notification) = serde_json::from_slice::<Notification<Alert>>(body) else { return Vec::new() };
+    let describe = |alert: &Alert| {
+        let label = |name| get(&alert.labels, name).or_else(|| get(&notification.common_labels, name));
+        let environment = label("environment").filter(|_| alert.status == "firing" && label("flag").is_none())?;
+        let text = label("alertname").into_iter().chain(get(&alert.annotations, "summary")).collect::<Vec<_>>().join(": ");
+        featureops_proto::check_id(environment).ok().map(|()| (environment.to_owned(), text.chars().take(250).collect()))
+    };
+    notification.alerts.iter().filter_map(describe).take(16).collect()
+}

@@ -84,7 +84,15 @@ pub async fn alarm(
     let invalid = |message| refused(StatusCode::BAD_REQUEST, "INVALID_ARGUMENT".to_owned(), message);
     if alerts::is_notification(&body) {
         return match alerts::read(&body) {
-            Ok((alarms, ignored)) => sender.raise_all(alarms, ignored).await,
+            Ok((alarms, ignored)) => {
+                let response = sender.raise_all(alarms, ignored).await;
+                for (environment, description) in alerts::without_flag(&body) {
+                    if check(granted(&sender.extensions), &environment, "").is_ok() {
+                        Box::pin(crate::guard::incidents::note_alert(&host, &environment, description)).await;
+                    }
+                }
+                response
+            }
             Err(message) => invalid(message),
         };
     }

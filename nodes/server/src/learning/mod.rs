@@ -39,7 +39,7 @@ pub(crate) fn key_of(flag: &Flag) -> &str {
     id_of(&flag.name, Collection::Flags)
 }
 
-fn millis(time: Option<Timestamp>) -> i64 {
+pub(crate) fn millis(time: Option<Timestamp>) -> i64 {
     time.as_ref().map_or(0, unix_ms)
 }
 

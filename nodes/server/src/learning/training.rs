@@ -33,7 +33,7 @@ const LOOKBACK_MS: i64 = 7 * DAY_MS;
 
 type Trained = Result<Training, Error>;
 
-struct Pool(Arc<dyn featureops_cluster::environment::Compute>);
+pub(crate) struct Pool(pub Arc<dyn featureops_cluster::environment::Compute>);
 
 impl Compute for Pool {
     fn run(&self, work: Work) -> Worked {

@@ -75,7 +75,7 @@ impl Facts {
         }
         host.observation.covariates_unusable.fetch_add(unusable, Ordering::Relaxed);
         let events = batch.exposures.len() + batch.outcomes.len();
-        drop(batch);
+        let guarded = host.guards.select(host, batch);
         if let Some(id) = id {
             (admitted.producer, admitted.sequence) = (String::new(), id | featureops_state::BATCH_ID_BIT);
         }
@@ -90,7 +90,13 @@ impl Facts {
         if let Some(refusal) = &reply.refusal {
             return Err(refusal::refused(refusal));
         }
-        let answered = answer(events, reply);
+        let mut answered = answer(events, reply);
+        if let Some(guarded) = guarded {
+            guarded.acknowledge(&mut answered);
+            if !answered.duplicate {
+                host.guards.push(guarded);
+            }
+        }
         if answered.duplicate {
             host.observation.judged(Verdict::Duplicate.into(), events as u64);
         } else {

@@ -96,6 +96,10 @@ meant! {
     RaiseAlarmRequest {}
     TripFlagRequest {}
     ResumeFlagRequest {}
+    SetGuardRequest { etag; guard: super::guardrail::definition }
+    DeleteGuardRequest { etag }
+    ResolveIncidentRequest {}
+    RecordIncidentEventRequest {}
     SetBudgetsRequest { etag }
     SetOversightRequest { etag; oversight: |one| v1::Oversight { etag: String::new(), ..one } }
     SetFlagAutonomyRequest {}

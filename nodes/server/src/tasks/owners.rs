@@ -304,7 +304,11 @@ impl Compute for Beside {
 /// Recomputes a recorded decision.
 #[must_use]
 pub fn replay(recorded: v1::Decision) -> v1::ReplayDecisionResponse {
-    match featureops_decision::replay::replay(&recorded) {
+    let replayed = match recorded.guard {
+        Some(_) => featureops_guard::policy::replay(&recorded),
+        None => featureops_decision::replay::replay(&recorded).map_err(|error| error.to_string()),
+    };
+    match replayed {
         Ok(recomputed) => v1::ReplayDecisionResponse {
             same: recomputed.encode_to_vec() == recorded.encode_to_vec(),
             recorded: Some(recorded),
@@ -315,7 +319,7 @@ pub fn replay(recorded: v1::Decision) -> v1::ReplayDecisionResponse {
             same: false,
             recorded: Some(recorded),
             recomputed: None,
-            unavailable: unavailable.to_string(),
+            unavailable,
         },
     }
 }

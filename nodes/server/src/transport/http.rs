@@ -58,6 +58,10 @@ use crate::services::overview::Overviews;
 use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
 use crate::services::stale::StaleFlags;
+use crate::services::guardrail::Guardrails;
+use featureops_api::rpc::guardrail_service_server::GuardrailServiceServer;
+use crate::services::incident::Incidents;
+use featureops_api::rpc::incident_service_server::IncidentServiceServer;
 use crate::services::summary::Summaries;
 use crate::services::token::Tokens;
 use crate::services::tracking::Tracking;
@@ -115,6 +119,8 @@ const SERVICES: &[&str] = &[
     <VariationServiceServer<Memories> as NamedService>::NAME,
     <UpliftServiceServer<Uplifts> as NamedService>::NAME,
     <SummaryServiceServer<Summaries> as NamedService>::NAME,
+    <GuardrailServiceServer<Guardrails> as NamedService>::NAME,
+    <IncidentServiceServer<Incidents> as NamedService>::NAME,
     <DecisionServiceServer<Decisions> as NamedService>::NAME,
     <UsageServiceServer<Usages> as NamedService>::NAME,
     <ModelServiceServer<Models> as NamedService>::NAME,
@@ -237,6 +243,8 @@ fn front(
         .add_service(VariationServiceServer::new(Memories(host.clone())).max_decoding_message_size(small))
         .add_service(UpliftServiceServer::new(Uplifts(host.clone())).max_decoding_message_size(small))
         .add_service(SummaryServiceServer::new(Summaries(host.clone())).max_decoding_message_size(small))
+        .add_service(GuardrailServiceServer::new(Guardrails(host.clone())).max_decoding_message_size(small))
+        .add_service(IncidentServiceServer::new(Incidents(host.clone())).max_decoding_message_size(small))
         .add_service(DecisionServiceServer::new(Decisions(host.clone())).max_decoding_message_size(small))
         .add_service(UsageServiceServer::new(Usages(host.clone())).max_decoding_message_size(small))
         .add_service(ModelServiceServer::new(Models(host.clone())).max_decoding_message_size(small))

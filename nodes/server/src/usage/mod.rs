@@ -20,6 +20,7 @@ use crate::publish::view::View;
 use crate::refusal::clip;
 use crate::store::AggregateWriter;
 use counters::{Counters, Series};
+pub(crate) use distinct::daily_users;
 use sample::Samples;
 
 const FLUSH_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,0 +1,128 @@
+//! Sums of events, with a variance that is clustered by user where users are known.
+
+use std::collections::BTreeMap;
+
+use featureops_detection::Moments;
+
+/// The events of one variant in one or more periods.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Cell {
+    pub events: f64,
+    /// Count and sum per group of users, each event weighted by the inverse of its variant's probability.
+    /// Telemetry has one unweighted group.
+    pub clusters: Vec<[f64; 2]>,
+    /// Used only with one group.
+    pub squares: f64,
+    /// For quantiles, in ascending order.
+    pub buckets: BTreeMap<usize, Bucket>,
+}
+
+/// The events with a value between two bounds.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Bucket {
+    pub bounds: (f64, f64),
+    pub clusters: Vec<[f64; 2]>,
+}
+
+fn total(clusters: &[[f64; 2]]) -> [f64; 2] {
+    clusters.iter().fold([0.0; 2], |[n, sum], [more, value]| [n + more, sum + value])
+}
+
+fn add(into: &mut Vec<[f64; 2]>, from: &[[f64; 2]]) {
+    into.resize(into.len().max(from.len()), [0.0; 2]);
+    for ([n, sum], [more, value]) in into.iter_mut().zip(from) {
+        *n += more;
+        *sum += value;
+    }
+}
+
+impl Bucket {
+    /// The widest range around the mean within the bounds. Values just across a bound thus stay close to each other.
+    fn range(&self) -> (f64, f64) {
+        let [n, sum] = total(&self.clusters);
+        let mean = sum / n.max(f64::MIN_POSITIVE);
+        let half = (mean - self.bounds.0).min(self.bounds.1 - mean).max(0.0);
+        (mean - half, mean + half)
+    }
+}
+
+impl Cell {
+    pub fn add(&mut self, other: &Self) {
+        self.events += other.events;
+        self.squares += other.squares;
+        add(&mut self.clusters, &other.clusters);
+        for (index, bucket) in &other.buckets {
+            let own = self.buckets.entry(*index).or_default();
+            own.bounds = bucket.bounds;
+            add(&mut own.clusters, &bucket.clusters);
+        }
+    }
+
+    pub(crate) fn pooled<'a>(cells: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut pooled = Self::default();
+        cells.into_iter().for_each(|cell| pooled.add(cell));
+        pooled
+    }
+
+    pub(crate) fn total(&self) -> [f64; 2] {
+        total(&self.clusters)
+    }
+
+    pub(crate) fn mean(&self) -> f64 {
+        let [n, sum] = self.total();
+        if n > 0.0 { sum / n } else { 0.0 }
+    }
+
+    /// The variance of the mean: the delta method over the groups, or that of independent events if there is one group.
+    pub(crate) fn variance(&self) -> f64 {
+        let ([n, _], mean) = (self.total(), self.mean());
+        if n <= 0.0 {
+            return 0.0;
+        }
+        if self.clusters.len() == 1 {
+            return (self.squares / n - mean * mean).max(0.0) / n;
+        }
+        let residuals = self.clusters.iter().map(|[count, sum]| sum - mean * count);
+        // Dividing by 1 - leverage keeps a group with most of the events from hiding its own residual (the jackknife).
+        let leverages = self.clusters.iter().map(|[count, _]| (1.0 - count / n).max(1e-6));
+        residuals.zip(leverages).map(|(residual, rest)| residual * residual / (rest * rest)).sum::<f64>() / (n * n)
+    }
+
+    pub(crate) fn groups(&self) -> usize {
+        self.clusters.iter().filter(|[n, _]| *n > 0.0).count()
+    }
+
+    pub(crate) fn moments(&self) -> Moments {
+        if let &[[n, sum]] = self.clusters.as_slice() {
+            return Moments { n, sum, sum_squares: self.squares };
+        }
+        Moments::from_estimate(self.events, self.mean(), self.variance())
+    }
+
+    pub(crate) fn quantile(&self, q: f64) -> f64 {
+        let counts = || self.buckets.values().map(|bucket| (bucket, total(&bucket.clusters)));
+        let mut rank = q * counts().map(|(_, [n, _])| n).sum::<f64>();
+        for (bucket, [n, _]) in counts() {
+            if n > 0.0 && rank <= n {
+                let (lower, upper) = bucket.range();
+                return lower + (upper - lower) * rank / n;
+            }
+            rank -= n;
+        }
+        0.0
+    }
+
+    /// The same events with the value 1 above the threshold (below it if `below`), and otherwise 0.
+    pub(crate) fn beyond(&self, threshold: f64, below: bool) -> Self {
+        let mut cell = Self { events: self.events, ..Self::default() };
+        for bucket in self.buckets.values() {
+            let (lower, upper) = bucket.range();
+            let past = if below { threshold - lower } else { upper - threshold };
+            let part = (past / (upper - lower).max(1e-9 * upper.abs()).max(f64::MIN_POSITIVE)).clamp(0.0, 1.0);
+            let counts: Vec<_> = bucket.clusters.iter().map(|&[n, _]| [n, n * part]).collect();
+            add(&mut cell.clusters, &counts);
+        }
+        [_, cell.squares] = cell.total();
+        cell
+    }
+}

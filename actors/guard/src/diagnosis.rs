@@ -1,0 +1,170 @@
+//! The parts of an incident: suspects, segments, logs, other metrics, recovery and similar incidents.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use featureops_detection::canary::MetricRule;
+use featureops_detection::{attribution, localize, logs, rca};
+use featureops_proto::v1::incident::Recovery;
+use featureops_proto::v1::{GuardArm, Incident, IncidentLog, IncidentMatch, IncidentSegment, IncidentSuspect};
+
+use crate::measure::{excess, is_breach, tested_as, z_score};
+use crate::{ALL_TRAFFIC, Measured};
+
+const MAX_LISTED: usize = 5;
+
+/// The incident's metric, by the variants of one flag.
+pub struct FlagEvidence {
+    pub flag: String,
+    /// Control first.
+    pub arms: Vec<GuardArm>,
+    /// The period of its last change.
+    pub change: i64,
+    pub measured: Measured,
+}
+
+/// Ranks the flags by how much worse a variant is than its control. The second value is the one to blame, if any is.
+#[must_use]
+pub fn suspects(flags: &[FlagEvidence], during: &RangeInclusive<i64>) -> (Vec<IncidentSuspect>, Option<IncidentSuspect>) {
+    let (mut names, mut candidates, onset) = (Vec::new(), Vec::new(), *during.start());
+    for FlagEvidence { flag, arms, change, measured } in flags {
+        let Some((control, treatments)) = arms.split_first() else { continue };
+        for arm in treatments {
+            let contrast = |periods: RangeInclusive<i64>| {
+                let [control, treated] = [control, arm].map(|arm| measured.pooled(&arm.variant, arm.basis_points, periods.clone()));
+                let (control, treated) = measured.tested(measured.statistic(&control), &control, &treated);
+                (control.events > 0.0 && treated.events > 0.0).then(|| (treated.moments(), control.moments()))
+            };
+            let Some((exposed, unexposed)) = contrast(during.clone()) else { continue };
+            candidates.push(attribution::Candidate {
+                flag: names.len().to_string(),
+                minutes_since_change: (onset >= *change).then_some((onset - change) as f64),
+                exposed,
+                unexposed,
+                before: contrast(i64::MIN..=onset - 1),
+                segment_overlap: 1.0,
+            });
+            names.push((flag.clone(), arm.variant.clone()));
+        }
+    }
+    let Some(first) = flags.first() else { return (Vec::new(), None) };
+    let found = attribution::attribute(&candidates, tested_as(&first.measured.rule));
+    let named = |suspect: &attribution::Suspect| {
+        let (flag, variant) = names.get(suspect.flag.parse::<usize>().ok()?)?.clone();
+        Some(IncidentSuspect { flag, variant, probability: suspect.probability })
+    };
+    let culprit = found.ranking.iter().find(|suspect| found.culprit.as_ref() == Some(&suspect.flag)).and_then(named);
+    (found.ranking.iter().filter_map(named).take(MAX_LISTED).collect(), culprit)
+}
+
+/// Exposure and metric total by segment, whose labels have the form `attribute=value`.
+pub type SegmentTotals = BTreeMap<Vec<String>, [f64; 2]>;
+
+/// The segments that explain why the affected traffic differs from the reference.
+#[must_use]
+pub fn segments(affected: &SegmentTotals, reference: &SegmentTotals) -> Vec<IncidentSegment> {
+    let value = |labels: &[String], name: &str| {
+        labels.iter().find_map(|label| label.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default().to_owned()
+    };
+    let names: BTreeSet<&str> = affected.keys().flatten().filter_map(|label| Some(label.split_once('=')?.0)).collect();
+    let varies = |name: &&str| affected.keys().map(|labels| value(labels, name)).collect::<BTreeSet<_>>().len() > 1;
+    let names: Vec<&str> = names.into_iter().filter(varies).collect();
+    let overall = reference.values().fold([0.0; 2], |[n, sum], [more, value]| [n + more, sum + value]);
+    let leaves = affected.iter().filter_map(|(labels, &[n, actual])| {
+        let &[reference_n, reference_sum] = reference.get(labels).filter(|[n, _]| *n > 0.0).unwrap_or(&overall);
+        let values = names.iter().map(|name| value(labels, name)).collect();
+        (reference_n > 0.0).then_some(localize::Leaf { values, actual, expected: n * reference_sum / reference_n })
+    });
+    let found = localize::localize(&leaves.collect::<Vec<_>>()).into_iter().take(MAX_LISTED);
+    found
+        .map(|segment| IncidentSegment {
+            attributes: segment.conditions.into_iter().filter_map(|(at, value)| Some(((*names.get(at)?).to_owned(), value))).collect(),
+            actual: segment.actual,
+            expected: segment.expected,
+        })
+        .collect()
+}
+
+/// The log templates that grew. Counts and exposures are given as `[reference, affected]`.
+#[must_use]
+pub fn grown_logs(counts: BTreeMap<String, [f64; 2]>, [reference, affected]: [f64; 2]) -> Vec<IncidentLog> {
+    if reference <= 0.0 || affected <= 0.0 {
+        return Vec::new();
+    }
+    let counts: Vec<_> = counts.into_iter().map(|(template, [baseline, current])| logs::TemplateCount { template, baseline, current }).collect();
+    let grown = logs::grown(&counts, reference, affected).into_iter().take(MAX_LISTED);
+    grown.map(|log| IncidentLog { template: log.template, count: log.current, expected: log.baseline * affected / reference }).collect()
+}
+
+/// The metrics that are worse over all traffic than before the incident, the most likely origin first.
+#[must_use]
+pub fn shifted_metrics(all: &[Measured], during: &RangeInclusive<i64>) -> Vec<String> {
+    let series = all.iter().filter_map(|measured| {
+        let [before, after] = [i64::MIN..=during.start() - 1, during.clone()].map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
+        let (before, after) = measured.tested(measured.statistic(&before), &before, &after);
+        let overall = measured.overall();
+        (z_score(tested_as(&measured.rule), &before, &after) >= 4.0).then(|| rca::Series {
+            name: crate::text::rule(&measured.rule),
+            service: String::new(),
+            normal: overall.range(..during.start()).map(|(_, value)| *value).collect(),
+            anomalous: overall.range(during.clone()).map(|(_, value)| *value).collect(),
+        })
+    });
+    rca::rank(&series.collect::<Vec<_>>(), &[]).into_iter().take(MAX_LISTED).map(|cause| cause.metric).collect()
+}
+
+/// Whether all traffic is healthy again in the periods `after` an action, and its value there.
+///
+/// It is if it has come more than halfway from its level during the incident to `expected`, by more than noise; or if it is
+/// within the limit of `expected` beyond doubt.
+#[must_use]
+pub fn recovery(measured: &Measured, expected: f64, during: RangeInclusive<i64>, after: RangeInclusive<i64>) -> (Recovery, Option<f64>) {
+    let (rule, waited) = (&measured.rule, after.end() - after.start() + 1);
+    let [during, after] = [during, after].map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
+    if after.events < 30.0 || during.events <= 0.0 {
+        return (Recovery::Unverified, None);
+    }
+    let (worst, value) = (measured.statistic(&during), measured.statistic(&after));
+    let is_closer = excess(rule.higher_is_better(), 0.0, value, (worst + expected) / 2.0) < 0.0;
+    let (tested_after, tested_during) = measured.tested(value, &after, &during);
+    let improved = z_score(MetricRule { margin: 0.0, ..tested_as(rule) }, &tested_after, &tested_during) >= 2.0;
+    let noise = if rule.higher_is_better() { -2.0 } else { 2.0 } * after.variance().sqrt();
+    let recovery = if (is_closer && improved) || (noise != 0.0 && !is_breach(rule, value + noise, expected)) {
+        Recovery::Recovered
+    } else if waited >= 5 && !is_closer && is_breach(rule, value - noise, expected) {
+        Recovery::NotRecovered
+    } else {
+        Recovery::Unverified
+    };
+    (recovery, Some(value))
+}
+
+fn features(incident: &Incident) -> BTreeSet<(&str, &str)> {
+    let metrics = incident.findings.iter().filter_map(|finding| Some(("metric", finding.rule.as_ref()?.metric.as_str())));
+    let segments = incident.segments.iter().flat_map(|segment| &segment.attributes).map(|(name, value)| (name.as_str(), value.as_str()));
+    let logs = incident.logs.iter().map(|log| ("log", log.template.as_str()));
+    metrics.chain(segments).chain(logs).chain([("flag", incident.flag.as_str())]).collect()
+}
+
+/// The resolved incidents that share the most flags, metrics, segments and log templates (Dice's coefficient).
+pub fn similar(incident: &Incident, past: impl Iterator<Item = Incident>) -> Vec<IncidentMatch> {
+    let own = features(incident);
+    let mut found: Vec<_> = past
+        .filter(|other| !other.resolution.is_empty())
+        .filter_map(|other| {
+            let theirs = features(&other);
+            let shared = own.intersection(&theirs).count();
+            let is_related = own.intersection(&theirs).any(|feature| *feature != ("flag", ""));
+            let similarity = 2.0 * shared as f64 / (own.len() + theirs.len()) as f64;
+            (is_related && similarity >= 0.4).then(|| IncidentMatch {
+                incident: other.name.clone(),
+                similarity,
+                flag: other.flag.clone(),
+                resolution: other.resolution.clone(),
+            })
+        })
+        .collect();
+    found.sort_by(|a, b| b.similarity.total_cmp(&a.similarity));
+    found.truncate(3);
+    found
+}

@@ -1,0 +1,176 @@
+//! Seeded traffic from returning users, through measurement and policy.
+
+use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::incident::Recovery;
+use featureops_proto::v1::{Decision, GuardAction, GuardArm, GuardBaseline, GuardInputs, GuardRule};
+
+use crate::{ALL_TRAFFIC, Cell, Measured, diagnosis, policy};
+
+const MINUTE_MS: i64 = 60_000;
+
+/// SplitMix64.
+fn uniform(seed: u64) -> f64 {
+    let mut x = seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    ((x ^ (x >> 31)) >> 11) as f64 / (1_u64 << 53) as f64
+}
+
+struct Visit {
+    minute: i64,
+    user: u64,
+    treated: bool,
+    /// Uniform, and the same on each of the user's visits.
+    habit: f64,
+    luck: f64,
+}
+
+impl Visit {
+    fn fails(&self, rate: f64) -> Vec<f64> {
+        vec![f64::from(u8::from(self.luck < rate))]
+    }
+}
+
+fn rule(statistic: &str) -> GuardRule {
+    GuardRule { metric: "m".into(), source: Source::Outcomes.into(), statistic: statistic.into(), limit_basis_points: 500, ..GuardRule::default() }
+}
+
+fn arms() -> Vec<GuardArm> {
+    let arm = |(variant, basis_points): (&str, u32)| GuardArm { variant: variant.into(), basis_points, users: 250, adjustable: true };
+    [("off", 7_500), ("on", 2_500)].map(arm).into()
+}
+
+fn add(cell: &mut Cell, user: u64, weight: f64, value: f64) {
+    let index = value.to_bits() >> 50;
+    let bucket = cell.buckets.entry(index as usize).or_default();
+    bucket.bounds = (f64::from_bits(index << 50), f64::from_bits((index + 1) << 50));
+    for clusters in [&mut cell.clusters, &mut bucket.clusters] {
+        clusters.resize(32, [0.0; 2]);
+        clusters[user as usize % 32][0] += weight;
+        clusters[user as usize % 32][1] += weight * value;
+    }
+    cell.events += 1.0;
+}
+
+/// The same 1,000 users visit every minute. User 0 is always treated. Returns the decisions with their minutes.
+fn run(seed: u64, minutes: i64, statistic: &str, values: impl Fn(&Visit) -> Vec<f64>) -> (Vec<(i64, Decision)>, Measured) {
+    let (mut measured, mut decisions) = (Measured { rule: rule(statistic), ..Measured::default() }, Vec::new());
+    let mut inputs = GuardInputs { arms: arms(), comparisons: 1, automatic: true, period_ms: MINUTE_MS, ..GuardInputs::default() };
+    for minute in 0..minutes {
+        let mut cells = <[Cell; 3]>::default();
+        for user in 0..1_000 {
+            let draw = |stream: u64| uniform((seed << 40) + (stream << 20) + user);
+            let visit = Visit { minute, user, treated: user == 0 || draw(0) < 0.25, habit: draw(1), luck: draw(2 + minute as u64) };
+            for value in values(&visit) {
+                add(&mut cells[usize::from(visit.treated)], user, if visit.treated { 4.0 } else { 4.0 / 3.0 }, value);
+                add(&mut cells[2], user, 1.0, value);
+            }
+        }
+        for (variant, cell) in ["off", "on", ALL_TRAFFIC].into_iter().zip(cells).filter(|(_, cell)| cell.events > 0.0) {
+            measured.values.entry(variant.into()).or_default().insert(minute, cell);
+        }
+        inputs.log_time_ms = (minute + 1) * MINUTE_MS;
+        inputs.series = measured.compare(&inputs.arms[0], &inputs.arms[1]).into_iter().collect();
+        if let Some(decision) = policy::decide(inputs.clone()) {
+            assert_eq!(policy::replay(&decision).as_ref(), Ok(&decision));
+            inputs.progress.get_or_insert_default().step_down_ms.insert("on".into(), inputs.log_time_ms);
+            decisions.push((minute, decision));
+        }
+    }
+    (decisions, measured)
+}
+
+fn action(decision: &Decision) -> GuardAction {
+    decision.guard.as_ref().unwrap().action()
+}
+
+fn rolls_back(statistic: &str, values: impl Fn(&Visit) -> Vec<f64>) -> bool {
+    run(1, 12, statistic, values).0.iter().any(|(_, decision)| action(decision) == GuardAction::Rollback)
+}
+
+#[test]
+fn harmless_variants_rarely_lose_traffic_although_the_same_users_keep_failing() {
+    let (runs, minutes) = if featureops_testkit::long() { (200, 60) } else { (5, 10) };
+    type Values = fn(&Visit) -> Vec<f64>;
+    let cases: [(&str, &str, Values); 4] = [
+        ("rate", "rate", |visit| visit.fails(if visit.habit < 0.04 { 0.8 } else { 0.01 })),
+        ("errors only", "rate", |visit| vec![1.0; usize::from(visit.habit < 0.04) * 5]),
+        ("mean", "mean", |visit| vec![50.0 / visit.habit.sqrt() * (1.0 + visit.luck)]),
+        ("p99", "p99", |visit| vec![50.0 / visit.habit.sqrt() * (1.0 + visit.luck)]),
+    ];
+    for (name, statistic, values) in cases {
+        let acted = (0..runs).filter(|seed| !run(*seed, minutes, statistic, values).0.is_empty()).count();
+        println!("{name}: {acted} of {runs} harmless variants lost traffic");
+        assert!(acted as u64 * 20 <= runs, "{name}");
+    }
+}
+
+#[test]
+fn more_requests_a_retry_loop_a_shared_shock_and_missing_data_are_no_harm() {
+    let quiet = |statistic, values: &dyn Fn(&Visit) -> Vec<f64>| run(1, 12, statistic, values).0.is_empty();
+    assert!(quiet("mean", &|visit| vec![100.0 + 50.0 * visit.luck; if visit.treated { 4 } else { 3 }]));
+    assert!(quiet("rate", &|visit| if visit.user == 0 { vec![1.0; 3_000] } else { visit.fails(0.02) }));
+    assert!(quiet("rate", &|visit| visit.fails(if visit.minute > 5 { 0.4 } else { 0.02 })));
+    assert!(quiet("rate", &|visit| if visit.treated { visit.fails(0.5) } else { Vec::new() }));
+    assert!(quiet("p99", &|visit| vec![if visit.treated { 128.5 } else { 127.5 }]));
+}
+
+#[test]
+fn a_slow_tail_breaches_p99_but_not_the_mean() {
+    let latency = |visit: &Visit| match (visit.treated, visit.luck < 0.05) {
+        (true, true) => vec![500.0],
+        (true, false) => vec![60.0 + 40.0 * visit.habit],
+        (false, _) => vec![80.0 + 40.0 * visit.habit],
+    };
+    assert!(rolls_back("p99", latency) && !rolls_back("mean", latency));
+}
+
+#[test]
+fn errors_without_successes_are_compared_per_share_of_traffic() {
+    let errors = |treated: f64, control: f64| move |visit: &Visit| vec![1.0; usize::from(visit.luck < if visit.treated { treated } else { control })];
+    assert!(rolls_back("rate", errors(0.06, 0.02)) && rolls_back("rate", errors(0.05, 0.0)));
+    assert!(!rolls_back("rate", errors(0.05, 0.05)));
+}
+
+#[test]
+fn moderate_harm_steps_down_then_rolls_back_and_recovery_is_verified() {
+    let fault = |end: i64| move |visit: &Visit| visit.fails(if visit.treated && (5..end).contains(&visit.minute) { 0.14 } else { 0.05 });
+    let (decisions, measured) = run(2, 24, "rate", fault(12));
+    let [(minute, first), (_, second), ..] = &decisions[..] else { panic!("{decisions:?}") };
+    assert!((5..10).contains(minute), "{minute}");
+    assert_eq!([first, second].map(action), [GuardAction::StepDown, GuardAction::Rollback]);
+    assert_eq!((&first.weights_after[..], first.guard.as_ref().unwrap().users_protected), (&[9_000, 1_000][..], 150));
+    assert_eq!(diagnosis::recovery(&measured, 0.05, 5..=11, 12..=23).0, Recovery::Recovered);
+    assert_eq!(diagnosis::recovery(&measured, 0.05, 5..=11, 30..=40).0, Recovery::Unverified);
+    assert_eq!(diagnosis::recovery(&run(2, 24, "rate", fault(24)).1, 0.05, 5..=11, 12..=23).0, Recovery::NotRecovered);
+
+    let mut inputs = second.guard.clone().unwrap().inputs.unwrap();
+    inputs.series = run(2, 12, "rate", fault(12)).1.compare(&arms()[0], &arms()[1]).into_iter().collect();
+    inputs.arms.push(GuardArm { variant: "healthy".into(), ..arms().remove(1) });
+    assert_eq!(action(&policy::decide(inputs.clone()).unwrap()), GuardAction::RemoveArm);
+    inputs.series[0].rule.as_mut().unwrap().hold_only = true;
+    assert_eq!(policy::decide(inputs.clone()), None);
+    assert_eq!(action(&policy::decide(GuardInputs { grows: true, ..inputs }).unwrap()), GuardAction::Hold);
+}
+
+#[test]
+fn a_flag_is_blamed_for_its_own_fault_but_not_for_a_shared_shock() {
+    let blamed = |shared: bool| {
+        let fails = |visit: &Visit| visit.fails(if visit.minute >= 5 && (shared || visit.treated) { 0.2 } else { 0.02 });
+        let flag = diagnosis::FlagEvidence { flag: "f".into(), arms: arms(), change: 0, measured: run(3, 8, "rate", fails).1 };
+        diagnosis::suspects(&[flag], &(5..=7)).1.map(|suspect| suspect.variant)
+    };
+    assert_eq!([blamed(false), blamed(true)], [Some("on".into()), None]);
+}
+
+#[test]
+fn without_a_control_only_a_shift_just_after_the_flags_change_rolls_back() {
+    let needs_approval = |shift: f64, change: i64, concurrent_changes: u32| {
+        let values = (0..128).map(|minute| 100.0 + 5.0 * uniform(minute) + if minute >= 120 { shift } else { 0.0 }).collect();
+        let baselines = vec![GuardBaseline { rule: Some(rule("mean")), periods: (0..128).collect(), values, ..GuardBaseline::default() }];
+        let inputs = GuardInputs { arms: arms(), baselines, change_ms: change * MINUTE_MS, concurrent_changes, period_ms: MINUTE_MS, ..GuardInputs::default() };
+        policy::decide(inputs).map(|decision| decision.guard.unwrap().needs_approval)
+    };
+    assert_eq!([needs_approval(50.0, 119, 0), needs_approval(50.0, 119, 1)], [Some(false), Some(true)]);
+    assert_eq!([needs_approval(50.0, 20, 0), needs_approval(50.0, 124, 0), needs_approval(-50.0, 119, 0)], [None; 3]);
+}

@@ -1,0 +1,130 @@
+//! Reasons, summaries and next actions, rendered from numbers.
+
+use featureops_proto::v1::incident::{Recovery, State};
+use featureops_proto::v1::{GuardAction, GuardReading, GuardRule, Incident, IncidentSegment};
+
+/// A number rounded to significant digits.
+#[must_use]
+pub fn digits(value: f64, significant: usize) -> String {
+    format!("{value:.*e}", significant.saturating_sub(1)).parse::<f64>().unwrap_or(value).to_string()
+}
+
+/// As in `p99 latency` or `errors per requests`.
+#[must_use]
+pub fn rule(rule: &GuardRule) -> String {
+    match rule.statistic.as_str() {
+        _ if !rule.per.is_empty() => format!("{} per {}", rule.metric, rule.per),
+        "" => rule.metric.clone(),
+        "rate" => format!("{} rate", rule.metric),
+        statistic => format!("{statistic} {}", rule.metric),
+    }
+}
+
+/// The relative difference, as in `+136%`. Empty if nothing was expected.
+#[must_use]
+pub fn change(reading: &GuardReading) -> String {
+    let percent = 100.0 * (reading.value - reading.expected) / reading.expected.abs();
+    if percent.is_finite() { format!("{percent:+.0}%") } else { String::new() }
+}
+
+#[must_use]
+pub fn finding(reading: &GuardReading) -> String {
+    let name = reading.rule.as_ref().map(rule).unwrap_or_default();
+    let (value, expected) = (digits(reading.value, 3), digits(reading.expected, 3));
+    let change = Some(change(reading)).filter(|text| !text.is_empty()).map(|text| format!(" ({text})")).unwrap_or_default();
+    match reading.variant.as_str() {
+        "" => format!("{name} is {value} over all traffic against a baseline of {expected}{change}"),
+        variant => format!("{name} is {value} for variant '{variant}' and {expected} for control{change}"),
+    }
+}
+
+#[must_use]
+pub const fn action(action: GuardAction) -> &'static str {
+    match action {
+        GuardAction::Unspecified | GuardAction::Hold => "hold",
+        GuardAction::StepDown => "step down",
+        GuardAction::RemoveArm => "remove",
+        GuardAction::Rollback => "roll back",
+    }
+}
+
+pub(crate) fn step(action: GuardAction, variant: &str, (before, after): (u32, u32)) -> String {
+    let percent = |basis_points: u32| f64::from(basis_points) / 100.0;
+    match action {
+        GuardAction::Unspecified | GuardAction::Hold => "Hold the rollout".to_owned(),
+        GuardAction::StepDown => format!("Step down from {}% to {}%", percent(before), percent(after)),
+        GuardAction::RemoveArm => format!("Remove variant '{variant}'"),
+        GuardAction::Rollback => "Roll back".to_owned(),
+    }
+}
+
+#[must_use]
+pub fn segment(segment: &IncidentSegment) -> String {
+    segment.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" and ")
+}
+
+fn id(name: &str) -> &str {
+    name.rsplit('/').next().unwrap_or_default()
+}
+
+fn last_applied(incident: &Incident) -> Option<GuardAction> {
+    incident.actions.iter().rfind(|action| action.status == "applied").map(|action| action.action())
+}
+
+/// Writes an incident's summary and next actions from its other fields.
+pub fn describe(incident: &mut Incident) {
+    let flag = &incident.flag;
+    let mut parts = vec![match incident.findings.first() {
+        Some(first) if flag.is_empty() => format!("No flag is to blame: {}, and no variant that could be compared explains it", finding(first)),
+        Some(first) if incident.variant.is_empty() => format!("Flag {flag} changed just before the onset: {}", finding(first)),
+        Some(first) => format!("Flag {flag} is responsible: {}", finding(first)),
+        None => format!("Flag {flag} was reported as harmful: {}", incident.actions.first().map_or("", |first| &first.reason)),
+    }];
+    if !incident.segments.is_empty() {
+        parts.push(format!("It is concentrated in {}", incident.segments.iter().map(segment).collect::<Vec<_>>().join(", ")));
+    }
+    parts.extend(incident.logs.first().map(|log| format!("The log line that grew most is \"{}\"", log.template)));
+    if let Some(action) = last_applied(incident) {
+        let done = match action {
+            GuardAction::Rollback => "The flag was rolled back",
+            GuardAction::RemoveArm => "The variant was removed",
+            _ => "The flag was stepped down",
+        };
+        parts.push(match incident.users_protected {
+            0 => done.to_owned(),
+            users => format!("{done}, which protects about {users} users"),
+        });
+    }
+    let after = digits(incident.value_after.unwrap_or_default(), 3);
+    parts.extend(match incident.recovery() {
+        Recovery::Recovered => Some(format!("The metric has recovered to {after}")),
+        Recovery::NotRecovered => Some(format!("The metric has not recovered and is at {after}")),
+        Recovery::Unverified => Some("Recovery is not verified yet".to_owned()),
+        Recovery::Unspecified => None,
+    });
+    incident.summary = parts.join(". ") + ".";
+    incident.next_actions = if incident.state() == State::Resolved { Vec::new() } else { next_actions(incident) };
+}
+
+fn next_actions(incident: &Incident) -> Vec<String> {
+    let flag = &incident.flag;
+    let waiting = incident.actions.iter().filter(|action| action.status == "proposed");
+    let mut next: Vec<String> = waiting
+        .map(|proposal| format!("Review the proposal to {}: featureops decision approve {}", action(proposal.action()), id(&proposal.decision)))
+        .collect();
+    if flag.is_empty() || incident.recovery() == Recovery::NotRecovered {
+        let changes = incident.related.iter().filter(|event| event.kind != "alert").take(3);
+        next.extend(changes.map(|event| format!("Check this change: {}", event.description)));
+        next.push("Check the infrastructure and dependencies that all variants share".to_owned());
+    }
+    next.extend(incident.segments.first().map(|first| format!("Reproduce it with {}", segment(first))));
+    next.extend(incident.similar.first().map(|past| format!("Try what resolved incident {}: {}", id(&past.incident), past.resolution)));
+    match incident.actions.iter().rfind(|action| action.status == "applied") {
+        Some(last) if last.action() == GuardAction::Rollback => next.push(format!("After the fix, resume the flag: featureops resume {flag} --reason TEXT")),
+        Some(last) => next.push(format!("After the fix, restore its share: featureops decision revert {}", id(&last.decision))),
+        None if !flag.is_empty() && incident.actions.is_empty() => next.push(format!("Roll the flag back: featureops trip {flag} --reason TEXT")),
+        None => {}
+    }
+    next.push(format!("Record the fix: featureops incident resolve {} --resolution TEXT", id(&incident.name)));
+    next
+}

@@ -1,0 +1,143 @@
+//! `incident list|show|resolve|event`: what went wrong, and why.
+
+use clap::Subcommand;
+use featureops_api::rpc::incident_service_client::IncidentServiceClient;
+use featureops_guard::text;
+use featureops_proto::v1;
+use featureops_text::format::{key_of, word_of};
+use featureops_text::span::moment_text;
+
+use crate::failure::Failure;
+use crate::listing::{MAX_LISTED, listed};
+use crate::page::{Cell, Page, Tone};
+use crate::session::{Session, WriteArgs, verb};
+
+#[derive(Debug, Subcommand)]
+pub enum IncidentCommand {
+    /// List incidents, newest first.
+    #[command(after_help = "Example:\n  featureops incident list --open")]
+    List {
+        /// Only those that blame this flag.
+        #[arg(long, value_name = "KEY")]
+        flag: Option<String>,
+        /// Only those that are not resolved.
+        #[arg(long)]
+        open: bool,
+    },
+    /// Show an incident's cause, segment, logs and next actions.
+    #[command(alias = "get", after_help = "Example:\n  featureops incident show 1")]
+    Show {
+        /// The incident's number.
+        number: String,
+    },
+    /// Close an incident and record its fix. The flag is not resumed.
+    #[command(after_help = "Example:\n  featureops incident resolve 1 --resolution 'Raised the iOS pool size'")]
+    Resolve {
+        /// The incident's number.
+        number: String,
+        /// What fixed it. Similar incidents will show this.
+        #[arg(long, alias = "note", value_name = "TEXT")]
+        resolution: String,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+    /// Record a deploy or an alert, so that incidents around this time list it.
+    #[command(after_help = "Example:\n  featureops incident event deploy 'payments 2.4.1'")]
+    Event {
+        /// The kind of event.
+        #[arg(value_parser = ["deploy", "alert"])]
+        kind: String,
+        /// What happened.
+        description: String,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+}
+
+pub async fn run(session: &Session, command: IncidentCommand) -> Result<(), Failure> {
+    let name = |number: String| if number.contains('/') { number } else { format!("{}/incidents/{number}", session.parent()) };
+    match command {
+        IncidentCommand::List { flag, open } => list(session, flag.unwrap_or_default(), open).await,
+        IncidentCommand::Show { number } => {
+            let call = |channel, request| async move { IncidentServiceClient::new(channel).get_incident(request).await };
+            let incident = session.client.read(v1::GetIncidentRequest { name: name(number) }, call).await?;
+            session.show(&incident, |page| describe(page, &incident))
+        }
+        IncidentCommand::Resolve { number, resolution, write } => {
+            let id = write.id()?;
+            let request = v1::ResolveIncidentRequest { name: name(number), resolution, request_id: id.clone(), validate_only: write.dry_run };
+            let call = |channel, request| async move { IncidentServiceClient::new(channel).resolve_incident(request).await };
+            let incident = session.client.write(&id, request, call).await?;
+            let verb = verb(write.dry_run, "resolved", "would resolve");
+            session.show(&incident, |page| page.line(Tone::Good, format!("{verb} incident {}", key_of(&incident.name))))
+        }
+        IncidentCommand::Event { kind, description, write } => {
+            let (id, event) = (write.id()?, Some(v1::IncidentEvent { kind, description, time: None }));
+            let request = v1::RecordIncidentEventRequest { parent: session.parent(), event, request_id: id.clone(), validate_only: write.dry_run };
+            let call = |channel, request| async move { IncidentServiceClient::new(channel).record_incident_event(request).await };
+            let event = session.client.write(&id, request, call).await?;
+            let verb = verb(write.dry_run, "recorded", "would record");
+            session.show(&event, |page| page.line(Tone::Good, format!("{verb} the {}", event.kind)))
+        }
+    }
+}
+
+fn blamed(incident: &v1::Incident) -> &str {
+    if incident.flag.is_empty() { "(none)" } else { &incident.flag }
+}
+
+async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure> {
+    let state = i32::from(if open { v1::incident::State::Open } else { v1::incident::State::Unspecified });
+    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
+        let request = v1::ListIncidentsRequest { parent: session.parent(), page_size, page_token, flag: flag.clone(), state };
+        let call = |channel, request| async move { IncidentServiceClient::new(channel).list_incidents(request).await };
+        session.client.read(request, call).await
+    })
+    .await?;
+    let row = |incident: &v1::Incident| {
+        vec![
+            Cell::number(key_of(&incident.name)),
+            Cell::new(word_of(incident.state().as_str_name(), "STATE_")),
+            Cell::new(moment_text(incident.onset_time.as_ref())),
+            Cell::new(blamed(incident)),
+            Cell::new(incident.findings.first().map_or_else(|| incident.summary.clone(), text::finding)),
+        ]
+    };
+    session.show(&all, |page| page.table(&["INCIDENT", "STATE", "ONSET", "FLAG", "FINDING"], all.incidents.iter().map(row).collect(), "no incidents"))
+}
+
+fn section<T>(page: &mut Page, heading: &str, items: &[T], line: impl Fn(&T) -> String) {
+    if !items.is_empty() {
+        page.heading(heading);
+        items.iter().for_each(|item| page.line(Tone::Plain, format!("- {}", line(item))));
+    }
+}
+
+fn describe(page: &mut Page, incident: &v1::Incident) {
+    page.line(Tone::Plain, &incident.summary);
+    page.blank();
+    page.facts([
+        ("state", word_of(incident.state().as_str_name(), "STATE_")),
+        ("onset", moment_text(incident.onset_time.as_ref())),
+        ("flag", blamed(incident).to_owned()),
+        ("variant", incident.variant.clone()),
+        ("also shifted", incident.shifted_metrics.join(", ")),
+        ("resolution", incident.resolution.clone()),
+    ]);
+    crate::guardrail::readings(page, "Metrics", &incident.findings);
+    section(page, "Flags compared", &incident.suspects, |suspect| {
+        format!("{}, variant {}: {:.0}% likely", suspect.flag, suspect.variant, suspect.probability * 100.0)
+    });
+    section(page, "Segments", &incident.segments, |segment| {
+        format!("{}: total {}, expected {}", text::segment(segment), text::digits(segment.actual, 3), text::digits(segment.expected, 3))
+    });
+    section(page, "Logs that grew", &incident.logs, |log| format!("{} ({:.0} lines, expected {:.0})", log.template, log.count, log.expected));
+    section(page, "Related", &incident.related, |event| {
+        format!("{} {}: {}", moment_text(event.time.as_ref()), event.kind.replace('_', " "), event.description)
+    });
+    section(page, "Decisions", &incident.actions, |action| format!("{} ({}) {}", key_of(&action.decision), action.status, action.reason));
+    section(page, "Similar incidents", &incident.similar, |past| {
+        format!("{} ({:.0}% alike): {}", key_of(&past.incident), past.similarity * 100.0, past.resolution)
+    });
+    section(page, "Next actions", &incident.next_actions, String::clone);
+}
