@@ -143,7 +143,7 @@ def rollback(cluster: Cluster) -> None:
 
     owner = int(cluster.read("guardrail get checkout")["status"]["ownerNode"])
     if int(cluster.read("cluster status")["leader"]) != owner:
-        cluster.run(f"cluster transfer {owner}")
+        cluster.run(f"cluster transfer-leader {owner}")
     cluster.nodes.pop(list(cluster.nodes)[owner - 1]).kill()
     cluster.run("incident event deploy payments-2.4.1", attempts=20)
     shop.is_faulty = True

@@ -229,6 +229,9 @@ impl State {
                 adjustable,
             })
             .collect();
+        if record.optimizer.as_ref().is_some_and(|optimizer| optimizer.holdout) {
+            plan.holdout.clone_from(&definition.arms.last()?.variant);
+        }
         plan.grows |= definition.policy() != Policy::Fixed;
         plan.targeted |=
             !definition.layer.is_empty() || !matches!(definition.policy(), Policy::Fixed | Policy::Ramp);

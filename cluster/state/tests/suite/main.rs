@@ -21,6 +21,7 @@ mod environments;
 mod erasure;
 mod feature_levels;
 mod golden;
+mod guards;
 mod held;
 mod joining;
 mod layers;

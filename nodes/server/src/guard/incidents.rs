@@ -101,29 +101,7 @@ async fn update(host: &Arc<Host>, stored: Stored<Incident>) -> Result<(), Status
         return Ok(());
     }
     Box::pin(store::propose(&host.replica, TASK, put_record(&environment, &id, &incident, &etag))).await?;
-    announce(host, &environment, &id, &incident).await;
     Ok(())
-}
-
-/// Sends an incident's stage to the webhooks. Each stage is delivered once, however often this is called.
-pub(crate) async fn announce(host: &Host, environment: &str, id: &str, incident: &Incident) {
-    let stage = match (incident.state(), incident.recovery()) {
-        (Phase::Resolved, _) => "resolved",
-        (_, Recovery::Recovered) => "recovered",
-        (_, Recovery::NotRecovered) => "not_recovered",
-        _ => "opened",
-    };
-    let event = featureops_proto::v1::WebhookEvent {
-        id: format!("incident-{id}-{stage}"),
-        r#type: format!("incident.{stage}"),
-        flag: incident.flag.clone(),
-        resource: incident.name.clone(),
-        summary: incident.summary.clone(),
-        ..Default::default()
-    };
-    if let Err(status) = Box::pin(crate::webhooks::publish(&host.replica, environment, event)).await {
-        tracing::warn!(incident = incident.name, error = status.message(), "an incident was not sent to its webhooks");
-    }
 }
 
 /// Opens an incident for metrics that left their baseline, unless one covers them.

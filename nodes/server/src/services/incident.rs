@@ -12,7 +12,6 @@ use featureops_state::store::{Stored, put_record};
 use prost::Message as _;
 use tonic::{Code, Request, Response, Status};
 
-use crate::guard::incidents::announce;
 use crate::host::{Host, Write};
 use crate::learning::record_id;
 use crate::services::page::Page;
@@ -61,15 +60,11 @@ impl IncidentService for Incidents {
             };
             let command = put_record(&environment, &id, &incident, &etag);
             let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
-            let resolved = match self.0.write(write, |state, _| state.stored::<Incident>(&environment, &id)).await {
+            match self.0.write(write, |state, _| state.stored::<Incident>(&environment, &id)).await {
                 // The leader updated the analysis meanwhile.
-                Err(status) if status.code() == Code::Aborted && retries.next().is_some() => continue,
-                result => result?.value,
-            };
-            if !request.validate_only {
-                announce(&self.0, &environment, &id, &resolved).await;
+                Err(status) if status.code() == Code::Aborted && retries.next().is_some() => {}
+                result => return Ok(Response::new(result?.value)),
             }
-            return Ok(Response::new(resolved));
         }
     }
 

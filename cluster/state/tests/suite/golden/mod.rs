@@ -6,6 +6,7 @@
 mod connectors;
 mod covariates;
 mod entries;
+mod guards;
 mod ledger;
 mod records;
 mod replies;
