@@ -54,7 +54,12 @@ impl<W: Watch> Actor for Owner<W> {
         Ok(W::Cache::default())
     }
 
-    async fn handle(&self, myself: ActorRef<()>, (): (), cache: &mut W::Cache) -> Result<(), ActorProcessingErr> {
+    async fn handle(
+        &self,
+        myself: ActorRef<()>,
+        (): (),
+        cache: &mut W::Cache,
+    ) -> Result<(), ActorProcessingErr> {
         let pause = self.0.check(&self.1, cache).await;
         drop(myself.send_after(pause, || ()));
         Ok(())
@@ -68,16 +73,27 @@ impl<W: Watch> Actor for Supervisor<W> {
     type State = (Arc<W>, BTreeMap<FlagKey, Handle>);
     type Arguments = Arc<W>;
 
-    async fn pre_start(&self, myself: ActorRef<()>, watch: Arc<W>) -> Result<Self::State, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<()>,
+        watch: Arc<W>,
+    ) -> Result<Self::State, ActorProcessingErr> {
         myself.cast(())?;
         Ok((watch, BTreeMap::new()))
     }
 
-    async fn handle(&self, myself: ActorRef<()>, (): (), (watch, owners): &mut Self::State) -> Result<(), ActorProcessingErr> {
+    async fn handle(
+        &self,
+        myself: ActorRef<()>,
+        (): (),
+        (watch, owners): &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
         let mut wanted = watch.flags();
         owners.retain(|flag, _| wanted.remove(flag));
         for flag in wanted {
-            match Actor::spawn_linked(None, Owner(Arc::clone(watch), flag.clone()), (), myself.get_cell()).await {
+            match Actor::spawn_linked(None, Owner(Arc::clone(watch), flag.clone()), (), myself.get_cell())
+                .await
+            {
                 Ok((owner, _)) => drop(owners.insert(flag, Handle(owner))),
                 Err(error) => tracing::warn!(flag = flag.1, %error, "a guarded flag's owner did not start"),
             }

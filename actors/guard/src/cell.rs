@@ -85,7 +85,8 @@ impl Cell {
         let residuals = self.clusters.iter().map(|[count, sum]| sum - mean * count);
         // Dividing by 1 - leverage keeps a group with most of the events from hiding its own residual (the jackknife).
         let leverages = self.clusters.iter().map(|[count, _]| (1.0 - count / n).max(1e-6));
-        residuals.zip(leverages).map(|(residual, rest)| residual * residual / (rest * rest)).sum::<f64>() / (n * n)
+        residuals.zip(leverages).map(|(residual, rest)| residual * residual / (rest * rest)).sum::<f64>()
+            / (n * n)
     }
 
     pub(crate) fn groups(&self) -> usize {
@@ -118,7 +119,8 @@ impl Cell {
         for bucket in self.buckets.values() {
             let (lower, upper) = bucket.range();
             let past = if below { threshold - lower } else { upper - threshold };
-            let part = (past / (upper - lower).max(1e-9 * upper.abs()).max(f64::MIN_POSITIVE)).clamp(0.0, 1.0);
+            let part =
+                (past / (upper - lower).max(1e-9 * upper.abs()).max(f64::MIN_POSITIVE)).clamp(0.0, 1.0);
             let counts: Vec<_> = bucket.clusters.iter().map(|&[n, _]| [n, n * part]).collect();
             add(&mut cell.clusters, &counts);
         }

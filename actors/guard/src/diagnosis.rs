@@ -6,7 +6,9 @@ use std::ops::RangeInclusive;
 use featureops_detection::canary::MetricRule;
 use featureops_detection::{attribution, localize, logs, rca};
 use featureops_proto::v1::incident::Recovery;
-use featureops_proto::v1::{GuardArm, Incident, IncidentLog, IncidentMatch, IncidentSegment, IncidentSuspect};
+use featureops_proto::v1::{
+    GuardArm, Incident, IncidentLog, IncidentMatch, IncidentSegment, IncidentSuspect,
+};
 
 use crate::measure::{excess, is_breach, tested_as, z_score};
 use crate::{ALL_TRAFFIC, Measured};
@@ -25,13 +27,17 @@ pub struct FlagEvidence {
 
 /// Ranks the flags by how much worse a variant is than its control. The second value is the one to blame, if any is.
 #[must_use]
-pub fn suspects(flags: &[FlagEvidence], during: &RangeInclusive<i64>) -> (Vec<IncidentSuspect>, Option<IncidentSuspect>) {
+pub fn suspects(
+    flags: &[FlagEvidence],
+    during: &RangeInclusive<i64>,
+) -> (Vec<IncidentSuspect>, Option<IncidentSuspect>) {
     let (mut names, mut candidates, onset) = (Vec::new(), Vec::new(), *during.start());
     for FlagEvidence { flag, arms, change, measured } in flags {
         let Some((control, treatments)) = arms.split_first() else { continue };
         for arm in treatments {
             let contrast = |periods: RangeInclusive<i64>| {
-                let [control, treated] = [control, arm].map(|arm| measured.pooled(&arm.variant, arm.basis_points, periods.clone()));
+                let [control, treated] = [control, arm]
+                    .map(|arm| measured.pooled(&arm.variant, arm.basis_points, periods.clone()));
                 let (control, treated) = measured.tested(measured.statistic(&control), &control, &treated);
                 (control.events > 0.0 && treated.events > 0.0).then(|| (treated.moments(), control.moments()))
             };
@@ -53,7 +59,8 @@ pub fn suspects(flags: &[FlagEvidence], during: &RangeInclusive<i64>) -> (Vec<In
         let (flag, variant) = names.get(suspect.flag.parse::<usize>().ok()?)?.clone();
         Some(IncidentSuspect { flag, variant, probability: suspect.probability })
     };
-    let culprit = found.ranking.iter().find(|suspect| found.culprit.as_ref() == Some(&suspect.flag)).and_then(named);
+    let culprit =
+        found.ranking.iter().find(|suspect| found.culprit.as_ref() == Some(&suspect.flag)).and_then(named);
     (found.ranking.iter().filter_map(named).take(MAX_LISTED).collect(), culprit)
 }
 
@@ -64,21 +71,36 @@ pub type SegmentTotals = BTreeMap<Vec<String>, [f64; 2]>;
 #[must_use]
 pub fn segments(affected: &SegmentTotals, reference: &SegmentTotals) -> Vec<IncidentSegment> {
     let value = |labels: &[String], name: &str| {
-        labels.iter().find_map(|label| label.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default().to_owned()
+        labels
+            .iter()
+            .find_map(|label| label.strip_prefix(name)?.strip_prefix('='))
+            .unwrap_or_default()
+            .to_owned()
     };
-    let names: BTreeSet<&str> = affected.keys().flatten().filter_map(|label| Some(label.split_once('=')?.0)).collect();
-    let varies = |name: &&str| affected.keys().map(|labels| value(labels, name)).collect::<BTreeSet<_>>().len() > 1;
+    let names: BTreeSet<&str> =
+        affected.keys().flatten().filter_map(|label| Some(label.split_once('=')?.0)).collect();
+    let varies =
+        |name: &&str| affected.keys().map(|labels| value(labels, name)).collect::<BTreeSet<_>>().len() > 1;
     let names: Vec<&str> = names.into_iter().filter(varies).collect();
     let overall = reference.values().fold([0.0; 2], |[n, sum], [more, value]| [n + more, sum + value]);
     let leaves = affected.iter().filter_map(|(labels, &[n, actual])| {
-        let &[reference_n, reference_sum] = reference.get(labels).filter(|[n, _]| *n > 0.0).unwrap_or(&overall);
+        let &[reference_n, reference_sum] =
+            reference.get(labels).filter(|[n, _]| *n > 0.0).unwrap_or(&overall);
         let values = names.iter().map(|name| value(labels, name)).collect();
-        (reference_n > 0.0).then_some(localize::Leaf { values, actual, expected: n * reference_sum / reference_n })
+        (reference_n > 0.0).then_some(localize::Leaf {
+            values,
+            actual,
+            expected: n * reference_sum / reference_n,
+        })
     });
     let found = localize::localize(&leaves.collect::<Vec<_>>()).into_iter().take(MAX_LISTED);
     found
         .map(|segment| IncidentSegment {
-            attributes: segment.conditions.into_iter().filter_map(|(at, value)| Some(((*names.get(at)?).to_owned(), value))).collect(),
+            attributes: segment
+                .conditions
+                .into_iter()
+                .filter_map(|(at, value)| Some(((*names.get(at)?).to_owned(), value)))
+                .collect(),
             actual: segment.actual,
             expected: segment.expected,
         })
@@ -91,16 +113,26 @@ pub fn grown_logs(counts: BTreeMap<String, [f64; 2]>, [reference, affected]: [f6
     if reference <= 0.0 || affected <= 0.0 {
         return Vec::new();
     }
-    let counts: Vec<_> = counts.into_iter().map(|(template, [baseline, current])| logs::TemplateCount { template, baseline, current }).collect();
+    let counts: Vec<_> = counts
+        .into_iter()
+        .map(|(template, [baseline, current])| logs::TemplateCount { template, baseline, current })
+        .collect();
     let grown = logs::grown(&counts, reference, affected).into_iter().take(MAX_LISTED);
-    grown.map(|log| IncidentLog { template: log.template, count: log.current, expected: log.baseline * affected / reference }).collect()
+    grown
+        .map(|log| IncidentLog {
+            template: log.template,
+            count: log.current,
+            expected: log.baseline * affected / reference,
+        })
+        .collect()
 }
 
 /// The metrics that are worse over all traffic than before the incident, the most likely origin first.
 #[must_use]
 pub fn shifted_metrics(all: &[Measured], during: &RangeInclusive<i64>) -> Vec<String> {
     let series = all.iter().filter_map(|measured| {
-        let [before, after] = [i64::MIN..=during.start() - 1, during.clone()].map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
+        let [before, after] = [i64::MIN..=during.start() - 1, during.clone()]
+            .map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
         let (before, after) = measured.tested(measured.statistic(&before), &before, &after);
         let overall = measured.overall();
         (z_score(tested_as(&measured.rule), &before, &after) >= 4.0).then(|| rca::Series {
@@ -110,7 +142,11 @@ pub fn shifted_metrics(all: &[Measured], during: &RangeInclusive<i64>) -> Vec<St
             anomalous: overall.range(during.clone()).map(|(_, value)| *value).collect(),
         })
     });
-    rca::rank(&series.collect::<Vec<_>>(), &[]).into_iter().take(MAX_LISTED).map(|cause| cause.metric).collect()
+    rca::rank(&series.collect::<Vec<_>>(), &[])
+        .into_iter()
+        .take(MAX_LISTED)
+        .map(|cause| cause.metric)
+        .collect()
 }
 
 /// Whether all traffic is healthy again in the periods `after` an action, and its value there.
@@ -118,7 +154,12 @@ pub fn shifted_metrics(all: &[Measured], during: &RangeInclusive<i64>) -> Vec<St
 /// It is if it has come more than halfway from its level during the incident to `expected`, by more than noise; or if it is
 /// within the limit of `expected` beyond doubt.
 #[must_use]
-pub fn recovery(measured: &Measured, expected: f64, during: RangeInclusive<i64>, after: RangeInclusive<i64>) -> (Recovery, Option<f64>) {
+pub fn recovery(
+    measured: &Measured,
+    expected: f64,
+    during: RangeInclusive<i64>,
+    after: RangeInclusive<i64>,
+) -> (Recovery, Option<f64>) {
     let (rule, waited) = (&measured.rule, after.end() - after.start() + 1);
     let [during, after] = [during, after].map(|periods| measured.pooled(ALL_TRAFFIC, 10_000, periods));
     if after.events < 30.0 || during.events <= 0.0 {
@@ -127,7 +168,8 @@ pub fn recovery(measured: &Measured, expected: f64, during: RangeInclusive<i64>,
     let (worst, value) = (measured.statistic(&during), measured.statistic(&after));
     let is_closer = excess(rule.higher_is_better(), 0.0, value, (worst + expected) / 2.0) < 0.0;
     let (tested_after, tested_during) = measured.tested(value, &after, &during);
-    let improved = z_score(MetricRule { margin: 0.0, ..tested_as(rule) }, &tested_after, &tested_during) >= 2.0;
+    let improved =
+        z_score(MetricRule { margin: 0.0, ..tested_as(rule) }, &tested_after, &tested_during) >= 2.0;
     let noise = if rule.higher_is_better() { -2.0 } else { 2.0 } * after.variance().sqrt();
     let recovery = if (is_closer && improved) || (noise != 0.0 && !is_breach(rule, value + noise, expected)) {
         Recovery::Recovered
@@ -140,8 +182,15 @@ pub fn recovery(measured: &Measured, expected: f64, during: RangeInclusive<i64>,
 }
 
 fn features(incident: &Incident) -> BTreeSet<(&str, &str)> {
-    let metrics = incident.findings.iter().filter_map(|finding| Some(("metric", finding.rule.as_ref()?.metric.as_str())));
-    let segments = incident.segments.iter().flat_map(|segment| &segment.attributes).map(|(name, value)| (name.as_str(), value.as_str()));
+    let metrics = incident
+        .findings
+        .iter()
+        .filter_map(|finding| Some(("metric", finding.rule.as_ref()?.metric.as_str())));
+    let segments = incident
+        .segments
+        .iter()
+        .flat_map(|segment| &segment.attributes)
+        .map(|(name, value)| (name.as_str(), value.as_str()));
     let logs = incident.logs.iter().map(|log| ("log", log.template.as_str()));
     metrics.chain(segments).chain(logs).chain([("flag", incident.flag.as_str())]).collect()
 }

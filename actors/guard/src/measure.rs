@@ -50,19 +50,24 @@ pub(crate) fn is_breach(rule: &GuardRule, value: f64, expected: f64) -> bool {
 
 /// A quantile is tested as a share of bad events, with its limit already in the threshold.
 pub(crate) fn tested_as(rule: &GuardRule) -> MetricRule {
-    let (higher_is_better, margin) = if quantile_of(rule).is_some() { (false, 0.01) } else { (rule.higher_is_better(), limit(rule)) };
+    let (higher_is_better, margin) =
+        if quantile_of(rule).is_some() { (false, 0.01) } else { (rule.higher_is_better(), limit(rule)) };
     MetricRule { higher_is_better, margin, guardrail: !rule.hold_only }
 }
 
 /// Harm beyond the margin in standard errors. The pooled variance is a floor, because a small group may have no events by chance.
 pub(crate) fn z_score(rule: MetricRule, control: &Cell, treated: &Cell) -> f64 {
     let (a, b) = (control.events, treated.events);
-    if a <= 0.0 || b <= 0.0 || (treated.clusters.len() > 1 && control.groups().min(treated.groups()) < MIN_GROUPS) {
+    if a <= 0.0
+        || b <= 0.0
+        || (treated.clusters.len() > 1 && control.groups().min(treated.groups()) < MIN_GROUPS)
+    {
         return 0.0;
     }
     let (va, vb) = (control.variance(), treated.variance());
     let variance = (va + vb).max(va * a / b + vb * b / a).max(f64::MIN_POSITIVE);
-    (excess(rule.higher_is_better, rule.margin, treated.mean(), control.mean()) / variance.sqrt()).clamp(-1e3, 1e3)
+    (excess(rule.higher_is_better, rule.margin, treated.mean(), control.mean()) / variance.sqrt())
+        .clamp(-1e3, 1e3)
 }
 
 impl Measured {
@@ -83,7 +88,11 @@ impl Measured {
         let ratio = |(period, attempts): (&i64, &Cell)| {
             let found = self.values.get(variant).and_then(|series| series.get(period));
             if self.is_outcome() {
-                let sums = found.iter().flat_map(|cell| &cell.clusters).map(|[_, sum]| *sum).chain(std::iter::repeat(0.0));
+                let sums = found
+                    .iter()
+                    .flat_map(|cell| &cell.clusters)
+                    .map(|[_, sum]| *sum)
+                    .chain(std::iter::repeat(0.0));
                 let clusters = attempts.clusters.iter().zip(sums).map(|([_, n], sum)| [*n, sum]).collect();
                 return Some((*period, Cell { events: attempts.events, clusters, ..Cell::default() }));
             }
@@ -102,11 +111,16 @@ impl Measured {
         let (own, events) = (self.values.get(variant), f64::from(basis_points));
         let any_period = variant == ALL_TRAFFIC || (self.is_outcome() && !self.rule.higher_is_better());
         let peers = self.values.iter().filter(|(name, _)| (*name == ALL_TRAFFIC) == (variant == ALL_TRAFFIC));
-        let periods: BTreeSet<(i64, usize)> = peers.flat_map(|(_, series)| series).map(|(period, cell)| (*period, cell.clusters.len())).collect();
+        let periods: BTreeSet<(i64, usize)> = peers
+            .flat_map(|(_, series)| series)
+            .map(|(period, cell)| (*period, cell.clusters.len()))
+            .collect();
         let count = |(period, groups): (i64, usize)| {
             let found = own.and_then(|series| series.get(&period));
             if self.is_outcome() {
-                let sum = |group: usize| found.and_then(|cell| cell.clusters.get(group)).map_or(0.0, |[_, sum]| *sum);
+                let sum = |group: usize| {
+                    found.and_then(|cell| cell.clusters.get(group)).map_or(0.0, |[_, sum]| *sum)
+                };
                 let clusters = (0..groups).map(|group| [1.0 / groups as f64, sum(group)]).collect();
                 return Some((period, Cell { events, clusters, ..Cell::default() }));
             }
@@ -115,7 +129,11 @@ impl Measured {
             let squares = sum.abs() * 1e4 + sum * sum / events;
             Some((period, Cell { events, clusters: vec![[events, sum]], squares, ..Cell::default() }))
         };
-        periods.into_iter().filter(|(period, _)| any_period || *period >= self.steady_from).filter_map(count).collect()
+        periods
+            .into_iter()
+            .filter(|(period, _)| any_period || *period >= self.steady_from)
+            .filter_map(count)
+            .collect()
     }
 
     pub(crate) fn series(&self, variant: &str, basis_points: u32) -> Series {
@@ -129,13 +147,21 @@ impl Measured {
         let needs_buckets = quantile_of(&self.rule).is_some();
         series.retain(|_, cell| {
             let [n, sum] = cell.total();
-            cell.events > 0.0 && n > 0.0 && (sum * sum + cell.squares).is_finite() && !(needs_buckets && cell.buckets.is_empty())
+            cell.events > 0.0
+                && n > 0.0
+                && (sum * sum + cell.squares).is_finite()
+                && !(needs_buckets && cell.buckets.is_empty())
         });
         series
     }
 
     pub(crate) fn pooled(&self, variant: &str, basis_points: u32, periods: RangeInclusive<i64>) -> Cell {
-        Cell::pooled(self.series(variant, basis_points).iter().filter(|(period, _)| periods.contains(*period)).map(|(_, cell)| cell))
+        Cell::pooled(
+            self.series(variant, basis_points)
+                .iter()
+                .filter(|(period, _)| periods.contains(*period))
+                .map(|(_, cell)| cell),
+        )
     }
 
     pub(crate) fn statistic(&self, cell: &Cell) -> f64 {
@@ -159,7 +185,8 @@ impl Measured {
         let [controls, treated] = [control, arm].map(|arm| self.series(&arm.variant, arm.basis_points));
         let threshold = self.statistic(&Cell::pooled(controls.values()));
         let reported = if self.rule.per.is_empty() { self.values.get(&arm.variant) } else { Some(&treated) };
-        let [mut all_control, mut all_treated, mut tested_control, mut tested_treated] = <[Cell; 4]>::default();
+        let [mut all_control, mut all_treated, mut tested_control, mut tested_treated] =
+            <[Cell; 4]>::default();
         let (mut periods, mut user_z, mut user_z_from, mut events_since) = (Vec::new(), 0.0, 0, 0.0);
         let numbers = |cell: &Cell| {
             let moments = cell.moments();
@@ -188,20 +215,32 @@ impl Measured {
         }
         periods.reverse();
         let user_z = self.is_outcome().then_some(user_z);
-        (!periods.is_empty()).then(|| GuardSeries { rule: Some(self.rule.clone()), variant: arm.variant.clone(), periods, user_z, user_z_from })
+        (!periods.is_empty()).then(|| GuardSeries {
+            rule: Some(self.rule.clone()),
+            variant: arm.variant.clone(),
+            periods,
+            user_z,
+            user_z_from,
+        })
     }
 
     /// The statistic over all traffic, by period.
     #[must_use]
     pub fn overall(&self) -> BTreeMap<i64, f64> {
-        self.series(ALL_TRAFFIC, 10_000).iter().map(|(period, cell)| (*period, self.statistic(cell))).collect()
+        self.series(ALL_TRAFFIC, 10_000)
+            .iter()
+            .map(|(period, cell)| (*period, self.statistic(cell)))
+            .collect()
     }
 
     /// Whether more traffic, or a few users, could explain that all traffic looks worse after a period than before it.
     #[must_use]
     pub fn is_ambiguous(&self, change: i64) -> bool {
-        let [before, after] = [i64::MIN..=change - 1, change..=i64::MAX].map(|periods| self.pooled(ALL_TRAFFIC, 10_000, periods));
+        let [before, after] = [i64::MIN..=change - 1, change..=i64::MAX]
+            .map(|periods| self.pooled(ALL_TRAFFIC, 10_000, periods));
         let (before, after) = self.tested(self.statistic(&before), &before, &after);
-        self.is_count() || after.events < self.rule.minimum_events as f64 || z_score(tested_as(&self.rule), &before, &after) < 3.0
+        self.is_count()
+            || after.events < self.rule.minimum_events as f64
+            || z_score(tested_as(&self.rule), &before, &after) < 3.0
     }
 }

@@ -5,7 +5,8 @@ use featureops_detection::canary::{Action, Canary, MetricRule, Settings, contras
 use featureops_detection::{Moments, onset};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{
-    Decision, GuardAction, GuardArm, GuardBaseline, GuardDecision, GuardInputs, GuardReading, GuardSeries, Number, Sentence, decision,
+    Decision, GuardAction, GuardArm, GuardBaseline, GuardDecision, GuardInputs, GuardReading, GuardSeries,
+    Number, Sentence, decision,
 };
 use featureops_proto::{timestamp, unix_ms};
 
@@ -82,15 +83,21 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
     settings.step_down_alpha /= treatments as f64;
     // Each doubling of the comparisons halves the tail probability allowed to each.
     let doublings = f64::from((inputs.comparisons.max(1) as usize * treatments).ilog2());
-    let reaches = |series: &GuardSeries, z: f64| series.user_z.is_none_or(|own| own >= (z * z + 2.0 * doublings).sqrt());
-    let may_reduce = |series: &GuardSeries| reaches(series, USER_Z.1) && series.rule.as_ref().is_some_and(|rule| !rule.hold_only);
+    let reaches = |series: &GuardSeries, z: f64| {
+        series.user_z.is_none_or(|own| own >= (z * z + 2.0 * doublings).sqrt())
+    };
+    let may_reduce = |series: &GuardSeries| {
+        reaches(series, USER_Z.1) && series.rule.as_ref().is_some_and(|rule| !rule.hold_only)
+    };
     let mut canary = Canary::new(settings);
     for at in 0..own.len().max(inputs.comparisons as usize) {
-        let Some((series, rule)) = own.get(at).and_then(|series| Some((*series, series.rule.as_ref()?))) else {
+        let Some((series, rule)) = own.get(at).and_then(|series| Some((*series, series.rule.as_ref()?)))
+        else {
             canary.add_metric("", MetricRule::default());
             continue;
         };
-        let metric = canary.add_metric(&at.to_string(), MetricRule { guardrail: may_reduce(series), ..tested_as(rule) });
+        let metric = canary
+            .add_metric(&at.to_string(), MetricRule { guardrail: may_reduce(series), ..tested_as(rule) });
         let events = series.periods.first().map_or(0.0, |first| first.events_since);
         if reaches(series, USER_Z.0) && events >= rule.minimum_events as f64 {
             for period in &series.periods {
@@ -111,10 +118,18 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
     });
     let findings: Vec<_> = findings.take(MAX_FINDINGS).collect();
     if assessment.action < Some(Action::Rollback) || findings.is_empty() {
-        let gross = own.iter().copied().filter(|series| series.user_z.is_some() && may_reduce(series) && reaches(series, OVERWHELMING_Z));
-        let findings: Vec<_> = gross.filter_map(|series| pooled_finding(series, inputs.period_ms)).take(MAX_FINDINGS).collect();
+        let gross = own.iter().copied().filter(|series| {
+            series.user_z.is_some() && may_reduce(series) && reaches(series, OVERWHELMING_Z)
+        });
+        let findings: Vec<_> =
+            gross.filter_map(|series| pooled_finding(series, inputs.period_ms)).take(MAX_FINDINGS).collect();
         if !findings.is_empty() {
-            return Verdict { action: Some(Action::Rollback), catastrophic: false, findings, breach_probability: Some(1.0) };
+            return Verdict {
+                action: Some(Action::Rollback),
+                catastrophic: false,
+                findings,
+                breach_probability: Some(1.0),
+            };
         }
     }
     Verdict {
@@ -142,7 +157,8 @@ pub fn against_baseline(series: &GuardBaseline, period_ms: i64) -> Option<GuardR
             baseline.observe(f64::NAN);
         }
         next = period + 1;
-        let forecast = (at + series.forecasts.len()).checked_sub(count).and_then(|at| series.forecasts.get(at));
+        let forecast =
+            (at + series.forecasts.len()).checked_sub(count).and_then(|at| series.forecasts.get(at));
         readings.push(baseline.observe_with(value, forecast.copied()));
     }
     let value = *series.values.last()?;
@@ -152,7 +168,8 @@ pub fn against_baseline(series: &GuardBaseline, period_ms: i64) -> Option<GuardR
         let start = count.saturating_sub(4 * HORIZON as usize);
         let onset = start + onset::onset(series.values.get(start..)?)?;
         let (shifted, since) = (series.values.get(onset..)?, readings.get(onset..)?);
-        let log_evidence = since.iter().rev().take(HORIZON as usize).map(|reading| reading.log_e).fold(0.0, f64::max);
+        let log_evidence =
+            since.iter().rev().take(HORIZON as usize).map(|reading| reading.log_e).fold(0.0, f64::max);
         let (mean, expected) = (shifted.iter().sum::<f64>() / shifted.len() as f64, since.first()?.expected);
         let onset_time = Some(timestamp(series.periods.get(onset)?.saturating_mul(period_ms)));
         (log_evidence >= ALERT_LOG_E && is_breach(rule, mean, expected) && is_breach(rule, value, expected))
@@ -162,7 +179,12 @@ pub fn against_baseline(series: &GuardBaseline, period_ms: i64) -> Option<GuardR
 }
 
 /// What to do about one arm. `others_healthy`: another treatment is served and shows no harm.
-fn action(inputs: &GuardInputs, arm: &GuardArm, verdict: &Verdict, others_healthy: bool) -> Option<GuardAction> {
+fn action(
+    inputs: &GuardInputs,
+    arm: &GuardArm,
+    verdict: &Verdict,
+    others_healthy: bool,
+) -> Option<GuardAction> {
     let progress = inputs.progress.clone().unwrap_or_default();
     let stepped_ms = progress.step_down_ms.get(&arm.variant).map(|time_ms| inputs.log_time_ms - time_ms);
     let can_step = arm.adjustable
@@ -177,9 +199,9 @@ fn action(inputs: &GuardInputs, arm: &GuardArm, verdict: &Verdict, others_health
         Action::Rollback if arm.adjustable && others_healthy => Some(GuardAction::RemoveArm),
         Action::Rollback => Some(GuardAction::Rollback),
         Action::StepDown if can_step => Some(GuardAction::StepDown),
-        Action::StepDown | Action::Hold => {
-            (inputs.grows && progress.hold_until_ms < inputs.log_time_ms + 3 * inputs.period_ms).then_some(GuardAction::Hold)
-        }
+        Action::StepDown | Action::Hold => (inputs.grows
+            && progress.hold_until_ms < inputs.log_time_ms + 3 * inputs.period_ms)
+            .then_some(GuardAction::Hold),
     }
 }
 
@@ -191,8 +213,10 @@ fn needs_approval(inputs: &GuardInputs, verdict: &Verdict) -> bool {
 
 fn with_control(inputs: &GuardInputs) -> Option<GuardDecision> {
     let verdicts: Vec<_> = inputs.arms.iter().skip(1).map(|arm| (arm, judge(inputs, &arm.variant))).collect();
-    let healthy = verdicts.iter().any(|(arm, verdict)| arm.basis_points > 0 && verdict.action < Some(Action::Rollback));
-    let actions = verdicts.iter().filter_map(|(arm, verdict)| Some((action(inputs, arm, verdict, healthy)?, verdict)));
+    let healthy =
+        verdicts.iter().any(|(arm, verdict)| arm.basis_points > 0 && verdict.action < Some(Action::Rollback));
+    let actions =
+        verdicts.iter().filter_map(|(arm, verdict)| Some((action(inputs, arm, verdict, healthy)?, verdict)));
     let (action, verdict) = actions.max_by_key(|(action, _)| *action)?;
     Some(GuardDecision {
         action: action.into(),
@@ -257,13 +281,17 @@ fn record(inputs: GuardInputs) -> Option<Decision> {
         moved += arm.basis_points - after;
         if action != GuardAction::Hold && (is_named || finding.variant.is_empty()) {
             shares = (arm.basis_points, after);
-            guard.users_protected += arm.users - arm.users * u64::from(after) / u64::from(arm.basis_points.max(1));
+            guard.users_protected +=
+                arm.users - arm.users * u64::from(after) / u64::from(arm.basis_points.max(1));
         }
     }
     let control = weights_after.first_mut()?;
     *control = if action == GuardAction::Rollback { 10_000 } else { (*control + moved).min(10_000) };
     let number = |name: &str, value: f64| Number { name: name.to_owned(), value: text::digits(value, 10) };
-    let sentence = |text: String, numbers: &[&str]| Sentence { text, numbers: numbers.iter().map(|&name| name.to_owned()).collect() };
+    let sentence = |text: String, numbers: &[&str]| Sentence {
+        text,
+        numbers: numbers.iter().map(|&name| name.to_owned()).collect(),
+    };
     let mut statistics = vec![
         number("value", finding.value),
         number("expected", finding.expected),
@@ -274,17 +302,29 @@ fn record(inputs: GuardInputs) -> Option<Decision> {
     let mut narrative = vec![sentence(format!("{observed}."), &["value", "expected", "limit"])];
     if let Some(probability) = guard.breach_probability.filter(|_| action < GuardAction::RemoveArm) {
         statistics.push(number("breach_probability", probability));
-        let text = format!("The probability of a breach within {HORIZON} periods is {:.0}%.", probability * 100.0);
+        let text =
+            format!("The probability of a breach within {HORIZON} periods is {:.0}%.", probability * 100.0);
         narrative.push(sentence(text, &["breach_probability"]));
     }
     if guard.users_protected > 0 {
-        narrative.push(sentence(format!("This protects about {} recent users.", guard.users_protected), &["users_protected"]));
+        narrative.push(sentence(
+            format!("This protects about {} recent users.", guard.users_protected),
+            &["users_protected"],
+        ));
     }
     if guard.needs_approval {
-        narrative.push(sentence("The comparison is not randomized, so a person must approve.".to_owned(), &["ln_evidence"]));
+        narrative.push(sentence(
+            "The comparison is not randomized, so a person must approve.".to_owned(),
+            &["ln_evidence"],
+        ));
     }
     Some(Decision {
-        action: if action == GuardAction::Rollback { decision::Action::Trip } else { decision::Action::Reallocate }.into(),
+        action: if action == GuardAction::Rollback {
+            decision::Action::Trip
+        } else {
+            decision::Action::Reallocate
+        }
+        .into(),
         policy: POLICY.to_owned(),
         engine: ENGINE.to_owned(),
         weights_after,

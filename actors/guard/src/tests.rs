@@ -32,11 +32,22 @@ impl Visit {
 }
 
 fn rule(statistic: &str) -> GuardRule {
-    GuardRule { metric: "m".into(), source: Source::Outcomes.into(), statistic: statistic.into(), limit_basis_points: 500, ..GuardRule::default() }
+    GuardRule {
+        metric: "m".into(),
+        source: Source::Outcomes.into(),
+        statistic: statistic.into(),
+        limit_basis_points: 500,
+        ..GuardRule::default()
+    }
 }
 
 fn arms() -> Vec<GuardArm> {
-    let arm = |(variant, basis_points): (&str, u32)| GuardArm { variant: variant.into(), basis_points, users: 250, adjustable: true };
+    let arm = |(variant, basis_points): (&str, u32)| GuardArm {
+        variant: variant.into(),
+        basis_points,
+        users: 250,
+        adjustable: true,
+    };
     [("off", 7_500), ("on", 2_500)].map(arm).into()
 }
 
@@ -53,20 +64,45 @@ fn add(cell: &mut Cell, user: u64, weight: f64, value: f64) {
 }
 
 /// The same 1,000 users visit every minute. User 0 is always treated. Returns the decisions with their minutes.
-fn run(seed: u64, minutes: i64, statistic: &str, values: impl Fn(&Visit) -> Vec<f64>) -> (Vec<(i64, Decision)>, Measured) {
-    let (mut measured, mut decisions) = (Measured { rule: rule(statistic), ..Measured::default() }, Vec::new());
-    let mut inputs = GuardInputs { arms: arms(), comparisons: 1, automatic: true, period_ms: MINUTE_MS, ..GuardInputs::default() };
+fn run(
+    seed: u64,
+    minutes: i64,
+    statistic: &str,
+    values: impl Fn(&Visit) -> Vec<f64>,
+) -> (Vec<(i64, Decision)>, Measured) {
+    let (mut measured, mut decisions) =
+        (Measured { rule: rule(statistic), ..Measured::default() }, Vec::new());
+    let mut inputs = GuardInputs {
+        arms: arms(),
+        comparisons: 1,
+        automatic: true,
+        period_ms: MINUTE_MS,
+        ..GuardInputs::default()
+    };
     for minute in 0..minutes {
         let mut cells = <[Cell; 3]>::default();
         for user in 0..1_000 {
             let draw = |stream: u64| uniform((seed << 40) + (stream << 20) + user);
-            let visit = Visit { minute, user, treated: user == 0 || draw(0) < 0.25, habit: draw(1), luck: draw(2 + minute as u64) };
+            let visit = Visit {
+                minute,
+                user,
+                treated: user == 0 || draw(0) < 0.25,
+                habit: draw(1),
+                luck: draw(2 + minute as u64),
+            };
             for value in values(&visit) {
-                add(&mut cells[usize::from(visit.treated)], user, if visit.treated { 4.0 } else { 4.0 / 3.0 }, value);
+                add(
+                    &mut cells[usize::from(visit.treated)],
+                    user,
+                    if visit.treated { 4.0 } else { 4.0 / 3.0 },
+                    value,
+                );
                 add(&mut cells[2], user, 1.0, value);
             }
         }
-        for (variant, cell) in ["off", "on", ALL_TRAFFIC].into_iter().zip(cells).filter(|(_, cell)| cell.events > 0.0) {
+        for (variant, cell) in
+            ["off", "on", ALL_TRAFFIC].into_iter().zip(cells).filter(|(_, cell)| cell.events > 0.0)
+        {
             measured.values.entry(variant.into()).or_default().insert(minute, cell);
         }
         inputs.log_time_ms = (minute + 1) * MINUTE_MS;
@@ -127,22 +163,36 @@ fn a_slow_tail_breaches_p99_but_not_the_mean() {
 
 #[test]
 fn errors_without_successes_are_compared_per_share_of_traffic() {
-    let errors = |treated: f64, control: f64| move |visit: &Visit| vec![1.0; usize::from(visit.luck < if visit.treated { treated } else { control })];
+    let errors = |treated: f64, control: f64| {
+        move |visit: &Visit| {
+            vec![1.0; usize::from(visit.luck < if visit.treated { treated } else { control })]
+        }
+    };
     assert!(rolls_back("rate", errors(0.06, 0.02)) && rolls_back("rate", errors(0.05, 0.0)));
     assert!(!rolls_back("rate", errors(0.05, 0.05)));
 }
 
 #[test]
 fn moderate_harm_steps_down_then_rolls_back_and_recovery_is_verified() {
-    let fault = |end: i64| move |visit: &Visit| visit.fails(if visit.treated && (5..end).contains(&visit.minute) { 0.14 } else { 0.05 });
+    let fault = |end: i64| {
+        move |visit: &Visit| {
+            visit.fails(if visit.treated && (5..end).contains(&visit.minute) { 0.14 } else { 0.05 })
+        }
+    };
     let (decisions, measured) = run(2, 24, "rate", fault(12));
     let [(minute, first), (_, second), ..] = &decisions[..] else { panic!("{decisions:?}") };
     assert!((5..10).contains(minute), "{minute}");
     assert_eq!([first, second].map(action), [GuardAction::StepDown, GuardAction::Rollback]);
-    assert_eq!((&first.weights_after[..], first.guard.as_ref().unwrap().users_protected), (&[9_000, 1_000][..], 150));
+    assert_eq!(
+        (&first.weights_after[..], first.guard.as_ref().unwrap().users_protected),
+        (&[9_000, 1_000][..], 150)
+    );
     assert_eq!(diagnosis::recovery(&measured, 0.05, 5..=11, 12..=23).0, Recovery::Recovered);
     assert_eq!(diagnosis::recovery(&measured, 0.05, 5..=11, 30..=40).0, Recovery::Unverified);
-    assert_eq!(diagnosis::recovery(&run(2, 24, "rate", fault(24)).1, 0.05, 5..=11, 12..=23).0, Recovery::NotRecovered);
+    assert_eq!(
+        diagnosis::recovery(&run(2, 24, "rate", fault(24)).1, 0.05, 5..=11, 12..=23).0,
+        Recovery::NotRecovered
+    );
 
     let mut inputs = second.guard.clone().unwrap().inputs.unwrap();
     inputs.series = run(2, 12, "rate", fault(12)).1.compare(&arms()[0], &arms()[1]).into_iter().collect();
@@ -156,8 +206,15 @@ fn moderate_harm_steps_down_then_rolls_back_and_recovery_is_verified() {
 #[test]
 fn a_flag_is_blamed_for_its_own_fault_but_not_for_a_shared_shock() {
     let blamed = |shared: bool| {
-        let fails = |visit: &Visit| visit.fails(if visit.minute >= 5 && (shared || visit.treated) { 0.2 } else { 0.02 });
-        let flag = diagnosis::FlagEvidence { flag: "f".into(), arms: arms(), change: 0, measured: run(3, 8, "rate", fails).1 };
+        let fails = |visit: &Visit| {
+            visit.fails(if visit.minute >= 5 && (shared || visit.treated) { 0.2 } else { 0.02 })
+        };
+        let flag = diagnosis::FlagEvidence {
+            flag: "f".into(),
+            arms: arms(),
+            change: 0,
+            measured: run(3, 8, "rate", fails).1,
+        };
         diagnosis::suspects(&[flag], &(5..=7)).1.map(|suspect| suspect.variant)
     };
     assert_eq!([blamed(false), blamed(true)], [Some("on".into()), None]);
@@ -166,11 +223,28 @@ fn a_flag_is_blamed_for_its_own_fault_but_not_for_a_shared_shock() {
 #[test]
 fn without_a_control_only_a_shift_just_after_the_flags_change_rolls_back() {
     let needs_approval = |shift: f64, change: i64, concurrent_changes: u32| {
-        let values = (0..128).map(|minute| 100.0 + 5.0 * uniform(minute) + if minute >= 120 { shift } else { 0.0 }).collect();
-        let baselines = vec![GuardBaseline { rule: Some(rule("mean")), periods: (0..128).collect(), values, ..GuardBaseline::default() }];
-        let inputs = GuardInputs { arms: arms(), baselines, change_ms: change * MINUTE_MS, concurrent_changes, period_ms: MINUTE_MS, ..GuardInputs::default() };
+        let values = (0..128)
+            .map(|minute| 100.0 + 5.0 * uniform(minute) + if minute >= 120 { shift } else { 0.0 })
+            .collect();
+        let baselines = vec![GuardBaseline {
+            rule: Some(rule("mean")),
+            periods: (0..128).collect(),
+            values,
+            ..GuardBaseline::default()
+        }];
+        let inputs = GuardInputs {
+            arms: arms(),
+            baselines,
+            change_ms: change * MINUTE_MS,
+            concurrent_changes,
+            period_ms: MINUTE_MS,
+            ..GuardInputs::default()
+        };
         policy::decide(inputs).map(|decision| decision.guard.unwrap().needs_approval)
     };
     assert_eq!([needs_approval(50.0, 119, 0), needs_approval(50.0, 119, 1)], [Some(false), Some(true)]);
-    assert_eq!([needs_approval(50.0, 20, 0), needs_approval(50.0, 124, 0), needs_approval(-50.0, 119, 0)], [None; 3]);
+    assert_eq!(
+        [needs_approval(50.0, 20, 0), needs_approval(50.0, 124, 0), needs_approval(-50.0, 119, 0)],
+        [None; 3]
+    );
 }

@@ -31,7 +31,10 @@ pub fn change(reading: &GuardReading) -> String {
 pub fn finding(reading: &GuardReading) -> String {
     let name = reading.rule.as_ref().map(rule).unwrap_or_default();
     let (value, expected) = (digits(reading.value, 3), digits(reading.expected, 3));
-    let change = Some(change(reading)).filter(|text| !text.is_empty()).map(|text| format!(" ({text})")).unwrap_or_default();
+    let change = Some(change(reading))
+        .filter(|text| !text.is_empty())
+        .map(|text| format!(" ({text})"))
+        .unwrap_or_default();
     match reading.variant.as_str() {
         "" => format!("{name} is {value} over all traffic against a baseline of {expected}{change}"),
         variant => format!("{name} is {value} for variant '{variant}' and {expected} for control{change}"),
@@ -75,15 +78,28 @@ fn last_applied(incident: &Incident) -> Option<GuardAction> {
 pub fn describe(incident: &mut Incident) {
     let flag = &incident.flag;
     let mut parts = vec![match incident.findings.first() {
-        Some(first) if flag.is_empty() => format!("No flag is to blame: {}, and no variant that could be compared explains it", finding(first)),
-        Some(first) if incident.variant.is_empty() => format!("Flag {flag} changed just before the onset: {}", finding(first)),
+        Some(first) if flag.is_empty() => format!(
+            "No flag is to blame: {}, and no variant that could be compared explains it",
+            finding(first)
+        ),
+        Some(first) if incident.variant.is_empty() => {
+            format!("Flag {flag} changed just before the onset: {}", finding(first))
+        }
         Some(first) => format!("Flag {flag} is responsible: {}", finding(first)),
-        None => format!("Flag {flag} was reported as harmful: {}", incident.actions.first().map_or("", |first| &first.reason)),
+        None => format!(
+            "Flag {flag} was reported as harmful: {}",
+            incident.actions.first().map_or("", |first| &first.reason)
+        ),
     }];
     if !incident.segments.is_empty() {
-        parts.push(format!("It is concentrated in {}", incident.segments.iter().map(segment).collect::<Vec<_>>().join(", ")));
+        parts.push(format!(
+            "It is concentrated in {}",
+            incident.segments.iter().map(segment).collect::<Vec<_>>().join(", ")
+        ));
     }
-    parts.extend(incident.logs.first().map(|log| format!("The log line that grew most is \"{}\"", log.template)));
+    parts.extend(
+        incident.logs.first().map(|log| format!("The log line that grew most is \"{}\"", log.template)),
+    );
     if let Some(action) = last_applied(incident) {
         let done = match action {
             GuardAction::Rollback => "The flag was rolled back",
@@ -103,14 +119,21 @@ pub fn describe(incident: &mut Incident) {
         Recovery::Unspecified => None,
     });
     incident.summary = parts.join(". ") + ".";
-    incident.next_actions = if incident.state() == State::Resolved { Vec::new() } else { next_actions(incident) };
+    incident.next_actions =
+        if incident.state() == State::Resolved { Vec::new() } else { next_actions(incident) };
 }
 
 fn next_actions(incident: &Incident) -> Vec<String> {
     let flag = &incident.flag;
     let waiting = incident.actions.iter().filter(|action| action.status == "proposed");
     let mut next: Vec<String> = waiting
-        .map(|proposal| format!("Review the proposal to {}: featureops decision approve {}", action(proposal.action()), id(&proposal.decision)))
+        .map(|proposal| {
+            format!(
+                "Review the proposal to {}: featureops decision approve {}",
+                action(proposal.action()),
+                id(&proposal.decision)
+            )
+        })
         .collect();
     if flag.is_empty() || incident.recovery() == Recovery::NotRecovered {
         let changes = incident.related.iter().filter(|event| event.kind != "alert").take(3);
@@ -118,13 +141,28 @@ fn next_actions(incident: &Incident) -> Vec<String> {
         next.push("Check the infrastructure and dependencies that all variants share".to_owned());
     }
     next.extend(incident.segments.first().map(|first| format!("Reproduce it with {}", segment(first))));
-    next.extend(incident.similar.first().map(|past| format!("Try what resolved incident {}: {}", id(&past.incident), past.resolution)));
+    next.extend(
+        incident
+            .similar
+            .first()
+            .map(|past| format!("Try what resolved incident {}: {}", id(&past.incident), past.resolution)),
+    );
     match incident.actions.iter().rfind(|action| action.status == "applied") {
-        Some(last) if last.action() == GuardAction::Rollback => next.push(format!("After the fix, resume the flag: featureops resume {flag} --reason TEXT")),
-        Some(last) => next.push(format!("After the fix, restore its share: featureops decision revert {}", id(&last.decision))),
-        None if !flag.is_empty() && incident.actions.is_empty() => next.push(format!("Roll the flag back: featureops trip {flag} --reason TEXT")),
+        Some(last) if last.action() == GuardAction::Rollback => {
+            next.push(format!("After the fix, resume the flag: featureops resume {flag} --reason TEXT"))
+        }
+        Some(last) => next.push(format!(
+            "After the fix, restore its share: featureops decision revert {}",
+            id(&last.decision)
+        )),
+        None if !flag.is_empty() && incident.actions.is_empty() => {
+            next.push(format!("Roll the flag back: featureops trip {flag} --reason TEXT"))
+        }
         None => {}
     }
-    next.push(format!("Record the fix: featureops incident resolve {} --resolution TEXT", id(&incident.name)));
+    next.push(format!(
+        "Record the fix: featureops incident resolve {} --resolution TEXT",
+        id(&incident.name)
+    ));
     next
 }

@@ -542,11 +542,18 @@ fn guardrail(text: &str) -> Result<v1::Guardrail, Failure> {
     let (metric, options) = text.split_once(':').unwrap_or((text, ""));
     let mut guardrail = v1::Guardrail { metric: metric.to_owned(), ..v1::Guardrail::default() };
     for option in options.split(',').filter(|option| !option.is_empty()) {
-        let parsed = option.split_once('=').and_then(|(key, value)| Some((key, if key == "limit" { crate::guardrail::parse_limit(value)? } else { value.parse().ok()? })));
+        let parsed = option.split_once('=').and_then(|(key, value)| {
+            Some((
+                key,
+                if key == "limit" { crate::guardrail::parse_limit(value)? } else { value.parse().ok()? },
+            ))
+        });
         match parsed {
             Some(("limit", value)) => guardrail.limit_basis_points = value,
             Some(("minimum", value)) => guardrail.minimum_units = value.into(),
-            _ if option == "per-user" || crate::guardrail::is_statistic(option) => guardrail.statistic = option.to_owned(),
+            _ if option == "per-user" || crate::guardrail::is_statistic(option) => {
+                guardrail.statistic = option.to_owned()
+            }
             _ => {
                 return Err(Failure::usage(format!(
                     "--guardrail {metric}: '{option}' is neither limit=BASIS_POINTS nor minimum=UNITS, nor one of mean, rate, p99, per-user"

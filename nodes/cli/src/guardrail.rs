@@ -74,13 +74,18 @@ pub struct SetArgs {
 }
 
 pub fn is_statistic(text: &str) -> bool {
-    matches!(text, "mean" | "rate") || text.strip_prefix('p').is_some_and(|percent| percent.parse::<f64>().is_ok())
+    matches!(text, "mean" | "rate")
+        || text.strip_prefix('p').is_some_and(|percent| percent.parse::<f64>().is_ok())
 }
 
 /// A percentage or whole basis points, as basis points.
 pub fn parse_limit(text: &str) -> Option<u32> {
     let Some(percent) = text.strip_suffix('%') else { return text.parse().ok() };
-    percent.parse::<f64>().ok().filter(|percent| (0.01..=1e4).contains(percent)).map(|percent| (percent * 100.0).round() as u32)
+    percent
+        .parse::<f64>()
+        .ok()
+        .filter(|percent| (0.01..=1e4).contains(percent))
+        .map(|percent| (percent * 100.0).round() as u32)
 }
 
 fn parse_rule(text: &str) -> Result<v1::GuardRule, String> {
@@ -91,9 +96,12 @@ fn parse_rule(text: &str) -> Result<v1::GuardRule, String> {
         match option.split_once('=').unwrap_or((option, "")) {
             ("limit", limit) => {
                 let limit = parse_limit(limit).filter(|limit| *limit > 0);
-                rule.limit_basis_points = limit.ok_or("write the limit as a percentage above 0, as in limit=5%")?;
+                rule.limit_basis_points =
+                    limit.ok_or("write the limit as a percentage above 0, as in limit=5%")?;
             }
-            ("minimum", events) => rule.minimum_events = events.parse().map_err(|_| "minimum needs a whole number of events")?,
+            ("minimum", events) => {
+                rule.minimum_events = events.parse().map_err(|_| "minimum needs a whole number of events")?
+            }
             ("per", metric) if !metric.is_empty() => metric.clone_into(&mut rule.per),
             ("higher" | "lower", "") => rule.higher_is_better = Some(option == "higher"),
             ("outcomes", "") => rule.set_source(Source::Outcomes),
@@ -114,7 +122,9 @@ pub async fn run(session: &Session, command: GuardrailCommand) -> Result<(), Fai
             session.show(&guard, |page| describe(page, &guard))
         }
         GuardrailCommand::List => list(session).await,
-        GuardrailCommand::Remove { flag, metric, write } => Box::pin(remove(session, &flag, &metric, &write)).await,
+        GuardrailCommand::Remove { flag, metric, write } => {
+            Box::pin(remove(session, &flag, &metric, &write)).await
+        }
     }
 }
 
@@ -125,7 +135,8 @@ fn name(session: &Session, flag: &str) -> Result<String, Failure> {
 }
 
 async fn get(session: &Session, flag: &str) -> Result<v1::Guard, Failure> {
-    let call = |channel, request| async move { GuardrailServiceClient::new(channel).get_guard(request).await };
+    let call =
+        |channel, request| async move { GuardrailServiceClient::new(channel).get_guard(request).await };
     session.client.read(v1::GetGuardRequest { name: name(session, flag)? }, call).await
 }
 
@@ -137,10 +148,14 @@ async fn store(session: &Session, guard: v1::Guard, write: &WriteArgs) -> Result
         request_id: id.clone(),
         validate_only: write.dry_run,
     };
-    let call = |channel, request| async move { GuardrailServiceClient::new(channel).set_guard(request).await };
+    let call =
+        |channel, request| async move { GuardrailServiceClient::new(channel).set_guard(request).await };
     let guard = session.client.write(&id, request, call).await?;
     session.show(&guard, |page| {
-        page.line(Tone::Good, format!("{} the guardrails of {}", verb(write.dry_run, "set", "would set"), key_of(&guard.name)));
+        page.line(
+            Tone::Good,
+            format!("{} the guardrails of {}", verb(write.dry_run, "set", "would set"), key_of(&guard.name)),
+        );
         describe(page, &guard);
     })
 }
@@ -148,7 +163,9 @@ async fn store(session: &Session, guard: v1::Guard, write: &WriteArgs) -> Result
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let new = v1::Guard { name: name(session, &args.flag)?, etag: "r0".to_owned(), ..v1::Guard::default() };
     let mut guard = present(get(session, &args.flag).await)?.unwrap_or(new);
-    guard.rules.retain(|old| !args.replace && args.metric.iter().all(|rule| text::rule(rule) != text::rule(old)));
+    guard
+        .rules
+        .retain(|old| !args.replace && args.metric.iter().all(|rule| text::rule(rule) != text::rule(old)));
     guard.rules.extend(args.metric);
     guard.control = args.control.unwrap_or(guard.control);
     guard.window_periods = args.window.unwrap_or(guard.window_periods);
@@ -159,8 +176,12 @@ async fn remove(session: &Session, flag: &str, metrics: &[String], write: &Write
     let mut etag = String::new();
     if !metrics.is_empty() {
         let mut guard = get(session, flag).await?;
-        if let Some(unknown) = metrics.iter().find(|metric| guard.rules.iter().all(|rule| rule.metric != **metric)) {
-            return Err(Failure::usage(format!("{flag} has no guardrail of its own on '{unknown}'; see 'featureops guardrail get {flag}'")));
+        if let Some(unknown) =
+            metrics.iter().find(|metric| guard.rules.iter().all(|rule| rule.metric != **metric))
+        {
+            return Err(Failure::usage(format!(
+                "{flag} has no guardrail of its own on '{unknown}'; see 'featureops guardrail get {flag}'"
+            )));
         }
         guard.rules.retain(|rule| !metrics.contains(&rule.metric));
         if !guard.rules.is_empty() {
@@ -169,24 +190,50 @@ async fn remove(session: &Session, flag: &str, metrics: &[String], write: &Write
         etag = guard.etag;
     }
     let id = write.id()?;
-    let request = v1::DeleteGuardRequest { name: name(session, flag)?, etag, request_id: id.clone(), validate_only: write.dry_run };
-    let call = |channel, request| async move { GuardrailServiceClient::new(channel).delete_guard(request).await };
+    let request = v1::DeleteGuardRequest {
+        name: name(session, flag)?,
+        etag,
+        request_id: id.clone(),
+        validate_only: write.dry_run,
+    };
+    let call =
+        |channel, request| async move { GuardrailServiceClient::new(channel).delete_guard(request).await };
     let response = session.client.write(&id, request, call).await?;
-    session.show(&response, |page| page.line(Tone::Good, format!("{} the guardrails of {flag}", verb(write.dry_run, "removed", "would remove"))))
+    session.show(&response, |page| {
+        page.line(
+            Tone::Good,
+            format!("{} the guardrails of {flag}", verb(write.dry_run, "removed", "would remove")),
+        )
+    })
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let call = |channel, request| async move { GuardrailServiceClient::new(channel).list_guards(request).await };
-        session.client.read(v1::ListGuardsRequest { parent: session.parent(), page_size, page_token }, call).await
+        let call =
+            |channel, request| async move { GuardrailServiceClient::new(channel).list_guards(request).await };
+        session
+            .client
+            .read(v1::ListGuardsRequest { parent: session.parent(), page_size, page_token }, call)
+            .await
     })
     .await?;
     let row = |guard: &v1::Guard| {
         let status = guard.status.clone().unwrap_or_default();
         let rules: Vec<_> = guard.rules.iter().chain(&status.experiment_rules).map(text::rule).collect();
-        vec![Cell::new(key_of(&guard.name)), Cell::new(status.state.replace('_', " ")), Cell::new(level_text(status.autonomy())), Cell::new(rules.join(", "))]
+        vec![
+            Cell::new(key_of(&guard.name)),
+            Cell::new(status.state.replace('_', " ")),
+            Cell::new(level_text(status.autonomy())),
+            Cell::new(rules.join(", ")),
+        ]
     };
-    session.show(&all, |page| page.table(&["FLAG", "STATE", "AUTONOMY", "GUARDRAILS"], all.guards.iter().map(row).collect(), "no guarded flags"))
+    session.show(&all, |page| {
+        page.table(
+            &["FLAG", "STATE", "AUTONOMY", "GUARDRAILS"],
+            all.guards.iter().map(row).collect(),
+            "no guarded flags",
+        )
+    })
 }
 
 pub fn readings(page: &mut Page, heading: &str, readings: &[v1::GuardReading]) {
@@ -197,19 +244,26 @@ pub fn readings(page: &mut Page, heading: &str, readings: &[v1::GuardReading]) {
             Cell::number(text::digits(reading.value, 3)),
             Cell::number(text::digits(reading.expected, 3)),
             Cell::number(text::change(reading)),
-            Cell::new(reading.onset_time.map(|time| moment_text(Some(&time))).unwrap_or_default()).tone(Tone::Bad),
+            Cell::new(reading.onset_time.map(|time| moment_text(Some(&time))).unwrap_or_default())
+                .tone(Tone::Bad),
         ]
     };
     if !readings.is_empty() {
         page.heading(heading);
-        page.table(&["METRIC", "VARIANT", "VALUE", "EXPECTED", "CHANGE", "WORSE SINCE"], readings.iter().map(row).collect(), "");
+        page.table(
+            &["METRIC", "VARIANT", "VALUE", "EXPECTED", "CHANGE", "WORSE SINCE"],
+            readings.iter().map(row).collect(),
+            "",
+        );
     }
 }
 
 fn describe(page: &mut Page, guard: &v1::Guard) {
     let status = guard.status.clone().unwrap_or_default();
-    let owner = (status.owner_node != 0).then(|| format!("node {}, epoch {}", status.owner_node, status.owner_epoch));
-    let risk = status.breach_probability.map(|probability| format!("{:.0}% within 15 periods", probability * 100.0));
+    let owner =
+        (status.owner_node != 0).then(|| format!("node {}, epoch {}", status.owner_node, status.owner_epoch));
+    let risk =
+        status.breach_probability.map(|probability| format!("{:.0}% within 15 periods", probability * 100.0));
     page.facts([
         ("state", status.state.replace('_', " ")),
         ("control", status.control.clone()),
@@ -220,9 +274,18 @@ fn describe(page: &mut Page, guard: &v1::Guard) {
     ]);
     let row = |rule: &v1::GuardRule, from: &str| {
         let limit = share_text(if rule.limit_basis_points == 0 { 500 } else { rule.limit_basis_points });
-        vec![Cell::new(text::rule(rule)), Cell::number(limit), Cell::new(if rule.hold_only { "hold" } else { "roll back" }), Cell::new(from)]
+        vec![
+            Cell::new(text::rule(rule)),
+            Cell::number(limit),
+            Cell::new(if rule.hold_only { "hold" } else { "roll back" }),
+            Cell::new(from),
+        ]
     };
-    let rows = guard.rules.iter().map(|rule| row(rule, "flag")).chain(status.experiment_rules.iter().map(|rule| row(rule, "experiment")));
+    let rows = guard
+        .rules
+        .iter()
+        .map(|rule| row(rule, "flag"))
+        .chain(status.experiment_rules.iter().map(|rule| row(rule, "experiment")));
     page.heading("Guardrails");
     page.table(&["METRIC", "LIMIT", "MAY", "SET ON"], rows.collect(), "");
     readings(page, "Readings", &status.readings);
@@ -238,8 +301,14 @@ mod tests {
     #[test]
     fn a_rule_has_options_and_its_names_may_contain_colons() {
         let rule = parse_rule("latency:p99.9,limit=12.5%,minimum=200").unwrap();
-        assert_eq!((text::rule(&rule).as_str(), rule.limit_basis_points, rule.minimum_events), ("p99.9 latency", 1_250, 200));
-        assert_eq!(text::rule(&parse_rule("job:errors:per=job:requests").unwrap()), "job:errors per job:requests");
+        assert_eq!(
+            (text::rule(&rule).as_str(), rule.limit_basis_points, rule.minimum_events),
+            ("p99.9 latency", 1_250, 200)
+        );
+        assert_eq!(
+            text::rule(&parse_rule("job:errors:per=job:requests").unwrap()),
+            "job:errors per job:requests"
+        );
         for bad in ["a:limit=0.05", "a:limit=-1%", "a:limit=NaN%", "a:limit=0", "a:median", "a:per="] {
             assert!(parse_rule(bad).is_err(), "{bad}");
         }

@@ -31,7 +31,9 @@ pub enum IncidentCommand {
         number: String,
     },
     /// Close an incident and record its fix. The flag is not resumed.
-    #[command(after_help = "Example:\n  featureops incident resolve 1 --resolution 'Raised the iOS pool size'")]
+    #[command(
+        after_help = "Example:\n  featureops incident resolve 1 --resolution 'Raised the iOS pool size'"
+    )]
     Resolve {
         /// The incident's number.
         number: String,
@@ -55,26 +57,46 @@ pub enum IncidentCommand {
 }
 
 pub async fn run(session: &Session, command: IncidentCommand) -> Result<(), Failure> {
-    let name = |number: String| if number.contains('/') { number } else { format!("{}/incidents/{number}", session.parent()) };
+    let name = |number: String| {
+        if number.contains('/') { number } else { format!("{}/incidents/{number}", session.parent()) }
+    };
     match command {
         IncidentCommand::List { flag, open } => list(session, flag.unwrap_or_default(), open).await,
         IncidentCommand::Show { number } => {
-            let call = |channel, request| async move { IncidentServiceClient::new(channel).get_incident(request).await };
+            let call = |channel, request| async move {
+                IncidentServiceClient::new(channel).get_incident(request).await
+            };
             let incident = session.client.read(v1::GetIncidentRequest { name: name(number) }, call).await?;
             session.show(&incident, |page| describe(page, &incident))
         }
         IncidentCommand::Resolve { number, resolution, write } => {
             let id = write.id()?;
-            let request = v1::ResolveIncidentRequest { name: name(number), resolution, request_id: id.clone(), validate_only: write.dry_run };
-            let call = |channel, request| async move { IncidentServiceClient::new(channel).resolve_incident(request).await };
+            let request = v1::ResolveIncidentRequest {
+                name: name(number),
+                resolution,
+                request_id: id.clone(),
+                validate_only: write.dry_run,
+            };
+            let call = |channel, request| async move {
+                IncidentServiceClient::new(channel).resolve_incident(request).await
+            };
             let incident = session.client.write(&id, request, call).await?;
             let verb = verb(write.dry_run, "resolved", "would resolve");
-            session.show(&incident, |page| page.line(Tone::Good, format!("{verb} incident {}", key_of(&incident.name))))
+            session.show(&incident, |page| {
+                page.line(Tone::Good, format!("{verb} incident {}", key_of(&incident.name)))
+            })
         }
         IncidentCommand::Event { kind, description, write } => {
             let (id, event) = (write.id()?, Some(v1::IncidentEvent { kind, description, time: None }));
-            let request = v1::RecordIncidentEventRequest { parent: session.parent(), event, request_id: id.clone(), validate_only: write.dry_run };
-            let call = |channel, request| async move { IncidentServiceClient::new(channel).record_incident_event(request).await };
+            let request = v1::RecordIncidentEventRequest {
+                parent: session.parent(),
+                event,
+                request_id: id.clone(),
+                validate_only: write.dry_run,
+            };
+            let call = |channel, request| async move {
+                IncidentServiceClient::new(channel).record_incident_event(request).await
+            };
             let event = session.client.write(&id, request, call).await?;
             let verb = verb(write.dry_run, "recorded", "would record");
             session.show(&event, |page| page.line(Tone::Good, format!("{verb} the {}", event.kind)))
@@ -89,8 +111,16 @@ fn blamed(incident: &v1::Incident) -> &str {
 async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure> {
     let state = i32::from(if open { v1::incident::State::Open } else { v1::incident::State::Unspecified });
     let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
-        let request = v1::ListIncidentsRequest { parent: session.parent(), page_size, page_token, flag: flag.clone(), state };
-        let call = |channel, request| async move { IncidentServiceClient::new(channel).list_incidents(request).await };
+        let request = v1::ListIncidentsRequest {
+            parent: session.parent(),
+            page_size,
+            page_token,
+            flag: flag.clone(),
+            state,
+        };
+        let call = |channel, request| async move {
+            IncidentServiceClient::new(channel).list_incidents(request).await
+        };
         session.client.read(request, call).await
     })
     .await?;
@@ -103,7 +133,13 @@ async fn list(session: &Session, flag: String, open: bool) -> Result<(), Failure
             Cell::new(incident.findings.first().map_or_else(|| incident.summary.clone(), text::finding)),
         ]
     };
-    session.show(&all, |page| page.table(&["INCIDENT", "STATE", "ONSET", "FLAG", "FINDING"], all.incidents.iter().map(row).collect(), "no incidents"))
+    session.show(&all, |page| {
+        page.table(
+            &["INCIDENT", "STATE", "ONSET", "FLAG", "FINDING"],
+            all.incidents.iter().map(row).collect(),
+            "no incidents",
+        )
+    })
 }
 
 fn section<T>(page: &mut Page, heading: &str, items: &[T], line: impl Fn(&T) -> String) {
@@ -129,13 +165,27 @@ fn describe(page: &mut Page, incident: &v1::Incident) {
         format!("{}, variant {}: {:.0}% likely", suspect.flag, suspect.variant, suspect.probability * 100.0)
     });
     section(page, "Segments", &incident.segments, |segment| {
-        format!("{}: total {}, expected {}", text::segment(segment), text::digits(segment.actual, 3), text::digits(segment.expected, 3))
+        format!(
+            "{}: total {}, expected {}",
+            text::segment(segment),
+            text::digits(segment.actual, 3),
+            text::digits(segment.expected, 3)
+        )
     });
-    section(page, "Logs that grew", &incident.logs, |log| format!("{} ({:.0} lines, expected {:.0})", log.template, log.count, log.expected));
+    section(page, "Logs that grew", &incident.logs, |log| {
+        format!("{} ({:.0} lines, expected {:.0})", log.template, log.count, log.expected)
+    });
     section(page, "Related", &incident.related, |event| {
-        format!("{} {}: {}", moment_text(event.time.as_ref()), event.kind.replace('_', " "), event.description)
+        format!(
+            "{} {}: {}",
+            moment_text(event.time.as_ref()),
+            event.kind.replace('_', " "),
+            event.description
+        )
     });
-    section(page, "Decisions", &incident.actions, |action| format!("{} ({}) {}", key_of(&action.decision), action.status, action.reason));
+    section(page, "Decisions", &incident.actions, |action| {
+        format!("{} ({}) {}", key_of(&action.decision), action.status, action.reason)
+    });
     section(page, "Similar incidents", &incident.similar, |past| {
         format!("{} ({:.0}% alike): {}", key_of(&past.incident), past.similarity * 100.0, past.resolution)
     });

@@ -107,7 +107,13 @@ pub fn flag_bucket(flag: &CompiledFlag, context: &Context<'_>) -> Option<u16> {
 /// The variant that a split or ramp serves the user, and its share in that rule. `None` unless the rule divides its users
 /// between `control` and another variant.
 #[must_use]
-pub fn split_share<'s>(snapshot: &'s Snapshot, flag: &'s CompiledFlag, context: &Context<'_>, now_ms: i64, control: &str) -> Option<(&'s str, f64)> {
+pub fn split_share<'s>(
+    snapshot: &'s Snapshot,
+    flag: &'s CompiledFlag,
+    context: &Context<'_>,
+    now_ms: i64,
+    control: &str,
+) -> Option<(&'s str, f64)> {
     let evaluation = evaluate_flag(snapshot, flag, context, now_ms);
     let variant = evaluation.variant.filter(|_| evaluation.reason == Reason::Split)?;
     let Matching::Rule(rule) = matching_asking(flag, context, snapshot, &mut Untraced) else { return None };
@@ -119,7 +125,8 @@ pub fn split_share<'s>(snapshot: &'s Snapshot, flag: &'s CompiledFlag, context: 
             Serve::Split { stretches, .. } => {
                 let starts = std::iter::once(0).chain(stretches.iter().map(|stretch| stretch.end));
                 let own = stretches.iter().zip(starts).filter(|(stretch, _)| stretch.target == target);
-                own.map(|(stretch, start)| f64::from(stretch.end - start)).sum::<f64>() / f64::from(crate::BUCKETS)
+                own.map(|(stretch, start)| f64::from(stretch.end - start)).sum::<f64>()
+                    / f64::from(crate::BUCKETS)
             }
         };
         (share > 0.0 && share < 1.0).then_some(share)

@@ -2,10 +2,10 @@
 
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, Reply, entry::Command};
+use featureops_proto::timestamp;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{self, AutonomyLevel, GuardAction};
-use featureops_proto::timestamp;
 use featureops_state::State;
 use featureops_state::guards::GuardPlan;
 use featureops_state::store::{delete_record, put_record};
@@ -15,12 +15,23 @@ use crate::driver::{Driver, START_MS, agent, batch, boolean_flag, done, refusal,
 const FLAG: &str = "environments/production/flags/checkout";
 
 fn guard(metric: &str, statistic: &str) -> Command {
-    let rules = vec![v1::GuardRule { metric: metric.into(), statistic: statistic.into(), ..Default::default() }];
-    put_record("production", "checkout", &v1::Guard { rules, control: "off".into(), ..Default::default() }, "")
+    let rules =
+        vec![v1::GuardRule { metric: metric.into(), statistic: statistic.into(), ..Default::default() }];
+    put_record(
+        "production",
+        "checkout",
+        &v1::Guard { rules, control: "off".into(), ..Default::default() },
+        "",
+    )
 }
 
 fn claim(driver: &mut Driver, node: u64) {
-    done(driver.command_as(system(), put_record("production", "checkout", &v1::GuardOwner { node, boot: 1 }, "")));
+    done(
+        driver.command_as(
+            system(),
+            put_record("production", "checkout", &v1::GuardOwner { node, boot: 1 }, ""),
+        ),
+    );
 }
 
 fn furnished() -> Driver {
@@ -42,7 +53,9 @@ fn serving(serve: Serve) -> Driver {
 }
 
 fn at_25_percent() -> Driver {
-    let variants = [("off", 7_500), ("on", 2_500)].map(|(variant, weight_basis_points)| v1::WeightedVariant { variant: variant.into(), weight_basis_points });
+    let variants = [("off", 7_500), ("on", 2_500)].map(|(variant, weight_basis_points)| {
+        v1::WeightedVariant { variant: variant.into(), weight_basis_points }
+    });
     serving(Serve::Split(v1::Split { variants: variants.into(), ..Default::default() }))
 }
 
@@ -63,7 +76,14 @@ fn proposal(driver: &Driver, action: GuardAction, share: u32) -> (log::OwnerStam
         guard: Some(v1::GuardDecision { action: action.into(), ..Default::default() }),
         ..Default::default()
     };
-    (log::OwnerStamp { epoch, sequence: plan.progress.last_decision + 1, expected_flag_version: plan.flag_version }, decision)
+    (
+        log::OwnerStamp {
+            epoch,
+            sequence: plan.progress.last_decision + 1,
+            expected_flag_version: plan.flag_version,
+        },
+        decision,
+    )
 }
 
 fn act(driver: &mut Driver, action: GuardAction, share: u32) -> Reply {
@@ -72,7 +92,11 @@ fn act(driver: &mut Driver, action: GuardAction, share: u32) -> Reply {
 }
 
 fn resolve(name: &str, resolution: Resolution) -> Command {
-    Command::ResolveDecision(log::ResolveDecision { name: name.into(), resolution: resolution.into(), note: String::new() })
+    Command::ResolveDecision(log::ResolveDecision {
+        name: name.into(),
+        resolution: resolution.into(),
+        note: String::new(),
+    })
 }
 
 #[test]
@@ -92,7 +116,10 @@ fn a_step_down_and_a_rollback_survive_a_snapshot_and_are_reverted_in_order() {
     assert_eq!(driver.refused(resolve(&step, Resolution::Revert)), "STALE_DECISION");
     driver.done(resolve(&rollback, Resolution::Revert));
     driver.done(resolve(&step, Resolution::Revert));
-    assert_eq!((rules(&driver), plan(&driver).tripped, plan(&driver).reset_ms), (before, false, driver.now_ms));
+    assert_eq!(
+        (rules(&driver), plan(&driver).tripped, plan(&driver).reset_ms),
+        (before, false, driver.now_ms)
+    );
 }
 
 #[test]
@@ -119,7 +146,8 @@ fn below_a3_nothing_changes_until_a_person_approves() {
     assert_eq!(refusal(at(AutonomyLevel::A0Off)).code, "AUTONOMY_TOO_LOW");
     done(at(AutonomyLevel::A1Observe));
     let proposed = done(at(AutonomyLevel::A2Recommend)).decision;
-    let statuses: Vec<_> = driver.state.flag_decisions("production", "checkout").map(v1::Decision::status).collect();
+    let statuses: Vec<_> =
+        driver.state.flag_decisions("production", "checkout").map(v1::Decision::status).collect();
     assert_eq!((statuses, shares(&driver)), (vec![Status::Proposed, Status::Shadow], vec![7_500, 2_500]));
     driver.done(resolve(&proposed, Resolution::Approve));
     assert_eq!(shares(&driver), [9_000, 1_000]);
@@ -128,7 +156,8 @@ fn below_a3_nothing_changes_until_a_person_approves() {
 #[test]
 fn a_hold_stops_a_timed_ramp_until_it_is_reverted() {
     let [start_time, end_time] = [-25_000, 75_000].map(|ms| Some(timestamp(START_MS + ms)));
-    let mut driver = serving(Serve::Ramp(v1::Ramp { variant: "on".into(), start_time, end_time, ..Default::default() }));
+    let mut driver =
+        serving(Serve::Ramp(v1::Ramp { variant: "on".into(), start_time, end_time, ..Default::default() }));
     let hold = done(act(&mut driver, GuardAction::Hold, 2_500)).decision;
     driver.tick(1_000);
     assert_eq!(shares(&driver), [7_500, 2_500]);
@@ -141,14 +170,18 @@ fn a_user_is_watched_on_day_eight_and_a_removed_arm_reaches_them_and_does_not_gr
     let mut driver = furnished();
     let number = driver.experiment("e", &[("off", true), ("on", true), ("on2", true)]);
     driver.start("e", AutonomyLevel::A4Bounded);
-    let exposures = vec![log::ExposureFact { experiment: number, arm: 1, unit_hash: u64::MAX, ..Default::default() }];
+    let exposures =
+        vec![log::ExposureFact { experiment: number, arm: 1, unit_hash: u64::MAX, ..Default::default() }];
     driver.ingest(vec![log::Batch { exposures, ..batch("p", 1) }]);
     (0..8 * 24 * 60).for_each(|_| driver.tick(60_000));
     assert_eq!(driver.state.log_time_ms(), driver.now_ms);
     assert_eq!(driver.state.served_arm(number, u64::MAX, 5_000), Some((1, 0.3333)));
 
     let removal = done(act(&mut driver, GuardAction::RemoveArm, 0)).decision;
-    assert_eq!((shares(&driver), driver.state.served_arm(number, u64::MAX, 5_000)), (vec![6_667, 0, 3_333], Some((0, 0.6667))));
+    assert_eq!(
+        (shares(&driver), driver.state.served_arm(number, u64::MAX, 5_000)),
+        (vec![6_667, 0, 3_333], Some((0, 0.6667)))
+    );
     driver.tick(2_000);
     let (stamp, decision) = driver.reallocation(number, &[4_000, 3_000, 3_000]);
     assert_eq!(refusal(driver.submit(stamp, decision)).code, "COOL_DOWN");
@@ -159,7 +192,9 @@ fn a_user_is_watched_on_day_eight_and_a_removed_arm_reaches_them_and_does_not_gr
 #[test]
 fn bad_guardrails_and_removal_by_an_agent_are_rejected() {
     let mut driver = furnished();
-    for (metric, statistic) in [("", ""), ("a*b", ""), ("latency", "p100"), ("latency", "pNaN"), ("conversion", "p99")] {
+    for (metric, statistic) in
+        [("", ""), ("a*b", ""), ("latency", "p100"), ("latency", "pNaN"), ("conversion", "p99")]
+    {
         assert_eq!(driver.refused(guard(metric, statistic)), "INVALID_ARGUMENT", "{metric}:{statistic}");
     }
     for command in [guard("other", ""), delete_record::<v1::Guard>("production", "checkout", "")] {

@@ -76,6 +76,7 @@ async fn write(
             value.offsets = next.offsets;
         };
         for reply in checkpoint.commit(batches, advance).await?.batches {
+            next.guarded.drain(..).for_each(|batch| host.guards.push(batch));
             host.observation.judged(Verdict::Counted.into(), reply.counted.into());
             for event in reply.verdicts {
                 host.observation.judged(event.verdict, 1);

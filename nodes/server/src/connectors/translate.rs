@@ -23,6 +23,8 @@ use crate::services::facts::Facts;
 /// One poll, ready to commit.
 pub struct Translated {
     pub batches: Vec<Batch>,
+    /// For the guardrails, once the batches are committed.
+    pub guarded: Vec<crate::guard::outcomes::Guarded>,
     pub rejected: Vec<(Message, String)>,
     pub offsets: Offsets,
     pub records: u64,
@@ -45,10 +47,10 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
             Err(reason) => drop(errors.insert(index, reason)),
         }
     }
-    let mut batches = Vec::new();
-    while let Some((sources, batch)) = events.next_batch() {
+    let (mut batches, mut guarded) = (Vec::new(), Vec::new());
+    while let Some((sources, sent)) = events.next_batch() {
         let (batch, unusable) =
-            Facts(host.clone()).admit(&batch).map_err(|error| error.message().to_owned())?;
+            Facts(host.clone()).admit(&sent).map_err(|error| error.message().to_owned())?;
         host.observation.covariates_unusable.fetch_add(unusable, Ordering::Relaxed);
         for invalid in &batch.door {
             errors.extend(
@@ -58,6 +60,7 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
             );
         }
         batches.push(batch);
+        guarded.extend(host.guards.select(host, sent));
     }
     let (records, last_time_ms) = (messages.len() as u64, messages.last().and_then(record_time_ms));
     let rejected = messages
@@ -66,6 +69,7 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
         .filter_map(|(index, message)| Some((message, errors.remove(&index)?)));
     Ok(Translated {
         batches,
+        guarded,
         rejected: rejected.collect(),
         offsets,
         records,

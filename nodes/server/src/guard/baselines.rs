@@ -35,12 +35,17 @@ pub fn series_id(rule: &GuardRule, period_ms: i64) -> String {
 
 fn history(state: &State, environment: &str, id: &str) -> BTreeMap<i64, f64> {
     let period_ms = state.telemetry_period_ms();
-    let points = state.aggregates(&HISTORY, &[environment, id], state.log_time_ms() - HISTORY_PERIODS * period_ms);
+    let points =
+        state.aggregates(&HISTORY, &[environment, id], state.log_time_ms() - HISTORY_PERIODS * period_ms);
     points.iter().filter_map(|point| Some((point.start_ms / period_ms, *point.values.first()?))).collect()
 }
 
 /// A guardrail's series, and the settled values that the history lacks. `None` if its data has stopped.
-pub fn load(window: &Window<'_>, rule: &GuardRule, change_ms: i64) -> Option<(GuardBaseline, BTreeMap<i64, f64>)> {
+pub fn load(
+    window: &Window<'_>,
+    rule: &GuardRule,
+    change_ms: i64,
+) -> Option<(GuardBaseline, BTreeMap<i64, f64>)> {
     let id = series_id(rule, window.period_ms);
     let mut all = window.host.replica.read(|state| history(state, window.environment, &id));
     // A new guardrail starts from the telemetry that was received before it.
@@ -48,12 +53,14 @@ pub fn load(window: &Window<'_>, rule: &GuardRule, change_ms: i64) -> Option<(Gu
     let measured = Window { first, ..*window }.measure(ALL_TRAFFIC, rule);
     let recent = measured.overall();
     recent.last_key_value().filter(|(last, _)| window.complete() - **last < 5)?;
-    let settled = recent.range(..window.complete() - SETTLED_PERIODS).filter(|(period, _)| !all.contains_key(*period));
+    let settled =
+        recent.range(..window.complete() - SETTLED_PERIODS).filter(|(period, _)| !all.contains_key(*period));
     let unsaved = settled.map(|(period, value)| (*period, *value)).collect();
     all.extend(recent);
     let (periods, values) = all.into_iter().unzip();
     let ambiguous = measured.is_ambiguous(change_ms / window.period_ms);
-    let mut baseline = GuardBaseline { rule: Some(rule.clone()), periods, values, ambiguous, ..GuardBaseline::default() };
+    let mut baseline =
+        GuardBaseline { rule: Some(rule.clone()), periods, values, ambiguous, ..GuardBaseline::default() };
     if let Some((digest, forecasts)) = forecasts(window, &id, &baseline.values) {
         (baseline.model_digest, baseline.forecasts) = (digest, forecasts);
     }
@@ -66,7 +73,8 @@ fn forecasts(window: &Window<'_>, id: &str, values: &[f64]) -> Option<(String, V
         Some((state.blob(&digest)?.to_vec(), digest))
     })?;
     let model = Model::from_bytes(&bytes).ok()?;
-    let forecasts = (values.len().checked_sub(FORECAST_PERIODS)?..values.len()).map(|end| model.predict(values.get(..end)?));
+    let forecasts = (values.len().checked_sub(FORECAST_PERIODS)?..values.len())
+        .map(|end| model.predict(values.get(..end)?));
     Some((digest, forecasts.collect::<Option<_>>()?))
 }
 
@@ -97,7 +105,9 @@ impl Trainer {
 /// A series with enough history and no recent model, with its present record.
 fn due(state: &State, environment: String, id: String) -> Option<(Claim, GuardModel, Vec<f64>)> {
     let (model, etag) = match state.stored::<GuardModel>(&environment, &id) {
-        Some(old) if state.log_time_ms() - old.update_ms < RETRAIN_PERIODS * state.telemetry_period_ms() => return None,
+        Some(old) if state.log_time_ms() - old.update_ms < RETRAIN_PERIODS * state.telemetry_period_ms() => {
+            return None;
+        }
         Some(old) => (old.value, old.etag),
         None if state.stored_count::<GuardModel>() >= GuardModel::MAX_RECORDS => return None,
         None => (GuardModel::default(), featureops_state::store::ABSENT.to_owned()),
@@ -116,13 +126,20 @@ impl Subject for Trainer {
             return None;
         }
         self.due_ms.store(now_ms + 10_000, Relaxed);
-        models::learner_node(replica, featureops_learning::Kind::Impact).filter(|node| *node == replica.health().node)?;
+        models::learner_node(replica, featureops_learning::Kind::Impact)
+            .filter(|node| *node == replica.health().node)?;
         let period_ms = replica.read(State::telemetry_period_ms);
         let series: std::collections::BTreeSet<_> = replica.read(|state| {
-            let points = state.aggregates(&HISTORY, &[], state.log_time_ms() - 2 * SETTLED_PERIODS * period_ms);
-            points.iter().filter_map(|point| Some((point.labels.first()?.clone(), point.labels.last()?.clone()))).collect()
+            let points =
+                state.aggregates(&HISTORY, &[], state.log_time_ms() - 2 * SETTLED_PERIODS * period_ms);
+            points
+                .iter()
+                .filter_map(|point| Some((point.labels.first()?.clone(), point.labels.last()?.clone())))
+                .collect()
         });
-        let (mut claim, model, values) = series.into_iter().find_map(|(environment, id)| replica.read(|state| due(state, environment, id)))?;
+        let (mut claim, model, values) = series
+            .into_iter()
+            .find_map(|(environment, id)| replica.read(|state| due(state, environment, id)))?;
         claim.etag = self.save(&claim, &model).await.ok()?;
         let fit: Fit<Self::Output> = Box::new(move |_| featureops_lstm::train(&values, season(period_ms), 1));
         Some((claim, fit))

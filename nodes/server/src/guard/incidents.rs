@@ -35,7 +35,15 @@ fn new_incident(state: &State, environment: &str, detected_by: &str) -> Stored<I
         detected_by: detected_by.to_owned(),
         ..Incident::default()
     };
-    Stored { environment: environment.to_owned(), id, value, version: 0, etag: ABSENT.to_owned(), create_ms: now_ms, update_ms: now_ms }
+    Stored {
+        environment: environment.to_owned(),
+        id,
+        value,
+        version: 0,
+        etag: ABSENT.to_owned(),
+        create_ms: now_ms,
+        update_ms: now_ms,
+    }
 }
 
 fn shares_metric(incident: &Incident, findings: &[GuardReading]) -> bool {
@@ -61,17 +69,22 @@ fn with_decision(state: &State, name: &str) -> Option<Stored<Incident>> {
     let flag = Name::parse(&decision.flag, Collection::Flags).ok()?;
     let findings = decision.guard.as_ref().map(|guard| guard.findings.clone()).unwrap_or_default();
     let onset_time = findings.first().and_then(|first| first.onset_time).or(decision.time);
-    let recent: Vec<_> = state.incidents_since(millis(decision.time) - HOUR_MS).filter(|old| old.environment == flag.environment).collect();
+    let recent: Vec<_> = state
+        .incidents_since(millis(decision.time) - HOUR_MS)
+        .filter(|old| old.environment == flag.environment)
+        .collect();
     if recent.iter().flat_map(|old| &old.value.actions).any(|action| action.decision == name) {
         return None;
     }
     let continues = |old: &Incident| match old.actions.last() {
         Some(last) => {
-            let has_ended = last.status == "reverted" || (last.status == "applied" && last.action() > GuardAction::StepDown);
+            let has_ended = last.status == "reverted"
+                || (last.status == "applied" && last.action() > GuardAction::StepDown);
             old.flag == flag.id && !has_ended && old.actions.len() < MAX_ACTIONS
         }
         None => {
-            let is_close = (millis(old.onset_time) - millis(onset_time)).abs() <= SAME_ONSET * state.telemetry_period_ms();
+            let is_close = (millis(old.onset_time) - millis(onset_time)).abs()
+                <= SAME_ONSET * state.telemetry_period_ms();
             old.flag == flag.id || (old.flag.is_empty() && is_close && shares_metric(old, &findings))
         }
     };
@@ -97,7 +110,11 @@ async fn update(host: &Arc<Host>, stored: Stored<Incident>) -> Result<(), Status
     }
     let scope = environment.clone();
     let incident = compute(host, move |host| diagnosis::analyzed(host, &scope, incident)).await?;
-    if host.replica.read(|state| state.stored::<Incident>(&environment, &id)).is_some_and(|old| old.value == incident) {
+    if host
+        .replica
+        .read(|state| state.stored::<Incident>(&environment, &id))
+        .is_some_and(|old| old.value == incident)
+    {
         return Ok(());
     }
     Box::pin(store::propose(&host.replica, TASK, put_record(&environment, &id, &incident, &etag))).await?;
@@ -105,19 +122,28 @@ async fn update(host: &Arc<Host>, stored: Stored<Incident>) -> Result<(), Status
 }
 
 /// Opens an incident for metrics that left their baseline, unless one covers them.
-pub(super) async fn report_shift(host: &Arc<Host>, (environment, flag): &FlagKey, findings: Vec<GuardReading>) -> Result<(), Status> {
+pub(super) async fn report_shift(
+    host: &Arc<Host>,
+    (environment, flag): &FlagKey,
+    findings: Vec<GuardReading>,
+) -> Result<(), Status> {
     let onset_time = findings.first().and_then(|first| first.onset_time);
     let new = host.replica.read(|state| {
         let period_ms = state.telemetry_period_ms();
         let covers = |old: &Incident| {
-            let is_ongoing = old.state() == Phase::Open && old.recovery() != Recovery::Recovered && shares_metric(old, &findings);
-            millis(onset_time) - millis(old.onset_time) <= period_ms * if is_ongoing { 2 * HORIZON } else { SAME_ONSET }
+            let is_ongoing = old.state() == Phase::Open
+                && old.recovery() != Recovery::Recovered
+                && shares_metric(old, &findings);
+            millis(onset_time) - millis(old.onset_time)
+                <= period_ms * if is_ongoing { 2 * HORIZON } else { SAME_ONSET }
         };
         let mut recent = state.incidents_since(millis(onset_time) - 2 * HORIZON * period_ms);
         // A decision that has just been made opens the incident itself, with the flag named.
         let mut decisions = state.flag_decisions(environment, flag).take(1);
-        let is_decided = decisions.any(|last| opens_incident(last) && millis(last.time) >= millis(onset_time));
-        (!is_decided && !recent.any(|old| old.environment == *environment && covers(&old.value))).then(|| new_incident(state, environment, flag))
+        let is_decided =
+            decisions.any(|last| opens_incident(last) && millis(last.time) >= millis(onset_time));
+        (!is_decided && !recent.any(|old| old.environment == *environment && covers(&old.value)))
+            .then(|| new_incident(state, environment, flag))
     });
     let Some(mut stored) = new else { return Ok(()) };
     (stored.value.findings, stored.value.onset_time) = (findings, onset_time);
@@ -129,13 +155,16 @@ pub(crate) async fn note_alert(host: &Host, environment: &str, description: Stri
     let now_ms = host.log_time_ms();
     let id = record_id(&description, now_ms / HOUR_MS);
     let event = IncidentEvent { kind: "alert".to_owned(), description, time: Some(timestamp(now_ms)) };
-    if let Err(status) = store::propose(&host.replica, TASK, put_record(environment, &id, &event, ABSENT)).await {
+    if let Err(status) =
+        store::propose(&host.replica, TASK, put_record(environment, &id, &event, ABSENT)).await
+    {
         tracing::debug!(error = status.message(), "an alert was not kept");
     }
 }
 
 fn opens_incident(decision: &Decision) -> bool {
-    decision.action() == Action::Trip || decision.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold)
+    decision.action() == Action::Trip
+        || decision.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold)
 }
 
 /// Log times up to which this node has read the decisions, and at which it next updates the open incidents.
@@ -149,7 +178,12 @@ async fn sweep(host: &Arc<Host>, progress: &mut Progress) -> Result<(), Status> 
     let (now_ms, names) = host.replica.read(|state| {
         let since_ms = progress.read_ms.max(state.log_time_ms() - HOUR_MS);
         let new = state.newest_decisions(usize::MAX).take_while(|decision| millis(decision.time) >= since_ms);
-        (state.log_time_ms(), new.filter(|decision| opens_incident(decision)).map(|decision| decision.name.clone()).collect::<Vec<_>>())
+        (
+            state.log_time_ms(),
+            new.filter(|decision| opens_incident(decision))
+                .map(|decision| decision.name.clone())
+                .collect::<Vec<_>>(),
+        )
     });
     for name in names.into_iter().rev() {
         if let Some(stored) = host.replica.read(|state| with_decision(state, &name)) {
@@ -159,7 +193,9 @@ async fn sweep(host: &Arc<Host>, progress: &mut Progress) -> Result<(), Status> 
     progress.read_ms = now_ms;
     if now_ms >= progress.update_ms {
         progress.update_ms = now_ms + host.replica.read(State::telemetry_period_ms) / 6;
-        let open: Vec<_> = host.replica.read(|state| state.incidents_since(now_ms - DAY_MS).filter(|old| old.value.state() == Phase::Open).collect());
+        let open: Vec<_> = host.replica.read(|state| {
+            state.incidents_since(now_ms - DAY_MS).filter(|old| old.value.state() == Phase::Open).collect()
+        });
         for stored in open {
             Box::pin(update(host, stored)).await?;
         }

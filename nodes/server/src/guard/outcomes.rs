@@ -47,20 +47,29 @@ struct Routes {
 }
 
 fn routes(host: &Host) -> BTreeMap<String, Arc<Routes>> {
-    let plan_of = |environment: &str, flag: &str| host.replica.read(|state| state.guard_plan(environment, flag));
+    let plan_of =
+        |environment: &str, flag: &str| host.replica.read(|state| state.guard_plan(environment, flag));
     let mut all = BTreeMap::<String, Routes>::new();
-    for plan in host.replica.read(State::guarded_flags).iter().filter_map(|(environment, flag)| plan_of(environment, flag)) {
+    for plan in host
+        .replica
+        .read(State::guarded_flags)
+        .iter()
+        .filter_map(|(environment, flag)| plan_of(environment, flag))
+    {
         let routes = all.entry(plan.environment.clone()).or_default();
         for rule in plan.rules.iter().filter(|rule| rule.source() == Source::Outcomes) {
             for metric in [&rule.metric, &rule.per].into_iter().filter(|metric| !metric.is_empty()) {
-                *routes.metrics.entry(metric.clone()).or_default().entry(plan.flag.clone()).or_default() |= quantile_of(rule).is_some();
+                *routes.metrics.entry(metric.clone()).or_default().entry(plan.flag.clone()).or_default() |=
+                    quantile_of(rule).is_some();
             }
         }
         routes.plans.insert(plan.flag.clone(), plan);
     }
     for (environment, routes) in &mut all {
         routes.others = host.replica.read(|state| state.split_flags(environment, MAX_OTHER_FLAGS));
-        routes.plans.extend(routes.others.iter().filter_map(|flag| Some((flag.clone(), plan_of(environment, flag)?))));
+        routes.plans.extend(
+            routes.others.iter().filter_map(|flag| Some((flag.clone(), plan_of(environment, flag)?))),
+        );
     }
     all.into_iter().map(|(environment, routes)| (environment, Arc::new(routes))).collect()
 }
@@ -80,7 +89,9 @@ impl Guarded {
     /// Reports the outcomes that only a guardrail uses as counted.
     pub fn acknowledge(&self, response: &mut ReportFactsResponse) {
         let before = response.verdicts.len();
-        response.verdicts.retain(|event| event.verdict() != Verdict::Unused || self.indices.binary_search(&event.index).is_err());
+        response.verdicts.retain(|event| {
+            event.verdict() != Verdict::Unused || self.indices.binary_search(&event.index).is_err()
+        });
         response.counted += (before - response.verdicts.len()) as u32;
     }
 }
@@ -101,15 +112,20 @@ impl GuardQueue {
     pub fn select(&self, host: &Host, batch: FactBatch) -> Option<Guarded> {
         let FactBatch { environment, exposures, outcomes, .. } = batch;
         let now_ms = host.clock.monotonic_ms();
-        if let Some(mut refresh_ms) = self.refresh_ms.try_lock().filter(|due| now_ms >= **due && !outcomes.is_empty()) {
+        if let Some(mut refresh_ms) =
+            self.refresh_ms.try_lock().filter(|due| now_ms >= **due && !outcomes.is_empty())
+        {
             let routes = routes(host);
-            *refresh_ms = now_ms + 50 + routes.values().map(|routes| 2 * routes.plans.len() as u64).sum::<u64>();
+            *refresh_ms =
+                now_ms + 50 + routes.values().map(|routes| 2 * routes.plans.len() as u64).sum::<u64>();
             self.routes.store(Arc::new(routes));
         }
         let environment = environment.strip_prefix("environments/").unwrap_or(&environment);
         let routes = Arc::clone(self.routes.load().get(environment)?);
         let numbered = (exposures.len() as u32..).zip(outcomes);
-        let (indices, outcomes): (Vec<_>, Vec<_>) = numbered.filter(|(_, outcome)| !outcome.unit.is_empty() && routes.metrics.contains_key(&outcome.metric)).unzip();
+        let (indices, outcomes): (Vec<_>, Vec<_>) = numbered
+            .filter(|(_, outcome)| !outcome.unit.is_empty() && routes.metrics.contains_key(&outcome.metric))
+            .unzip();
         (!outcomes.is_empty()).then(|| Guarded {
             environment: environment.to_owned(),
             outcomes,
@@ -139,17 +155,26 @@ struct Event<'a> {
 }
 
 /// The variant that the user was assigned at random, and its probability.
-fn assigned<'a>(host: &Host, published: &'a Published, plan: &'a GuardPlan, event: &Event<'_>) -> Option<(&'a str, f64)> {
+fn assigned<'a>(
+    host: &Host,
+    published: &'a Published,
+    plan: &'a GuardPlan,
+    event: &Event<'_>,
+) -> Option<(&'a str, f64)> {
     let snapshot = &published.snapshot;
     let flag = snapshot.get(&plan.environment, &plan.flag).filter(|_| plan.active && plan.has_control())?;
     if plan.experiment != 0 {
         let bucket = flag_bucket(flag, &event.context)?;
-        let (arm, share) = host.replica.read(|state| state.served_arm(plan.experiment, event.unit_hash, bucket))?;
+        let (arm, share) =
+            host.replica.read(|state| state.served_arm(plan.experiment, event.unit_hash, bucket))?;
         return Some((plan.arms.get(arm)?.variant.as_str(), share));
     }
     if plan.fractional {
         let evaluation = evaluate_flag(snapshot, flag, &event.context, event.time_ms);
-        return evaluation.variant.filter(|_| evaluation.reason == Reason::TargetingMatch).map(|variant| (variant, 1.0));
+        return evaluation
+            .variant
+            .filter(|_| evaluation.reason == Reason::TargetingMatch)
+            .map(|variant| (variant, 1.0));
     }
     split_share(snapshot, flag, &event.context, event.time_ms, plan.control())
 }
@@ -161,7 +186,13 @@ type PointKey<'a> = (&'static str, i64, [&'a str; 4], Vec<String>);
 struct Sums<'a>(BTreeMap<PointKey<'a>, Vec<f64>>);
 
 impl<'a> Sums<'a> {
-    fn point(&mut self, kind: &AggregateKind, start_ms: i64, series: [&'a str; 4], more: Vec<String>) -> &mut [f64] {
+    fn point(
+        &mut self,
+        kind: &AggregateKind,
+        start_ms: i64,
+        series: [&'a str; 4],
+        more: Vec<String>,
+    ) -> &mut [f64] {
         self.0.entry((kind.name, start_ms, series, more)).or_insert_with(|| vec![0.0; kind.columns.len()])
     }
 }
@@ -178,14 +209,18 @@ fn add_clustered(point: &mut [f64], event: &Event<'_>, weight: f64) {
 fn sum(host: &Host, batch: Guarded, writers: &mut [AggregateWriter]) {
     let Guarded { environment, outcomes, routes, published, arrival_ms, .. } = batch;
     let Some(key) = host.unit_key.get() else { return };
-    let (mut names, period_ms) = host.replica.read(|state| (state.telemetry_settings().segment_attributes, state.telemetry_period_ms()));
+    let (mut names, period_ms) = host
+        .replica
+        .read(|state| (state.telemetry_settings().segment_attributes, state.telemetry_period_ms()));
     names.sort();
     let mut sums = Sums::default();
     for Outcome { metric, unit, value, event_time, attributes, .. } in outcomes {
         let Some((metric, guarding)) = routes.metrics.get_key_value(&metric) else { continue };
         let Some(entry) = published.registry.metric(&environment, metric) else { continue };
         let Ok(counted) = entry.fixed_point(value) else { continue };
-        let labels = names.iter().filter_map(|name| Some(format!("{name}={}", dimensions::text(Some(attributes.get(name)?)))));
+        let labels = names
+            .iter()
+            .filter_map(|name| Some(format!("{name}={}", dimensions::text(Some(attributes.get(name)?)))));
         let segment: Vec<String> = labels.collect();
         let attributes = Struct { fields: attributes };
         let event = Event {
@@ -197,7 +232,8 @@ fn sum(host: &Host, batch: Guarded, writers: &mut [AggregateWriter]) {
         let start_ms = event.time_ms - event.time_ms % period_ms;
         let served = |flag: &String| assigned(host, &published, routes.plans.get(flag)?, &event);
         let all = (ALL_TRAFFIC, (ALL_TRAFFIC, 1.0), guarding.values().any(|quantiles| *quantiles));
-        let own = guarding.iter().filter_map(|(flag, quantiles)| Some((flag.as_str(), served(flag)?, *quantiles)));
+        let own =
+            guarding.iter().filter_map(|(flag, quantiles)| Some((flag.as_str(), served(flag)?, *quantiles)));
         for (flag, (variant, share), quantiles) in own.chain([all]) {
             let (series, weight) = ([environment.as_str(), flag, metric.as_str(), variant], 1.0 / share);
             add_clustered(sums.point(&OUTCOMES, start_ms, series, Vec::new()), &event, weight);
@@ -209,7 +245,8 @@ fn sum(host: &Host, batch: Guarded, writers: &mut [AggregateWriter]) {
                 let values = [weight, weight * event.value, weight * event.value * event.value];
                 SEGMENTS.merge(sums.point(&SEGMENTS, start_ms, series, segment.clone()), &values);
             }
-            let registers = sums.point(&USERS, arrival_ms, [environment.as_str(), flag, variant, ""], Vec::new());
+            let registers =
+                sums.point(&USERS, arrival_ms, [environment.as_str(), flag, variant, ""], Vec::new());
             if let Some(rank) = registers.get_mut(event.unit_hash as usize % USERS.columns.len()) {
                 *rank = rank.max(f64::from((event.unit_hash >> 8).trailing_zeros() + 1));
             }

@@ -40,10 +40,15 @@ fn scan(host: &Host, plan: &GuardPlan) -> Scan {
     let change_ms = host.replica.read(|state| state.flag_change_ms(&plan.environment, &plan.flag));
     let mut scan = Scan::default();
     for rule in window.rules(plan) {
-        let Some((baseline, unsaved)) = baselines::load(&window, &rule, change_ms.max(plan.reset_ms)) else { continue };
+        let Some((baseline, unsaved)) = baselines::load(&window, &rule, change_ms.max(plan.reset_ms)) else {
+            continue;
+        };
         let id = baselines::series_id(&rule, window.period_ms);
-        scan.unsaved.extend(unsaved.into_iter().map(|(period, value)| (id.clone(), period * window.period_ms, value)));
-        let reading = policy::against_baseline(&baseline, window.period_ms).filter(|reading| reading.onset_time.is_some());
+        scan.unsaved.extend(
+            unsaved.into_iter().map(|(period, value)| (id.clone(), period * window.period_ms, value)),
+        );
+        let reading = policy::against_baseline(&baseline, window.period_ms)
+            .filter(|reading| reading.onset_time.is_some());
         scan.shifted.extend(reading.map(|reading| (baseline, reading)));
     }
     scan.shifted.truncate(16);
@@ -54,13 +59,16 @@ fn decide(host: &Host, plan: &GuardPlan, baselines: Vec<GuardBaseline>) -> Optio
     let mut inputs = read::inputs(host, plan);
     if !baselines.is_empty() {
         let from_ms = inputs.change_ms.max(plan.reset_ms) - HORIZON * inputs.period_ms;
-        let changes = host.replica.read(|state| state.flag_changes(&plan.environment, from_ms, inputs.log_time_ms));
+        let changes =
+            host.replica.read(|state| state.flag_changes(&plan.environment, from_ms, inputs.log_time_ms));
         inputs.concurrent_changes = changes.iter().filter(|(flag, _)| *flag != plan.flag).count() as u32;
         inputs.baselines = baselines;
     }
     let flag = Name::format(&plan.environment, Collection::Flags, &plan.flag);
     let decision = Decision { flag, autonomy: plan.autonomy.into(), ..policy::decide(inputs)? };
-    let repeats = |state: &State| state.flag_decisions(&plan.environment, &plan.flag).any(|old| policy::repeats(&decision, old));
+    let repeats = |state: &State| {
+        state.flag_decisions(&plan.environment, &plan.flag).any(|old| policy::repeats(&decision, old))
+    };
     (!host.replica.read(repeats)).then_some(decision)
 }
 
@@ -78,20 +86,33 @@ impl Owners {
             Some((stored, _)) => stored.etag,
             None => ABSENT.to_owned(),
         };
-        store::propose(&self.host.replica, TASK, put_record(environment, flag, &own, &etag)).await.map(|_| None)
+        store::propose(&self.host.replica, TASK, put_record(environment, flag, &own, &etag))
+            .await
+            .map(|_| None)
     }
 
     /// An unanswered decision is not repeated: if it was applied, the sequence has moved on.
-    async fn act(&self, plan: &Arc<GuardPlan>, epoch: u64, baselines: Vec<GuardBaseline>) -> Result<(), Status> {
+    async fn act(
+        &self,
+        plan: &Arc<GuardPlan>,
+        epoch: u64,
+        baselines: Vec<GuardBaseline>,
+    ) -> Result<(), Status> {
         if !plan.active || plan.autonomy <= AutonomyLevel::A0Off {
             return Ok(());
         }
         let shared = Arc::clone(plan);
-        let Some(decision) = compute(&self.host, move |host| decide(host, &shared, baselines)).await? else { return Ok(()) };
+        let Some(decision) = compute(&self.host, move |host| decide(host, &shared, baselines)).await? else {
+            return Ok(());
+        };
         tracing::info!(flag = plan.flag, reason = decision.reason, "guardrail decision");
         let entry = Entry {
             principal: Some(caller::system(TASK)),
-            owner: Some(OwnerStamp { epoch, sequence: plan.progress.last_decision + 1, expected_flag_version: plan.flag_version }),
+            owner: Some(OwnerStamp {
+                epoch,
+                sequence: plan.progress.last_decision + 1,
+                expected_flag_version: plan.flag_version,
+            }),
             command: Some(entry::Command::SubmitDecision(SubmitDecision { decision: Some(decision) })),
             ..Entry::default()
         };
@@ -101,7 +122,9 @@ impl Owners {
     async fn try_check(&self, flag: &FlagKey, scanned: &mut i64) -> Result<(), Status> {
         let host = &self.host;
         let Some(epoch) = Box::pin(self.epoch(flag)).await? else { return Ok(()) };
-        let Some(plan) = host.replica.read(|state| state.guard_plan(&flag.0, &flag.1)).map(Arc::new) else { return Ok(()) };
+        let Some(plan) = host.replica.read(|state| state.guard_plan(&flag.0, &flag.1)).map(Arc::new) else {
+            return Ok(());
+        };
         if plan.has_control() {
             Box::pin(self.act(&plan, epoch, Vec::new())).await?;
         }
@@ -119,7 +142,9 @@ impl Owners {
             Box::pin(incidents::report_shift(host, flag, findings)).await?;
         }
         let mut writer = self.history.lock().await;
-        let writer = writer.get_or_insert_with(|| AggregateWriter::new(&HISTORY, host.replica.health().node, host.entropy.next_u64()));
+        let writer = writer.get_or_insert_with(|| {
+            AggregateWriter::new(&HISTORY, host.replica.health().node, host.entropy.next_u64())
+        });
         for (id, time_ms, value) in unsaved {
             writer.add(vec![flag.0.clone(), id], time_ms, &[value]);
         }
@@ -133,18 +158,24 @@ impl Watch for Owners {
 
     fn flags(&self) -> BTreeSet<FlagKey> {
         let health = self.host.replica.health();
-        let (mut flags, candidates) = self.host.replica.read(|state| (state.guarded_flags(), state.candidates()));
+        let (mut flags, candidates) =
+            self.host.replica.read(|state| (state.guarded_flags(), state.candidates()));
         flags.retain(|(environment, flag)| {
             let hash = xxhash_rust::xxh3::xxh3_64(format!("{environment}/{flag}").as_bytes());
-            !self.host.is_draining() && placement::owner_of(hash as u32, &candidates).or(health.leader) == Some(health.node)
+            !self.host.is_draining()
+                && placement::owner_of(hash as u32, &candidates).or(health.leader) == Some(health.node)
         });
         flags
     }
 
     async fn check(&self, flag: &FlagKey, scanned: &mut i64) -> Duration {
         match Box::pin(self.try_check(flag, scanned)).await {
-            Err(status) if status.code() == Code::Internal => tracing::error!(flag = flag.1, error = status.message(), "guardrail check failed"),
-            Err(status) => tracing::debug!(flag = flag.1, error = status.message(), "guardrail check will be repeated"),
+            Err(status) if status.code() == Code::Internal => {
+                tracing::error!(flag = flag.1, error = status.message(), "guardrail check failed")
+            }
+            Err(status) => {
+                tracing::debug!(flag = flag.1, error = status.message(), "guardrail check will be repeated")
+            }
             Ok(()) => {}
         }
         Duration::from_millis((self.host.replica.read(State::telemetry_period_ms) / 20).max(500) as u64)

@@ -25,7 +25,8 @@ pub struct Window<'a> {
 
 impl<'a> Window<'a> {
     pub fn last(host: &'a Host, environment: &'a str, periods: i64) -> Self {
-        let (now_ms, period_ms) = host.replica.read(|state| (state.log_time_ms(), state.telemetry_period_ms()));
+        let (now_ms, period_ms) =
+            host.replica.read(|state| (state.log_time_ms(), state.telemetry_period_ms()));
         Self { host, environment, now_ms, period_ms, first: now_ms / period_ms - periods }
     }
 
@@ -40,33 +41,50 @@ impl<'a> Window<'a> {
 
     /// A plan's guardrails, with each `*` replaced by the metrics that were received.
     pub fn rules(&self, plan: &GuardPlan) -> Vec<GuardRule> {
-        let (patterns, mut rules): (Vec<_>, Vec<_>) = plan.rules.iter().cloned().partition(|rule| rule.metric.ends_with('*'));
+        let (patterns, mut rules): (Vec<_>, Vec<_>) =
+            plan.rules.iter().cloned().partition(|rule| rule.metric.ends_with('*'));
         if !patterns.is_empty() {
             let since_ms = self.now_ms - HORIZON * self.period_ms;
             let received: Vec<String> = self.host.replica.read(|state| {
                 let points = state.metric_points(&TOTALS, &[self.environment, ALL_TRAFFIC], since_ms);
                 // A plain counter has no known direction: more requests are no harm.
-                let names: BTreeSet<&str> = points.iter().filter(|point| point.n > 0.0).map(|point| point.metric).collect();
+                let names: BTreeSet<&str> =
+                    points.iter().filter(|point| point.n > 0.0).map(|point| point.metric).collect();
                 names.into_iter().map(str::to_owned).collect()
             });
             for pattern in patterns {
-                let matching = received.iter().filter(|name| name.starts_with(pattern.metric.trim_end_matches('*')));
+                let matching =
+                    received.iter().filter(|name| name.starts_with(pattern.metric.trim_end_matches('*')));
                 let unnamed = matching.filter(|name| plan.rules.iter().all(|rule| rule.metric != **name));
                 let room = (2 * MAX_RULES).saturating_sub(rules.len());
-                rules.extend(unnamed.take(room).map(|name| GuardRule { metric: name.clone(), ..pattern.clone() }));
+                rules.extend(
+                    unnamed.take(room).map(|name| GuardRule { metric: name.clone(), ..pattern.clone() }),
+                );
             }
         }
         rules
     }
 
-    fn outcomes(&self, state: &State, prefix: [&str; 3], quantiles: bool, add: &mut dyn FnMut(&str, i64, Cell)) {
+    fn outcomes(
+        &self,
+        state: &State,
+        prefix: [&str; 3],
+        quantiles: bool,
+        add: &mut dyn FnMut(&str, i64, Cell),
+    ) {
         for kind in [&OUTCOMES, &OTHER_FLAGS, &BUCKETS].into_iter().take(2 + usize::from(quantiles)) {
             for point in state.aggregates(kind, &prefix, self.since_ms()) {
-                let ([_, _, _, variant, bucket @ ..], [events, sums @ ..]) = (point.labels, point.values) else { continue };
+                let ([_, _, _, variant, bucket @ ..], [events, sums @ ..]) = (point.labels, point.values)
+                else {
+                    continue;
+                };
                 let (mut cell, clusters) = (Cell::default(), sums.as_chunks::<2>().0.to_vec());
                 match bucket.first().and_then(|bucket| bucket.parse::<u16>().ok()).map(usize::from) {
                     Some(index) => {
-                        let bounds = (Histogram::bounds(index * BUCKET_WIDTH).0, Histogram::bounds((index + 1) * BUCKET_WIDTH).0);
+                        let bounds = (
+                            Histogram::bounds(index * BUCKET_WIDTH).0,
+                            Histogram::bounds((index + 1) * BUCKET_WIDTH).0,
+                        );
                         cell.buckets.insert(index, Bucket { bounds, clusters });
                     }
                     None => (cell.events, cell.clusters) = (*events, clusters),
@@ -76,16 +94,29 @@ impl<'a> Window<'a> {
         }
     }
 
-    fn telemetry(&self, state: &State, prefix: [&str; 3], quantiles: bool, add: &mut dyn FnMut(&str, i64, Cell)) {
+    fn telemetry(
+        &self,
+        state: &State,
+        prefix: [&str; 3],
+        quantiles: bool,
+        add: &mut dyn FnMut(&str, i64, Cell),
+    ) {
         let ([environment, flag, metric], mut variants) = (prefix, BTreeSet::new());
         for point in state.metric_points(&TOTALS, &prefix, self.since_ms()) {
             let events = if point.n > 0.0 { point.n } else { point.sum };
-            let cell = Cell { events, clusters: vec![[point.n, point.sum]], squares: point.sum_squares, ..Cell::default() };
+            let cell = Cell {
+                events,
+                clusters: vec![[point.n, point.sum]],
+                squares: point.sum_squares,
+                ..Cell::default()
+            };
             add(point.variant, point.start_ms, cell);
             variants.extend(quantiles.then_some(point.variant));
         }
         for variant in variants {
-            for (start_ms, histogram) in state.metric_histograms([environment, flag, metric, variant], self.since_ms()) {
+            for (start_ms, histogram) in
+                state.metric_histograms([environment, flag, metric, variant], self.since_ms())
+            {
                 let buckets = histogram.0.into_iter().map(|(index, count)| {
                     let bounds = Histogram::bounds(index);
                     (index, Bucket { bounds, clusters: vec![[count, count * (bounds.0 + bounds.1) / 2.0]] })
@@ -102,17 +133,27 @@ impl<'a> Window<'a> {
         let mut all = BTreeMap::<String, Series>::new();
         let mut add = |variant: &str, start_ms: i64, cell: Cell| {
             if start_ms / self.period_ms <= last {
-                all.entry(variant.to_owned()).or_default().entry(start_ms / self.period_ms).or_default().add(&cell);
+                all.entry(variant.to_owned())
+                    .or_default()
+                    .entry(start_ms / self.period_ms)
+                    .or_default()
+                    .add(&cell);
             }
         };
         let read = if is_outcome { Self::outcomes } else { Self::telemetry };
-        self.host.replica.read(|state| read(self, state, [self.environment, flag, metric], quantile_of(rule).is_some(), &mut add));
+        self.host.replica.read(|state| {
+            read(self, state, [self.environment, flag, metric], quantile_of(rule).is_some(), &mut add)
+        });
         all
     }
 
     /// A guardrail's events by the variants of a flag, or over all traffic.
     pub fn measure(&self, flag: &str, rule: &GuardRule) -> Measured {
-        let mut measured = Measured { rule: rule.clone(), values: self.by_variant(flag, rule, &rule.metric), ..Measured::default() };
+        let mut measured = Measured {
+            rule: rule.clone(),
+            values: self.by_variant(flag, rule, &rule.metric),
+            ..Measured::default()
+        };
         if !rule.per.is_empty() {
             measured.attempts = self.by_variant(flag, rule, &rule.per);
         }
@@ -135,7 +176,8 @@ impl<'a> Window<'a> {
 
     /// The same for comparing variants. Counts of occurrences are only comparable while the shares are known.
     pub fn measure_variants(&self, plan: &GuardPlan, change_ms: i64, rule: &GuardRule) -> Measured {
-        let steady_ms = plan.progress.step_down_ms.values().fold(change_ms, |last, time_ms| last.max(*time_ms));
+        let steady_ms =
+            plan.progress.step_down_ms.values().fold(change_ms, |last, time_ms| last.max(*time_ms));
         let steady_from = match rule.source() {
             Source::Outcomes => change_ms / self.period_ms + 1,
             _ if plan.grows || plan.targeted => i64::MAX,
@@ -172,7 +214,8 @@ pub fn inputs(host: &Host, plan: &GuardPlan) -> GuardInputs {
     };
     host.replica.read(|state| {
         inputs.change_ms = state.flag_change_ms(&plan.environment, &plan.flag);
-        let all = crate::usage::daily_users(state, &plan.environment).max(recent_users(state, [&plan.environment, ALL_TRAFFIC, ALL_TRAFFIC]));
+        let all = crate::usage::daily_users(state, &plan.environment)
+            .max(recent_users(state, [&plan.environment, ALL_TRAFFIC, ALL_TRAFFIC]));
         for arm in &mut inputs.arms {
             let seen = recent_users(state, [&plan.environment, &plan.flag, &arm.variant]);
             let share = if plan.targeted { 0.0 } else { f64::from(arm.basis_points) / 1e4 };
@@ -184,7 +227,9 @@ pub fn inputs(host: &Host, plan: &GuardPlan) -> GuardInputs {
     if let Some((control, treatments)) = plan.arms.split_first().filter(|_| plan.has_control()) {
         for rule in &rules {
             let measured = window.measure_variants(plan, inputs.change_ms, rule);
-            let served = treatments.iter().filter(|arm| (plan.fractional || arm.basis_points > 0) && arm.variant != plan.holdout);
+            let served = treatments
+                .iter()
+                .filter(|arm| (plan.fractional || arm.basis_points > 0) && arm.variant != plan.holdout);
             inputs.series.extend(served.filter_map(|arm| measured.compare(control, arm)));
         }
     }

@@ -19,8 +19,10 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
     if stored.is_none() && plan.rules.is_empty() {
         return None;
     }
-    let (guard, etag) = stored.map_or_else(|| (Guard::default(), ABSENT.to_owned()), |stored| (stored.value, stored.etag));
-    let (owner_node, owner_epoch) = state.guard_owner(environment, flag).map_or((0, 0), |(owner, epoch)| (owner.value.node, epoch));
+    let (guard, etag) =
+        stored.map_or_else(|| (Guard::default(), ABSENT.to_owned()), |stored| (stored.value, stored.etag));
+    let (owner_node, owner_epoch) =
+        state.guard_owner(environment, flag).map_or((0, 0), |(owner, epoch)| (owner.value.node, epoch));
     let name = match plan.progress.action() {
         _ if plan.tripped => "rolled_back",
         _ if !plan.active => "inactive",
@@ -37,7 +39,9 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
         autonomy: plan.autonomy.into(),
         control: plan.control().to_owned(),
         experiment_rules: plan.experiment_rules,
-        last_decision: last.map(|number| Name::format(environment, Collection::Decisions, number)).unwrap_or_default(),
+        last_decision: last
+            .map(|number| Name::format(environment, Collection::Decisions, number))
+            .unwrap_or_default(),
         ..GuardStatus::default()
     };
     Some(Guard { name: record_name::<Guard>(environment, flag), etag, status: Some(status), ..guard })
@@ -46,20 +50,29 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
 fn missing(plan: &GuardPlan, rule: &GuardRule) -> String {
     let hint = match (plan.has_control(), rule.source()) {
         (false, _) => "Check the metric's name.".to_owned(),
-        (true, Source::Outcomes) if plan.experiment != 0 => "Only outcomes of enrolled users count.".to_owned(),
-        (true, Source::Outcomes) => "Outcomes need the targeting key, and the attributes that the flag's rules read.".to_owned(),
-        (true, _) => format!("Telemetry needs the attribute feature_flag.{}, and a counter needs per=METRIC.", plan.flag),
+        (true, Source::Outcomes) if plan.experiment != 0 => {
+            "Only outcomes of enrolled users count.".to_owned()
+        }
+        (true, Source::Outcomes) => {
+            "Outcomes need the targeting key, and the attributes that the flag's rules read.".to_owned()
+        }
+        (true, _) => format!(
+            "Telemetry needs the attribute feature_flag.{}, and a counter needs per=METRIC.",
+            plan.flag
+        ),
     };
     format!("No recent data to compare for {}. {hint}", text::rule(rule))
 }
 
 fn model_note(rule: &GuardRule, model: &GuardModel) -> Option<String> {
-    let (name, lstm, seasonal) = (text::rule(rule), text::digits(model.lstm_error, 3), text::digits(model.baseline_error, 3));
+    let (name, lstm, seasonal) =
+        (text::rule(rule), text::digits(model.lstm_error, 3), text::digits(model.baseline_error, 3));
     if !model.failure.is_empty() {
         return Some(format!("No LSTM for {name}: {}.", model.failure));
     }
     let used = if model.digest.is_empty() { "the seasonal baseline" } else { "the LSTM" };
-    (model.baseline_error > 0.0).then(|| format!("{name} uses {used}. Backtest error: LSTM {lstm}, seasonal {seasonal}."))
+    (model.baseline_error > 0.0)
+        .then(|| format!("{name} uses {used}. Backtest error: LSTM {lstm}, seasonal {seasonal}."))
 }
 
 /// Adds the current readings.
@@ -79,10 +92,15 @@ pub fn measure(host: &Host, environment: &str, flag: &str, status: &mut GuardSta
     let window = Window::last(host, environment, baselines::RECENT_PERIODS);
     let rules = window.rules(&plan);
     if !plan.has_control() {
-        status.notes.push("No users are split between control and a variant, so all traffic is compared with its own past.".to_owned());
+        status.notes.push(
+            "No users are split between control and a variant, so all traffic is compared with its own past."
+                .to_owned(),
+        );
         for rule in &rules {
             let baseline = baselines::load(&window, rule, inputs.change_ms);
-            status.readings.extend(baseline.and_then(|(baseline, _)| policy::against_baseline(&baseline, window.period_ms)));
+            status.readings.extend(
+                baseline.and_then(|(baseline, _)| policy::against_baseline(&baseline, window.period_ms)),
+            );
             let id = baselines::series_id(rule, window.period_ms);
             let model = host.replica.read(|state| state.stored::<GuardModel>(environment, &id));
             status.notes.extend(model.and_then(|model| model_note(rule, &model.value)));
@@ -90,7 +108,9 @@ pub fn measure(host: &Host, environment: &str, flag: &str, status: &mut GuardSta
     }
     for rule in &plan.rules {
         let mut measured = status.readings.iter().filter_map(|reading| reading.rule.as_ref());
-        if !measured.any(|own| own == rule || rule.metric.strip_suffix('*').is_some_and(|stem| own.metric.starts_with(stem))) {
+        if !measured.any(|own| {
+            own == rule || rule.metric.strip_suffix('*').is_some_and(|stem| own.metric.starts_with(stem))
+        }) {
             status.notes.push(missing(&plan, rule));
         }
     }

@@ -77,9 +77,16 @@ pub fn without_flag(body: &[u8]) -> Vec<(String, String)> {
     let Ok(notification) = serde_json::from_slice::<Notification<Alert>>(body) else { return Vec::new() };
     let describe = |alert: &Alert| {
         let label = |name| get(&alert.labels, name).or_else(|| get(&notification.common_labels, name));
-        let environment = label("environment").filter(|_| alert.status == "firing" && label("flag").is_none())?;
-        let text = label("alertname").into_iter().chain(get(&alert.annotations, "summary")).collect::<Vec<_>>().join(": ");
-        featureops_proto::check_id(environment).ok().map(|()| (environment.to_owned(), text.chars().take(250).collect()))
+        let environment =
+            label("environment").filter(|_| alert.status == "firing" && label("flag").is_none())?;
+        let text = label("alertname")
+            .into_iter()
+            .chain(get(&alert.annotations, "summary"))
+            .collect::<Vec<_>>()
+            .join(": ");
+        featureops_proto::check_id(environment)
+            .ok()
+            .map(|()| (environment.to_owned(), text.chars().take(250).collect()))
     };
     notification.alerts.iter().filter_map(describe).take(16).collect()
 }

@@ -6,7 +6,8 @@ use featureops_api::rpc::guardrail_service_server::GuardrailService;
 use featureops_proto::environment_of;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::{
-    DeleteGuardRequest, DeleteGuardResponse, GetGuardRequest, Guard, ListGuardsRequest, ListGuardsResponse, SetGuardRequest,
+    DeleteGuardRequest, DeleteGuardResponse, GetGuardRequest, Guard, ListGuardsRequest, ListGuardsResponse,
+    SetGuardRequest,
 };
 use featureops_state::State;
 use featureops_state::store::{delete_record, parse_record_name, put_record};
@@ -52,7 +53,12 @@ impl GuardrailService for Guardrails {
         let (environment, flag) = parse(&required(request.guard.as_ref(), "guard")?.name)?;
         check(from.grant.as_ref(), environment, flag)?;
         let command = set_command(&request)?;
-        let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
         self.0.write(write, |state, _| status::describe(state, environment, flag)).await.map(Response::new)
     }
 
@@ -70,24 +76,43 @@ impl GuardrailService for Guardrails {
         measured.await.map(Response::new)
     }
 
-    async fn list_guards(&self, request: Request<ListGuardsRequest>) -> Result<Response<ListGuardsResponse>, Status> {
+    async fn list_guards(
+        &self,
+        request: Request<ListGuardsRequest>,
+    ) -> Result<Response<ListGuardsResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
         let page = Page::of(request.page_size, &request.page_token, &["guards", environment])?;
         let flags = self.0.replica.read(State::guarded_flags).into_iter().filter(|(own, flag)| {
-            own == environment && *flag > page.after && granted(&extensions).is_none_or(|grant| grant.covers_flag(flag))
+            own == environment
+                && *flag > page.after
+                && granted(&extensions).is_none_or(|grant| grant.covers_flag(flag))
         });
-        let guards = flags.filter_map(|(_, flag)| Some((self.0.replica.read(|state| status::describe(state, environment, &flag))?, flag)));
-        let (guards, next_page_token) = page.cut_by(guards, |(_, flag)| flag.clone(), |(guard, _)| guard.encoded_len());
-        Ok(Response::new(ListGuardsResponse { guards: guards.into_iter().map(|(guard, _)| guard).collect(), next_page_token }))
+        let guards = flags.filter_map(|(_, flag)| {
+            Some((self.0.replica.read(|state| status::describe(state, environment, &flag))?, flag))
+        });
+        let (guards, next_page_token) =
+            page.cut_by(guards, |(_, flag)| flag.clone(), |(guard, _)| guard.encoded_len());
+        Ok(Response::new(ListGuardsResponse {
+            guards: guards.into_iter().map(|(guard, _)| guard).collect(),
+            next_page_token,
+        }))
     }
 
-    async fn delete_guard(&self, request: Request<DeleteGuardRequest>) -> Result<Response<DeleteGuardResponse>, Status> {
+    async fn delete_guard(
+        &self,
+        request: Request<DeleteGuardRequest>,
+    ) -> Result<Response<DeleteGuardResponse>, Status> {
         let (from, request) = sent(request);
         let (environment, flag) = parse(&request.name)?;
         check(from.grant.as_ref(), environment, flag)?;
         let command = delete_record::<Guard>(environment, flag, &request.etag);
-        let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
         self.0.write(write, |_, _| Some(DeleteGuardResponse {})).await.map(Response::new)
     }
 }

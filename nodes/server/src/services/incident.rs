@@ -5,7 +5,8 @@ use std::sync::Arc;
 use featureops_api::rpc::incident_service_server::IncidentService;
 use featureops_proto::v1::incident::State as Phase;
 use featureops_proto::v1::{
-    GetIncidentRequest, Incident, IncidentEvent, ListIncidentsRequest, ListIncidentsResponse, RecordIncidentEventRequest, ResolveIncidentRequest,
+    GetIncidentRequest, Incident, IncidentEvent, ListIncidentsRequest, ListIncidentsResponse,
+    RecordIncidentEventRequest, ResolveIncidentRequest,
 };
 use featureops_proto::{environment_of, timestamp, unix_ms};
 use featureops_state::store::{Stored, put_record};
@@ -28,7 +29,10 @@ impl IncidentService for Incidents {
         Ok(Response::new(store::get(&self.0.replica, &request.get_ref().name)?.value))
     }
 
-    async fn list_incidents(&self, request: Request<ListIncidentsRequest>) -> Result<Response<ListIncidentsResponse>, Status> {
+    async fn list_incidents(
+        &self,
+        request: Request<ListIncidentsRequest>,
+    ) -> Result<Response<ListIncidentsResponse>, Status> {
         let (replica, request) = (&self.0.replica, request.into_inner());
         let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
         let page = Page::of(request.page_size, &request.page_token, &["incidents", environment])?;
@@ -36,19 +40,33 @@ impl IncidentService for Incidents {
         let numbers = replica.read(|state| state.incident_numbers(environment)).into_iter();
         let found = numbers
             .filter(|number| before == 0 || *number < before)
-            .filter_map(|number| replica.read(|state| state.stored::<Incident>(environment, &number.to_string())))
+            .filter_map(|number| {
+                replica.read(|state| state.stored::<Incident>(environment, &number.to_string()))
+            })
             .filter(|stored| request.flag.is_empty() || stored.value.flag == request.flag)
             .filter(|stored| request.state == 0 || stored.value.state == request.state);
-        let (found, next_page_token) = page.cut_by(found, |stored| stored.id.clone(), |stored| stored.value.encoded_len());
-        Ok(Response::new(ListIncidentsResponse { incidents: found.into_iter().map(|stored| stored.value).collect(), next_page_token }))
+        let (found, next_page_token) =
+            page.cut_by(found, |stored| stored.id.clone(), |stored| stored.value.encoded_len());
+        Ok(Response::new(ListIncidentsResponse {
+            incidents: found.into_iter().map(|stored| stored.value).collect(),
+            next_page_token,
+        }))
     }
 
-    async fn resolve_incident(&self, request: Request<ResolveIncidentRequest>) -> Result<Response<Incident>, Status> {
+    async fn resolve_incident(
+        &self,
+        request: Request<ResolveIncidentRequest>,
+    ) -> Result<Response<Incident>, Status> {
         let ((from, request), mut retries) = (sent(request), 0..5);
         loop {
-            let Stored { environment, id, value, etag, .. } = store::get::<Incident>(&self.0.replica, &request.name)?;
+            let Stored { environment, id, value, etag, .. } =
+                store::get::<Incident>(&self.0.replica, &request.name)?;
             if request.resolution.trim().is_empty() {
-                return Err(refusal::invalid("resolution", "", "say what fixed it; similar incidents will show it"));
+                return Err(refusal::invalid(
+                    "resolution",
+                    "",
+                    "say what fixed it; similar incidents will show it",
+                ));
             }
             let incident = Incident {
                 state: Phase::Resolved.into(),
@@ -59,7 +77,12 @@ impl IncidentService for Incidents {
                 ..value
             };
             let command = put_record(&environment, &id, &incident, &etag);
-            let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
+            let write = Write {
+                from: &from,
+                request_id: &request.request_id,
+                validate_only: request.validate_only,
+                command,
+            };
             match self.0.write(write, |state, _| state.stored::<Incident>(&environment, &id)).await {
                 // The leader updated the analysis meanwhile.
                 Err(status) if status.code() == Code::Aborted && retries.next().is_some() => {}
@@ -68,7 +91,10 @@ impl IncidentService for Incidents {
         }
     }
 
-    async fn record_incident_event(&self, request: Request<RecordIncidentEventRequest>) -> Result<Response<IncidentEvent>, Status> {
+    async fn record_incident_event(
+        &self,
+        request: Request<RecordIncidentEventRequest>,
+    ) -> Result<Response<IncidentEvent>, Status> {
         let (from, request) = sent(request);
         let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
         let mut event = required(request.event, "event")?;
@@ -76,14 +102,30 @@ impl IncidentService for Incidents {
             return Err(refusal::invalid("event.kind", &event.kind, "must be deploy or alert"));
         }
         if !(1..=1_000).contains(&event.description.len()) {
-            return Err(refusal::invalid("event.description", &event.description, "must have 1 to 1,000 bytes"));
+            return Err(refusal::invalid(
+                "event.description",
+                &event.description,
+                "must have 1 to 1,000 bytes",
+            ));
         }
         let now_ms = self.0.log_time_ms();
         event.time = Some(timestamp(event.time.as_ref().map_or(now_ms, unix_ms).clamp(0, now_ms.max(0))));
         // A retry must name the same record.
-        let id = if request.request_id.is_empty() { record_id(&event.description, now_ms) } else { record_id(&request.request_id, 0) };
+        let id = if request.request_id.is_empty() {
+            record_id(&event.description, now_ms)
+        } else {
+            record_id(&request.request_id, 0)
+        };
         let command = put_record(environment, &id, &event, "");
-        let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
-        self.0.write(write, |state, _| Some(state.stored::<IncidentEvent>(environment, &id)?.value)).await.map(Response::new)
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        self.0
+            .write(write, |state, _| Some(state.stored::<IncidentEvent>(environment, &id)?.value))
+            .await
+            .map(Response::new)
     }
 }
