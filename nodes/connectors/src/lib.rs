@@ -18,7 +18,12 @@ pub struct Settings {
     pub warehouse: warehouse::Settings,
 }
 
+#[allow(deprecated, reason = "ring is the only provider that this project builds")]
+fn tls_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 fn install_tls_provider() {
     // Fails only if one is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = tls_provider().install_default();
 }

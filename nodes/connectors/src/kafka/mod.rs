@@ -124,7 +124,6 @@ impl Settings {
         if !self.tls && self.tls_ca.is_none() && self.tls_cert.is_none() {
             return Ok(None);
         }
-        crate::install_tls_provider();
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(match &self.tls_ca {
             Some(path) => certificates(path)?,
@@ -133,7 +132,10 @@ impl Settings {
         if roots.is_empty() {
             return Err("found no CA certificate for Kafka; set kafka.tls_ca to a PEM file".to_owned());
         }
-        let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
+        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(crate::tls_provider()))
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?
+            .with_root_certificates(roots);
         let (Some(cert), Some(key)) = (&self.tls_cert, &self.tls_key) else {
             return Ok(Some(builder.with_no_client_auth()));
         };

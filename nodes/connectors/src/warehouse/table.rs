@@ -116,7 +116,7 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
-    use parquet::file::reader::SerializedFileReader;
+    use parquet::file::reader::{FileReader as _, SerializedFileReader};
     use parquet::record::Field;
 
     use super::*;
@@ -133,7 +133,11 @@ mod tests {
             ]);
         }
         let reader = SerializedFileReader::new(bytes::Bytes::from(table.encode().unwrap())).unwrap();
-        let fields = reader.into_iter().flat_map(|row| row.unwrap().into_columns()).map(|(_, field)| field);
+        let fields = reader
+            .get_row_iter(None)
+            .unwrap()
+            .flat_map(|row| row.unwrap().into_columns())
+            .map(|(_, field)| field);
         let expected = [
             [Field::Long(1), Field::TimestampMillis(7), Field::Null, Field::Null],
             [Field::Long(-1), Field::TimestampMillis(7), Field::Double(0.5), Field::Str("é".into())],

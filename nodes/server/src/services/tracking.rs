@@ -35,10 +35,7 @@ fn exposure(
 ) -> Option<Exposure> {
     let number = evaluation.assignment.filter(|_| !local.no_exposure)?.experiment;
     let experiment = registry.experiment_by_number(number)?;
-    let declared = experiment
-        .dimensions
-        .iter()
-        .chain(experiment.covariates.iter().map(|covariate| &covariate.attribute));
+    let declared = experiment.attributes();
     Some(Exposure {
         experiment: registry.experiment_key(number)?.to_owned(),
         unit: context.unit()?.to_owned(),
