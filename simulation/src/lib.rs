@@ -5,6 +5,7 @@
 
 pub mod aim;
 pub mod caller;
+pub mod campaign_year;
 pub mod checks;
 pub mod chronicle;
 pub mod defect;

@@ -83,6 +83,8 @@ enum Command {
     },
     /// Runs a year of experiments through the real decisions, against a truth that they are never told: regret, false winners, trips
     Programme(Programme),
+    /// Compares a year of one campaign with back-to-back A/B tests on the same traffic
+    Campaigns(command::campaigns::Options),
     /// Lives through one world and draws it: what was done to each machine when, who led, what was found
     Report {
         /// The seed
@@ -239,6 +241,7 @@ fn main() -> ExitCode {
         Command::Meta { seed, kind } => command::meta::twice(seed, kind),
         Command::Replay { seed, renew, jobs } => command::replay::known(seed, renew.as_deref(), jobs),
         Command::Shrink { seed, kind } => command::shrink::least(seed, kind),
+Command::Campaigns(options) => Ok(command::campaigns::compare(&options)),
         Command::Programme(asked) => command::programme::year(&asked),
         Command::Report { seed, kind, faults, out } => {
             command::report::drawn(seed, kind, faults.as_ref(), &out)

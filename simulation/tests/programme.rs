@@ -20,3 +20,10 @@ fn a_programme_is_the_same_by_one_and_by_two_and_decides_well() {
     assert!(all.false_winners <= 4 && all.false_trips <= 4, "{}", one.table());
     assert!(all.missed <= 2, "{}", one.table());
 }
+
+#[test]
+fn a_campaign_runs_round_after_round_within_its_bounds() {
+    let result = featureops_simulation::campaign_year::run(1..2, 30, 3_000).unwrap();
+    assert!(result.campaign.ideas >= 10 && result.campaign.mistakes == 0, "{result:?}");
+    assert!(result.ab_tests.iter().all(|score| score.visits == result.campaign.visits));
+}

@@ -44,6 +44,12 @@ pub enum DecisionCommand {
     Revert(ResolveArgs),
     /// Recompute the decision from its recorded inputs and compare.
     Replay { number: String },
+    /// Summarize recent decisions, and each campaign's lift against its holdout.
+    Digest {
+        /// How far to look back.
+        #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = crate::telemetry::parse_seconds)]
+        last: u32,
+    },
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -136,6 +142,7 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                 None => Ok(()),
             }
         }
+DecisionCommand::Digest { last } => crate::campaign::digest(session, last).await,
         DecisionCommand::Replay { number } => replay(session, &number).await,
     }
 }

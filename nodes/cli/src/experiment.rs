@@ -538,7 +538,7 @@ fn covariate(text: &str) -> Result<v1::Covariate, Failure> {
 }
 
 /// `latency:limit=500,minimum=1000`.
-fn guardrail(text: &str) -> Result<v1::Guardrail, Failure> {
+pub fn guardrail(text: &str) -> Result<v1::Guardrail, Failure> {
     let (metric, options) = text.split_once(':').unwrap_or((text, ""));
     let mut guardrail = v1::Guardrail { metric: metric.to_owned(), ..v1::Guardrail::default() };
     for option in options.split(',').filter(|option| !option.is_empty()) {

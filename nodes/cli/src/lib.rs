@@ -18,6 +18,9 @@ mod autonomy;
 mod backup;
 mod bench;
 mod budget;
+mod campaign;
+mod telemetry;
+mod webhook;
 mod client;
 mod clock;
 mod cluster;
@@ -124,6 +127,15 @@ enum Command {
     /// Holdouts: units that are in no experiment.
     #[command(subcommand)]
     Holdout(layer::HoldoutCommand),
+    /// Keep improving a flag with one automatic experiment after another.
+    #[command(subcommand)]
+    Campaign(campaign::CampaignCommand),
+    /// Inspect and configure telemetry from OpenTelemetry and Prometheus.
+    #[command(subcommand)]
+    Telemetry(telemetry::TelemetryCommand),
+    /// Send decisions, incidents and rollout stages to Slack or any URL.
+    #[command(subcommand)]
+    Webhook(webhook::WebhookCommand),
     /// Units: erase one.
     #[command(subcommand)]
     Unit(unit::UnitCommand),
@@ -285,6 +297,9 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Model(command) => model::run(&session, command).await,
         Command::Layer(command) => layer::run(&session, command).await,
         Command::Holdout(command) => layer::run_holdout(&session, command).await,
+Command::Campaign(command) => Box::pin(campaign::run(&session, command)).await,
+Command::Telemetry(command) => Box::pin(telemetry::run(&session, command)).await,
+Command::Webhook(command) => Box::pin(webhook::run(&session, command)).await,
         Command::Unit(command) => unit::run(&session, command).await,
         Command::Exposure(command) => facts::run_exposure(&session, command).await,
         Command::Outcome(command) => facts::run_outcome(&session, command).await,

@@ -41,6 +41,7 @@ listings!(
     ListAuditResponse.records: AuditRecord,
     ListGuardsResponse.guards: Guard,
     ListIncidentsResponse.incidents: Incident,
+    ListCampaignsResponse.campaigns: Campaign,
     ListDecisionsResponse.decisions: Decision,
     ListEnvironmentsResponse.environments: Environment,
     ListExperimentSummariesResponse.summaries: ExperimentSummary,

@@ -65,6 +65,8 @@ pub struct Host {
     pub guards: crate::guard::outcomes::GuardQueue,
     /// Implied exposures.
     pub exposures: Arc<Exposures>,
+    /// Received telemetry that has not reached the log.
+    pub telemetry: crate::telemetry::Telemetry,
     /// By which units are hashed; facts are refused without it. A node that joins gets it later.
     pub unit_key: OnceLock<UnitKey>,
     /// Where the key is kept.

@@ -10,6 +10,7 @@
 
 pub mod access;
 pub mod backup;
+pub mod campaigns;
 mod bandits;
 pub mod config;
 pub mod connectors;
@@ -29,5 +30,7 @@ pub mod replication;
 pub mod services;
 pub mod store;
 pub mod tasks;
+pub mod telemetry;
 pub mod transport;
 pub mod usage;
+pub mod webhooks;

@@ -1,5 +1,6 @@
 //! The commands, one file each. Each says whether all was well; an error is the machine's, not the world's.
 
+pub mod campaigns;
 pub mod meta;
 pub mod plants;
 pub mod programme;

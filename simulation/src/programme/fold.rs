@@ -98,6 +98,15 @@ impl Fold {
         })
     }
 
+    /// Applies a node's own command, which must be accepted.
+    pub fn system(&mut self, command: entry::Command) -> Result<(), Fault> {
+        let principal = Some(principal(principal::Kind::System, "node"));
+        match self.apply(&Entry { principal, command: Some(command), ..Entry::default() })?.0.result {
+            Some(reply::Result::Refusal(refusal)) => Err(Fault(format!("rejected: {}: {}", refusal.field, refusal.message))),
+            _ => Ok(()),
+        }
+    }
+
     /// What an owner proposes, and may be refused.
     pub fn owner(&mut self, stamp: OwnerStamp, decision: v1::Decision) -> Result<Option<Refusal>, Fault> {
         let command = entry::Command::SubmitDecision(log::SubmitDecision { decision: Some(decision) });

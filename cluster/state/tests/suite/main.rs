@@ -14,6 +14,7 @@ mod arbitrary_bytes;
 mod attribution;
 mod bad_input;
 mod budgets;
+mod campaigns;
 mod connectors;
 mod covariates;
 mod driver;

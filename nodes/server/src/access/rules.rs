@@ -103,6 +103,7 @@ const EVALUATE: Rule = Rule { roles: &[Evaluate, Browser], ..SYNC };
 /// Definitions can name users, so a browser token may not fetch them.
 const SYNC: Rule = Rule { roles: &[Evaluate], strangers: Strangers::Evaluate, at: Handler, flags: Any };
 const TRACK: Rule = rule(&[Track], Handler, Any);
+const TELEMETRY: Rule = rule(&[Track], Handler, All);
 const ADMIN: Rule = rule(&[Admin], Whole, All);
 const PUBLIC: Rule = Rule { roles: &[], strangers: Strangers::Always, at: Nothing, flags: Any };
 const METRICS: Rule = Rule { roles: &[View], strangers: Strangers::Loopback, at: Nothing, flags: Any };
@@ -266,6 +267,27 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("ListFlagVersions", view(Names(&["name"]), ByName)),
         ],
     ),
+("featureops.v1.CampaignService", &[
+("CreateCampaign", edit(Names(&["campaign.name"]), In("campaign.flag"))),
+("GetCampaign", view(Names(&["name"]), Flags::Left)),
+("ListCampaigns", view(Names(&["parent"]), Flags::Left)),
+("PauseCampaign", rule(&[Operate, Edit, Agent], Names(&["name"]), Flags::Left)),
+("ResumeCampaign", rule(&[Operate, Edit], Names(&["name"]), Flags::Left)),
+("StopCampaign", rule(&[Operate, Edit], Names(&["name"]), Flags::Left)),
+("ReviewCampaign", rule(&[Approve], Names(&["name"]), Flags::Left)),
+("GetDecisionDigest", view(Names(&["parent"]), All)),
+]),
+("featureops.v1.TelemetryService", &[
+("GetTelemetry", view(Names(&["parent"]), In("flag"))),
+("GetTelemetrySettings", view(Whole, All)),
+("SetTelemetrySettings", rule(&[Operate], Whole, All)),
+]),
+("featureops.v1.WebhookService", &[
+("CreateWebhook", rule(&[Operate], Names(&["webhook.name"]), All)),
+("ListWebhooks", view(Names(&["parent"]), All)),
+("DeleteWebhook", rule(&[Operate], Names(&["name"]), All)),
+("PingWebhook", rule(&[Operate], Names(&["name"]), All)),
+]),
     (
         "featureops.v1.LayerService",
         &[
@@ -407,6 +429,7 @@ pub fn of(path: &str) -> Option<&'static Rule> {
         "/metrics" => Some(&METRICS),
         "/v1/alarms" => Some(&ALARM),
         _ if path.starts_with("/ofrep/v1/") => Some(&EVALUATE),
+_ if crate::telemetry::receivers::owns(path) => Some(&TELEMETRY),
         // Each API call that the console makes is admitted separately, with the user's token.
         _ if crate::transport::console::owns(path) => Some(&PUBLIC),
         _ => None,

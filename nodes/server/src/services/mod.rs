@@ -10,6 +10,9 @@
 
 pub mod administration;
 pub mod backup;
+pub mod campaign;
+pub mod telemetry;
+pub mod webhook;
 pub mod clock;
 pub mod cluster;
 pub mod compiled;

@@ -112,6 +112,13 @@ meant! {
     StopExperimentRequest { etag }
     SetAllocationRequest { etag }
     SetLayerShareRequest { etag }
+    CreateCampaignRequest {}
+    ChangeCampaignRequest { etag }
+    ReviewCampaignRequest { etag }
+    SetTelemetrySettingsRequest {}
+    CreateWebhookRequest {}
+    DeleteWebhookRequest {}
+    PingWebhookRequest {}
     SetLayerRequest { etag; layer: layer::definition }
     DeleteLayerRequest { etag }
     SetHoldoutRequest { etag; holdout: layer::holdout_definition }

@@ -7,6 +7,7 @@
 //!   /livez  /readyz[?verbose]            for orchestrators
 //!   /metrics                             Prometheus text
 //!   /v1/alarms                           webhook of an outside monitor
+//!   /v1/{metrics,logs,traces}            OTLP, also over gRPC; /api/v1/write is Prometheus remote write
 //!   /flagd.*/..  /ofrep/v1/..            existing OpenFeature clients (see `fronts`)
 //! ```
 //!
@@ -37,6 +38,12 @@ use crate::observe::doctor;
 use crate::observe::exposition::exposition;
 use crate::services::administration::Administration;
 use crate::services::backup::Backups;
+use crate::services::campaign::Campaigns;
+use featureops_api::rpc::campaign_service_server::CampaignServiceServer;
+use crate::services::telemetry::Telemetries;
+use featureops_api::rpc::telemetry_service_server::TelemetryServiceServer;
+use crate::services::webhook::Webhooks;
+use featureops_api::rpc::webhook_service_server::WebhookServiceServer;
 use crate::services::clock::Clocks;
 use crate::services::cluster::Clusters;
 use crate::services::connector::Connectors;
@@ -112,6 +119,9 @@ const SERVICES: &[&str] = &[
     <SegmentServiceServer<Segments> as NamedService>::NAME,
     <MetricServiceServer<Metrics> as NamedService>::NAME,
     <ExperimentServiceServer<Experiments> as NamedService>::NAME,
+<CampaignServiceServer<Campaigns> as NamedService>::NAME,
+<TelemetryServiceServer<Telemetries> as NamedService>::NAME,
+<WebhookServiceServer<Webhooks> as NamedService>::NAME,
     <LayerServiceServer<Layers> as NamedService>::NAME,
     <LedgerServiceServer<Ledgers> as NamedService>::NAME,
     <InsightsServer<Analyses> as NamedService>::NAME,
@@ -236,6 +246,9 @@ fn front(
         .add_service(SegmentServiceServer::new(Segments(host.clone())).max_decoding_message_size(bytes))
         .add_service(MetricServiceServer::new(Metrics(host.clone())).max_decoding_message_size(small))
         .add_service(ExperimentServiceServer::new(Experiments(host.clone())).max_decoding_message_size(small))
+.add_service(CampaignServiceServer::new(Campaigns(host.clone())).max_decoding_message_size(small))
+.add_service(TelemetryServiceServer::new(Telemetries(host.clone())).max_decoding_message_size(small))
+.add_service(WebhookServiceServer::new(Webhooks(host.clone())).max_decoding_message_size(small))
         .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
         .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
@@ -278,7 +291,7 @@ fn front(
         .route("/metrics", get(metrics))
         .route("/v1/alarms", post(webhook::alarm).layer(DefaultBodyLimit::max(NOTIFICATION_BYTES_MAX)))
         .with_state(Arc::clone(host));
-    let router = grpc.merge(plain).merge(ofrep::routes(host)).fallback(nothing_here);
+    let router = grpc.merge(plain).merge(crate::telemetry::receivers::routes(host)).merge(ofrep::routes(host)).fallback(nothing_here);
     Ok(Front::new(Arc::clone(host), Straight { own: Some(evaluation), ..flagd }, router))
 }
 

@@ -5,6 +5,7 @@
 
 mod connectors;
 mod covariates;
+mod campaigns;
 mod entries;
 mod guards;
 mod ledger;

@@ -1,0 +1,126 @@
+//! `campaign create|list|status|approve|pause|resume|stop`, and `decision digest`.
+
+mod create;
+mod show;
+
+use clap::{Args, Subcommand};
+use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
+use featureops_proto::v1;
+
+use crate::failure::Failure;
+use crate::listing::{MAX_LISTED, listed};
+use crate::session::{Session, WriteArgs, rehearsed};
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// The campaign's key.
+    key: String,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum CampaignCommand {
+    /// Start optimizing a flag: generate variants, test them, ship the winner, and repeat.
+    #[command(after_help = "Example:\n  featureops campaign create cta --flag checkout-button --primary-metric purchase --guardrail error")]
+    Create(Box<create::CreateArgs>),
+    /// List campaigns.
+    List,
+    /// Show what a campaign is doing, its rounds, and its lift against the holdout.
+    Status {
+        /// The campaign's key.
+        key: String,
+    },
+    /// Approve the proposed variants that `status` shows.
+    Approve {
+        #[command(flatten)]
+        target: Target,
+        /// Variants to reject instead. They are never proposed again.
+        #[arg(long, value_name = "VARIANT", value_delimiter = ',')]
+        reject: Vec<String>,
+    },
+    /// Pause a campaign. A running round keeps its weights and guardrails.
+    Pause(Target),
+    /// Continue a paused campaign at the same step.
+    Resume(Target),
+    /// End a campaign and its running round. What it shipped stays.
+    Stop(Target),
+}
+
+#[derive(Clone, Copy)]
+enum Change {
+    Pause,
+    Resume,
+    Stop,
+}
+
+fn name(session: &Session, key: &str) -> String {
+    if key.contains('/') { key.to_owned() } else { format!("{}/campaigns/{key}", session.parent()) }
+}
+
+pub async fn run(session: &Session, command: CampaignCommand) -> Result<(), Failure> {
+    let (campaign, target) = match command {
+        CampaignCommand::List => return list(session).await,
+        CampaignCommand::Status { key } => {
+            let call = |channel, request| async move { CampaignServiceClient::new(channel).get_campaign(request).await };
+            let campaign = session.client.read(v1::GetCampaignRequest { name: name(session, &key) }, call).await?;
+            return session.show(&campaign, |page| show::status(page, &campaign));
+        }
+        CampaignCommand::Create(args) => (create::run(session, &args).await?, args.target),
+        CampaignCommand::Approve { target, reject } => (review(session, &target, reject).await?, target),
+        CampaignCommand::Pause(target) => (change(session, &target, Change::Pause).await?, target),
+        CampaignCommand::Resume(target) => (change(session, &target, Change::Resume).await?, target),
+        CampaignCommand::Stop(target) => (change(session, &target, Change::Stop).await?, target),
+    };
+    session.show(&campaign, |page| {
+        show::summary(page, &campaign);
+        rehearsed(page, &target.write);
+    })
+}
+
+async fn change(session: &Session, target: &Target, change: Change) -> Result<v1::Campaign, Failure> {
+    let id = target.write.id()?;
+    let request = v1::ChangeCampaignRequest {
+        name: name(session, &target.key),
+        request_id: id.clone(),
+        validate_only: target.write.dry_run,
+        etag: String::new(),
+    };
+    let call = |channel, request| async move {
+        let mut client = CampaignServiceClient::new(channel);
+        match change {
+            Change::Pause => client.pause_campaign(request).await,
+            Change::Resume => client.resume_campaign(request).await,
+            Change::Stop => client.stop_campaign(request).await,
+        }
+    };
+    session.client.write(&id, request, call).await
+}
+
+async fn review(session: &Session, target: &Target, rejected_variants: Vec<String>) -> Result<v1::Campaign, Failure> {
+    let id = target.write.id()?;
+    let request = v1::ReviewCampaignRequest {
+        name: name(session, &target.key),
+        request_id: id.clone(),
+        validate_only: target.write.dry_run,
+        etag: String::new(),
+        rejected_variants,
+    };
+    let call = |channel, request| async move { CampaignServiceClient::new(channel).review_campaign(request).await };
+    session.client.write(&id, request, call).await
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let all = listed(MAX_LISTED, 100, async |page_size, page_token| {
+        let call = |channel, request| async move { CampaignServiceClient::new(channel).list_campaigns(request).await };
+        session.client.read(v1::ListCampaignsRequest { parent: session.parent(), page_size, page_token }, call).await
+    })
+    .await?;
+    session.show(&all, |page| show::list(page, &all.campaigns))
+}
+
+pub async fn digest(session: &Session, window_seconds: u32) -> Result<(), Failure> {
+    let call = |channel, request| async move { CampaignServiceClient::new(channel).get_decision_digest(request).await };
+    let digest = session.client.read(v1::GetDecisionDigestRequest { parent: session.parent(), window_seconds }, call).await?;
+    session.show(&digest, |page| show::digest(page, &digest))
+}

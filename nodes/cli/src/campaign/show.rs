@@ -1,0 +1,118 @@
+//! Campaigns and the digest as tables.
+
+use featureops_decision::campaign::digest::achievement;
+use featureops_proto::v1;
+use featureops_text::span::moment_text;
+
+use crate::autonomy::level_text;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, key_of, part_text, share_text, value_text, word_of};
+
+/// `-o json` has all stored rounds.
+const SHOWN_ROUNDS: usize = 20;
+
+fn lift(lift: Option<&v1::CampaignLift>) -> Cell {
+    let text = |lift: &v1::CampaignLift| {
+        format!("{:+.1}% ({:+.1} to {:+.1})", 100.0 * lift.estimate, 100.0 * lift.lower, 100.0 * lift.upper)
+    };
+    Cell::number(lift.map_or_else(|| "-".to_owned(), text))
+}
+
+fn lift_in(round: &v1::CampaignRound, variant: &str) -> Cell {
+    lift(round.results.as_ref().and_then(|results| results.lifts.get(variant)))
+}
+
+fn value(variant: &v1::CampaignVariant) -> String {
+    variant.value.as_ref().map(value_text).unwrap_or_default()
+}
+
+fn state(campaign: &v1::Campaign) -> String {
+    word_of(campaign.state().as_str_name(), "STATE_")
+}
+
+pub fn summary(page: &mut Page, campaign: &v1::Campaign) {
+    let is_working = campaign.state() == v1::campaign::State::Active && !campaign.needs_approval;
+    let headline = format!("campaign {} is {}: {}", key_of(&campaign.name), state(campaign), campaign.status);
+    page.line(if is_working { Tone::Good } else { Tone::Warn }, headline);
+    let guardrails: Vec<&str> = campaign.guardrails.iter().map(|guardrail| guardrail.metric.as_str()).collect();
+    let blocked: Vec<&str> = campaign.blocked.iter().map(|blocked| blocked.variant.as_str()).collect();
+    page.facts([
+        ("flag", campaign.flag.clone()),
+        ("metric", campaign.primary_metric.clone()),
+        ("guardrails", if guardrails.is_empty() { "none".to_owned() } else { guardrails.join(", ") }),
+        ("autonomy", level_text(campaign.autonomy()).to_owned()),
+        ("champion", campaign.champion.clone()),
+        ("new variants", format!("at most {}", share_text(campaign.new_arm_cap_basis_points))),
+        ("holdout", format!("{} on {}", share_text(campaign.holdout_basis_points()), campaign.baseline)),
+        ("blocked", blocked.join(", ")),
+    ]);
+}
+
+pub fn status(page: &mut Page, campaign: &v1::Campaign) {
+    summary(page, campaign);
+    if let Some(round) = &campaign.proposal {
+        page.heading(&format!("Proposed for round {}, because {}", round.number, round.opportunity));
+        // Not a table, which would cut the text that is being approved.
+        for variant in &round.variants {
+            page.line(Tone::Plain, format!("{} = {}  {}", variant.variant, value(variant), variant.rationale));
+        }
+        if campaign.needs_approval {
+            page.line(Tone::Warn, format!("featureops campaign approve {} [--reject VARIANT]", key_of(&campaign.name)));
+        }
+    }
+    let Some(last) = campaign.rounds.last() else { return };
+    page.heading(&format!("Round {} against {}", last.number, last.control));
+    let rows = last.variants.iter().map(|own| vec![Cell::new(&own.variant), Cell::new(value(own)), lift_in(last, &own.variant)]);
+    page.table(&["VARIANT", "VALUE", "LIFT (95%)"], rows.collect(), "");
+    page.heading("Rounds");
+    let rows = campaign.rounds.iter().rev().take(SHOWN_ROUNDS).map(|round| {
+        vec![
+            Cell::new(&round.experiment),
+            Cell::new(moment_text(round.start_time.as_ref())),
+            Cell::number(count_text(round.results.as_ref().map_or(0, |results| results.users))),
+            Cell::new(word_of(round.outcome().as_str_name(), "")),
+            Cell::new(&round.winner),
+            lift_in(round, &round.winner),
+        ]
+    });
+    page.table(&["EXPERIMENT", "STARTED", "USERS", "OUTCOME", "WINNER", "LIFT (95%)"], rows.collect(), "");
+    page.blank();
+    page.line(Tone::Plain, achievement(campaign));
+    let regret = campaign.scorecard.as_ref().map_or(0.0, |score| score.regret);
+    page.line(Tone::Faint, format!("Regret against each round's best arm in hindsight: {}.", part_text(regret)));
+}
+
+pub fn list(page: &mut Page, campaigns: &[v1::Campaign]) {
+    let rows = campaigns.iter().map(|campaign| {
+        let score = campaign.scorecard.clone().unwrap_or_default();
+        vec![
+            Cell::new(key_of(&campaign.name)),
+            Cell::new(&campaign.flag),
+            Cell::new(state(campaign)),
+            Cell::number(score.shipped.to_string()),
+            lift(score.holdout_lift.as_ref()),
+            Cell::new(&campaign.status),
+        ]
+    });
+    page.table(&["CAMPAIGN", "FLAG", "STATE", "SHIPPED", "LIFT OVER HOLDOUT", "STATUS"], rows.collect(), "no campaigns");
+}
+
+pub fn digest(page: &mut Page, digest: &v1::DecisionDigest) {
+    page.heading(&format!("{} to {}", moment_text(digest.start_time.as_ref()), moment_text(digest.end_time.as_ref())));
+    for sentence in &digest.summary {
+        page.line(Tone::Plain, sentence);
+    }
+    page.blank();
+    let rows = digest.highlights.iter().map(|entry| {
+        let time = moment_text(entry.time.as_ref());
+        let cells: [&str; 6] = [key_of(&entry.decision), &time, &entry.flag, &entry.action, &entry.status, &entry.reason];
+        cells.map(Cell::new).into()
+    });
+    page.table(&["DECISION", "TIME", "FLAG", "ACTION", "STATUS", "REASON"], rows.collect(), "no promotions, trips or reverts");
+    if !digest.pending.is_empty() {
+        page.heading("Waiting for approval");
+    }
+    for name in &digest.pending {
+        page.line(Tone::Warn, name);
+    }
+}

@@ -1,0 +1,122 @@
+//! `telemetry show|configure`.
+
+use clap::Subcommand;
+use featureops_api::rpc::telemetry_service_client::TelemetryServiceClient;
+use featureops_proto::v1;
+use featureops_text::span::{moment_text, parse_span, span_text};
+
+use crate::failure::Failure;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, digits};
+use crate::session::{Session, WriteArgs, rehearsed};
+
+#[derive(Debug, Subcommand)]
+pub enum TelemetryCommand {
+    /// Show the metrics and logs that arrived, by flag and variant, and what was dropped.
+    #[command(after_help = "Example:\n  featureops telemetry show --flag checkout --segments")]
+    Show {
+        /// Only this flag.
+        #[arg(long, value_name = "KEY")]
+        flag: Option<String>,
+        /// Only metrics whose name contains this text.
+        #[arg(long, value_name = "TEXT")]
+        metric: Option<String>,
+        /// How far to look back.
+        #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = parse_seconds)]
+        last: u32,
+        /// One row per segment.
+        #[arg(long)]
+        segments: bool,
+    },
+    /// Show or change the cluster's aggregation period and segment attributes.
+    #[command(after_help = "Example:\n  featureops telemetry configure --period 10s --segments os.name,plan")]
+    Configure {
+        /// Length of a period; it must divide 5m.
+        #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+        period: Option<u32>,
+        /// The attributes that define segments. Replaces the list.
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        segments: Vec<String>,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+}
+
+/// A positive duration in whole seconds.
+pub fn parse_seconds(text: &str) -> Result<u32, String> {
+    let span = parse_span(text)?;
+    let seconds = u32::try_from(span.as_secs()).ok().filter(|seconds| *seconds > 0 && span.subsec_nanos() == 0);
+    seconds.ok_or_else(|| "give a positive duration in whole seconds, such as 10s, 15m or 7d".to_owned())
+}
+
+pub async fn run(session: &Session, command: TelemetryCommand) -> Result<(), Failure> {
+    match command {
+        TelemetryCommand::Show { flag, metric, last, segments } => {
+            let request = v1::GetTelemetryRequest {
+                parent: session.parent(),
+                flag: flag.unwrap_or_default(),
+                metric: metric.unwrap_or_default(),
+                window_seconds: last,
+                by_segment: segments,
+            };
+            let call = |channel, request| async move { TelemetryServiceClient::new(channel).get_telemetry(request).await };
+            let report = session.client.read(request, call).await?;
+            session.show(&report, |page| describe(page, &report))
+        }
+        TelemetryCommand::Configure { period, segments, write } => {
+            let given = v1::TelemetrySettings { period_seconds: period.unwrap_or(0), segment_attributes: segments };
+            let settings = configure(session, given, &write).await?;
+            session.show(&settings, |page| {
+                page.facts([("period", span_text(settings.period_seconds.into())), ("segments", settings.segment_attributes.join(", "))]);
+                rehearsed(page, &write);
+            })
+        }
+    }
+}
+
+async fn configure(session: &Session, given: v1::TelemetrySettings, write: &WriteArgs) -> Result<v1::TelemetrySettings, Failure> {
+    if given == v1::TelemetrySettings::default() {
+        let call = |channel, request| async move { TelemetryServiceClient::new(channel).get_telemetry_settings(request).await };
+        return session.client.read(v1::GetTelemetrySettingsRequest {}, call).await;
+    }
+    let id = write.id()?;
+    let request = v1::SetTelemetrySettingsRequest { settings: Some(given), request_id: id.clone(), validate_only: write.dry_run };
+    let call = |channel, request| async move { TelemetryServiceClient::new(channel).set_telemetry_settings(request).await };
+    session.client.write(&id, request, call).await
+}
+
+fn traffic(flag: &str, variant: &str, segment: &str) -> Cell {
+    let served = if flag.is_empty() { "(all)".to_owned() } else { format!("{flag}={variant}") };
+    Cell::new(format!("{served} {segment}").trim_end())
+}
+
+fn describe(page: &mut Page, report: &v1::TelemetryReport) {
+    let number = |value: Option<f64>| Cell::number(value.map_or_else(|| "-".to_owned(), |value| digits(value, 4)));
+    let rows = report.series.iter().map(|series| {
+        let count = if series.mean.is_some() { series.count } else { series.sum };
+        vec![
+            traffic(&series.flag, &series.variant, &series.segment),
+            Cell::new(&series.metric),
+            Cell::number(count_text(count.round() as u64)),
+            number(series.mean),
+            number(series.p50),
+            number(series.p99),
+            Cell::new(moment_text(series.last_time.as_ref())),
+        ]
+    });
+    let none = "no matching telemetry; send OTLP to the server's address, or remote write to /api/v1/write";
+    page.table(&["TRAFFIC", "METRIC", "COUNT", "MEAN", "P50", "P99", "LAST PERIOD"], rows.collect(), none);
+    if report.omitted_series > 0 {
+        page.line(Tone::Warn, format!("{} more series; use --flag or --metric", report.omitted_series));
+    }
+    if !report.logs.is_empty() {
+        page.blank();
+        let rows = report.logs.iter().map(|log| {
+            vec![traffic(&log.flag, &log.variant, ""), Cell::number(count_text(log.count)), Cell::new(&log.template)]
+        });
+        page.table(&["TRAFFIC", "LINES", "LOG TEMPLATE"], rows.collect(), "");
+    }
+    let points: Vec<String> = report.points.iter().map(|(result, count)| format!("{} {result}", count_text(*count))).collect();
+    page.blank();
+    page.facts([("period", span_text(report.period_seconds.into())), ("points", points.join(", "))]);
+}

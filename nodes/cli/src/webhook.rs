@@ -1,0 +1,112 @@
+//! `webhook create|list|ping|delete`.
+
+use clap::{Args, Subcommand};
+use featureops_api::rpc::webhook_service_client::WebhookServiceClient;
+use featureops_proto::v1::{self, webhook::Format};
+
+use crate::failure::Failure;
+use crate::page::{Cell, Tone};
+use crate::render::{count_text, key_of, word_of};
+use crate::session::{Session, WriteArgs, rehearsed};
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// The webhook's key.
+    key: String,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+impl Target {
+    fn name(&self, session: &Session) -> String {
+        if self.key.contains('/') { self.key.clone() } else { format!("{}/webhooks/{}", session.parent(), self.key) }
+    }
+
+    fn confirm(&self, session: &Session, webhook: &v1::Webhook, text: &str) -> Result<(), Failure> {
+        session.show(webhook, |page| {
+            page.line(Tone::Good, format!("webhook {}: {text}", key_of(&webhook.name)));
+            if !webhook.secret.is_empty() {
+                page.line(Tone::Warn, format!("signing secret, shown only now: {}", webhook.secret));
+            }
+            rehearsed(page, &self.write);
+        })
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum WebhookCommand {
+    /// Send signed notifications to a URL.
+    #[command(after_help = "Example:\n  featureops webhook create ops --url https://hooks.example.com/ops --event incident")]
+    Create {
+        #[command(flatten)]
+        target: Target,
+        /// Where events are posted.
+        #[arg(long)]
+        url: String,
+        /// Send Slack messages instead of JSON events.
+        #[arg(long)]
+        slack: bool,
+        /// An event type, or a group: campaign, decision, digest, flag, incident, rollout [default: all but decision.reallocate].
+        #[arg(long, value_name = "TYPE", value_delimiter = ',')]
+        event: Vec<String>,
+        /// Only events about these flags.
+        #[arg(long, value_name = "KEY", value_delimiter = ',')]
+        flag: Vec<String>,
+    },
+    /// List webhooks with their deliveries and last error.
+    List,
+    /// Queue a test event.
+    Ping(Target),
+    /// Delete a webhook.
+    Delete(Target),
+}
+
+pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failure> {
+    match command {
+        WebhookCommand::Create { target, url, slack, event, flag } => {
+            let (id, format) = (target.write.id()?, if slack { Format::Slack } else { Format::Generic });
+            let webhook =
+                v1::Webhook { name: target.name(session), url, format: format.into(), events: event, flags: flag, ..Default::default() };
+            let request = v1::CreateWebhookRequest { webhook: Some(webhook), request_id: id.clone(), validate_only: target.write.dry_run };
+            let call = |channel, request| async move { WebhookServiceClient::new(channel).create_webhook(request).await };
+            target.confirm(session, &session.client.write(&id, request, call).await?, "created")
+        }
+        WebhookCommand::Ping(target) => {
+            let id = target.write.id()?;
+            let request = v1::PingWebhookRequest { name: target.name(session), request_id: id.clone(), validate_only: target.write.dry_run };
+            let call = |channel, request| async move { WebhookServiceClient::new(channel).ping_webhook(request).await };
+            let text = "test event queued; 'featureops webhook list' shows the result";
+            target.confirm(session, &session.client.write(&id, request, call).await?, text)
+        }
+        WebhookCommand::Delete(target) => {
+            let id = target.write.id()?;
+            let request = v1::DeleteWebhookRequest { name: target.name(session), request_id: id.clone(), validate_only: target.write.dry_run };
+            let call = |channel, request| async move { WebhookServiceClient::new(channel).delete_webhook(request).await };
+            target.confirm(session, &session.client.write(&id, request, call).await?, "deleted")
+        }
+        WebhookCommand::List => {
+            // A cluster's webhooks fit on one page.
+            let request = v1::ListWebhooksRequest { parent: session.parent(), ..Default::default() };
+            let call = |channel, request| async move { WebhookServiceClient::new(channel).list_webhooks(request).await };
+            let all = session.client.read(request, call).await?;
+            let headings = ["WEBHOOK", "HOST", "FORMAT", "EVENTS", "FLAGS", "DELIVERED", "FAILED", "LAST ERROR"];
+            session.show(&all, |page| page.table(&headings, all.webhooks.iter().map(row).collect(), "no webhooks"))
+        }
+    }
+}
+
+fn row(webhook: &v1::Webhook) -> Vec<Cell> {
+    let delivery = webhook.delivery.clone().unwrap_or_default();
+    let list = |names: &[String], none: &str| Cell::new(if names.is_empty() { none.to_owned() } else { names.join(", ") });
+    let retrying = if delivery.attempts > 0 { "retrying: " } else { "" };
+    vec![
+        Cell::new(key_of(&webhook.name)),
+        Cell::new(&webhook.url),
+        Cell::new(word_of(webhook.format().as_str_name(), "")),
+        list(&webhook.events, "default"),
+        list(&webhook.flags, "all"),
+        Cell::number(count_text(delivery.delivered)),
+        Cell::number(count_text(delivery.failed)),
+        Cell::new(format!("{retrying}{}", delivery.last_error)).tone(Tone::Warn),
+    ]
+}

@@ -1,0 +1,78 @@
+//! A point's attributes, and what they say about flags and failures.
+
+use std::borrow::Cow;
+
+use crate::{clip, hash};
+
+const MAX_ATTRIBUTES: usize = 128;
+const MAX_BYTES: usize = 256;
+const HTTP_STATUS: [&str; 5] = ["http.response.status_code", "http.status_code", "status_code", "code", "status"];
+/// Names under `feature_flag.` that OpenTelemetry defines. All others are flag keys.
+const RESERVED: [&str; 12] = [
+    "key",
+    "variant",
+    "version",
+    "result.variant",
+    "result.value",
+    "result.reason",
+    "provider.name",
+    "context.id",
+    "set.id",
+    "error.message",
+    "evaluation.reason",
+    "evaluation.error.message",
+];
+
+/// Prometheus writes dots as underscores.
+fn same_name(left: &str, right: &str) -> bool {
+    let plain = |byte: u8| if byte == b'.' { b'_' } else { byte };
+    left.len() == right.len() && left.bytes().map(plain).eq(right.bytes().map(plain))
+}
+
+/// Attributes that take precedence over those of an enclosing resource.
+#[derive(Debug)]
+pub struct Attributes<'a> {
+    own: Vec<(&'a str, Cow<'a, str>)>,
+    parent: Option<&'a Attributes<'a>>,
+    /// Identifies the whole set, in any order.
+    pub id: u64,
+}
+
+impl<'a> Attributes<'a> {
+    pub fn new(pairs: impl Iterator<Item = (&'a str, Cow<'a, str>)>, parent: Option<&'a Self>) -> Self {
+        let own: Vec<_> = pairs.filter(|(name, _)| name.len() <= MAX_BYTES).take(MAX_ATTRIBUTES).collect();
+        let id = own.iter().map(hash).fold(parent.map_or(0, |parent| parent.id), u64::wrapping_add);
+        Self { own, parent, id }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        let levels = std::iter::successors(Some(self), |level| level.parent);
+        levels.flat_map(|level| &level.own).map(|(name, value)| (*name, value.as_ref()))
+    }
+
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.iter().find(|(own, value)| same_name(own, name) && !value.is_empty()).map(|(_, value)| clip(value, MAX_BYTES))
+    }
+
+    pub fn environment(&self) -> Option<&str> {
+        self.get("deployment.environment.name").or_else(|| self.get("deployment.environment"))
+    }
+
+    /// Flags and variants as the sender names them.
+    pub fn variants(&self) -> Vec<(&str, &str)> {
+        let variant = self.get("feature_flag.result.variant").or_else(|| self.get("feature_flag.variant"));
+        let named = self.iter().filter_map(|(name, value)| {
+            let flag = name.strip_prefix("feature_flag")?.strip_prefix(['.', '_'])?;
+            RESERVED.iter().all(|reserved| !same_name(reserved, flag)).then_some((flag, value))
+        });
+        self.get("feature_flag.key").zip(variant).into_iter().chain(named).collect()
+    }
+
+    /// Whether an HTTP status is a server error. `None` without one.
+    pub fn http_failure(&self) -> Option<bool> {
+        HTTP_STATUS.iter().filter_map(|name| self.get(name)).find_map(|status| match status.as_bytes() {
+            [class @ b'1'..=b'5', _, _] => Some(*class == b'5'),
+            _ => None,
+        })
+    }
+}

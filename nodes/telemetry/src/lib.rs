@@ -1,0 +1,115 @@
+//! Turns OTLP and Prometheus remote write into bounded aggregates by flag, variant and segment.
+
+#![forbid(unsafe_code)]
+
+mod attributes;
+mod buffer;
+mod otlp;
+mod prometheus;
+mod session;
+mod streams;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+
+use parking_lot::Mutex;
+
+pub use buffer::{KINDS, Pending};
+pub use session::{Catalog, Receipt, Scope};
+pub use wire::{Compression, Error, Format, MAX_REQUEST_BYTES, Signal};
+
+/// Series and streams give up their slot after this long without data.
+const IDLE_MS: i64 = 15 * 60_000;
+
+/// Values in the range from `lower` to `upper`.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Bucket {
+    pub lower: f64,
+    pub upper: f64,
+    pub count: f64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Value<'a> {
+    /// One observation, which also enters the histogram.
+    One(f64),
+    Sums { n: f64, sum: f64, sum_squares: f64 },
+    /// The variance is estimated from the buckets.
+    Histogram { n: f64, sum: f64, buckets: &'a [Bucket] },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Measurement<'a> {
+    pub metric: &'a str,
+    pub time_ms: i64,
+    /// Flags and the variants that they served.
+    pub variants: &'a [(&'a str, &'a str)],
+    /// Attributes and their values.
+    pub segment: &'a [(&'a str, &'a str)],
+    pub value: Value<'a>,
+}
+
+/// One node's telemetry that has not reached the log yet.
+#[derive(Default)]
+pub struct Collector {
+    /// Locked for one point at a time, so a large request does not delay [`Collector::record`].
+    buffer: Mutex<buffer::Buffer>,
+    senders: Mutex<(streams::Streams, prometheus::Families)>,
+}
+
+impl Collector {
+    /// Sets the time and the aggregation period.
+    pub fn advance(&self, now_ms: i64, period_ms: i64) {
+        self.buffer.lock().advance(now_ms, period_ms);
+    }
+
+    /// Adds a measurement to the total over all traffic and to each of its variants.
+    pub fn record(&self, environment: &str, measurement: &Measurement<'_>) {
+        let mut buffer = self.buffer.lock();
+        if let Err(reason) = buffer.record(environment, measurement) {
+            buffer.count(environment, reason.as_str(), 1);
+        }
+    }
+
+    /// Adds the points of one request.
+    ///
+    /// # Errors
+    /// The body is too large or malformed. Nothing is recorded then.
+    pub fn receive(&self, scope: &Scope<'_>, format: Format, body: &[u8]) -> Result<Receipt, Error> {
+        let body = format.decompress(body)?;
+        // Decoding under the lock bounds memory to one decoded request.
+        let mut senders = self.senders.lock();
+        let (streams, families) = &mut *senders;
+        if streams.expire(scope.now_ms) {
+            families.expire(scope.now_ms);
+        }
+        let mut session = session::Session::new(scope, &self.buffer, streams);
+        match format.signal {
+            Signal::Metrics => otlp::metrics(&mut session, &format.decode_otlp(&body)?),
+            Signal::Logs => otlp::logs(&mut session, &format.decode_otlp(&body)?, hash(&body)),
+            Signal::Traces => otlp::traces(&mut session, &format.decode_otlp(&body)?),
+            Signal::RemoteWrite => families.receive(&mut session, &format.decode_protobuf(&body)?),
+        }
+        Ok(session.finish())
+    }
+
+    /// Takes the sums, in the order of [`KINDS`].
+    #[must_use]
+    pub fn drain(&self) -> [Vec<Pending>; 6] {
+        self.buffer.lock().drain()
+    }
+}
+
+/// Identifies series within this process.
+fn hash(value: &(impl Hash + ?Sized)) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// At most the first `bytes` bytes.
+fn clip(text: &str, bytes: usize) -> &str {
+    (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}

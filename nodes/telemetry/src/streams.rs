@@ -1,0 +1,114 @@
+//! What is remembered of senders: the last value of each cumulative stream, and recent points.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::session::Dropped;
+use crate::{Bucket, IDLE_MS};
+
+const MAX_STREAMS: usize = 200_000;
+/// Non-empty buckets over all streams.
+const MAX_BUCKETS: usize = 1_000_000;
+const RECENT_POINTS: usize = 200_000;
+/// An increase over a longer time cannot be placed in a period.
+const MAX_GAP_NS: u64 = 360_000_000_000;
+/// The first value of a stream counts if the stream is at most this old.
+const NEW_STREAM_NS: u64 = 120_000_000_000;
+
+/// A counter or a histogram at one time. A counter has only `count`.
+#[derive(Debug, Clone, Default)]
+pub struct Reading {
+    /// 0 if unknown.
+    pub start_ns: u64,
+    pub time_ns: u64,
+    pub count: f64,
+    pub sum: f64,
+    /// Identifies the bucket boundaries.
+    pub layout: u64,
+    /// Ascending; without empty ones.
+    pub buckets: Vec<Bucket>,
+}
+
+impl Reading {
+    /// Sets the buckets from ascending upper bounds and counts. The last bound may be infinite.
+    pub fn with_bounds(mut self, bounds: impl Iterator<Item = (f64, f64)>) -> Self {
+        let mut previous = None;
+        for (upper, count) in bounds {
+            let lower = previous.replace(upper).unwrap_or(upper.min(0.0));
+            self.layout = crate::hash(&(self.layout, upper.to_bits()));
+            if count != 0.0 {
+                self.buckets.push(Bucket { lower, upper, count });
+            }
+        }
+        self
+    }
+
+    pub fn is_valid(&self) -> bool {
+        let is_count = |count: f64| count.is_finite() && count >= 0.0;
+        is_count(self.count)
+            && self.sum.is_finite()
+            && self.buckets.len() <= 1_024
+            && self.buckets.iter().all(|bucket| is_count(bucket.count) && bucket.lower.is_finite() && bucket.lower <= bucket.upper)
+    }
+
+    /// The increase since an earlier reading. `None` if anything decreased.
+    fn since(&self, earlier: &Self) -> Option<Self> {
+        let mut increase = Self { count: self.count - earlier.count, sum: self.sum - earlier.sum, ..self.clone() };
+        for old in &earlier.buckets {
+            let at = increase.buckets.binary_search_by(|bucket| bucket.upper.total_cmp(&old.upper)).ok()?;
+            increase.buckets.get_mut(at)?.count -= old.count;
+        }
+        increase.buckets.retain(|bucket| bucket.count != 0.0);
+        increase.is_valid().then_some(increase)
+    }
+}
+
+#[derive(Default)]
+pub struct Streams {
+    last: BTreeMap<u64, Reading>,
+    buckets: usize,
+    recent: BTreeSet<u64>,
+    older: BTreeSet<u64>,
+    expired_minute: i64,
+}
+
+impl Streams {
+    /// Forgets idle streams once a minute, and says whether it did.
+    pub fn expire(&mut self, now_ms: i64) -> bool {
+        let is_due = std::mem::replace(&mut self.expired_minute, now_ms / 60_000) != now_ms / 60_000;
+        if is_due {
+            self.last.retain(|_, reading| now_ms - ((reading.time_ns / 1_000_000) as i64) < IDLE_MS);
+            self.buckets = self.last.values().map(|reading| reading.buckets.len()).sum();
+        }
+        is_due
+    }
+
+    /// Rejects a point that was seen recently.
+    pub fn check_new(&mut self, point: u64) -> Result<(), Dropped> {
+        if self.recent.len() >= RECENT_POINTS {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        if !self.older.contains(&point) && self.recent.insert(point) { Ok(()) } else { Err(Dropped::Duplicate) }
+    }
+
+    /// Turns a cumulative reading into its increase. After a reset, that is the whole reading.
+    pub fn increase(&mut self, stream: u64, reading: Reading) -> Result<Reading, Dropped> {
+        // Processes that do not identify themselves still differ in their start time.
+        let stream = crate::hash(&(stream, reading.start_ns));
+        let last = self.last.get(&stream);
+        let buckets = self.buckets + reading.buckets.len() - last.map_or(0, |last| last.buckets.len());
+        if last.is_some_and(|last| reading.time_ns <= last.time_ns) {
+            return Err(Dropped::Duplicate);
+        }
+        if buckets > MAX_BUCKETS || (last.is_none() && self.last.len() >= MAX_STREAMS) {
+            return Err(Dropped::OverLimit);
+        }
+        self.buckets = buckets;
+        match self.last.insert(stream, reading.clone()) {
+            Some(last) if last.layout == reading.layout && reading.time_ns - last.time_ns <= MAX_GAP_NS => {
+                Ok(reading.since(&last).unwrap_or(reading))
+            }
+            None if (1..=NEW_STREAM_NS).contains(&reading.time_ns.saturating_sub(reading.start_ns)) => Ok(reading),
+            _ => Err(Dropped::Baseline),
+        }
+    }
+}
