@@ -18,7 +18,7 @@ use crate::learning::offload;
 use crate::{campaigns, store};
 
 /// The types that a webhook can subscribe to.
-pub const TYPES: [&str; 21] = [
+pub const TYPES: [&str; 22] = [
     "campaign.create",
     "campaign.end_round",
     "campaign.pause",
@@ -40,6 +40,7 @@ pub const TYPES: [&str; 21] = [
     "incident.resolved",
     "rollout.failed",
     "rollout.stage",
+    "rollout.started",
 ];
 const CURSOR_ID: &str = "cluster";
 const AUDIT_BATCH: usize = 5_000;

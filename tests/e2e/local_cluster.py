@@ -1,0 +1,86 @@
+"""Starts featureops nodes on loopback, and calls them by command line and HTTP."""
+
+import json
+import os
+import shlex
+import socket
+import subprocess
+import tempfile
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import Any
+
+for variable in [name for name in os.environ if name.startswith(("FEATUREOPS_", "OTEL_"))]:
+    del os.environ[variable]
+os.environ["no_proxy"] = os.environ["NO_PROXY"] = "127.0.0.1"
+
+
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return f"127.0.0.1:{server.getsockname()[1]}"
+
+
+def wait_for(
+    what: str, done: Callable[[], object], step: Callable[[], object] | None = None, seconds: int = 60
+) -> None:
+    deadline = time.monotonic() + seconds
+    while not done():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"waited {seconds} s for {what}")
+        if step:
+            step()
+        else:
+            time.sleep(0.3)
+
+
+def spawn(stack: ExitStack, command: list[str], folder: str) -> subprocess.Popen[bytes]:
+    process = stack.enter_context(subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL))
+    stack.callback(process.kill)
+    return process
+
+
+class LocalCluster:
+    def __init__(self, binary: str, stack: ExitStack, size: int = 1) -> None:
+        self.binary = os.path.abspath(binary)
+        self.folder = stack.enter_context(tempfile.TemporaryDirectory())
+        self.nodes: dict[int, tuple[str, subprocess.Popen[bytes]]] = {}
+        join = ""
+        for node in range(1, size + 1):
+            address, peer = free_address(), free_address()
+            line = f"serve --data {node} --node {node} --listen {address} --peer-listen {peer} {join}"
+            command = [self.binary, *line.split(), "--set", "log_filter=error"]
+            self.nodes[node] = (address, spawn(stack, command, self.folder))
+            self.run(f"cluster promote {node}" if join else "flag list", attempts=60)
+            join = join or f"--join {peer}"
+
+    @property
+    def address(self) -> str:
+        return next(iter(self.nodes.values()))[0]
+
+    def run(self, line: str, attempts: int = 1) -> str:
+        command = [self.binary, "--server", self.address, *shlex.split(line)]
+        for _ in range(attempts):
+            ended = subprocess.run(command, capture_output=True, text=True, check=False)
+            if ended.returncode == 0:
+                return ended.stdout
+            time.sleep(0.5)
+        raise RuntimeError(f"featureops {line}: {ended.stdout}{ended.stderr}")
+
+    def read(self, line: str) -> Any:
+        return json.loads(self.run(f"{line} -o json", attempts=10))
+
+    def post(self, path: str, body: object, headers: dict[str, str] | None = None) -> tuple[int, Any]:
+        """Sends JSON and returns the status and the JSON response."""
+        headers = {"content-type": "application/json", **(headers or {})}
+        request = urllib.request.Request(f"http://{self.address}{path}", json.dumps(body).encode(), headers)
+        try:
+            with urllib.request.urlopen(request, timeout=60) as response:
+                return response.status, json.load(response)
+        except urllib.error.HTTPError as error:
+            return error.code, json.load(error)
+
+    def kill_leader(self) -> None:
+        self.nodes.pop(int(self.read("cluster status")["leader"]))[1].kill()
