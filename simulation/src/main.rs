@@ -241,7 +241,7 @@ fn main() -> ExitCode {
         Command::Meta { seed, kind } => command::meta::twice(seed, kind),
         Command::Replay { seed, renew, jobs } => command::replay::known(seed, renew.as_deref(), jobs),
         Command::Shrink { seed, kind } => command::shrink::least(seed, kind),
-Command::Campaigns(options) => Ok(command::campaigns::compare(&options)),
+        Command::Campaigns(options) => Ok(command::campaigns::compare(&options)),
         Command::Programme(asked) => command::programme::year(&asked),
         Command::Report { seed, kind, faults, out } => {
             command::report::drawn(seed, kind, faults.as_ref(), &out)

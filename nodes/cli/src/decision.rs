@@ -142,7 +142,7 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                 None => Ok(()),
             }
         }
-DecisionCommand::Digest { last } => crate::campaign::digest(session, last).await,
+        DecisionCommand::Digest { last } => crate::campaign::digest(session, last).await,
         DecisionCommand::Replay { number } => replay(session, &number).await,
     }
 }

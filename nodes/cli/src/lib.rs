@@ -19,13 +19,12 @@ mod backup;
 mod bench;
 mod budget;
 mod campaign;
-mod telemetry;
-mod webhook;
 mod client;
 mod clock;
 mod cluster;
 mod completions;
 mod connector;
+mod constraints;
 mod decision;
 mod demo;
 mod design;
@@ -58,10 +57,12 @@ mod signals;
 mod srm;
 mod stale;
 mod table_args;
+mod telemetry;
 mod token;
 mod trip;
 mod unit;
 mod upgrade;
+mod webhook;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -297,9 +298,9 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Model(command) => model::run(&session, command).await,
         Command::Layer(command) => layer::run(&session, command).await,
         Command::Holdout(command) => layer::run_holdout(&session, command).await,
-Command::Campaign(command) => Box::pin(campaign::run(&session, command)).await,
-Command::Telemetry(command) => Box::pin(telemetry::run(&session, command)).await,
-Command::Webhook(command) => Box::pin(webhook::run(&session, command)).await,
+        Command::Campaign(command) => Box::pin(campaign::run(&session, command)).await,
+        Command::Telemetry(command) => Box::pin(telemetry::run(&session, command)).await,
+        Command::Webhook(command) => Box::pin(webhook::run(&session, command)).await,
         Command::Unit(command) => unit::run(&session, command).await,
         Command::Exposure(command) => facts::run_exposure(&session, command).await,
         Command::Outcome(command) => facts::run_outcome(&session, command).await,

@@ -45,7 +45,8 @@ pub enum TelemetryCommand {
 /// A positive duration in whole seconds.
 pub fn parse_seconds(text: &str) -> Result<u32, String> {
     let span = parse_span(text)?;
-    let seconds = u32::try_from(span.as_secs()).ok().filter(|seconds| *seconds > 0 && span.subsec_nanos() == 0);
+    let seconds =
+        u32::try_from(span.as_secs()).ok().filter(|seconds| *seconds > 0 && span.subsec_nanos() == 0);
     seconds.ok_or_else(|| "give a positive duration in whole seconds, such as 10s, 15m or 7d".to_owned())
 }
 
@@ -59,29 +60,47 @@ pub async fn run(session: &Session, command: TelemetryCommand) -> Result<(), Fai
                 window_seconds: last,
                 by_segment: segments,
             };
-            let call = |channel, request| async move { TelemetryServiceClient::new(channel).get_telemetry(request).await };
+            let call = |channel, request| async move {
+                TelemetryServiceClient::new(channel).get_telemetry(request).await
+            };
             let report = session.client.read(request, call).await?;
             session.show(&report, |page| describe(page, &report))
         }
         TelemetryCommand::Configure { period, segments, write } => {
-            let given = v1::TelemetrySettings { period_seconds: period.unwrap_or(0), segment_attributes: segments };
+            let given =
+                v1::TelemetrySettings { period_seconds: period.unwrap_or(0), segment_attributes: segments };
             let settings = configure(session, given, &write).await?;
             session.show(&settings, |page| {
-                page.facts([("period", span_text(settings.period_seconds.into())), ("segments", settings.segment_attributes.join(", "))]);
+                page.facts([
+                    ("period", span_text(settings.period_seconds.into())),
+                    ("segments", settings.segment_attributes.join(", ")),
+                ]);
                 rehearsed(page, &write);
             })
         }
     }
 }
 
-async fn configure(session: &Session, given: v1::TelemetrySettings, write: &WriteArgs) -> Result<v1::TelemetrySettings, Failure> {
+async fn configure(
+    session: &Session,
+    given: v1::TelemetrySettings,
+    write: &WriteArgs,
+) -> Result<v1::TelemetrySettings, Failure> {
     if given == v1::TelemetrySettings::default() {
-        let call = |channel, request| async move { TelemetryServiceClient::new(channel).get_telemetry_settings(request).await };
+        let call = |channel, request| async move {
+            TelemetryServiceClient::new(channel).get_telemetry_settings(request).await
+        };
         return session.client.read(v1::GetTelemetrySettingsRequest {}, call).await;
     }
     let id = write.id()?;
-    let request = v1::SetTelemetrySettingsRequest { settings: Some(given), request_id: id.clone(), validate_only: write.dry_run };
-    let call = |channel, request| async move { TelemetryServiceClient::new(channel).set_telemetry_settings(request).await };
+    let request = v1::SetTelemetrySettingsRequest {
+        settings: Some(given),
+        request_id: id.clone(),
+        validate_only: write.dry_run,
+    };
+    let call = |channel, request| async move {
+        TelemetryServiceClient::new(channel).set_telemetry_settings(request).await
+    };
     session.client.write(&id, request, call).await
 }
 
@@ -91,7 +110,8 @@ fn traffic(flag: &str, variant: &str, segment: &str) -> Cell {
 }
 
 fn describe(page: &mut Page, report: &v1::TelemetryReport) {
-    let number = |value: Option<f64>| Cell::number(value.map_or_else(|| "-".to_owned(), |value| digits(value, 4)));
+    let number =
+        |value: Option<f64>| Cell::number(value.map_or_else(|| "-".to_owned(), |value| digits(value, 4)));
     let rows = report.series.iter().map(|series| {
         let count = if series.mean.is_some() { series.count } else { series.sum };
         vec![
@@ -112,11 +132,16 @@ fn describe(page: &mut Page, report: &v1::TelemetryReport) {
     if !report.logs.is_empty() {
         page.blank();
         let rows = report.logs.iter().map(|log| {
-            vec![traffic(&log.flag, &log.variant, ""), Cell::number(count_text(log.count)), Cell::new(&log.template)]
+            vec![
+                traffic(&log.flag, &log.variant, ""),
+                Cell::number(count_text(log.count)),
+                Cell::new(&log.template),
+            ]
         });
         page.table(&["TRAFFIC", "LINES", "LOG TEMPLATE"], rows.collect(), "");
     }
-    let points: Vec<String> = report.points.iter().map(|(result, count)| format!("{} {result}", count_text(*count))).collect();
+    let points: Vec<String> =
+        report.points.iter().map(|(result, count)| format!("{} {result}", count_text(*count))).collect();
     page.blank();
     page.facts([("period", span_text(report.period_seconds.into())), ("points", points.join(", "))]);
 }

@@ -19,7 +19,11 @@ pub struct Target {
 
 impl Target {
     fn name(&self, session: &Session) -> String {
-        if self.key.contains('/') { self.key.clone() } else { format!("{}/webhooks/{}", session.parent(), self.key) }
+        if self.key.contains('/') {
+            self.key.clone()
+        } else {
+            format!("{}/webhooks/{}", session.parent(), self.key)
+        }
     }
 
     fn confirm(&self, session: &Session, webhook: &v1::Webhook, text: &str) -> Result<(), Failure> {
@@ -36,7 +40,9 @@ impl Target {
 #[derive(Debug, Subcommand)]
 pub enum WebhookCommand {
     /// Send signed notifications to a URL.
-    #[command(after_help = "Example:\n  featureops webhook create ops --url https://hooks.example.com/ops --event incident")]
+    #[command(
+        after_help = "Example:\n  featureops webhook create ops --url https://hooks.example.com/ops --event incident"
+    )]
     Create {
         #[command(flatten)]
         target: Target,
@@ -65,39 +71,70 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
     match command {
         WebhookCommand::Create { target, url, slack, event, flag } => {
             let (id, format) = (target.write.id()?, if slack { Format::Slack } else { Format::Generic });
-            let webhook =
-                v1::Webhook { name: target.name(session), url, format: format.into(), events: event, flags: flag, ..Default::default() };
-            let request = v1::CreateWebhookRequest { webhook: Some(webhook), request_id: id.clone(), validate_only: target.write.dry_run };
-            let call = |channel, request| async move { WebhookServiceClient::new(channel).create_webhook(request).await };
+            let webhook = v1::Webhook {
+                name: target.name(session),
+                url,
+                format: format.into(),
+                events: event,
+                flags: flag,
+                ..Default::default()
+            };
+            let request = v1::CreateWebhookRequest {
+                webhook: Some(webhook),
+                request_id: id.clone(),
+                validate_only: target.write.dry_run,
+            };
+            let call = |channel, request| async move {
+                WebhookServiceClient::new(channel).create_webhook(request).await
+            };
             target.confirm(session, &session.client.write(&id, request, call).await?, "created")
         }
         WebhookCommand::Ping(target) => {
             let id = target.write.id()?;
-            let request = v1::PingWebhookRequest { name: target.name(session), request_id: id.clone(), validate_only: target.write.dry_run };
-            let call = |channel, request| async move { WebhookServiceClient::new(channel).ping_webhook(request).await };
+            let request = v1::PingWebhookRequest {
+                name: target.name(session),
+                request_id: id.clone(),
+                validate_only: target.write.dry_run,
+            };
+            let call = |channel, request| async move {
+                WebhookServiceClient::new(channel).ping_webhook(request).await
+            };
             let text = "test event queued; 'featureops webhook list' shows the result";
             target.confirm(session, &session.client.write(&id, request, call).await?, text)
         }
         WebhookCommand::Delete(target) => {
             let id = target.write.id()?;
-            let request = v1::DeleteWebhookRequest { name: target.name(session), request_id: id.clone(), validate_only: target.write.dry_run };
-            let call = |channel, request| async move { WebhookServiceClient::new(channel).delete_webhook(request).await };
+            let request = v1::DeleteWebhookRequest {
+                name: target.name(session),
+                request_id: id.clone(),
+                validate_only: target.write.dry_run,
+            };
+            let call = |channel, request| async move {
+                WebhookServiceClient::new(channel).delete_webhook(request).await
+            };
             target.confirm(session, &session.client.write(&id, request, call).await?, "deleted")
         }
         WebhookCommand::List => {
             // A cluster's webhooks fit on one page.
             let request = v1::ListWebhooksRequest { parent: session.parent(), ..Default::default() };
-            let call = |channel, request| async move { WebhookServiceClient::new(channel).list_webhooks(request).await };
+            let call = |channel, request| async move {
+                WebhookServiceClient::new(channel).list_webhooks(request).await
+            };
             let all = session.client.read(request, call).await?;
-            let headings = ["WEBHOOK", "HOST", "FORMAT", "EVENTS", "FLAGS", "DELIVERED", "FAILED", "LAST ERROR"];
-            session.show(&all, |page| page.table(&headings, all.webhooks.iter().map(row).collect(), "no webhooks"))
+            let headings =
+                ["WEBHOOK", "HOST", "FORMAT", "EVENTS", "FLAGS", "DELIVERED", "FAILED", "LAST ERROR"];
+            session.show(&all, |page| {
+                page.table(&headings, all.webhooks.iter().map(row).collect(), "no webhooks")
+            })
         }
     }
 }
 
 fn row(webhook: &v1::Webhook) -> Vec<Cell> {
     let delivery = webhook.delivery.clone().unwrap_or_default();
-    let list = |names: &[String], none: &str| Cell::new(if names.is_empty() { none.to_owned() } else { names.join(", ") });
+    let list = |names: &[String], none: &str| {
+        Cell::new(if names.is_empty() { none.to_owned() } else { names.join(", ") })
+    };
     let retrying = if delivery.attempts > 0 { "retrying: " } else { "" };
     vec![
         Cell::new(key_of(&webhook.name)),

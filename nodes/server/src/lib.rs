@@ -10,8 +10,8 @@
 
 pub mod access;
 pub mod backup;
-pub mod campaigns;
 mod bandits;
+pub mod campaigns;
 pub mod config;
 pub mod connectors;
 pub mod fronts;

@@ -331,7 +331,7 @@ impl Node {
             barrier: Barrier::default(),
             guards: crate::guard::outcomes::GuardQueue::default(),
             anonymous: AnonymousProducer::default(),
-telemetry: crate::telemetry::Telemetry::new(config.node, environment.entropy.as_ref()),
+            telemetry: crate::telemetry::Telemetry::new(config.node, environment.entropy.as_ref()),
             exposures,
             unit_key: unit_key.map_or_else(OnceLock::new, OnceLock::from),
             keys,
@@ -385,9 +385,9 @@ telemetry: crate::telemetry::Telemetry::new(config.node, environment.entropy.as_
         }
         tasks.spawn(vital.watched("guardrails", Box::pin(crate::guard::run(Arc::clone(&host)))));
         tasks.spawn(vital.watched("owners", owners.run(replica)));
-tasks.spawn(vital.watched("telemetry", crate::telemetry::run(Arc::clone(&host))));
-tasks.spawn(vital.watched("webhooks", crate::webhooks::run(Arc::clone(&host))));
-tasks.spawn(vital.watched("campaigns", crate::campaigns::actor::run(Arc::clone(&host))));
+        tasks.spawn(vital.watched("telemetry", crate::telemetry::run(Arc::clone(&host))));
+        tasks.spawn(vital.watched("webhooks", crate::webhooks::run(Arc::clone(&host))));
+        tasks.spawn(vital.watched("campaigns", crate::campaigns::actor::run(Arc::clone(&host))));
         tasks.spawn(usage::run(Arc::clone(&host)));
         tasks.spawn(training::run(Arc::clone(&host)));
         if let Some(tls) = tls {
@@ -489,7 +489,11 @@ tasks.spawn(vital.watched("campaigns", crate::campaigns::actor::run(Arc::clone(&
         };
         // Its owners go while requests in flight get their answers.
         tokio::join!(served, placement::leave(&host.replica));
-        let (flushed, (), ()) = tokio::join!(host.exposures.flush(FLUSH_PATIENCE), usage::flush(&host), crate::telemetry::flush(&host));
+        let (flushed, (), ()) = tokio::join!(
+            host.exposures.flush(FLUSH_PATIENCE),
+            usage::flush(&host),
+            crate::telemetry::flush(&host)
+        );
         if !flushed {
             tracing::warn!(waiting = host.exposures.waiting(), "implied exposures were lost in the drain");
         }

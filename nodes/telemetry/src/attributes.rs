@@ -6,7 +6,8 @@ use crate::{clip, hash};
 
 const MAX_ATTRIBUTES: usize = 128;
 const MAX_BYTES: usize = 256;
-const HTTP_STATUS: [&str; 5] = ["http.response.status_code", "http.status_code", "status_code", "code", "status"];
+const HTTP_STATUS: [&str; 5] =
+    ["http.response.status_code", "http.status_code", "status_code", "code", "status"];
 /// Names under `feature_flag.` that OpenTelemetry defines. All others are flag keys.
 const RESERVED: [&str; 12] = [
     "key",
@@ -51,7 +52,9 @@ impl<'a> Attributes<'a> {
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.iter().find(|(own, value)| same_name(own, name) && !value.is_empty()).map(|(_, value)| clip(value, MAX_BYTES))
+        self.iter()
+            .find(|(own, value)| same_name(own, name) && !value.is_empty())
+            .map(|(_, value)| clip(value, MAX_BYTES))
     }
 
     pub fn environment(&self) -> Option<&str> {

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use featureops_state::store::AggregateKind;
-use featureops_state::telemetry::{ALL_TRAFFIC, BLOCK_BUCKETS, BUCKETS, HOURLY, Histogram, LOGS, RECEIVED, SEGMENTS, TOTALS};
+use featureops_state::telemetry::{
+    ALL_TRAFFIC, BLOCK_BUCKETS, BUCKETS, HOURLY, Histogram, LOGS, RECEIVED, SEGMENTS, TOTALS,
+};
 
 use crate::session::Dropped;
 use crate::{Bucket, IDLE_MS, Measurement, Value, clip, hash};
@@ -58,7 +60,9 @@ impl Value<'_> {
     fn blocks(self) -> BTreeMap<usize, [f64; BLOCK_BUCKETS]> {
         let mut blocks = BTreeMap::<usize, [f64; BLOCK_BUCKETS]>::new();
         let mut add = |bucket: usize, count: f64| {
-            if let Some(total) = blocks.entry(bucket / BLOCK_BUCKETS).or_default().get_mut(bucket % BLOCK_BUCKETS) {
+            if let Some(total) =
+                blocks.entry(bucket / BLOCK_BUCKETS).or_default().get_mut(bucket % BLOCK_BUCKETS)
+            {
                 *total += count;
             }
         };
@@ -112,7 +116,8 @@ impl Buffer {
             kind.merge(&mut point.values, values);
             return true;
         }
-        let has_room = pending.len() < 2 * kind.max_series && self.admit(["series", kind.name, ""], series, kind.max_series);
+        let has_room = pending.len() < 2 * kind.max_series
+            && self.admit(["series", kind.name, ""], series, kind.max_series);
         if has_room {
             let labels = labels.iter().map(|&label| label.to_owned()).collect();
             let point = Pending { labels, start_ms, values: values.to_vec() };
@@ -150,11 +155,17 @@ impl Buffer {
             let series = [environment, flag, metric, variant];
             has_totals &= self.add(&TOTALS, &series, time_ms, &sums);
             if !segment.is_empty() {
-                let labels: Vec<&str> = series.into_iter().chain(segment.iter().map(String::as_str)).collect();
+                let labels: Vec<&str> =
+                    series.into_iter().chain(segment.iter().map(String::as_str)).collect();
                 has_details &= self.add(&SEGMENTS, &labels, time_ms, &sums);
             }
             for (block, counts) in &blocks {
-                has_details &= self.add(&BUCKETS, &[environment, flag, metric, variant, &block.to_string()], time_ms, counts);
+                has_details &= self.add(
+                    &BUCKETS,
+                    &[environment, flag, metric, variant, &block.to_string()],
+                    time_ms,
+                    counts,
+                );
             }
         }
         if !has_details {
@@ -163,7 +174,14 @@ impl Buffer {
         if has_totals { Ok(()) } else { Err(Dropped::OverLimit) }
     }
 
-    pub fn record_log(&mut self, environment: &str, variants: &[(&str, &str)], time_ms: i64, template: &str, is_error: bool) {
+    pub fn record_log(
+        &mut self,
+        environment: &str,
+        variants: &[(&str, &str)],
+        time_ms: i64,
+        template: &str,
+        is_error: bool,
+    ) {
         // Errors have their own slots, so that routine lines cannot crowd them out.
         let group = ["templates", environment, if is_error { "error" } else { "" }];
         let template = if self.admit(group, hash(template), MAX_TEMPLATES / 2) { template } else { OTHER };

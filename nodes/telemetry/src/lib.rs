@@ -35,9 +35,17 @@ pub struct Bucket {
 pub enum Value<'a> {
     /// One observation, which also enters the histogram.
     One(f64),
-    Sums { n: f64, sum: f64, sum_squares: f64 },
+    Sums {
+        n: f64,
+        sum: f64,
+        sum_squares: f64,
+    },
     /// The variance is estimated from the buckets.
-    Histogram { n: f64, sum: f64, buckets: &'a [Bucket] },
+    Histogram {
+        n: f64,
+        sum: f64,
+        buckets: &'a [Bucket],
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -9,7 +9,8 @@ use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
 use opentelemetry_proto::tonic::logs::v1::{LogRecord, SeverityNumber};
 use opentelemetry_proto::tonic::metrics::v1::{
-    AggregationTemporality, DataPointFlags, ExponentialHistogramDataPoint, Metric, NumberDataPoint, metric, number_data_point,
+    AggregationTemporality, DataPointFlags, ExponentialHistogramDataPoint, Metric, NumberDataPoint, metric,
+    number_data_point,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
@@ -33,7 +34,10 @@ fn text(value: Option<&AnyValue>) -> Option<Cow<'_, str>> {
 }
 
 fn attributes<'a>(own: &'a [KeyValue], parent: Option<&'a Attributes<'a>>) -> Attributes<'a> {
-    Attributes::new(own.iter().filter_map(|pair| Some((pair.key.as_str(), text(pair.value.as_ref())?))), parent)
+    Attributes::new(
+        own.iter().filter_map(|pair| Some((pair.key.as_str(), text(pair.value.as_ref())?))),
+        parent,
+    )
 }
 
 fn of_resource(resource: Option<&Resource>) -> Attributes<'_> {
@@ -45,7 +49,8 @@ pub fn metrics(session: &mut Session<'_>, request: &ExportMetricsServiceRequest)
         let resource = of_resource(group.resource.as_ref());
         for scoped in &group.scope_metrics {
             // Two libraries may use the same metric name.
-            let name = scoped.scope.iter().map(|scope| ("otel.scope.name", Cow::Borrowed(scope.name.as_str())));
+            let name =
+                scoped.scope.iter().map(|scope| ("otel.scope.name", Cow::Borrowed(scope.name.as_str())));
             let scope = Attributes::new(name, Some(&resource));
             for metric in &scoped.metrics {
                 points(session, metric, &scope);
@@ -74,11 +79,22 @@ fn exponential(point: &ExponentialHistogramDataPoint) -> Reading {
     if let Some(positive) = &point.positive {
         let bound = |index: i64| (index as f64 / f64::from(point.scale).exp2()).exp2();
         // One bucket more than a valid reading may have.
-        let counts = (i64::from(positive.offset)..).zip(&positive.bucket_counts).filter(|(_, count)| **count > 0).take(1_025);
-        buckets.extend(counts.map(|(index, count)| Bucket { lower: bound(index), upper: bound(index + 1), count: *count as f64 }));
+        let counts = (i64::from(positive.offset)..)
+            .zip(&positive.bucket_counts)
+            .filter(|(_, count)| **count > 0)
+            .take(1_025);
+        buckets.extend(counts.map(|(index, count)| Bucket {
+            lower: bound(index),
+            upper: bound(index + 1),
+            count: *count as f64,
+        }));
     }
     buckets.retain(|bucket| bucket.count > 0.0);
-    Reading { layout: hash(&point.scale), buckets, ..totals(point.start_time_unix_nano, point.count, point.sum) }
+    Reading {
+        layout: hash(&point.scale),
+        buckets,
+        ..totals(point.start_time_unix_nano, point.count, point.sum)
+    }
 }
 
 fn points(session: &mut Session<'_>, metric: &Metric, scope: &Attributes<'_>) {
@@ -95,7 +111,11 @@ fn points(session: &mut Session<'_>, metric: &Metric, scope: &Attributes<'_>) {
         }
         Some(metric::Data::Sum(sum)) => {
             for point in &sum.data_points {
-                let reading = Reading { start_ns: point.start_time_unix_nano, count: number(point), ..Reading::default() };
+                let reading = Reading {
+                    start_ns: point.start_time_unix_nano,
+                    count: number(point),
+                    ..Reading::default()
+                };
                 let data = if sum.is_monotonic {
                     Data::Counter { reading, cumulative: sum.aggregation_temporality == CUMULATIVE }
                 } else {
@@ -109,7 +129,8 @@ fn points(session: &mut Session<'_>, metric: &Metric, scope: &Attributes<'_>) {
             for point in &histogram.data_points {
                 let bounds = point.explicit_bounds.iter().copied().chain([f64::INFINITY]);
                 let counts = point.bucket_counts.iter().map(|count| *count as f64);
-                let reading = totals(point.start_time_unix_nano, point.count, point.sum).with_bounds(bounds.zip(counts));
+                let reading = totals(point.start_time_unix_nano, point.count, point.sum)
+                    .with_bounds(bounds.zip(counts));
                 let data = Data::Histogram { reading, cumulative, min: point.min, max: point.max };
                 send(&point.attributes, point.time_unix_nano, point.flags, data);
             }
@@ -117,7 +138,12 @@ fn points(session: &mut Session<'_>, metric: &Metric, scope: &Attributes<'_>) {
         Some(metric::Data::ExponentialHistogram(histogram)) => {
             let cumulative = histogram.aggregation_temporality == CUMULATIVE;
             for point in &histogram.data_points {
-                let data = Data::Histogram { reading: exponential(point), cumulative, min: point.min, max: point.max };
+                let data = Data::Histogram {
+                    reading: exponential(point),
+                    cumulative,
+                    min: point.min,
+                    max: point.max,
+                };
                 send(&point.attributes, point.time_unix_nano, point.flags, data);
             }
         }
@@ -149,9 +175,15 @@ pub fn logs(session: &mut Session<'_>, request: &ExportLogsServiceRequest, reque
         let resource = of_resource(group.resource.as_ref());
         for record in group.scope_logs.iter().flat_map(|scoped| &scoped.log_records) {
             id = id.wrapping_add(1);
-            let time_ns = if record.time_unix_nano == 0 { record.observed_time_unix_nano } else { record.time_unix_nano };
+            let time_ns = if record.time_unix_nano == 0 {
+                record.observed_time_unix_nano
+            } else {
+                record.time_unix_nano
+            };
             let failed = record.severity_number >= SeverityNumber::Error as i32
-                || ["error", "fatal", "critical"].iter().any(|level| record.severity_text.eq_ignore_ascii_case(level));
+                || ["error", "fatal", "critical"]
+                    .iter()
+                    .any(|level| record.severity_text.eq_ignore_ascii_case(level));
             let body = line(record);
             let data = Data::Log { id, line: body.as_deref().unwrap_or(&record.event_name), failed };
             session.point("log", &attributes(&record.attributes, Some(&resource)), time_ns, data);
@@ -164,7 +196,8 @@ pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
         let resource = of_resource(group.resource.as_ref());
         for span in group.scope_spans.iter().flat_map(|scoped| &scoped.spans) {
             let events = span.events.iter().filter(|event| event.name.starts_with("feature_flag"));
-            let events: Vec<_> = events.take(MAX_FLAG_EVENTS).map(|event| attributes(&event.attributes, None)).collect();
+            let events: Vec<_> =
+                events.take(MAX_FLAG_EVENTS).map(|event| attributes(&event.attributes, None)).collect();
             let data = match span.end_time_unix_nano.checked_sub(span.start_time_unix_nano) {
                 Some(duration_ns) if span.start_time_unix_nano != 0 => Data::Span {
                     id: hash(&(&span.trace_id, &span.span_id)),
@@ -174,7 +207,12 @@ pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
                 },
                 _ => Data::Unusable(Dropped::Invalid),
             };
-            session.point(&span.name, &attributes(&span.attributes, Some(&resource)), span.end_time_unix_nano, data);
+            session.point(
+                &span.name,
+                &attributes(&span.attributes, Some(&resource)),
+                span.end_time_unix_nano,
+                data,
+            );
         }
     }
 }

@@ -75,7 +75,9 @@ impl TimeSeries {
         match self.label("__name__")?.rsplit_once('_')? {
             (family, "count") => Some((family, Part::Count)),
             (family, "sum") => Some((family, Part::Sum)),
-            (family, "bucket") => Some((family, Part::Bucket(self.label("le")?.parse::<f64>().ok()?.to_bits()))),
+            (family, "bucket") => {
+                Some((family, Part::Bucket(self.label("le")?.parse::<f64>().ok()?.to_bits())))
+            }
             _ => None,
         }
     }
@@ -101,8 +103,12 @@ fn reading(scrape: &Scrape) -> Option<Reading> {
     let mut bounds: Vec<(f64, f64)> = scrape.iter().filter_map(bound).collect();
     bounds.sort_by(|a, b| a.0.total_cmp(&b.0));
     let mut below = 0.0;
-    let counts = bounds.into_iter().map(|(upper, total)| (upper, total - std::mem::replace(&mut below, total)));
-    Some(Reading { count: *scrape.get(&Part::Count)?, sum: *scrape.get(&Part::Sum)?, ..Reading::default() }.with_bounds(counts))
+    let counts =
+        bounds.into_iter().map(|(upper, total)| (upper, total - std::mem::replace(&mut below, total)));
+    Some(
+        Reading { count: *scrape.get(&Part::Count)?, sum: *scrape.get(&Part::Sum)?, ..Reading::default() }
+            .with_bounds(counts),
+    )
 }
 
 /// The histograms and summaries of all senders.
@@ -115,7 +121,8 @@ pub struct Families {
 impl Families {
     pub fn expire(&mut self, now_ms: i64) {
         self.by_id.retain(|_, family| now_ms - family.seen_ms < IDLE_MS);
-        self.waiting_samples = self.by_id.values().flat_map(|family| family.scrapes.values()).map(Scrape::len).sum();
+        self.waiting_samples =
+            self.by_id.values().flat_map(|family| family.scrapes.values()).map(Scrape::len).sum();
     }
 
     pub fn receive(&mut self, session: &mut Session<'_>, request: &WriteRequest) {
@@ -139,9 +146,10 @@ impl Families {
                         Err(reason) => Data::Unusable(reason),
                     },
                     None if is_unsupported => Data::Unusable(Dropped::Unsupported),
-                    None if name.ends_with("_total") => {
-                        Data::Counter { reading: Reading { count: value, ..Reading::default() }, cumulative: true }
-                    }
+                    None if name.ends_with("_total") => Data::Counter {
+                        reading: Reading { count: value, ..Reading::default() },
+                        cumulative: true,
+                    },
                     None => Data::Gauge(value),
                 };
                 session.point(name, &attributes, time_ns, data);
@@ -164,7 +172,8 @@ impl Families {
         if time_ns <= family.completed_ns {
             return Err(Dropped::Duplicate);
         }
-        self.waiting_samples += usize::from(family.scrapes.entry(time_ns).or_default().insert(part, value).is_none());
+        self.waiting_samples +=
+            usize::from(family.scrapes.entry(time_ns).or_default().insert(part, value).is_none());
         Ok(())
     }
 

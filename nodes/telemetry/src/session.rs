@@ -102,22 +102,35 @@ fn failures(n: f64, failed: bool) -> Value<'static> {
 
 impl<'a> Session<'a> {
     pub fn new(scope: &'a Scope<'a>, buffer: &'a Mutex<Buffer>, streams: &'a mut Streams) -> Self {
-        Self { scope, buffer, streams, environments: BTreeMap::new(), flags: BTreeMap::new(), problems: BTreeMap::new(), rejected: 0 }
+        Self {
+            scope,
+            buffer,
+            streams,
+            environments: BTreeMap::new(),
+            flags: BTreeMap::new(),
+            problems: BTreeMap::new(),
+            rejected: 0,
+        }
     }
 
     pub fn finish(self) -> Receipt {
-        let problems: Vec<String> = self.problems.iter().map(|(problem, count)| format!("{problem}: {count}")).collect();
+        let problems: Vec<String> =
+            self.problems.iter().map(|(problem, count)| format!("{problem}: {count}")).collect();
         Receipt { rejected: self.rejected, warning: problems.join(", ") }
     }
 
     fn is_known(&mut self, environment: &str) -> bool {
-        *self.environments.entry(hash(environment)).or_insert_with(|| self.scope.catalog.has_environment(environment))
+        *self
+            .environments
+            .entry(hash(environment))
+            .or_insert_with(|| self.scope.catalog.has_environment(environment))
     }
 
     /// Records a point. A time of 0 means now.
     pub fn point(&mut self, name: &str, attributes: &Attributes<'_>, time_ns: u64, data: Data<'_>) {
         let scope = self.scope;
-        let named = attributes.environment().filter(|_| !scope.is_environment_fixed).unwrap_or(scope.environment);
+        let named =
+            attributes.environment().filter(|_| !scope.is_environment_fixed).unwrap_or(scope.environment);
         let (environment, result) = if self.is_known(named) {
             (named, self.record(named, clip(name, MAX_NAME_BYTES), attributes, time_ns, data))
         } else {
@@ -140,7 +153,9 @@ impl<'a> Session<'a> {
         for &(flag, variant) in named {
             let known = self.flags.entry(hash(&(environment, flag))).or_insert_with(|| {
                 let spellings = [flag.to_owned(), flag.replace('_', "-"), flag.replace('_', ".")];
-                spellings.into_iter().find_map(|key| catalog.variants(environment, &key).map(|variants| (key, variants)))
+                spellings
+                    .into_iter()
+                    .find_map(|key| catalog.variants(environment, &key).map(|variants| (key, variants)))
             });
             match known.as_ref().filter(|(_, variants)| variants.iter().any(|own| own == variant)) {
                 Some(_) if found.len() >= MAX_FLAGS => break,
@@ -167,7 +182,8 @@ impl<'a> Session<'a> {
                     return Err(Dropped::Invalid);
                 }
                 if *cumulative {
-                    *reading = self.streams.increase(stream, Reading { time_ns, ..std::mem::take(reading) })?;
+                    *reading =
+                        self.streams.increase(stream, Reading { time_ns, ..std::mem::take(reading) })?;
                     return Ok(());
                 }
                 hash(&(reading.start_ns, reading.count.to_bits(), reading.sum.to_bits()))
@@ -176,7 +192,14 @@ impl<'a> Session<'a> {
         if time_ns == 0 { Ok(()) } else { self.streams.check_new(hash(&(stream, time_ns, id))) }
     }
 
-    fn record(&mut self, environment: &str, name: &str, attributes: &Attributes<'_>, time_ns: u64, mut data: Data<'_>) -> Result<(), Dropped> {
+    fn record(
+        &mut self,
+        environment: &str,
+        name: &str,
+        attributes: &Attributes<'_>,
+        time_ns: u64,
+        mut data: Data<'_>,
+    ) -> Result<(), Dropped> {
         let now_ms = self.scope.now_ms;
         let time_ms = if time_ns == 0 { now_ms } else { (time_ns / 1_000_000) as i64 };
         if time_ms < now_ms - MAX_LATE_MS {
@@ -185,27 +208,38 @@ impl<'a> Session<'a> {
             return Err(Dropped::Early);
         } else if name.is_empty() {
             return Err(Dropped::Invalid);
-        } else if !matches!(data, Data::Log { .. } | Data::Unusable(_)) && !self.buffer.lock().admit_metric(environment, name) {
+        } else if !matches!(data, Data::Log { .. } | Data::Unusable(_))
+            && !self.buffer.lock().admit_metric(environment, name)
+        {
             return Err(Dropped::OverLimit);
         }
         self.deduplicate(hash(&(environment, name, attributes.id)), time_ns, &mut data)?;
 
         let events = if let Data::Span { events, .. } = data { events } else { &[] };
-        let named: Vec<_> = events.iter().flat_map(Attributes::variants).chain(attributes.variants()).collect();
+        let named: Vec<_> =
+            events.iter().flat_map(Attributes::variants).chain(attributes.variants()).collect();
         let resolved = self.resolve(environment, &named);
-        let variants: Vec<(&str, &str)> = resolved.iter().map(|(flag, variant)| (flag.as_str(), *variant)).collect();
+        let variants: Vec<(&str, &str)> =
+            resolved.iter().map(|(flag, variant)| (flag.as_str(), *variant)).collect();
         let names = self.scope.segment_attributes.iter();
-        let segment: Vec<(&str, &str)> = names.filter_map(|name| Some((name.as_str(), attributes.get(name)?))).collect();
+        let segment: Vec<(&str, &str)> =
+            names.filter_map(|name| Some((name.as_str(), attributes.get(name)?))).collect();
         let write = |suffix: &str, value: Value<'_>| {
             let metric = format!("{name}{suffix}");
-            self.buffer.lock().record(environment, &Measurement { metric: &metric, time_ms, variants: &variants, segment: &segment, value })
+            self.buffer.lock().record(
+                environment,
+                &Measurement { metric: &metric, time_ms, variants: &variants, segment: &segment, value },
+            )
         };
         // Only failed operations have `error.type`, so it gives a rate only for durations, which also count the others.
         let failed = match attributes.http_failure() {
-            status if name.contains("duration") => Some(status == Some(true) || attributes.get("error.type").is_some()),
+            status if name.contains("duration") => {
+                Some(status == Some(true) || attributes.get("error.type").is_some())
+            }
             status => status,
         };
-        let write_failures = |n: f64| failed.filter(|_| n > 0.0).map_or(Ok(()), |failed| write(".error", failures(n, failed)));
+        let write_failures =
+            |n: f64| failed.filter(|_| n > 0.0).map_or(Ok(()), |failed| write(".error", failures(n, failed)));
         match data {
             Data::Gauge(value) => write("", Value::One(value)),
             Data::Counter { reading, .. } => {

@@ -47,12 +47,15 @@ impl Reading {
         is_count(self.count)
             && self.sum.is_finite()
             && self.buckets.len() <= 1_024
-            && self.buckets.iter().all(|bucket| is_count(bucket.count) && bucket.lower.is_finite() && bucket.lower <= bucket.upper)
+            && self.buckets.iter().all(|bucket| {
+                is_count(bucket.count) && bucket.lower.is_finite() && bucket.lower <= bucket.upper
+            })
     }
 
     /// The increase since an earlier reading. `None` if anything decreased.
     fn since(&self, earlier: &Self) -> Option<Self> {
-        let mut increase = Self { count: self.count - earlier.count, sum: self.sum - earlier.sum, ..self.clone() };
+        let mut increase =
+            Self { count: self.count - earlier.count, sum: self.sum - earlier.sum, ..self.clone() };
         for old in &earlier.buckets {
             let at = increase.buckets.binary_search_by(|bucket| bucket.upper.total_cmp(&old.upper)).ok()?;
             increase.buckets.get_mut(at)?.count -= old.count;
@@ -87,7 +90,11 @@ impl Streams {
         if self.recent.len() >= RECENT_POINTS {
             self.older = std::mem::take(&mut self.recent);
         }
-        if !self.older.contains(&point) && self.recent.insert(point) { Ok(()) } else { Err(Dropped::Duplicate) }
+        if !self.older.contains(&point) && self.recent.insert(point) {
+            Ok(())
+        } else {
+            Err(Dropped::Duplicate)
+        }
     }
 
     /// Turns a cumulative reading into its increase. After a reset, that is the whole reading.
@@ -107,7 +114,9 @@ impl Streams {
             Some(last) if last.layout == reading.layout && reading.time_ns - last.time_ns <= MAX_GAP_NS => {
                 Ok(reading.since(&last).unwrap_or(reading))
             }
-            None if (1..=NEW_STREAM_NS).contains(&reading.time_ns.saturating_sub(reading.start_ns)) => Ok(reading),
+            None if (1..=NEW_STREAM_NS).contains(&reading.time_ns.saturating_sub(reading.start_ns)) => {
+                Ok(reading)
+            }
             _ => Err(Dropped::Baseline),
         }
     }

@@ -26,7 +26,13 @@ impl Catalog for OneFlag {
 fn send(collector: &Collector, format: Format, body: &[u8]) -> Result<Receipt, Error> {
     let segment_attributes = &["os.name".to_owned()];
     collector.advance(NOW_MS, 60_000);
-    let scope = Scope { now_ms: NOW_MS, environment: "production", is_environment_fixed: false, segment_attributes, catalog: &OneFlag };
+    let scope = Scope {
+        now_ms: NOW_MS,
+        environment: "production",
+        is_environment_fixed: false,
+        segment_attributes,
+        catalog: &OneFlag,
+    };
     collector.receive(&scope, format, body)
 }
 
@@ -34,15 +40,25 @@ fn send(collector: &Collector, format: Format, body: &[u8]) -> Result<Receipt, E
 fn series(name: &str, labels: &[(&str, &str)], samples: &[(i64, f64)]) -> TimeSeries {
     let labels = labels.iter().copied().chain([("__name__", name), ("feature_flag_new_cart", "on")]);
     TimeSeries {
-        labels: labels.map(|(name, value)| Label { name: name.to_owned(), value: value.to_owned() }).collect(),
-        samples: samples.iter().map(|&(second, value)| Sample { value, timestamp: NOW_MS + 1_000 * second }).collect(),
+        labels: labels
+            .map(|(name, value)| Label { name: name.to_owned(), value: value.to_owned() })
+            .collect(),
+        samples: samples
+            .iter()
+            .map(|&(second, value)| Sample { value, timestamp: NOW_MS + 1_000 * second })
+            .collect(),
         histograms: Vec::new(),
     }
 }
 
 fn write(collector: &Collector, timeseries: Vec<TimeSeries>) -> Receipt {
     let body = snap::raw::Encoder::new().compress_vec(&WriteRequest { timeseries }.encode_to_vec()).unwrap();
-    send(collector, Format { signal: Signal::RemoteWrite, json: false, compression: Compression::Snappy }, &body).unwrap()
+    send(
+        collector,
+        Format { signal: Signal::RemoteWrite, json: false, compression: Compression::Snappy },
+        &body,
+    )
+    .unwrap()
 }
 
 /// The flag's count and sum over all periods.
@@ -70,7 +86,14 @@ fn a_histogram_that_is_split_over_requests_counts_only_when_complete() {
     let collector = Collector::default();
     for scrape in 1..=3 {
         let part = |name, le, value: f64| series(name, &[("le", le)], &[(scrape - 9, value * scrape as f64)]);
-        write(&collector, vec![part("wait_sum", "", 8_000.0), part("wait_count", "", 100.0), part("wait_bucket", "100", 80.0)]);
+        write(
+            &collector,
+            vec![
+                part("wait_sum", "", 8_000.0),
+                part("wait_count", "", 100.0),
+                part("wait_bucket", "100", 80.0),
+            ],
+        );
         assert!(collector.drain()[0].is_empty());
         write(&collector, vec![part("wait_bucket", "200", 100.0), part("wait_bucket", "+Inf", 100.0)]);
     }
@@ -89,7 +112,10 @@ fn a_flood_of_label_sets_and_names_leaves_an_active_series_exact() {
     let collector = Collector::default();
     write(&collector, vec![series("load", &[], &[(-1, 1.0)])]);
     let flood = (0..2_000).flat_map(|n| {
-        [series("load", &[("os_name", &n.to_string())], &[(0, 1.0)]), series(&format!("m{n}"), &[], &[(0, 1.0)])]
+        [
+            series("load", &[("os_name", &n.to_string())], &[(0, 1.0)]),
+            series(&format!("m{n}"), &[], &[(0, 1.0)]),
+        ]
     });
     assert_eq!(write(&collector, flood.collect()).warning, "over_limit: 1001");
     let [totals, segments, ..] = collector.drain();
@@ -127,7 +153,10 @@ fn a_retried_json_span_counts_once_for_the_variant_in_its_event() {
     }
     assert!(matches!(send(&collector, format, &body[..40]), Err(Error::Malformed(_))));
     let [totals, ..] = collector.drain();
-    assert_eq!([total(&totals, "GET /cart.duration"), total(&totals, "GET /cart.error")], [[1.0, 250.0], [1.0, 1.0]]);
+    assert_eq!(
+        [total(&totals, "GET /cart.duration"), total(&totals, "GET /cart.error")],
+        [[1.0, 250.0], [1.0, 1.0]]
+    );
 }
 
 #[test]

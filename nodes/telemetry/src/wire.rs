@@ -3,7 +3,9 @@
 use std::borrow::Cow;
 use std::io::Read as _;
 
-use opentelemetry_proto::tonic::collector::metrics::v1::{ExportMetricsPartialSuccess, ExportMetricsServiceResponse};
+use opentelemetry_proto::tonic::collector::metrics::v1::{
+    ExportMetricsPartialSuccess, ExportMetricsServiceResponse,
+};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use serde::de::DeserializeOwned;
@@ -109,7 +111,10 @@ impl Format {
         T::decode(body).map_err(malformed)
     }
 
-    pub(crate) fn decode_otlp<T: Message + Default + DeserializeOwned>(self, body: &[u8]) -> Result<T, Error> {
+    pub(crate) fn decode_otlp<T: Message + Default + DeserializeOwned>(
+        self,
+        body: &[u8],
+    ) -> Result<T, Error> {
         if !self.json {
             self.decode_protobuf(body)
         } else if body.iter().filter(|byte| matches!(byte, b'{' | b'[' | b',')).count() > MAX_ELEMENTS {
@@ -140,6 +145,8 @@ impl Format {
             Signal::Traces => "rejectedSpans",
             Signal::Metrics | Signal::RemoteWrite => "rejectedDataPoints",
         };
-        json!({"partialSuccess": {field: receipt.rejected.to_string(), "errorMessage": receipt.warning}}).to_string().into_bytes()
+        json!({"partialSuccess": {field: receipt.rejected.to_string(), "errorMessage": receipt.warning}})
+            .to_string()
+            .into_bytes()
     }
 }

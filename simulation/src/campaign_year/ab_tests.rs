@@ -45,10 +45,12 @@ impl AbTests {
             self.challenger = ideas.find(|idea| !idea.is_harmful).unwrap_or_default();
             self.score.ideas += 1;
         }
-        let [old, new] = [self.champion, self.challenger].map(|variant| (variant.lift(hour), variant.behavior(hour)));
+        let [old, new] =
+            [self.champion, self.challenger].map(|variant| (variant.lift(hour), variant.behavior(hour)));
         for visit in visits {
             let is_treated = Chance::from_seed(visit.user ^ u64::from(self.score.ideas)).unit() < 0.2;
-            let ((lift, behavior), arm) = if is_treated { (&new, &mut self.treated) } else { (&old, &mut self.control) };
+            let ((lift, behavior), arm) =
+                if is_treated { (&new, &mut self.treated) } else { (&old, &mut self.control) };
             arm.push((visit.user << 1) | u64::from(visit.respond(behavior).revenue.is_none()));
             self.score.gain += lift;
             self.score.visits += 1;

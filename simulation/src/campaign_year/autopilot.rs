@@ -50,20 +50,34 @@ fn ensure(holds: bool, invariant: &str) -> Result<(), Fault> {
 fn check_oversight(flag: &v1::Flag) -> Result<(), Fault> {
     let Some(allocation) = &flag.allocation else { return Ok(()) };
     let arms = || allocation.variants.iter().zip(&allocation.weights_basis_points);
-    let new: u32 = arms().filter(|(arm, _)| ![ORIGINAL, flag.default_variant()].contains(&arm.as_str())).map(|arm| arm.1).sum();
-    let serves_original = |run: &v1::Run| allocation.variants.get(run.arm as usize).is_some_and(|arm| arm == ORIGINAL);
+    let new: u32 = arms()
+        .filter(|(arm, _)| ![ORIGINAL, flag.default_variant()].contains(&arm.as_str()))
+        .map(|arm| arm.1)
+        .sum();
+    let serves_original =
+        |run: &v1::Run| allocation.variants.get(run.arm as usize).is_some_and(|arm| arm == ORIGINAL);
     ensure(flag.trip.is_none(), "a tripped flag serves no experiment")?;
     ensure(arms().map(|arm| arm.1).sum::<u32>() == 10_000, "weights sum to 100%")?;
     ensure(new <= 2_000, "new variants get at most 20%")?;
-    ensure(allocation.runs.first().is_some_and(|run| serves_original(run) && run.length >= 500), "the holdout keeps the original")
+    ensure(
+        allocation.runs.first().is_some_and(|run| serves_original(run) && run.length >= 500),
+        "the holdout keeps the original",
+    )
 }
 
 impl Autopilot {
     pub fn new(seed: u64) -> Result<Self, Fault> {
         let mut machine = Fold::new(ENVIRONMENT)?;
-        for (id, direction) in [("purchase", Direction::HigherIsBetter), ("error", Direction::LowerIsBetter)] {
-            let metric = v1::Metric { name: name("metrics", id), kind: Kind::Proportion.into(), direction: direction.into(), ..Default::default() };
-            machine.person(Command::SetMetric(log::SetMetric { metric: Some(metric), ..Default::default() }))?;
+        for (id, direction) in [("purchase", Direction::HigherIsBetter), ("error", Direction::LowerIsBetter)]
+        {
+            let metric = v1::Metric {
+                name: name("metrics", id),
+                kind: Kind::Proportion.into(),
+                direction: direction.into(),
+                ..Default::default()
+            };
+            machine
+                .person(Command::SetMetric(log::SetMetric { metric: Some(metric), ..Default::default() }))?;
         }
         let flag = v1::Flag {
             name: name("flags", ID),
@@ -103,7 +117,10 @@ impl Autopilot {
     pub fn run(&mut self, hour: u32, visits: &[Visit]) -> Result<(), Fault> {
         let trip_time = self.flag().trip.and_then(|trip| trip.time);
         if trip_time.is_some_and(|time| self.machine.now_ms() - unix_ms(&time) >= 24 * HOUR_MS) {
-            self.machine.person(Command::ResumeFlag(log::ResumeFlag { name: name("flags", ID), ..Default::default() }))?;
+            self.machine.person(Command::ResumeFlag(log::ResumeFlag {
+                name: name("flags", ID),
+                ..Default::default()
+            }))?;
             self.machine.person(command(&name("campaigns", ID), "", Change::Resume(Empty {})))?;
             self.score.trips += 1;
         }
@@ -141,7 +158,11 @@ impl Autopilot {
             self.machine.system(command(&now.campaign.name, &now.campaign.etag, change))?;
         }
         for owned in self.machine.state.running_experiments().into_iter().filter(|owned| owned.epoch == 0) {
-            let assignments = vec![log::assign_owners::Assignment { experiment: owned.experiment, node: 1, from_epoch: None }];
+            let assignments = vec![log::assign_owners::Assignment {
+                experiment: owned.experiment,
+                node: 1,
+                from_epoch: None,
+            }];
             self.machine.system(Command::AssignOwners(log::AssignOwners { assignments }))?;
         }
         Ok(())
@@ -152,18 +173,30 @@ impl Autopilot {
         let truth = |name: &str| (self.variant(name).lift(hour), self.variant(name).behavior(hour));
         let fallback = truth(if flag.trip.is_some() { flag.safe_variant() } else { flag.default_variant() });
         let arms: Vec<_> = allocation.variants.iter().map(|name| truth(name)).collect();
-        let buckets = allocation.runs.iter().map(|run| vec![run.arm; run.length as usize]).collect::<Vec<_>>().concat();
+        let buckets =
+            allocation.runs.iter().map(|run| vec![run.arm; run.length as usize]).collect::<Vec<_>>().concat();
         let (experiment, mut exposures) = (allocation.experiment_number, Vec::new());
         self.enrollments.refresh(&self.machine.state);
         for visit in visits {
             let (unit_hash, bucket) = (visit.user, (visit.user % 10_000) as u16);
-            let arm = self.enrollments.arm(experiment, unit_hash, bucket).map(u32::from).or(buckets.get(usize::from(bucket)).copied());
-            exposures.extend(arm.map(|arm| log::ExposureFact { experiment, arm, unit_hash, ..Default::default() }));
+            let arm = self
+                .enrollments
+                .arm(experiment, unit_hash, bucket)
+                .map(u32::from)
+                .or(buckets.get(usize::from(bucket)).copied());
+            exposures.extend(arm.map(|arm| log::ExposureFact {
+                experiment,
+                arm,
+                unit_hash,
+                ..Default::default()
+            }));
             let (lift, behavior) = arm.and_then(|arm| arms.get(arm as usize)).unwrap_or(&fallback);
             self.score.gain += lift;
             self.score.visits += 1;
             let response = visit.respond(behavior);
-            for (happened, metric, delay) in [(response.revenue.is_some(), PURCHASE, response.delay_hours), (response.failed, ERROR, 0)] {
+            for (happened, metric, delay) in
+                [(response.revenue.is_some(), PURCHASE, response.delay_hours), (response.failed, ERROR, 0)]
+            {
                 if happened {
                     let outcome = log::OutcomeFact { metric, unit_hash, value: 1, ..Default::default() };
                     self.outcomes.entry((hour + delay) / HOURS_PER_LOOK).or_default().push(outcome);
@@ -181,20 +214,33 @@ impl Autopilot {
 
     /// Every look has a new owner, as after a failover.
     fn step_owner(&mut self, flag: &v1::Flag, hour: u32) -> Result<(), Fault> {
-        let (state, number) = (&self.machine.state, flag.allocation.as_ref().map_or(0, |allocation| allocation.experiment_number));
-        let Some((view, experiment)) = state.owner_view(number).zip(state.experiment_by_number(number)) else { return Ok(()) };
+        let (state, number) = (
+            &self.machine.state,
+            flag.allocation.as_ref().map_or(0, |allocation| allocation.experiment_number),
+        );
+        let Some((view, experiment)) = state.owner_view(number).zip(state.experiment_by_number(number))
+        else {
+            return Ok(());
+        };
         let mut rng = Chance::from_seed(view.seed);
         let confirming = view.inputs.optimizer.as_ref().and_then(|optimizer| optimizer.confirmation.clone());
         let frozen = Box::new(frozen_view(view, &experiment, flag, state.flag_decisions(ENVIRONMENT, ID)));
         for action in Owner::new(Config::default()).step(Event::Frozen(frozen), 0, &mut rng) {
             let Action::Submit { stamp, decision } = action else { continue };
-            let is_same = |again: v1::Decision| again.weights_after == decision.weights_after && again.variant == decision.variant;
+            let is_same = |again: v1::Decision| {
+                again.weights_after == decision.weights_after && again.variant == decision.variant
+            };
             ensure(replay(&decision).is_ok_and(is_same), "decisions replay")?;
             if decision.action() == v1::decision::Action::Promote {
                 let winner = self.variant(&decision.variant);
-                ensure(confirming.as_ref().is_some_and(|phase| phase.variant == decision.variant), "a winner is confirmed first")?;
+                ensure(
+                    confirming.as_ref().is_some_and(|phase| phase.variant == decision.variant),
+                    "a winner is confirmed first",
+                )?;
                 self.score.shipped += 1;
-                self.score.mistakes += u32::from(winner.is_harmful || winner.lift(hour) < self.variant(flag.default_variant()).lift(hour));
+                self.score.mistakes += u32::from(
+                    winner.is_harmful || winner.lift(hour) < self.variant(flag.default_variant()).lift(hour),
+                );
             }
             if let Some(refusal) = self.machine.owner(stamp, *decision)? {
                 return Err(Fault(format!("a decision was rejected: {}", refusal.message)));

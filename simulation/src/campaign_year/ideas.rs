@@ -50,6 +50,10 @@ impl Ideas {
         // Bailey's polar method for Student's t.
         let t = (3.0 * ((1.0 - self.0.unit()).powf(-2.0 / 3.0) - 1.0)).sqrt() * (TAU * self.0.unit()).cos();
         let effect = (MEAN + SCALE * t).clamp(-LARGEST_EFFECT, LARGEST_EFFECT);
-        Variant { log_lift: parent.lift(hour).ln_1p() + effect, created_hour: hour, is_harmful: self.0.unit() < HARMFUL }
+        Variant {
+            log_lift: parent.lift(hour).ln_1p() + effect,
+            created_hour: hour,
+            is_harmful: self.0.unit() < HARMFUL,
+        }
     }
 }

@@ -73,8 +73,13 @@ pub fn run(seeds: std::ops::Range<u64>, days: u32, visits_per_day: u32) -> Resul
         let mut autopilot = Autopilot::new(seed)?;
         let mut teams = TEST_DAYS.map(|length| AbTests::new(seed, length));
         for hour in (0..days * 24).step_by(HOURS_PER_LOOK as usize) {
-            let visits: Vec<_> = (hour..hour + HOURS_PER_LOOK).flat_map(|hour| traffic.hour(hour)).filter(|visit| visit.exposed).collect();
-            autopilot.run(hour, &visits).map_err(|fault| Fault(format!("seed {seed}, hour {hour}: {fault}")))?;
+            let visits: Vec<_> = (hour..hour + HOURS_PER_LOOK)
+                .flat_map(|hour| traffic.hour(hour))
+                .filter(|visit| visit.exposed)
+                .collect();
+            autopilot
+                .run(hour, &visits)
+                .map_err(|fault| Fault(format!("seed {seed}, hour {hour}: {fault}")))?;
             for team in &mut teams {
                 team.run(hour, &visits);
             }

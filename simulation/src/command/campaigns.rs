@@ -33,11 +33,21 @@ pub fn compare(options: &Options) -> bool {
     println!("strategy              lift  ideas  shipped  mistakes  trips");
     let tests = TEST_DAYS.map(|days| format!("{days}-day A/B tests")).into_iter().zip(result.ab_tests);
     for (name, score) in std::iter::once(("campaign".to_owned(), result.campaign)).chain(tests) {
-        println!("{name:<18}{:>+7.1}%{:>7}{:>9}{:>10}{:>7}", 100.0 * score.lift(), score.ideas, score.shipped, score.mistakes, score.trips);
+        println!(
+            "{name:<18}{:>+7.1}%{:>7}{:>9}{:>10}{:>7}",
+            100.0 * score.lift(),
+            score.ideas,
+            score.shipped,
+            score.mistakes,
+            score.trips
+        );
     }
     let (lift, best) = (result.campaign.lift(), result.best_ab_lift());
     if best > 0.0 {
-        println!("\nThe campaign earned {:.2} times the lift of the best A/B tests; the target is {TARGET}.", lift / best);
+        println!(
+            "\nThe campaign earned {:.2} times the lift of the best A/B tests; the target is {TARGET}.",
+            lift / best
+        );
     }
     lift >= TARGET * best.max(0.0)
 }

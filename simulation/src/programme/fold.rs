@@ -102,7 +102,9 @@ impl Fold {
     pub fn system(&mut self, command: entry::Command) -> Result<(), Fault> {
         let principal = Some(principal(principal::Kind::System, "node"));
         match self.apply(&Entry { principal, command: Some(command), ..Entry::default() })?.0.result {
-            Some(reply::Result::Refusal(refusal)) => Err(Fault(format!("rejected: {}: {}", refusal.field, refusal.message))),
+            Some(reply::Result::Refusal(refusal)) => {
+                Err(Fault(format!("rejected: {}: {}", refusal.field, refusal.message)))
+            }
             _ => Ok(()),
         }
     }

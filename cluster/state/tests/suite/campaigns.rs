@@ -21,11 +21,21 @@ fn change(change: Change, etag: &str) -> Command {
 }
 
 fn definition() -> Campaign {
-    Campaign { flag: "cta".to_owned(), primary_metric: "conversion".to_owned(), no_approval: true, min_duration_seconds: 1, ..Default::default() }
+    Campaign {
+        flag: "cta".to_owned(),
+        primary_metric: "conversion".to_owned(),
+        no_approval: true,
+        min_duration_seconds: 1,
+        ..Default::default()
+    }
 }
 
 fn proposal(texts: &[&str]) -> Change {
-    let variants = texts.iter().map(|&text| v1::CampaignVariant { variant: text.to_owned(), value: Some(text.into()), ..Default::default() });
+    let variants = texts.iter().map(|&text| v1::CampaignVariant {
+        variant: text.to_owned(),
+        value: Some(text.into()),
+        ..Default::default()
+    });
     Change::Propose(v1::CampaignRound { variants: variants.collect(), ..Default::default() })
 }
 
@@ -62,7 +72,7 @@ impl Site {
         restored.check().unwrap();
         self.0.state = restored;
         let command = change(step, &self.campaign().etag);
-self.0.command_as(system(), command)
+        self.0.command_as(system(), command)
     }
 
     fn start(&mut self, texts: &[&str]) {
@@ -79,7 +89,8 @@ self.0.command_as(system(), command)
 
     fn decide(&mut self, action: Action, variant: &str, weights: &[u32]) -> Reply {
         self.0.tick(6_000);
-        let (stamp, decision) = self.0.reallocation(self.flag().allocation.unwrap().experiment_number, weights);
+        let (stamp, decision) =
+            self.0.reallocation(self.flag().allocation.unwrap().experiment_number, weights);
         self.0.submit(stamp, v1::Decision { action: action.into(), variant: variant.to_owned(), ..decision })
     }
 
@@ -112,7 +123,10 @@ fn a_step_takes_effect_once_and_not_after_a_persons_command() {
     assert_eq!(site.flag().allocation.unwrap().weights_basis_points, [8_002, 666, 666, 666]);
 
     site.0.done(change(Change::Stop(Empty {}), ""));
-    assert_eq!((site.flag().allocation, site.flag().autonomy.unwrap().growth()), (None, AutonomyLevel::A2Recommend));
+    assert_eq!(
+        (site.flag().allocation, site.flag().autonomy.unwrap().growth()),
+        (None, AutonomyLevel::A2Recommend)
+    );
 }
 
 #[test]
@@ -149,7 +163,11 @@ fn a_promotion_that_is_reverted_during_the_next_round_is_not_redone() {
     site.ship("a");
     let name = site.ship("b");
     site.start(&["c"]);
-    site.0.done(Command::ResolveDecision(log::ResolveDecision { name, resolution: Resolution::Revert.into(), ..Default::default() }));
+    site.0.done(Command::ResolveDecision(log::ResolveDecision {
+        name,
+        resolution: Resolution::Revert.into(),
+        ..Default::default()
+    }));
     assert_eq!((site.flag().default_variant(), site.flag().allocation), ("a", None));
     let outcomes: Vec<_> = site.campaign().rounds.iter().map(v1::CampaignRound::outcome).collect();
     assert_eq!(outcomes, [Outcome::Shipped, Outcome::Reverted, Outcome::Canceled]);
@@ -165,7 +183,10 @@ fn harm_pauses_the_campaign_and_blocks_the_variant() {
     site.start(&["a", "b"]);
     done(site.decide(Action::Trip, "b", &[]));
     site.end();
-    assert_eq!((site.campaign().state(), site.campaign().rounds[0].outcome()), (Status::Paused, Outcome::Harm));
+    assert_eq!(
+        (site.campaign().state(), site.campaign().rounds[0].outcome()),
+        (Status::Paused, Outcome::Harm)
+    );
     assert_eq!(site.0.refused(change(RESUME, "")), "TRIPPED");
     site.0.done(Command::ResumeFlag(log::ResumeFlag { name: FLAG.to_owned(), ..Default::default() }));
     site.0.done(change(RESUME, ""));

@@ -6,9 +6,9 @@ use featureops_proto::v1;
 
 use super::{Target, name};
 use crate::autonomy::Level;
+use crate::constraints::{Constraints, parse_value};
 use crate::failure::Failure;
 use crate::layer::parse_share;
-use crate::render::value_of_json;
 use crate::session::Session;
 use crate::telemetry::parse_seconds;
 
@@ -61,8 +61,7 @@ pub struct CreateArgs {
 
 fn idea(text: &str) -> v1::CampaignVariant {
     let (variant, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
-    let json = value.map(|value| serde_json::from_str::<serde_json::Value>(value).unwrap_or_else(|_| value.into()));
-    v1::CampaignVariant { variant: variant.to_owned(), value: json.as_ref().map(value_of_json), ..Default::default() }
+    v1::CampaignVariant { variant: variant.to_owned(), value: value.map(parse_value), ..Default::default() }
 }
 
 pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, Failure> {
@@ -74,8 +73,15 @@ pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, F
         name: name(session, key),
         flag: args.flag.as_ref().unwrap_or(key).clone(),
         primary_metric: args.primary_metric.clone(),
-        guardrails: args.guardrail.iter().map(|text| crate::experiment::guardrail(text)).collect::<Result<_, _>>()?,
-        brief: Some(v1::VariationBrief { element: args.element.clone().unwrap_or_default(), ..args.constraints.brief()? }),
+        guardrails: args
+            .guardrail
+            .iter()
+            .map(|text| crate::experiment::guardrail(text))
+            .collect::<Result<_, _>>()?,
+        brief: Some(v1::VariationBrief {
+            element: args.element.clone().unwrap_or_default(),
+            ..args.constraints.brief()
+        }),
         ideas: args.idea.iter().map(|text| idea(text)).collect(),
         no_generation: args.no_generation,
         no_approval: args.no_approval,
@@ -88,7 +94,12 @@ pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, F
         ..Default::default()
     };
     let id = write.id()?;
-    let request = v1::CreateCampaignRequest { campaign: Some(campaign), request_id: id.clone(), validate_only: write.dry_run };
-    let call = |channel, request| async move { CampaignServiceClient::new(channel).create_campaign(request).await };
+    let request = v1::CreateCampaignRequest {
+        campaign: Some(campaign),
+        request_id: id.clone(),
+        validate_only: write.dry_run,
+    };
+    let call =
+        |channel, request| async move { CampaignServiceClient::new(channel).create_campaign(request).await };
     session.client.write(&id, request, call).await
 }

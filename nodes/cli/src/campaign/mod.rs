@@ -22,7 +22,9 @@ pub struct Target {
 #[derive(Debug, Subcommand)]
 pub enum CampaignCommand {
     /// Start optimizing a flag: generate variants, test them, ship the winner, and repeat.
-    #[command(after_help = "Example:\n  featureops campaign create cta --flag checkout-button --primary-metric purchase --guardrail error")]
+    #[command(
+        after_help = "Example:\n  featureops campaign create cta --flag checkout-button --primary-metric purchase --guardrail error"
+    )]
     Create(Box<create::CreateArgs>),
     /// List campaigns.
     List,
@@ -62,8 +64,11 @@ pub async fn run(session: &Session, command: CampaignCommand) -> Result<(), Fail
     let (campaign, target) = match command {
         CampaignCommand::List => return list(session).await,
         CampaignCommand::Status { key } => {
-            let call = |channel, request| async move { CampaignServiceClient::new(channel).get_campaign(request).await };
-            let campaign = session.client.read(v1::GetCampaignRequest { name: name(session, &key) }, call).await?;
+            let call = |channel, request| async move {
+                CampaignServiceClient::new(channel).get_campaign(request).await
+            };
+            let campaign =
+                session.client.read(v1::GetCampaignRequest { name: name(session, &key) }, call).await?;
             return session.show(&campaign, |page| show::status(page, &campaign));
         }
         CampaignCommand::Create(args) => (create::run(session, &args).await?, args.target),
@@ -97,7 +102,11 @@ async fn change(session: &Session, target: &Target, change: Change) -> Result<v1
     session.client.write(&id, request, call).await
 }
 
-async fn review(session: &Session, target: &Target, rejected_variants: Vec<String>) -> Result<v1::Campaign, Failure> {
+async fn review(
+    session: &Session,
+    target: &Target,
+    rejected_variants: Vec<String>,
+) -> Result<v1::Campaign, Failure> {
     let id = target.write.id()?;
     let request = v1::ReviewCampaignRequest {
         name: name(session, &target.key),
@@ -106,21 +115,32 @@ async fn review(session: &Session, target: &Target, rejected_variants: Vec<Strin
         etag: String::new(),
         rejected_variants,
     };
-    let call = |channel, request| async move { CampaignServiceClient::new(channel).review_campaign(request).await };
+    let call =
+        |channel, request| async move { CampaignServiceClient::new(channel).review_campaign(request).await };
     session.client.write(&id, request, call).await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let all = listed(MAX_LISTED, 100, async |page_size, page_token| {
-        let call = |channel, request| async move { CampaignServiceClient::new(channel).list_campaigns(request).await };
-        session.client.read(v1::ListCampaignsRequest { parent: session.parent(), page_size, page_token }, call).await
+        let call = |channel, request| async move {
+            CampaignServiceClient::new(channel).list_campaigns(request).await
+        };
+        session
+            .client
+            .read(v1::ListCampaignsRequest { parent: session.parent(), page_size, page_token }, call)
+            .await
     })
     .await?;
     session.show(&all, |page| show::list(page, &all.campaigns))
 }
 
 pub async fn digest(session: &Session, window_seconds: u32) -> Result<(), Failure> {
-    let call = |channel, request| async move { CampaignServiceClient::new(channel).get_decision_digest(request).await };
-    let digest = session.client.read(v1::GetDecisionDigestRequest { parent: session.parent(), window_seconds }, call).await?;
+    let call = |channel, request| async move {
+        CampaignServiceClient::new(channel).get_decision_digest(request).await
+    };
+    let digest = session
+        .client
+        .read(v1::GetDecisionDigestRequest { parent: session.parent(), window_seconds }, call)
+        .await?;
     session.show(&digest, |page| show::digest(page, &digest))
 }

@@ -34,7 +34,8 @@ pub fn summary(page: &mut Page, campaign: &v1::Campaign) {
     let is_working = campaign.state() == v1::campaign::State::Active && !campaign.needs_approval;
     let headline = format!("campaign {} is {}: {}", key_of(&campaign.name), state(campaign), campaign.status);
     page.line(if is_working { Tone::Good } else { Tone::Warn }, headline);
-    let guardrails: Vec<&str> = campaign.guardrails.iter().map(|guardrail| guardrail.metric.as_str()).collect();
+    let guardrails: Vec<&str> =
+        campaign.guardrails.iter().map(|guardrail| guardrail.metric.as_str()).collect();
     let blocked: Vec<&str> = campaign.blocked.iter().map(|blocked| blocked.variant.as_str()).collect();
     page.facts([
         ("flag", campaign.flag.clone()),
@@ -54,15 +55,24 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
         page.heading(&format!("Proposed for round {}, because {}", round.number, round.opportunity));
         // Not a table, which would cut the text that is being approved.
         for variant in &round.variants {
-            page.line(Tone::Plain, format!("{} = {}  {}", variant.variant, value(variant), variant.rationale));
+            page.line(
+                Tone::Plain,
+                format!("{} = {}  {}", variant.variant, value(variant), variant.rationale),
+            );
         }
         if campaign.needs_approval {
-            page.line(Tone::Warn, format!("featureops campaign approve {} [--reject VARIANT]", key_of(&campaign.name)));
+            page.line(
+                Tone::Warn,
+                format!("featureops campaign approve {} [--reject VARIANT]", key_of(&campaign.name)),
+            );
         }
     }
     let Some(last) = campaign.rounds.last() else { return };
     page.heading(&format!("Round {} against {}", last.number, last.control));
-    let rows = last.variants.iter().map(|own| vec![Cell::new(&own.variant), Cell::new(value(own)), lift_in(last, &own.variant)]);
+    let rows = last
+        .variants
+        .iter()
+        .map(|own| vec![Cell::new(&own.variant), Cell::new(value(own)), lift_in(last, &own.variant)]);
     page.table(&["VARIANT", "VALUE", "LIFT (95%)"], rows.collect(), "");
     page.heading("Rounds");
     let rows = campaign.rounds.iter().rev().take(SHOWN_ROUNDS).map(|round| {
@@ -79,7 +89,10 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
     page.blank();
     page.line(Tone::Plain, achievement(campaign));
     let regret = campaign.scorecard.as_ref().map_or(0.0, |score| score.regret);
-    page.line(Tone::Faint, format!("Regret against each round's best arm in hindsight: {}.", part_text(regret)));
+    page.line(
+        Tone::Faint,
+        format!("Regret against each round's best arm in hindsight: {}.", part_text(regret)),
+    );
 }
 
 pub fn list(page: &mut Page, campaigns: &[v1::Campaign]) {
@@ -94,21 +107,34 @@ pub fn list(page: &mut Page, campaigns: &[v1::Campaign]) {
             Cell::new(&campaign.status),
         ]
     });
-    page.table(&["CAMPAIGN", "FLAG", "STATE", "SHIPPED", "LIFT OVER HOLDOUT", "STATUS"], rows.collect(), "no campaigns");
+    page.table(
+        &["CAMPAIGN", "FLAG", "STATE", "SHIPPED", "LIFT OVER HOLDOUT", "STATUS"],
+        rows.collect(),
+        "no campaigns",
+    );
 }
 
 pub fn digest(page: &mut Page, digest: &v1::DecisionDigest) {
-    page.heading(&format!("{} to {}", moment_text(digest.start_time.as_ref()), moment_text(digest.end_time.as_ref())));
+    page.heading(&format!(
+        "{} to {}",
+        moment_text(digest.start_time.as_ref()),
+        moment_text(digest.end_time.as_ref())
+    ));
     for sentence in &digest.summary {
         page.line(Tone::Plain, sentence);
     }
     page.blank();
     let rows = digest.highlights.iter().map(|entry| {
         let time = moment_text(entry.time.as_ref());
-        let cells: [&str; 6] = [key_of(&entry.decision), &time, &entry.flag, &entry.action, &entry.status, &entry.reason];
+        let cells: [&str; 6] =
+            [key_of(&entry.decision), &time, &entry.flag, &entry.action, &entry.status, &entry.reason];
         cells.map(Cell::new).into()
     });
-    page.table(&["DECISION", "TIME", "FLAG", "ACTION", "STATUS", "REASON"], rows.collect(), "no promotions, trips or reverts");
+    page.table(
+        &["DECISION", "TIME", "FLAG", "ACTION", "STATUS", "REASON"],
+        rows.collect(),
+        "no promotions, trips or reverts",
+    );
     if !digest.pending.is_empty() {
         page.heading("Waiting for approval");
     }

@@ -267,27 +267,36 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("ListFlagVersions", view(Names(&["name"]), ByName)),
         ],
     ),
-("featureops.v1.CampaignService", &[
-("CreateCampaign", edit(Names(&["campaign.name"]), In("campaign.flag"))),
-("GetCampaign", view(Names(&["name"]), Flags::Left)),
-("ListCampaigns", view(Names(&["parent"]), Flags::Left)),
-("PauseCampaign", rule(&[Operate, Edit, Agent], Names(&["name"]), Flags::Left)),
-("ResumeCampaign", rule(&[Operate, Edit], Names(&["name"]), Flags::Left)),
-("StopCampaign", rule(&[Operate, Edit], Names(&["name"]), Flags::Left)),
-("ReviewCampaign", rule(&[Approve], Names(&["name"]), Flags::Left)),
-("GetDecisionDigest", view(Names(&["parent"]), All)),
-]),
-("featureops.v1.TelemetryService", &[
-("GetTelemetry", view(Names(&["parent"]), In("flag"))),
-("GetTelemetrySettings", view(Whole, All)),
-("SetTelemetrySettings", rule(&[Operate], Whole, All)),
-]),
-("featureops.v1.WebhookService", &[
-("CreateWebhook", rule(&[Operate], Names(&["webhook.name"]), All)),
-("ListWebhooks", view(Names(&["parent"]), All)),
-("DeleteWebhook", rule(&[Operate], Names(&["name"]), All)),
-("PingWebhook", rule(&[Operate], Names(&["name"]), All)),
-]),
+    (
+        "featureops.v1.CampaignService",
+        &[
+            ("CreateCampaign", edit(Names(&["campaign.name"]), In("campaign.flag"))),
+            ("GetCampaign", view(Names(&["name"]), Flags::Left)),
+            ("ListCampaigns", view(Names(&["parent"]), Flags::Left)),
+            ("PauseCampaign", rule(&[Operate, Edit, Agent], Names(&["name"]), Flags::Left)),
+            ("ResumeCampaign", rule(&[Operate, Edit], Names(&["name"]), Flags::Left)),
+            ("StopCampaign", rule(&[Operate, Edit], Names(&["name"]), Flags::Left)),
+            ("ReviewCampaign", rule(&[Approve], Names(&["name"]), Flags::Left)),
+            ("GetDecisionDigest", view(Names(&["parent"]), All)),
+        ],
+    ),
+    (
+        "featureops.v1.TelemetryService",
+        &[
+            ("GetTelemetry", view(Names(&["parent"]), In("flag"))),
+            ("GetTelemetrySettings", view(Whole, All)),
+            ("SetTelemetrySettings", rule(&[Operate], Whole, All)),
+        ],
+    ),
+    (
+        "featureops.v1.WebhookService",
+        &[
+            ("CreateWebhook", rule(&[Operate], Names(&["webhook.name"]), All)),
+            ("ListWebhooks", view(Names(&["parent"]), All)),
+            ("DeleteWebhook", rule(&[Operate], Names(&["name"]), All)),
+            ("PingWebhook", rule(&[Operate], Names(&["name"]), All)),
+        ],
+    ),
     (
         "featureops.v1.LayerService",
         &[
@@ -429,7 +438,7 @@ pub fn of(path: &str) -> Option<&'static Rule> {
         "/metrics" => Some(&METRICS),
         "/v1/alarms" => Some(&ALARM),
         _ if path.starts_with("/ofrep/v1/") => Some(&EVALUATE),
-_ if crate::telemetry::receivers::owns(path) => Some(&TELEMETRY),
+        _ if crate::telemetry::receivers::owns(path) => Some(&TELEMETRY),
         // Each API call that the console makes is admitted separately, with the user's token.
         _ if crate::transport::console::owns(path) => Some(&PUBLIC),
         _ => None,

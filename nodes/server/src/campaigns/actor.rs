@@ -45,7 +45,9 @@ pub async fn run(host: Arc<Host>) {
             continue;
         }
         let mut wanted: BTreeSet<(String, String)> = host.replica.read(|state| {
-            let live = state.all_stored::<Campaign>().filter(|stored| stored.value.state() != v1::campaign::State::Stopped);
+            let live = state
+                .all_stored::<Campaign>()
+                .filter(|stored| stored.value.state() != v1::campaign::State::Stopped);
             live.map(|stored| (stored.environment, stored.id)).collect()
         });
         actors.retain(|key: &(String, String), _| wanted.remove(key));
@@ -61,7 +63,13 @@ pub async fn run(host: Arc<Host>) {
 }
 
 /// New variants for a campaign, unlike any that it has tested or blocked.
-pub async fn generate(host: &Arc<Host>, environment: &str, campaign: &Campaign, count: usize, no_model: bool) -> Result<Vec<CampaignVariant>, Status> {
+pub async fn generate(
+    host: &Arc<Host>,
+    environment: &str,
+    campaign: &Campaign,
+    count: usize,
+    no_model: bool,
+) -> Result<Vec<CampaignVariant>, Status> {
     let brief = campaign.brief.clone().unwrap_or_default();
     let flag = host.replica.read(|state| state.flag(environment, &campaign.flag)).unwrap_or_default();
     let original = flag.variants.get(&campaign.baseline);
@@ -72,7 +80,11 @@ pub async fn generate(host: &Arc<Host>, environment: &str, campaign: &Campaign, 
         _ => None,
     };
     let brief = VariationBrief {
-        element: if brief.element.is_empty() { campaign.flag.replace(['-', '_', '.'], " ") } else { brief.element.clone() },
+        element: if brief.element.is_empty() {
+            campaign.flag.replace(['-', '_', '.'], " ")
+        } else {
+            brief.element.clone()
+        },
         count: count as u32,
         min_price: brief.min_price.or(price.map(|price| 0.8 * price)),
         max_price: brief.max_price.or(price.map(|price| 1.2 * price)),
@@ -88,13 +100,26 @@ pub async fn generate(host: &Arc<Host>, environment: &str, campaign: &Campaign, 
         no_model,
     };
     let variations = Box::pin(crate::memory::variations::generate(host, request)).await?.variations;
-    let variants = variations.into_iter().map(|made| CampaignVariant { variant: made.variant, value: made.value, generated: true, rationale: made.rationale });
+    let variants = variations.into_iter().map(|made| CampaignVariant {
+        variant: made.variant,
+        value: made.value,
+        generated: true,
+        rationale: made.rationale,
+    });
     Ok(variants.filter(|variant| check_variant(campaign, &flag, variant).is_ok()).collect())
 }
 
-fn excluded<'a>(campaign: &'a Campaign, given: impl Iterator<Item = &'a prost_types::Value>) -> Vec<prost_types::Value> {
+fn excluded<'a>(
+    campaign: &'a Campaign,
+    given: impl Iterator<Item = &'a prost_types::Value>,
+) -> Vec<prost_types::Value> {
     let tested = campaign.rounds.iter().rev().flat_map(|round| &round.variants);
-    let known = campaign.blocked.iter().chain(&campaign.ideas).chain(tested).filter_map(|variant| variant.value.as_ref());
+    let known = campaign
+        .blocked
+        .iter()
+        .chain(&campaign.ideas)
+        .chain(tested)
+        .filter_map(|variant| variant.value.as_ref());
     given.chain(known).take(MAX_EXCLUDED).cloned().collect()
 }
 
@@ -114,7 +139,8 @@ struct Runner {
 
 impl Runner {
     async fn submit(&self, campaign: &Campaign, change: Change) -> Result<(), Status> {
-        Box::pin(store::propose(&self.host.replica, TASK, command(&campaign.name, &campaign.etag, change))).await?;
+        Box::pin(store::propose(&self.host.replica, TASK, command(&campaign.name, &campaign.etag, change)))
+            .await?;
         *self.pace.lock() = Pace::default();
         Ok(())
     }
@@ -124,7 +150,8 @@ impl Runner {
         if now_ms < self.pace.lock().next_search_ms {
             return Ok(());
         }
-        let flag = self.host.replica.read(|state| state.flag(&self.environment, &campaign.flag)).unwrap_or_default();
+        let flag =
+            self.host.replica.read(|state| state.flag(&self.environment, &campaign.flag)).unwrap_or_default();
         plan.retain(|variant| check_variant(campaign, &flag, variant).is_ok());
         let generated = if campaign.no_generation || plan.vacancies() == 0 {
             Vec::new()
@@ -170,7 +197,8 @@ impl Subject for Runner {
         tracing::info!(campaign = campaign.name, error = status.message(), "campaign step failed");
         if needs_a_person(&status) {
             // If this fails too, the next look tries both again.
-            let _ = self.submit(&campaign, Change::Pause(format!("a step failed: {}", status.message()))).await;
+            let _ =
+                self.submit(&campaign, Change::Pause(format!("a step failed: {}", status.message()))).await;
         }
     }
 }
@@ -179,5 +207,6 @@ impl Subject for Runner {
 fn needs_a_person(status: &Status) -> bool {
     let reason = tonic_types::StatusExt::get_details_error_info(status).map(|info| info.reason);
     let is_rejection = reason.as_deref().and_then(featureops_proto::ErrorCode::parse).is_some();
-    status.code() == Code::InvalidArgument || (is_rejection && !matches!(status.code(), Code::Aborted | Code::Unavailable))
+    status.code() == Code::InvalidArgument
+        || (is_rejection && !matches!(status.code(), Code::Aborted | Code::Unavailable))
 }

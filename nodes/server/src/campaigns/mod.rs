@@ -13,7 +13,11 @@ use featureops_state::campaigns::open_round;
 
 #[must_use]
 pub fn command(name: &str, etag: &str, change: Change) -> entry::Command {
-    entry::Command::ChangeCampaign(ChangeCampaign { name: name.to_owned(), etag: etag.to_owned(), change: Some(change) })
+    entry::Command::ChangeCampaign(ChangeCampaign {
+        name: name.to_owned(),
+        etag: etag.to_owned(),
+        change: Some(change),
+    })
 }
 
 fn inputs(state: &State, environment: &str, round: &CampaignRound) -> Option<DecisionInputs> {
@@ -25,7 +29,8 @@ fn inputs(state: &State, environment: &str, round: &CampaignRound) -> Option<Dec
 pub fn situation(state: &State, environment: &str, id: &str) -> Option<Situation> {
     let stored = state.stored::<Campaign>(environment, id)?;
     let campaign = stored.value;
-    let needs_approval = campaign.state() == Status::Active && state.campaign_needs_approval(environment, &campaign);
+    let needs_approval =
+        campaign.state() == Status::Active && state.campaign_needs_approval(environment, &campaign);
     Some(Situation {
         now_ms: state.log_time_ms(),
         inputs: open_round(&campaign).and_then(|round| inputs(state, environment, round)),
@@ -42,7 +47,9 @@ pub fn describe(state: &State, environment: &str, id: &str) -> Option<Campaign> 
     let situation = situation(state, environment, id)?;
     let status = match campaign::next(&situation) {
         Step::Wait(status) | Step::Pause(status) => status,
-        Step::Propose(plan) => format!("looking for variants that it has not tested recently, because {}", plan.opportunity),
+        Step::Propose(plan) => {
+            format!("looking for variants that it has not tested recently, because {}", plan.opportunity)
+        }
         Step::StartRound => "starting a round".to_owned(),
         Step::EndRound(_) => "ending a round".to_owned(),
     };

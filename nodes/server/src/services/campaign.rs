@@ -7,8 +7,8 @@ use featureops_proto::environment_of;
 use featureops_proto::log::Entry;
 use featureops_proto::log::change_campaign::{Change, Empty, Review};
 use featureops_proto::v1::{
-    Campaign, ChangeCampaignRequest, CreateCampaignRequest, DecisionDigest, GetCampaignRequest, GetDecisionDigestRequest,
-    ListCampaignsRequest, ListCampaignsResponse, ReviewCampaignRequest,
+    Campaign, ChangeCampaignRequest, CreateCampaignRequest, DecisionDigest, GetCampaignRequest,
+    GetDecisionDigestRequest, ListCampaignsRequest, ListCampaignsResponse, ReviewCampaignRequest,
 };
 use featureops_state::learning::DAY_MS;
 use featureops_state::store::parse_record_name;
@@ -30,31 +30,57 @@ fn parse(name: &str) -> Result<(&str, &str), Status> {
 }
 
 impl Campaigns {
-    async fn change(&self, (from, request): (Sent, ChangeCampaignRequest), change: Change) -> Result<Response<Campaign>, Status> {
+    async fn change(
+        &self,
+        (from, request): (Sent, ChangeCampaignRequest),
+        change: Change,
+    ) -> Result<Response<Campaign>, Status> {
         let (environment, id) = parse(&request.name)?;
         if !matches!(change, Change::Create(_)) {
-            check(from.grant.as_ref(), environment, &store::get::<Campaign>(&self.0.replica, &request.name)?.value.flag)?;
+            check(
+                from.grant.as_ref(),
+                environment,
+                &store::get::<Campaign>(&self.0.replica, &request.name)?.value.flag,
+            )?;
         }
         let command = command(&request.name, &request.etag, change);
-        let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
         Box::pin(self.0.write(write, |state, _| describe(state, environment, id))).await.map(Response::new)
     }
 }
 
 #[tonic::async_trait]
 impl CampaignService for Campaigns {
-    async fn create_campaign(&self, request: Request<CreateCampaignRequest>) -> Result<Response<Campaign>, Status> {
+    async fn create_campaign(
+        &self,
+        request: Request<CreateCampaignRequest>,
+    ) -> Result<Response<Campaign>, Status> {
         let (from, CreateCampaignRequest { campaign, request_id, validate_only }) = sent(request);
         let campaign = services::required(campaign, "campaign")?;
         let (environment, _) = parse(&campaign.name)?;
         // A log entry is one level deeper than the request, and one that cannot be decoded would stop every node.
-        let entry = Entry { command: Some(command("", "", Change::Create(campaign.clone()))), ..Entry::default() }.encode_to_vec();
-        Entry::decode(entry.as_slice()).map_err(|_| refusal::invalid("campaign", "", "has values that are nested too deeply"))?;
-        if !campaign.no_generation && self.0.replica.read(|state| state.flag(environment, &campaign.flag)).is_some() {
+        let entry =
+            Entry { command: Some(command("", "", Change::Create(campaign.clone()))), ..Entry::default() }
+                .encode_to_vec();
+        Entry::decode(entry.as_slice())
+            .map_err(|_| refusal::invalid("campaign", "", "has values that are nested too deeply"))?;
+        if !campaign.no_generation
+            && self.0.replica.read(|state| state.flag(environment, &campaign.flag)).is_some()
+        {
             // Reports a brief that cannot be used now, rather than in a later round.
             generate(&self.0, environment, &campaign, 3, true).await?;
         }
-        let request = ChangeCampaignRequest { name: campaign.name.clone(), request_id, validate_only, etag: String::new() };
+        let request = ChangeCampaignRequest {
+            name: campaign.name.clone(),
+            request_id,
+            validate_only,
+            etag: String::new(),
+        };
         self.change((from, request), Change::Create(campaign)).await
     }
 
@@ -67,12 +93,17 @@ impl CampaignService for Campaigns {
         Ok(Response::new(campaign))
     }
 
-    async fn list_campaigns(&self, request: Request<ListCampaignsRequest>) -> Result<Response<ListCampaignsResponse>, Status> {
+    async fn list_campaigns(
+        &self,
+        request: Request<ListCampaignsRequest>,
+    ) -> Result<Response<ListCampaignsResponse>, Status> {
         let (grant, request) = (granted(request.extensions()).cloned(), request.into_inner());
         let work = move |host: &Host| {
             let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
-            let keep = |campaign: &Campaign| grant.as_ref().is_none_or(|grant| grant.covers_flag(&campaign.flag));
-            let (stored, next_page_token) = store::list(&host.replica, environment, request.page_size, &request.page_token, keep)?;
+            let keep =
+                |campaign: &Campaign| grant.as_ref().is_none_or(|grant| grant.covers_flag(&campaign.flag));
+            let (stored, next_page_token) =
+                store::list(&host.replica, environment, request.page_size, &request.page_token, keep)?;
             let campaigns = stored.iter().filter_map(|stored| {
                 let (_, id) = parse(&stored.name).ok()?;
                 let mut campaign = host.replica.read(|state| describe(state, environment, id))?;
@@ -84,28 +115,46 @@ impl CampaignService for Campaigns {
         offload(&self.0, work).await.map(Response::new)
     }
 
-    async fn pause_campaign(&self, request: Request<ChangeCampaignRequest>) -> Result<Response<Campaign>, Status> {
+    async fn pause_campaign(
+        &self,
+        request: Request<ChangeCampaignRequest>,
+    ) -> Result<Response<Campaign>, Status> {
         self.change(sent(request), Change::Pause(String::new())).await
     }
 
-    async fn resume_campaign(&self, request: Request<ChangeCampaignRequest>) -> Result<Response<Campaign>, Status> {
+    async fn resume_campaign(
+        &self,
+        request: Request<ChangeCampaignRequest>,
+    ) -> Result<Response<Campaign>, Status> {
         self.change(sent(request), Change::Resume(Empty {})).await
     }
 
-    async fn stop_campaign(&self, request: Request<ChangeCampaignRequest>) -> Result<Response<Campaign>, Status> {
+    async fn stop_campaign(
+        &self,
+        request: Request<ChangeCampaignRequest>,
+    ) -> Result<Response<Campaign>, Status> {
         self.change(sent(request), Change::Stop(Empty {})).await
     }
 
-    async fn review_campaign(&self, request: Request<ReviewCampaignRequest>) -> Result<Response<Campaign>, Status> {
-        let (from, ReviewCampaignRequest { name, request_id, validate_only, etag, rejected_variants }) = sent(request);
+    async fn review_campaign(
+        &self,
+        request: Request<ReviewCampaignRequest>,
+    ) -> Result<Response<Campaign>, Status> {
+        let (from, ReviewCampaignRequest { name, request_id, validate_only, etag, rejected_variants }) =
+            sent(request);
         let request = ChangeCampaignRequest { name, request_id, validate_only, etag };
         self.change((from, request), Change::Review(Review { rejected_variants })).await
     }
 
-    async fn get_decision_digest(&self, request: Request<GetDecisionDigestRequest>) -> Result<Response<DecisionDigest>, Status> {
+    async fn get_decision_digest(
+        &self,
+        request: Request<GetDecisionDigestRequest>,
+    ) -> Result<Response<DecisionDigest>, Status> {
         let GetDecisionDigestRequest { parent, window_seconds } = request.into_inner();
         let environment = environment_of(&parent).map_err(refusal::bad_name("parent"))?.to_owned();
         let window_ms = if window_seconds == 0 { 7 * DAY_MS } else { i64::from(window_seconds) * 1_000 };
-        offload(&self.0, move |host| Ok(digest(&host.replica.copy(), &environment, window_ms))).await.map(Response::new)
+        offload(&self.0, move |host| Ok(digest(&host.replica.copy(), &environment, window_ms)))
+            .await
+            .map(Response::new)
     }
 }

@@ -11,8 +11,6 @@
 pub mod administration;
 pub mod backup;
 pub mod campaign;
-pub mod telemetry;
-pub mod webhook;
 pub mod clock;
 pub mod cluster;
 pub mod compiled;
@@ -41,11 +39,13 @@ pub mod segment;
 pub mod sent;
 pub mod stale;
 pub mod summary;
+pub mod telemetry;
 pub mod token;
 pub mod tracking;
 pub mod upgrade;
 pub mod uplift;
 pub mod usage;
+pub mod webhook;
 
 use std::task::{Context, Poll};
 

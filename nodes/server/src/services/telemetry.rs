@@ -5,7 +5,8 @@ use std::sync::Arc;
 use featureops_api::rpc::telemetry_service_server::TelemetryService;
 use featureops_proto::environment_of;
 use featureops_proto::v1::{
-    GetTelemetryRequest, GetTelemetrySettingsRequest, SetTelemetrySettingsRequest, TelemetryReport, TelemetrySettings,
+    GetTelemetryRequest, GetTelemetrySettingsRequest, SetTelemetrySettingsRequest, TelemetryReport,
+    TelemetrySettings,
 };
 use featureops_state::State;
 use featureops_state::store::{CLUSTER, put_record};
@@ -22,7 +23,10 @@ pub struct Telemetries(pub Arc<Host>);
 
 #[tonic::async_trait]
 impl TelemetryService for Telemetries {
-    async fn get_telemetry(&self, request: Request<GetTelemetryRequest>) -> Result<Response<TelemetryReport>, Status> {
+    async fn get_telemetry(
+        &self,
+        request: Request<GetTelemetryRequest>,
+    ) -> Result<Response<TelemetryReport>, Status> {
         let request = request.into_inner();
         telemetry::flush(&self.0).await;
         let work = move |host: &Host| {
@@ -37,11 +41,17 @@ impl TelemetryService for Telemetries {
         offload(&self.0, work).await.map(Response::new)
     }
 
-    async fn get_telemetry_settings(&self, _: Request<GetTelemetrySettingsRequest>) -> Result<Response<TelemetrySettings>, Status> {
+    async fn get_telemetry_settings(
+        &self,
+        _: Request<GetTelemetrySettingsRequest>,
+    ) -> Result<Response<TelemetrySettings>, Status> {
         Ok(Response::new(self.0.replica.read(State::telemetry_settings)))
     }
 
-    async fn set_telemetry_settings(&self, request: Request<SetTelemetrySettingsRequest>) -> Result<Response<TelemetrySettings>, Status> {
+    async fn set_telemetry_settings(
+        &self,
+        request: Request<SetTelemetrySettingsRequest>,
+    ) -> Result<Response<TelemetrySettings>, Status> {
         let (from, request) = sent(request);
         let mut settings = services::required(request.settings, "settings")?;
         let current = self.0.replica.read(State::telemetry_settings);
@@ -54,7 +64,12 @@ impl TelemetryService for Telemetries {
         settings.segment_attributes.sort();
         settings.segment_attributes.dedup();
         let command = put_record(CLUSTER, SETTINGS_ID, &settings, "");
-        let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
         self.0.write(write, |state, _| Some(state.telemetry_settings())).await.map(Response::new)
     }
 }

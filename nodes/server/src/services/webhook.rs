@@ -8,8 +8,8 @@ use featureops_api::rpc::webhook_service_server::WebhookService;
 use featureops_proto::log::entry;
 use featureops_proto::v1::webhook::Format;
 use featureops_proto::v1::{
-    CreateWebhookRequest, DeleteWebhookRequest, ListWebhooksRequest, ListWebhooksResponse, PingWebhookRequest, Webhook,
-    WebhookDelivery, WebhookEvent,
+    CreateWebhookRequest, DeleteWebhookRequest, ListWebhooksRequest, ListWebhooksResponse,
+    PingWebhookRequest, Webhook, WebhookDelivery, WebhookEvent,
 };
 use featureops_proto::{ErrorCode, check_id, environment_of};
 use featureops_state::State;
@@ -37,11 +37,13 @@ fn parse(name: &str) -> Result<(&str, &str), Status> {
 
 /// Errors do not repeat the URL, because its path can be a credential.
 fn check_url(text: &str) -> Result<(), Status> {
-    let url = Url::parse(text).map_err(|error| refusal::invalid("url", "", format!("{error}; write https://HOST/PATH")))?;
+    let url = Url::parse(text)
+        .map_err(|error| refusal::invalid("url", "", format!("{error}; write https://HOST/PATH")))?;
     let is_link_local = match url.host() {
         Some(url::Host::Ipv4(address)) => address.is_link_local(),
         Some(url::Host::Ipv6(address)) => {
-            address.is_unicast_link_local() || address.to_ipv4_mapped().is_some_and(|mapped| mapped.is_link_local())
+            address.is_unicast_link_local()
+                || address.to_ipv4_mapped().is_some_and(|mapped| mapped.is_link_local())
         }
         _ => false,
     };
@@ -61,16 +63,28 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
         return Err(refusal::invalid("webhook", "", "exceeds 12 KiB; shorten the URL or name fewer flags"));
     }
     check_url(&given.url)?;
-    Format::try_from(given.format).map_err(|_| refusal::invalid("format", given.format, "must be GENERIC or SLACK"))?;
+    Format::try_from(given.format)
+        .map_err(|_| refusal::invalid("format", given.format, "must be GENERIC or SLACK"))?;
     given.flags.iter().try_for_each(|flag| check_id(flag)).map_err(refusal::bad_name("flags"))?;
-    if let Some(unknown) = given.events.iter().find(|filter| !TYPES.iter().any(|known| selects(filter, known))) {
-        return Err(refusal::invalid("events", unknown, format!("must be a group or one of {}", TYPES.join(", "))));
+    if let Some(unknown) =
+        given.events.iter().find(|filter| !TYPES.iter().any(|known| selects(filter, known)))
+    {
+        return Err(refusal::invalid(
+            "events",
+            unknown,
+            format!("must be a group or one of {}", TYPES.join(", ")),
+        ));
     }
     let mut key = [0_u8; 32];
-    host.entropy.fill_secret(&mut key).map_err(|error| Status::unavailable(format!("no random bytes: {error}")))?;
+    host.entropy
+        .fill_secret(&mut key)
+        .map_err(|error| Status::unavailable(format!("no random bytes: {error}")))?;
     let webhook = Webhook {
         secret: format!("{SECRET_PREFIX}{}", STANDARD.encode(key)),
-        delivery: Some(WebhookDelivery { position: host.replica.read(State::position), ..WebhookDelivery::default() }),
+        delivery: Some(WebhookDelivery {
+            position: host.replica.read(State::position),
+            ..WebhookDelivery::default()
+        }),
         ..given.clone()
     };
     Ok(put_record(environment, id, &webhook, ABSENT))
@@ -83,14 +97,25 @@ fn redacted(webhook: Webhook) -> Webhook {
 
 #[tonic::async_trait]
 impl WebhookService for Webhooks {
-    async fn create_webhook(&self, request: Request<CreateWebhookRequest>) -> Result<Response<Webhook>, Status> {
+    async fn create_webhook(
+        &self,
+        request: Request<CreateWebhookRequest>,
+    ) -> Result<Response<Webhook>, Status> {
         let (from, request) = sent(request);
         let given = services::required(request.webhook, "webhook")?;
         let ((environment, id), command) = (parse(&given.name)?, create_command(&self.0, &given)?);
-        let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
         let created = match self.0.write(write, |state, _| state.stored::<Webhook>(environment, id)).await {
             Err(status) if status.code() == Code::Aborted => {
-                return Err(refusal::coded(ErrorCode::AlreadyExists, format!("webhook {id} exists; delete it first")));
+                return Err(refusal::coded(
+                    ErrorCode::AlreadyExists,
+                    format!("webhook {id} exists; delete it first"),
+                ));
             }
             result => result?.value,
         };
@@ -98,19 +123,38 @@ impl WebhookService for Webhooks {
         Ok(Response::new(Webhook { secret, ..redacted(created) }))
     }
 
-    async fn list_webhooks(&self, request: Request<ListWebhooksRequest>) -> Result<Response<ListWebhooksResponse>, Status> {
+    async fn list_webhooks(
+        &self,
+        request: Request<ListWebhooksRequest>,
+    ) -> Result<Response<ListWebhooksResponse>, Status> {
         let request = request.into_inner();
         let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
-        let (webhooks, next_page_token) =
-            store::list::<Webhook>(&self.0.replica, environment, request.page_size, &request.page_token, |_| true)?;
-        Ok(Response::new(ListWebhooksResponse { webhooks: webhooks.into_iter().map(redacted).collect(), next_page_token }))
+        let (webhooks, next_page_token) = store::list::<Webhook>(
+            &self.0.replica,
+            environment,
+            request.page_size,
+            &request.page_token,
+            |_| true,
+        )?;
+        Ok(Response::new(ListWebhooksResponse {
+            webhooks: webhooks.into_iter().map(redacted).collect(),
+            next_page_token,
+        }))
     }
 
-    async fn delete_webhook(&self, request: Request<DeleteWebhookRequest>) -> Result<Response<Webhook>, Status> {
+    async fn delete_webhook(
+        &self,
+        request: Request<DeleteWebhookRequest>,
+    ) -> Result<Response<Webhook>, Status> {
         let (from, request) = sent(request);
         let (environment, id) = parse(&request.name)?;
         let command = delete_record::<Webhook>(environment, id, "");
-        let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
         let name = self.0.write(write, |_, done| Some(done.name.clone())).await?;
         Ok(Response::new(Webhook { name, ..Webhook::default() }))
     }
@@ -131,7 +175,12 @@ impl WebhookService for Webhooks {
             webhooks: vec![webhook.id],
         };
         let command = put_record(&webhook.environment, &event.id, &event, "");
-        let write = Write { from: &from, request_id: &request.request_id, validate_only: request.validate_only, command };
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
         self.0.write(write, |_, _| Some(())).await?;
         Ok(Response::new(redacted(webhook.value)))
     }

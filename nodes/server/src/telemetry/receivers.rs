@@ -85,7 +85,10 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 impl Sender {
     fn of(host: Arc<Host>, request: &Request) -> Result<Self, Status> {
         let grant = granted(request.extensions()).cloned();
-        let environment = match (text(request.headers(), ENVIRONMENT_HEADER), grant.as_deref().and_then(Grant::environments)) {
+        let environment = match (
+            text(request.headers(), ENVIRONMENT_HEADER),
+            grant.as_deref().and_then(Grant::environments),
+        ) {
             (Some(named), _) => Some(services::environment(named, ENVIRONMENT_HEADER)?.to_owned()),
             (None, Some([only])) => Some(only.clone()),
             (None, _) => None,
@@ -108,10 +111,14 @@ impl Sender {
 
     async fn read(&self, body: Body) -> Result<Bytes, Status> {
         let limit = self.host.limits.request_bytes;
-        axum::body::to_bytes(body, limit).await.map_err(|error| match Status::try_from_error(error.into_inner()) {
-            // The node's memory budget is used up, or the connection broke. Senders retry on this code.
-            Ok(status) => Status::unavailable(status.message()),
-            Err(_) => Status::out_of_range(format!("the body is incomplete or exceeds {limit} bytes; send smaller batches")),
+        axum::body::to_bytes(body, limit).await.map_err(|error| {
+            match Status::try_from_error(error.into_inner()) {
+                // The node's memory budget is used up, or the connection broke. Senders retry on this code.
+                Ok(status) => Status::unavailable(status.message()),
+                Err(_) => Status::out_of_range(format!(
+                    "the body is incomplete or exceeds {limit} bytes; send smaller batches"
+                )),
+            }
         })
     }
 
@@ -158,7 +165,9 @@ fn compression(name: Option<&str>) -> Result<Compression, &'static str> {
 fn http_format(signal: Signal, headers: &HeaderMap) -> Result<Format, &'static str> {
     let content_type = text(headers, "content-type").unwrap_or_default();
     let json = match content_type.split(';').next().map(str::trim) {
-        _ if content_type.contains("io.prometheus.write.v2") => return Err("use remote write 1.0 (prometheus.WriteRequest)"),
+        _ if content_type.contains("io.prometheus.write.v2") => {
+            return Err("use remote write 1.0 (prometheus.WriteRequest)");
+        }
         Some(PROTOBUF) => false,
         Some(JSON) if signal != Signal::RemoteWrite => true,
         _ => return Err("send Content-Type: application/x-protobuf, or application/json for OTLP"),
@@ -169,7 +178,9 @@ fn http_format(signal: Signal, headers: &HeaderMap) -> Result<Format, &'static s
 async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Response {
     let format = match http_format(signal, request.headers()) {
         Ok(format) => format,
-        Err(fix) => return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "INVALID_ARGUMENT".to_owned(), fix.to_owned()),
+        Err(fix) => {
+            return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "INVALID_ARGUMENT".to_owned(), fix.to_owned());
+        }
     };
     let received = async move {
         let sender = Sender::of(host, &request)?;
@@ -179,7 +190,8 @@ async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Respons
     match received.await {
         Ok(_) if signal == Signal::RemoteWrite => StatusCode::NO_CONTENT.into_response(),
         Ok(receipt) => {
-            ([(header::CONTENT_TYPE, if format.json { JSON } else { PROTOBUF })], format.response(&receipt)).into_response()
+            ([(header::CONTENT_TYPE, if format.json { JSON } else { PROTOBUF })], format.response(&receipt))
+                .into_response()
         }
         Err(status) if status.code() == Code::OutOfRange => {
             refused(StatusCode::PAYLOAD_TOO_LARGE, "TOO_LARGE".to_owned(), status.message().to_owned())
@@ -194,8 +206,14 @@ async fn over_grpc(host: Arc<Host>, signal: Signal, request: Request) -> Result<
     let sender = Sender::of(host, &request)?;
     let frame = sender.read(request.into_body()).await?;
     let compression = match frame.split_first_chunk::<FRAME_HEADER_BYTES>() {
-        Some((&[flag, ref length @ ..], message)) if u32::from_be_bytes(*length) as usize == message.len() => {
-            if flag == 0 { Compression::None } else { declared }
+        Some((&[flag, ref length @ ..], message))
+            if u32::from_be_bytes(*length) as usize == message.len() =>
+        {
+            if flag == 0 {
+                Compression::None
+            } else {
+                declared
+            }
         }
         _ => return Err(Status::invalid_argument("send exactly one gRPC message")),
     };
@@ -219,11 +237,19 @@ impl Encoder for Encoded {
 fn grpc_response(result: Result<Vec<u8>, Status>) -> Response {
     match result {
         Ok(message) => {
-            let body = EncodeBody::new_server(Encoded, tokio_stream::once(Ok(message)), None, Default::default(), None);
+            let body = EncodeBody::new_server(
+                Encoded,
+                tokio_stream::once(Ok(message)),
+                None,
+                Default::default(),
+                None,
+            );
             ([(header::CONTENT_TYPE, "application/grpc")], Body::new(body)).into_response()
         }
         // Exporters would retry OUT_OF_RANGE.
-        Err(status) if status.code() == Code::OutOfRange => Status::resource_exhausted(status.message()).into_http(),
+        Err(status) if status.code() == Code::OutOfRange => {
+            Status::resource_exhausted(status.message()).into_http()
+        }
         Err(status) => status.into_http(),
     }
 }

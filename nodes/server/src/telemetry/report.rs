@@ -17,10 +17,12 @@ pub fn report(state: &State, environment: &str, request: &GetTelemetryRequest) -
     let window = if request.window_seconds == 0 { DEFAULT_WINDOW_SECONDS } else { request.window_seconds };
     let since_ms = state.log_time_ms() - i64::from(window) * 1_000;
     let since_ms = since_ms - since_ms.rem_euclid(i64::from(period_seconds) * 1_000);
-    let prefix: Vec<&str> = [environment, request.flag.as_str()].into_iter().filter(|label| !label.is_empty()).collect();
+    let prefix: Vec<&str> =
+        [environment, request.flag.as_str()].into_iter().filter(|label| !label.is_empty()).collect();
 
     let mut totals = BTreeMap::new();
-    for point in state.metric_points(if request.by_segment { &SEGMENTS } else { &TOTALS }, &prefix, since_ms) {
+    for point in state.metric_points(if request.by_segment { &SEGMENTS } else { &TOTALS }, &prefix, since_ms)
+    {
         if point.metric.contains(&request.metric) {
             // Flags come before the totals over all traffic.
             let series = (point.flag.is_empty(), point.flag, point.metric, point.variant, point.segment);
@@ -29,26 +31,29 @@ pub fn report(state: &State, environment: &str, request: &GetTelemetryRequest) -
         }
     }
     let omitted_series = totals.len().saturating_sub(MAX_SERIES) as u32;
-    let series = totals.into_iter().take(MAX_SERIES).map(|((_, flag, metric, variant, segment), (count, sum, last_ms))| {
-        let mut histogram = Histogram::default();
-        if segment.is_empty() {
-            for period in state.metric_histograms([environment, flag, metric, variant], since_ms).values() {
-                histogram.merge(period);
+    let series = totals.into_iter().take(MAX_SERIES).map(
+        |((_, flag, metric, variant, segment), (count, sum, last_ms))| {
+            let mut histogram = Histogram::default();
+            if segment.is_empty() {
+                for period in state.metric_histograms([environment, flag, metric, variant], since_ms).values()
+                {
+                    histogram.merge(period);
+                }
             }
-        }
-        TelemetrySeries {
-            flag: flag.to_owned(),
-            variant: variant.to_owned(),
-            metric: metric.to_owned(),
-            segment: segment.join(","),
-            count,
-            sum,
-            mean: (count > 0.0).then_some(sum / count),
-            p50: histogram.quantile(0.5),
-            p99: histogram.quantile(0.99),
-            last_time: Some(timestamp(last_ms)),
-        }
-    });
+            TelemetrySeries {
+                flag: flag.to_owned(),
+                variant: variant.to_owned(),
+                metric: metric.to_owned(),
+                segment: segment.join(","),
+                count,
+                sum,
+                mean: (count > 0.0).then_some(sum / count),
+                p50: histogram.quantile(0.5),
+                p99: histogram.quantile(0.99),
+                last_time: Some(timestamp(last_ms)),
+            }
+        },
+    );
 
     let mut points = BTreeMap::<String, u64>::new();
     for point in state.aggregates(&RECEIVED, &[environment], since_ms) {
@@ -57,9 +62,16 @@ pub fn report(state: &State, environment: &str, request: &GetTelemetryRequest) -
         }
     }
     let periods = state.aggregate_periods(&TOTALS).into_iter();
-    let dropped: u64 = periods.filter(|(start_ms, _)| *start_ms >= since_ms).map(|(_, dropped)| dropped).sum();
+    let dropped: u64 =
+        periods.filter(|(start_ms, _)| *start_ms >= since_ms).map(|(_, dropped)| dropped).sum();
     points.extend((dropped > 0).then(|| ("cluster_over_limit".to_owned(), dropped)));
-    TelemetryReport { period_seconds, series: series.collect(), logs: logs(state, &prefix, since_ms), points, omitted_series }
+    TelemetryReport {
+        period_seconds,
+        series: series.collect(),
+        logs: logs(state, &prefix, since_ms),
+        points,
+        omitted_series,
+    }
 }
 
 fn logs(state: &State, prefix: &[&str], since_ms: i64) -> Vec<TelemetryLogCount> {

@@ -39,11 +39,6 @@ use crate::observe::exposition::exposition;
 use crate::services::administration::Administration;
 use crate::services::backup::Backups;
 use crate::services::campaign::Campaigns;
-use featureops_api::rpc::campaign_service_server::CampaignServiceServer;
-use crate::services::telemetry::Telemetries;
-use featureops_api::rpc::telemetry_service_server::TelemetryServiceServer;
-use crate::services::webhook::Webhooks;
-use featureops_api::rpc::webhook_service_server::WebhookServiceServer;
 use crate::services::clock::Clocks;
 use crate::services::cluster::Clusters;
 use crate::services::connector::Connectors;
@@ -68,17 +63,20 @@ use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
 use crate::services::stale::StaleFlags;
 use crate::services::summary::Summaries;
+use crate::services::telemetry::Telemetries;
 use crate::services::token::Tokens;
 use crate::services::tracking::Tracking;
 use crate::services::upgrade::Upgrades;
 use crate::services::uplift::Uplifts;
 use crate::services::usage::Usages;
+use crate::services::webhook::Webhooks;
 use crate::transport::middleware::{Front, Straight};
 use crate::transport::reply::{is_grpc, unknown_method};
 use featureops_api::flagd::evaluation::{v1, v2};
 use featureops_api::flagd::sync::v1::flag_sync_service_server::FlagSyncServiceServer;
 use featureops_api::rpc::administration_service_server::AdministrationServiceServer;
 use featureops_api::rpc::backup_service_server::BackupServiceServer;
+use featureops_api::rpc::campaign_service_server::CampaignServiceServer;
 use featureops_api::rpc::clock_service_server::ClockServiceServer;
 use featureops_api::rpc::cluster_service_server::ClusterServiceServer;
 use featureops_api::rpc::connector_service_server::ConnectorServiceServer;
@@ -102,12 +100,14 @@ use featureops_api::rpc::schedule_service_server::ScheduleServiceServer;
 use featureops_api::rpc::segment_service_server::SegmentServiceServer;
 use featureops_api::rpc::stale_flag_service_server::StaleFlagServiceServer;
 use featureops_api::rpc::summary_service_server::SummaryServiceServer;
+use featureops_api::rpc::telemetry_service_server::TelemetryServiceServer;
 use featureops_api::rpc::token_service_server::TokenServiceServer;
 use featureops_api::rpc::tracking_service_server::TrackingServiceServer;
 use featureops_api::rpc::upgrade_service_server::UpgradeServiceServer;
 use featureops_api::rpc::uplift_service_server::UpliftServiceServer;
 use featureops_api::rpc::usage_service_server::UsageServiceServer;
 use featureops_api::rpc::variation_service_server::VariationServiceServer;
+use featureops_api::rpc::webhook_service_server::WebhookServiceServer;
 
 /// Names by which gRPC health is asked.
 const SERVICES: &[&str] = &[
@@ -119,9 +119,9 @@ const SERVICES: &[&str] = &[
     <SegmentServiceServer<Segments> as NamedService>::NAME,
     <MetricServiceServer<Metrics> as NamedService>::NAME,
     <ExperimentServiceServer<Experiments> as NamedService>::NAME,
-<CampaignServiceServer<Campaigns> as NamedService>::NAME,
-<TelemetryServiceServer<Telemetries> as NamedService>::NAME,
-<WebhookServiceServer<Webhooks> as NamedService>::NAME,
+    <CampaignServiceServer<Campaigns> as NamedService>::NAME,
+    <TelemetryServiceServer<Telemetries> as NamedService>::NAME,
+    <WebhookServiceServer<Webhooks> as NamedService>::NAME,
     <LayerServiceServer<Layers> as NamedService>::NAME,
     <LedgerServiceServer<Ledgers> as NamedService>::NAME,
     <InsightsServer<Analyses> as NamedService>::NAME,
@@ -246,9 +246,9 @@ fn front(
         .add_service(SegmentServiceServer::new(Segments(host.clone())).max_decoding_message_size(bytes))
         .add_service(MetricServiceServer::new(Metrics(host.clone())).max_decoding_message_size(small))
         .add_service(ExperimentServiceServer::new(Experiments(host.clone())).max_decoding_message_size(small))
-.add_service(CampaignServiceServer::new(Campaigns(host.clone())).max_decoding_message_size(small))
-.add_service(TelemetryServiceServer::new(Telemetries(host.clone())).max_decoding_message_size(small))
-.add_service(WebhookServiceServer::new(Webhooks(host.clone())).max_decoding_message_size(small))
+        .add_service(CampaignServiceServer::new(Campaigns(host.clone())).max_decoding_message_size(small))
+        .add_service(TelemetryServiceServer::new(Telemetries(host.clone())).max_decoding_message_size(small))
+        .add_service(WebhookServiceServer::new(Webhooks(host.clone())).max_decoding_message_size(small))
         .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
         .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
@@ -291,7 +291,11 @@ fn front(
         .route("/metrics", get(metrics))
         .route("/v1/alarms", post(webhook::alarm).layer(DefaultBodyLimit::max(NOTIFICATION_BYTES_MAX)))
         .with_state(Arc::clone(host));
-    let router = grpc.merge(plain).merge(crate::telemetry::receivers::routes(host)).merge(ofrep::routes(host)).fallback(nothing_here);
+    let router = grpc
+        .merge(plain)
+        .merge(crate::telemetry::receivers::routes(host))
+        .merge(ofrep::routes(host))
+        .fallback(nothing_here);
     Ok(Front::new(Arc::clone(host), Straight { own: Some(evaluation), ..flagd }, router))
 }
 

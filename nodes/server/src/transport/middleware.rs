@@ -418,7 +418,8 @@ impl hyper::service::Service<Request<Incoming>> for Front {
         // Asked for only when traces are exported: nobody else pays for it.
         let trace = if self.host.exports_traces { telemetry::callers_trace(request.headers()) } else { None };
         let path = request.uri().path();
-let account = Account::open(&self.connection, BULK.contains(&path) || crate::telemetry::receivers::owns(path));
+        let account =
+            Account::open(&self.connection, BULK.contains(&path) || crate::telemetry::receivers::owns(path));
         if request.uri().path() == STREAM_BACKUP {
             account.keep();
         }

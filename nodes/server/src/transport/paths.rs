@@ -67,7 +67,10 @@ pub(crate) fn streams(path: &str) -> bool {
 pub(crate) fn rests_on_state(path: &str) -> bool {
     match path.strip_prefix("/featureops.v1.") {
         Some(method) => !ABOUT_NODE.contains(&method),
-        None => crate::telemetry::receivers::owns(path) || ["/flagd.", "/ofrep/", "/v1/"].iter().any(|front| path.starts_with(front)),
+        None => {
+            crate::telemetry::receivers::owns(path)
+                || ["/flagd.", "/ofrep/", "/v1/"].iter().any(|front| path.starts_with(front))
+        }
     }
 }
 

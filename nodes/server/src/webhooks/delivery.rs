@@ -49,7 +49,8 @@ fn root_cause(error: reqwest::Error) -> String {
 }
 
 fn signature(secret: &str, id: &str, seconds: i64, body: &str) -> Option<String> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(&STANDARD.decode(secret.strip_prefix(SECRET_PREFIX)?).ok()?).ok()?;
+    let mut mac =
+        Hmac::<Sha256>::new_from_slice(&STANDARD.decode(secret.strip_prefix(SECRET_PREFIX)?).ok()?).ok()?;
     mac.update(format!("{id}.{seconds}.{body}").as_bytes());
     Some(format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes())))
 }
@@ -79,7 +80,8 @@ async fn send(host: &Host, webhook: &Webhook, event: &Stored<WebhookEvent>) -> R
     // The specification keeps dots out of ids.
     let id = format!("{}-{}", event.environment, event.id).replace('.', "_");
     let (seconds, body) = (host.clock.unix_ms() / 1_000, body(webhook.format(), event));
-    let signature = signature(&webhook.secret, &id, seconds, &body).ok_or_else(|| permanent("the secret is invalid"))?;
+    let signature =
+        signature(&webhook.secret, &id, seconds, &body).ok_or_else(|| permanent("the secret is invalid"))?;
     let request = CLIENT
         .as_ref()
         .map_err(|error| permanent(error))?
@@ -131,11 +133,15 @@ pub(super) async fn run(host: Arc<Host>, environment: String, id: String) {
         let pending = |state: &State| {
             let webhook = state.stored::<Webhook>(&environment, &id)?;
             let after = webhook.value.delivery.as_ref().map_or(0, |delivery| delivery.position).max(skipped);
-            let event = state.webhook_events(&environment, after).find(|(_, event)| wants(&id, &webhook.value, &event.value));
+            let event = state
+                .webhook_events(&environment, after)
+                .find(|(_, event)| wants(&id, &webhook.value, &event.value));
             skipped = event.as_ref().map_or(state.position(), |(position, _)| position - 1);
             Some((webhook, event))
         };
-        let Some((Stored { value: mut webhook, etag, .. }, event)) = host.replica.read(pending) else { return };
+        let Some((Stored { value: mut webhook, etag, .. }, event)) = host.replica.read(pending) else {
+            return;
+        };
         let mut delivery = webhook.delivery.take().unwrap_or_default();
         let Some((position, event)) = event.filter(|_| is_due(&delivery, host.log_time_ms())) else {
             tokio::time::sleep(INTERVAL / 2).await;
@@ -143,11 +149,17 @@ pub(super) async fn run(host: Arc<Host>, environment: String, id: String) {
         };
         let result = Box::pin(send(&host, &webhook, &event)).await;
         if let Err(failure) = &result {
-            tracing::warn!(webhook = webhook.name, event = event.id, error = failure.message, "webhook delivery failed");
+            tracing::warn!(
+                webhook = webhook.name,
+                event = event.id,
+                error = failure.message,
+                "webhook delivery failed"
+            );
         }
         note_attempt(&mut delivery, position, result, host.log_time_ms());
         webhook.delivery = Some(delivery);
-        if store::propose(&host.replica, TASK, put_record(&environment, &id, &webhook, &etag)).await.is_err() {
+        if store::propose(&host.replica, TASK, put_record(&environment, &id, &webhook, &etag)).await.is_err()
+        {
             return;
         }
     }

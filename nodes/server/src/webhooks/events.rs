@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use featureops_decision::policy::ramp;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
-use featureops_proto::v1::{AuditRecord, Campaign, Decision, Incident, Webhook, WebhookCursor, WebhookEvent, incident, schedule};
+use featureops_proto::v1::{
+    AuditRecord, Campaign, Decision, Incident, Webhook, WebhookCursor, WebhookEvent, incident, schedule,
+};
 use featureops_proto::{Collection, Name, id_of, unix_ms};
 use featureops_state::State;
 use featureops_state::learning::DAY_MS;
@@ -49,7 +51,14 @@ const WEEK_MS: i64 = 7 * DAY_MS;
 const FIRST_MONDAY_MS: i64 = 4 * DAY_MS;
 
 fn event(id: String, event_type: &str, flag: &str, resource: &str, summary: String) -> WebhookEvent {
-    WebhookEvent { id, r#type: event_type.to_owned(), flag: flag.to_owned(), resource: resource.to_owned(), summary, webhooks: Vec::new() }
+    WebhookEvent {
+        id,
+        r#type: event_type.to_owned(),
+        flag: flag.to_owned(),
+        resource: resource.to_owned(),
+        summary,
+        webhooks: Vec::new(),
+    }
 }
 
 fn number(decision: &Decision) -> u64 {
@@ -70,7 +79,9 @@ fn of_decision(decision: &Decision) -> Option<WebhookEvent> {
     let (event_type, stage) = match decision.status() {
         DecisionStatus::Applied | DecisionStatus::Reverted => (applied_type(decision), "applied"),
         // A bandit below A4 renews its proposal every minute.
-        DecisionStatus::Proposed if applied_type(decision) == "decision.reallocate" => ("decision.reallocate", "proposed"),
+        DecisionStatus::Proposed if applied_type(decision) == "decision.reallocate" => {
+            ("decision.reallocate", "proposed")
+        }
         DecisionStatus::Proposed => ("decision.proposed", "proposed"),
         _ => return None,
     };
@@ -90,8 +101,13 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
             if decision.status() == DecisionStatus::Applied {
                 events.extend(of_decision(&decision));
             }
-            let (flag, status) = (Name::parse(&decision.flag, Collection::Flags).ok()?.id, decision.status().as_str_name());
-            ("decision.resolved", flag.to_owned(), format!("{by} {} decision {id} on {flag}.", status.to_lowercase()))
+            let (flag, status) =
+                (Name::parse(&decision.flag, Collection::Flags).ok()?.id, decision.status().as_str_name());
+            (
+                "decision.resolved",
+                flag.to_owned(),
+                format!("{by} {} decision {id} on {flag}.", status.to_lowercase()),
+            )
         }
         "schedule.execute" => {
             let schedule = state.schedule(environment, id)?;
@@ -99,12 +115,15 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
                 schedule::State::Done => ("rollout.stage", "was applied"),
                 _ => ("rollout.failed", "failed"),
             };
-            let summary = format!("Scheduled change {id} of {} {result}. {}", schedule.flag, schedule.description);
+            let summary =
+                format!("Scheduled change {id} of {} {result}. {}", schedule.flag, schedule.description);
             (event_type, schedule.flag, summary)
         }
-        action if action.starts_with("campaign.") => {
-            (action, state.stored::<Campaign>(environment, id)?.value.flag, format!("Campaign {id}: {detail}"))
-        }
+        action if action.starts_with("campaign.") => (
+            action,
+            state.stored::<Campaign>(environment, id)?.value.flag,
+            format!("Campaign {id}: {detail}"),
+        ),
         _ => return None,
     };
     events.push(event(format!("audit-{}", record.number), event_type, &flag, &record.resource, summary));
@@ -116,7 +135,13 @@ fn of_incident(stored: &Stored<Incident>, since_ms: i64, events: &mut Vec<Webhoo
     let flag = if found.flag.is_empty() { &found.detected_by } else { &found.flag };
     let mut add = |stage: &str, text: &str| {
         let summary = format!("Incident {id} was {stage}. {text}");
-        events.push(event(format!("incident-{id}-{stage}"), &format!("incident.{stage}"), flag, &found.name, summary));
+        events.push(event(
+            format!("incident-{id}-{stage}"),
+            &format!("incident.{stage}"),
+            flag,
+            &found.name,
+            summary,
+        ));
     };
     if stored.create_ms >= since_ms {
         add("opened", &found.summary);
@@ -127,10 +152,19 @@ fn of_incident(stored: &Stored<Incident>, since_ms: i64, events: &mut Vec<Webhoo
 }
 
 /// The events after the cursor, which moves past them. Nothing before `since_ms` is announced.
-fn collect(state: &State, cursor: &mut WebhookCursor, since_ms: i64, incidents_since_ms: i64) -> Vec<WebhookEvent> {
-    let is_recent = |time: Option<prost_types::Timestamp>| time.is_some_and(|time| unix_ms(&time) >= since_ms);
+fn collect(
+    state: &State,
+    cursor: &mut WebhookCursor,
+    since_ms: i64,
+    incidents_since_ms: i64,
+) -> Vec<WebhookEvent> {
+    let is_recent =
+        |time: Option<prost_types::Timestamp>| time.is_some_and(|time| unix_ms(&time) >= since_ms);
     let seen = cursor.decision;
-    let decisions: Vec<_> = state.newest_decisions(usize::MAX).take_while(|made| number(made) > seen && is_recent(made.time)).collect();
+    let decisions: Vec<_> = state
+        .newest_decisions(usize::MAX)
+        .take_while(|made| number(made) > seen && is_recent(made.time))
+        .collect();
     cursor.decision = decisions.first().copied().map_or(seen, number);
     let mut events: Vec<_> = decisions.into_iter().rev().filter_map(of_decision).collect();
     for record in state.audit_from(cursor.audit_record + 1, AUDIT_BATCH) {
@@ -146,21 +180,40 @@ fn collect(state: &State, cursor: &mut WebhookCursor, since_ms: i64, incidents_s
 }
 
 /// Queues all new events. Their ids make it safe to repeat after a failure.
-pub(super) async fn announce(host: &Arc<Host>, webhooks: &[Stored<Webhook>], incidents_since_ms: &mut i64) -> Result<(), Status> {
+pub(super) async fn announce(
+    host: &Arc<Host>,
+    webhooks: &[Stored<Webhook>],
+    incidents_since_ms: &mut i64,
+) -> Result<(), Status> {
     let replica = &host.replica;
     let now_ms = replica.read(State::log_time_ms);
-    let since_ms = webhooks.iter().map(|webhook| webhook.create_ms).min().unwrap_or(now_ms).max(now_ms - DAY_MS);
-    let saved = replica.read(|state| state.stored::<WebhookCursor>(CLUSTER, CURSOR_ID)).map(|stored| stored.value).unwrap_or_default();
+    let since_ms =
+        webhooks.iter().map(|webhook| webhook.create_ms).min().unwrap_or(now_ms).max(now_ms - DAY_MS);
+    let saved = replica
+        .read(|state| state.stored::<WebhookCursor>(CLUSTER, CURSOR_ID))
+        .map(|stored| stored.value)
+        .unwrap_or_default();
     let mut cursor = WebhookCursor { digest_week: (now_ms - FIRST_MONDAY_MS).div_euclid(WEEK_MS), ..saved };
     let mut events = replica.read(|state| collect(state, &mut cursor, since_ms, *incidents_since_ms));
     if cursor.digest_week > saved.digest_week {
         let monday_ms = FIRST_MONDAY_MS + cursor.digest_week * WEEK_MS;
-        let environments: BTreeSet<String> =
-            webhooks.iter().filter(|webhook| webhook.create_ms < monday_ms).map(|webhook| webhook.environment.clone()).collect();
+        let environments: BTreeSet<String> = webhooks
+            .iter()
+            .filter(|webhook| webhook.create_ms < monday_ms)
+            .map(|webhook| webhook.environment.clone())
+            .collect();
         for environment in environments {
             let resource = format!("environments/{environment}");
-            let digest = offload(host, move |host| Ok(campaigns::digest(&host.replica.copy(), &environment, WEEK_MS))).await?;
-            events.push(event(format!("digest-{}", cursor.digest_week), "digest.weekly", "", &resource, digest.summary.join("\n")));
+            let digest =
+                offload(host, move |host| Ok(campaigns::digest(&host.replica.copy(), &environment, WEEK_MS)))
+                    .await?;
+            events.push(event(
+                format!("digest-{}", cursor.digest_week),
+                "digest.weekly",
+                "",
+                &resource,
+                digest.summary.join("\n"),
+            ));
         }
     }
     for event in events {

@@ -49,7 +49,9 @@ fn wants(id: &str, webhook: &Webhook, event: &WebhookEvent) -> bool {
 pub async fn publish(replica: &Replica, environment: &str, mut event: WebhookEvent) -> Result<(), Status> {
     let is_needed = |state: &State| {
         state.stored::<WebhookEvent>(environment, &event.id).is_none()
-            && state.stored_in::<Webhook>(environment, "").any(|webhook| wants(&webhook.id, &webhook.value, &event))
+            && state
+                .stored_in::<Webhook>(environment, "")
+                .any(|webhook| wants(&webhook.id, &webhook.value, &event))
     };
     if !replica.read(is_needed) {
         return Ok(());
@@ -78,7 +80,9 @@ pub(crate) async fn run(host: Arc<Host>) {
         }
         for webhook in webhooks {
             let (environment, id) = (webhook.environment, webhook.id);
-            running.entry(webhook.value.name).or_insert_with(|| tasks.spawn(delivery::run(Arc::clone(&host), environment, id)));
+            running
+                .entry(webhook.value.name)
+                .or_insert_with(|| tasks.spawn(delivery::run(Arc::clone(&host), environment, id)));
         }
     }
 }

@@ -9,9 +9,19 @@ use crate::golden::{Golden, text};
 #[test]
 fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
     let mut golden = Golden::open("campaigns");
-    let variants = vec![v1::CampaignVariant { variant: text("a"), value: Some("Buy".into()), generated: true, rationale: text("short") }];
+    let variants = vec![v1::CampaignVariant {
+        variant: text("a"),
+        value: Some("Buy".into()),
+        generated: true,
+        rationale: text("short"),
+    }];
     let lift = v1::CampaignLift { estimate: 0.5, standard_error: 0.125, lower: 0.25, upper: 0.75 };
-    let results = v1::CampaignResults { users: 9, lifts: [(text("a"), lift)].into(), holdout: Some(lift), regret: 0.25 };
+    let results = v1::CampaignResults {
+        users: 9,
+        lifts: [(text("a"), lift)].into(),
+        holdout: Some(lift),
+        regret: 0.25,
+    };
     let round = v1::CampaignRound {
         number: 1,
         experiment: text("c-round-1"),
@@ -54,7 +64,11 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
         ("start_round", Change::StartRound(Empty {})),
         ("end_round", Change::EndRound(results)),
     ] {
-        let command = ChangeCampaign { name: text("environments/production/campaigns/c"), etag: text("r7"), change: Some(change) };
+        let command = ChangeCampaign {
+            name: text("environments/production/campaigns/c"),
+            etag: text("r7"),
+            change: Some(change),
+        };
         golden.keeps(name, &Entry { command: Some(Command::ChangeCampaign(command)), ..Entry::default() });
     }
     let webhook = v1::Webhook {
@@ -64,7 +78,13 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
         events: vec![text("incident")],
         flags: vec![text("cta")],
         secret: text("whsec_AA=="),
-        delivery: Some(v1::WebhookDelivery { position: 1, delivered: 2, failed: 3, attempts: 4, ..Default::default() }),
+        delivery: Some(v1::WebhookDelivery {
+            position: 1,
+            delivered: 2,
+            failed: 3,
+            attempts: 4,
+            ..Default::default()
+        }),
     };
     let event = v1::WebhookEvent {
         id: text("audit-1"),
@@ -77,6 +97,9 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
     golden.keeps("webhook", &webhook);
     golden.keeps("webhook_event", &event);
     golden.keeps("webhook_cursor", &v1::WebhookCursor { decision: 1, audit_record: 2, digest_week: 3 });
-    golden.keeps("telemetry_settings", &v1::TelemetrySettings { period_seconds: 10, segment_attributes: vec![text("os")] });
+    golden.keeps(
+        "telemetry_settings",
+        &v1::TelemetrySettings { period_seconds: 10, segment_attributes: vec![text("os")] },
+    );
     golden.has_nothing_else();
 }

@@ -3,9 +3,9 @@
 //!
 //! `UPDATE_GOLDEN=1` writes files that are missing; it never changes one that is there.
 
+mod campaigns;
 mod connectors;
 mod covariates;
-mod campaigns;
 mod entries;
 mod guards;
 mod ledger;
