@@ -5,7 +5,7 @@ use featureops_proto::v1::campaign::State as Status;
 use featureops_proto::v1::campaign_round::Outcome;
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{
-    AutonomyLevel, Campaign, CampaignRound, CampaignVariant, Flag, ValueType, decision,
+    AutonomyLevel, Campaign, CampaignRound, CampaignVariant, Flag, GuardAction, ValueType, decision,
 };
 use featureops_proto::{Collection, ErrorCode, check_id, id_of, timestamp};
 use prost::Message as _;
@@ -129,6 +129,19 @@ impl State {
         rejected.map(|made| made.variant.clone())
     }
 
+    /// The variants of the open round that a guardrail has stepped down, removed or rolled back.
+    pub(crate) fn harmful_variants(&self, environment: &str, campaign: &Campaign) -> Vec<String> {
+        let Some(round) = open_round(campaign) else { return Vec::new() };
+        let protective = self.flag_decisions(environment, &campaign.flag).filter(|made| {
+            (made.action() == decision::Action::Trip
+                || made.guard.as_ref().is_some_and(|guard| guard.action() != GuardAction::Hold))
+                && made.status() == decision::Status::Applied
+                && id_of(&made.experiment, Collection::Experiments) == round.experiment
+                && round.variants.iter().any(|own| own.variant == made.variant)
+        });
+        protective.map(|made| made.variant.clone()).collect()
+    }
+
     /// The outcome of the open round, if its experiment or a person has already decided it.
     #[must_use]
     pub fn campaign_round_outcome(&self, environment: &str, campaign: &Campaign) -> Option<Outcome> {
@@ -140,6 +153,7 @@ impl State {
             Phase::Stopped if !shipped.is_empty() && *shipped != round.control => Some(Outcome::Shipped),
             Phase::Stopped => Some(Outcome::Canceled),
             Phase::Tripped => Some(Outcome::Harm),
+            _ if !self.harmful_variants(environment, campaign).is_empty() => Some(Outcome::Harm),
             _ if default != Some(round.control.as_str()) => Some(Outcome::Canceled),
             _ => self.rejected_winner(environment, campaign).map(|_| Outcome::NoWinner),
         }
@@ -176,6 +190,8 @@ impl State {
                 "the cool-down after a person's change lasts until {}",
                 timestamp(flag.cool_down_until_ms)
             ))
+        } else if self.guard_hold_ms(&id) != 0 {
+            Some("a guardrail holds the flag".to_owned())
         } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded {
             Some("the environment limits autonomy to less than A4".to_owned())
         } else if self.oversight(environment).new_arm_budget_basis_points.is_some_and(|budget| budget < 100) {

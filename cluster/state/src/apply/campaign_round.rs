@@ -299,7 +299,12 @@ impl State {
             Outcome::NoWinner => format!("round {number} found no winner"),
             _ => {
                 let reason = self.campaign_interruption(environment, campaign);
-                let reason = reason.unwrap_or_else(|| "a person stopped the experiment".to_owned());
+                let cause = if outcome == Outcome::Harm {
+                    "a variant harmed a guardrail"
+                } else {
+                    "a person stopped the experiment"
+                };
+                let reason = reason.unwrap_or_else(|| cause.to_owned());
                 self.pause_campaign(ctx, environment, campaign, &reason, effects);
                 format!("round {number} ended and the campaign is paused: {reason}")
             }
@@ -322,8 +327,8 @@ impl State {
         let experiment =
             open_round(campaign).and_then(|round| self.experiment_record(environment, &round.experiment));
         let Some(experiment) = experiment.cloned() else { return };
-        let tripped = experiment.optimizer.map(|optimizer| optimizer.tripped_variant).unwrap_or_default();
-        for variant in self.rejected_winner(environment, campaign).into_iter().chain([tripped]) {
+        let harmful = self.harmful_variants(environment, campaign);
+        for variant in self.rejected_winner(environment, campaign).into_iter().chain(harmful) {
             self.block_variant(environment, campaign, variant);
         }
         let Some(round) = campaign.rounds.last_mut() else { return };

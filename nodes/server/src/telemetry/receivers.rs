@@ -179,7 +179,11 @@ async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Respons
     let format = match http_format(signal, request.headers()) {
         Ok(format) => format,
         Err(fix) => {
-            return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "INVALID_ARGUMENT".to_owned(), fix.to_owned());
+            return refused(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "INVALID_ARGUMENT".to_owned(),
+                fix.to_owned(),
+            );
         }
     };
     let received = async move {
