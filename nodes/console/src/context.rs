@@ -1,0 +1,133 @@
+//! What a page knows of its request, and what it returns.
+
+use featureops_proto::v1::{Caller, token::Role};
+use featureops_text::format::key_of;
+use maud::{Markup, html};
+use tonic::{Code, Status};
+
+use crate::Result;
+use crate::api::{Api, Rpc};
+use crate::form::Form;
+use crate::session::fingerprint;
+
+pub struct Context {
+    pub api: Api,
+    pub caller: Caller,
+    pub environment: String,
+    /// Below `/console/`.
+    pub path: String,
+    pub form: Form,
+    /// The request is a POST that passed the CSRF checks.
+    pub posted: bool,
+    /// For the forms of this page.
+    pub csrf: String,
+    pub now_ms: i64,
+}
+
+/// The result of a form.
+pub enum Outcome {
+    /// Redirect, and confirm there.
+    Done { url: String, notice: String },
+    /// Show the page again with the input kept, together with this content.
+    Show(Markup),
+}
+
+impl Context {
+    pub async fn read<R: Rpc>(&self, request: R) -> Result<R::Response> {
+        self.api.call(request).await
+    }
+
+    /// For a part of a page that is left out if it does not exist or the user may not see it.
+    pub async fn optional<R: Rpc>(&self, request: R) -> Result<Option<R::Response>> {
+        use Code::{FailedPrecondition, NotFound, PermissionDenied, Unimplemented};
+        match self.api.call(request).await {
+            Err(status)
+                if matches!(
+                    status.code(),
+                    NotFound | PermissionDenied | FailedPrecondition | Unimplemented
+                ) =>
+            {
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
+    /// A form that is submitted twice takes effect once.
+    pub async fn write<R: Rpc>(&self, request: R) -> Result<R::Response> {
+        self.write_method(R::METHOD, request).await
+    }
+
+    /// For a request type that several methods share.
+    pub async fn write_method<R: Rpc>(&self, method: &str, mut request: R) -> Result<R::Response> {
+        let content =
+            [self.form.raw("csrf").as_bytes(), method.as_bytes(), &request.encode_to_vec()].concat();
+        request.set_request_id(fingerprint(&content));
+        self.api.call_method(method, request).await
+    }
+
+    /// Only decides which controls are shown. The API enforces roles.
+    pub fn may(&self, role: Role) -> bool {
+        self.caller.roles().any(|held| held == role)
+    }
+
+    /// The button that was pressed.
+    pub fn action(&self) -> &str {
+        if self.posted { self.form.raw("action") } else { "" }
+    }
+
+    pub fn segment(&self, index: usize) -> &str {
+        self.path.split('/').nth(index).unwrap_or_default()
+    }
+
+    /// The key in a path like `flags/KEY`.
+    pub fn key(&self) -> &str {
+        self.segment(1)
+    }
+
+    pub fn parent(&self) -> String {
+        format!("environments/{}", self.environment)
+    }
+
+    pub fn name(&self, collection: &str, key: &str) -> String {
+        format!("{}/{collection}/{key}", self.parent())
+    }
+
+    /// The resource that a path like `flags/KEY` stands for.
+    pub fn resource(&self) -> String {
+        self.name(self.segment(0), self.key())
+    }
+
+    pub fn url(&self, path: &str) -> String {
+        self.url_with(path, &[])
+    }
+
+    /// Every URL names its environment, so tabs and shared links never act on the wrong one.
+    pub fn url_with(&self, path: &str, pairs: &[(&str, &str)]) -> String {
+        let pairs = [("env", self.environment.as_str())].into_iter().chain(pairs.iter().copied());
+        let mut query = url::form_urlencoded::Serializer::new(String::new());
+        let query = query.extend_pairs(pairs.filter(|(_, value)| !value.is_empty())).finish();
+        format!("/console/{path}?{query}")
+    }
+
+    /// The page of a resource, given by key or by full name.
+    pub fn url_of(&self, collection: &str, name: &str) -> String {
+        self.url(&format!("{collection}/{}", key_of(name)))
+    }
+
+    pub fn link(&self, collection: &str, name: &str) -> Markup {
+        html! { @if !name.is_empty() { a.key href=(self.url_of(collection, name)) { (key_of(name)) } } }
+    }
+
+    pub fn done(&self, notice: &str) -> Result<Outcome> {
+        self.done_at(&self.path, notice)
+    }
+
+    pub fn done_at(&self, path: &str, notice: &str) -> Result<Outcome> {
+        Ok(Outcome::Done { url: self.url(path), notice: notice.to_owned() })
+    }
+}
+
+pub fn unknown_action<T>() -> Result<T> {
+    Err(Status::invalid_argument("This page has no such action. Reload it and try again."))
+}

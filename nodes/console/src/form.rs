@@ -1,0 +1,94 @@
+//! Submitted fields, from the query string and the body.
+
+use std::collections::BTreeMap;
+
+use prost_types::Struct;
+use tonic::Status;
+
+use crate::Result;
+
+const FIELDS_MAX: usize = 60_000;
+
+#[derive(Default)]
+pub struct Form(BTreeMap<String, Vec<String>>);
+
+impl Form {
+    pub fn extend(&mut self, encoded: &[u8]) -> Result<()> {
+        for (index, (name, value)) in url::form_urlencoded::parse(encoded).enumerate() {
+            if index == FIELDS_MAX {
+                return Err(Status::invalid_argument(
+                    "The form has too many fields. Use the command line for this change.",
+                ));
+            }
+            self.0.entry(name.into_owned()).or_default().push(value.replace("\r\n", "\n"));
+        }
+        Ok(())
+    }
+
+    pub fn all(&self, name: &str) -> &[String] {
+        self.0.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.all(name).last().map(String::as_str)
+    }
+
+    /// Exactly as sent; empty if missing.
+    pub fn raw(&self, name: &str) -> &str {
+        self.get(name).unwrap_or_default()
+    }
+
+    /// Trimmed; empty if missing.
+    pub fn text(&self, name: &str) -> String {
+        self.raw(name).trim().to_owned()
+    }
+
+    /// Comma-separated items.
+    pub fn list(&self, name: &str) -> Vec<String> {
+        self.raw(name).split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// A finite number that is not negative. `None` if the field is empty.
+    pub fn number(&self, name: &str) -> Result<Option<f64>> {
+        number(&crate::ui::text::label(name), self.raw(name))
+    }
+
+    /// A protobuf enum's number, or 0.
+    pub fn choice(&self, name: &str) -> i32 {
+        self.raw(name).parse().unwrap_or_default()
+    }
+
+    /// Reads back a [`crate::ui::hidden_message`].
+    pub fn message<M: prost::Message + Default>(&self, name: &str) -> Result<M> {
+        let message = hex::decode(self.raw(name)).ok().and_then(|bytes| M::decode(bytes.as_slice()).ok());
+        message.ok_or_else(|| Status::invalid_argument("The form is damaged. Reload the page and try again."))
+    }
+
+    /// An evaluation context, from the fields `user` and `attributes`.
+    pub fn user_context(&self) -> Result<Struct> {
+        let mut fields = match self.text("attributes").as_str() {
+            "" => serde_json::Map::new(),
+            json => serde_json::from_str(json).map_err(|error| {
+                Status::invalid_argument(format!(
+                    r#"Attributes must be a JSON object, as {{"country": "DE"}}: {error}"#
+                ))
+            })?,
+        };
+        if !self.raw("user").is_empty() {
+            fields.insert("targetingKey".to_owned(), self.text("user").into());
+        }
+        Ok(featureops_text::json::object(fields))
+    }
+}
+
+pub fn number(label: &str, text: &str) -> Result<Option<f64>> {
+    match text.trim().parse::<f64>() {
+        Ok(number) if number.is_finite() && number >= 0.0 => Ok(Some(number)),
+        _ if text.trim().is_empty() => Ok(None),
+        _ => Err(Status::invalid_argument(format!("{label} must be a number of 0 or more, as 12.5."))),
+    }
+}
+
+pub fn basis_points(percent: f64) -> u32 {
+    (percent * 100.0).round() as u32
+}

@@ -1,0 +1,185 @@
+//! Campaigns: chains of experiments that keep improving one flag.
+
+use v1::campaign::State;
+
+use super::{create_button, experiments, metrics, variations};
+use crate::pages::prelude::*;
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let page = cx
+        .read(v1::ListCampaignsRequest {
+            parent: cx.parent(),
+            page_size: PAGE_SIZE,
+            page_token: cx.page_token(),
+        })
+        .await?;
+    Ok(Page::new(
+        "Campaigns",
+        html! { (card("", overview(cx, &page.campaigns))) (cx.pager(&page.next_page_token)) },
+    )
+    .summary("Generate variants, test them, ship the winner, and repeat.")
+    .actions(create_button(cx, "campaigns", "Create campaign"))
+    .live())
+}
+
+pub fn overview(cx: &Context, campaigns: &[v1::Campaign]) -> Markup {
+    let rows = campaigns.iter().map(|campaign| {
+        let lift = bounds(campaign.scorecard.as_ref().and_then(|scores| scores.holdout_lift));
+        row![
+            ui::titled(cx.link("campaigns", &campaign.name), &campaign.status),
+            status(campaign),
+            ui::chip(&campaign.champion),
+            text::estimate(lift, text::lift)
+        ]
+    });
+    table(
+        &["Campaign", "Status", "Champion", "#Lift over holdout"],
+        rows,
+        ui::empty("No campaigns yet", "Create one on a flag that holds a headline, a price or a layout."),
+    )
+}
+
+fn status(campaign: &v1::Campaign) -> Markup {
+    ui::state(if campaign.needs_approval && campaign.state() == State::Active {
+        "review"
+    } else {
+        campaign.state().as_str_name()
+    })
+}
+
+fn bounds(lift: Option<v1::CampaignLift>) -> [f64; 3] {
+    lift.map_or([f64::NAN; 3], |lift| [lift.lower, lift.estimate, lift.upper])
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let campaign = cx.read(v1::GetCampaignRequest { name: cx.resource() }).await?;
+    let scores = campaign.scorecard.clone().unwrap_or_default();
+    let blocked = campaign
+        .blocked
+        .iter()
+        .map(|variant| row![variant.variant, variations::preview(variant.value.as_ref())]);
+    let content = html! {
+        @if let Some(round) = campaign.proposal.as_ref().filter(|_| campaign.needs_approval) { (proposal(cx, &campaign.etag, round)) }
+        (card("Scorecard", html! { dl.facts {
+            (fact("Lift over holdout", html! { (text::estimate(bounds(scores.holdout_lift), text::lift)) (ui::chip(&scores.measured_variant)) }))
+            (fact("Predicted lift", scores.predicted_lift.map(text::lift).unwrap_or_default()))
+            (fact("Champion", ui::chip(&campaign.champion)))
+            (fact("Rounds", format!("{} shipped, {} reverted, {} harmful", scores.shipped, scores.reverted, scores.harmful)))
+            (fact("Regret", text::percent(scores.regret)))
+            (fact("Flag", cx.link("flags", &campaign.flag)))
+            (fact("Metric", &campaign.primary_metric))
+        } }))
+        @for past in campaign.rounds.iter().rev() { (round(cx, past)) }
+        @if !campaign.blocked.is_empty() { (card("Never tested again", table(&["Variant", "Value"], blocked, ""))) }
+    };
+    let actions = html! { @if cx.may(Role::Edit) && campaign.state() != State::Stopped {
+        (cx.post(if campaign.state() == State::Paused { submit("resume", "Resume", "primary") } else { submit("pause", "Pause", "") }))
+        (cx.confirm("stop", "Stop", "danger", html! { p { "The campaign and its running round end. What it shipped stays." } }))
+    } };
+    Ok(Page::new(cx.key(), content)
+        .status(status(&campaign))
+        .summary(text::sentence(&campaign.status))
+        .actions(actions)
+        .live())
+}
+
+fn proposal(cx: &Context, etag: &str, round: &v1::CampaignRound) -> Markup {
+    let rows = round.variants.iter().map(|variant| {
+        row![
+            ui::titled(variations::preview(variant.value.as_ref()), &variant.rationale),
+            cx.checkbox("rejected", &variant.variant, &variant.variant, false)
+        ]
+    });
+    card(
+        &format!("Round {} needs approval", round.number),
+        cx.post(html! { fieldset.stack disabled[!cx.may(Role::Approve)] {
+            (hidden("etag", etag))
+            p.muted { (round.opportunity) }
+            (table(&["What users would see", "Reject"], rows, ""))
+            div.actions { (submit("review", "Approve all but the rejected", "primary")) }
+        } }),
+    )
+}
+
+fn round(cx: &Context, round: &v1::CampaignRound) -> Markup {
+    let results = round.results.clone().unwrap_or_default();
+    let scale = chart::scale(results.lifts.values().flat_map(|lift| [lift.lower, lift.upper]));
+    let rows = round.variants.iter().map(|variant| {
+        let (lift, won) =
+            (bounds(results.lifts.get(&variant.variant).copied()), variant.variant == round.winner);
+        let name = ui::titled(
+            variations::preview(variant.value.as_ref()),
+            html! { (variant.variant) @if won { ", the winner" } },
+        );
+        row![
+            name,
+            text::estimate(lift, text::lift),
+            chart::interval(lift, scale, if won { Tone::Good } else { Tone::Neutral })
+        ]
+    });
+    card(
+        &format!("Round {}", round.number),
+        html! {
+            p { (ui::state(round.outcome().as_str_name())) " " a href=(cx.url_of("experiments", &round.experiment)) { (round.experiment) } " · " (text::plural(results.users, "user")) " · against " (ui::chip(&round.control)) }
+            (table(&["Variant", "#Improvement", "95% interval"], rows, ""))
+        },
+    )
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let name = cx.resource();
+    let (method, notice) = match cx.action() {
+        "pause" => ("CampaignService/PauseCampaign", "Campaign paused"),
+        "resume" => ("CampaignService/ResumeCampaign", "Campaign resumed"),
+        "stop" => ("CampaignService/StopCampaign", "Campaign stopped"),
+        "review" => {
+            let (etag, rejected_variants) = (cx.form.text("etag"), cx.form.all("rejected").to_vec());
+            return cx
+                .write(v1::ReviewCampaignRequest { name, etag, rejected_variants, ..Default::default() })
+                .await
+                .and(cx.done("Review saved"));
+        }
+        _ => return unknown_action(),
+    };
+    cx.write_method(method, v1::ChangeCampaignRequest { name, ..Default::default() })
+        .await
+        .and(cx.done(notice))
+}
+
+pub async fn show_form(cx: &Context) -> Result<Page> {
+    let flag = cx.form.text("flag");
+    if flag.is_empty() {
+        return Ok(Page::new("Create campaign", experiments::create::flag_picker(cx).await?)
+            .summary("Choose the flag to improve."));
+    }
+    let metrics = metrics::choices(cx).await?;
+    let levels = [
+        (v1::AutonomyLevel::A4Bounded as i32, "A4: approve every round and every winner"),
+        (v1::AutonomyLevel::A5Autopilot as i32, "A5: approve only generated text"),
+    ];
+    let form = cx.post(html! {
+        (hidden("flag", &flag))
+        div.fields { (cx.field("key", "Key").initial(&flag).required()) (cx.field("element", "Element").example("Checkout button").required()) }
+        (metrics)
+        (variations::constraint_fields(cx))
+        (cx.field("autonomy", "Autonomy").hint("New variants get at most 20% of traffic, and 5% of users keep the original.").select(levels))
+        div.actions { (submit("create", "Start campaign", "primary")) a.button href=(cx.url("campaigns")) { "Cancel" } }
+    });
+    Ok(Page::new("Create campaign", html! { div.narrow { (card("", form)) } })
+        .summary(format!("On the flag {flag}.")))
+}
+
+pub async fn create(cx: &Context) -> Result<Outcome> {
+    let key = cx.form.text("key");
+    let campaign = v1::Campaign {
+        name: cx.name("campaigns", &key),
+        flag: cx.form.text("flag"),
+        primary_metric: cx.form.text("metric"),
+        guardrails: metrics::chosen_guardrails(cx),
+        brief: Some(variations::brief(cx)),
+        autonomy: cx.form.choice("autonomy"),
+        ..Default::default()
+    };
+    cx.write(v1::CreateCampaignRequest { campaign: Some(campaign), ..Default::default() }).await?;
+    cx.done_at(&format!("campaigns/{key}"), "Campaign started")
+}

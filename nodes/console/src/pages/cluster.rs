@@ -1,0 +1,76 @@
+//! Nodes, connectors and health checks.
+
+use v1::member::{Mark, Role as NodeRole};
+
+use crate::pages::prelude::*;
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let cluster = cx.read(v1::GetClusterRequest::default()).await?;
+    let mut health = cx.read(v1::GetNodeHealthRequest {}).await?;
+    let connectors = cx.optional(v1::ListConnectorsRequest {}).await?;
+    health.checks.sort_by_key(|check| check.ok);
+    let checks = health.checks.iter().map(|check| {
+        row![
+            text::label(&check.name),
+            healthy(check.ok),
+            ui::titled(text::sentence(&check.detail), if check.ok { "" } else { &check.remedy })
+        ]
+    });
+    let content = html! {
+        (ui::stats(&[
+            ("Nodes", cluster.members.len().to_string()),
+            ("Leader", if cluster.leader == 0 { "None".to_owned() } else { format!("Node {}", cluster.leader) }),
+            ("Running experiments", text::count(health.running_experiments)),
+            ("This node's memory", format!("{} MiB", text::count(health.resident_bytes >> 20))),
+        ]))
+        (card("Nodes", table(&["Node", "Role", "Status", "#Entries behind", "#Experiments"], cluster.members.iter().map(member), "")))
+        @if let Some(list) = connectors { (card("Connectors", table(
+            &["Connector", "Status", "#Lag", "#Records", "#Failed", "#Lost", "Last error"],
+            list.connectors.iter().map(|found| connector(cx, found)),
+            ui::empty("No connectors", html! { "Connect Kafka, Redis or a warehouse with the settings in " code { "featureops serve --help" } "." }),
+        ))) }
+        (card("Health checks", table(&["Check", "Status", "Details"], checks, "")))
+    };
+    Ok(Page::new("Cluster", content)
+        .status(healthy(health.ready && cluster.leader != 0))
+        .summary(format!("As seen by node {}, version {}.", cluster.node, health.version))
+        .live())
+}
+
+fn healthy(ok: bool) -> Markup {
+    if ok { ui::state("healthy") } else { ui::badge(Tone::Bad, "Failing") }
+}
+
+fn member(member: &v1::Member) -> Vec<Markup> {
+    let status = match member.mark() {
+        Mark::Down | Mark::Left => ui::badge(Tone::Bad, "Down"),
+        _ if member.draining => ui::badge(Tone::Warning, "Draining"),
+        _ => healthy(member.fault.is_empty()),
+    };
+    row![
+        ui::titled(html! { strong { "Node " (member.node) } }, &member.address),
+        ui::state(if member.role() == NodeRole::Learner {
+            "non-voting"
+        } else {
+            member.role().as_str_name()
+        }),
+        ui::titled(status, &member.fault),
+        member.lag_entries.map(text::count).unwrap_or_default(),
+        member.owners,
+    ]
+}
+
+fn connector(cx: &Context, connector: &v1::Connector) -> Vec<Markup> {
+    row![
+        ui::titled(html! { strong { (connector.id) } }, &connector.target),
+        healthy(connector.healthy),
+        ui::titled(
+            text::duration(connector.lag_seconds as u64),
+            text::plural(connector.lag_records, "record")
+        ),
+        text::count(connector.records),
+        text::count(connector.failed),
+        text::count(connector.lost),
+        ui::titled(&connector.last_error, cx.time(connector.last_error_time)),
+    ]
+}

@@ -1,0 +1,170 @@
+//! Automatic decisions: their evidence, approval, rejection and reversal.
+
+use v1::GuardAction;
+use v1::decision::{Action, Status as State};
+
+use super::guardrails;
+use crate::pages::prelude::*;
+
+/// Each decision carries all its inputs, so pages are shorter than elsewhere.
+const DECISIONS_PER_PAGE: i32 = 25;
+
+pub fn headline(decision: &v1::Decision) -> String {
+    let (flag, variant) = (key_of(&decision.flag), &decision.variant);
+    match (decision.action(), decision.guard.as_ref().map(v1::GuardDecision::action)) {
+        (Action::Trip, _) => format!("Roll back {flag}"),
+        (Action::Promote, _) => format!("Ship {variant} on {flag}"),
+        (_, Some(GuardAction::Hold)) => format!("Hold the rollout of {flag}"),
+        (_, Some(GuardAction::StepDown)) => format!("Reduce the rollout of {flag}"),
+        (_, Some(GuardAction::RemoveArm)) => format!("Remove {variant} from {flag}"),
+        _ => format!("Shift traffic on {flag}"),
+    }
+}
+
+fn variants(decision: &v1::Decision) -> Vec<String> {
+    let guarded = decision
+        .guard
+        .iter()
+        .flat_map(|guard| &guard.inputs)
+        .flat_map(|inputs| &inputs.arms)
+        .map(|arm| &arm.variant);
+    decision
+        .inputs
+        .iter()
+        .flat_map(|inputs| &inputs.arms)
+        .map(|arm| &arm.variant)
+        .chain(guarded)
+        .cloned()
+        .collect()
+}
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let (flag, status) = (cx.form.text("q"), cx.form.choice("filter"));
+    let page = cx
+        .read(v1::ListDecisionsRequest {
+            parent: cx.parent(),
+            flag,
+            status,
+            page_size: DECISIONS_PER_PAGE,
+            page_token: cx.page_token(),
+        })
+        .await?;
+    let rows = page.decisions.iter().map(|decision| {
+        let link = html! { a.key href=(cx.url_of("decisions", &decision.name)) { (headline(decision)) } };
+        let traffic = html! { @if !decision.weights_after.is_empty() { (chart::split(&variants(decision), &decision.weights_after)) } };
+        row![ui::titled(link, &decision.reason), ui::state(decision.status().as_str_name()), traffic, cx.time(decision.time)]
+    });
+    let empty = ui::empty(
+        "No decisions found",
+        html! { "They come from " a href=(cx.url("experiments")) { "experiments" } " and " a href=(cx.url("guardrails")) { "guardrails" } "." },
+    );
+    let content = html! {
+        (cx.search("Filter by exact flag key"))
+        (card("", table(&["Decision", "Status", "New traffic", "Time"], rows, empty)))
+        (cx.pager(&page.next_page_token))
+    };
+    let filters = [
+        (State::Unspecified, "All"),
+        (State::Proposed, "Awaiting approval"),
+        (State::Applied, "Applied"),
+        (State::Reverted, "Reverted"),
+        (State::Rejected, "Rejected"),
+    ];
+    Ok(Page::new("Decisions", content)
+        .summary("Every automatic change, with its evidence and a way to undo it.")
+        .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
+        .live())
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let decision = cx.read(v1::GetDecisionRequest { name: cx.resource() }).await?;
+    let record = card(
+        "Record",
+        html! {
+            dl.facts {
+                (fact("Flag", cx.link("flags", &decision.flag)))
+                (fact("Experiment", cx.link("experiments", &decision.experiment)))
+                (fact("Made by", text::author(decision.principal.as_ref())))
+                (fact("Policy", &decision.policy))
+                (fact("Autonomy", text::autonomy(decision.autonomy)))
+                @if let Some(person) = &decision.resolved_by { (fact("Resolved by", ui::titled(text::author(Some(person)), cx.time(decision.resolve_time)))) }
+                (fact("Note", &decision.resolve_note))
+            }
+            (cx.post(submit("replay", "Verify by replay", "")))
+        },
+    );
+    let actions = html! { @if cx.may(Role::Approve) { @match decision.status() {
+        State::Proposed => {
+            (cx.confirm("reject", "Reject", "", html! { (cx.field("note", "Note")) }))
+            (cx.post(submit("approve", "Approve", "primary")))
+        },
+        State::Applied => (cx.post(submit("revert", "Revert", "danger"))),
+        _ => {},
+    } } };
+    Ok(Page::new(
+        &headline(&decision),
+        html! { div.columns.with-aside { div.stack { (evidence(cx, &decision)) } (record) } },
+    )
+    .status(ui::state(decision.status().as_str_name()))
+    .summary(html! { "Decision " (cx.key()) ", " (cx.time(decision.time)) })
+    .actions(actions)
+    .live())
+}
+
+fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
+    let numbers = |heading, numbers: &[v1::Number]| {
+        let rows = numbers.iter().map(|number| {
+            row![number.name, number.value.parse().map_or_else(|_| number.value.clone(), text::number)]
+        });
+        table(&[heading, "#Value"], rows, "")
+    };
+    let sentences =
+        decision.narrative.iter().map(|sentence| &sentence.text).filter(|text| **text != decision.reason);
+    html! {
+        (card("Why", html! { p { (decision.reason) } (ui::bullets(sentences)) }))
+        @if !decision.weights_after.is_empty() { (card("Traffic", html! {
+            @for (label, weights) in [("Before", &decision.weights_before), ("After", &decision.weights_after)] {
+                @if !weights.is_empty() { div { small { (label) } (chart::split(&variants(decision), weights)) } }
+            }
+        })) }
+        @if let Some(guard) = &decision.guard { (card("Guardrails", guardrails::readings(cx, &guard.findings))) (guardrails::evidence_chart(guard)) }
+        @if !decision.statistics.is_empty() { (card("Evidence", html! { (numbers("Statistic", &decision.statistics)) (numbers("Threshold", &decision.thresholds)) })) }
+        @if !decision.bounds.is_empty() { (card("Limits that applied", ui::bullets(&decision.bounds))) }
+        @if !decision.alternatives.is_empty() { (card("Alternatives considered", ui::bullets(decision.alternatives.iter().map(|other| &other.reason)))) }
+    }
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let (name, note) = (cx.resource(), cx.form.text("note"));
+    match cx.action() {
+        "approve" => cx
+            .write(v1::ApproveDecisionRequest { name, note, ..Default::default() })
+            .await
+            .and(cx.done("Decision approved")),
+        "reject" => cx
+            .write(v1::RejectDecisionRequest { name, note, ..Default::default() })
+            .await
+            .and(cx.done("Decision rejected")),
+        "revert" => cx
+            .write(v1::RevertDecisionRequest { name, note, ..Default::default() })
+            .await
+            .and(cx.done("Decision reverted")),
+        "replay" => {
+            let replay = cx.read(v1::ReplayDecisionRequest { name }).await?;
+            Ok(Outcome::Show(match (replay.unavailable.as_str(), replay.same) {
+                ("", true) => ui::banner(
+                    Tone::Good,
+                    "The replay matches",
+                    "The recorded inputs give exactly this decision.",
+                ),
+                ("", false) => ui::banner(
+                    Tone::Bad,
+                    "The replay differs",
+                    "Run featureops decision replay to compare the two results.",
+                ),
+                (reason, _) => ui::banner(Tone::Neutral, "This decision cannot be replayed", reason),
+            }))
+        }
+        _ => unknown_action(),
+    }
+}

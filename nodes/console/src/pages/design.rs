@@ -1,0 +1,70 @@
+//! Experiments proposed for a goal.
+
+use super::flags;
+use crate::pages::prelude::*;
+
+pub const TABS: [(&str, &str); 2] = [("design", "From a goal"), ("design/variations", "Variations")];
+
+pub fn show(cx: &Context) -> Page {
+    let form = cx.post(html! {
+        (cx.field("goal", "Goal").example("Improve checkout conversion").required())
+        div.fields {
+            (cx.field("metric", "Metric").example("Best match"))
+            (cx.field("baseline", "Conversion rate today (%)").kind("number").example("From past experiments"))
+            (cx.field("daily_users", "New users per day").kind("number").example("From past experiments"))
+        }
+        div.actions { (submit("design", "Propose experiments", "primary")) }
+    });
+    Page::new("Design", card("", form))
+        .summary("Hypotheses from your segments, funnel and past results.")
+        .tabs(cx.tabs(&TABS))
+        .result_last()
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    if cx.action() == "create" {
+        return create(cx).await;
+    }
+    let request = v1::DesignExperimentRequest {
+        parent: cx.parent(),
+        goal: cx.form.text("goal"),
+        metric: cx.form.text("metric"),
+        baseline: cx.form.number("baseline")?.unwrap_or_default() / 100.0,
+        daily_users: cx.form.number("daily_users")?.unwrap_or_default(),
+        ..Default::default()
+    };
+    let design = cx.read(request).await?;
+    Ok(Outcome::Show(html! {
+        div.muted { (ui::bullets(&design.notes)) }
+        @for idea in &design.hypotheses { (card(&idea.hypothesis, html! {
+            p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) }
+            dl.facts {
+                (fact("Metric", idea.experiment.as_ref().map_or(&design.metric, |experiment| &experiment.primary_metric)))
+                (fact("Chance of a clear win", idea.probability_of_success.map(text::probability).unwrap_or_default()))
+                (fact("Detects", idea.minimum_effect.map(text::lift).unwrap_or_default()))
+                (fact("Users needed", idea.sample_size.map(text::number).unwrap_or_default()))
+                (fact("Days", idea.duration.map(|duration| text::number(duration.days.ceil())).unwrap_or_default()))
+            }
+            @if cx.may(Role::Edit) { (cx.post(html! {
+                (hidden("goal", &design.goal))
+                (ui::hidden_message("idea", idea))
+                @if let Some(metric) = &design.new_metric { (ui::hidden_message("new_metric", metric)) }
+                div.actions { (submit("create", "Create flag and draft", "")) }
+            })) }
+        })) }
+    }))
+}
+
+async fn create(cx: &Context) -> Result<Outcome> {
+    let (idea, metric): (v1::GoalHypothesis, v1::Metric) =
+        (cx.form.message("idea")?, cx.form.message("new_metric")?);
+    if !metric.name.is_empty()
+        && cx.optional(v1::GetMetricRequest { name: metric.name.clone() }).await?.is_none()
+    {
+        cx.write(v1::SetMetricRequest { metric: Some(metric), ..Default::default() }).await?;
+    }
+    flags::create::insert(cx, idea.flag.unwrap_or_default()).await?;
+    let experiment =
+        cx.write(v1::CreateExperimentRequest { experiment: idea.experiment, ..Default::default() }).await?;
+    cx.done_at(&format!("experiments/{}", key_of(&experiment.name)), "Draft created")
+}

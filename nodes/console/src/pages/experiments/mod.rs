@@ -1,0 +1,177 @@
+//! The list of experiments, and one experiment's heading, tabs and commands.
+
+pub mod create;
+mod policy;
+mod results;
+mod segments;
+mod setup;
+mod uplift;
+
+use v1::experiment::State;
+
+use super::create_button;
+use crate::pages::prelude::*;
+
+/// A filtered list reads at most this many pages of the API before it offers the next page.
+const PAGES_MAX: usize = 40;
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let (query, state) = (cx.form.text("q").to_lowercase(), cx.form.choice("filter"));
+    let (mut experiments, mut page_token) = (Vec::new(), cx.page_token());
+    for _ in 0..PAGES_MAX {
+        let page = cx
+            .read(v1::ListExperimentsRequest {
+                parent: cx.parent(),
+                page_size: PAGE_SIZE,
+                page_token,
+                ..Default::default()
+            })
+            .await?;
+        experiments.extend(page.experiments.into_iter().filter(|experiment| {
+            let texts = [key_of(&experiment.name), &experiment.flag, &experiment.hypothesis];
+            (state == 0 || experiment.state == state)
+                && texts.iter().any(|text| text.to_lowercase().contains(&query))
+        }));
+        page_token = page.next_page_token;
+        if page_token.is_empty() || experiments.len() >= PAGE_SIZE as usize {
+            break;
+        }
+    }
+    let rows = experiments.iter().map(|experiment| {
+        let traffic = match (&experiment.allocation, experiment.state()) {
+            (Some(allocation), State::Running | State::Paused) => {
+                chart::split(&allocation.variants, &allocation.weights_basis_points)
+            }
+            _ => ui::chip(&experiment.shipped_variant),
+        };
+        let name = ui::titled(cx.link("experiments", &experiment.name), &experiment.hypothesis);
+        row![name, status(experiment), traffic, experiment.primary_metric, cx.time(experiment.start_time)]
+    });
+    let empty = ui::empty(
+        "No experiments found",
+        html! { "Create one on any flag, or " a href=(cx.url("design")) { "start from a goal" } "." },
+    );
+    let content = html! {
+        (cx.search("Search by key, flag or hypothesis"))
+        (card("", table(&["Experiment", "Status", "Traffic", "Metric", "Started"], rows, empty)))
+        (cx.pager(&page_token))
+    };
+    let filters = [
+        (State::Unspecified, "All"),
+        (State::Running, "Running"),
+        (State::Draft, "Drafts"),
+        (State::Paused, "Paused"),
+        (State::Tripped, "Tripped"),
+        (State::Stopped, "Ended"),
+    ];
+    Ok(Page::new("Experiments", content)
+        .summary("A/B tests and bandits, with results that are valid whenever you look.")
+        .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
+        .actions(create_button(cx, "experiments", "Create experiment"))
+        .live())
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let mut current = cx.read(v1::GetExperimentStatusRequest { name: cx.resource() }).await?;
+    let experiment = current.experiment.take().unwrap_or_default();
+    let has_started = experiment.start_time.is_some();
+    let content = match if has_started { cx.segment(2) } else { "setup" } {
+        "setup" => setup::show(cx, &experiment, &current).await?,
+        "segments" => segments::show(cx, &analysis(cx, &experiment, true).await?),
+        "uplift" => uplift::show(cx, &experiment).await?,
+        _ => results::show(cx, &experiment, &current, &analysis(cx, &experiment, false).await?).await?,
+    };
+    let tabs = [("", "Results"), ("/segments", "Segments"), ("/uplift", "Uplift"), ("/setup", "Setup")];
+    let tabs = tabs.map(|(tab, label)| (format!("experiments/{}{tab}", cx.key()), label));
+    let summary = html! {
+        @if !experiment.hypothesis.is_empty() { (experiment.hypothesis) " · " }
+        "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (experiment.flag) }
+        @if has_started { " · " (text::plural(current.exposed_units, "user")) " · Started " (cx.time(experiment.start_time)) }
+    };
+    Ok(Page::new(cx.key(), content)
+        .status(status(&experiment))
+        .summary(summary)
+        .tabs(html! { @if has_started { (cx.tabs(&tabs)) } })
+        .actions(html! { @if cx.may(Role::Edit) && experiment.state() != State::Stopped { (actions(cx, &experiment, &current)) } })
+        .live())
+}
+
+/// An archived experiment's results are in its summary.
+async fn analysis(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    segments: bool,
+) -> Result<v1::ExperimentAnalysis> {
+    if experiment.state() == State::Stopped {
+        let summary =
+            cx.optional(v1::GetExperimentSummaryRequest { name: cx.name("summaries", cx.key()) }).await?;
+        if let Some(v1::ExperimentSummary { archived: true, analysis: Some(analysis), .. }) = summary {
+            return Ok(analysis);
+        }
+    }
+    Ok(cx
+        .optional(v1::AnalyzeExperimentRequest { name: cx.resource(), segments, ..Default::default() })
+        .await?
+        .unwrap_or_default())
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let name = cx.resource();
+    match cx.action() {
+        "start" => {
+            let autonomy = cx.form.choice("autonomy");
+            cx.write(v1::StartExperimentRequest { name, autonomy, ..Default::default() })
+                .await
+                .and(cx.done("The experiment is running"))
+        }
+        "pause" => cx
+            .write(v1::PauseExperimentRequest { name, ..Default::default() })
+            .await
+            .and(cx.done("Experiment paused")),
+        "stop" => cx
+            .write(v1::StopExperimentRequest { name, ..Default::default() })
+            .await
+            .and(cx.done("Experiment stopped")),
+        "ship" => {
+            let serve = Some(cx.form.raw("winner").to_owned());
+            cx.write(v1::StopExperimentRequest { name, serve, ..Default::default() })
+                .await
+                .and(cx.done("Variant shipped"))
+        }
+        "train" => uplift::train(cx).await,
+        _ => unknown_action(),
+    }
+}
+
+fn status(experiment: &v1::Experiment) -> Markup {
+    ui::state(if experiment.shipped_variant.is_empty() {
+        experiment.state().as_str_name()
+    } else {
+        "shipped"
+    })
+}
+
+fn actions(cx: &Context, experiment: &v1::Experiment, current: &v1::ExperimentStatus) -> Markup {
+    let winner = current.decisions.iter().find(|arm| arm.verdict == "ship").map(|arm| arm.variant.as_str());
+    let levels = [(0, "Keep the flag's level")].into_iter().chain(text::AUTONOMY);
+    let arms = experiment.arms.iter().map(|arm| (&arm.variant, &arm.variant));
+    html! {
+        @match experiment.state() {
+            State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
+                p { "Users in " strong { (cx.environment) } " are assigned from now on." }
+                (cx.field("autonomy", "Autonomy").hint("A2 asks for approval, A4 moves traffic by itself, and A5 also ships the winner.").select(levels))
+            })),
+            State::Running => (cx.post(submit("pause", "Pause", ""))),
+            State::Paused => (cx.post(submit("start", "Resume", ""))),
+            _ => {},
+        }
+        @if experiment.state() != State::Draft {
+            (cx.confirm("stop", "Stop", "danger", html! { p { "The experiment ends for good, without changing the flag's default variant." } }))
+            (cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {
+                @if winner.is_none() { p.banner.warning { "No variant has won yet." } }
+                p { "The experiment ends, and this variant becomes the flag's default." }
+                (cx.field("winner", "Variant").initial(winner.unwrap_or_default()).select(arms))
+            }))
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! What a bandit policy has learned: personalization rules, their lift, and trials of continuous parameters.
+
+use crate::pages::prelude::*;
+
+pub fn show(experiment: &v1::Experiment, status: &v1::PolicyStatus) -> Markup {
+    let scale = chart::scale(status.lifts.iter().flat_map(|lift| bounds(lift.difference)));
+    let lifts = status.lifts.iter().map(|lift| {
+        let (tone, reading) =
+            if lift.proven { (Tone::Good, "Better") } else { (Tone::Neutral, "Not proven") };
+        row![
+            lift.baseline,
+            text::number(lift.baseline_mean),
+            estimate(lift.difference),
+            chart::interval(bounds(lift.difference), scale, tone),
+            ui::badge(tone, reading)
+        ]
+    });
+    let estimates = status.estimates.iter().map(|other| {
+        row![
+            ui::titled(&other.target, &other.warning),
+            estimate(other.doubly_robust),
+            estimate(other.snips),
+            text::number(other.effective_sample_size.round())
+        ]
+    });
+    let parameters = experiment.bandit.iter().flat_map(|settings| &settings.parameters);
+    let largest = chart::scale(status.trials.iter().map(|trial| trial.mean));
+    let trials = status.trials.iter().map(|trial| {
+        let values = html! { @for (parameter, value) in parameters.clone().zip(&trial.values) { (ui::chip(&format!("{} = {}", parameter.name, text::number(*value)))) " " } };
+        row![trial.variant, values, text::count(trial.users), chart::meter(trial.mean / largest, &text::number(trial.mean)), ui::state(&trial.state)]
+    });
+    card(
+        &format!("Policy: {}", status.policy),
+        html! {
+            (ui::bullets(&status.notes))
+            @if !status.rules.is_empty() { h3 { "Who gets what" } (ui::command(&status.rules.join("\n"))) }
+            (table(&["Personalization against", "#Its mean", "#Difference", "95% interval", "Result"], lifts, ""))
+            (table(&["Off-policy estimate for", "#Doubly robust", "#SNIPS", "#Effective users"], estimates, ""))
+            (table(&["Trial", "Parameters", "#Users", &experiment.primary_metric, "Status"], trials, ""))
+        },
+    )
+}
+
+fn bounds(interval: Option<v1::PolicyInterval>) -> [f64; 3] {
+    interval.map_or([f64::NAN; 3], |interval| [interval.lower, interval.value, interval.upper])
+}
+
+fn estimate(interval: Option<v1::PolicyInterval>) -> Markup {
+    text::estimate(bounds(interval), text::number)
+}

@@ -1,0 +1,186 @@
+//! An experiment's results: the verdict, data quality, effects and traffic.
+
+use v1::arm_decision::Verdict;
+use v1::experiment::State;
+use v1::get_experiment_series_request::Resolution;
+
+use super::policy;
+use crate::pages::prelude::*;
+
+pub async fn show(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    current: &v1::ExperimentStatus,
+    analysis: &v1::ExperimentAnalysis,
+) -> Result<Markup> {
+    let history = cx.read(v1::GetAllocationHistoryRequest { name: cx.resource() }).await?;
+    let enrollment = enrollment(cx, experiment).await?;
+    let arms = current.arms.iter().enumerate().map(|(index, arm)| {
+        let best = html! { @if let Some(best) = arm.probability_best { (chart::meter(best, &text::probability(best))) } };
+        row![chart::swatch(index, &arm.variant), text::count(arm.units), text::share(arm.weight_basis_points), best]
+    });
+    let waiting = current
+        .blocked
+        .iter()
+        .chain(current.ramp.iter().flat_map(|ramp| &ramp.waits_for))
+        .chain([&current.promotion]);
+    Ok(html! {
+        (verdict(cx, experiment, analysis))
+        @if !analysis.hygiene.is_empty() {
+            @let tone = if analysis.hygiene.iter().any(|finding| finding.blocks) { Tone::Bad } else { Tone::Warning };
+            (ui::banner(tone, "Data quality", ui::bullets(analysis.hygiene.iter().map(|finding| &finding.text))))
+        }
+        @if analysis.stale { p.banner.warning { "This node cannot reach the leader, so these results may be out of date." } }
+        (effects(experiment, analysis))
+        (over_time(experiment, current, &history))
+        @if let Some(status) = &current.bandit { (policy::show(experiment, status)) }
+        div.columns {
+            (card("Variants", html! {
+                (table(&["Variant", "#Users", "#Traffic", "Chance of being best"], arms, ""))
+                @if experiment.state() == State::Running { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty()))) } }
+                p { a href=(cx.url_with("decisions", &[("q", &experiment.flag)])) { "See all decisions on this flag" } }
+            }))
+            (enrollment)
+        }
+    })
+}
+
+fn verdict(cx: &Context, experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis) -> Markup {
+    let order = [Verdict::Blocked, Verdict::Ship, Verdict::KeepRunning, Verdict::Kill, Verdict::Iterate];
+    let leading =
+        order.iter().find_map(|verdict| analysis.decisions.iter().find(|arm| arm.verdict() == *verdict));
+    let (tone, title) = match (experiment.state(), leading) {
+        (State::Stopped, _) if experiment.shipped_variant.is_empty() => {
+            (Tone::Neutral, "Ended without shipping".to_owned())
+        }
+        (State::Stopped, _) => (Tone::Good, format!("Shipped {}", experiment.shipped_variant)),
+        (State::Tripped, _) => (Tone::Bad, "Rolled back to the safe variant".to_owned()),
+        (_, Some(arm)) => advice(arm),
+        (_, None) => (Tone::Info, "Waiting for data".to_owned()),
+    };
+    let reasons = |arm: &v1::ArmDecision| html! { @for sentence in &arm.narrative { (sentence.text) " " } };
+    html! { section.banner.verdict.(tone) {
+        h2 { (title) }
+        @if let Some(arm) = leading { p { (reasons(arm)) } }
+        @if experiment.state() == State::Tripped { p { a href=(cx.url_of("flags", &experiment.flag)) { "See why, and resume the flag" } } }
+        @for arm in analysis.decisions.iter().filter(|arm| Some(*arm) != leading) {
+            details { summary { (advice(arm).1) } p { (reasons(arm)) } }
+        }
+    } }
+}
+
+fn advice(arm: &v1::ArmDecision) -> (Tone, String) {
+    let variant = &arm.variant;
+    match arm.verdict() {
+        Verdict::Ship => (Tone::Good, format!("Ship {variant}")),
+        Verdict::Kill => (Tone::Bad, format!("Do not ship {variant}")),
+        Verdict::Iterate => (Tone::Neutral, format!("No clear effect of {variant}")),
+        Verdict::Blocked => (Tone::Warning, format!("Fix the data before deciding on {variant}")),
+        _ => (Tone::Info, format!("Keep testing {variant}")),
+    }
+}
+
+fn relative(result: &v1::EffectResult) -> [f64; 3] {
+    let defined = result.relative.as_ref().filter(|effect| effect.undefined.is_empty());
+    defined.map_or([f64::NAN; 3], |effect| [effect.lower, effect.estimate, effect.upper])
+}
+
+fn effects(experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis) -> Markup {
+    let rows = analysis.results.iter().map(|result| {
+        let same_metric = analysis.results.iter().filter(|other| other.metric == result.metric);
+        let scale = chart::scale(same_metric.flat_map(relative));
+        let [lower, estimate, upper] = relative(result);
+        let (tone, reading) = match (
+            (lower > 0.0 || upper < 0.0) && result.believed_among_all,
+            (estimate < 0.0) == result.lower_is_better,
+        ) {
+            (true, true) => (Tone::Good, "Better"),
+            (true, false) => (Tone::Bad, "Worse"),
+            _ if result.non_inferior() => (Tone::Info, "Within limit"),
+            _ => (Tone::Neutral, "Inconclusive"),
+        };
+        let role = match result.guardrail_margin {
+            _ if result.metric == experiment.primary_metric => "Primary".to_owned(),
+            Some(margin) => format!("Guardrail, {} limit", text::percent(margin)),
+            None => "Secondary".to_owned(),
+        };
+        let mean = if result.kind == "proportion" { text::percent } else { text::number };
+        let index = experiment.arms.iter().position(|arm| arm.variant == result.variant).unwrap_or_default();
+        row![
+            ui::titled(html! { strong { (result.metric) } }, role),
+            chart::swatch(index, &result.variant),
+            mean(result.control_mean),
+            mean(result.treatment_mean),
+            html! { div.figure.(tone) { (text::estimate([lower, estimate, upper], text::lift)) } },
+            chart::interval([lower, estimate, upper], scale, tone),
+            ui::badge(tone, reading),
+        ]
+    });
+    let interval = format!("{} interval", text::percent(1.0 - analysis.alpha));
+    let empty = ui::empty(
+        "No results yet",
+        format!(
+            "Evaluate {} with a user key, and send {} events for those users.",
+            experiment.flag, experiment.primary_metric
+        ),
+    );
+    card("", table(&["Metric", "Variant", "#Control", "#Value", "#Change", &interval, "Result"], rows, empty))
+}
+
+fn over_time(
+    experiment: &v1::Experiment,
+    current: &v1::ExperimentStatus,
+    history: &v1::AllocationHistory,
+) -> Markup {
+    let (mut traffic, mut best) = (chart::Chart::shares(), chart::Chart::shares());
+    let last = experiment.end_time.or(current.log_time).unwrap_or_default().seconds;
+    let share = |basis_points: u32| f64::from(basis_points) / 10_000.0;
+    let is_unchanged =
+        experiment.allocation.as_ref().is_some_and(|now| (now.generation, now.allocation_version) == (1, 1));
+    let start = experiment.start_time.filter(|_| is_unchanged).map(|time| time.seconds);
+    for (index, arm) in current.arms.iter().enumerate() {
+        let weights = history
+            .points
+            .iter()
+            .filter_map(|point| Some((point.time?.seconds, share(*point.weights_basis_points.get(index)?))));
+        traffic.line(
+            &arm.variant,
+            weights.chain(start.into_iter().chain([last]).map(|time| (time, share(arm.weight_basis_points)))),
+        );
+        let chances = history
+            .points
+            .iter()
+            .filter_map(|point| Some((point.time?.seconds, *point.probability_best.get(&arm.variant)?)));
+        best.line(&arm.variant, chances.chain(arm.probability_best.map(|chance| (last, chance))));
+    }
+    html! { div.columns {
+        (traffic.card("Share of traffic", ""))
+        (best.card("Chance of being best", "It is recorded with each decision of a bandit."))
+    } }
+}
+
+async fn enrollment(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+    let age = cx.now_ms / 1_000 - experiment.start_time.unwrap_or_default().seconds;
+    let (resolution, title) = if age < 7_200 {
+        (Resolution::Minutes, "New users per minute")
+    } else {
+        (Resolution::Hours, "New users per hour")
+    };
+    let request = v1::GetExperimentSeriesRequest {
+        name: cx.resource(),
+        resolution: resolution.into(),
+        ..Default::default()
+    };
+    let series = cx.optional(request).await?.unwrap_or_default();
+    let mut users = chart::Chart::default();
+    for (index, variant) in series.variants.iter().enumerate() {
+        users.line(
+            variant,
+            series
+                .periods
+                .iter()
+                .filter_map(|period| Some((period.start?.seconds, period.arms.get(index)?.new_units as f64))),
+        );
+    }
+    Ok(users.card(title, "Completed periods of the last 7 days appear here."))
+}

@@ -1,0 +1,42 @@
+//! An experiment's design, with a checklist before it starts.
+
+use crate::pages::prelude::*;
+
+pub async fn show(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    current: &v1::ExperimentStatus,
+) -> Result<Markup> {
+    let mut checklist = html! {};
+    if experiment.start_time.is_none() {
+        let check = cx.read(v1::CheckExperimentRequest { name: cx.resource(), ..Default::default() }).await?;
+        let rows = check.points.iter().map(|point| {
+            row![
+                text::label(&point.id),
+                if point.open { ui::state("review") } else { ui::badge(Tone::Good, "Ready") },
+                text::sentence(&point.text)
+            ]
+        });
+        checklist = card("Before you start", table(&["Check", "Status", "Details"], rows, ""));
+    }
+    let events =
+        current.verdicts.iter().map(|(verdict, count)| row![text::label(verdict), text::count(*count)]);
+    Ok(html! {
+        (card("Design", html! { dl.facts {
+            (fact("Variants, control first", html! { @for (index, arm) in experiment.arms.iter().enumerate() { p { (chart::swatch(index, &arm.variant)) } } }))
+            (fact("Primary metric", &experiment.primary_metric))
+            (fact("Guardrails", html! { @for guardrail in &experiment.guardrails { p { (guardrail.metric) } } }))
+            (fact("Secondary metrics", experiment.secondary_metrics.join(", ")))
+            (fact("Policy", super::create::policy_label(experiment)))
+            (fact("Autonomy", text::autonomy(current.autonomy.unwrap_or_default().growth)))
+            (fact("Cap on new variants", experiment.new_arm_cap_basis_points.map(text::share).unwrap_or_default()))
+            @if experiment.planned_units > 0 { (fact("Planned users", text::count(experiment.planned_units))) }
+            (fact("Segment attributes", experiment.dimensions.join(", ")))
+            (fact("Layer", &experiment.layer))
+            (fact("Created", cx.time(experiment.create_time)))
+            (fact("Ended", cx.time(experiment.end_time)))
+        } }))
+        (checklist)
+        @if !current.verdicts.is_empty() { (card("Events received", table(&["Outcome", "#Events"], events, ""))) }
+    })
+}

@@ -1,0 +1,94 @@
+//! The uplift model of an experiment: which users a variant helps.
+
+use featureops_text::rule::describe_rule;
+
+use crate::pages::prelude::*;
+
+pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+    let uplift = cx.optional(v1::GetUpliftRequest { name: cx.resource() }).await?.unwrap_or_default();
+    let treatments = experiment.arms.iter().skip(1).map(|arm| (&arm.variant, &arm.variant));
+    Ok(html! {
+        @if let Some(found) = &uplift.report { (report(found)) }
+        (card("Find out whom a variant helps", html! {
+            @if let Some(run) = uplift.run.as_ref().filter(|run| run.state() != v1::training_run::State::Promoted) {
+                p { (ui::state(run.state().as_str_name())) " " (run.message) }
+            }
+            @if experiment.dimensions.is_empty() {
+                (ui::empty("This experiment records no user attributes", "Name segment attributes when you create the next one."))
+            } @else { (cx.post(html! { fieldset.stack disabled[!cx.may(Role::Edit)] {
+                p.muted { "The model learns from " (experiment.dimensions.join(", ")) ". It does not change traffic." }
+                div.fields {
+                    (cx.field("treatment", "Treatment").select(treatments))
+                    (cx.field("groups", "Check fairness across").hint("Attributes, separated by commas."))
+                    (cx.field("cost", "Cost per treated user").kind("number").hint("In the unit of the primary metric."))
+                }
+                div.actions { (submit("train", "Train model", "primary")) }
+            } })) }
+        }))
+    })
+}
+
+pub async fn train(cx: &Context) -> Result<Outcome> {
+    let cost = cx.form.number("cost")?.unwrap_or_default();
+    let options = Some(v1::UpliftOptions {
+        variant: cx.form.text("treatment"),
+        groups: cx.form.list("groups"),
+        cost,
+        ..Default::default()
+    });
+    cx.write(v1::TrainUpliftRequest { name: cx.resource(), options, ..Default::default() })
+        .await
+        .and(cx.done("Training started"))
+}
+
+fn report(report: &v1::UpliftReport) -> Markup {
+    let title = if report.heterogeneity {
+        "The effect differs between users"
+    } else {
+        "No evidence that the effect differs between users"
+    };
+    let traits = report
+        .look_alikes
+        .iter()
+        .map(|found| row![found.name, text::number(found.responders_mean), text::number(found.others_mean)]);
+    html! {
+        (ui::banner(Tone::Info, title, html! { p { (report.summary) } (ui::bullets(&report.notes)) }))
+        (card(&format!("Effect of {} on {}", report.treatment, report.outcome), html! {
+            dl.facts {
+                (fact("Users", text::count(report.users.into())))
+                (fact("Average effect", text::estimate(bounds(report.average_effect), text::number)))
+                (fact("Gain from targeting", text::estimate(bounds(report.targeting_gain), text::number)))
+                (fact("Qini coefficient", text::estimate([report.qini_lower, report.qini, report.qini_upper], text::number)))
+            }
+            (groups("By predicted effect", &report.quintiles))
+        }))
+        @if report.heterogeneity { (card("Whom to target", html! {
+            (groups("Segment", &report.segments))
+            @if !report.rules.is_empty() { h3 { "Suggested rules" } (ui::command(&report.rules.iter().map(describe_rule).collect::<Vec<_>>().join("\n"))) }
+            (table(&["Trait", "#Most responsive fifth", "#Others"], traits, ""))
+        })) }
+        @for fairness in &report.fairness { (card(&format!("Fairness by {}", fairness.attribute), html! {
+            @for warning in &fairness.warnings { p.banner.warning { (warning) } }
+            (groups("Group", &fairness.groups))
+        })) }
+    }
+}
+
+fn groups(heading: &str, groups: &[v1::UpliftSegment]) -> Markup {
+    let scale = chart::scale(groups.iter().flat_map(|group| bounds(group.effect)));
+    let rows = groups.iter().map(|group| {
+        let effect = bounds(group.effect);
+        row![
+            group.name,
+            text::count(group.users.into()),
+            text::estimate(effect, text::number),
+            chart::interval(effect, scale, Tone::Info),
+            text::percent(group.targeted)
+        ]
+    });
+    table(&[heading, "#Users", "#Effect", "95% interval", "#Targeted"], rows, "")
+}
+
+fn bounds(effect: Option<v1::UpliftEstimate>) -> [f64; 3] {
+    effect.map_or([f64::NAN; 3], |effect| [effect.lower, effect.estimate, effect.upper])
+}

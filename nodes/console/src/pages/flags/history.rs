@@ -1,0 +1,51 @@
+//! A flag's versions, with what each changed.
+
+use super::review::diff;
+use crate::pages::prelude::*;
+
+/// The API keeps no more.
+const VERSIONS_MAX: i32 = 100;
+
+pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let versions = cx
+        .read(v1::ListFlagVersionsRequest {
+            name: cx.resource(),
+            page_size: VERSIONS_MAX,
+            ..Default::default()
+        })
+        .await?
+        .versions;
+    let before = |index: usize| versions.iter().skip(index + 1).find_map(|older| older.definition.as_ref());
+    Ok(card(
+        "",
+        html! { ol.timeline { @for (index, version) in versions.iter().enumerate() { li {
+            div.heading {
+                div {
+                    strong { "Version " (version.flag_version) } " " (ui::state(&version.change))
+                    small {
+                        (text::author(version.principal.as_ref())) ", " (cx.time(version.time))
+                        @if !version.decision.is_empty() { " · " a href=(cx.url_of("decisions", &version.decision)) { "Decision " (key_of(&version.decision)) } }
+                    }
+                }
+                (restore(cx, flag, version))
+            }
+            @if let Some(definition) = &version.definition { (ui::diff(&diff(before(index), definition))) }
+        } } } },
+    ))
+}
+
+fn restore(cx: &Context, flag: &v1::Flag, version: &v1::FlagVersionRecord) -> Markup {
+    let definition =
+        version.definition.as_ref().filter(|_| cx.may(Role::Edit) && version.change != "archive");
+    let changes = definition
+        .map(|definition| diff(Some(flag), definition))
+        .filter(|changes| flag.archived || !changes.is_empty());
+    html! { @if let Some(changes) = changes {
+        (cx.confirm("revert", &format!("Revert to version {}", version.flag_version), "", html! {
+            (hidden("version", &version.flag_version.to_string()))
+            (hidden("etag", &flag.etag))
+            p { "This takes effect in " strong { (cx.environment) } " at once." }
+            (ui::diff(&changes))
+        }))
+    } }
+}

@@ -1,0 +1,129 @@
+//! One flag: its heading, tabs and kill switch.
+
+pub mod create;
+mod explain;
+mod history;
+pub mod list;
+mod review;
+mod rule_form;
+mod settings;
+mod targeting;
+mod usage;
+
+use super::guardrails;
+use crate::pages::prelude::*;
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let flag = cx.read(v1::GetFlagRequest { name: cx.resource() }).await?;
+    let content = match cx.segment(2) {
+        "settings" => settings::show(cx, &flag).await,
+        "usage" => usage::show(cx).await?,
+        "explain" => explain::show(cx),
+        "history" => history::show(cx, &flag).await?,
+        "guardrails" => guardrails::of_flag(cx).await?,
+        _ => targeting::show(cx, &flag).await,
+    };
+    let tabs = [
+        ("", "Targeting"),
+        ("/guardrails", "Guardrails"),
+        ("/usage", "Usage"),
+        ("/explain", "Test a user"),
+        ("/history", "History"),
+        ("/settings", "Settings"),
+    ];
+    let page = Page::new(cx.key(), html! { (warnings(cx, &flag)) (content) })
+        .status(status(&flag))
+        .summary(&flag.description)
+        .actions(actions(cx, &flag))
+        .tabs(cx.tabs(&tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label))))
+        .live();
+    Ok(if cx.segment(2) == "explain" { page.result_last() } else { page })
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let (name, reason, etag) = (cx.resource(), cx.form.text("reason"), cx.form.text("etag"));
+    match (cx.segment(2), cx.action()) {
+        (_, "trip") => cx
+            .write(v1::TripFlagRequest { name, reason, ..Default::default() })
+            .await
+            .and(cx.done("Everyone now gets the safe variant")),
+        (_, "resume") => cx
+            .write(v1::ResumeFlagRequest { name, reason, ..Default::default() })
+            .await
+            .and(cx.done("Flag resumed")),
+        (_, "archive") => cx
+            .write(v1::ArchiveFlagRequest { name, etag, ..Default::default() })
+            .await
+            .and(cx.done("Flag archived")),
+        (_, "revert") => {
+            let to_version = cx.form.raw("version").parse().unwrap_or_default();
+            cx.write(v1::RevertFlagRequest { name, etag, to_version, ..Default::default() }).await?;
+            cx.done(&format!("Restored version {to_version}"))
+        }
+        (_, "autonomy") => {
+            let autonomy = Some(v1::AutonomyLevels {
+                growth: cx.form.choice("growth"),
+                protection: cx.form.choice("protection"),
+            });
+            cx.write(v1::SetFlagAutonomyRequest { name, autonomy, ..Default::default() })
+                .await
+                .and(cx.done("Autonomy saved"))
+        }
+        ("explain", _) => explain::act(cx).await,
+        ("guardrails", _) => guardrails::act(cx).await,
+        ("settings", _) => review::act(cx, settings::edit).await,
+        ("", _) => review::act(cx, targeting::edit).await,
+        _ => unknown_action(),
+    }
+}
+
+fn status(flag: &v1::Flag) -> Markup {
+    match flag {
+        v1::Flag { archived: true, .. } => ui::state("archived"),
+        v1::Flag { trip: Some(_), .. } => ui::state("tripped"),
+        v1::Flag { disabled: true, .. } => ui::state("disabled"),
+        v1::Flag { allocation: Some(_), .. } => ui::badge(Tone::Info, "Experiment"),
+        _ => ui::badge(Tone::Good, "Enabled"),
+    }
+}
+
+fn actions(cx: &Context, flag: &v1::Flag) -> Markup {
+    html! { @if !flag.archived {
+        @if cx.may(Role::Edit) && flag.allocation.is_none() && flag.trip.is_none() {
+            a.button href=(cx.url_with("new/experiments", &[("flag", cx.key())])) { "Create experiment" }
+        }
+        @if cx.may(Role::Operate) && flag.trip.is_some() {
+            (cx.confirm("resume", "Resume", "primary", html! { p { "The flag's rules and experiment apply again." } (cx.field("reason", "Reason").required()) }))
+        } @else if cx.may(Role::Operate) {
+            (cx.confirm("trip", "Kill switch", "danger", html! {
+                @if let Some(safe) = &flag.safe_variant {
+                    p { "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe)) " until a person resumes the flag." }
+                } @else {
+                    p { "This flag has no safe variant. " a href=(cx.url(&format!("flags/{}/settings", cx.key()))) { "Choose one in its settings" } " first." }
+                }
+                (cx.field("reason", "Reason").required())
+            }))
+        }
+    } }
+}
+
+fn warnings(cx: &Context, flag: &v1::Flag) -> Markup {
+    html! {
+        @if let Some(trip) = &flag.trip {
+            (ui::banner(Tone::Bad, &format!("Everyone gets the safe variant, {}", flag.safe_variant()), html! {
+                p { (trip.reason) }
+                p {
+                    "Tripped by " (text::author(trip.principal.as_ref())) " " (cx.time(trip.time)) ". "
+                    @if !trip.decision.is_empty() { a href=(cx.url_of("decisions", &trip.decision)) { "See the evidence" } }
+                }
+            }))
+        }
+        @if flag.archived { (ui::banner(Tone::Neutral, "This flag is archived", "Clients use the default in their code. Restore a version from its history to bring it back.")) }
+        @if !flag.warnings.is_empty() { (ui::banner(Tone::Warning, "Part of this imported flag does not work", ui::bullets(&flag.warnings))) }
+    }
+}
+
+/// The flag's variants as choices, after one for none.
+fn variant_choices<'a>(flag: &'a v1::Flag, none: &'a str) -> Vec<(&'a str, &'a str)> {
+    [("", none)].into_iter().chain(flag.variants.keys().map(|name| (name.as_str(), name.as_str()))).collect()
+}

@@ -1,0 +1,163 @@
+//! Guarded flags: their rules, current readings and breach forecast.
+
+use crate::pages::prelude::*;
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let page = cx
+        .read(v1::ListGuardsRequest {
+            parent: cx.parent(),
+            page_size: PAGE_SIZE,
+            page_token: cx.page_token(),
+        })
+        .await?;
+    let rows = page.guards.iter().map(|guard| {
+        let link = html! { a.key href=(cx.url(&format!("flags/{}/guardrails", key_of(&guard.name)))) { (key_of(&guard.name)) } };
+        let inherited = guard.status.iter().flat_map(|status| &status.experiment_rules);
+        let metrics = html! { @for rule in guard.rules.iter().chain(inherited).take(8) { (ui::chip(&rule_name(rule))) " " } };
+        row![link, html! { @if let Some(status) = &guard.status { (ui::state(&status.state)) } }, metrics]
+    });
+    let empty = ui::empty(
+        "No guarded flags yet",
+        html! { a href=(cx.url("flags")) { "Open a flag" } " and add a metric on its Guardrails tab." },
+    );
+    let content = html! { (card("", table(&["Flag", "Status", "Metrics"], rows, empty))) (cx.pager(&page.next_page_token)) };
+    Ok(Page::new("Guardrails", content)
+        .summary("Rollouts that are held, reduced or rolled back when a metric gets worse.")
+        .live())
+}
+
+pub async fn of_flag(cx: &Context) -> Result<Markup> {
+    let guard =
+        cx.optional(v1::GetGuardRequest { name: cx.name("guards", cx.key()) }).await?.unwrap_or_default();
+    let rules = guard.rules.iter().enumerate().map(|(index, rule)| {
+        let remove = html! { @if cx.may(Role::Edit) { (cx.confirm("remove", "Remove", "quiet", html! {
+            (hidden("etag", &guard.etag)) (hidden("index", &index.to_string()))
+            p { (rule_name(rule)) " will no longer protect this flag." }
+        })) } };
+        let limit =
+            if rule.limit_basis_points == 0 { "5%".to_owned() } else { text::share(rule.limit_basis_points) };
+        row![
+            rule_name(rule),
+            limit,
+            if rule.hold_only { "Hold" } else { "Hold, reduce or roll back" },
+            remove
+        ]
+    });
+    Ok(html! {
+        @if let Some(status) = &guard.status { (current(cx, status)) }
+        (card("Guardrails", html! {
+            (table(&["Metric", "Tolerated harm", "Response", "#Actions"], rules, ui::empty("This flag has no guardrails of its own", "Add a metric such as errors or latency before you roll out.")))
+            @if cx.may(Role::Edit) { div.actions { (cx.confirm("add", "Add guardrail", "primary", html! {
+                (cx.field("metric", "Metric").example("error").hint("A metric key or a telemetry name.").required())
+                div.fields {
+                    (cx.field("statistic", "Statistic").select([("", "Automatic"), ("mean", "Mean"), ("p50", "Median"), ("p95", "95th percentile"), ("p99", "99th percentile")]))
+                    (cx.field("limit", "Tolerated harm (%)").kind("number").initial(5))
+                }
+                (cx.checkbox("hold", "on", "Only hold the rollout; never reduce traffic", false))
+            })) } }
+        }))
+    })
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let name = cx.name("guards", cx.key());
+    let stored = cx.optional(v1::GetGuardRequest { name: name.clone() }).await?.unwrap_or_default();
+    let mut guard = v1::Guard { name, status: None, ..stored };
+    let etag = cx.form.get("etag").unwrap_or(&guard.etag).to_owned();
+    match (cx.action(), cx.form.raw("index").parse::<usize>()) {
+        ("add", _) => guard.rules.push(v1::GuardRule {
+            metric: cx.form.text("metric"),
+            statistic: cx.form.text("statistic"),
+            // The API reads 0 as its default.
+            limit_basis_points: cx.form.number("limit")?.map_or(0, |percent| basis_points(percent).max(1)),
+            hold_only: cx.form.get("hold").is_some(),
+            ..Default::default()
+        }),
+        ("remove", Ok(index)) if index < guard.rules.len() => drop(guard.rules.remove(index)),
+        _ => return unknown_action(),
+    }
+    if guard.rules.is_empty() {
+        cx.write(v1::DeleteGuardRequest { name: guard.name, etag, ..Default::default() }).await?;
+    } else {
+        cx.write(v1::SetGuardRequest { guard: Some(guard), etag, ..Default::default() }).await?;
+    }
+    cx.done("Guardrails saved")
+}
+
+pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
+    card(
+        "Current readings and forecast",
+        html! {
+            dl.facts {
+                (fact("Status", ui::state(&status.state)))
+                @if let Some(chance) = status.breach_probability { (fact("Chance of a breach in 15 min", chart::meter(chance, &text::probability(chance)))) }
+                (fact("Compared with", ui::chip(&status.control)))
+                (fact("Autonomy", text::autonomy(status.autonomy)))
+                (fact("Last decision", cx.link("decisions", &status.last_decision)))
+            }
+            (ui::bullets(&status.notes))
+            (readings(cx, &status.readings))
+        },
+    )
+}
+
+pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
+    let rows = readings.iter().map(|reading| {
+        row![
+            reading.rule.as_ref().map(rule_name).unwrap_or_default(),
+            if reading.variant.is_empty() { "All traffic" } else { &reading.variant },
+            text::number(reading.value),
+            text::number(reading.expected),
+            text::lift((reading.value - reading.expected) / reading.expected.abs()),
+            match reading.onset_time {
+                Some(_) => ui::titled(ui::state("harm"), cx.time(reading.onset_time)),
+                None => ui::badge(Tone::Neutral, "No harm found"),
+            },
+        ]
+    });
+    table(&["Metric", "Variant", "#Value", "#Expected", "#Change", "Result"], rows, "")
+}
+
+/// The first series that a decision rests on.
+pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
+    let Some(inputs) = &decision.inputs else { return html! {} };
+    let seconds = |period: i64| period.saturating_mul(inputs.period_ms) / 1_000;
+    let mean = |period: i64, sums: &[f64]| {
+        Some((seconds(period), sums.get(1)? / sums.first().filter(|count| **count > 0.0)?))
+    };
+    let mut lines = chart::Chart::default();
+    let title = if let Some(series) = inputs.series.first() {
+        lines
+            .line("Control", series.periods.iter().filter_map(|period| mean(period.period, &period.control)));
+        lines.line(
+            &series.variant,
+            series.periods.iter().filter_map(|period| mean(period.period, &period.treated)),
+        );
+        // A quantile is tested as the share of events beyond it.
+        series.rule.as_ref().map(|rule| {
+            format!(
+                "{}{}",
+                rule_name(rule),
+                if rule.statistic.starts_with('p') { ": share of events over the limit" } else { "" }
+            )
+        })
+    } else if let Some(baseline) = inputs.baselines.first() {
+        let times = baseline.periods.iter().copied().map(seconds);
+        lines.line("Observed", times.clone().zip(baseline.values.iter().copied()));
+        if !baseline.forecasts.is_empty() {
+            lines.line("Forecast", times.rev().zip(baseline.forecasts.iter().rev().copied()));
+        }
+        baseline.rule.as_ref().map(rule_name)
+    } else {
+        None
+    };
+    title.map(|title| lines.card(&title, "")).unwrap_or_default()
+}
+
+fn rule_name(rule: &v1::GuardRule) -> String {
+    if rule.statistic.is_empty() {
+        rule.metric.clone()
+    } else {
+        format!("{} ({})", rule.metric, rule.statistic)
+    }
+}

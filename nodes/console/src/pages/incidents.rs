@@ -1,0 +1,149 @@
+//! Incidents: timeline, root cause and forecast.
+
+use v1::incident::State;
+
+use super::guardrails;
+use crate::pages::prelude::*;
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let request = v1::ListIncidentsRequest {
+        parent: cx.parent(),
+        state: cx.form.choice("filter"),
+        page_size: PAGE_SIZE,
+        page_token: cx.page_token(),
+        ..Default::default()
+    };
+    let page = cx.read(request).await?;
+    let rows = page.incidents.iter().map(|incident| {
+        let link = html! { a.key href=(cx.url_of("incidents", &incident.name)) { "Incident " (key_of(&incident.name)) } };
+        row![ui::titled(link, &incident.summary), ui::state(incident.state().as_str_name()), cx.link("flags", &incident.flag), cx.time(incident.create_time)]
+    });
+    let empty = ui::empty(
+        "No incidents",
+        html! { "One opens when a " a href=(cx.url("guardrails")) { "guardrail" } " or an alarm fires." },
+    );
+    let content = html! { (card("", table(&["Incident", "Status", "Cause", "Opened"], rows, empty))) (cx.pager(&page.next_page_token)) };
+    Ok(Page::new("Incidents", content)
+        .summary("What went wrong, which flag caused it, and what was done.")
+        .tabs(cx.filters(&[(0, "All"), (State::Open.into(), "Open"), (State::Resolved.into(), "Resolved")]))
+        .live())
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let incident = cx.read(v1::GetIncidentRequest { name: cx.resource() }).await?;
+    let is_open = incident.state() == State::Open;
+    let (mut evidence, mut status) = (None, None);
+    if let Some(action) = incident.actions.last() {
+        let decision = cx
+            .optional(v1::GetDecisionRequest { name: cx.name("decisions", key_of(&action.decision)) })
+            .await?;
+        evidence = decision.and_then(|decision| decision.guard);
+    }
+    if is_open && !incident.detected_by.is_empty() {
+        status = cx
+            .optional(v1::GetGuardRequest { name: cx.name("guards", &incident.detected_by) })
+            .await?
+            .and_then(|guard| guard.status);
+    }
+    let title = if incident.flag.is_empty() {
+        "No flag stands out as the cause".to_owned()
+    } else {
+        format!("Attributed to {}", incident.flag)
+    };
+    let similar = incident.similar.iter().map(|other| {
+        row![
+            cx.link("incidents", &other.incident),
+            other.flag,
+            other.resolution,
+            text::percent(other.similarity)
+        ]
+    });
+    let content = html! {
+        (ui::banner(if is_open { Tone::Bad } else { Tone::Neutral }, &title, &incident.summary))
+        div.columns.with-aside {
+            div.stack {
+                (root_cause(cx, &incident))
+                @if let Some(evidence) = &evidence { (guardrails::evidence_chart(evidence)) }
+                @if is_open && !incident.next_actions.is_empty() { (card("What to do next", ui::bullets(&incident.next_actions))) }
+                @if let Some(status) = &status { (guardrails::current(cx, status)) }
+                @if !incident.similar.is_empty() { (card("Similar incidents", table(&["Incident", "Flag", "Resolution", "#Similarity"], similar, ""))) }
+            }
+            (timeline(cx, &incident))
+        }
+    };
+    let resolve = html! { @if is_open && cx.may(Role::Operate) { (cx.confirm("resolve", "Resolve", "primary", html! {
+        (cx.field("resolution", "What fixed it?").hint("Shown with similar incidents later. The flag is not resumed.").required().area())
+    })) } };
+    Ok(Page::new(&format!("Incident {}", cx.key()), content)
+        .status(ui::state(incident.state().as_str_name()))
+        .actions(resolve)
+        .live())
+}
+
+pub async fn resolve(cx: &Context) -> Result<Outcome> {
+    cx.write(v1::ResolveIncidentRequest {
+        name: cx.resource(),
+        resolution: cx.form.text("resolution"),
+        ..Default::default()
+    })
+    .await?;
+    cx.done("Incident resolved")
+}
+
+fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
+    let suspects = incident.suspects.iter().map(|suspect| {
+        row![
+            cx.link("flags", &suspect.flag),
+            ui::chip(&suspect.variant),
+            chart::meter(suspect.probability, &text::probability(suspect.probability))
+        ]
+    });
+    let segments = incident.segments.iter().map(|segment| {
+        let name = html! { @for (attribute, value) in &segment.attributes { (ui::chip(&format!("{attribute} = {value}"))) " " } };
+        row![name, text::number(segment.actual), text::number(segment.expected)]
+    });
+    let logs = incident.logs.iter().map(|log| {
+        row![html! { code { (log.template) } }, text::number(log.count), text::number(log.expected)]
+    });
+    card(
+        "Root cause",
+        html! {
+            dl.facts {
+                (fact("Flag", cx.link("flags", &incident.flag)))
+                (fact("Variant", ui::chip(&incident.variant)))
+                @if incident.users_protected > 0 { (fact("Users protected", text::count(incident.users_protected))) }
+                @if incident.recovery != 0 { (fact("Recovery", ui::state(incident.recovery().as_str_name()))) }
+                (fact("Other metrics that shifted", incident.shifted_metrics.join(", ")))
+            }
+            (guardrails::readings(cx, &incident.findings))
+            (table(&["Suspected flag", "Variant", "Probability"], suspects, ""))
+            (table(&["Affected segment", "#Observed", "#Expected"], segments, ""))
+            (table(&["Log message", "#Observed", "#Expected"], logs, ""))
+        },
+    )
+}
+
+fn timeline(cx: &Context, incident: &v1::Incident) -> Markup {
+    let event = |title: &str, detail: &str| html! { strong { (title) } p { (detail) } };
+    let mut events: Vec<_> = incident
+        .related
+        .iter()
+        .map(|related| (related.time, event(&text::label(&related.kind), &related.description)))
+        .collect();
+    events.push((incident.onset_time, event("Estimated onset", "")));
+    events.extend(incident.actions.iter().map(|action| {
+        let title = text::label(action.action().as_str_name().trim_start_matches("GUARD_ACTION_"));
+        (action.time, html! { a.key href=(cx.url_of("decisions", &action.decision)) { (title) " decision" } " " (ui::state(&action.status)) })
+    }));
+    events.push((incident.create_time, event("Incident opened", "")));
+    events.push((
+        incident.resolve_time,
+        event(&format!("Resolved by {}", text::author(incident.resolved_by.as_ref())), &incident.resolution),
+    ));
+    events.retain(|(time, _)| time.is_some());
+    events.sort_by_key(|(time, _)| time.as_ref().map(featureops_proto::unix_ms));
+    card(
+        "Timeline",
+        html! { ol.timeline { @for (time, content) in events { li { div { (content) small { (text::utc(time)) } } } } } },
+    )
+}

@@ -1,0 +1,111 @@
+//! What past experiments found: search, forecasts and success rates by kind of change.
+
+use crate::pages::prelude::*;
+
+const RESULTS_MAX: u32 = 30;
+
+fn page(cx: &Context, content: Markup) -> Page {
+    Page::new("Memory", content)
+        .summary("What past experiments found.")
+        .tabs(cx.tabs(&[("memory", "Experiments"), ("memory/patterns", "What works")]))
+}
+
+fn nothing_found() -> Markup {
+    ui::empty(
+        "No past experiments found",
+        html! { "They appear here when they end. Add results from another tool with " code { "featureops memory import" } "." },
+    )
+}
+
+pub async fn search(cx: &Context) -> Result<Page> {
+    let (parent, query) = (cx.parent(), cx.form.text("q"));
+    let found = if query.is_empty() {
+        cx.read(v1::SearchMemoryRequest { parent, limit: RESULTS_MAX, ..Default::default() }).await?
+    } else {
+        cx.read(v1::FindSimilarExperimentsRequest { parent, query, limit: RESULTS_MAX, ..Default::default() })
+            .await?
+    };
+    let rows = found.matches.iter().filter_map(|found| found.entry.as_ref()).map(|entry| {
+        let name = html! { @if entry.source.is_empty() { (cx.link("experiments", &entry.id)) } @else { strong { (entry.id) } " " span.tag { (entry.source) } } };
+        let effects = html! { @for effect in entry.effects.iter().filter(|effect| !effect.secondary).take(5) {
+            p { (ui::chip(&effect.variant)) " " (effect.metric) " " strong { (text::lift(effect.lift)) } }
+            @if let Some(shrunken) = effect.shrunken { small { "Likely " (text::lift(shrunken.lower)) " to " (text::lift(shrunken.upper)) } }
+        } };
+        row![ui::titled(name, &entry.description), effects, ui::chip(&entry.shipped_variant), cx.time(entry.end_time)]
+    });
+    Ok(page(
+        cx,
+        html! {
+            (cx.search("Describe a change to find similar experiments"))
+            @if let Some(forecast) = &found.forecast { (ui::stats(&[
+                ("Expected improvement", text::lift(forecast.improvement)),
+                ("Chance that it helps", text::probability(forecast.probability_better)),
+                ("Chance of a clear win", text::probability(forecast.probability_of_success)),
+                ("Experiments behind this", text::count(forecast.experiments.into())),
+            ])) }
+            (card("", table(&["Experiment", "Measured change", "Shipped", "Ended"], rows, nothing_found())))
+            div.muted { (ui::bullets(&found.notes)) }
+        },
+    ))
+}
+
+pub async fn patterns(cx: &Context) -> Result<Page> {
+    let stats = cx.read(v1::GetMemoryStatsRequest { parent: cx.parent(), ..Default::default() }).await?;
+    let bins = stats.calibration.iter().flat_map(|calibration| &calibration.bins);
+    let bins = bins.map(|bin| {
+        row![
+            text::percent(bin.predicted),
+            chart::meter(bin.observed, &text::percent(bin.observed)),
+            bin.forecasts
+        ]
+    });
+    let improvement = |group: &Option<v1::MemoryGroup>| {
+        text::estimate(bounds(group.as_ref().and_then(|group| group.improvement)), text::lift)
+    };
+    let benchmarks = stats.benchmarks.iter().map(|comparison| {
+        let name =
+            ui::titled(comparison.benchmark.as_ref().map(group_name).unwrap_or_default(), &comparison.source);
+        row![
+            name,
+            improvement(&comparison.own),
+            improvement(&comparison.benchmark),
+            ui::state(&comparison.verdict)
+        ]
+    });
+    Ok(page(
+        cx,
+        html! {
+            (card("By kind of change", groups(&stats.patterns)))
+            @if !stats.graph.is_empty() {
+                (card("By change and metric", groups(&stats.graph)))
+                (card("How past forecasts held up", table(&["Predicted win rate", "Observed", "#Forecasts"], bins, "There are too few experiments to tell.")))
+            }
+            @if !stats.benchmarks.is_empty() { (card("Against benchmarks", table(&["Change", "#Yours", "#Benchmark", "Result"], benchmarks, ""))) }
+            div.muted { (ui::bullets(&stats.notes)) }
+        },
+    ))
+}
+
+fn groups(groups: &[v1::MemoryGroup]) -> Markup {
+    let scale = chart::scale(groups.iter().flat_map(|group| bounds(group.improvement)));
+    let rows = groups.iter().map(|group| {
+        let effect = bounds(group.improvement);
+        row![
+            ui::titled(group_name(group), &group.metric),
+            group.variants,
+            group.wins,
+            group.losses,
+            text::estimate(effect, text::lift),
+            chart::interval(effect, scale, Tone::Info)
+        ]
+    });
+    table(&["Change", "#Variants", "#Wins", "#Losses", "#Improvement", "95% interval"], rows, nothing_found())
+}
+
+fn group_name(group: &v1::MemoryGroup) -> String {
+    if group.pattern.is_empty() { "All".to_owned() } else { text::sentence(&group.pattern.replace('-', " ")) }
+}
+
+fn bounds(estimate: Option<v1::MemoryEstimate>) -> [f64; 3] {
+    estimate.map_or([f64::NAN; 3], |found| [found.lower, found.estimate, found.upper])
+}

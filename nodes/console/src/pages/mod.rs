@@ -1,0 +1,105 @@
+//! The pages. Each has a function that shows it and, if it has forms, one that acts on them.
+
+mod ask;
+mod audit;
+mod campaigns;
+mod cluster;
+mod decisions;
+mod design;
+mod digest;
+mod experiments;
+mod flags;
+mod guardrails;
+mod incidents;
+mod memory;
+mod metrics;
+mod models;
+mod overview;
+mod settings;
+mod stale;
+mod tokens;
+mod variations;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, ready};
+
+use prelude::*;
+
+mod prelude {
+    pub use featureops_proto::v1::{self, token::Role};
+    pub use maud::{Markup, html};
+    pub use tonic::Status;
+
+    pub(crate) use crate::Result;
+    pub use crate::context::{Context, Outcome, unknown_action};
+    pub use crate::form::basis_points;
+    pub use crate::ui::text::{self, key_of};
+    pub(crate) use crate::ui::{self, PAGE_SIZE, Page, Tone, card, chart, fact, hidden, row, submit, table};
+}
+
+pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
+    match cx.path.split('/').collect::<Vec<_>>().as_slice() {
+        [""] => overview::show(cx).boxed(),
+        ["ask"] => ready(Ok(ask::show(cx))).boxed(),
+        ["audit"] => audit::show(cx).boxed(),
+        ["campaigns"] => campaigns::list(cx).boxed(),
+        ["campaigns", _] => campaigns::show(cx).boxed(),
+        ["cluster"] => cluster::show(cx).boxed(),
+        ["decisions"] => decisions::list(cx).boxed(),
+        ["decisions", _] => decisions::show(cx).boxed(),
+        ["design"] => ready(Ok(design::show(cx))).boxed(),
+        ["design", "variations"] => ready(Ok(variations::show(cx))).boxed(),
+        ["digest"] => digest::show(cx).boxed(),
+        ["experiments"] => experiments::list(cx).boxed(),
+        ["experiments", _] | ["experiments", _, "segments" | "uplift" | "setup"] => {
+            experiments::show(cx).boxed()
+        }
+        ["flags"] => flags::list::show(cx).boxed(),
+        ["flags", _] | ["flags", _, "settings" | "usage" | "explain" | "history" | "guardrails"] => {
+            flags::show(cx).boxed()
+        }
+        ["guardrails"] => guardrails::list(cx).boxed(),
+        ["incidents"] => incidents::list(cx).boxed(),
+        ["incidents", _] => incidents::show(cx).boxed(),
+        ["memory"] => memory::search(cx).boxed(),
+        ["memory", "patterns"] => memory::patterns(cx).boxed(),
+        ["metrics"] => metrics::show(cx).boxed(),
+        ["models"] => models::show(cx).boxed(),
+        // Not `flags/new`, which is the flag with the key `new`.
+        ["new", "flags"] => ready(Ok(flags::create::show(cx))).boxed(),
+        ["new", "experiments"] => experiments::create::show(cx).boxed(),
+        ["new", "campaigns"] => campaigns::show_form(cx).boxed(),
+        ["settings"] => settings::show(cx).boxed(),
+        ["settings", "tokens"] => tokens::show(cx).boxed(),
+        ["stale"] => stale::list(cx).boxed(),
+        ["stale", _] => stale::show(cx).boxed(),
+        _ => ready(Err(Status::not_found("There is no page at this address."))).boxed(),
+    }
+}
+
+pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
+    match cx.path.split('/').collect::<Vec<_>>().as_slice() {
+        ["ask"] => ask::act(cx).boxed(),
+        ["audit"] => audit::verify(cx).boxed(),
+        ["campaigns", _] => campaigns::act(cx).boxed(),
+        ["decisions", _] => decisions::act(cx).boxed(),
+        ["design"] => design::act(cx).boxed(),
+        ["design", "variations"] => variations::act(cx).boxed(),
+        ["experiments", _, ..] => experiments::act(cx).boxed(),
+        ["flags", _, ..] => flags::act(cx).boxed(),
+        ["incidents", _] => incidents::resolve(cx).boxed(),
+        ["metrics"] => metrics::create(cx).boxed(),
+        ["models"] => models::act(cx).boxed(),
+        ["new", "flags"] => flags::create::act(cx).boxed(),
+        ["new", "experiments"] => experiments::create::act(cx).boxed(),
+        ["new", "campaigns"] => campaigns::create(cx).boxed(),
+        ["settings"] => settings::act(cx).boxed(),
+        ["settings", "tokens"] => tokens::act(cx).boxed(),
+        ["stale", _] => stale::keep(cx).boxed(),
+        _ => ready(unknown_action()).boxed(),
+    }
+}
+
+fn create_button(cx: &Context, collection: &str, label: &str) -> Markup {
+    html! { @if cx.may(Role::Edit) { a.button.primary href=(cx.url_of("new", collection)) { (label) } } }
+}

@@ -1,0 +1,72 @@
+//! The trained models: what serves, how it scored, training and rollback.
+
+use crate::pages::prelude::*;
+
+const FEATURES_SHOWN: usize = 6;
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let models = cx.read(v1::ListModelsRequest {}).await?.models;
+    let content = html! { div.columns { @for found in &models { (model(cx, found)) } } };
+    Ok(Page::new("Models", content)
+        .summary("Trained on this cluster's history. They advise, and never move traffic.")
+        .live())
+}
+
+fn model(cx: &Context, model: &v1::Model) -> Markup {
+    let title = match key_of(&model.name) {
+        "stale" => "Stale-flag detection",
+        "impact" => "Rollout risk",
+        other => other,
+    };
+    let mut importances: Vec<_> = model.importances.iter().collect();
+    importances.sort_by(|a, b| b.1.total_cmp(a.1));
+    let features = importances
+        .iter()
+        .take(FEATURES_SHOWN)
+        .map(|(name, share)| row![text::label(name), chart::meter(**share, &text::probability(**share))]);
+    let scores = model.last_run.iter().flat_map(|run| &run.scores).map(|scores| {
+        row![
+            text::label(&scores.model),
+            text::number(scores.log_loss),
+            text::number(scores.auc),
+            text::number(scores.calibration_error)
+        ]
+    });
+    let versions = model.versions.iter().rev().map(|version| {
+        row![version.version, version.algorithm, cx.time(version.create_time), text::count(version.examples)]
+    });
+    card(
+        title,
+        html! {
+            dl.facts {
+                (fact("Serving", html! { @if model.serving_version == 0 { "Built-in prior" } @else { "Version " (model.serving_version) ", " (model.algorithm) } }))
+                (fact("Training examples", text::count(model.available_examples)))
+                @if model.schedule_paused { (fact("Scheduled training", "Paused")) }
+            }
+            @if let Some(run) = &model.last_run { p { (ui::state(run.state().as_str_name())) " " (run.message) } }
+            (table(&["Feature", "Influence"], features, ""))
+            (table(&["On held-out data", "#Log loss", "#AUC", "#Calibration error"], scores, ""))
+            (table(&["Version", "Algorithm", "Trained", "#Examples"], versions, ""))
+            div.muted { (ui::bullets(&model.notes)) }
+            @if cx.may(Role::Operate) { (cx.post(html! {
+                (hidden("model", &model.name))
+                div.actions { (submit("train", "Train now", "")) @if model.serving_version > 0 { (submit("rollback", "Roll back", "danger")) } }
+            })) }
+        },
+    )
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let name = cx.form.text("model");
+    match cx.action() {
+        "train" => cx
+            .write(v1::TrainModelRequest { name, ..Default::default() })
+            .await
+            .and(cx.done("Training started")),
+        "rollback" => cx
+            .write(v1::RollbackModelRequest { name, ..Default::default() })
+            .await
+            .and(cx.done("Model rolled back")),
+        _ => unknown_action(),
+    }
+}

@@ -1,0 +1,140 @@
+//! The start page: what needs attention, and what the platform did this week.
+
+use v1::list_flag_matches_request::Filter;
+
+use super::{create_button, decisions};
+use crate::pages::prelude::*;
+
+/// Of each kind.
+const ITEMS_MAX: i32 = 5;
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let overview = cx.read(v1::GetOverviewRequest { parent: cx.parent() }).await?;
+    let attention = attention(cx).await?;
+    let weekly = |action: &str| text::count(overview.weekly_actions.get(action).copied().unwrap_or_default());
+    let content = html! {
+        @if overview.flags == 0 { (first_steps(cx)) } @else {
+            (ui::stats(&[
+                ("Flags", text::count(overview.flags)),
+                ("Active experiments", text::count(overview.active_experiments)),
+                ("Awaiting approval", text::count(overview.proposals)),
+                ("Decisions in 7 days", text::count(overview.weekly_actions.values().sum())),
+            ]))
+        }
+        div.columns {
+            (card("Needs attention", html! {
+                @if attention.is_empty() { (ui::empty("All clear", "Incidents, tripped flags and decisions to approve appear here.")) }
+                ul.feed { @for item in &attention { (item) } }
+            }))
+            (card("What featureops did this week", html! {
+                @if overview.weekly_decisions.is_empty() {
+                    (ui::empty("No automatic decisions yet", html! { a href=(cx.url("experiments")) { "Run an experiment" } " or " a href=(cx.url("guardrails")) { "guard a rollout" } "." }))
+                } @else {
+                    (ui::stats(&[("Shipped", weekly("PROMOTE")), ("Rolled back", weekly("TRIP")), ("Traffic changes", weekly("REALLOCATE"))]))
+                    ul.feed { @for decision in &overview.weekly_decisions { (decision_item(cx, decision)) } }
+                }
+            }))
+        }
+    };
+    Ok(Page::new("Overview", content)
+        .summary(format!("The state of {} at a glance.", cx.environment))
+        .actions(create_button(cx, "flags", "Create flag"))
+        .live())
+}
+
+async fn attention(cx: &Context) -> Result<Vec<Markup>> {
+    let mut items = Vec::new();
+    let open = v1::ListIncidentsRequest {
+        parent: cx.parent(),
+        page_size: ITEMS_MAX,
+        state: v1::incident::State::Open.into(),
+        ..Default::default()
+    };
+    for incident in cx.optional(open).await?.unwrap_or_default().incidents {
+        let title = format!("Incident {}", key_of(&incident.name));
+        items.push(item(
+            &cx.url_of("incidents", &incident.name),
+            &title,
+            &incident.summary,
+            ui::titled(ui::state("open"), cx.time(incident.create_time)),
+        ));
+    }
+    let tripped = v1::ListFlagMatchesRequest {
+        parent: cx.parent(),
+        page_size: ITEMS_MAX,
+        filter: Filter::Tripped.into(),
+        ..Default::default()
+    };
+    for flag in cx.read(tripped).await?.flags {
+        let (title, trip) =
+            (format!("{} serves its safe variant", key_of(&flag.name)), flag.trip.unwrap_or_default());
+        items.push(item(
+            &cx.url_of("flags", &flag.name),
+            &title,
+            &trip.reason,
+            ui::titled(ui::state("tripped"), cx.time(trip.time)),
+        ));
+    }
+    let proposed = v1::ListDecisionsRequest {
+        parent: cx.parent(),
+        page_size: ITEMS_MAX,
+        status: v1::decision::Status::Proposed.into(),
+        ..Default::default()
+    };
+    for decision in cx.read(proposed).await?.decisions {
+        items.push(decision_item(cx, &decision));
+    }
+    let campaigns = cx
+        .optional(v1::ListCampaignsRequest { parent: cx.parent(), ..Default::default() })
+        .await?
+        .unwrap_or_default();
+    for campaign in campaigns.campaigns.iter().filter(|campaign| campaign.needs_approval) {
+        let title = format!("Review new variants for {}", campaign.flag);
+        items.push(item(
+            &cx.url_of("campaigns", &campaign.name),
+            &title,
+            &campaign.status,
+            ui::state("proposed"),
+        ));
+    }
+    let stale =
+        cx.optional(v1::GetWeeklyStaleReportRequest { parent: cx.parent() }).await?.unwrap_or_default();
+    if let Some(count @ 1..) = stale.totals.get("SAFE_TO_REMOVE").copied() {
+        let title = format!("{} can be removed", text::plural(count.into(), "flag"));
+        items.push(item(
+            &cx.url("stale"),
+            &title,
+            "From this week's stale-flag report.",
+            ui::badge(Tone::Info, "Cleanup"),
+        ));
+    }
+    for check in cx.read(v1::GetNodeHealthRequest {}).await?.checks.iter().filter(|check| !check.ok) {
+        items.push(item(
+            &cx.url("cluster"),
+            &text::label(&check.name),
+            &check.detail,
+            ui::badge(Tone::Warning, "Cluster"),
+        ));
+    }
+    Ok(items)
+}
+
+fn decision_item(cx: &Context, decision: &v1::Decision) -> Markup {
+    let status = ui::titled(ui::state(decision.status().as_str_name()), cx.time(decision.time));
+    item(&cx.url_of("decisions", &decision.name), &decisions::headline(decision), &decision.reason, status)
+}
+
+fn item(url: &str, title: &str, detail: &str, status: Markup) -> Markup {
+    html! { li { div { a.key href=(url) { (title) } small { (detail) } } div { (status) } } }
+}
+
+fn first_steps(cx: &Context) -> Markup {
+    card(
+        "Get started",
+        html! { ol.steps {
+            li { a.key href=(cx.url("new/flags")) { "Create a flag" } small { "Read it with any OpenFeature SDK, and change it here without a deploy." } }
+            li { a.key href=(cx.url("metrics")) { "Define a metric" } small { "Send events such as purchases and errors." } }
+            li { a.key href=(cx.url("new/experiments")) { "Run an experiment" } small { "Traffic moves to the better variant, and harmful ones are stopped." } }
+        } },
+    )
+}

@@ -1,0 +1,103 @@
+//! An environment's autonomy limits and freezes.
+
+use featureops_text::span::parse_moment;
+
+use crate::pages::prelude::*;
+
+pub const TABS: [(&str, &str); 2] = [("settings", "Autonomy and freezes"), ("settings/tokens", "Tokens")];
+const ACTION_CLASSES: [(&str, &str); 3] =
+    [("reallocate", "Traffic changes"), ("trip", "Rollbacks"), ("promote", "Shipping")];
+
+async fn oversight(cx: &Context) -> Result<v1::Oversight> {
+    cx.read(v1::GetOversightRequest { name: format!("{}/oversight", cx.parent()) }).await
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let oversight = oversight(cx).await?;
+    let limits = oversight.limits.unwrap_or_default();
+    let level = |name, label, value: i32| {
+        cx.field(name, label).initial(value).select([(0, "No limit")].into_iter().chain(text::AUTONOMY))
+    };
+    let budget = oversight
+        .new_arm_budget_basis_points
+        .map(|budget| (f64::from(budget) / 100.0).to_string())
+        .unwrap_or_default();
+    let content = html! { fieldset.stack.narrow disabled[!cx.may(Role::Operate)] {
+        (card("Autonomy limits", cx.post(html! {
+            (hidden("etag", &oversight.etag))
+            p.muted { "The lowest of these limits and a flag's own level applies. A1 only records, A2 asks for approval, A3 may reduce exposure, A4 may move traffic, and A5 may ship." }
+            div.fields {
+                (level("growth", "Growth", limits.growth))
+                (level("protection", "Protection", limits.protection))
+                (cx.field("budget", "Cap on new variants (%)").kind("number").example("No limit").initial(budget))
+            }
+            div.fields { @for (class, label) in ACTION_CLASSES { (level(class, label, oversight.action_limits.get(class).copied().unwrap_or_default())) } }
+            div.actions { (submit("limits", "Save limits", "primary")) }
+        })))
+        (freezes(cx, &oversight))
+    } };
+    Ok(Page::new("Settings", content)
+        .summary(format!("What featureops may do by itself in {}.", cx.environment))
+        .tabs(cx.tabs(&TABS)))
+}
+
+fn freezes(cx: &Context, oversight: &v1::Oversight) -> Markup {
+    let rows = oversight.freezes.iter().map(|freeze| {
+        let remove = cx.post(
+            html! { (ui::hidden_message("freeze", freeze)) div { (submit("unfreeze", "Remove", "quiet")) } },
+        );
+        row![freeze.reason, text::utc(freeze.start), text::utc(freeze.end), remove]
+    });
+    card(
+        "Freezes",
+        html! {
+            p.muted { "Pause automatic rollouts for a period. Rollbacks and manual changes still work." }
+            (table(&["Reason", "From", "Until", "#Actions"], rows, ""))
+            (cx.post(html! {
+                div.fields {
+                    (cx.field("start", "From (UTC)").kind("datetime-local").hint("Leave empty to start now."))
+                    (cx.field("end", "Until (UTC)").kind("datetime-local").required())
+                    (cx.field("reason", "Reason").example("Holiday sale").required())
+                }
+                div.actions { (submit("freeze", "Add freeze", "")) }
+            }))
+        },
+    )
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let mut oversight = oversight(cx).await?;
+    let etag = cx.form.get("etag").unwrap_or(&oversight.etag).to_owned();
+    match cx.action() {
+        "limits" => {
+            oversight.limits = Some(v1::AutonomyLevels {
+                growth: cx.form.choice("growth"),
+                protection: cx.form.choice("protection"),
+            });
+            oversight.new_arm_budget_basis_points = cx.form.number("budget")?.map(basis_points);
+            oversight
+                .action_limits
+                .extend(ACTION_CLASSES.map(|(class, _)| (class.to_owned(), cx.form.choice(class))));
+            oversight.action_limits.retain(|_, level| *level != 0);
+        }
+        "freeze" => {
+            let time = |name| match cx.form.raw(name) {
+                "" => Ok(featureops_proto::timestamp(cx.now_ms)),
+                minute => parse_moment(&format!("{minute}:00Z")).map_err(Status::invalid_argument),
+            };
+            oversight.freezes.push(v1::FreezeWindow {
+                start: Some(time("start")?),
+                end: Some(time("end")?),
+                reason: cx.form.text("reason"),
+            });
+        }
+        "unfreeze" => {
+            let removed: v1::FreezeWindow = cx.form.message("freeze")?;
+            oversight.freezes.retain(|freeze| *freeze != removed);
+        }
+        _ => return unknown_action(),
+    }
+    cx.write(v1::SetOversightRequest { oversight: Some(oversight), etag, ..Default::default() })
+        .await
+        .and(cx.done("Settings saved"))
+}

@@ -1,0 +1,106 @@
+//! Generated candidate values for a flag.
+
+use prost_types::value::Kind as ValueKind;
+use v1::variation_brief::Kind;
+
+use super::flags;
+use crate::pages::prelude::*;
+
+pub fn show(cx: &Context) -> Page {
+    let kinds = [
+        (Kind::Unspecified, "Automatic"),
+        (Kind::Copy, "Text"),
+        (Kind::Layout, "Layout"),
+        (Kind::Price, "Price"),
+        (Kind::Image, "Image"),
+    ];
+    let form = cx.post(html! {
+        div.fields {
+            (cx.field("element", "Element").example("Checkout button").required())
+            (cx.field("kind", "Kind").select(kinds.map(|(kind, label)| (kind as i32, label))))
+            (cx.field("flag", "Flag").example("A new flag"))
+            (cx.field("current", "Current value").example("The flag's default"))
+        }
+        (constraint_fields(cx))
+        div.actions { (submit("generate", "Generate", "primary")) }
+    });
+    Page::new("Design", card("", form))
+        .summary("New text, layouts, prices and images to test.")
+        .tabs(cx.tabs(&super::design::TABS))
+        .result_last()
+}
+
+pub fn constraint_fields(cx: &Context) -> Markup {
+    html! { div.fields {
+        (cx.field("claims", "True claims that the text may use").example("Free shipping, 30-day returns"))
+        (cx.field("banned", "Banned words").example("cheap, hurry"))
+    } }
+}
+
+pub fn brief(cx: &Context) -> v1::VariationBrief {
+    let current = Some(cx.form.text("current")).filter(|text| !text.is_empty());
+    v1::VariationBrief {
+        kind: cx.form.choice("kind"),
+        element: cx.form.text("element"),
+        current: current.map(|text| {
+            featureops_text::json::value(serde_json::from_str(&text).unwrap_or_else(|_| text.as_str().into()))
+        }),
+        claims: cx.form.list("claims"),
+        banned_words: cx.form.list("banned"),
+        ..Default::default()
+    }
+}
+
+/// Browsers run no scripts in an `img`, so a generated SVG is safe to show.
+pub fn preview(value: Option<&prost_types::Value>) -> Markup {
+    match value.and_then(|value| value.kind.as_ref()) {
+        Some(ValueKind::StringValue(url)) if url.starts_with("data:image/") => {
+            html! { img.preview src=(url) alt="The variant's image"; }
+        }
+        Some(ValueKind::StringValue(text)) => html! { strong { (text) } },
+        _ => html! { code { (value.map(text::value_text).unwrap_or_default()) } },
+    }
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    if cx.action() == "save" {
+        return save(cx).await;
+    }
+    let set = cx
+        .read(v1::GenerateVariationsRequest {
+            parent: cx.parent(),
+            brief: Some(brief(cx)),
+            flag: cx.form.text("flag"),
+            ..Default::default()
+        })
+        .await?;
+    let rows = set.variations.iter().map(|variation| row![
+        html! { (hidden("offered", &variation.variant)) label.check { input type="checkbox" name="chosen" value=(variation.variant) checked; (variation.variant) } },
+        ui::titled(preview(variation.value.as_ref()), &variation.rationale),
+        text::label(&variation.source),
+        text::lift(variation.prior.as_ref().map_or(f64::NAN, |prior| prior.improvement)),
+    ]);
+    Ok(Outcome::Show(card("Variations", cx.post(html! {
+        (table(&["Variant", "Value", "Source", "#Expected improvement"], rows, "No variation meets these constraints."))
+        div.muted { (ui::bullets(&set.notes)) }
+        @for (language, code) in &set.snippets { details { summary { "Code: " (language) } (ui::command(code)) } }
+        @if let Some(flag) = set.flag.as_ref().filter(|_| cx.may(Role::Edit) && !set.variations.is_empty()) {
+            (ui::hidden_message("definition", flag))
+            div.actions { (submit("save", &format!("Add to {}", key_of(&flag.name)), "primary")) small { "What users get does not change." } }
+        }
+    }))))
+}
+
+async fn save(cx: &Context) -> Result<Outcome> {
+    let mut flag: v1::Flag = cx.form.message("definition")?;
+    flag.variants
+        .retain(|name, _| !cx.form.all("offered").contains(name) || cx.form.all("chosen").contains(name));
+    let path = format!("flags/{}", key_of(&flag.name));
+    if flag.etag.is_empty() {
+        flags::create::insert(cx, flag).await?;
+    } else {
+        cx.write(v1::SetFlagRequest { etag: flag.etag.clone(), flag: Some(flag), ..Default::default() })
+            .await?;
+    }
+    cx.done_at(&path, "Variants added")
+}

@@ -1,0 +1,177 @@
+//! The steps of every request: session, CSRF checks, sign-in, the form's action, and the page.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{Method, Request, StatusCode, header};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse as _, Response};
+use featureops_proto::v1;
+use futures_util::StreamExt as _;
+use maud::html;
+use prost::Message as _;
+use tonic::{Code, Status};
+
+use crate::api::{Api, Rpc as _};
+use crate::context::{Context, Outcome};
+use crate::form::Form;
+use crate::session::{self, Jar, Notice, Session};
+use crate::ui::{self, layout};
+use crate::{Backend, Console, Result, assets, pages, response, sign_in};
+
+const FORM_BYTES_MAX: usize = 2 << 20;
+const DEFAULT_ENVIRONMENT: &str = "production";
+/// Browsers then reconnect, which checks their token again.
+const STREAM_LIFETIME: Duration = Duration::from_secs(60);
+
+pub async fn serve(
+    console: &Console,
+    request: Request<tonic::body::Body>,
+    backend: Arc<dyn Backend>,
+) -> Response {
+    let (head, body) = request.into_parts();
+    let mut jar = console.keys.jar(backend.as_ref(), &head.headers);
+    let mut response =
+        route(console, &head, Body::new(body), backend, &mut jar).await.unwrap_or_else(|error| {
+            let content = html! { (ui::error(&error)) a.button href="/console/" { "Back to the console" } };
+            response::page(Some(&error), layout::standalone("The request failed", content))
+        });
+    for cookie in jar.changes {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
+    response::finish(&head.headers, response).await
+}
+
+async fn route(
+    console: &Console,
+    head: &Parts,
+    body: Body,
+    backend: Arc<dyn Backend>,
+    jar: &mut Jar<'_>,
+) -> Result<Response> {
+    let Some(path) = head.uri.path().strip_prefix("/console/") else {
+        return Ok(response::redirect("/console/"));
+    };
+    let posted = head.method == Method::POST && path != "events";
+    if !posted && !matches!(head.method, Method::GET | Method::HEAD) {
+        return Ok(StatusCode::METHOD_NOT_ALLOWED.into_response());
+    }
+    if let Some(asset) = assets::serve(path, head.uri.query()) {
+        return Ok(asset);
+    }
+    let mut form = Form::default();
+    form.extend(head.uri.query().unwrap_or_default().as_bytes())?;
+    if posted {
+        let bytes = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
+        form.extend(
+            &bytes.map_err(|_| Status::out_of_range("The form is incomplete or larger than 2 MiB."))?,
+        )?;
+    }
+    let session = match jar.get::<Session>() {
+        Some(session)
+            if !posted
+                || (is_same_origin(console, head) && session::is_csrf_token(&session, form.raw("csrf"))) =>
+        {
+            session
+        }
+        _ if posted => {
+            return Err(Status::permission_denied(
+                "Nothing was changed: the form has expired or came from another site. Reload the page and try again.",
+            ));
+        }
+        _ => {
+            let session = Session::new(String::new())?;
+            // Embedded requests from other sites carry no cookie, and must not replace the user's.
+            if head.headers.get("sec-fetch-dest").is_none_or(|kind| kind == "document" || kind == "empty") {
+                jar.set(&session)?;
+            }
+            session
+        }
+    };
+    let mut cx = Context {
+        now_ms: backend.now_ms(),
+        api: Api { backend, token: session.token.clone() },
+        caller: v1::Caller::default(),
+        environment: form.text("env"),
+        // The colon is the only character of a key that clients escape.
+        path: path.trim_end_matches('/').replace("%3A", ":"),
+        csrf: session::csrf_token(&session, &session::random_id()?),
+        form,
+        posted,
+    };
+    if matches!(cx.segment(0), "sign-in" | "sign-out") {
+        return Box::pin(sign_in::serve(console, &cx, jar)).await;
+    }
+    cx.caller = match cx.read(v1::GetCallerRequest::default()).await {
+        Err(status) if status.code() == Code::Unauthenticated && path != "events" => {
+            let next = head.uri.path_and_query().map_or("", |target| target.as_str());
+            return Ok(response::redirect(&cx.url_with("sign-in", &[("next", next)])));
+        }
+        caller => caller?,
+    };
+    if cx.environment.is_empty() {
+        let preferred = cx.caller.environments.iter().min_by_key(|id| *id != DEFAULT_ENVIRONMENT);
+        cx.environment = preferred.map_or(DEFAULT_ENVIRONMENT, String::as_str).to_owned();
+    }
+    featureops_proto::check_id(&cx.environment)
+        .map_err(|error| Status::invalid_argument(format!("Environment {error}")))?;
+    if path == "events" {
+        return events(&cx).await;
+    }
+    let notice = if head.headers.contains_key("featureops-refresh") { None } else { jar.take::<Notice>() };
+    page(&cx, jar, notice).await
+}
+
+fn is_same_origin(console: &Console, head: &Parts) -> bool {
+    let text = |name: &str| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
+    if let Some(site) = text("sec-fetch-site") {
+        return matches!(site, "same-origin" | "none");
+    }
+    let host = head.uri.authority().map(|authority| authority.as_str()).or_else(|| text("host"));
+    text("origin").is_none_or(|origin| {
+        console.origin.as_deref() == Some(origin)
+            || origin.split_once("://").is_some_and(|(_, from)| host == Some(from))
+    })
+}
+
+/// A form posts to its own page. If it fails, that page is shown again with the error and the input.
+async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result<Response> {
+    let (mut error, mut result) = (None, html! {});
+    if cx.posted {
+        match pages::act(cx).await {
+            Ok(Outcome::Done { url, notice }) => {
+                jar.set(&Notice(notice))?;
+                return Ok(response::redirect(&url));
+            }
+            Ok(Outcome::Show(content)) => result = content,
+            Err(status) => (result, error) = (ui::error(&status), Some(status)),
+        }
+    }
+    let page = pages::show(cx).await.unwrap_or_else(|status| {
+        let title = match status.code() {
+            Code::NotFound => "Not found",
+            Code::PermissionDenied => "You do not have access",
+            _ => "This page is unavailable",
+        };
+        let content = html! { @if error.is_none() { (ui::error(&status)) } p { a.button href=(cx.url("")) { "Back to the overview" } } };
+        error.get_or_insert(status);
+        ui::Page::new(title, content)
+    });
+    Ok(response::page(error.as_ref(), layout::render(cx, &page, notice.map(|notice| notice.0), result)))
+}
+
+async fn events(cx: &Context) -> Result<Response> {
+    let request = v1::WatchRevisionRequest { parent: cx.parent() };
+    let revisions = cx.api.open(v1::WatchRevisionRequest::METHOD, request.encode_to_vec()).await?;
+    let events = futures_util::stream::unfold(revisions, |mut revisions| async move {
+        let revision = v1::ClusterRevision::decode(revisions.message().await.ok()??).ok()?.revision;
+        let event = Event::default().retry(Duration::from_millis(500)).data(revision.to_string());
+        Some((Ok::<_, Infallible>(event), revisions))
+    });
+    let stream =
+        Sse::new(events.take_until(tokio::time::sleep(STREAM_LIFETIME))).keep_alive(KeepAlive::default());
+    Ok(([("x-accel-buffering", "no")], stream).into_response())
+}

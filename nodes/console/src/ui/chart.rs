@@ -1,0 +1,96 @@
+//! Charts. Bars are inline SVG; time series are data that the page's script draws with uPlot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use maud::{Markup, html};
+use serde_json::json;
+
+use super::{Tone, text};
+
+/// The style sheet defines this many series colours.
+const COLOURS: usize = 8;
+
+/// Named lines over Unix seconds.
+#[derive(Default)]
+pub struct Chart {
+    lines: Vec<(String, BTreeMap<i64, f64>)>,
+    /// Values are shares of 1, which hold until the next point.
+    shares: bool,
+}
+
+impl Chart {
+    pub fn shares() -> Self {
+        Self { shares: true, ..Self::default() }
+    }
+
+    pub fn line(&mut self, name: &str, points: impl IntoIterator<Item = (i64, f64)>) {
+        self.lines.push((name.to_owned(), points.into_iter().collect()));
+    }
+
+    pub fn card(&self, title: &str, otherwise: &str) -> Markup {
+        let times: BTreeSet<i64> = self.lines.iter().flat_map(|(_, points)| points.keys().copied()).collect();
+        if times.is_empty() {
+            return super::card(title, super::empty("No data yet", otherwise));
+        }
+        let values = |points: &BTreeMap<i64, f64>| {
+            times.iter().map(|time| points.get(time).copied()).collect::<Vec<_>>()
+        };
+        let lines: Vec<_> = self
+            .lines
+            .iter()
+            .map(|(name, points)| json!({ "name": name, "values": values(points) }))
+            .collect();
+        let format = if self.shares { text::percent } else { text::number };
+        let latest: Vec<String> = self
+            .lines
+            .iter()
+            .filter_map(|(name, points)| Some(format!("{name} {}", format(*points.last_key_value()?.1))))
+            .collect();
+        let summary = format!("Latest values: {}", latest.join(", "));
+        let data = json!({ "times": times, "lines": lines, "shares": self.shares }).to_string();
+        super::card(
+            title,
+            html! { div.chart role="img" aria-label=(summary) data-chart=(data) { (summary) } },
+        )
+    }
+}
+
+/// An interval around zero, on an axis from `-scale` to `scale`.
+pub fn interval([lower, estimate, upper]: [f64; 3], scale: f64, tone: Tone) -> Markup {
+    if [lower, estimate, upper].iter().any(|value| value.is_nan()) {
+        return html! {};
+    }
+    let x = |value: f64| format!("{:.1}%", 50.0 + 47.0 * (value / scale).clamp(-1.0, 1.0));
+    html! { svg.interval.(tone) aria-hidden="true" {
+        line.zero x1="50%" x2="50%" y1="0" y2="32" {}
+        line.range x1=(x(lower)) x2=(x(upper)) y1="16" y2="16" {}
+        circle cx=(x(estimate)) cy="16" r="4" {}
+    } }
+}
+
+/// The axis that fits all finite values.
+pub fn scale(values: impl IntoIterator<Item = f64>) -> f64 {
+    values.into_iter().map(f64::abs).filter(|value| value.is_finite()).fold(1e-9, f64::max)
+}
+
+pub fn meter(share: f64, label: &str) -> Markup {
+    let width = if share.is_finite() { share.clamp(0.0, 1.0) * 100.0 } else { 0.0 };
+    html! { span.meter { svg aria-hidden="true" { rect width=(format!("{width:.1}%")) height="100%" {} } (label) } }
+}
+
+/// A variant's name in its series colour.
+pub fn swatch(index: usize, name: &str) -> Markup {
+    html! { span class={ "swatch series-" (index % COLOURS) } { (name) } }
+}
+
+/// A stacked bar of weights in basis points, with a legend.
+pub fn split(variants: &[String], weights: &[u32]) -> Markup {
+    html! { div.split {
+        svg aria-hidden="true" { @for (index, weight) in weights.iter().enumerate() {
+            rect class={ "series-" (index % COLOURS) } x=(text::share(weights.iter().take(index).sum())) width=(text::share(*weight)) height="100%" {}
+        } }
+        div { @for (index, (variant, weight)) in variants.iter().zip(weights).enumerate() {
+            (swatch(index, &format!("{variant} {}", text::share(*weight))))
+        } }
+    } }
+}

@@ -1,0 +1,178 @@
+//! The components that pages are made of. All text is escaped by maud.
+
+pub mod chart;
+mod fields;
+pub mod layout;
+pub mod text;
+
+pub use fields::{hidden, hidden_message, options, submit};
+pub use layout::Page;
+use maud::{Markup, Render, html};
+use tonic::Status;
+
+use crate::context::Context;
+
+/// Rows on one page of a list.
+pub const PAGE_SIZE: i32 = 50;
+
+/// Renders each cell of a table row.
+macro_rules! row {
+    ($($cell:expr),* $(,)?) => { vec![$(maud::html! { ($cell) }),*] };
+}
+pub(crate) use row;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Tone {
+    Neutral,
+    Info,
+    Good,
+    Warning,
+    Bad,
+}
+
+impl Render for Tone {
+    fn render_to(&self, class: &mut String) {
+        class.push_str(match self {
+            Self::Neutral => "neutral",
+            Self::Info => "info",
+            Self::Good => "good",
+            Self::Warning => "warning",
+            Self::Bad => "bad",
+        });
+    }
+}
+
+pub fn badge(tone: Tone, text: &str) -> Markup {
+    html! { span.badge.(tone) { (text) } }
+}
+
+/// A badge for the name of any state in the API.
+pub fn state(name: &str) -> Markup {
+    let label = text::label(name);
+    let tone = match label.as_str() {
+        "Applied" | "Promoted" | "Healthy" | "Resolved" | "Recovered" | "Shipped" | "Low" => Tone::Good,
+        "Running" | "Active" | "Watching" | "Queued" | "Leader" | "Safe to remove" => Tone::Info,
+        "Proposed" | "Paused" | "Held" | "Stepped down" | "Review" | "Medium" => Tone::Warning,
+        "Tripped" | "Failed" | "Open" | "Harm" | "Rolled back" | "Arm removed" | "Not recovered" | "High" => {
+            Tone::Bad
+        }
+        _ => Tone::Neutral,
+    };
+    badge(tone, &label)
+}
+
+pub fn banner(tone: Tone, title: &str, content: impl Render) -> Markup {
+    html! { section.banner.(tone) { h2 { (title) } div { (content) } } }
+}
+
+pub fn error(status: &Status) -> Markup {
+    html! { p.banner.bad role="alert" tabindex="-1" { (featureops_text::secret::redact(status.message())) } }
+}
+
+pub fn card(title: &str, content: Markup) -> Markup {
+    html! { section.card { @if !title.is_empty() { h2 { (title) } } (content) } }
+}
+
+/// What a list shows in place of rows: why it is empty and what to do next.
+pub fn empty(title: &str, next_step: impl Render) -> Markup {
+    html! { div.empty { strong { (title) } div { (next_step) } } }
+}
+
+pub fn command(text: &str) -> Markup {
+    html! { pre { code { (text) } } }
+}
+
+/// A heading that starts with `#` marks a numeric column. Without rows, `otherwise` is shown.
+pub fn table(
+    headings: &[&str],
+    rows: impl IntoIterator<Item = Vec<Markup>>,
+    otherwise: impl Render,
+) -> Markup {
+    let rows: Vec<_> = rows.into_iter().collect();
+    if rows.is_empty() {
+        html! { div.muted { (otherwise) } }
+    } else {
+        grid(headings, &rows)
+    }
+}
+
+fn grid(headings: &[&str], rows: &[Vec<Markup>]) -> Markup {
+    html! {
+        div.table { table {
+            thead { tr { @for heading in headings {
+                th.number[heading.starts_with('#')] scope="col" { (heading.trim_start_matches('#')) }
+            } } }
+            tbody { @for row in rows { tr { @for (cell, heading) in row.iter().zip(headings) {
+                td.number[heading.starts_with('#')] data-label=(heading.trim_start_matches('#')) { (cell) }
+            } } } }
+        } }
+    }
+}
+
+/// A table cell with a second line.
+pub fn titled(title: impl Render, detail: impl Render) -> Markup {
+    html! { (title) small { (detail) } }
+}
+
+pub fn stats(figures: &[(&str, String)]) -> Markup {
+    html! { dl.stats { @for (label, value) in figures { div { dt { (label) } dd { (value) } } } } }
+}
+
+/// One entry of a `dl.facts`, left out if empty.
+pub fn fact(label: &str, value: impl Render) -> Markup {
+    let value = value.render();
+    html! { @if !value.0.is_empty() { div { dt { (label) } dd { (value) } } } }
+}
+
+pub fn bullets<'a>(lines: impl IntoIterator<Item = &'a String>) -> Markup {
+    html! { ul.bullets { @for line in lines { li { (line) } } } }
+}
+
+/// Lines that start with `+`, `-` or a space.
+pub fn diff(text: &str) -> Markup {
+    html! { pre.diff { @for line in text.lines() {
+        @match line.chars().next() {
+            Some('+') => ins { (line) },
+            Some('-') => del { (line) },
+            _ => span { (line) },
+        }
+    } } }
+}
+
+pub fn chip(text: &str) -> Markup {
+    html! { @if !text.is_empty() { code.chip { (text) } } }
+}
+
+impl Context {
+    /// Links to sibling pages, as (path, label).
+    pub fn tabs(&self, tabs: &[(impl AsRef<str>, &str)]) -> Markup {
+        html! { nav.tabs aria-label="Sections" { @for (path, label) in tabs {
+            a href=(self.url(path.as_ref())) aria-current=[(self.path == path.as_ref()).then_some("page")] { (label) }
+        } } }
+    }
+
+    /// Links that set the `filter` parameter to an enum's number.
+    pub fn filters(&self, filters: &[(i32, &str)]) -> Markup {
+        html! { nav.tabs aria-label="Filters" { @for (value, label) in filters {
+            a href=(self.url_with(&self.path, &[("filter", &value.to_string()), ("q", self.form.raw("q"))]))
+                aria-current=[(self.form.choice("filter") == *value).then_some("page")] { (label) }
+        } } }
+    }
+
+    pub fn page_token(&self) -> String {
+        self.form.text("page")
+    }
+
+    pub fn pager(&self, next: &str) -> Markup {
+        let url = |page| {
+            self.url_with(
+                &self.path,
+                &[("q", self.form.raw("q")), ("filter", self.form.raw("filter")), ("page", page)],
+            )
+        };
+        html! { div.actions.end {
+            @if !self.page_token().is_empty() { a.button href=(url("")) { "First page" } }
+            @if !next.is_empty() { a.button href=(url(next)) rel="next" { "Next page" } }
+        } }
+    }
+}

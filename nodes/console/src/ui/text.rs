@@ -1,0 +1,116 @@
+//! Numbers, names and times as people read them.
+
+use featureops_proto::v1::{AutonomyLevel, Principal, principal::Kind};
+use featureops_text::format::digits;
+pub use featureops_text::format::{count_text as count, key_of, value_text};
+use featureops_text::span::moment_text;
+use maud::{Markup, html};
+use prost_types::Timestamp;
+
+use crate::context::Context;
+
+pub const MISSING: &str = "–";
+
+pub const AUTONOMY: [(i32, &str); 6] = [
+    (AutonomyLevel::A0Off as i32, "A0 Off"),
+    (AutonomyLevel::A1Observe as i32, "A1 Observe"),
+    (AutonomyLevel::A2Recommend as i32, "A2 Recommend"),
+    (AutonomyLevel::A3Guarded as i32, "A3 Protect"),
+    (AutonomyLevel::A4Bounded as i32, "A4 Optimize"),
+    (AutonomyLevel::A5Autopilot as i32, "A5 Autopilot"),
+];
+
+pub fn autonomy(level: i32) -> &'static str {
+    AUTONOMY.iter().find(|(known, _)| *known == level).map_or("", |(_, label)| label)
+}
+
+/// `SAFE_TO_REMOVE` becomes `Safe to remove`.
+pub fn label(name: &str) -> String {
+    if name.ends_with("UNSPECIFIED") {
+        String::new()
+    } else {
+        sentence(&name.to_lowercase().replace('_', " "))
+    }
+}
+
+pub fn sentence(text: &str) -> String {
+    let mut characters = text.chars();
+    characters.next().into_iter().flat_map(char::to_uppercase).chain(characters).collect()
+}
+
+pub fn number(value: f64) -> String {
+    match value {
+        _ if !value.is_finite() => MISSING.to_owned(),
+        1e3..1e15 => count(value.round() as u64),
+        _ => digits(value, 4),
+    }
+}
+
+pub fn percent(share: f64) -> String {
+    if share.is_finite() { format!("{}%", (share * 10_000.0).round() / 100.0) } else { MISSING.to_owned() }
+}
+
+/// Never rounds to certainty.
+pub fn probability(value: f64) -> String {
+    match value {
+        0.995.. => ">99%".to_owned(),
+        ..0.005 => "<1%".to_owned(),
+        _ => percent((value * 100.0).round() / 100.0),
+    }
+}
+
+pub fn share(basis_points: u32) -> String {
+    percent(f64::from(basis_points) / 10_000.0)
+}
+
+pub fn lift(change: f64) -> String {
+    if change.is_finite() {
+        format!("{:+.1}%", change * 100.0).replace('-', "−")
+    } else {
+        MISSING.to_owned()
+    }
+}
+
+pub fn plural(amount: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(amount), if amount == 1 { "" } else { "s" })
+}
+
+pub fn duration(seconds: u64) -> String {
+    match seconds {
+        ..60 => format!("{seconds} s"),
+        60..3_600 => format!("{} min", seconds / 60),
+        3_600..86_400 => plural(seconds / 3_600, "hour"),
+        _ => plural(seconds / 86_400, "day"),
+    }
+}
+
+pub fn author(principal: Option<&Principal>) -> String {
+    principal.map_or_else(String::new, |principal| match principal.kind() {
+        Kind::System => "featureops".to_owned(),
+        Kind::Agent => format!("{} (agent)", principal.id),
+        _ => principal.id.clone(),
+    })
+}
+
+pub fn utc(time: Option<Timestamp>) -> String {
+    moment_text(time.as_ref()).replace('Z', " UTC")
+}
+
+impl Context {
+    /// A relative time, with the exact one as its tooltip.
+    pub fn time(&self, time: Option<Timestamp>) -> Markup {
+        let Some(moment) = time else { return html! {} };
+        let age = (self.now_ms / 1_000).saturating_sub(moment.seconds);
+        let text = match age {
+            -5..60 => "just now".to_owned(),
+            60.. => format!("{} ago", duration(age.unsigned_abs())),
+            _ => format!("in {}", duration(age.unsigned_abs())),
+        };
+        html! { time datetime=(moment_text(time.as_ref())) title=(utc(time)) { (text) } }
+    }
+}
+
+/// A value above its interval.
+pub fn estimate([lower, value, upper]: [f64; 3], format: fn(f64) -> String) -> Markup {
+    html! { strong { (format(value)) } @if value.is_finite() { small { (format(lower)) " to " (format(upper)) } } }
+}
