@@ -72,7 +72,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         @for past in campaign.rounds.iter().rev() { (round(cx, past)) }
         @if !campaign.blocked.is_empty() { (card("Never tested again", table(&["Variant", "Value"], blocked, ""))) }
     };
-    let actions = html! { @if cx.may(Role::Edit) && campaign.state() != State::Stopped {
+    let actions = html! { @if (cx.may(Role::Edit) || cx.may(Role::Operate)) && campaign.state() != State::Stopped {
         (cx.post(if campaign.state() == State::Paused { submit("resume", "Resume", "primary") } else { submit("pause", "Pause", "") }))
         (cx.confirm("stop", "Stop", "danger", html! { p { "The campaign and its running round end. What it shipped stays." } }))
     } };

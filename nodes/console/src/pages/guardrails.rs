@@ -30,7 +30,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
     let guard =
         cx.optional(v1::GetGuardRequest { name: cx.name("guards", cx.key()) }).await?.unwrap_or_default();
     let rules = guard.rules.iter().enumerate().map(|(index, rule)| {
-        let remove = html! { @if cx.may(Role::Edit) { (cx.confirm("remove", "Remove", "quiet", html! {
+        let remove = html! { @if cx.may(Role::Operate) { (cx.confirm("remove", "Remove", "quiet", html! {
             (hidden("etag", &guard.etag)) (hidden("index", &index.to_string()))
             p { (rule_name(rule)) " will no longer protect this flag." }
         })) } };
@@ -47,7 +47,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
         @if let Some(status) = &guard.status { (current(cx, status)) }
         (card("Guardrails", html! {
             (table(&["Metric", "Tolerated harm", "Response", "#Actions"], rules, ui::empty("This flag has no guardrails of its own", "Add a metric such as errors or latency before you roll out.")))
-            @if cx.may(Role::Edit) { div.actions { (cx.confirm("add", "Add guardrail", "primary", html! {
+            @if cx.may(Role::Operate) { div.actions { (cx.confirm("add", "Add guardrail", "primary", html! {
                 (cx.field("metric", "Metric").example("error").hint("A metric key or a telemetry name.").required())
                 div.fields {
                     (cx.field("statistic", "Statistic").select([("", "Automatic"), ("mean", "Mean"), ("p50", "Median"), ("p95", "95th percentile"), ("p99", "99th percentile")]))
