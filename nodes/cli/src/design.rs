@@ -1,4 +1,4 @@
-//! `design`: how many units an experiment takes, how much power it has, how long it runs. No server is asked.
+//! `design`: how many units an experiment takes, how much power it has, how long it runs. Only `goal` asks a server.
 
 use clap::{Args, Subcommand};
 use featureops_decision::analysis::distribution::normal_quantile;
@@ -11,21 +11,26 @@ use serde_json::{Value, json};
 
 use super::analyze::print_value;
 use super::failure::Failure;
+use super::memory;
 use super::page::{Cell, Page, Tone};
 use super::render::{count_text, number_text, part_text};
-use super::settings::Output;
+use super::session::Session;
+use super::settings::{GlobalArgs, Output, Settings};
 
 /// Days of traffic that are looked at.
 const DAYS_MAX: usize = 3_660;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
+  featureops design goal 'improve checkout conversion'
   featureops design sample-size --baseline .05 --lift .1
   featureops design sample-size --mean 20 --sd 45 --lift .03 --covariate-correlation .6
   featureops design power --baseline .05 --lift .1 --units 40000
   featureops design duration --units 62000 --daily 4100,3900,4400,4000
   featureops design hypothesis 'a shorter form raises signups by 3 %' --metric signups")]
 pub enum DesignCommand {
+    /// Propose experiments for a goal, from the server's segments, funnels and past results.
+    Goal(Box<memory::design::GoalArgs>),
     /// Calculate the sample size needed to detect an effect.
     SampleSize(SizeArgs),
     /// Calculate the power of a given sample size.
@@ -299,15 +304,19 @@ fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
     })
 }
 
-pub fn run(output: Option<Output>, command: &DesignCommand) -> Result<(), Failure> {
+pub async fn run(global: &GlobalArgs, command: DesignCommand) -> Result<(), Failure> {
+    let output = global.output;
     match command {
-        DesignCommand::SampleSize(args) => sample_size(output, args),
-        DesignCommand::Power(args) => power(output, args),
-        DesignCommand::Duration(args) => days(output, args),
+        DesignCommand::Goal(args) => {
+            memory::design::run(&Session::new(Settings::resolve(global)?)?, *args).await
+        }
+        DesignCommand::SampleSize(args) => sample_size(output, &args),
+        DesignCommand::Power(args) => power(output, &args),
+        DesignCommand::Duration(args) => days(output, &args),
         DesignCommand::Hypothesis { text, metric } => {
-            let point = hypothesis(text, metric);
+            let point = hypothesis(&text, &metric);
             let value =
-                json!({ "falsifiable": !point.open, "lacks": lacks(text, metric), "text": point.text });
+                json!({ "falsifiable": !point.open, "lacks": lacks(&text, &metric), "text": point.text });
             print_value(output, &value, |page| {
                 page.line(if point.open { Tone::Warn } else { Tone::Good }, &point.text);
             })

@@ -69,6 +69,8 @@ pub enum ExperimentCommand {
     /// Show the stored results of ended experiments.
     #[command(subcommand)]
     Summary(summary::SummaryCommand),
+    /// Find which users a variant helps, and derive targeting rules.
+    Uplift(crate::uplift::live::LiveArgs),
     /// Show what the arms' differences are worth, and what to do: as `featureops analyze` does of a file.
     Analyze(analyze::AnalyzeArgs),
     /// Show what arrived in each sealed minute or hour.
@@ -250,6 +252,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
         ExperimentCommand::Stop { key, serve, change } => end::run(session, &key, serve, change).await,
         ExperimentCommand::Status { key, watch } => status::run(session, &key, watch).await,
         ExperimentCommand::Check(args) => check::run(session, args).await,
+        ExperimentCommand::Uplift(args) => Box::pin(crate::uplift::live::run(session, args)).await,
         ExperimentCommand::Summary(command) => summary::run(session, command).await,
         ExperimentCommand::Analyze(args) => analyze::run(session, args).await,
         ExperimentCommand::Series(args) => series::series(session, args).await,

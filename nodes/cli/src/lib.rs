@@ -41,6 +41,7 @@ mod impact;
 mod incident;
 mod layer;
 mod listing;
+mod memory;
 mod metric;
 mod model;
 mod page;
@@ -62,6 +63,7 @@ mod token;
 mod trip;
 mod unit;
 mod upgrade;
+mod uplift;
 mod webhook;
 
 use std::io::Write as _;
@@ -122,6 +124,12 @@ enum Command {
     /// Inspect, train and roll back the models behind `stale` and `impact`.
     #[command(subcommand)]
     Model(model::ModelCommand),
+    /// Search past experiments and learn from their results.
+    #[command(subcommand)]
+    Memory(memory::MemoryCommand),
+    /// Generate copy, layouts, prices and images to test.
+    #[command(subcommand)]
+    Variation(memory::variation::VariationCommand),
     /// Layers: experiments that never share a unit.
     #[command(subcommand)]
     Layer(layer::LayerCommand),
@@ -191,7 +199,9 @@ enum Command {
     Upgrade(upgrade::UpgradeCommand),
     /// Analyze an experiment from a data file or summary statistics. Needs no server.
     Analyze(Box<analyze::AnalyzeArgs>),
-    /// Plan an experiment's sample size, power and duration. Needs no server.
+    /// Estimate from a data file which users a treatment helps. Needs no server.
+    Uplift(Box<uplift::UpliftArgs>),
+    /// Plan an experiment: hypotheses, sample size, power and duration. Only `goal` needs a server.
     #[command(subcommand)]
     Design(design::DesignCommand),
     /// Test for a sample ratio mismatch. Needs no server.
@@ -279,7 +289,8 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Detect(args) => return detection::detect::run(cli.global.output, &args),
         Command::Rca(args) => return detection::rca::run(cli.global.output, &args),
         Command::Localize(args) => return detection::localize::run(cli.global.output, &args),
-        Command::Design(command) => return design::run(cli.global.output, &command),
+        Command::Uplift(args) => return uplift::run(cli.global.output, &args),
+        Command::Design(command) => return Box::pin(design::run(&cli.global, command)).await,
         Command::Srm(args) => return srm::run(cli.global.output, &args),
         request => request,
     };
@@ -296,6 +307,8 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Experiment(command) => experiment::run(&session, command).await,
         Command::Impact(command) => impact::run(&session, command).await,
         Command::Model(command) => model::run(&session, command).await,
+        Command::Memory(command) => Box::pin(memory::run(&session, command)).await,
+        Command::Variation(command) => Box::pin(memory::variation::run(&session, command)).await,
         Command::Layer(command) => layer::run(&session, command).await,
         Command::Holdout(command) => layer::run_holdout(&session, command).await,
         Command::Campaign(command) => Box::pin(campaign::run(&session, command)).await,
@@ -330,6 +343,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         | Command::Localize(_)
         | Command::Bench(_)
         | Command::Analyze(_)
+        | Command::Uplift(_)
         | Command::Design(_)
         | Command::Srm(_) => Ok(()),
     }

@@ -78,6 +78,13 @@ named!(
     ExperimentSeries,
     ExperimentStatus,
     ExperimentSummary,
+    GoalDesign,
+    MemoryMatches,
+    MemorySource,
+    MemoryStats,
+    Uplift,
+    UpliftReport,
+    VariationSet,
     ListExperimentSummariesResponse,
     ExplainResponse,
     Flag,
@@ -124,6 +131,14 @@ fn dynamic<M: Named>(message: &M) -> Result<DynamicMessage, Failure> {
 /// Canonical JSON, indented.
 pub fn json<M: Named>(message: &M) -> Result<String, Failure> {
     serde_json::to_string_pretty(&dynamic(message)?).map_err(|error| Failure::internal(error.to_string()))
+}
+
+/// JSON as the commands that read files print it: snake-case names, and zeros included.
+pub fn snake_case_json<M: Named>(message: &M) -> Result<serde_json::Value, Failure> {
+    let options =
+        prost_reflect::SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
+    let value = dynamic(message)?.serialize_with_options(serde_json::value::Serializer, &options);
+    value.map_err(|error| Failure::internal(error.to_string()))
 }
 
 /// Canonical JSON on one line, for streams.

@@ -36,6 +36,13 @@ pub fn data_url(image: &[u8]) -> Option<String> {
     Some(format!("data:image/{format};base64,{}", STANDARD.encode(image)))
 }
 
+/// The file extension and the bytes of a generated image.
+pub fn image_file(value: &prost_types::Value) -> Option<(&'static str, Vec<u8>)> {
+    let (format, data) = string_of(value)?.strip_prefix("data:image/")?.split_once(";base64,")?;
+    let extension = ["svg", "png", "jpeg", "webp"].into_iter().find(|known| format.starts_with(known))?;
+    Some((extension, STANDARD.decode(data).ok()?))
+}
+
 pub fn is_raster(url: &str) -> bool {
     RASTER_FORMATS.iter().any(|(format, _)| url.starts_with(&format!("data:image/{format};base64,")))
 }

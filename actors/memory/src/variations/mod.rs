@@ -17,7 +17,7 @@ use siphasher::sip::SipHasher13;
 
 pub use constraints::{MAX_EXCLUDED, resolve};
 pub use flag::{configure, fits, flag_key};
-pub use image::data_url;
+pub use image::{data_url, image_file};
 
 use crate::prior::is_win;
 use crate::text::string_of;

@@ -32,6 +32,7 @@ mod fold;
 mod lag;
 mod learning;
 mod ledger;
+mod memory;
 mod owners;
 mod parquet;
 mod peeking;
@@ -42,6 +43,7 @@ mod scale;
 mod seats;
 mod shared;
 mod sticky;
+mod uplift;
 mod world;
 
 use std::path::PathBuf;
@@ -78,6 +80,10 @@ pub enum Measurement {
     Lag,
     /// Memory and start of a node with 10,000 flags.
     Scale,
+    /// Search over 10,000 past experiments. Runs only when named.
+    Memory,
+    /// The error of uplift models on synthetic data. Runs only when named.
+    Uplift,
     /// Bytes a unit, time an outcome and the longest stalls of the ledger.
     Ledger,
     /// From a leader's kill -9 to the next acknowledged write, twenty times; takes a minute.
@@ -166,6 +172,8 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
                 | Measurement::Canary
                 | Measurement::Failover
                 | Measurement::Replicated
+                | Measurement::Memory
+                | Measurement::Uplift
                 | Measurement::Owners
                 | Measurement::Analyze
                 | Measurement::Peeking
@@ -202,6 +210,8 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
             Measurement::Facts => facts::measure(&plan).await?,
             Measurement::Lag => lag::measure(&plan).await?,
             Measurement::Scale => scale::measure(&plan).await?,
+            Measurement::Memory => memory::measure(&plan).await?,
+            Measurement::Uplift => uplift::measure()?,
             Measurement::Ledger => ledger::measure().await?,
             Measurement::Failover => failover::measure(&plan).await?,
             Measurement::Replicated => replicated::measure(&plan).await?,

@@ -11,7 +11,7 @@
 mod analysis;
 mod assignment;
 mod plan;
-mod source;
+pub mod source;
 mod target;
 
 use std::path::PathBuf;

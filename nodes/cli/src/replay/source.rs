@@ -17,7 +17,7 @@ use featureops_text::nearest::suggestion;
 const MAX_ARMS: usize = 32;
 
 /// Words that mark the control arm, the clearest first.
-const CONTROL_NAMES: [&str; 13] = [
+pub const CONTROL_NAMES: [&str; 13] = [
     "control", "ctrl", "ctl", "baseline", "holdout", "original", "default", "old", "off", "false", "none",
     "a", "0",
 ];

@@ -1,0 +1,107 @@
+//! Designs from a goal, with and without data.
+
+use featureops_memory::design::{Environment, Observed, design};
+use featureops_memory::opportunities::segment_baselines;
+use featureops_memory::{Error, Memory};
+use featureops_proto::v1::metric::{Direction, Kind};
+use featureops_proto::v1::{DesignExperimentRequest, GoalDesign, Metric};
+
+use crate::history;
+
+fn goal(text: &str) -> DesignExperimentRequest {
+    DesignExperimentRequest { parent: "environments/test".into(), goal: text.into(), ..Default::default() }
+}
+
+fn run(
+    request: &DesignExperimentRequest,
+    memory: &Memory,
+    observe: fn(&str) -> Option<Observed>,
+) -> Result<GoalDesign, Error> {
+    let metrics = ["cart", "checkout_errors", "purchase", "shipping"].map(|key| Metric {
+        name: format!("environments/test/metrics/{key}"),
+        kind: Kind::Proportion.into(),
+        direction: if key.ends_with("errors") { Direction::LowerIsBetter } else { Direction::HigherIsBetter }
+            .into(),
+        ..Metric::default()
+    });
+    design(
+        request,
+        memory,
+        &Environment { metrics: &metrics, observe: &observe, is_taken: &|id| id.ends_with("mobile") },
+    )
+}
+
+/// Mobile users convert at 5% and desktop users at 15%.
+fn shop(_: &str) -> Option<Observed> {
+    let devices: [[Box<str>; 1]; 2] = [["mobile".into()], ["desktop".into()]];
+    let users: Vec<_> =
+        (0..2_000).map(|n| (&devices[n % 2][..], f64::from(n / 2 % 20 < [1, 3][n % 2]))).collect();
+    Some(Observed {
+        experiment: "last".into(),
+        baselines: [("cart", 0.5), ("shipping", 0.12), ("purchase", 0.1)]
+            .map(|(key, p)| (key.to_owned(), (p, p * (1.0 - p))))
+            .into(),
+        segments: segment_baselines(&["device".into()], &users),
+        days: 10.0,
+        users: 100_000.0,
+        ..Observed::default()
+    })
+}
+
+#[test]
+fn without_history_no_number_is_invented() {
+    let found = run(&goal("How can we improve checkout conversion?"), &Memory::default(), |_| None).unwrap();
+    assert!(
+        found.metric == "purchase"
+            && found.hypotheses.len() == 5
+            && found.notes[0].contains("no experiment history")
+    );
+    for each in found.hypotheses {
+        assert_eq!(
+            [each.baseline, each.minimum_effect, each.sample_size, each.probability_of_success],
+            [None; 4]
+        );
+        assert!(
+            each.duration.is_none()
+                && !format!("{}{}", each.hypothesis, each.evidence).contains(char::is_numeric)
+        );
+        assert_eq!(each.experiment.unwrap().guardrails[0].metric, "checkout_errors");
+    }
+}
+
+#[test]
+fn segments_funnels_and_past_results_become_sized_experiments() {
+    let request = DesignExperimentRequest { minimum_effect: 0.1, ..goal("improve checkout conversion") };
+    let found = run(&request, &history(), shop).unwrap().hypotheses;
+    assert_eq!(
+        found.iter().map(|each| each.source.as_str()).collect::<Vec<_>>(),
+        ["segment", "funnel", "history", "pattern", "pattern"]
+    );
+    assert!(found.iter().all(|each| each.pattern != "trust"), "a pattern that lost is not proposed");
+    let flag = found[0].flag.as_ref().unwrap();
+    assert!(
+        flag.name.ends_with("/checkout-conversion-mobile-2")
+            && flag.rules[0].conditions[0].values == ["mobile".into()]
+    );
+    assert!((found[0].duration.unwrap().days - found[0].sample_size.unwrap() / 5_000.0).abs() < 1e-6);
+    assert!(found[1].hypothesis.contains("between cart and shipping"));
+    // A fixed-horizon test needs 7.85 x 0.09 / 0.01² / (0.8 x 0.2) users, and a sequential one more.
+    assert!((1.2..2.2).contains(&(found[2].sample_size.unwrap() / 44_150.0)));
+    assert!(found[2].probability_of_success > found[3].probability_of_success);
+}
+
+#[test]
+fn goals_choose_or_propose_a_metric_and_bad_ones_are_rejected() {
+    let run = |request| run(&request, &Memory::default(), |_| None);
+    assert_eq!(run(goal("reduce checkout errors")).unwrap().metric, "checkout_errors");
+    assert_eq!(run(goal("reduce churn")).unwrap().new_metric.unwrap().direction(), Direction::LowerIsBetter);
+    for request in [
+        goal(" "),
+        goal(&"x".repeat(3_000)),
+        DesignExperimentRequest { baseline: 1.2, ..goal("purchase") },
+        DesignExperimentRequest { minimum_effect: f64::NAN, ..goal("purchase") },
+        DesignExperimentRequest { metric: "unknown".into(), ..goal("purchase") },
+    ] {
+        assert!(run(request).is_err());
+    }
+}

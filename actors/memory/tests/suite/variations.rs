@@ -1,0 +1,137 @@
+//! Variations of every kind, and their constraints.
+
+use featureops_memory::Memory;
+use featureops_memory::variations::{generate, image_file};
+use featureops_proto::v1::{Variation, VariationBrief};
+use prost_types::value::Kind;
+use prost_types::{ListValue, Value};
+
+use crate::{entry, history};
+
+fn brief(element: &str, current: impl Into<Value>) -> VariationBrief {
+    VariationBrief { element: element.into(), current: Some(current.into()), ..Default::default() }
+}
+
+fn run(brief: &VariationBrief, from_model: &[Value]) -> Vec<Variation> {
+    generate(brief, &Memory::default(), from_model).unwrap().variations
+}
+
+fn text(variation: &Variation) -> String {
+    match variation.value.clone().unwrap().kind.unwrap() {
+        Kind::StringValue(text) => text,
+        Kind::NumberValue(number) => number.to_string(),
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn copy_respects_length_and_banned_words() {
+    let limited = VariationBrief {
+        max_length: 18,
+        banned_words: vec!["NOW".into()],
+        ..brief("checkout button", "Buy")
+    };
+    let found = run(&limited, &[]);
+    assert!(found.len() == 5 && found == run(&limited, &[]));
+    assert!(
+        found.iter().all(|each| text(each).chars().count() <= 18
+            && !text(each).contains("now")
+            && each.prior.is_none())
+    );
+    assert!(run(&VariationBrief { max_length: 2, ..limited }, &[]).is_empty());
+    assert_eq!(run(&VariationBrief { current: None, ..brief("checkout button", "") }, &[]).len(), 5);
+    assert_eq!(run(&brief("headline", "The 5 best notes apps"), &[]).len(), 5);
+}
+
+#[test]
+fn a_model_cannot_add_a_claim_or_drop_its_condition() {
+    let brief = VariationBrief {
+        claims: vec!["Free shipping over $50".into()],
+        ..brief("signup button", "Start free trial")
+    };
+    let accepts = |value: Value| run(&brief, &[value])[0].source == "model";
+    for text in ["Begin your free trial", "Join: free shipping over $50", "Let's go"] {
+        assert!(accepts(text.into()), "{text}");
+    }
+    for text in [
+        "Free shipping",
+        "Free shipping over €50",
+        "30-day free trial",
+        "Money-back promise",
+        "Fr\u{200b}ee",
+        "<b>Go</b>",
+        "",
+    ] {
+        assert!(!accepts(text.into()), "{text}");
+    }
+    assert!(!accepts(1.0.into()));
+}
+
+#[test]
+fn past_winners_return_with_priors_but_without_their_claims() {
+    let mut entries = history().entries().to_vec();
+    for (element, value) in [
+        ("checkout button", "Make it yours"),
+        ("checkout button", "Get free shipping"),
+        ("signup button", "Join us"),
+    ] {
+        let mut won = entry(value, element, 0.1, 0.02);
+        won.effects[0].value = Some(value.into());
+        entries.push(won);
+    }
+    let found = generate(&brief("checkout button", "Buy"), &Memory::new(entries), &[]).unwrap().variations;
+    assert!(found.iter().any(|each| each.source == "winner" && text(each) == "Make it yours"));
+    assert!(
+        found
+            .iter()
+            .all(|each| each.prior.is_some() && !text(each).contains("free") && !text(each).contains("Join"))
+    );
+}
+
+#[test]
+fn successive_rounds_find_new_values() {
+    for mut brief in [brief("checkout button", "Buy now"), brief("price", 19.99)] {
+        for _ in 0..4 {
+            let values: Vec<Value> = run(&brief, &[]).into_iter().filter_map(|each| each.value).collect();
+            assert!(values.len() == 5 && values.iter().all(|value| !brief.exclude.contains(value)));
+            brief.current = values.first().cloned();
+            brief.exclude.extend(values);
+        }
+    }
+}
+
+#[test]
+fn prices_stay_within_their_bounds() {
+    let bounded =
+        |low, high| VariationBrief { min_price: Some(low), max_price: Some(high), ..brief("plan", 19.99) };
+    let found = run(&bounded(15.0, 25.0), &[0.01.into(), f64::NAN.into(), "20".into()]);
+    assert_eq!(found.iter().map(text).collect::<Vec<_>>(), ["16.99", "21.99", "15.99", "24.99", "18.99"]);
+    assert!(generate(&bounded(25.0, 15.0), &Memory::default(), &[]).is_err());
+}
+
+#[test]
+fn layouts_cover_the_allowed_combinations_single_changes_first() {
+    let factors =
+        [("columns", vec![2.0.into(), 3.0.into(), 4.0.into()]), ("sticky", vec![false.into(), true.into()])];
+    let factors = factors.map(|(name, values)| (name.to_owned(), ListValue { values })).into();
+    let not_allowed = std::collections::BTreeMap::from([("columns".to_owned(), Value::from(9.0))]);
+    let found = run(
+        &VariationBrief { factors, count: 20, current: None, ..brief("grid", "") },
+        &[not_allowed.into()],
+    );
+    assert_eq!(
+        found.iter().map(|each| each.rationale.contains(',')).collect::<Vec<_>>(),
+        [false, false, false, true, true]
+    );
+}
+
+#[test]
+fn images_escape_their_caption() {
+    let found = run(&brief("hero image", "Tea & <cake>"), &["data:image/svg+xml;base64,AAAA".into()]);
+    assert_eq!(found.len(), 5);
+    for variation in found {
+        let (extension, bytes) = image_file(&variation.value.unwrap()).unwrap();
+        let svg = String::from_utf8(bytes).unwrap();
+        assert!(extension == "svg" && svg.contains(">Tea &#38; &#60;cake&#62;<") && !svg.contains("{{"));
+    }
+}

@@ -1,0 +1,142 @@
+//! `design goal`: experiments for a goal, optionally started at once.
+
+use clap::Args;
+use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::rpc::memory_service_client::MemoryServiceClient;
+use featureops_api::rpc::metric_service_client::MetricServiceClient;
+use featureops_proto::v1;
+use featureops_server::memory::text;
+
+use crate::client::new_request_id;
+use crate::failure::Failure;
+use crate::page::Tone;
+use crate::render::key_of;
+use crate::session::{Session, progress};
+
+#[derive(Debug, Args)]
+pub struct GoalArgs {
+    /// What to achieve, such as "improve checkout conversion".
+    #[arg(required = true)]
+    goal: Vec<String>,
+    /// The primary metric [default: the best match for the goal].
+    #[arg(long)]
+    metric: Option<String>,
+    /// Minimum detectable relative improvement [default: the median past win, or 0.05].
+    #[arg(long)]
+    lift: Option<f64>,
+    /// The metric's current rate or mean [default: from the latest experiment].
+    #[arg(long)]
+    baseline: Option<f64>,
+    /// Standard deviation per user, for a metric that is not a proportion.
+    #[arg(long, requires = "baseline")]
+    sd: Option<f64>,
+    /// New users per day [default: from the latest experiment].
+    #[arg(long, value_name = "N")]
+    daily_users: Option<f64>,
+    /// Proportion metrics in funnel order [default: inferred from their rates].
+    #[arg(long, value_name = "METRICS", value_delimiter = ',')]
+    funnel: Vec<String>,
+    /// Hypotheses to propose.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=10))]
+    limit: u32,
+    /// Create the flag and a draft experiment for this hypothesis.
+    #[arg(long, value_name = "NUMBER")]
+    create: Option<usize>,
+    /// Like --create, and start the experiment.
+    #[arg(long, value_name = "NUMBER", conflicts_with = "create")]
+    start: Option<usize>,
+}
+
+pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
+    let request = v1::DesignExperimentRequest {
+        parent: session.parent(),
+        goal: args.goal.join(" "),
+        metric: args.metric.unwrap_or_default(),
+        minimum_effect: args.lift.unwrap_or_default(),
+        baseline: args.baseline.unwrap_or_default(),
+        daily_users: args.daily_users.unwrap_or_default(),
+        standard_deviation: args.sd.unwrap_or_default(),
+        funnel: args.funnel,
+        limit: args.limit,
+    };
+    let call =
+        |channel, request| async move { MemoryServiceClient::new(channel).design_experiment(request).await };
+    let design = session.client.read(request, call).await?;
+    let Some(number) = args.start.or(args.create) else {
+        return session.show(&design, |page| {
+            super::write_text(page, &text::design(&design));
+            page.line(Tone::Faint, "Add --create NUMBER for a draft, or --start NUMBER to run one.");
+        });
+    };
+    let chosen = number.checked_sub(1).and_then(|at| design.hypotheses.get(at)).cloned();
+    let chosen = chosen.ok_or_else(|| {
+        Failure::usage(format!("there is no hypothesis {number}; choose 1 to {}", design.hypotheses.len()))
+    })?;
+    let mut experiment = Box::pin(create(session, design.new_metric, chosen)).await?;
+    if args.start.is_some() {
+        let id = new_request_id()?;
+        let request = v1::StartExperimentRequest {
+            name: experiment.name,
+            request_id: id.clone(),
+            ..Default::default()
+        };
+        let call = |channel, request| async move {
+            ExperimentServiceClient::new(channel).start_experiment(request).await
+        };
+        experiment = session
+            .client
+            .write(&id, request, call)
+            .await
+            .map_err(|failure| failure.note("the experiment was created as a draft"))?;
+    }
+    session.show(&experiment, |page| {
+        let done = if args.start.is_some() { "Started" } else { "Created draft" };
+        page.line(
+            Tone::Good,
+            format!("{done} experiment {}: {}", key_of(&experiment.name), experiment.hypothesis),
+        );
+        page.line(Tone::Plain, format!("Show the change where flag {} is true.", experiment.flag));
+    })
+}
+
+/// Writes a flag, unless it has changed since it was read.
+pub async fn save_flag(session: &Session, flag: v1::Flag) -> Result<(), Failure> {
+    let id = new_request_id()?;
+    let request = v1::SetFlagRequest {
+        etag: flag.etag.clone(),
+        flag: Some(flag),
+        request_id: id.clone(),
+        ..Default::default()
+    };
+    let call = |channel, request| async move { FlagServiceClient::new(channel).set_flag(request).await };
+    let saved = session.client.write(&id, request, call).await?;
+    progress(&format!("saved flag {}, version {}", key_of(&saved.name), saved.flag_version));
+    Ok(())
+}
+
+async fn create(
+    session: &Session,
+    metric: Option<v1::Metric>,
+    chosen: v1::GoalHypothesis,
+) -> Result<v1::Experiment, Failure> {
+    if metric.is_some() {
+        let id = new_request_id()?;
+        let request = v1::SetMetricRequest { metric, request_id: id.clone(), ..Default::default() };
+        let call =
+            |channel, request| async move { MetricServiceClient::new(channel).set_metric(request).await };
+        let created = session.client.write(&id, request, call).await?;
+        progress(&format!("created metric {}", key_of(&created.name)));
+    }
+    save_flag(session, chosen.flag.unwrap_or_default()).await?;
+    let id = new_request_id()?;
+    let request = v1::CreateExperimentRequest {
+        experiment: chosen.experiment,
+        request_id: id.clone(),
+        ..Default::default()
+    };
+    let call = |channel, request| async move {
+        ExperimentServiceClient::new(channel).create_experiment(request).await
+    };
+    session.client.write(&id, request, call).await
+}

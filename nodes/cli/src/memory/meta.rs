@@ -1,0 +1,85 @@
+//! `memory meta`: random-effects meta-analysis of a file.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use featureops_datafile::{Options, Table};
+use featureops_memory::meta::{Method, Study, pool};
+use serde_json::json;
+
+use crate::analyze::print_value;
+use crate::failure::Failure;
+use crate::render::number_text;
+use crate::session::progress;
+use crate::settings::Output;
+use crate::table_args::{TableArgs, in_file, print_notes};
+
+const MAX_STUDIES: usize = 1_000_000;
+
+#[derive(Debug, Args)]
+pub struct MetaArgs {
+    /// One row per experiment; `-` reads standard input.
+    file: PathBuf,
+    /// The estimator of the variance between experiments: DerSimonian-Laird or Paule-Mandel.
+    #[arg(long, default_value = "dl", value_parser = ["dl", "pm"])]
+    method: String,
+    /// The column of effects.
+    #[arg(long, value_name = "COLUMN", default_value = "effect")]
+    effect: String,
+    /// The column of standard errors.
+    #[arg(long, value_name = "COLUMN", default_value = "se")]
+    se: String,
+    #[command(flatten)]
+    table: TableArgs,
+}
+
+/// One element per row: `None` if a value is missing.
+fn read(args: &MetaArgs) -> Result<Vec<Option<Study>>, String> {
+    let expected = vec![args.effect.clone(), args.se.clone()];
+    let mut table =
+        Table::open(&args.file, &Options { expected, only_expected: true, ..args.table.options() })?;
+    let (effect, error, mut studies) = (table.column(&args.effect)?, table.column(&args.se)?, Vec::new());
+    while let Some(row) = table.next_row()? {
+        let number = |column| row.number(column).map_err(|message| row.error(&message));
+        let study = number(effect)?
+            .zip(number(error)?)
+            .map(|(effect, standard_error)| Study { effect, standard_error });
+        if study.is_some_and(|study| !study.is_valid()) {
+            return Err(row.error("the standard error must be positive, and both numbers below 1e50"));
+        }
+        if studies.len() == MAX_STUDIES {
+            return Err(format!("has more than {MAX_STUDIES} rows; give one row per experiment"));
+        }
+        studies.push(study);
+    }
+    print_notes(&table);
+    Ok(studies)
+}
+
+pub fn run(output: Option<Output>, args: &MetaArgs) -> Result<(), Failure> {
+    let rows = read(args).map_err(in_file(&args.file))?;
+    let studies: Vec<Study> = rows.iter().flatten().copied().collect();
+    if studies.len() < rows.len() {
+        progress(&format!(
+            "note: skipped {} rows without an effect or a standard error",
+            rows.len() - studies.len()
+        ));
+    }
+    let method = if args.method == "pm" { Method::PauleMandel } else { Method::DerSimonianLaird };
+    let pooled = pool(&studies, method).map_err(|error| in_file(&args.file)(error.0))?;
+    let (mut value, mut shrunken) = (json!(pooled), pooled.shrunken.iter());
+    if let Some(fields) = value.as_object_mut() {
+        let by_row: Vec<_> = rows.iter().map(|row| row.and_then(|_| shrunken.next())).collect();
+        fields.extend([("method".to_owned(), json!(args.method)), ("shrunken".to_owned(), json!(by_row))]);
+    }
+    print_value(output, &value, |page| {
+        page.facts([
+            ("experiments", pooled.studies.to_string()),
+            ("estimate", number_text(pooled.estimate)),
+            ("95% interval", format!("{} to {}", number_text(pooled.lower), number_text(pooled.upper))),
+            ("p-value", number_text(pooled.p_value)),
+            ("tau squared", number_text(pooled.tau_squared)),
+            ("I squared", format!("{:.0}%", pooled.i_squared * 100.0)),
+        ]);
+    })
+}

@@ -1,0 +1,215 @@
+//! `memory search|similar|stats|import|forget|meta`, `design goal` and `variation generate`.
+
+pub mod design;
+mod import;
+mod meta;
+pub mod variation;
+
+use clap::{Args, Subcommand};
+use featureops_api::rpc::memory_service_client::MemoryServiceClient;
+use featureops_proto::v1;
+use featureops_server::memory::text;
+
+use crate::failure::Failure;
+use crate::page::{Cell, Page, Tone};
+use crate::render::key_of;
+use crate::session::{Session, WriteArgs, verb};
+
+#[derive(Debug, Subcommand)]
+pub enum MemoryCommand {
+    /// Search ended and imported experiments. Without words, list the newest.
+    Search {
+        words: Vec<String>,
+        /// Only this kind of change, such as social-proof.
+        #[arg(long)]
+        pattern: Option<String>,
+        #[command(flatten)]
+        options: MatchArgs,
+    },
+    /// Find experiments like an existing or described one, and forecast its result.
+    Similar {
+        /// An experiment's id, or a description of a change.
+        #[arg(required = true)]
+        subject: Vec<String>,
+        #[command(flatten)]
+        options: MatchArgs,
+    },
+    /// Show success rates by pattern, effects by pattern and metric, calibration and benchmarks.
+    Stats {
+        /// Only results for this metric [default: each experiment's primary metric].
+        #[arg(long)]
+        metric: Option<String>,
+        /// Print the graph from patterns to metrics in Graphviz format.
+        #[arg(long)]
+        dot: bool,
+    },
+    /// Import results from another system, or benchmarks to compare with.
+    Import(import::ImportArgs),
+    /// Remove an import.
+    Forget {
+        source: String,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+    /// Pool the `effect` and `se` columns of a file by random-effects meta-analysis. Needs no server.
+    Meta(meta::MetaArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct MatchArgs {
+    /// The metric of interest.
+    #[arg(long)]
+    metric: Option<String>,
+    /// Experiments to show.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100))]
+    limit: u32,
+}
+
+fn write_text(page: &mut Page, text: &str) {
+    text.lines().for_each(|line| page.line(Tone::Plain, line));
+}
+
+fn import_name(session: &Session, source: &str) -> String {
+    format!("{}/memory-imports/{source}", session.parent())
+}
+
+pub async fn run(session: &Session, command: MemoryCommand) -> Result<(), Failure> {
+    let parent = session.parent();
+    let found = match command {
+        MemoryCommand::Search { words, pattern, options: MatchArgs { metric, limit } } => {
+            let (metric, pattern) = (metric.unwrap_or_default(), pattern.unwrap_or_default());
+            let request = v1::SearchMemoryRequest { parent, query: words.join(" "), limit, metric, pattern };
+            let call = |channel, request| async move {
+                MemoryServiceClient::new(channel).search_memory(request).await
+            };
+            session.client.read(request, call).await?
+        }
+        MemoryCommand::Similar { subject, options: MatchArgs { metric, limit } } => {
+            let request = v1::FindSimilarExperimentsRequest {
+                parent,
+                query: subject.join(" "),
+                limit,
+                metric: metric.unwrap_or_default(),
+            };
+            let call = |channel, request| async move {
+                MemoryServiceClient::new(channel).find_similar_experiments(request).await
+            };
+            session.client.read(request, call).await?
+        }
+        MemoryCommand::Stats { metric, dot } => {
+            let request = v1::GetMemoryStatsRequest { parent, metric: metric.unwrap_or_default() };
+            let call = |channel, request| async move {
+                MemoryServiceClient::new(channel).get_memory_stats(request).await
+            };
+            let stats = session.client.read(request, call).await?;
+            return session
+                .show(&stats, |page| if dot { graph(page, &stats) } else { describe(page, &stats) });
+        }
+        MemoryCommand::Import(args) => return import::run(session, &args).await,
+        MemoryCommand::Forget { source, write } => return forget(session, &source, &write).await,
+        MemoryCommand::Meta(args) => return meta::run(Some(session.settings.output), &args),
+    };
+    session.show(&found, |page| write_text(page, &text::matches(&found)))
+}
+
+async fn forget(session: &Session, source: &str, write: &WriteArgs) -> Result<(), Failure> {
+    let id = write.id()?;
+    let request = v1::DeleteMemoryImportRequest {
+        name: import_name(session, source),
+        request_id: id.clone(),
+        validate_only: write.dry_run,
+    };
+    let call = |channel, request| async move {
+        MemoryServiceClient::new(channel).delete_memory_import(request).await
+    };
+    let removed = session.client.write(&id, request, call).await?;
+    session.show(&removed, |page| {
+        page.line(Tone::Good, format!("{} import {source}", verb(write.dry_run, "Removed", "Would remove")))
+    })
+}
+
+fn or_all(name: &str) -> Cell {
+    Cell::new(if name.is_empty() { "all" } else { name })
+}
+
+fn improvement(group: &v1::MemoryGroup) -> String {
+    group.improvement.map(text::lift).unwrap_or_default()
+}
+
+fn success_rate(group: &v1::MemoryGroup) -> String {
+    let rate = |rate: v1::MemoryEstimate| {
+        format!("{:.0}% ({:.0}-{:.0}%)", rate.estimate * 100.0, rate.lower * 100.0, rate.upper * 100.0)
+    };
+    group.success_rate.map(rate).unwrap_or_default()
+}
+
+fn describe(page: &mut Page, stats: &v1::MemoryStats) {
+    let imports: Vec<_> = stats
+        .imports
+        .iter()
+        .map(|import| format!("{} ({})", key_of(&import.name), import.experiments))
+        .collect();
+    let calibration = stats.calibration.as_ref().map(|found| {
+        format!(
+            "error {:.3}, Brier score {:.3}, over {} backtested forecasts",
+            found.error, found.brier_score, found.forecasts
+        )
+    });
+    page.facts([
+        ("experiments", stats.experiments.to_string()),
+        ("imports", imports.join(", ")),
+        ("calibration", calibration.unwrap_or_default()),
+    ]);
+    let row = |group: &v1::MemoryGroup| {
+        let [variants, wins, losses] =
+            [group.variants, group.wins, group.losses].map(|count| Cell::number(count.to_string()));
+        vec![
+            or_all(&group.pattern),
+            or_all(&group.metric),
+            variants,
+            wins,
+            losses,
+            success_rate(group).into(),
+            improvement(group).into(),
+        ]
+    };
+    let headings = ["PATTERN", "METRIC", "VARIANTS", "WINS", "LOSSES", "SUCCESS RATE", "MEAN IMPROVEMENT"];
+    page.heading("By pattern");
+    page.table(&headings, stats.overall.iter().chain(&stats.patterns).map(row).collect(), "no results");
+    page.heading("By pattern and metric");
+    page.table(
+        &headings,
+        stats.graph.iter().filter(|edge| !edge.metric.is_empty()).map(row).collect(),
+        "no results",
+    );
+    if !stats.benchmarks.is_empty() {
+        let compare = |comparison: &v1::MemoryComparison| {
+            let [own, other] =
+                [&comparison.own, &comparison.benchmark].map(|group| group.clone().unwrap_or_default());
+            vec![
+                Cell::new(&comparison.source),
+                or_all(&other.pattern),
+                improvement(&own).into(),
+                improvement(&other).into(),
+                Cell::new(&comparison.verdict),
+            ]
+        };
+        page.heading("Mean improvement against benchmarks");
+        page.table(
+            &["SOURCE", "PATTERN", "YOURS", "BENCHMARK", "VERDICT"],
+            stats.benchmarks.iter().map(compare).collect(),
+            "",
+        );
+    }
+    stats.notes.iter().for_each(|note| page.line(Tone::Warn, note));
+}
+
+fn graph(page: &mut Page, stats: &v1::MemoryStats) {
+    page.line(Tone::Plain, "digraph evidence { rankdir=LR;");
+    for edge in &stats.graph {
+        let (metric, label) =
+            (format!("metric {}", edge.metric), format!("{}, n={}", improvement(edge), edge.experiments));
+        page.line(Tone::Plain, format!("  {:?} -> {metric:?} [label={label:?}];", edge.pattern));
+    }
+    page.line(Tone::Plain, "}");
+}

@@ -1,0 +1,179 @@
+//! `variation generate`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use featureops_api::rpc::variation_service_client::VariationServiceClient;
+use featureops_datafile::reading::{open, text_within};
+use featureops_memory::variations::image_file;
+use featureops_proto::check_id;
+use featureops_proto::v1::variation_brief::Kind;
+use featureops_proto::v1::{GenerateVariationsRequest, VariationBrief, VariationSet};
+use featureops_server::memory::text;
+use prost_types::{ListValue, Value};
+
+use crate::failure::Failure;
+use crate::page::Tone;
+use crate::session::{Session, progress};
+use crate::table_args::in_file;
+
+/// Three generated images, in base64.
+const MAX_RESPONSE_BYTES: usize = 40 << 20;
+/// Added to the request timeout, so that the server can give up on a slow model and still answer.
+const MODEL_TIME: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Subcommand)]
+pub enum VariationCommand {
+    /// Generate variations, each with a prior, plus the flag configuration and SDK snippets.
+    Generate(Box<GenerateArgs>),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops variation generate 'checkout button' --current 'Buy' --claim 'Free returns' --ban now
+  featureops variation generate 'pro plan price' --current 19.99 --min-price 15 --max-price 25
+  featureops variation generate 'product grid' --factor columns=2,3,4 --factor sticky=false,true
+  featureops variation generate 'hero image' --current 'Plan your week' --images out")]
+pub struct GenerateArgs {
+    /// What to vary, such as "checkout button".
+    #[arg(required_unless_present = "flag")]
+    element: Vec<String>,
+    /// The flag to extend or create [default: named after the element].
+    #[arg(long)]
+    flag: Option<String>,
+    /// What to generate [default: inferred from the current value and the element].
+    #[arg(long, value_parser = ["copy", "layout", "price", "image"])]
+    kind: Option<String>,
+    /// Today's text, price, JSON object or image caption [default: the flag's default value].
+    #[arg(long, value_name = "VALUE")]
+    current: Option<String>,
+    /// Variations to generate.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=20))]
+    count: u32,
+    /// The longest text, in characters.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_length: Option<u32>,
+    /// Words or phrases that must not appear.
+    #[arg(long, value_name = "WORDS", value_delimiter = ',')]
+    ban: Vec<String>,
+    /// A true statement that the text may use, such as "Free shipping". Repeatable.
+    #[arg(long, value_name = "TEXT")]
+    claim: Vec<String>,
+    /// The lowest price [default: 20% below the current one].
+    #[arg(long, value_name = "PRICE")]
+    min_price: Option<f64>,
+    /// The highest price [default: 20% above the current one].
+    #[arg(long, value_name = "PRICE")]
+    max_price: Option<f64>,
+    /// A layout parameter and its allowed values. Repeatable.
+    #[arg(long, value_name = "NAME=A,B", value_parser = parse_factor)]
+    factor: Vec<(String, ListValue)>,
+    /// An SVG file with the placeholders {{text}}, {{background}}, {{foreground}} and {{accent}}.
+    #[arg(long, value_name = "FILE")]
+    template: Option<PathBuf>,
+    /// Write generated images to this folder.
+    #[arg(long, value_name = "FOLDER")]
+    images: Option<PathBuf>,
+    /// The metric that the priors refer to.
+    #[arg(long)]
+    metric: Option<String>,
+    /// Another seed picks other candidates.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Use only patterns and past winners, even if a model is configured.
+    #[arg(long)]
+    no_model: bool,
+    /// Add the variations to the flag. Nobody gets them until an experiment or a rule serves them.
+    #[arg(long)]
+    apply: bool,
+}
+
+/// JSON if it parses, or else text.
+pub(super) fn parse_value(text: &str) -> Value {
+    serde_json::from_str(text).map_or_else(|_| text.into(), featureops_text::json::value)
+}
+
+fn parse_factor(text: &str) -> Result<(String, ListValue), &'static str> {
+    let (name, values) = text
+        .split_once('=')
+        .filter(|(name, values)| !name.is_empty() && !values.is_empty())
+        .ok_or("must look like columns=1,2,3")?;
+    Ok((name.to_owned(), ListValue { values: values.split(',').map(str::trim).map(parse_value).collect() }))
+}
+
+fn write_images(set: &VariationSet, folder: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(folder)?;
+    for variation in set.variations.iter().filter(|variation| check_id(&variation.variant).is_ok()) {
+        if let Some((extension, bytes)) = variation.value.as_ref().and_then(image_file) {
+            let path = folder.join(format!("{}.{extension}", variation.variant));
+            std::fs::write(&path, bytes)?;
+            progress(&format!("wrote {}", path.display()));
+        }
+    }
+    Ok(())
+}
+
+pub async fn run(
+    session: &Session,
+    VariationCommand::Generate(args): VariationCommand,
+) -> Result<(), Failure> {
+    let args = *args;
+    let inferred = if args.images.is_some() { Kind::Image } else { Kind::Unspecified };
+    let kind = args.kind.and_then(|kind| Kind::from_str_name(&kind.to_uppercase())).unwrap_or(inferred);
+    let read =
+        |path: &Path| open(path).and_then(|file| text_within(file, 32 << 10, "")).map_err(in_file(path));
+    let brief = VariationBrief {
+        kind: kind.into(),
+        element: args.element.join(" "),
+        current: args.current.map(|text| {
+            if matches!(kind, Kind::Copy | Kind::Image) { text.into() } else { parse_value(&text) }
+        }),
+        count: args.count,
+        max_length: args.max_length.unwrap_or_default(),
+        banned_words: args.ban,
+        claims: args.claim,
+        min_price: args.min_price,
+        max_price: args.max_price,
+        factors: args.factor.into_iter().collect(),
+        exclude: Vec::new(),
+        metric: args.metric.unwrap_or_default(),
+        seed: args.seed,
+        svg_template: args.template.as_deref().map(read).transpose()?.unwrap_or_default(),
+    };
+    let request = GenerateVariationsRequest {
+        parent: session.parent(),
+        brief: Some(brief),
+        flag: args.flag.unwrap_or_default(),
+        no_model: args.no_model,
+    };
+    let call = |channel, mut request: tonic::Request<GenerateVariationsRequest>| async move {
+        request.set_timeout(session.settings.request_timeout + MODEL_TIME);
+        VariationServiceClient::new(channel)
+            .max_decoding_message_size(MAX_RESPONSE_BYTES)
+            .generate_variations(request)
+            .await
+    };
+    // Not retried, because a model charges for every call.
+    let set = session.client.stream(request, call).await?;
+    session.show(&set, |page| {
+        super::write_text(page, &text::variations(&set));
+        if !args.apply {
+            page.line(
+                Tone::Faint,
+                "Add --apply to save them in the flag, or -o yaml to see its configuration.",
+            );
+        }
+    })?;
+    if set.variations.is_empty() {
+        return Err(Failure::found("no new variation meets the constraints")
+            .note("relax --max-length, --ban or the price bounds"));
+    }
+    if let Some(folder) = &args.images {
+        write_images(&set, folder).map_err(|error| in_file(folder)(error.to_string()))?;
+    }
+    match set.flag.filter(|_| args.apply) {
+        Some(flag) => super::design::save_flag(session, flag).await,
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,108 @@
+//! `uplift FILE`: which users a treatment helps. [`live`] asks the same of an experiment.
+
+mod input;
+pub mod live;
+mod show;
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use featureops_proto::v1::UpliftReport;
+use featureops_text::rule::describe_rule;
+use featureops_uplift::Score;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+use crate::analyze::print_value;
+use crate::failure::Failure;
+use crate::render;
+use crate::session::progress;
+use crate::settings::Output;
+use crate::table_args::{TableArgs, in_file};
+
+#[derive(Debug, Args)]
+pub struct UpliftArgs {
+    /// One row per user; `-` reads standard input.
+    file: PathBuf,
+    /// The column with each user's arm.
+    #[arg(long, value_name = "COLUMN")]
+    treatment: String,
+    /// The column with the outcome: 0/1 or any number.
+    #[arg(long, value_name = "COLUMN")]
+    outcome: String,
+    /// The control arm [default: one named like 0, false or control].
+    #[arg(long, value_name = "ARM")]
+    control: Option<String>,
+    /// Write `uplift`, `propensity`, `look_alike` and `targeted` for every row, in row order.
+    #[arg(long, value_name = "OUT.csv")]
+    scores: Option<PathBuf>,
+    /// A lower outcome is better, as for churn.
+    #[arg(long)]
+    lower_is_better: bool,
+    /// The seed of the folds.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    #[command(flatten)]
+    model: ModelArgs,
+    #[command(flatten)]
+    table: TableArgs,
+}
+
+#[derive(Debug, Args)]
+struct ModelArgs {
+    /// The arm to compare with control, if there are several.
+    #[arg(long, value_name = "ARM")]
+    variant: Option<String>,
+    /// Attributes to learn from. Leave out any that the treatment can change [default: all].
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    features: Vec<String>,
+    /// Attributes over which to check the targeting rule for fairness.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    groups: Vec<String>,
+    /// The cost of treating one user, in the outcome's unit.
+    #[arg(long, default_value_t = 0.0)]
+    cost: f64,
+    /// Write the Qini curve and the effects by quintile to this folder, as SVG.
+    #[arg(long, value_name = "FOLDER")]
+    plot: Option<PathBuf>,
+}
+
+fn write_scores(path: &Path, scores: &[Score]) -> csv::Result<()> {
+    let mut writer = csv::Writer::from_path(path)?;
+    writer.write_record(["uplift", "propensity", "look_alike", "targeted"])?;
+    for score in scores {
+        writer.serialize((score.uplift, score.propensity, score.look_alike, u8::from(score.targeted)))?;
+    }
+    Ok(writer.flush()?)
+}
+
+/// The report with its rules in the syntax of `flag set --rule`.
+fn to_json(report: &UpliftReport) -> Result<serde_json::Value, Failure> {
+    let mut value = render::snake_case_json(report)?;
+    if let Some(rules) = value.get_mut("rules") {
+        *rules = report.rules.iter().map(describe_rule).collect();
+    }
+    Ok(value)
+}
+
+pub fn run(output: Option<Output>, args: &UpliftArgs) -> Result<(), Failure> {
+    let target = args.scores.as_ref().and_then(|path| path.canonicalize().ok());
+    if target.is_some() && target == args.file.canonicalize().ok() {
+        return Err(Failure::usage("--scores would overwrite the input; name another file"));
+    }
+    let (data, options) = input::read(args).map_err(in_file(&args.file))?;
+    let style = ProgressStyle::with_template("training {bar:30} {percent:>3}%")
+        .unwrap_or_else(|_| ProgressStyle::default_bar());
+    let bar = ProgressBar::new(100).with_style(style).with_finish(ProgressFinish::AndClear);
+    let fit = featureops_uplift::fit(&data, &options, &|done| {
+        bar.set_position((done * 100.0) as u64);
+        false
+    });
+    drop(bar);
+    let fit = fit.map_err(|error| in_file(&args.file)(error.to_string()))?;
+    if let Some(path) = &args.scores {
+        write_scores(path, &fit.scores).map_err(|error| in_file(path)(error.to_string()))?;
+        progress(&format!("wrote {}", path.display()));
+    }
+    show::plot(&fit.report, args.model.plot.as_deref())?;
+    print_value(output, &to_json(&fit.report)?, |page| show::describe(page, &fit.report))
+}
