@@ -22,7 +22,13 @@ impl Traffic {
     /// By days where there are two, else by hours, else by minutes.
     #[must_use]
     pub fn of(state: &State, environment: &str, id: &str, view: &ExperimentView) -> Self {
-        let now = u32::try_from(state.log_time_ms() / 60_000).unwrap_or_default();
+        Self::until(state, environment, id, view, state.log_time_ms())
+    }
+
+    /// The traffic before a time, such as an experiment's end.
+    #[must_use]
+    pub fn until(state: &State, environment: &str, id: &str, view: &ExperimentView, end_ms: i64) -> Self {
+        let now = u32::try_from(end_ms / 60_000).unwrap_or_default();
         let started = view.experiment.start_time.as_ref().map_or(0, featureops_proto::unix_ms);
         let started = u32::try_from(started / 60_000).unwrap_or_default();
         let arms = view.arms.len();
@@ -51,7 +57,7 @@ impl Traffic {
         let oldest = periods.first().map_or(end, |first| first.start_minute).max(started - started % period);
         let count = end.saturating_sub(oldest) / span;
         let mut spans = vec![vec![0_u64; arms]; count as usize];
-        for each in periods {
+        for each in periods.iter().filter(|each| each.start_minute < end) {
             // Spans are counted back from the end.
             let back = end.saturating_sub(each.start_minute + period) / span;
             let at = count.checked_sub(back + 1).and_then(|at| spans.get_mut(at as usize));

@@ -56,10 +56,11 @@ fn observe(state: &State, environment: &str, metric: &str) -> Option<Observed> {
 fn measure(state: &State, environment: &str, experiment: &Experiment, metric: &str) -> Option<Observed> {
     let id = id_of(&experiment.name, Collection::Experiments);
     let start_ms = unix_ms(experiment.start_time.as_ref()?);
+    let end_ms = experiment.end_time.as_ref().map_or(state.log_time_ms(), unix_ms);
     let view = state
         .experiment_view(environment, id)
         .filter(|view| view.arms.first().is_some_and(|arm| arm.units >= MIN_USERS))?;
-    let (traffic, kept) = (Traffic::of(state, environment, id, &view), view.kept);
+    let (traffic, kept) = (Traffic::until(state, environment, id, &view, end_ms), view.kept);
     let inputs = DecisionInputs { strata: view.strata, ..view.inputs };
     let measured = |input: &MetricInput| {
         let found =
@@ -76,13 +77,12 @@ fn measure(state: &State, environment: &str, experiment: &Experiment, metric: &s
             |stored| stored.value.segment_baselines,
         ),
         dimensions: experiment.dimensions.clone(),
-        days: (experiment.end_time.as_ref().map_or(state.log_time_ms(), unix_ms) - start_ms) as f64
-            / DAY_MS as f64,
+        days: (end_ms - start_ms) as f64 / DAY_MS as f64,
         users: view.arms.iter().map(|arm| arm.units).sum::<u64>() as f64 / kept,
         traffic: None,
     };
-    // An ended experiment's series would count the days since its end as days without traffic.
-    if experiment.end_time.is_none() && kept >= 1.0 {
+    // A thinned ledger's series holds only a part of the traffic.
+    if kept >= 1.0 {
         observed.traffic = Some(Box::new(move |users| traffic.days_of_all(users)));
     }
     observed.baselines.contains_key(metric).then_some(observed)
