@@ -134,7 +134,8 @@ impl Prior {
             patterns: BTreeMap::new(),
             untested: Center {
                 mean: pooled.estimate * (1.0 - doubt),
-                variance: pooled.standard_error.powi(2),
+                // The pooled error takes the spread as known, which is too confident for a short history.
+                variance: pooled.standard_error.powi(2) + 2.0 * spread / experiments as f64,
                 ..Center::default()
             },
             components: SCALES.iter().map(|scale| (1.0, spread * scale * scale)).collect(),

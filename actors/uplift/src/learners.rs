@@ -9,7 +9,7 @@ use rand::seq::SliceRandom as _;
 
 use crate::regression::{Regression, Split};
 use crate::targeting::Policy;
-use crate::{Error, Monitor, Problem, mean};
+use crate::{Error, Monitor, Problem, mean, mean_and_error};
 
 const FOLDS: usize = 5;
 /// A fold trains on a random subset with at most this many rows times features.
@@ -107,21 +107,21 @@ fn candidates(
     })
 }
 
-/// Convex weights by greedy selection with replacement (Caruana et al. 2004), on the inner folds' DR loss.
+/// Weights each learner by how many standard errors its inner DR loss is above the best one's.
+/// The loss is noisy, so learners that it cannot tell apart are averaged.
 fn blend(candidates: &Candidates, training: usize) -> [f64; LEARNERS.len()] {
-    const PICKS: usize = 10;
     let Candidates { effects, robust, assignment } = candidates;
-    let (mut weights, mut total) = ([0.0; LEARNERS.len()], vec![0.0; training]);
-    for picks in 1..=PICKS {
-        let losses = effects.each_ref().map(|effect| {
-            let error = |at: usize| robust[at] - (total[at] + effect[at]) / picks as f64;
-            (0..training).map(|at| assignment[at] * (1.0 - assignment[at]) * error(at).powi(2)).sum::<f64>()
-        });
-        let best = (0..losses.len()).min_by(|a, b| losses[*a].total_cmp(&losses[*b])).unwrap_or(0);
-        weights[best] += 1.0 / PICKS as f64;
-        total.iter_mut().zip(&effects[best]).for_each(|(sum, effect)| *sum += effect);
-    }
-    weights
+    let positions = Vec::from_iter(0..training);
+    let loss = |effect: &[f64], at: usize| {
+        assignment[at] * (1.0 - assignment[at]) * (robust[at] - effect[at]).powi(2)
+    };
+    let total = |effect: &[f64]| mean(&positions, |at| loss(effect, at));
+    let best = effects.iter().min_by(|a, b| total(a).total_cmp(&total(b))).unwrap_or(&effects[0]);
+    let weights = effects.each_ref().map(|effect| {
+        let (excess, error) = mean_and_error(&positions, |at| loss(effect, at) - loss(best, at));
+        if excess > 0.0 { (-0.5 * (excess / error).powi(2)).exp() } else { 1.0 }
+    });
+    weights.map(|weight| weight / weights.iter().sum::<f64>())
 }
 
 /// Logistic regression of "outcome above 0" among control users. `None` if all or none of them engage.

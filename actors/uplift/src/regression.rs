@@ -12,7 +12,7 @@ use crate::tree::{Limits, Sample, Tree};
 
 pub const INNER_FOLDS: usize = 3;
 /// Ridge penalties, per unit of weight.
-const PENALTIES: [f64; 4] = [1e-3, 0.1, 1.0, 10.0];
+const PENALTIES: [f64; 4] = [1e-3, 0.1, 0.5, 2.0];
 const MAX_TREES: usize = 150;
 const LEARNING_RATE: f64 = 0.15;
 /// Boosting stops after this many trees without improvement.

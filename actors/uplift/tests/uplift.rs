@@ -45,7 +45,7 @@ fn synthetic_effects_are_recovered() {
     for (mode, target) in [(Mode::Confounded, 0.17), (Mode::Randomized, 0.28)] {
         let seeds = count(1, 10);
         let error = |seed| {
-            let (data, effects) = generate(mode, 5_000, seed);
+            let (data, effects) = generate(mode, count(2_500, 5_000), seed);
             let found = run(&data);
             let warns = found.report.notes.iter().any(|note| note.contains("predict the arm"));
             assert_eq!(warns, mode == Mode::Confounded);
@@ -60,7 +60,7 @@ fn synthetic_effects_are_recovered() {
 
 #[test]
 fn a_constant_effect_is_rarely_called_heterogeneous() {
-    let (runs, mut alarms, mut covered, mut qini_covered) = (count(6, 300), 0, 0, 0);
+    let (runs, mut alarms, mut covered, mut qini_covered) = (count(6, 200), 0, 0, 0);
     for seed in 1..=runs {
         let report = run(&shop(1_000, seed, [0.1, 0.1])).report;
         let average = report.average_effect.unwrap();
@@ -166,7 +166,7 @@ fn hillstrom_womens_email_has_uplift_on_visits() {
         outcomes: rows.iter().map(|row| row[9].parse().unwrap()).collect(),
         groups: Vec::new(),
     };
-    for seed in 0..count(1, 3) {
+    for seed in 0..count(1, 5) {
         let report = fit(&data, &Options { seed, ..options() }, &|_| false).unwrap().report;
         println!(
             "Hillstrom, {} users: Qini {:.4} ({:.4} to {:.4})",

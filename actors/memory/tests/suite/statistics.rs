@@ -123,6 +123,10 @@ fn shrinkage_removes_the_winners_curse_on_upworthy() {
         let (mut entries, mut replications) = (Vec::new(), Vec::new());
         for (views, clicks) in views.iter().zip(&clicks) {
             let arms = views.iter().take_while(|views| **views > 0.0).count();
+            // The files sort the arms by their result, so the control must be drawn at random.
+            let (mut views, mut clicks, control) = (views.clone(), clicks.clone(), rng.gen_range(0..arms));
+            views.swap(0, control);
+            clicks.swap(0, control);
             let first: Vec<f64> = clicks
                 .iter()
                 .map(|clicks| (0..*clicks as u32).filter(|_| rng.r#gen()).count() as f64)

@@ -42,7 +42,7 @@ fn segments(page: &mut Page, title: &str, segments: &[UpliftSegment]) {
 
 pub fn describe(page: &mut Page, report: &UpliftReport) {
     let qini = UpliftEstimate { estimate: report.qini, lower: report.qini_lower, upper: report.qini_upper };
-    let learners = report.learners.iter().filter(|learner| learner.weight > 0.0);
+    let learners = report.learners.iter().filter(|learner| learner.weight >= 0.01);
     page.line(Tone::Strong, &report.summary);
     page.facts([
         ("outcome", format!("{}, '{}' minus '{}'", report.outcome, report.treatment, report.control)),
