@@ -68,6 +68,7 @@ async fn write(
         }
         let copied = dead_letters.send(&host.connectors.settings.kafka, &next.rejected).await;
         let batches = std::mem::take(&mut next.batches);
+        let guarded = std::mem::take(&mut next.guarded);
         let advance = |value: &mut ConnectorCheckpoint, status: &mut Connector| {
             update_status(host, status, &next);
             if let Err(error) = copied {
@@ -75,8 +76,9 @@ async fn write(
             }
             value.offsets = next.offsets;
         };
-        for reply in checkpoint.commit(batches, advance).await?.batches {
-            next.guarded.drain(..).for_each(|batch| host.guards.push(batch));
+        let ingested = checkpoint.commit(batches, advance).await?;
+        guarded.into_iter().for_each(|batch| host.guards.push(batch));
+        for reply in ingested.batches {
             host.observation.judged(Verdict::Counted.into(), reply.counted.into());
             for event in reply.verdicts {
                 host.observation.judged(event.verdict, 1);
