@@ -160,7 +160,7 @@ class Kafka:
             execute("kcat", "-b", self.address, "-L", "-t", topic)
 
     def produce(self, topic: str, partition: int, records: Iterable[str], codec: str = "none") -> None:
-        options = f"-P -b {self.address} -t {topic} -p {partition} -z {codec}"
+        options = f"-P -b {self.address} -t {topic} -p {partition} -z {codec} -X linger.ms=100"
         execute("kcat", *options.split(), stdin="\n".join(records) + "\n")
 
     def consume(self, topic: str) -> list[str]:
