@@ -44,3 +44,22 @@ pub fn mean_and_variance(values: impl Iterator<Item = f64>) -> (f64, f64) {
     }
     (mean, squares / f64::max(count - 1.0, 1.0))
 }
+
+/// A quantity over repeated runs.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Summary {
+    pub mean: f64,
+    /// The standard error of the mean.
+    pub sem: f64,
+    pub p95: f64,
+}
+
+impl FromIterator<f64> for Summary {
+    fn from_iter<I: IntoIterator<Item = f64>>(values: I) -> Self {
+        let mut values: Vec<f64> = values.into_iter().collect();
+        values.sort_by(f64::total_cmp);
+        let (mean, variance) = mean_and_variance(values.iter().copied());
+        let p95 = values.get((values.len() * 95).div_ceil(100).saturating_sub(1)).copied().unwrap_or(0.0);
+        Self { mean, sem: (variance / values.len().max(1) as f64).sqrt(), p95 }
+    }
+}

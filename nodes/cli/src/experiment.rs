@@ -3,6 +3,7 @@
 pub mod analyze;
 pub mod check;
 mod end;
+pub mod policy;
 pub mod ramp;
 pub mod series;
 pub mod status;
@@ -11,10 +12,11 @@ pub mod summary;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 
+use self::policy::Policy;
 use super::autonomy::Level;
 use super::failure::Failure;
 use super::layer::{self, PlacementArgs, parse_share};
@@ -108,16 +110,6 @@ pub struct ChangeArgs {
     pub(super) write: WriteArgs,
 }
 
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum Policy {
-    /// Each arm's weight follows its probability of being best.
-    Thompson,
-    /// The starting weights stay.
-    Fixed,
-    /// The second arm climbs by --step, while no guardrail's metric looks worse than its limit.
-    Ramp,
-}
-
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   featureops experiment create checkout-test --flag checkout --arm off --arm on \\
@@ -189,6 +181,8 @@ pub struct CreateArgs {
     covariate: Vec<String>,
     #[command(flatten)]
     placement: PlacementArgs,
+    #[command(flatten)]
+    bandit: policy::BanditArgs,
     #[command(flatten)]
     write: WriteArgs,
 }
@@ -360,6 +354,7 @@ fn allocation_text(experiment: &v1::Experiment) -> String {
     match &experiment.allocation {
         Some(allocation) => arms
             .zip(&allocation.weights_basis_points)
+            .filter(|(_, weight)| **weight > 0 || !policy::is_search(experiment))
             .map(|(variant, weight)| format!("{variant} {}", share_text(*weight)))
             .collect::<Vec<_>>()
             .join(", "),
@@ -381,7 +376,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
             "covariates",
             experiment.covariates.iter().map(|c| c.attribute.as_str()).collect::<Vec<_>>().join(", "),
         ),
-        ("policy", word_of(experiment.policy().as_str_name(), "POLICY_")),
+        ("policy", policy::text(experiment)),
         ("allocation", allocation_text(experiment)),
         ("layer", layer::layer_text(experiment)),
         ("held out by", layer::holdouts_text(experiment)),
@@ -499,11 +494,12 @@ fn definition(session: &Session, args: &CreateArgs) -> Result<v1::Experiment, Fa
         guardrails,
         secondary_metrics: args.secondary_metric.clone(),
         policy: match args.policy {
-            Policy::Thompson => v1::experiment::Policy::Thompson,
             Policy::Fixed => v1::experiment::Policy::Fixed,
             Policy::Ramp => v1::experiment::Policy::Ramp,
+            _ => v1::experiment::Policy::Thompson,
         }
         .into(),
+        bandit: args.bandit.settings(args.policy)?,
         ramp_steps: args.step.iter().map(|text| ramp::step(text)).collect::<Result<_, _>>()?,
         control_floor_basis_points: args.control_floor.unwrap_or_default(),
         no_control_floor: args.control_floor == Some(0),

@@ -16,6 +16,7 @@ mod analyze;
 mod audit;
 mod autonomy;
 mod backup;
+mod bandit;
 mod bench;
 mod budget;
 mod campaign;
@@ -212,6 +213,9 @@ enum Command {
     Rca(detection::rca::RcaArgs),
     /// Find the segments behind a change in a total. Needs no server.
     Localize(detection::localize::LocalizeArgs),
+    /// Simulate and evaluate bandit policies. Needs no server.
+    #[command(subcommand)]
+    Bandit(bandit::BanditCommand),
     /// Check the node and print the way out of what is wrong.
     Doctor,
     /// Measure this machine: each figure beside its limit.
@@ -291,6 +295,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Localize(args) => return detection::localize::run(cli.global.output, &args),
         Command::Uplift(args) => return uplift::run(cli.global.output, &args),
         Command::Design(command) => return Box::pin(design::run(&cli.global, command)).await,
+        Command::Bandit(command) => return bandit::run(cli.global.output, &command),
         Command::Srm(args) => return srm::run(cli.global.output, &args),
         request => request,
     };
@@ -344,6 +349,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         | Command::Bench(_)
         | Command::Analyze(_)
         | Command::Uplift(_)
+        | Command::Bandit(_)
         | Command::Design(_)
         | Command::Srm(_) => Ok(()),
     }

@@ -22,7 +22,7 @@ const FEATURE_LEVEL: u32 = 4;
 /// Gives a new bandit the current default algorithm and, for a warm start, priors from past experiments.
 pub async fn prepare(
     host: &Arc<Host>,
-    _environment: &str,
+    environment: &str,
     experiment: &mut v1::Experiment,
 ) -> Result<(), Status> {
     if host.replica.read(|state| state.feature_level()) < FEATURE_LEVEL {
@@ -35,7 +35,22 @@ pub async fn prepare(
     if !matches!(experiment.policy(), Policy::Unspecified | Policy::Thompson) {
         return Ok(());
     }
-    experiment.bandit.get_or_insert_default();
+    let mut settings = experiment.bandit.take().unwrap_or_default();
+    if settings.warm_start
+        && let Some(prior) = Box::pin(crate::memory::prior(host, environment, experiment)).await
+    {
+        for arm in experiment.arms.iter().skip(1) {
+            if settings.priors.iter().all(|given| given.variant != arm.variant) {
+                let (lift, standard_deviation) = (prior.mean, prior.standard_deviation);
+                settings.priors.push(v1::BanditPrior {
+                    variant: arm.variant.clone(),
+                    lift,
+                    standard_deviation,
+                });
+            }
+        }
+    }
+    experiment.bandit = Some(settings);
     Ok(())
 }
 

@@ -32,6 +32,7 @@ mod members;
 mod optimizer;
 mod oversight;
 mod persons;
+mod policies;
 mod prerequisites;
 mod ramps;
 mod sample;

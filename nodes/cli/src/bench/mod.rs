@@ -21,9 +21,11 @@
 
 mod analyze;
 mod detection;
+mod contextual;
 mod echo;
 mod etcd;
 mod evaluate;
+mod experiments;
 mod facts;
 mod failover;
 mod flagd;
@@ -37,6 +39,7 @@ mod owners;
 mod parquet;
 mod peeking;
 mod reanalysis;
+mod regret;
 mod replicated;
 mod report;
 mod scale;
@@ -66,6 +69,12 @@ pub enum Measurement {
     Evaluate,
     /// Unary evaluations with a million sticky users, against the same without stickiness. Runs only when named.
     Sticky,
+    /// A contextual decision over 20 arms and 64 features, beside Vowpal Wabbit if --python has it. Runs only when named.
+    Contextual,
+    /// The CPU that 1,000 running bandits take. Runs only when named.
+    Experiments,
+    /// The default policy's regret in standard scenarios, and the Branin search. Runs only when named.
+    Regret,
     /// Evaluations a second by flagd's clients.
     Flagd,
     /// What usage tracking and model training cost evaluations.
@@ -170,6 +179,9 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
             Measurement::Fleet
                 | Measurement::Sticky
                 | Measurement::Canary
+                | Measurement::Contextual
+                | Measurement::Experiments
+                | Measurement::Regret
                 | Measurement::Failover
                 | Measurement::Replicated
                 | Measurement::Memory
@@ -203,6 +215,9 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
         figures.extend(match measurement {
             Measurement::Evaluate => evaluate::measure(&plan).await?,
             Measurement::Sticky => sticky::measure(&plan).await?,
+            Measurement::Contextual => contextual::measure(&plan)?,
+            Measurement::Experiments => experiments::measure(&plan).await?,
+            Measurement::Regret => regret::measure()?,
             Measurement::Flagd => flagd::measure(&plan).await?,
             Measurement::Learning => learning::measure(&plan).await?,
             Measurement::Detection => detection::speed(),

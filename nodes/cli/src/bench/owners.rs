@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use featureops_proto::v1::{
-    Arm, CreateExperimentRequest, Experiment, Flag, Metric, SetFlagRequest, SetMetricRequest,
+    Arm, AutonomyLevel, CreateExperimentRequest, Experiment, Flag, Metric, SetFlagRequest, SetMetricRequest,
     StartExperimentRequest, ValueType, metric,
 };
 use featureops_state::liveness::DOWN_AFTER_MS;
@@ -30,7 +30,7 @@ use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_api::rpc::metric_service_client::MetricServiceClient;
 
 const NODES: usize = 5;
-const EXPERIMENTS: usize = 1_000;
+pub const EXPERIMENTS: usize = 1_000;
 const WRITERS: usize = 32;
 /// Of each kind: the leader, and another.
 const TRIALS: usize = 3;
@@ -38,13 +38,13 @@ const TRIALS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(20);
 /// Experiments that share a metric: 64 may.
-const PER_METRIC: usize = 50;
+pub const PER_METRIC: usize = 50;
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let place = folder(&plan.data)?;
     let mut seats = found(place.path(), NODES).await?;
     let first = seats.first().ok_or_else(|| Failure::internal("there is no node"))?.channel().await?;
-    run_experiments(first).await?;
+    run_experiments(first, AutonomyLevel::Unspecified).await?;
     let most = spread(&seats).await?;
     let mut taken_ms = [Vec::new(), Vec::new()];
     for trial in 0..2 * TRIALS {
@@ -77,7 +77,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
 }
 
 /// Flags, metrics, and an experiment on each flag that runs.
-async fn run_experiments(channel: Channel) -> Result<(), Failure> {
+pub async fn run_experiments(channel: Channel, autonomy: AutonomyLevel) -> Result<(), Failure> {
     for number in 0..EXPERIMENTS.div_ceil(PER_METRIC) {
         let metric = Metric {
             name: format!("{ENVIRONMENT}/metrics/ordered-{number}"),
@@ -93,7 +93,7 @@ async fn run_experiments(channel: Channel) -> Result<(), Failure> {
         let channel = channel.clone();
         tasks.spawn(async move {
             for number in (writer..EXPERIMENTS).step_by(WRITERS) {
-                run_experiment(&channel, number).await?;
+                run_experiment(&channel, number, autonomy).await?;
             }
             Ok(())
         });
@@ -105,7 +105,11 @@ async fn run_experiments(channel: Channel) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn run_experiment(channel: &Channel, number: usize) -> Result<(), tonic::Status> {
+async fn run_experiment(
+    channel: &Channel,
+    number: usize,
+    autonomy: AutonomyLevel,
+) -> Result<(), tonic::Status> {
     let key = format!("owned-{number}");
     let flag = Flag {
         name: format!("{ENVIRONMENT}/flags/{key}"),
@@ -129,7 +133,9 @@ async fn run_experiment(channel: &Channel, number: usize) -> Result<(), tonic::S
     let mut client = ExperimentServiceClient::new(channel.clone());
     let request = CreateExperimentRequest { experiment: Some(experiment), ..Default::default() };
     client.create_experiment(request).await?;
-    client.start_experiment(StartExperimentRequest { name, ..Default::default() }).await?;
+    client
+        .start_experiment(StartExperimentRequest { name, autonomy: autonomy.into(), ..Default::default() })
+        .await?;
     Ok(())
 }
 

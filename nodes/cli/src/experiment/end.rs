@@ -53,7 +53,12 @@ pub async fn run(
     })?;
     for v1::ArmVerdict { variant, verdict, reason } in &verdicts {
         let served = default.as_ref() == Some(variant);
-        if verdict == "ship" && !served {
+        let contextual = stopped.bandit.as_ref().is_some_and(v1::BanditSettings::is_contextual);
+        if verdict == "ship" && contextual && variant == featureops_proto::PERSONALIZED_ARM {
+            progress(&format!(
+                "warning: a stopped experiment no longer personalizes; a paused one does. {reason}"
+            ));
+        } else if verdict == "ship" && !served {
             let command = if dry_run {
                 format!("experiment stop {key} --ship {variant}")
             } else {

@@ -122,6 +122,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     }
     arms(page, status);
     contrasts(page, status);
+    super::policy::status(page, status);
     verdicts(page, status);
     page.heading(if status.blocked.is_empty() {
         "Nothing stands in the way of a decision"

@@ -91,6 +91,7 @@ pub fn start(driver: &mut Driver, id: &str, setup: Setup) {
         primary_metric: "primary".to_owned(),
         guardrails: vec![v1::Guardrail { metric: "errors".to_owned(), ..Default::default() }],
         policy: setup.policy.into(),
+        bandit: (setup.policy == Policy::Thompson).then(Default::default),
         ramp_steps: if setup.policy == Policy::Ramp { steps.into() } else { Vec::new() },
         ..Default::default()
     };

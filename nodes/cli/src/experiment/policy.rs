@@ -1,0 +1,207 @@
+//! The policy options of `experiment create`, and the policy's part of `experiment status`.
+
+use clap::{Args, ValueEnum};
+use featureops_decision::policy::search;
+use featureops_proto::v1::{self, bandit_settings::Algorithm};
+
+use crate::failure::Failure;
+use crate::layer::parse_share;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, number_text, word_of};
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Policy {
+    /// Each arm's weight follows its probability of being best.
+    Thompson,
+    /// The starting weights stay.
+    #[value(alias = "uniform")]
+    Fixed,
+    /// The second arm climbs by --step, while no guardrail's metric looks worse than its limit.
+    Ramp,
+    /// Splits traffic between the leader and its challengers, to find the winner sooner.
+    #[value(alias = "top-two-thompson")]
+    TopTwo,
+    /// Serves the highest upper confidence bound.
+    Ucb1,
+    /// The same with tighter bounds for conversion rates.
+    KlUcb,
+    /// Serves the best arm so far, except to a random --exploration share.
+    EpsilonGreedy,
+    /// Picks a variant per user with a linear model of each --attribute.
+    Linucb,
+    /// Picks a variant per user with readable rules on each --attribute.
+    Tree,
+    /// Searches for the best value of each --parameter with a Gaussian process.
+    Gp,
+}
+
+impl Policy {
+    /// `None` if it is not a bandit.
+    pub const fn algorithm(self) -> Option<Algorithm> {
+        Some(match self {
+            Self::Fixed | Self::Ramp => return None,
+            Self::Thompson => Algorithm::Unspecified,
+            Self::TopTwo => Algorithm::TopTwo,
+            Self::Ucb1 => Algorithm::Ucb1,
+            Self::KlUcb => Algorithm::KlUcb,
+            Self::EpsilonGreedy => Algorithm::EpsilonGreedy,
+            Self::Linucb => Algorithm::Linucb,
+            Self::Tree => Algorithm::Tree,
+            Self::Gp => Algorithm::GaussianProcess,
+        })
+    }
+}
+
+#[derive(Debug, Args)]
+#[group(multiple = true, conflicts_with = "file")]
+pub struct BanditArgs {
+    /// New users who are assigned at random, as 10% or 1000: epsilon, or the holdback of linucb and tree [default: 10%
+    /// for those].
+    #[arg(long, visible_aliases = ["holdback", "epsilon"], value_name = "SHARE", value_parser = parse_share)]
+    exploration: Option<u32>,
+    /// Start from the lifts of similar past experiments.
+    #[arg(long)]
+    warm_start: bool,
+    /// A treatment's expected relative improvement and its standard deviation, as new=0.05:0.1. Repeatable.
+    #[arg(long, value_name = "VARIANT=LIFT:SD", value_parser = parse_prior)]
+    prior: Vec<v1::BanditPrior>,
+    /// For linucb and tree: a context attribute to learn from. Repeatable, at most 64.
+    #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
+    attribute: Vec<String>,
+    /// For gp: a field of an object flag, or any label for a number flag, with its bounds. Repeatable, at most 6.
+    #[arg(long, value_name = "NAME=MIN..MAX[:int]", value_parser = parse_parameter)]
+    parameter: Vec<v1::BanditParameter>,
+    /// For gp: how many values to try [default: 12 per parameter, at most 31].
+    #[arg(long, value_name = "N")]
+    trials: Option<u32>,
+    /// For gp: users per value [default: 1000].
+    #[arg(long, value_name = "N")]
+    users_per_trial: Option<u32>,
+}
+
+fn parse_prior(text: &str) -> Result<v1::BanditPrior, &'static str> {
+    let parsed = text.rsplit_once('=').and_then(|(variant, numbers)| {
+        let (lift, sd) = numbers.split_once(':')?;
+        Some(v1::BanditPrior {
+            variant: variant.to_owned(),
+            lift: lift.parse().ok()?,
+            standard_deviation: sd.parse().ok()?,
+        })
+    });
+    parsed.ok_or("expected VARIANT=LIFT:SD, such as new=0.05:0.1")
+}
+
+fn parse_parameter(text: &str) -> Result<v1::BanditParameter, &'static str> {
+    let (text, integer) = text.strip_suffix(":int").map_or((text, false), |rest| (rest, true));
+    let parsed = text.rsplit_once('=').and_then(|(name, bounds)| {
+        let (min, max) = bounds.split_once("..")?;
+        Some(v1::BanditParameter {
+            name: name.to_owned(),
+            min: min.parse().ok()?,
+            max: max.parse().ok()?,
+            integer,
+            initial: 0.0,
+        })
+    });
+    parsed.ok_or("expected NAME=MIN..MAX, such as discount=0..0.3 or retries=0..8:int")
+}
+
+impl BanditArgs {
+    /// `None` if everything is at its default, which also works below feature level 4.
+    pub fn settings(&self, policy: Policy) -> Result<Option<v1::BanditSettings>, Failure> {
+        if self.exploration == Some(0) {
+            return Err(Failure::usage(
+                "--exploration must be at least 1%: comparisons need some users assigned at random",
+            ));
+        }
+        let settings = v1::BanditSettings {
+            algorithm: policy.algorithm().unwrap_or_default().into(),
+            exploration_basis_points: self.exploration.unwrap_or(0),
+            priors: self.prior.clone(),
+            warm_start: self.warm_start,
+            attributes: self.attribute.clone(),
+            parameters: self.parameter.clone(),
+            trials: self.trials.unwrap_or(0),
+            users_per_trial: self.users_per_trial.unwrap_or(0),
+        };
+        Ok((settings != v1::BanditSettings::default()).then_some(settings))
+    }
+}
+
+pub fn is_search(experiment: &v1::Experiment) -> bool {
+    experiment.bandit.as_ref().is_some_and(v1::BanditSettings::is_search)
+}
+
+/// The policy as `--policy` names it, with its attributes, parameters or priors.
+pub fn text(experiment: &v1::Experiment) -> String {
+    let Some(settings) = &experiment.bandit else {
+        return word_of(experiment.policy().as_str_name(), "POLICY_");
+    };
+    let policy =
+        Policy::value_variants().iter().find(|policy| policy.algorithm() == Some(settings.algorithm()));
+    let name = policy
+        .and_then(Policy::to_possible_value)
+        .map(|value| value.get_name().to_owned())
+        .unwrap_or_default();
+    let mut details = settings.attributes.clone();
+    details.extend(settings.parameters.iter().map(|own| format!("{}={}..{}", own.name, own.min, own.max)));
+    details.extend(
+        settings
+            .priors
+            .iter()
+            .map(|own| format!("prior {}={:.3}:{:.3}", own.variant, own.lift, own.standard_deviation)),
+    );
+    if details.is_empty() { name } else { format!("{name} ({})", details.join(", ")) }
+}
+
+pub fn status(page: &mut Page, status: &v1::ExperimentStatus) {
+    let settings = status.experiment.as_ref().and_then(|experiment| experiment.bandit.as_ref());
+    let (Some(settings), Some(policy)) = (settings, &status.bandit) else { return };
+    if !policy.notes.is_empty() {
+        page.heading(&format!("Policy {}", policy.policy));
+        policy.notes.iter().for_each(|note| page.line(Tone::Plain, note));
+    }
+    if !policy.rules.is_empty() {
+        let audience = if settings.algorithm() == Algorithm::Linucb {
+            "in-process clients"
+        } else {
+            "personalized users"
+        };
+        page.heading(&format!(
+            "Rules for {audience} (version {}; the first match wins)",
+            policy.state_version
+        ));
+        policy.rules.iter().for_each(|rule| page.line(Tone::Plain, rule));
+    }
+    if !policy.lifts.is_empty() {
+        page.heading("Lift of personalization (anytime-valid)");
+        let rows = policy.lifts.iter().map(|lift| {
+            let difference = lift.difference.unwrap_or_default();
+            vec![
+                Cell::new(&lift.baseline),
+                Cell::number(number_text(lift.baseline_mean)),
+                Cell::number(number_text(difference.value)),
+                Cell::new(format!("{} to {}", number_text(difference.lower), number_text(difference.upper))),
+                if lift.proven { Cell::new("yes").tone(Tone::Good) } else { Cell::new("no") },
+            ]
+        });
+        page.table(&["AGAINST", "ITS MEAN", "DIFFERENCE", "95% INTERVAL", "PROVEN"], rows.collect(), "");
+    }
+    if !policy.estimates.is_empty() {
+        page.heading("Off-policy estimates at the last fit (95% intervals)");
+        crate::bandit::estimates_table(page, &policy.estimates);
+    }
+    if !policy.trials.is_empty() {
+        page.heading(&format!("Trials ({} of {})", policy.trials.len(), settings.trials));
+        let rows = policy.trials.iter().map(|trial| {
+            vec![
+                Cell::new(&trial.variant),
+                Cell::new(search::describe(settings, &trial.values)),
+                Cell::number(count_text(trial.users)),
+                Cell::number(number_text(trial.mean)),
+                Cell::new(&trial.state),
+            ]
+        });
+        page.table(&["VARIANT", "VALUE", "USERS", "ADJUSTED MEAN", "STATE"], rows.collect(), "");
+    }
+}
