@@ -20,8 +20,8 @@
 //! command still succeeds.
 
 mod analyze;
-mod detection;
 mod contextual;
+mod detection;
 mod echo;
 mod etcd;
 mod evaluate;
