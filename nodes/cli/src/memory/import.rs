@@ -12,7 +12,7 @@ use featureops_proto::v1::{ImportMemoryRequest, MemoryEffect, MemoryEntry, Memor
 use featureops_state::store::Resource as _;
 use prost::Message as _;
 
-use super::variation::parse_value;
+use crate::constraints::parse_value;
 use crate::failure::Failure;
 use crate::page::Tone;
 use crate::session::{Session, WriteArgs, progress, verb};

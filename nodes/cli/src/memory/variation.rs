@@ -11,8 +11,8 @@ use featureops_proto::check_id;
 use featureops_proto::v1::variation_brief::Kind;
 use featureops_proto::v1::{GenerateVariationsRequest, VariationBrief, VariationSet};
 use featureops_server::memory::text;
-use prost_types::{ListValue, Value};
 
+use crate::constraints::{Constraints, parse_value};
 use crate::failure::Failure;
 use crate::page::Tone;
 use crate::session::{Session, progress};
@@ -51,24 +51,8 @@ pub struct GenerateArgs {
     /// Variations to generate.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=20))]
     count: u32,
-    /// The longest text, in characters.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    max_length: Option<u32>,
-    /// Words or phrases that must not appear.
-    #[arg(long, value_name = "WORDS", value_delimiter = ',')]
-    ban: Vec<String>,
-    /// A true statement that the text may use, such as "Free shipping". Repeatable.
-    #[arg(long, value_name = "TEXT")]
-    claim: Vec<String>,
-    /// The lowest price [default: 20% below the current one].
-    #[arg(long, value_name = "PRICE")]
-    min_price: Option<f64>,
-    /// The highest price [default: 20% above the current one].
-    #[arg(long, value_name = "PRICE")]
-    max_price: Option<f64>,
-    /// A layout parameter and its allowed values. Repeatable.
-    #[arg(long, value_name = "NAME=A,B", value_parser = parse_factor)]
-    factor: Vec<(String, ListValue)>,
+    #[command(flatten)]
+    constraints: Constraints,
     /// An SVG file with the placeholders {{text}}, {{background}}, {{foreground}} and {{accent}}.
     #[arg(long, value_name = "FILE")]
     template: Option<PathBuf>,
@@ -87,19 +71,6 @@ pub struct GenerateArgs {
     /// Add the variations to the flag. Nobody gets them until an experiment or a rule serves them.
     #[arg(long)]
     apply: bool,
-}
-
-/// JSON if it parses, or else text.
-pub(super) fn parse_value(text: &str) -> Value {
-    serde_json::from_str(text).map_or_else(|_| text.into(), featureops_text::json::value)
-}
-
-fn parse_factor(text: &str) -> Result<(String, ListValue), &'static str> {
-    let (name, values) = text
-        .split_once('=')
-        .filter(|(name, values)| !name.is_empty() && !values.is_empty())
-        .ok_or("must look like columns=1,2,3")?;
-    Ok((name.to_owned(), ListValue { values: values.split(',').map(str::trim).map(parse_value).collect() }))
 }
 
 fn write_images(set: &VariationSet, folder: &Path) -> std::io::Result<()> {
@@ -130,16 +101,10 @@ pub async fn run(
             if matches!(kind, Kind::Copy | Kind::Image) { text.into() } else { parse_value(&text) }
         }),
         count: args.count,
-        max_length: args.max_length.unwrap_or_default(),
-        banned_words: args.ban,
-        claims: args.claim,
-        min_price: args.min_price,
-        max_price: args.max_price,
-        factors: args.factor.into_iter().collect(),
-        exclude: Vec::new(),
         metric: args.metric.unwrap_or_default(),
         seed: args.seed,
         svg_template: args.template.as_deref().map(read).transpose()?.unwrap_or_default(),
+        ..args.constraints.brief()
     };
     let request = GenerateVariationsRequest {
         parent: session.parent(),
