@@ -27,6 +27,8 @@ pub enum GuardrailCommand {
     /// List the guarded flags.
     #[command(after_help = "Example:\n  featureops guardrail list")]
     List,
+    /// Run the guardrails over per-minute sums in a file. Needs no server.
+    Replay(crate::detection::ReplayArgs),
     /// Remove some or all guardrails of a flag. What it serves does not change.
     #[command(after_help = "Example:\n  featureops guardrail remove checkout --metric latency")]
     Remove {
@@ -121,6 +123,7 @@ pub async fn run(session: &Session, command: GuardrailCommand) -> Result<(), Fai
             let guard = get(session, &flag).await?;
             session.show(&guard, |page| describe(page, &guard))
         }
+        GuardrailCommand::Replay(args) => crate::detection::replay::run(Some(session.settings.output), &args),
         GuardrailCommand::List => list(session).await,
         GuardrailCommand::Remove { flag, metric, write } => {
             Box::pin(remove(session, &flag, &metric, &write)).await
