@@ -10,9 +10,6 @@ use rand::{Rng, SeedableRng};
 use crate::linear::{OPTIMISM, Ridge};
 use crate::{Example, tree};
 
-/// The largest standard deviation of a reward between 0 and 1.
-const REWARD_SD: f64 = 0.5;
-
 /// The outcome of one pass.
 #[derive(Debug, Clone)]
 pub struct Pass {
@@ -43,10 +40,12 @@ impl Game<'_> {
     pub fn linucb(&self, seed: u64) -> Pass {
         let mut ridges = vec![Ridge::new(self.untrained); self.classes];
         let regressions = ridges.iter().map(Ridge::publish).collect();
-        let mut model =
-            ContextModel { regressions, optimism: (OPTIMISM * REWARD_SD) as f32, ..self.untrained.clone() };
-        let mut hits = Vec::with_capacity(self.rows.len());
+        let mut model = ContextModel { regressions, ..self.untrained.clone() };
+        let (mut hits, mut right) = (Vec::with_capacity(self.rows.len()), 0.0);
         for row in self.shuffled(&mut StdRng::seed_from_u64(seed)) {
+            // As in a running experiment, the bound scales with the spread of the rewards so far.
+            let rate: f64 = (right + 1.0) / (hits.len() + 2) as f64;
+            model.optimism = (OPTIMISM * (rate * (1.0 - rate)).sqrt()) as f32;
             let inputs = encode(&model, &|at| row.values.get(at));
             let guess = best_bound(&model, &inputs).unwrap_or(0);
             if let (Some(ridge), Some(published)) = (ridges.get_mut(guess), model.regressions.get_mut(guess))
@@ -55,6 +54,7 @@ impl Game<'_> {
                 *published = ridge.publish();
             }
             hits.push(guess == row.action);
+            right += f64::from(guess == row.action);
             (self.tick)();
         }
         Pass { hits, model }

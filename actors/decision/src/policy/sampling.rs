@@ -13,6 +13,10 @@ pub(super) const EXPLORATION: f64 = 0.01;
 /// Standard errors by which an arm must fall before the others are checked again.
 const DECLINE_Z: f64 = 2.8;
 const DECLINE_USERS_MIN: f64 = 200.0;
+/// Prior odds that such a decline has left the ranking as it was.
+const SAME_RANKING_ODDS: f64 = 0.3;
+/// The power of P(best) when only reward matters.
+const REWARD_SHARPNESS: f64 = 1.4;
 
 /// Probability matching that explores again when an arm's own rate falls.
 pub(super) struct Thompson;
@@ -24,17 +28,17 @@ impl Policy for Thompson {
 
     fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
         let mut p_best = warm_p_best(evidence)?;
-        if evidence.beliefs().is_ok_and(|beliefs| !beliefs.needs_evidence)
-            && let Some(recent) = p_best_since_decline(evidence.inputs)?
-        {
+        let needs_evidence = evidence.beliefs()?.needs_evidence;
+        if !needs_evidence && let Some(recent) = p_best_since_decline(evidence.inputs)? {
             // A decline may be a quiet hour for all arms. The Bayes factor for that is how well the two rankings agree.
             let agreement: f64 = p_best.iter().zip(&recent).map(|(all, recent)| all * recent).sum();
-            let changed = 1.0 / (1.0 + agreement * recent.len() as f64);
+            let changed = 1.0 / (1.0 + SAME_RANKING_ODDS * agreement * recent.len() as f64);
             for (all, recent) in p_best.iter_mut().zip(recent) {
                 *all += changed * (recent - *all);
             }
         }
-        let shares: Vec<f64> = p_best.iter().map(|p| libm::pow(*p, SHARPNESS)).collect();
+        let sharpness = if needs_evidence { SHARPNESS } else { REWARD_SHARPNESS };
+        let shares: Vec<f64> = p_best.iter().map(|p| libm::pow(*p, sharpness)).collect();
         Ok(evidence.explore(&shares, EXPLORATION, "probability of being best changed"))
     }
 }

@@ -51,8 +51,6 @@ pub struct ExperimentEntry {
     pub bandit_attributes: Box<[Box<str>]>,
     /// The flag's key.
     pub flag: Box<str>,
-    /// Context attributes that its contextual bandit learns from.
-    pub attributes: Box<[Box<str>]>,
 }
 
 impl ExperimentEntry {
@@ -192,12 +190,6 @@ impl Registry {
             environment: name.environment.into(),
             number: experiment.number,
             flag: experiment.flag.as_str().into(),
-            attributes: experiment
-                .bandit
-                .iter()
-                .flat_map(|own| &own.attributes)
-                .map(|name| name.as_str().into())
-                .collect(),
             arms: experiment.arms.iter().map(|arm| arm.variant.as_str().into()).collect(),
             running: experiment.state() == experiment::State::Running,
             bulk_exposes: experiment.bulk_exposes,
