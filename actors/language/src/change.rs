@@ -1,0 +1,273 @@
+//! Parses a request for a change. It succeeds only if every word is accounted for.
+
+use crate::catalog::normalize;
+use crate::grammar::{Match, remove, take};
+use crate::lookup::runs;
+use crate::token::{Kind, Token, merge};
+use crate::{Action, Intent, Parser, audience, clauses, creation};
+
+const MAX_IMPLIED_NAME_WORDS: usize = 3;
+
+pub fn not_understood(tokens: &[Token]) -> String {
+    format!("I did not understand \"{}\". Rephrase that part, or say \"help\" for examples.", tokens.text())
+}
+
+impl Parser {
+    pub(crate) fn change(&self, mut tokens: Vec<Token>) -> Result<Intent, String> {
+        let tokens = &mut tokens;
+        let mut intent = Intent::default();
+        remove(tokens, "with_runbook");
+        intent.notify = take(tokens, "notify").map(|clause| clause.text());
+        let is_new = creation::read(tokens, &mut intent)?;
+        clauses::guardrails(self, tokens, &mut intent)?;
+        let explanation = clauses::explanations(tokens);
+        if !explanation.is_empty() {
+            intent.notes.push(format!(
+                "Read \"{}\" as a comment.",
+                explanation.text().trim_end_matches([',', '.', ' '])
+            ));
+            take(tokens, "opening");
+        }
+        self.read_variant(tokens, &mut intent);
+        let mut pace = {
+            let original = tokens.clone();
+            let pace = clauses::timing(tokens, &mut intent, self.catalog.now)?;
+            if let Some(range) = original
+                .locate("misleading", 0)
+                .filter(|_| tokens.has("misleading") || original.has("then_everyone"))
+            {
+                return Err(not_understood(original.get(range).unwrap_or_default()));
+            }
+            pace
+        };
+        let says_only = tokens.has("only") && !tokens.has("only_share");
+        remove(tokens, "nobody_else");
+        let audience = audience::read(tokens, &mut intent)?;
+        remove(tokens, "only");
+        clauses::shares(tokens, &mut intent, &mut pace)?;
+        let is_full = intent.percent.is_none_or(|percent| percent == 100.0) && remove(tokens, "fully");
+        let mut is_destination = false;
+        if !is_new {
+            let may_be_new = pace.is_gradual || tokens.has("ramp");
+            is_destination = self.read_flag(tokens, &explanation, may_be_new, &mut intent)?;
+        }
+        remove(tokens, "filler");
+        if !intent.audience.is_empty() || intent.percent.is_some() {
+            remove(tokens, "at_first");
+        }
+        let restricts = tokens.has("restrict");
+        intent.everyone |= intent.audience.is_empty() && (is_full || tokens.is("finish"));
+        intent.action = if is_new {
+            new_flag_action(tokens, &mut intent, pace.is_gradual)?
+        } else if pace.is_gradual {
+            if !tokens.is("staged") || tokens.has("lowering") {
+                return Err(not_understood(tokens));
+            }
+            Action::Rollout
+        } else {
+            self.action(tokens, &intent, says_only || is_full)?
+        };
+        let gives = matches!(intent.action, Action::Enable | Action::Rollout);
+        // "Roll back to X" does not roll back X, and "expand from staff" does not target staff.
+        let removes_destination = is_destination
+            && matches!(intent.action, Action::Kill | Action::Archive | Action::Disable | Action::Revert);
+        if (removes_destination && !tokens.has("takes_to")) || (gives && audience.has("source_audience")) {
+            return Err("Which flag should be turned on or off, and for whom?".to_owned());
+        }
+        if tokens.has_word("schedule") && intent.start.is_none() && intent.action != Action::Rollout {
+            return Err("When should that happen?".to_owned());
+        }
+        intent.only = gives && !is_new && !intent.audience.is_empty() && (says_only || restricts);
+        Ok(intent)
+    }
+
+    /// Removes the name of a variant of the flag that the sentence refers to.
+    fn read_variant(&self, tokens: &mut Vec<Token>, intent: &mut Intent) {
+        let loose = || {
+            runs(tokens, Token::is_name)
+                .into_iter()
+                .find_map(|run| self.find_flag(&tokens.get(run)?.text()).ok())
+        };
+        let key = tokens.iter().find_map(Token::flag).map(str::to_owned).or_else(loose);
+        let Some(flag) = key.and_then(|key| self.catalog.flags.get(&key)) else { return };
+        let found = [2, 1]
+            .into_iter()
+            .flat_map(|length| (0..tokens.len()).map(move |at| at..at + length))
+            .find_map(|range| {
+                let phrase = tokens.get(range.clone())?;
+                let is_labelled =
+                    tokens.get(range.start.wrapping_sub(1)).is_some_and(|token| token.is("variant_noun"));
+                let is_candidate = |token: &Token| {
+                    is_labelled
+                        || matches!(token.kind, Kind::Number(_))
+                        || (token.is_open() && token.flag().is_none() && token.condition().is_none())
+                };
+                let text = phrase.text();
+                let is_same = |variant: &&String| {
+                    **variant == text
+                        || (text.contains(char::is_alphabetic) && normalize(variant) == normalize(&text))
+                };
+                let variant =
+                    flag.variants.iter().find(is_same).filter(|_| phrase.iter().all(is_candidate))?;
+                Some((range, variant))
+            });
+        if let Some((range, variant)) = found {
+            intent.variant = Some(variant.clone());
+            tokens.splice(range, [Token::new("variant")]);
+            remove(tokens, "variant_phrase");
+        }
+    }
+
+    /// Removes the reference to the flag, and returns whether it followed "to".
+    fn read_flag(
+        &self,
+        tokens: &mut Vec<Token>,
+        explanation: &[Token],
+        may_be_new: bool,
+        intent: &mut Intent,
+    ) -> Result<bool, String> {
+        let mut keys: Vec<&str> = tokens.iter().filter_map(Token::flag).collect();
+        keys.dedup();
+        if keys.len() > 1 {
+            return Err(format!("That names {}. Ask for one flag at a time.", keys.join(" and ")));
+        }
+        let names = runs(tokens, Token::is_name);
+        let phrase = |run: &std::ops::Range<usize>| tokens.get(run.clone()).unwrap_or_default();
+        let exact = names.iter().find(|run| phrase(run).iter().any(|token| token.flag().is_some()));
+        let Some(run) = exact
+            .or_else(|| names.iter().find(|run| self.find_flag(&phrase(run).text()).is_ok()))
+            .or(names.first())
+            .cloned()
+        else {
+            let mut subject = explanation.to_vec();
+            take(&mut subject, "before_subject");
+            let subject: Vec<Token> = subject
+                .into_iter()
+                .take_while(|token| token.is_name() && !token.is("symptom") && !token.is("linking_verb"))
+                .collect();
+            let is_clear = tokens.has("pronoun") && explanation.iter().filter_map(Token::flag).count() <= 1;
+            intent.flag = self
+                .find_flag(&subject.text())
+                .ok()
+                .filter(|_| is_clear)
+                .ok_or_else(|| self.which_flag(""))?;
+            return Ok(false);
+        };
+        let name = phrase(&run).to_vec();
+        let before = tokens.get(..run.start).unwrap_or_default();
+        let is_destination = before.has("ends_with_to");
+        intent.flag = match (name.as_slice(), self.find_flag(&name.text())) {
+            ([Token { kind: Kind::Flag(key), .. }], _) => key.clone(),
+            // "Increase checkout conversion to 5%" is a goal.
+            ([Token { kind: Kind::Metric(_), .. }], _) => return Err(self.which_flag("")),
+            (_, Ok(key)) => {
+                intent.notes.push(format!("Read \"{}\" as the flag {key}.", name.text()));
+                key
+            }
+            (_, Err(candidates)) => {
+                let name = name
+                    .get(
+                        usize::from(
+                            name.len() > 2 && name.first().is_some_and(|token| token.word == "new"),
+                        )..,
+                    )
+                    .unwrap_or_default();
+                let is_plain = name.len() <= MAX_IMPLIED_NAME_WORDS
+                    && name.iter().all(|token| token.flag().is_none() && !token.word.ends_with("ly"));
+                let resembles = self
+                    .similar_flags(&name.text())
+                    .iter()
+                    .any(|key| strsim::normalized_levenshtein(key, &creation::key(name)) > 0.7);
+                if !may_be_new
+                    || !is_plain
+                    || resembles
+                    || !candidates.is_empty()
+                    || before.has("before_audience")
+                {
+                    return Err(self.which_flag(&name.text()));
+                }
+                creation::key(name)
+            }
+        };
+        merge(tokens, run, Kind::Flag(intent.flag.clone()));
+        remove(tokens, "flag_phrase");
+        Ok(is_destination)
+    }
+
+    /// Decides the action from the verbs that remain.
+    fn action(&self, verbs: &[Token], intent: &Intent, implies_verb: bool) -> Result<Action, String> {
+        if intent.percent.is_some() || intent.variant.is_some() {
+            let is_negative =
+                intent.variant.is_some() && intent.percent.is_none() && verbs.has("withdrawing");
+            return match intent.percent {
+                Some(0.0) if verbs.is("disable") => Ok(Action::Disable),
+                _ if !is_negative && (verbs.is("adjust") || verbs.is("re_enable")) => Ok(Action::Enable),
+                _ if verbs.is("disable") || verbs.is("kill") => {
+                    Err("Who should still get the flag? Say, for example, \"set it to 90%\".".to_owned())
+                }
+                _ => Err(not_understood(verbs)),
+            };
+        }
+        let is_targeted = !intent.audience.is_empty();
+        let has_audience = is_targeted || intent.everyone;
+        let is_guarded = intent.default_guardrails || !intent.guardrails.is_empty();
+        let is_killed = self.catalog.flags.get(&intent.flag).is_some_and(|flag| flag.killed);
+        let choices = [
+            ("guard", is_guarded && !has_audience, Action::Guard),
+            ("re_enable", is_killed && !is_targeted, Action::Resume),
+            ("re_enable", true, Action::Enable),
+            ("enable", true, Action::Enable),
+            ("finish", true, Action::Enable),
+            ("ramp", true, Action::Rollout),
+            ("grant", has_audience, Action::Enable),
+            ("grant", is_guarded, Action::Rollout),
+            ("restrict", is_targeted, Action::Enable),
+            ("implied_grant", has_audience && implies_verb, Action::Enable),
+            ("widen", intent.everyone, Action::Enable),
+            ("disable", true, Action::Disable),
+            ("kill", !is_targeted, Action::Kill),
+            ("kill", true, Action::Disable),
+            ("exclude", has_audience, Action::Disable),
+            ("resume", true, Action::Resume),
+            ("archive", true, Action::Archive),
+            ("revert", true, Action::Revert),
+            ("pause", true, Action::Pause),
+        ];
+        let flag = &intent.flag;
+        match choices.into_iter().find(|(rule, applies, _)| *applies && verbs.is(rule)) {
+            Some((.., action)) => Ok(action),
+            None if verbs.is_empty() => Err(format!("What should happen to {flag}?")),
+            None if verbs.is("adjust") => {
+                Err(format!("Who should get {flag}? Give a percentage or an audience, or say \"gradually\"."))
+            }
+            None => {
+                let known = ["enable", "disable", "kill", "adjust", "archive"]
+                    .iter()
+                    .filter_map(|rule| verbs.locate(rule, 0));
+                let start = known
+                    .filter(|range| range.start == 0 && range.end < verbs.len())
+                    .map(|range| range.end)
+                    .max();
+                Err(not_understood(verbs.get(start.unwrap_or(0)..).unwrap_or_default()))
+            }
+        }
+    }
+}
+
+fn new_flag_action(verbs: &[Token], intent: &mut Intent, is_gradual: bool) -> Result<Action, String> {
+    if verbs.is("created_off") && intent.audience.is_empty() && intent.percent.is_none() && !is_gradual {
+        return Ok(Action::Create);
+    }
+    if !verbs.is("created") || verbs.has("lowering") {
+        return Err(not_understood(verbs));
+    }
+    if is_gradual || (intent.percent.is_none() && verbs.has("ramp")) {
+        return Ok(Action::Rollout);
+    }
+    if intent.everyone || !intent.audience.is_empty() || verbs.has("enable") || verbs.has("on_state") {
+        intent.percent.get_or_insert(100.0);
+    } else if intent.percent.is_none() && !verbs.is_empty() {
+        return Err(not_understood(verbs));
+    }
+    Ok(Action::Create)
+}

@@ -1,0 +1,137 @@
+//! Parses English requests about feature flags into typed intents, without I/O or a clock.
+
+mod audience;
+mod catalog;
+mod change;
+mod clauses;
+pub mod corpus;
+mod creation;
+mod dates;
+mod grammar;
+mod intent;
+mod lookup;
+pub mod model;
+mod numbers;
+mod questions;
+mod tagging;
+#[cfg(test)]
+mod tests;
+mod token;
+mod validation;
+
+use std::collections::BTreeMap;
+
+pub use catalog::{Catalog, KnownFlag, words};
+use grammar::{Match, remove, take};
+pub use intent::{Action, Condition, FlagState, Guardrail, Intent, Operator, SEGMENT, USER};
+pub use lookup::is_typo;
+use token::{Kind, Token};
+
+pub const MAX_TEXT_BYTES: usize = 1_000;
+const MAX_DESCRIPTION_WORDS: usize = 20;
+
+/// A question back to the user.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Clarification {
+    pub question: String,
+    /// The wording was the obstacle, so a language model may do better. False for a request that is understood but invalid.
+    pub is_wording: bool,
+}
+
+pub struct Parser {
+    catalog: Catalog,
+    phrases: catalog::Phrases,
+    keys: Vec<String>,
+    /// For each word, the positions in `keys` of the flags that use it, and whether it is in the key or only the description.
+    flag_words: BTreeMap<String, Vec<(usize, bool)>>,
+}
+
+impl Parser {
+    pub fn new(catalog: Catalog) -> Self {
+        let mut flag_words: BTreeMap<String, Vec<(usize, bool)>> = BTreeMap::new();
+        for (at, (key, flag)) in catalog.flags.iter().enumerate() {
+            for (text, in_key) in [(key, true), (&flag.description, false)] {
+                for word in words(text).into_iter().take(MAX_DESCRIPTION_WORDS) {
+                    flag_words.entry(word).or_default().push((at, in_key));
+                }
+            }
+        }
+        Self {
+            phrases: catalog.phrases(),
+            keys: catalog.flags.keys().cloned().collect(),
+            flag_words,
+            catalog,
+        }
+    }
+
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    pub fn parse(&self, text: &str) -> Result<Intent, Clarification> {
+        let invalid = |question| Clarification { question, is_wording: false };
+        let (tokens, is_question) = self.prepare(text).map_err(invalid)?;
+        let intent = self
+            .interpret(tokens, is_question, text)
+            .map_err(|question| Clarification { question, is_wording: true })?;
+        validation::validate(intent, &self.catalog).map_err(invalid)
+    }
+
+    /// Returns the tokens without courtesies, and whether the sentence is a question.
+    fn prepare(&self, text: &str) -> Result<(Vec<Token>, bool), String> {
+        if text.len() > MAX_TEXT_BYTES {
+            return Err(format!("That is longer than {MAX_TEXT_BYTES} bytes. Ask for one thing at a time."));
+        }
+        if text.contains(|c: char| c.is_control() && !c.is_whitespace()) {
+            return Err("That contains control characters. Send plain text.".to_owned());
+        }
+        let mut tokens = self.tokens(text)?;
+        let has_question_mark = text.matches(['?', '？']).count() > usize::from(tokens.has("polite_request"));
+        remove(&mut tokens, "courtesy");
+        take(&mut tokens, "opening");
+        if !has_question_mark {
+            take(&mut tokens, "suggestion");
+        }
+        while let Some(clause) = take(&mut tokens, "environment") {
+            for token in clause {
+                let current = &self.catalog.environment;
+                if matches!(&token.kind, Kind::Environment(name) if name != current) {
+                    return Err(format!(
+                        "This request goes to the environment {current}. Select {} first, for example with --environment.",
+                        token.raw
+                    ));
+                }
+            }
+        }
+        remove(&mut tokens, "outer_comma");
+        if tokens.is_empty() {
+            return Err("What would you like to do? Say \"help\" for examples.".to_owned());
+        }
+        if tokens.has("negated") && !tokens.has("wh") {
+            return Err("That says what not to do, so I planned nothing. What should change?".to_owned());
+        }
+        let is_question = has_question_mark || tokens.has("question");
+        Ok((tokens, is_question))
+    }
+
+    fn interpret(&self, tokens: Vec<Token>, is_question: bool, text: &str) -> Result<Intent, String> {
+        let ambiguity = tokens.iter().find_map(|token| match &token.kind {
+            Kind::Ambiguous(meanings) => {
+                Some(format!("Does \"{}\" mean {}?", token.raw, meanings.join(" or ")))
+            }
+            _ => None,
+        });
+        let obstacle = match ambiguity {
+            Some(question) => question,
+            None if is_question => "I cannot answer that, and a question never changes anything. Give an instruction, or say \"help\" for examples.".to_owned(),
+            None => match self.change(tokens.clone()) {
+                Ok(intent) => return Ok(intent),
+                Err(question) => question,
+            },
+        };
+        if tokens.has("imperative") && !tokens.has("document_request") {
+            return Err(obstacle);
+        }
+        self.question(tokens, text)?.ok_or(obstacle)
+    }
+}

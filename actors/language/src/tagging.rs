@@ -1,0 +1,243 @@
+//! Marks the flags, metrics, audiences and users in a sentence.
+
+use isocountry::CountryCode;
+
+use crate::catalog::normalize;
+use crate::grammar::{CLOSED, MAX_TOKENS, Match, RESERVED, SPELLING, VOCABULARY};
+use crate::lookup::is_typo;
+use crate::token::{self, Kind, Token, merge, tag};
+use crate::{Condition, Operator, Parser, SEGMENT, USER, numbers};
+
+const MAX_PHRASE_WORDS: usize = 7;
+/// Country codes that usually mean something else in an engineer's sentence.
+const ABBREVIATIONS: &str = "QA GA AI ML PR HR TV ID PT ET MT NA CI CD LA SA IO CX BI";
+
+impl Parser {
+    pub(crate) fn tokens(&self, text: &str) -> Result<Vec<Token>, String> {
+        let mut tokens = self.split_compounds(&token::split(text));
+        if tokens.len() > MAX_TOKENS {
+            return Err(format!("That is more than {MAX_TOKENS} words. Ask for one thing at a time."));
+        }
+        for (at, token) in tokens.iter_mut().enumerate() {
+            token.span = at..at + 1;
+        }
+        let mut at = 0;
+        while at < tokens.len() {
+            if let Some((length, kind)) =
+                self.phrase_at(&tokens, at).or_else(|| Some((1, self.country_code(&tokens, at)?)))
+            {
+                merge(&mut tokens, at..at + length, kind);
+            }
+            at += 1;
+        }
+        tokens.iter_mut().for_each(|token| self.correct_spelling(token));
+        numbers::tag_all(&mut tokens);
+        tag(&mut tokens, "email_domain", |found| {
+            let domain = found.iter().find(|token| token.is_in_class("DOMAIN"))?;
+            Some(Kind::Condition(Condition {
+                operator: Operator::EndsWith,
+                ..Condition::new("email", &domain.word)
+            }))
+        });
+        tag(&mut tokens, "user", |found| self.users(found));
+        tag(&mut tokens, "comparison", comparison);
+        self.untag_name_parts(&mut tokens);
+        Ok(tokens)
+    }
+
+    /// Splits "two-week" and "non-US", but not names.
+    fn split_compounds(&self, tokens: &[Token]) -> Vec<Token> {
+        let word_at = |at: usize| tokens.get(at).map_or("", |token| token.word.as_str());
+        let is_phrase = |text: &str| self.phrases.contains_key(&normalize(text));
+        let is_number =
+            |part: &Token| part.word.starts_with(char::is_alphabetic) && numbers::value(&part.word).is_some();
+        let is_known = |part: &Token| {
+            VOCABULARY.contains(part.word.as_str())
+                || numbers::value(&part.word).is_some()
+                || is_phrase(&part.word)
+        };
+        let split = |(at, token): (usize, &Token)| {
+            let parts: Vec<Token> = token.raw.split('-').map(Token::new).collect();
+            let [first, .., last] = parts.as_slice() else { return vec![token.clone()] };
+            let is_name = token.kind == Kind::Quoted
+                || is_phrase(&token.raw)
+                || matches!(word_at(at.wrapping_sub(1)), "called" | "named" | "flag" | "toggle" | "create")
+                || word_at(at + 1) == "flag";
+            let is_compound =
+                first.is("hyphen_prefix") || last.is("hyphen_suffix") || parts.iter().all(is_number);
+            if last.word == "related" || (!is_name && is_compound && parts.iter().all(is_known)) {
+                parts
+            } else {
+                vec![token.clone()]
+            }
+        };
+        tokens.iter().enumerate().flat_map(split).collect()
+    }
+
+    /// The longest known phrase that starts at a position.
+    fn phrase_at(&self, tokens: &[Token], at: usize) -> Option<(usize, Kind)> {
+        let (before, rest) = tokens.split_at_checked(at)?;
+        let longest = rest
+            .iter()
+            .take(MAX_PHRASE_WORDS)
+            .take_while(|token| token.raw.starts_with(char::is_alphanumeric))
+            .count();
+        (1..=longest).rev().find_map(|length| {
+            let (phrase, after) = rest.split_at_checked(length)?;
+            let text = phrase.text();
+            let meanings = self.phrases.get(&normalize(&text))?;
+            let first = phrase.first()?;
+            // With a flag `enable-search`, the first word of "enable search" is still the verb.
+            let is_verb = first.is("command") && (before.is_empty() || before.is("opening"));
+            if is_verb || (length == 1 && CLOSED.contains(first.word.as_str()) && first.raw != "US") {
+                return None;
+            }
+            let follows_flag = before.iter().any(|token| token.flag().is_some());
+            let is_audience = after.first().is_some_and(|next| next.is("people"));
+            let (flags, others): (Vec<&Kind>, Vec<&Kind>) =
+                meanings.iter().partition(|kind| matches!(kind, Kind::Flag(_)));
+            let is_flag = !flags.is_empty() && (others.is_empty() || !(follows_flag || is_audience));
+            let neighbours: Vec<&Token> = before.iter().rev().take(2).chain(after.first()).collect();
+            Some((length, choose(if is_flag { &flags } else { &others }, &text, &neighbours)))
+        })
+    }
+
+    fn country_code(&self, tokens: &[Token], at: usize) -> Option<Kind> {
+        let token = tokens.get(at)?;
+        let code = token.raw.replace('.', "").to_uppercase();
+        let condition = self.catalog.countries([CountryCode::for_alpha2(&code).ok()?]);
+        let previous = tokens.get(at.wrapping_sub(1)).map_or("", |token| token.word.as_str());
+        let next = tokens.get(at + 1);
+        let is_placed =
+            matches!(previous, "in" | "the" | "non" | "=" | "and" | "or" | "slash" | "outside" | "except")
+                || next.is_some_and(|next| next.is("people") || next.word == "based")
+                || (matches!(previous, "of" | "for" | "to")
+                    && next.is_some_and(|next| self.phrases.contains_key(&next.word)));
+        let is_uppercase = !token.raw.contains(char::is_lowercase);
+        let is_known =
+            condition.values.iter().all(|value| self.catalog.has_value(&condition.attribute, value));
+        let is_country = if code == "US" {
+            is_uppercase || is_placed || token.raw.contains('.')
+        } else if VOCABULARY.contains(token.word.as_str()) || ABBREVIATIONS.contains(&code) {
+            is_uppercase && is_placed && is_known && tokens.text().contains(char::is_lowercase)
+        } else {
+            is_uppercase || (is_placed && is_known)
+        };
+        is_country.then_some(Kind::Condition(condition))
+    }
+
+    fn correct_spelling(&self, token: &mut Token) {
+        let stem = normalize(&token.word);
+        if token.kind != Kind::Word
+            || VOCABULARY.contains(token.word.as_str())
+            || self.flag_words.contains_key(&stem)
+        {
+            return;
+        }
+        // "enables" and "resumed" are statements, not misspelled commands.
+        let is_misspelled = |word: &str| {
+            is_typo(&token.word, word) && !matches!(token.word.strip_prefix(word), Some("s" | "d" | "r"))
+        };
+        if let Some(word) = SPELLING.iter().find(|word| is_misspelled(word)) {
+            token.word = (*word).to_owned();
+        } else if stem.len() >= 6 {
+            let initial: String = stem.chars().take(1).collect();
+            let near =
+                self.phrases.range(initial.clone()..).take_while(|(phrase, _)| phrase.starts_with(&initial));
+            let mut meanings: Vec<&Kind> =
+                near.filter(|(phrase, _)| is_typo(&stem, phrase)).flat_map(|(_, kinds)| kinds).collect();
+            meanings.dedup();
+            if let [kind @ Kind::Condition(_)] = meanings.as_slice() {
+                token.kind = (*kind).clone();
+            }
+        }
+    }
+
+    fn users(&self, found: &[Token]) -> Option<Kind> {
+        let last = found.last()?;
+        let is_ordinary_word =
+            VOCABULARY.contains(last.word.as_str()) || self.flag_words.contains_key(&normalize(&last.word));
+        // "customer success" and "account managers" are not individuals.
+        if last.kind == Kind::Word
+            && last.word.chars().all(char::is_alphabetic)
+            && (is_ordinary_word || !found.has_word("user") || last.word.ends_with("ers"))
+        {
+            return None;
+        }
+        let ids = found
+            .iter()
+            .filter(|token| *token == last || token.number().is_some() || token.is_in_class("USER_ID"));
+        Some(Kind::Condition(Condition {
+            values: ids.map(|token| token.raw.clone()).collect(),
+            ..Condition::new(USER, "")
+        }))
+    }
+
+    /// In "free shipping", "free" belongs to a flag's name and is not a plan.
+    fn untag_name_parts(&self, tokens: &mut [Token]) {
+        for at in 0..tokens.len() {
+            if let Some([first, second]) = tokens.get_mut(at..at + 2)
+                && first.condition().is_some()
+                && second.kind == Kind::Word
+                && !RESERVED.contains(second.word.as_str())
+                && second.is_open()
+                && self.find_flag(&format!("{} {}", first.raw, second.raw)).is_ok()
+            {
+                *first = Token { span: first.span.clone(), ..Token::new(&first.raw) };
+            }
+        }
+    }
+}
+
+/// Picks among the meanings of a phrase by its exact spelling, or by a neighbour such as "segment" or "plan".
+fn choose(meanings: &[&Kind], text: &str, neighbours: &[&Token]) -> Kind {
+    let is_meant = |kind: &Kind| match kind {
+        Kind::Flag(key) => key == text,
+        Kind::Condition(condition) => {
+            neighbours.iter().any(|token| normalize(&token.raw) == normalize(&condition.attribute))
+        }
+        _ => false,
+    };
+    let is_segment =
+        |kind: &Kind| matches!(kind, Kind::Condition(condition) if condition.attribute == SEGMENT);
+    let describe = |kind: &&Kind| match kind {
+        Kind::Flag(key) => Some(key.clone()),
+        Kind::Condition(condition) => {
+            Some(format!("{} = {}", condition.attribute, condition.values.join(", ")))
+        }
+        _ => None,
+    };
+    let rivals: Vec<String> = meanings.iter().filter_map(describe).collect();
+    let chosen =
+        meanings.iter().find(|kind| is_meant(kind)).or_else(|| meanings.iter().find(|kind| is_segment(kind)));
+    chosen
+        .or(meanings.last().filter(|_| rivals.len() < 2))
+        .map_or(Kind::Ambiguous(rivals), |kind| (*kind).clone())
+}
+
+fn comparison(found: &[Token]) -> Option<Kind> {
+    let named = found
+        .iter()
+        .find_map(|token| if let Kind::Attribute(name) = &token.kind { Some(name) } else { None });
+    let attribute = named.unwrap_or(&found.first()?.raw);
+    let operators = [
+        ("differs", Operator::NotIn),
+        ("at_least", Operator::AtLeast),
+        ("at_most", Operator::AtMost),
+        ("above", Operator::Above),
+        ("below", Operator::Below),
+    ];
+    let operator = operators
+        .into_iter()
+        .find(|(rule, _)| found.has(rule))
+        .map_or(Operator::In, |(_, operator)| operator);
+    let values = match found.last()?.condition() {
+        // Versions do not order like numbers: 2.10 comes after 2.9.
+        _ if found.has("comparator") && attribute.to_lowercase().contains("version") => return None,
+        _ if found.has("comparator") => vec![found.numbers().first()?.to_string()],
+        Some(condition) if condition.attribute == *attribute => condition.values.clone(),
+        Some(_) if !found.text().contains('=') => return None,
+        _ => vec![found.last()?.raw.clone()],
+    };
+    Some(Kind::Condition(Condition { attribute: attribute.clone(), operator, values }))
+}
