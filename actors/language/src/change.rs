@@ -17,8 +17,9 @@ impl Parser {
         let tokens = &mut tokens;
         let mut intent = Intent::default();
         remove(tokens, "with_runbook");
+        let is_for_speaker = remove(tokens, "for_speaker");
         intent.notify = take(tokens, "notify").map(|clause| clause.text());
-        let is_new = creation::read(tokens, &mut intent)?;
+        let mut is_new = creation::read(tokens, &mut intent)?;
         clauses::guardrails(self, tokens, &mut intent)?;
         let explanation = clauses::explanations(tokens);
         if !explanation.is_empty() {
@@ -27,6 +28,7 @@ impl Parser {
                 explanation.text().trim_end_matches([',', '.', ' '])
             ));
             take(tokens, "opening");
+            is_new = is_new || creation::read(tokens, &mut intent)?;
         }
         self.read_variant(tokens, &mut intent);
         let mut pace = {
@@ -47,6 +49,7 @@ impl Parser {
         clauses::shares(tokens, &mut intent, &mut pace)?;
         let is_full = intent.percent.is_none_or(|percent| percent == 100.0) && remove(tokens, "fully");
         let mut is_destination = false;
+
         if !is_new {
             let may_be_new = pace.is_gradual || tokens.has("ramp");
             is_destination = self.read_flag(tokens, &explanation, may_be_new, &mut intent)?;
@@ -74,6 +77,11 @@ impl Parser {
         if (removes_destination && !tokens.has("takes_to")) || (gives && audience.has("source_audience")) {
             return Err("Which flag should be turned on or off, and for whom?".to_owned());
         }
+        let is_unscoped = audience.is_empty() && intent.percent.is_none();
+        let switches = matches!(intent.action, Action::Enable | Action::Disable);
+        if is_for_speaker && ((is_unscoped && switches) || (is_new && !tokens.is_empty())) {
+            return Err("For you alone or for everyone? Say \"for user ID\" or \"for everyone\".".to_owned());
+        }
         if tokens.has_word("schedule") && intent.start.is_none() && intent.action != Action::Rollout {
             return Err("When should that happen?".to_owned());
         }
@@ -90,6 +98,11 @@ impl Parser {
         };
         let key = tokens.iter().find_map(Token::flag).map(str::to_owned).or_else(loose);
         let Some(flag) = key.and_then(|key| self.catalog.flags.get(&key)) else { return };
+        if let Some(range) = tokens.locate("former_variant", 0)
+            && tokens.get(range.start + 1).is_some_and(|token| flag.variants.contains(&token.word))
+        {
+            tokens.drain(range.start..range.start + 2);
+        }
         let found = [2, 1]
             .into_iter()
             .flat_map(|length| (0..tokens.len()).map(move |at| at..at + length))
@@ -224,12 +237,13 @@ impl Parser {
             ("restrict", is_targeted, Action::Enable),
             ("implied_grant", has_audience && implies_verb, Action::Enable),
             ("widen", intent.everyone, Action::Enable),
+            ("future_fact", intent.start.is_some(), Action::Enable),
             ("disable", true, Action::Disable),
             ("kill", !is_targeted, Action::Kill),
             ("kill", true, Action::Disable),
             ("exclude", has_audience, Action::Disable),
             ("resume", true, Action::Resume),
-            ("archive", true, Action::Archive),
+            ("archive", !has_audience, Action::Archive),
             ("revert", true, Action::Revert),
             ("pause", true, Action::Pause),
         ];

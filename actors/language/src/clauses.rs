@@ -7,6 +7,7 @@ use crate::token::{Kind, Token, tag};
 use crate::{Guardrail, Intent, Parser, dates};
 
 pub fn guardrails(parser: &Parser, tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<(), String> {
+    let margin = if tokens.has("guardrail") { number(tokens, "margin") } else { None };
     while let Some(range) = tokens.locate("guardrail", 0) {
         let flags: Vec<Token> = tokens
             .get(range.clone())
@@ -40,6 +41,9 @@ pub fn guardrails(parser: &Parser, tokens: &mut Vec<Token>, intent: &mut Intent)
                     guardrail.margin_percent = Some(*percent)
                 }
                 Some(Kind::Number(number)) if is_absolute => guardrail.threshold = Some(*number),
+                None if metrics.len() == 1 && clause.has("leading_margin") => {
+                    guardrail.margin_percent = clause.numbers().pop()
+                }
                 _ => {}
             }
             limits += usize::from(guardrail.threshold.or(guardrail.margin_percent).is_some());
@@ -52,12 +56,21 @@ pub fn guardrails(parser: &Parser, tokens: &mut Vec<Token>, intent: &mut Intent)
             ));
         }
     }
+    if margin.is_some() {
+        let [Guardrail { margin_percent: unset @ None, .. }] = intent.guardrails.as_mut_slice() else {
+            return Err("Which metric does the margin apply to?".to_owned());
+        };
+        *unset = margin;
+    }
     intent.default_guardrails |= remove(tokens, "any_guardrail");
     Ok(())
 }
 
 /// Removes clauses such as "it is breaking checkout", and returns them.
 pub fn explanations(tokens: &mut Vec<Token>) -> Vec<Token> {
+    if let Some(so) = tokens.locate("consequence", 0).and_then(|range| tokens.get_mut(range.start)) {
+        ",".clone_into(&mut so.word);
+    }
     let mut removed = Vec::new();
     let mut kept: Vec<Token> = Vec::new();
     for clause in tokens.split_inclusive(|token| token.word == ",") {
@@ -67,7 +80,11 @@ pub fn explanations(tokens: &mut Vec<Token>) -> Vec<Token> {
             reason.get(marker.as_ref().map_or(0, |marker| marker.len())..).unwrap_or_default().to_vec();
         let is_reason = marker.is_some() || (clause.len() < tokens.len() && content.has("symptom"));
         take(&mut content, "opening");
-        remove(&mut content, "harmless_negation");
+        remove(&mut content, "harmless");
+        // An audience that the request itself names adds nothing.
+        let count =
+            |all: &[Token], token: &Token| all.iter().filter(|other| other.kind == token.kind).count();
+        content.retain(|token| token.condition().is_none() || count(tokens, token) == count(reason, token));
         if is_reason && !content.has("qualifier") {
             kept.extend_from_slice(request);
             removed.extend_from_slice(reason);

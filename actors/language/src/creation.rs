@@ -52,18 +52,21 @@ pub fn read(tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<bool, String
         tokens.drain(range);
         take(&mut head, "before_name");
         described = take_name(&mut head, 0);
+        // What else stands before "flag", such as an audience, must be understood like the rest.
+        remove(&mut head, "after_name");
+        tokens.append(&mut head);
     }
     let mut name = take_after(tokens, "called");
     if name.is_none() && described.is_none() {
         let at = usize::from(tokens.first().is_some_and(|token| token.word == ","));
         name = take_name(tokens, at);
     }
-    let name = name.or(described);
-    let purpose = take_after(tokens, "purpose");
+    let name = name.or_else(|| described.take());
+    let purpose = described.or_else(|| take_after(tokens, "purpose"));
     if let (Some(name), Some(purpose)) = (&name, &purpose) {
         // Otherwise "for whales" would pass as a description, although it is an unknown audience.
         let name = words(&name.text());
-        if !purpose.has("generic") && !words(&purpose.text()).iter().any(|word| name.contains(word)) {
+        if !purpose.has("product_noun") && !words(&purpose.text()).iter().any(|word| name.contains(word)) {
             return Err(crate::change::not_understood(purpose));
         }
     }
@@ -72,7 +75,11 @@ pub fn read(tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<bool, String
     intent.owner = label(tokens, "owned_by");
     intent.tag = label(tokens, "tagged");
     if let Some(list) = take(tokens, "variant_list") {
-        let names = list.iter().filter(|token| token.is_open() && token.number().is_none()).skip(1);
+        let names = list
+            .iter()
+            .skip_while(|token| !token.is("variants"))
+            .skip(1)
+            .filter(|token| !token.is("separator"));
         intent.variants = names.map(|token| token.raw.clone()).collect();
     }
     if remove(tokens, "starts_on") {

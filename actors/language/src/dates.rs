@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use jiff::civil::Date;
-use jiff::tz::TimeZone;
+use jiff::tz::Offset;
 
 use crate::grammar::{Match, take};
 use crate::token::Token;
@@ -14,11 +14,11 @@ const WEEKDAYS: &str = "mon tue wed thu fri sat sun";
 const MONTHS: &str = "jan feb mar apr may jun jul aug sep oct nov dec";
 
 fn date_of(seconds: i64) -> Option<Date> {
-    Some(Timestamp::from_second(seconds).ok()?.to_zoned(TimeZone::UTC).date())
+    Some(Offset::UTC.to_datetime(Timestamp::from_second(seconds).ok()?).date())
 }
 
 fn midnight(date: Date) -> Option<i64> {
-    Some(date.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second())
+    Some(Offset::UTC.to_timestamp(date.into()).ok()?.as_second())
 }
 
 /// The start of the week. 1 January 1970 was a Thursday.

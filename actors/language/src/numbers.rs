@@ -49,6 +49,7 @@ pub fn tag_all(tokens: &mut Vec<Token>) {
         [part, whole] if part < whole && *whole > 0.0 => Some(share(part / whole)),
         _ => None,
     });
+    tag(tokens, "every_nth", |found| Some(share(1.0 / found.numbers().pop()?)));
     tag(tokens, "fraction", |found| fraction(found).map(share));
 }
 

@@ -47,7 +47,7 @@ impl Parser {
         let is_question = tokens.has("status") || tokens.has("why") || text.contains('?');
         intent.action = if tokens.has("help") {
             Action::Help
-        } else if tokens.has("runbook") && !tokens.has("many_flags") {
+        } else if tokens.has("runbook") && (exact.is_some() || !tokens.has("many_flags")) {
             intent.flag = required()?;
             Action::Runbook
         } else if tokens.has("recall") {
@@ -80,7 +80,7 @@ impl Parser {
             Action::Explain
         } else if (tokens.has("many_flags") && (exact.is_none() || !tokens.has("about_one_flag")))
             || (flag.is_none() && tokens.has("searching"))
-            || (exact.is_none() && tokens.has("search_verb"))
+            || (exact.is_none() && tokens.has("search_opening"))
         {
             self.filters(tokens, &mut intent)?;
             Action::Search

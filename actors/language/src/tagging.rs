@@ -36,7 +36,7 @@ impl Parser {
             let domain = found.iter().find(|token| token.is_in_class("DOMAIN"))?;
             Some(Kind::Condition(Condition {
                 operator: Operator::EndsWith,
-                ..Condition::new("email", &domain.word)
+                ..Condition::new("email", &format!("@{}", domain.word.trim_start_matches('@')))
             }))
         });
         tag(&mut tokens, "user", |found| self.users(found));

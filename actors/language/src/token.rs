@@ -115,7 +115,12 @@ impl Token {
             ("OPEN", _) => self.is_open(),
             ("KEY", _) => self.is_key(),
             ("USER_ID", _) => self.is_user_id(),
-            ("DOMAIN", _) => word.starts_with('@') && word.contains('.'),
+            ("DOMAIN", _) => match word.find('@') {
+                Some(at) => at == 0 && word.contains('.'),
+                None => {
+                    [".com", ".org", ".net", ".io", ".dev", ".co"].iter().any(|ending| word.ends_with(ending))
+                }
+            },
             ("CHANNEL", _) => word.len() > 1 && word.starts_with(['#', '@']),
             ("CLOCK", _) => is_digits_with(':'),
             ("DATE", _) => word.len() == 10 && is_digits_with('-'),
@@ -211,6 +216,9 @@ fn expand(raw: &str) -> Vec<&str> {
     let lower = raw.to_ascii_lowercase();
     let without = |suffix: &str| raw.get(..lower.strip_suffix(suffix)?.len());
     match lower.as_str() {
+        "a.m" => return vec!["am"],
+        "p.m" => return vec!["pm"],
+        "colour" => return vec!["color"],
         "let's" => return vec!["lets"],
         "can't" | "cant" | "cannot" => return vec!["can", "not"],
         "won't" | "wont" => return vec!["will", "not"],

@@ -1,7 +1,7 @@
 //! What guarded flags store: guardrails, owners, incidents, models, and sums of recent outcomes.
 
 mod plan;
-pub(crate) mod shares;
+pub mod shares;
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;

@@ -85,6 +85,10 @@ impl Client {
         })
     }
 
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
     /// A read: repeated while the server is unavailable.
     pub async fn read<M, R, F, Fut>(&self, message: M, call: F) -> Result<R, Failure>
     where

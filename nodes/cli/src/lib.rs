@@ -13,6 +13,7 @@
 
 mod alarm;
 mod analyze;
+mod ask;
 mod audit;
 mod autonomy;
 mod backup;
@@ -42,6 +43,7 @@ mod impact;
 mod incident;
 mod layer;
 mod listing;
+mod mcp;
 mod memory;
 mod metric;
 mod model;
@@ -92,6 +94,10 @@ enum Command {
     Serve(Box<serve::ServeArgs>),
     /// See it work: a node in a temporary folder, an experiment that finds its winner, a regression that trips.
     Demo(demo::DemoArgs),
+    /// Ask a question or request a change in plain English.
+    Ask(ask::AskArgs),
+    /// Serve the Model Context Protocol for coding agents.
+    Mcp(mcp::McpArgs),
     /// Flags: define, read, explain, revert.
     #[command(subcommand)]
     Flag(flag::FlagCommand),
@@ -299,8 +305,12 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Srm(args) => return srm::run(cli.global.output, &args),
         request => request,
     };
-    let session = Session::new(Settings::resolve(&cli.global)?)?;
+    let default_timeout =
+        matches!(request, Command::Ask(_) | Command::Mcp(_)).then_some(ask::DEFAULT_TIMEOUT);
+    let session = Session::new(Settings::resolve(&GlobalArgs { default_timeout, ..cli.global })?)?;
     match request {
+        Command::Ask(args) => Box::pin(ask::run(&session, args)).await,
+        Command::Mcp(args) => mcp::run(&session, args).await,
         Command::Flag(command) => flag::run(&session, command).await,
         Command::Stale(command) => stale::run(&session, command).await,
         Command::Environment(command) => environment::run(&session, command).await,

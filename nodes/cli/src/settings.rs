@@ -67,6 +67,9 @@ pub struct GlobalArgs {
     /// How long one request may take, retries included, as 500ms or 10s [default: 10s].
     #[arg(long, global = true, value_name = "SPAN", env = "FEATUREOPS_REQUEST_TIMEOUT")]
     pub request_timeout: Option<String>,
+    /// The command's own default for `request_timeout`.
+    #[arg(skip)]
+    pub default_timeout: Option<&'static str>,
     /// TOML file with these settings [default: featureops/config.toml in the user's configuration directory]; of serve, one with the
     /// node's own, and none by default.
     #[arg(long, global = true, value_name = "FILE", env = "FEATUREOPS_CONFIG")]
@@ -157,7 +160,7 @@ impl Settings {
                     .ok_or_else(|| Failure::usage(format!("output '{name}' is none of table, json, yaml")))?
             }
         };
-        let timeout = text(&args.request_timeout, "request_timeout", "10s")?;
+        let timeout = text(&args.request_timeout, "request_timeout", args.default_timeout.unwrap_or("10s"))?;
         let request_timeout =
             parse_span(&timeout).map_err(|m| Failure::usage(format!("request_timeout: {m}")))?;
         if request_timeout.is_zero() || request_timeout > Duration::from_secs(3_600) {

@@ -9,6 +9,7 @@
 #![recursion_limit = "256"]
 
 pub mod access;
+mod ask;
 pub mod backup;
 mod bandits;
 pub mod campaigns;

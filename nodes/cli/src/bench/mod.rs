@@ -21,6 +21,7 @@
 
 mod analyze;
 mod contextual;
+mod ask;
 mod detection;
 mod echo;
 mod etcd;
@@ -87,6 +88,8 @@ pub enum Measurement {
     Facts,
     /// From an outcome's acknowledgement to the allocation it leads to.
     Lag,
+    /// Accuracy and speed of the plain-language parser.
+    Ask,
     /// Memory and start of a node with 10,000 flags.
     Scale,
     /// Search over 10,000 past experiments. Runs only when named.
@@ -129,6 +132,9 @@ pub struct BenchArgs {
     /// Simulated experiments of each scenario, for peeking.
     #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     runs: u32,
+    /// Labelled sentences in JSON Lines, for ask [default: the built-in development set].
+    #[arg(long, value_name = "FILE")]
+    corpus: Option<PathBuf>,
     /// Folder with peeking.json to compare with, for peeking.
     #[arg(long, value_name = "FOLDER")]
     golden: Option<PathBuf>,
@@ -224,6 +230,7 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
             Measurement::Canary => detection::accuracy(),
             Measurement::Facts => facts::measure(&plan).await?,
             Measurement::Lag => lag::measure(&plan).await?,
+            Measurement::Ask => ask::measure(args.corpus.as_deref())?,
             Measurement::Scale => scale::measure(&plan).await?,
             Measurement::Memory => memory::measure(&plan).await?,
             Measurement::Uplift => uplift::measure()?,

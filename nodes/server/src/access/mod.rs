@@ -201,18 +201,7 @@ impl Access {
     }
 
     fn check(&self, rule: &Rule, grant: &Grant, now: Now) -> Result<(), Status> {
-        if !rule.roles.iter().any(|role| grant.has(*role)) {
-            let needed: Vec<String> = rule.roles.iter().map(|role| role_text(*role)).collect();
-            return Err(refusal::permission_denied(
-                "ROLE_MISSING",
-                format!(
-                    "token '{}' has no role for this: it takes {}, and the token has {}",
-                    grant.id(),
-                    needed.join(" or "),
-                    grant.roles_text()
-                ),
-            ));
-        }
+        check_roles(rule, grant)?;
         let (bucket, rate, what): (&Mutex<Bucket>, _, _) = match rule.kind() {
             Kind::Read => return Ok(()),
             Kind::Write => (&grant.writes, self.writes, "writes"),
@@ -338,6 +327,22 @@ pub fn no_token() -> Status {
          'featureops token create'"
             .to_owned(),
     )
+}
+
+pub(crate) fn check_roles(rule: &Rule, grant: &Grant) -> Result<(), Status> {
+    if !rule.roles.iter().any(|role| grant.has(*role)) {
+        let needed: Vec<String> = rule.roles.iter().map(|role| role_text(*role)).collect();
+        return Err(refusal::permission_denied(
+            "ROLE_MISSING",
+            format!(
+                "token '{}' has no role for this: it takes {}, and the token has {}",
+                grant.id(),
+                needed.join(" or "),
+                grant.roles_text()
+            ),
+        ));
+    }
+    Ok(())
 }
 
 /// `edit`.

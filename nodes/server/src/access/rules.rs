@@ -298,6 +298,14 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         ],
     ),
     (
+        "featureops.v1.AskService",
+        &[
+            ("Ask", view(Names(&["parent"]), Flags::Left)),
+            // Each step also takes the role of its own method.
+            ("ApplyPlan", rule(&[Edit, Operate], Names(&["parent"]), Flags::Left)),
+        ],
+    ),
+    (
         "featureops.v1.LayerService",
         &[
             ("GetLayer", view(Names(&["name"]), Any)),

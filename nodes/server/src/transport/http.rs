@@ -37,6 +37,7 @@ use crate::limits::{EVALUATION_BYTES_MAX, FLAGD_REQUEST_BYTES_MAX, SMALL_BYTES_M
 use crate::observe::doctor;
 use crate::observe::exposition::exposition;
 use crate::services::administration::Administration;
+use crate::services::ask::Asks;
 use crate::services::backup::Backups;
 use crate::services::campaign::Campaigns;
 use crate::services::clock::Clocks;
@@ -75,6 +76,7 @@ use crate::transport::reply::{is_grpc, unknown_method};
 use featureops_api::flagd::evaluation::{v1, v2};
 use featureops_api::flagd::sync::v1::flag_sync_service_server::FlagSyncServiceServer;
 use featureops_api::rpc::administration_service_server::AdministrationServiceServer;
+use featureops_api::rpc::ask_service_server::AskServiceServer;
 use featureops_api::rpc::backup_service_server::BackupServiceServer;
 use featureops_api::rpc::campaign_service_server::CampaignServiceServer;
 use featureops_api::rpc::clock_service_server::ClockServiceServer;
@@ -116,6 +118,7 @@ const SERVICES: &[&str] = &[
     <FactServiceServer<Facts> as NamedService>::NAME,
     <FlagServiceServer<Flags> as NamedService>::NAME,
     <EnvironmentServiceServer<Environments> as NamedService>::NAME,
+    <AskServiceServer<Asks> as NamedService>::NAME,
     <SegmentServiceServer<Segments> as NamedService>::NAME,
     <MetricServiceServer<Metrics> as NamedService>::NAME,
     <ExperimentServiceServer<Experiments> as NamedService>::NAME,
@@ -243,6 +246,7 @@ fn front(
         .add_service(
             EnvironmentServiceServer::new(Environments(host.clone())).max_decoding_message_size(bytes),
         )
+        .add_service(AskServiceServer::new(Asks(host.clone())).max_decoding_message_size(bytes))
         .add_service(SegmentServiceServer::new(Segments(host.clone())).max_decoding_message_size(bytes))
         .add_service(MetricServiceServer::new(Metrics(host.clone())).max_decoding_message_size(small))
         .add_service(ExperimentServiceServer::new(Experiments(host.clone())).max_decoding_message_size(small))

@@ -145,7 +145,7 @@ pub(crate) fn attribute<'a>(context: &'a Struct, path: &str) -> Option<&'a Value
     descend(context.fields.get(parts.next()?)?, parts)
 }
 
-fn insert(object: &mut Struct, path: &str, value: &Value) {
+pub(crate) fn insert(object: &mut Struct, path: &str, value: &Value) {
     let Some((first, rest)) = path.split_once('.') else {
         object.fields.insert(path.to_owned(), value.clone());
         return;

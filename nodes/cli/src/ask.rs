@@ -1,0 +1,130 @@
+//! `ask`: answer a question, or plan a change and apply it after confirmation.
+
+use std::io::IsTerminal as _;
+
+use clap::Args;
+use featureops_api::rpc::ask_service_client::AskServiceClient;
+use featureops_proto::v1::{self, ask_response::Kind};
+
+use super::failure::{Exit, Failure};
+use super::page::{Page, Tone};
+use super::render;
+use super::session::{Session, progress};
+use super::settings::Output;
+
+/// Longer than the node's default model timeout, so that its fallback answer arrives.
+pub const DEFAULT_TIMEOUT: &str = "30s";
+
+#[derive(Debug, Args)]
+pub struct AskArgs {
+    /// The request, in English. Say "help" for examples.
+    #[arg(required = true, value_name = "TEXT")]
+    words: Vec<String>,
+    /// Show the plan without applying it.
+    #[arg(long, alias = "dry-run", conflicts_with = "yes")]
+    plan_only: bool,
+    /// Apply the plan without confirmation.
+    #[arg(long, short)]
+    yes: bool,
+    /// Let --yes also apply a plan that came from a language model.
+    #[arg(long, requires = "yes")]
+    trust_model: bool,
+    /// Use only the built-in parser.
+    #[arg(long)]
+    no_model: bool,
+}
+
+pub async fn run(session: &Session, args: AskArgs) -> Result<(), Failure> {
+    let text = args.words.join(" ");
+    if text.len() > featureops_language::MAX_TEXT_BYTES {
+        return Err(Failure::usage(format!(
+            "the request is longer than {} bytes; ask for one thing at a time",
+            featureops_language::MAX_TEXT_BYTES
+        )));
+    }
+    let request = v1::AskRequest { parent: session.parent(), text, no_model: args.no_model };
+    let call = |channel, request| async move { AskServiceClient::new(channel).ask(request).await };
+    let response = session.client.read(request, call).await?;
+    session.say(|page| describe(page, &response))?;
+    let outcome = match &response.plan {
+        Some(plan) if !args.plan_only => {
+            let is_confirmed = args.yes && (args.trust_model || response.source != "model");
+            apply(session, plan, is_confirmed, args.yes).await.map(|()| true)
+        }
+        _ if response.kind() == Kind::Clarification => {
+            Err(Failure::usage("the request needs clarification; nothing was changed"))
+        }
+        _ => Ok(false),
+    };
+    let applied = matches!(outcome, Ok(true));
+    let mut json: serde_json::Map<String, serde_json::Value> =
+        serde_json::from_str(&render::json(&response)?)
+            .map_err(|error| Failure::internal(error.to_string()))?;
+    json.insert("applied".to_owned(), applied.into());
+    session.show_value(&json.into(), |page| {
+        if applied {
+            page.line(Tone::Good, "Applied.");
+        } else if args.plan_only && response.plan.is_some() {
+            page.line(Tone::Plain, "Nothing was applied.");
+        }
+    })?;
+    outcome.map(drop)
+}
+
+async fn apply(
+    session: &Session,
+    plan: &v1::AskPlan,
+    is_confirmed: bool,
+    has_yes: bool,
+) -> Result<(), Failure> {
+    if !is_confirmed {
+        let refused = Failure::new(Exit::Refused, "the plan was not confirmed; nothing was changed");
+        if !std::io::stdin().is_terminal() || session.settings.output != Output::Table {
+            return Err(refused.note(if has_yes {
+                "this plan came from a language model: confirm it in a terminal, or add --trust-model"
+            } else {
+                "add --yes to apply it, or --plan-only to only see it"
+            }));
+        }
+        progress("Apply this plan? [y/N]");
+        let mut reply = String::new();
+        if std::io::stdin().read_line(&mut reply).is_err()
+            || !matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")
+        {
+            return Err(refused);
+        }
+    }
+    let request = v1::ApplyPlanRequest {
+        parent: session.parent(),
+        plan: Some(plan.clone()),
+        request_id: super::client::new_request_id()?,
+        validate_only: false,
+    };
+    let call = |channel, request| async move { AskServiceClient::new(channel).apply_plan(request).await };
+    let repeat_with = &format!("check with: featureops ask \"status of {}\"", plan.flag);
+    session.client.call(super::client::Intent::Write { repeat_with }, request, call).await.map(drop)
+}
+
+fn describe(page: &mut Page, response: &v1::AskResponse) {
+    if let Some(plan) = response.plan.as_ref().filter(|plan| !plan.runbook.is_empty()) {
+        plan.runbook.lines().for_each(|line| page.line(Tone::Plain, line));
+        page.blank();
+    }
+    response.text.lines().for_each(|line| page.line(Tone::Plain, line));
+    if let Some(plan) = &response.plan {
+        for (number, step) in (1..).zip(&plan.steps) {
+            page.line(Tone::Plain, format!("  {number}. {}", step.description));
+        }
+        page.blank();
+        for line in plan.diff.lines() {
+            let tone = match line.chars().next() {
+                Some('+') => Tone::Good,
+                Some('-') => Tone::Bad,
+                _ => Tone::Plain,
+            };
+            page.line(tone, line);
+        }
+        page.blank();
+    }
+    response.notes.iter().for_each(|note| page.line(Tone::Warn, format!("note: {note}")));
+}

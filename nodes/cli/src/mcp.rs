@@ -1,0 +1,41 @@
+//! `mcp`: serve the Model Context Protocol for coding agents.
+
+use std::net::SocketAddr;
+
+use clap::Args;
+
+use super::failure::Failure;
+use super::secrets::Token;
+use super::session::{Session, progress};
+
+#[derive(Debug, Args)]
+pub struct McpArgs {
+    /// Serve Streamable HTTP at /mcp on this loopback address instead of stdio. Clients send their own bearer token.
+    #[arg(long, value_name = "ADDRESS")]
+    http: Option<SocketAddr>,
+    /// Also offer the tools that draft an experiment and raise an alarm. No tool applies a plan or approves a decision.
+    #[arg(long)]
+    allow_writes: bool,
+}
+
+pub async fn run(session: &Session, args: McpArgs) -> Result<(), Failure> {
+    let settings = &session.settings;
+    let server = featureops_mcp::Server {
+        channel: session.client.channel(),
+        environment: settings.environment.clone(),
+        agent: settings.principal.strip_prefix("agent:").unwrap_or("mcp").to_owned(),
+        authorization: settings.token.as_ref().map(Token::bearer).transpose()?,
+        timeout: settings.request_timeout,
+        allow_writes: args.allow_writes,
+    };
+    let Some(address) = args.http else { return server.serve_stdio().await.map_err(Failure::usage) };
+    if !address.ip().is_loopback() {
+        return Err(Failure::usage(
+            "--http has no TLS, so it takes a loopback address, such as 127.0.0.1:7410",
+        ));
+    }
+    let cannot_listen = |error| Failure::usage(format!("cannot listen on {address}: {error}"));
+    let listener = tokio::net::TcpListener::bind(address).await.map_err(cannot_listen)?;
+    progress(&format!("serving MCP at http://{}/mcp", listener.local_addr().map_err(cannot_listen)?));
+    server.serve_http(listener).await.map_err(Failure::internal)
+}

@@ -1,0 +1,296 @@
+//! The tools, and the request that each one makes.
+
+use rmcp::model::{JsonObject, ToolAnnotations};
+use serde_json::{Value, json};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    None,
+    Adds,
+    MovesTraffic,
+}
+
+struct Parameter {
+    name: &'static str,
+    /// A JSON Schema type; arrays hold strings.
+    kind: &'static str,
+    description: &'static str,
+    is_required: bool,
+}
+
+const fn required(name: &'static str, kind: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, kind, description, is_required: true }
+}
+
+const fn optional(name: &'static str, kind: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, kind, description, is_required: false }
+}
+
+struct Arguments {
+    parent: String,
+    values: JsonObject,
+}
+
+impl Arguments {
+    fn get(&self, name: &str) -> Option<&Value> {
+        self.values.get(name)
+    }
+
+    fn text(&self, name: &str) -> &str {
+        self.get(name).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// The resource name for the argument `flag` or `experiment`.
+    fn resource(&self, name: &str) -> String {
+        format!("{}/{name}s/{}", self.parent, self.text(name))
+    }
+
+    /// For a request whose fields are the arguments.
+    fn with_parent(&self) -> Value {
+        let mut fields = self.values.clone();
+        fields.insert("parent".to_owned(), self.parent.clone().into());
+        fields.into()
+    }
+}
+
+pub struct Tool {
+    pub name: &'static str,
+    description: &'static str,
+    pub effect: Effect,
+    parameters: &'static [Parameter],
+    pub method: &'static str,
+    build: fn(&Arguments) -> Value,
+}
+
+const FLAG: Parameter = required("flag", "string", "The flag's key.");
+const EXPERIMENT: Parameter = required("experiment", "string", "The experiment's id.");
+const PAGE: Parameter = optional("page_token", "string", "nextPageToken of the previous result.");
+
+pub const TOOLS: &[Tool] = &[
+    Tool {
+        name: "find_flags",
+        description: "Find flags by topic, state, owner or change date.",
+        effect: Effect::None,
+        parameters: &[optional(
+            "query",
+            "string",
+            "For example \"about checkout, changed last week\". Omit it to list all flags.",
+        )],
+        method: "AskService/Ask",
+        build: |args| json!({"parent": args.parent, "text": format!("list flags {}", args.text("query")), "no_model": true}),
+    },
+    Tool {
+        name: "get_flag",
+        description: "Get a flag's variants, rules and state.",
+        effect: Effect::None,
+        parameters: &[FLAG],
+        method: "FlagService/GetFlag",
+        build: |args| json!({"name": args.resource("flag")}),
+    },
+    Tool {
+        name: "explain_flag",
+        description: "Explain, rule by rule, what a user gets. Records no exposure.",
+        effect: Effect::None,
+        parameters: &[
+            FLAG,
+            required("context", "object", "The evaluation context: targetingKey and the user's attributes."),
+        ],
+        method: "EvaluationService/Explain",
+        build: |args| json!({"environment": args.parent, "flag": args.text("flag"), "context": args.get("context")}),
+    },
+    Tool {
+        name: "propose_change",
+        description: "Plan a change to one flag: create, target, roll out, guard, kill, resume or archive. Returns validated steps and a diff, \
+                      or a question. Nothing is applied: a person does that by running `featureops ask` with the same text.",
+        effect: Effect::None,
+        parameters: &[required(
+            "text",
+            "string",
+            "For example \"enable dark-mode for 10% of premium users\".",
+        )],
+        method: "AskService/Ask",
+        build: |args| json!({"parent": args.parent, "text": args.text("text"), "no_model": true}),
+    },
+    Tool {
+        name: "write_runbook",
+        description: "Get a Markdown runbook for a flag, with its guardrails, schedule and rollback steps.",
+        effect: Effect::None,
+        parameters: &[FLAG],
+        method: "AskService/Ask",
+        build: |args| json!({"parent": args.parent, "text": format!("runbook for \"{}\"", args.text("flag")), "no_model": true}),
+    },
+    Tool {
+        name: "find_stale_flags",
+        description: "Report which flags are safe to remove, with the value to keep and their references in code.",
+        effect: Effect::None,
+        parameters: &[PAGE],
+        method: "StaleFlagService/GetStaleReport",
+        build: Arguments::with_parent,
+    },
+    Tool {
+        name: "list_experiments",
+        description: "List experiments with their flags, metrics and states.",
+        effect: Effect::None,
+        parameters: &[PAGE],
+        method: "ExperimentService/ListExperiments",
+        build: Arguments::with_parent,
+    },
+    Tool {
+        name: "analyze_experiment",
+        description: "Get an experiment's effects, intervals, data-quality checks and verdict. Valid at any time.",
+        effect: Effect::None,
+        parameters: &[EXPERIMENT],
+        method: "Insights/AnalyzeExperiment",
+        build: |args| json!({"name": args.resource("experiment")}),
+    },
+    Tool {
+        name: "list_incidents",
+        description: "List detected regressions with their likely causes and the action taken.",
+        effect: Effect::None,
+        parameters: &[optional("flag", "string", "Only incidents attributed to this flag."), PAGE],
+        method: "IncidentService/ListIncidents",
+        build: Arguments::with_parent,
+    },
+    Tool {
+        name: "search_past_experiments",
+        description: "Find past experiments that resemble a change, and forecast its result from them.",
+        effect: Effect::None,
+        parameters: &[required("query", "string", "A description of the change.")],
+        method: "MemoryService/FindSimilarExperiments",
+        build: Arguments::with_parent,
+    },
+    Tool {
+        name: "design_experiment",
+        description: "Suggest experiments for a goal, with metrics, sample size and chance of success where data supports them.",
+        effect: Effect::None,
+        parameters: &[required("goal", "string", "For example \"improve checkout conversion\".")],
+        method: "MemoryService/DesignExperiment",
+        build: Arguments::with_parent,
+    },
+    Tool {
+        name: "generate_variations",
+        description: "Generate variations of an element, with a flag configuration and SDK snippets.",
+        effect: Effect::None,
+        parameters: &[
+            required("element", "string", "For example \"checkout button\"."),
+            optional("current", "string", "The current text."),
+            optional("count", "integer", "At most 20."),
+            optional("max_length", "integer", "In characters."),
+            optional("banned_words", "array", "Words that must not appear."),
+            optional("claims", "array", "True statements that the text may use."),
+        ],
+        method: "VariationService/GenerateVariations",
+        build: |args| json!({"parent": args.parent, "brief": args.values}),
+    },
+    Tool {
+        name: "draft_experiment",
+        description: "Save a fixed-allocation experiment on an existing flag. It gets no traffic until a person starts it.",
+        effect: Effect::Adds,
+        parameters: &[
+            EXPERIMENT,
+            FLAG,
+            required("variants", "array", "The flag's variants to compare, control first."),
+            required("metric", "string", "The primary metric's key."),
+            required("hypothesis", "string", "What you expect, and why."),
+        ],
+        method: "ExperimentService/CreateExperiment",
+        build: draft,
+    },
+    Tool {
+        name: "raise_alarm",
+        description: "Report that a flag is causing harm. At protection autonomy A3 or higher, this serves its safe variant to everyone at once; \
+                      at A2 it proposes that to a person. Only a person can resume the flag.",
+        effect: Effect::MovesTraffic,
+        parameters: &[FLAG, required("reason", "string", "The evidence, for the audit log.")],
+        method: "AdministrationService/RaiseAlarm",
+        build: |args| json!({"name": args.resource("flag"), "source": "mcp", "reason": args.text("reason")}),
+    },
+];
+
+fn draft(args: &Arguments) -> Value {
+    let variants = args.get("variants").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    json!({"experiment": {
+        "name": args.resource("experiment"),
+        "flag": args.text("flag"),
+        "arms": variants.iter().map(|variant| json!({"variant": variant})).collect::<Vec<_>>(),
+        "primary_metric": args.text("metric"),
+        "hypothesis": args.text("hypothesis"),
+        "policy": "FIXED",
+    }})
+}
+
+impl Tool {
+    pub fn describe(&self) -> rmcp::model::Tool {
+        let property = |Parameter { name, kind, description, .. }: &Parameter| {
+            let schema = match *kind {
+                "array" => json!({"type": kind, "description": description, "items": {"type": "string"}}),
+                _ => json!({"type": kind, "description": description}),
+            };
+            ((*name).to_owned(), schema)
+        };
+        let properties: JsonObject = self.parameters.iter().map(property).collect();
+        let required: Vec<&str> = self
+            .parameters
+            .iter()
+            .filter(|parameter| parameter.is_required)
+            .map(|parameter| parameter.name)
+            .collect();
+        let schema = json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false});
+        let hints = ToolAnnotations::new()
+            .read_only(self.effect == Effect::None)
+            .destructive(self.effect == Effect::MovesTraffic)
+            .open_world(false);
+        rmcp::model::Tool::new(self.name, self.description, rmcp::model::object(schema))
+            .with_annotations(hints)
+    }
+
+    pub fn request(&self, environment: &str, mut values: JsonObject) -> Result<Value, String> {
+        values.retain(|_, value| !value.is_null());
+        let names: Vec<&str> = self.parameters.iter().map(|parameter| parameter.name).collect();
+        if values.keys().any(|name| !names.contains(&name.as_str())) {
+            return Err(format!("unknown argument; {} takes {}", self.name, names.join(", ")));
+        }
+        for Parameter { name, kind, is_required, .. } in self.parameters {
+            match (values.get(*name), *kind) {
+                (None, _) if !is_required => {}
+                (Some(Value::String(_)), "string")
+                | (Some(Value::Number(_)), "integer")
+                | (Some(Value::Array(_)), "array")
+                | (Some(Value::Object(_)), "object") => {}
+                _ => return Err(format!("{} needs the argument {name}, of type {kind}", self.name)),
+            }
+        }
+        Ok((self.build)(&Arguments { parent: format!("environments/{environment}"), values }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_tool_builds_a_valid_request_and_declares_whether_it_writes() {
+        let examples = json!({"string": "a", "integer": 1, "array": ["a", "b"], "object": {"a": 1}});
+        for tool in TOOLS {
+            let values = tool
+                .parameters
+                .iter()
+                .map(|parameter| (parameter.name.to_owned(), examples[parameter.kind].clone()));
+            let input = crate::rpc::method(tool.method).unwrap().input();
+            assert_eq!(
+                input.get_field_by_name("request_id").is_some(),
+                tool.effect != Effect::None,
+                "{}",
+                tool.name
+            );
+            prost_reflect::DynamicMessage::deserialize(
+                input,
+                tool.request("test", values.collect()).unwrap(),
+            )
+            .unwrap();
+            assert!(
+                tool.request("test", rmcp::model::object(json!({"parent": "environments/other"}))).is_err()
+            );
+        }
+    }
+}

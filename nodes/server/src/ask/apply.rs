@@ -1,0 +1,238 @@
+//! Authorizes, dry-runs and executes a plan. A plan comes from the client, so each step is checked like a request of its own.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::administration_service_server::AdministrationService as _;
+use featureops_api::rpc::flag_service_server::FlagService as _;
+use featureops_api::rpc::guardrail_service_server::GuardrailService as _;
+use featureops_api::rpc::metric_service_server::MetricService as _;
+use featureops_api::rpc::schedule_service_server::ScheduleService as _;
+use featureops_proto::ErrorCode;
+use featureops_proto::log::entry::Command;
+use featureops_proto::log::{self, Entry, reply};
+use featureops_proto::v1::ask_step::Request as Step;
+use featureops_proto::v1::{self, AskPlan, Flag, schedule};
+use featureops_state::State;
+use featureops_text::format::key_of;
+use prost::Message as _;
+use tonic::Status;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{Caller, describe};
+use crate::refusal;
+use crate::services::administration::Administration;
+use crate::services::flag::{Flags, definition};
+use crate::services::guardrail::Guardrails;
+use crate::services::metric::Metrics;
+use crate::services::required;
+use crate::services::schedule::{Schedules, changed};
+
+const MAX_STEPS: usize = 64;
+
+/// Checks that every step is about the plan's flag and that the caller may take it.
+pub fn authorize(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
+    featureops_proto::check_id(&plan.flag).map_err(refusal::bad_name("plan.flag"))?;
+    crate::access::grant::check(caller.grant(), &caller.environment, &plan.flag)?;
+    if !(1..=MAX_STEPS).contains(&plan.steps.len()) {
+        return Err(refusal::invalid(
+            "plan.steps",
+            plan.steps.len(),
+            format!("must hold 1 to {MAX_STEPS} steps"),
+        ));
+    }
+    let name = caller.name("flags", &plan.flag);
+    let is_own = |schedule: &v1::Schedule| {
+        schedule.flag == plan.flag && schedule.name.starts_with(&caller.name("schedules", ""))
+    };
+    for (at, step) in plan.steps.iter().enumerate() {
+        let (method, belongs) = match required(step.request.as_ref(), "plan.steps.request")? {
+            Step::SetFlag(set) => (
+                "FlagService/SetFlag",
+                set.update_mask.is_none() && set.flag.as_ref().is_some_and(|flag| flag.name == name),
+            ),
+            Step::ArchiveFlag(archive) => ("FlagService/ArchiveFlag", archive.name == name),
+            Step::TripFlag(trip) => ("AdministrationService/TripFlag", trip.name == name),
+            Step::ResumeFlag(resume) => ("AdministrationService/ResumeFlag", resume.name == name),
+            Step::CreateSchedule(create) => {
+                ("ScheduleService/CreateSchedule", create.schedule.as_ref().is_some_and(is_own))
+            }
+            Step::CancelSchedule(cancel) => {
+                let schedule = caller
+                    .host
+                    .replica
+                    .read(|state| state.schedule(&caller.environment, key_of(&cancel.name)));
+                (
+                    "ScheduleService/CancelSchedule",
+                    schedule.is_some_and(|schedule| schedule.name == cancel.name && is_own(&schedule)),
+                )
+            }
+            Step::SetMetric(set) => (
+                "MetricService/SetMetric",
+                set.metric
+                    .as_ref()
+                    .is_some_and(|metric| metric.name.starts_with(&caller.name("metrics", ""))),
+            ),
+            Step::SetGuard(set) => (
+                "GuardrailService/SetGuard",
+                set.guard.as_ref().is_some_and(|guard| guard.name == caller.name("guards", &plan.flag)),
+            ),
+            Step::Announce(_) => ("ScheduleService/CreateSchedule", at > 0),
+        };
+        if !belongs {
+            return Err(refusal::invalid(
+                &format!("plan.steps[{at}]"),
+                method,
+                "does not belong to this plan; send the plan as Ask returned it",
+            ));
+        }
+        caller.may_call(method)?;
+    }
+    Ok(())
+}
+
+fn step_id(request_id: &str, at: usize) -> String {
+    if request_id.is_empty() {
+        String::new()
+    } else {
+        format!("plan-{:032x}-{at}", xxh3_128(request_id.as_bytes()))
+    }
+}
+
+/// Applies all steps to a copy of the state, and returns the flag as they leave it.
+pub async fn dry_run(caller: &Caller, plan: &AskPlan, request_id: &str) -> Result<Option<Flag>, Status> {
+    let (owned, plan, request_id) = (caller.clone(), plan.clone(), request_id.to_owned());
+    caller.host.beside(move || simulate(&owned, plan, &request_id)).await?
+}
+
+fn simulate(caller: &Caller, plan: AskPlan, request_id: &str) -> Result<Option<Flag>, Status> {
+    let (mut state, environment) = (caller.host.replica.copy(), &caller.environment);
+    for (at, step) in plan.steps.into_iter().enumerate() {
+        let step = required(step.request, "plan.steps.request")?;
+        // A plan only creates metrics, and an empty etag cannot say "must not exist".
+        let is_overtaken = match &step {
+            Step::SetMetric(set) => set
+                .metric
+                .as_ref()
+                .is_some_and(|metric| state.metric(environment, key_of(&metric.name)).is_some()),
+            Step::SetGuard(set) => {
+                set.etag.is_empty() && state.stored::<v1::Guard>(environment, &plan.flag).is_some()
+            }
+            _ => false,
+        };
+        let is_stale = at == 0 && state.flag(environment, &plan.flag).unwrap_or_default().etag != plan.etag;
+        let Some(command) = command(&state, environment, &plan.flag, step)? else { continue };
+        let entry = Entry {
+            principal: Some(caller.principal.clone()),
+            request_id: step_id(request_id, at),
+            command: Some(command),
+            ..Entry::default()
+        }
+        .encode_to_vec();
+        if (is_stale || is_overtaken) && !state.was_done(&entry) {
+            return Err(refusal::coded(
+                ErrorCode::EtagMismatch,
+                format!("{} has changed since this plan was made; ask again", plan.flag),
+            ));
+        }
+        let position = state.position().saturating_add(1);
+        let reply = state
+            .apply(position, &entry, &mut Vec::new())
+            .map_err(|violation| Status::internal(violation.detail))?;
+        if let Some(reply::Result::Refusal(refused)) = reply.result {
+            return Err(refusal::refused(&refused));
+        }
+    }
+    Ok(state.flag(environment, &plan.flag))
+}
+
+fn command(state: &State, environment: &str, key: &str, step: Step) -> Result<Option<Command>, Status> {
+    let compile = |flag: &Flag| {
+        featureops_evaluation::check(flag, &state.environment(environment))
+            .map_err(|error| refusal::invalid(&format!("flag.{}", error.path), &error.value, &error.message))
+    };
+    Ok(Some(match step {
+        Step::SetFlag(set) => {
+            let flag = definition(required(set.flag, "flag")?);
+            compile(&flag)?;
+            Command::SetFlag(log::SetFlag { flag: Some(flag), etag: set.etag })
+        }
+        Step::ArchiveFlag(archive) => {
+            Command::ArchiveFlag(log::ArchiveFlag { name: archive.name, etag: archive.etag })
+        }
+        Step::TripFlag(trip) => {
+            Command::TripFlag(log::TripFlag { name: trip.name, reason: trip.reason, ..Default::default() })
+        }
+        Step::ResumeFlag(resume) => {
+            Command::ResumeFlag(log::ResumeFlag { name: resume.name, reason: resume.reason })
+        }
+        Step::CreateSchedule(create) => {
+            let action = create.schedule.as_ref().and_then(|schedule| schedule.action.as_ref());
+            if let (Some(schedule::Action::Change(change)), Some(flag)) =
+                (action, state.flag(environment, key))
+            {
+                compile(&changed(flag, change)?)?;
+            }
+            Command::CreateSchedule(log::CreateSchedule { schedule: create.schedule })
+        }
+        Step::CancelSchedule(cancel) => {
+            Command::CancelSchedule(log::CancelSchedule { name: cancel.name, etag: cancel.etag })
+        }
+        Step::SetMetric(set) => Command::SetMetric(log::SetMetric { metric: set.metric, etag: set.etag }),
+        Step::SetGuard(set) => crate::services::guardrail::set_command(&set)?,
+        Step::Announce(_) => return Ok(None),
+    }))
+}
+
+/// Runs the steps through the ordinary handlers.
+pub async fn execute(caller: &Caller, plan: &AskPlan, request_id: &str) -> Result<(), Status> {
+    for (at, step) in plan.steps.iter().enumerate() {
+        macro_rules! call {
+            ($service:ident . $method:ident ($request:ident)) => {{
+                let mut request = $request.clone();
+                (request.request_id, request.validate_only) = (step_id(request_id, at), false);
+                $service(Arc::clone(&caller.host)).$method(caller.request(request)).await.map(drop)
+            }};
+        }
+        let result = match required(step.request.as_ref(), "plan.steps.request")? {
+            Step::SetFlag(request) => call!(Flags.set_flag(request)),
+            Step::ArchiveFlag(request) => call!(Flags.archive_flag(request)),
+            Step::TripFlag(request) => call!(Administration.trip_flag(request)),
+            Step::ResumeFlag(request) => call!(Administration.resume_flag(request)),
+            Step::CreateSchedule(request) => call!(Schedules.create_schedule(request)),
+            Step::CancelSchedule(request) => call!(Schedules.cancel_schedule(request)),
+            Step::SetMetric(request) => call!(Metrics.set_metric(request)),
+            Step::SetGuard(request) => call!(Guardrails.set_guard(request)),
+            Step::Announce(_) => Box::pin(announce(caller, plan)).await,
+        };
+        match result {
+            // The details are dropped because they may say that nothing was written.
+            Err(status) if at > 0 => {
+                return Err(Status::new(
+                    status.code(),
+                    format!("{at} of {} steps were applied, then: {}", plan.steps.len(), status.message()),
+                ));
+            }
+            result => result?,
+        }
+    }
+    Ok(())
+}
+
+async fn announce(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
+    let next =
+        caller.schedules(&plan.flag).first().map(|next| format!(" Next, {}", describe::schedule_text(next)));
+    let event = v1::WebhookEvent {
+        id: format!("rollout-{:032x}", xxh3_128(&plan.encode_to_vec())),
+        r#type: "rollout.started".to_owned(),
+        flag: plan.flag.clone(),
+        resource: caller.name("flags", &plan.flag),
+        summary: format!(
+            "{} set up a gradual rollout of {}.{}",
+            caller.principal.id,
+            plan.flag,
+            next.unwrap_or_default()
+        ),
+        ..Default::default()
+    };
+    crate::webhooks::publish(&caller.host.replica, &caller.environment, event).await
+}

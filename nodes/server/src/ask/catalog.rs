@@ -1,0 +1,135 @@
+//! Collects the names that the parser may match, and turns its conditions into the API's.
+
+use std::collections::BTreeMap;
+
+use featureops_language::{self as language, Catalog, KnownFlag, Parser, SEGMENT, USER};
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::{Condition, ValueType};
+use featureops_text::format::{key_of, value_text};
+use prost_types::value::Kind;
+use prost_types::{Struct, Value};
+
+use super::Caller;
+
+const MAX_ATTRIBUTES: usize = 256;
+const MAX_VALUES: usize = 256;
+const MAX_TEXT_CHARS: usize = 200;
+const SAMPLED_USERS: usize = 1_000;
+
+/// The typed values of each attribute, by their text.
+#[derive(Default)]
+pub struct Values(BTreeMap<String, BTreeMap<String, Value>>);
+
+pub fn plain_text(value: &Value) -> String {
+    match &value.kind {
+        Some(Kind::StringValue(text)) => text.clone(),
+        _ => value_text(value),
+    }
+}
+
+impl Values {
+    fn add(&mut self, attribute: &str, values: &[Value]) {
+        if attribute.is_empty()
+            || attribute == USER
+            || (self.0.len() >= MAX_ATTRIBUTES && !self.0.contains_key(attribute))
+        {
+            return;
+        }
+        let known = self.0.entry(attribute.to_owned()).or_default();
+        let entries = values
+            .iter()
+            .map(|value| (plain_text(value), value.clone()))
+            .filter(|(text, _)| text.len() <= MAX_TEXT_CHARS);
+        known.extend(entries.take(MAX_VALUES - known.len()));
+    }
+
+    fn add_context(&mut self, prefix: &str, context: &Struct) {
+        for (name, value) in &context.fields {
+            match &value.kind {
+                Some(Kind::StructValue(inner)) => self.add_context(&format!("{prefix}{name}."), inner),
+                _ => self.add(&format!("{prefix}{name}"), std::slice::from_ref(value)),
+            }
+        }
+    }
+
+    /// A value keeps the type that the attribute is known to have.
+    pub fn typed(&self, attribute: &str, text: &str) -> Value {
+        let known = self.0.get(attribute).and_then(|known| known.get(text).or_else(|| known.values().next()));
+        if [USER, SEGMENT].contains(&attribute)
+            || known.is_some_and(|value| matches!(value.kind, Some(Kind::StringValue(_))))
+        {
+            return text.into();
+        }
+        match (text.parse::<bool>(), text.parse::<f64>()) {
+            (Ok(truth), _) => truth.into(),
+            (_, Ok(number)) if number.is_finite() => number.into(),
+            _ => text.into(),
+        }
+    }
+
+    pub fn condition(&self, condition: &language::Condition) -> Condition {
+        let (is_segment, is_single) = (condition.attribute == SEGMENT, condition.values.len() == 1);
+        let operator = match condition.operator {
+            language::Operator::In if is_segment => Operator::InSegment,
+            language::Operator::NotIn if is_segment => Operator::NotInSegment,
+            language::Operator::In if is_single => Operator::Equals,
+            language::Operator::NotIn if is_single => Operator::NotEquals,
+            language::Operator::In => Operator::In,
+            language::Operator::NotIn => Operator::NotIn,
+            language::Operator::AtLeast => Operator::GreaterOrEqual,
+            language::Operator::AtMost => Operator::LessOrEqual,
+            language::Operator::Above => Operator::Greater,
+            language::Operator::Below => Operator::Less,
+            language::Operator::EndsWith => Operator::EndsWith,
+        };
+        Condition {
+            attribute: if is_segment { String::new() } else { condition.attribute.clone() },
+            operator: operator.into(),
+            values: condition.values.iter().map(|text| self.typed(&condition.attribute, text)).collect(),
+        }
+    }
+}
+
+pub fn load(caller: &Caller) -> (Parser, Values) {
+    let (host, environment) = (&caller.host, &caller.environment);
+    let flags = caller.flags(false);
+    let (segments, metrics) = host.replica.read(|state| {
+        (state.segments(environment, "", usize::MAX), state.metrics(environment, "", usize::MAX))
+    });
+    let mut values = Values::default();
+    let in_rules = flags.iter().flat_map(|flag| &flag.rules).flat_map(|rule| &rule.conditions);
+    let in_segments =
+        segments.iter().flat_map(|segment| &segment.clauses).flat_map(|clause| &clause.conditions);
+    for condition in in_rules.chain(in_segments) {
+        let is_fragment =
+            matches!(condition.operator(), Operator::StartsWith | Operator::EndsWith | Operator::Contains);
+        values.add(&condition.attribute, if is_fragment { &[] } else { &condition.values });
+    }
+    // Real users' attributes take the same role here as in impact analysis.
+    if caller.may_call("ImpactService/AssessImpact").is_ok() {
+        for context in host.usage.samples.audience(&host.replica, environment, "", SAMPLED_USERS).contexts {
+            values.add_context("", &context);
+        }
+    }
+    let known = flags.iter().map(|flag| {
+        let known = KnownFlag {
+            description: flag.description.chars().take(MAX_TEXT_CHARS).collect(),
+            variants: flag.variants.keys().filter(|_| flag.r#type() != ValueType::Boolean).cloned().collect(),
+            killed: flag.trip.is_some(),
+        };
+        (key_of(&flag.name).to_owned(), known)
+    });
+    let catalog = Catalog {
+        now: caller.now(),
+        environment: environment.clone(),
+        flags: known.collect(),
+        segments: segments.iter().map(|segment| key_of(&segment.name).to_owned()).collect(),
+        metrics: metrics.iter().map(|metric| key_of(&metric.name).to_owned()).collect(),
+        attributes: values
+            .0
+            .iter()
+            .map(|(name, known)| (name.clone(), known.keys().cloned().collect()))
+            .collect(),
+    };
+    (Parser::new(catalog), values)
+}

@@ -1,0 +1,136 @@
+//! Describes a flag's setup as a status, a diff or a runbook.
+
+use featureops_proto::v1::{Flag, Guard, GuardRule, Schedule, Webhook};
+use featureops_text::format::{key_of, shell_word, value_text};
+use featureops_text::rule::describe_rule;
+use featureops_text::span::moment_text;
+use prost_types::Timestamp;
+
+use super::Caller;
+use crate::refusal::clip;
+
+const DEFAULT_LIMIT_BASIS_POINTS: u32 = 500;
+
+/// A flag with its guardrails and pending schedules.
+#[derive(Clone, Default)]
+pub struct Setup {
+    pub flag: Flag,
+    pub guard: Guard,
+    pub schedules: Vec<Schedule>,
+}
+
+impl Setup {
+    pub fn read(caller: &Caller, key: &str) -> Option<Self> {
+        let guard = caller.host.replica.read(|state| state.stored::<Guard>(&caller.environment, key));
+        let guard = guard.map(|stored| Guard { etag: stored.etag, ..stored.value }).unwrap_or_default();
+        Some(Self { flag: caller.flag(key)?, guard, schedules: caller.schedules(key) })
+    }
+
+    pub fn lines(&self) -> Vec<String> {
+        let flag = &self.flag;
+        let variants: Vec<String> = flag
+            .variants
+            .iter()
+            .map(|(name, value)| format!("{name} = {}", clip(&value_text(value))))
+            .collect();
+        let fields = [
+            ("flag", key_of(&flag.name)),
+            ("description", &flag.description),
+            ("owner", &flag.owner),
+            ("tags", &flag.tags.join(", ")),
+            ("variants", &variants.join(", ")),
+        ];
+        let mut lines: Vec<String> = fields.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+        lines.extend(flag.archived.then(|| "archived".to_owned()));
+        lines.extend(flag.disabled.then(|| "disabled".to_owned()));
+        lines.extend(flag.trip.iter().map(|trip| format!("killed: \"{}\"", trip.reason)));
+        lines.extend((!flag.forced.is_empty()).then(|| format!("user overrides: {}", flag.forced.len())));
+        lines.extend(
+            flag.prerequisites
+                .iter()
+                .map(|needed| format!("requires: {} = {}", needed.flag, needed.variants.join(" or "))),
+        );
+        lines.extend(flag.rules.iter().map(|rule| format!("rule: {}", describe_rule(rule))));
+        lines.push(format!("targeting: {}", flag.targeting));
+        let arms = flag
+            .allocation
+            .iter()
+            .flat_map(|allocation| allocation.variants.iter().zip(&allocation.weights_basis_points));
+        lines.extend(arms.map(|(variant, weight)| {
+            format!("experiment arm: {variant} at {}%", f64::from(*weight) / 100.0)
+        }));
+        lines.push(format!("default: {}", flag.default_variant()));
+        lines.push(format!("safe variant: {}", flag.safe_variant()));
+        lines.extend(self.guard.rules.iter().map(|rule| format!("guardrail: {}", guardrail_text(rule))));
+        lines.extend(self.schedules.iter().map(|schedule| format!("scheduled: {}", schedule_text(schedule))));
+        // A line break in a description could otherwise pass for a line of the diff.
+        lines
+            .iter()
+            .filter(|line| !line.ends_with(": "))
+            .map(|line| line.replace(char::is_control, " "))
+            .collect()
+    }
+}
+
+pub fn time_text(seconds: i64) -> String {
+    moment_text(Some(&Timestamp { seconds, nanos: 0 }))
+}
+
+pub fn schedule_text(schedule: &Schedule) -> String {
+    let what = if schedule.description.is_empty() { key_of(&schedule.name) } else { &schedule.description };
+    format!("{} ({what})", moment_text(schedule.time.as_ref()))
+}
+
+pub fn guardrail_text(rule: &GuardRule) -> String {
+    let limit =
+        if rule.limit_basis_points == 0 { DEFAULT_LIMIT_BASIS_POINTS } else { rule.limit_basis_points };
+    let direction = rule.higher_is_better.map_or("worse", |higher| if higher { "lower" } else { "higher" });
+    format!("{} is more than {}% {direction} than in control", rule.metric, f64::from(limit) / 100.0)
+}
+
+pub fn diff(before: &[String], after: &[String]) -> String {
+    let [before, after] =
+        [before, after].map(|lines| lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect::<String>());
+    let diff = similar::TextDiff::from_lines(before.as_str(), after.as_str());
+    diff.iter_all_changes().map(|change| format!("{} {}", change.tag(), change.value())).collect()
+}
+
+pub fn notifications(caller: &Caller, key: &str) -> String {
+    let ids: Vec<String> = caller.host.replica.read(|state| {
+        let webhooks = state.stored_in::<Webhook>(&caller.environment, "");
+        webhooks
+            .filter(|hook| hook.value.flags.is_empty() || hook.value.flags.iter().any(|flag| flag == key))
+            .map(|hook| hook.id)
+            .collect()
+    });
+    if ids.is_empty() {
+        return format!(
+            "No webhook covers {key}, so nobody is notified yet. Add one with `featureops webhook create`."
+        );
+    }
+    format!("Notifications go to these webhooks, subject to their event filters: {}.", ids.join(", "))
+}
+
+pub fn runbook(caller: &Caller, setup: &Setup) -> String {
+    let key = key_of(&setup.flag.name);
+    let command = format!("featureops --environment {}", shell_word(&caller.environment));
+    let protection = if setup.guard.rules.is_empty() {
+        format!(
+            "The flag has no guardrails of its own. Add them with `{command} ask \"guard {key} with error rate\"`."
+        )
+    } else {
+        "Guardrails act by themselves at autonomy A3 or higher; at A2 they wait for approval.".to_owned()
+    };
+    let flags = caller.flags(false);
+    let dependents = flags.iter().filter(|flag| flag.prerequisites.iter().any(|needed| needed.flag == key));
+    let mut lines = setup.lines();
+    lines.extend(dependents.map(|flag| format!("required by: {}", key_of(&flag.name))));
+    format!(
+        include_str!("runbook.md"),
+        key = key,
+        command = command,
+        setup = lines.join("\n    "),
+        protection = protection,
+        notifications = notifications(caller, key),
+    )
+}

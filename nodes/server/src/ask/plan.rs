@@ -1,0 +1,444 @@
+//! Turns an intent into the API requests that carry it out.
+
+use featureops_language::{Action, Guardrail, Intent};
+use featureops_proto::v1::ask_response::Kind;
+use featureops_proto::v1::ask_step::Request as Step;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{
+    self, AskPlan, AskResponse, AskStep, Flag, GuardRule, Schedule, metric, schedule,
+};
+use featureops_text::format::key_of;
+use prost_types::{FieldMask, Timestamp};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::catalog::Values;
+use super::describe::{self, Setup, time_text};
+use super::targeting::{self, ALL, Target};
+use super::{Caller, answer};
+use crate::services::flag::definition;
+use crate::services::schedule::changed;
+
+/// Marks the schedules that a later plan may replace.
+const SCHEDULE_PREFIX: &str = "ask-";
+const HEALTH_WORDS: [&str; 4] = ["error", "crash", "latency", "fail"];
+const MAX_DEFAULT_GUARDRAILS: usize = 3;
+
+struct Planner<'a> {
+    caller: &'a Caller,
+    intent: &'a Intent,
+    /// The state after the steps so far.
+    setup: Setup,
+    /// The flag's etag, until a step writes the flag.
+    etag: String,
+    steps: Vec<AskStep>,
+    notes: Vec<String>,
+}
+
+fn basis_points(percent: f64) -> u32 {
+    (percent * 100.0).round() as u32
+}
+
+fn seconds(schedule: &Schedule) -> i64 {
+    schedule.time.unwrap_or_default().seconds
+}
+
+fn new_flag(caller: &Caller, intent: &Intent) -> Flag {
+    let (value_type, variants) = match intent.variants.as_slice() {
+        [] => (
+            v1::ValueType::Boolean,
+            [("on".to_owned(), true.into()), ("off".to_owned(), false.into())].into(),
+        ),
+        names => {
+            (v1::ValueType::String, names.iter().map(|name| (name.clone(), name.as_str().into())).collect())
+        }
+    };
+    let off = intent.variants.first().map_or("off", String::as_str);
+    Flag {
+        name: caller.name("flags", &intent.flag),
+        r#type: value_type.into(),
+        variants,
+        default_variant: Some(off.to_owned()),
+        safe_variant: Some(off.to_owned()),
+        owner: intent
+            .owner
+            .clone()
+            .filter(|owner| owner != "me")
+            .unwrap_or_else(|| caller.principal.id.clone()),
+        tags: intent.tag.iter().cloned().collect(),
+        purpose: v1::Purpose::Release.into(),
+        ..Flag::default()
+    }
+}
+
+/// Returns the plan, or a question back.
+pub fn build(caller: &Caller, intent: &Intent, values: &Values, text: &str) -> Result<AskResponse, String> {
+    let key = &intent.flag;
+    let before = Setup::read(caller, key);
+    if before.as_ref().is_some_and(|setup| setup.flag.archived) {
+        return Err(format!("{key} is archived, and old code may still read it. Choose another name."));
+    }
+    let setup =
+        before.clone().unwrap_or_else(|| Setup { flag: new_flag(caller, intent), ..Setup::default() });
+    let etag = setup.flag.etag.clone();
+    let mut planner =
+        Planner { caller, intent, setup, etag: etag.clone(), steps: Vec::new(), notes: Vec::new() };
+    if before.is_none() {
+        let flag = planner.setup.flag.clone();
+        planner.write(format!("Create {key}, serving \"{}\" by default", flag.default_variant()), flag);
+    }
+    // Guardrails come before traffic, so that an interrupted plan never leaves a rollout unguarded.
+    if intent.action == Action::Rollout || intent.default_guardrails || !intent.guardrails.is_empty() {
+        planner.guard()?;
+    }
+    match intent.action {
+        Action::Create if intent.percent.is_none_or(|percent| percent == 0.0) => {}
+        Action::Create | Action::Enable | Action::Disable | Action::Rollout => planner.target(values)?,
+        Action::Kill => planner.kill(text)?,
+        Action::Resume => planner.resume(text)?,
+        Action::Pause => planner.pause()?,
+        Action::Revert => planner.revert()?,
+        Action::Archive => planner.archive(),
+        _ => {}
+    }
+    let Planner { setup, steps, mut notes, .. } = planner;
+    if setup.flag.trip.is_some() && intent.action != Action::Kill {
+        notes.push(format!(
+            "{key} is killed, and serves \"{}\" until someone resumes it.",
+            setup.flag.safe_variant()
+        ));
+    }
+    if intent.action == Action::Rollout || intent.notify.is_some() {
+        notes.push(describe::notifications(caller, key));
+    }
+    if steps.is_empty() {
+        return Ok(AskResponse {
+            notes,
+            ..answer(&[format!("Nothing to change: {key} is already in that state.")])
+        });
+    }
+    let diff = describe::diff(&before.map(|setup| setup.lines()).unwrap_or_default(), &setup.lines());
+    let runbook =
+        if intent.action == Action::Rollout { describe::runbook(caller, &setup) } else { String::new() };
+    Ok(AskResponse {
+        kind: Kind::Plan.into(),
+        text: format!("Plan for {key} in {}", caller.environment),
+        plan: Some(AskPlan { flag: key.clone(), etag, steps, diff, runbook }),
+        notes,
+        ..AskResponse::default()
+    })
+}
+
+impl Planner<'_> {
+    fn push(&mut self, description: String, request: Step) {
+        self.steps.push(AskStep { description, request: Some(request) });
+    }
+
+    fn write(&mut self, description: String, flag: Flag) {
+        let request = v1::SetFlagRequest {
+            flag: Some(definition(flag.clone())),
+            etag: std::mem::take(&mut self.etag),
+            ..Default::default()
+        };
+        self.push(description, Step::SetFlag(request));
+        self.setup.flag = flag;
+    }
+
+    fn write_if_changed(&mut self, description: String, flag: Flag) {
+        if definition(flag.clone()) != definition(self.setup.flag.clone()) {
+            self.write(description, flag);
+        }
+    }
+
+    fn schedule(&mut self, at: i64, description: String, action: schedule::Action) {
+        let position = self.caller.host.replica.read(|state| state.position());
+        let id = format!(
+            "{SCHEDULE_PREFIX}{:08x}-{position}-{:02}",
+            xxh3_64(self.intent.flag.as_bytes()) as u32,
+            self.steps.len()
+        );
+        let schedule = Schedule {
+            name: self.caller.name("schedules", &id),
+            flag: self.intent.flag.clone(),
+            time: Some(Timestamp { seconds: at, nanos: 0 }),
+            action: Some(action),
+            description,
+            ..Schedule::default()
+        };
+        let request = v1::CreateScheduleRequest { schedule: Some(schedule.clone()), ..Default::default() };
+        self.push(format!("{}, at {}", schedule.description, time_text(at)), Step::CreateSchedule(request));
+        self.setup.schedules.push(schedule);
+    }
+
+    /// A scheduled change holds a copy of the rules, and would undo this plan. Only those made by a plan are cancelled unasked.
+    fn cancel_schedules(&mut self, including_foreign: bool) {
+        for schedule in std::mem::take(&mut self.setup.schedules) {
+            let is_later = self.intent.start.is_none_or(|start| seconds(&schedule) >= start);
+            let is_ours = key_of(&schedule.name).starts_with(SCHEDULE_PREFIX)
+                && matches!(schedule.action, Some(schedule::Action::Change(_)));
+            let text = describe::schedule_text(&schedule);
+            if is_later && (is_ours || including_foreign) {
+                let request = v1::CancelScheduleRequest {
+                    name: schedule.name,
+                    etag: schedule.etag,
+                    ..Default::default()
+                };
+                self.push(format!("Cancel the change scheduled for {text}"), Step::CancelSchedule(request));
+            } else {
+                self.notes.extend(is_later.then(|| format!("A change is still scheduled for {text}")));
+                self.setup.schedules.push(schedule);
+            }
+        }
+    }
+
+    fn target(&mut self, values: &Values) -> Result<(), String> {
+        let intent = self.intent;
+        self.cancel_schedules(false);
+        let start = intent.start.unwrap_or_else(|| self.caller.now());
+        let mut flag = self.setup.flag.clone();
+        for earlier in
+            self.setup.schedules.iter().filter(|schedule| intent.start.is_some() && seconds(schedule) < start)
+        {
+            if let Some(schedule::Action::Change(change)) = &earlier.action {
+                flag = changed(flag, change).map_err(|status| status.message().to_owned())?;
+            }
+        }
+        let target = Target::new(&flag, intent, values, &mut self.notes)?;
+        let mut stages =
+            vec![intent.percent.filter(|_| intent.action != Action::Disable).map_or(ALL, basis_points)];
+        if intent.action == Action::Rollout {
+            let current = target.current_share(&flag, start);
+            stages =
+                intent.rollout_stages(f64::from(current) / 100.0).into_iter().map(basis_points).collect();
+            if stages.first() < Some(&current) || stages.last() <= Some(&current) {
+                return Err(format!(
+                    "{} already serves {}. Lower that first, or give larger stages.",
+                    intent.flag,
+                    target.describe(current)
+                ));
+            }
+        }
+        let interval = intent.rollout_hours() * 3_600.0 / (stages.len().max(2) - 1) as f64;
+        for (index, share) in stages.iter().enumerate() {
+            flag = target.apply(&flag, *share);
+            let description = match stages.len() {
+                1 => format!("Serve {}", target.describe(*share)),
+                count => format!("Stage {} of {count}: serve {}", index + 1, target.describe(*share)),
+            };
+            if index == 0 {
+                self.notes.extend(target.caveats(&flag));
+            }
+            if index == 0 && intent.start.is_none() {
+                self.write_if_changed(description, flag.clone());
+                continue;
+            }
+            // Later stages leave `disabled` alone, so that they cannot turn the flag back on.
+            let paths = ["rules", "default_variant", "targeting", "disabled"].iter().take(if index == 0 {
+                4
+            } else {
+                2
+            });
+            let change = v1::ScheduledChange {
+                flag: Some(Flag {
+                    rules: flag.rules.clone(),
+                    default_variant: flag.default_variant.clone(),
+                    ..Flag::default()
+                }),
+                update_mask: Some(FieldMask { paths: paths.map(|path| (*path).to_owned()).collect() }),
+            };
+            self.schedule(
+                start + (interval * index as f64).round() as i64,
+                description,
+                schedule::Action::Change(change),
+            );
+        }
+        if intent.action == Action::Rollout {
+            self.push(
+                "Notify webhooks now, at each stage and when a guardrail acts".to_owned(),
+                Step::Announce(true),
+            );
+        }
+        Ok(())
+    }
+
+    fn require_safe_variant(&mut self) -> Result<(), String> {
+        let flag = &self.setup.flag;
+        if flag.safe_variant.is_none() {
+            let key = &self.intent.flag;
+            let off = targeting::off_variant(flag).ok_or_else(|| format!("Which variant of {key} is safe? Set it with `featureops flag set {key} --update --safe VARIANT`."))?;
+            let (description, flag) = (
+                format!("Make \"{off}\" the safe variant"),
+                Flag { safe_variant: Some(off.clone()), ..flag.clone() },
+            );
+            self.write(description, flag);
+        }
+        Ok(())
+    }
+
+    fn guard(&mut self) -> Result<(), String> {
+        let caller = self.caller;
+        let metrics = caller.host.replica.read(|state| state.metrics(&caller.environment, "", usize::MAX));
+        let keys: Vec<&str> = metrics.iter().map(|metric| key_of(&metric.name)).collect();
+        let is_harm = |key: &str| HEALTH_WORDS.iter().any(|word| key.contains(word)) && !key.contains("free");
+        let mut wanted = self.intent.guardrails.clone();
+        if wanted.is_empty() && self.setup.guard.rules.is_empty() {
+            let usual: Vec<&str> =
+                keys.iter().copied().filter(|key| is_harm(key)).take(MAX_DEFAULT_GUARDRAILS).collect();
+            let usual = if usual.is_empty() { vec!["error_rate"] } else { usual };
+            wanted.extend(
+                usual
+                    .into_iter()
+                    .map(|metric| Guardrail { metric: metric.to_owned(), ..Guardrail::default() }),
+            );
+        }
+        self.require_safe_variant()?;
+        let mut guard = self.setup.guard.clone();
+        for Guardrail { metric, margin_percent, higher_is_better, .. } in wanted {
+            let limit = margin_percent.map(basis_points);
+            if let Some(rule) = guard.rules.iter_mut().find(|rule| rule.metric == metric) {
+                rule.limit_basis_points = limit.unwrap_or(rule.limit_basis_points);
+                continue;
+            }
+            if !keys.contains(&metric.as_str()) {
+                self.create_metric(&metric, is_harm(&metric));
+            }
+            let higher_is_better = higher_is_better.or(is_harm(&metric).then_some(false));
+            guard.rules.push(GuardRule {
+                metric,
+                higher_is_better,
+                limit_basis_points: limit.unwrap_or(0),
+                ..GuardRule::default()
+            });
+        }
+        if guard != self.setup.guard {
+            let rules: Vec<String> = guard.rules.iter().map(describe::guardrail_text).collect();
+            let etag = std::mem::take(&mut guard.etag);
+            guard.name = caller.name("guards", &self.intent.flag);
+            let request = v1::SetGuardRequest { guard: Some(guard.clone()), etag, ..Default::default() };
+            self.push(
+                format!("Add a guardrail: roll back if {}", rules.join(", or if ")),
+                Step::SetGuard(request),
+            );
+            self.setup.guard = guard;
+        }
+        Ok(())
+    }
+
+    fn create_metric(&mut self, key: &str, is_harm: bool) {
+        let kind = if key == "latency" { metric::Kind::Mean } else { metric::Kind::Proportion };
+        let direction =
+            if is_harm { metric::Direction::LowerIsBetter } else { metric::Direction::HigherIsBetter };
+        let metric = v1::Metric {
+            name: self.caller.name("metrics", key),
+            kind: kind.into(),
+            direction: direction.into(),
+            ..Default::default()
+        };
+        self.push(
+            format!("Create the metric {key}"),
+            Step::SetMetric(v1::SetMetricRequest { metric: Some(metric), ..Default::default() }),
+        );
+        self.notes
+            .push(format!("The guardrail protects nothing until your application reports {key} events."));
+    }
+
+    fn kill(&mut self, reason: &str) -> Result<(), String> {
+        if self.setup.flag.trip.is_some() {
+            return Ok(());
+        }
+        self.require_safe_variant()?;
+        let request = v1::TripFlagRequest {
+            name: self.setup.flag.name.clone(),
+            reason: reason.to_owned(),
+            ..Default::default()
+        };
+        let description = format!(
+            "Kill {}: serve \"{}\" to everyone until it is resumed",
+            self.intent.flag,
+            self.setup.flag.safe_variant()
+        );
+        self.push(description, Step::TripFlag(request));
+        self.setup.flag.trip = Some(v1::Trip { reason: reason.to_owned(), ..Default::default() });
+        // An operator who may not edit must still be able to kill.
+        if self.caller.may_call("ScheduleService/CancelSchedule").is_ok() {
+            self.cancel_schedules(false);
+        }
+        Ok(())
+    }
+
+    fn resume(&mut self, reason: &str) -> Result<(), String> {
+        let key = &self.intent.flag;
+        self.setup.flag.trip.take().ok_or_else(|| {
+            format!("{key} is not killed. Did you mean \"enable {key}\" or \"ramp up {key}\"?")
+        })?;
+        let request = v1::ResumeFlagRequest {
+            name: self.setup.flag.name.clone(),
+            reason: reason.to_owned(),
+            ..Default::default()
+        };
+        self.push(format!("Resume {key}: its rules apply again"), Step::ResumeFlag(request));
+        Ok(())
+    }
+
+    fn pause(&mut self) -> Result<(), String> {
+        self.cancel_schedules(true);
+        let (mut flag, now) = (self.setup.flag.clone(), self.caller.now());
+        for rule in flag.rules.iter_mut().filter(|rule| matches!(rule.serve, Some(Serve::Ramp(_)))) {
+            let variants = featureops_state::guards::shares::weights(&self.setup.flag, rule, "", now * 1_000);
+            rule.serve = Some(Serve::Split(v1::Split { variants, ..Default::default() }));
+        }
+        self.write_if_changed("Hold the ramp at its current share".to_owned(), flag);
+        if self.steps.is_empty() {
+            return Err(format!(
+                "{0} has no scheduled stage or ramp to pause. Did you mean \"kill {0}\"?",
+                self.intent.flag
+            ));
+        }
+        Ok(())
+    }
+
+    fn revert(&mut self) -> Result<(), String> {
+        let (caller, key) = (self.caller, &self.intent.flag);
+        if self.setup.flag.trip.is_some() {
+            return Err(format!(
+                "{key} is killed. Say \"resume {key}\" to undo that, or use `featureops flag revert`."
+            ));
+        }
+        let history = caller.host.replica.read(|state| state.flag_history(&caller.environment, key));
+        let mut versions = history
+            .iter()
+            .flat_map(|history| history.newest_first())
+            .filter_map(|version| Some((version.flag_version, version.definition?)));
+        let (version, flag) = versions.nth(1).ok_or_else(|| format!("{key} has no earlier version."))?;
+        self.cancel_schedules(false);
+        self.write_if_changed(
+            format!("Restore the definition of version {version}"),
+            Flag { name: caller.name("flags", key), ..definition(flag) },
+        );
+        Ok(())
+    }
+
+    fn archive(&mut self) {
+        let (caller, key) = (self.caller, &self.intent.flag);
+        self.cancel_schedules(true);
+        let description = format!("Archive {key}: code that still reads it gets its own default");
+        if let Some(start) = self.intent.start {
+            self.schedule(start, description, schedule::Action::Archive(true));
+        } else {
+            let request = v1::ArchiveFlagRequest {
+                name: caller.name("flags", key),
+                etag: self.etag.clone(),
+                ..Default::default()
+            };
+            self.push(description, Step::ArchiveFlag(request));
+            self.setup.flag.archived = true;
+        }
+        let usage = caller
+            .host
+            .replica
+            .read(|state| crate::usage::read::flag_usage(state, &caller.environment, key, 7));
+        self.notes.extend(
+            (usage.evaluations > 0)
+                .then(|| format!("{key} was evaluated {} times in the last 7 days.", usage.evaluations)),
+        );
+    }
+}

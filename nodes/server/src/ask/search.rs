@@ -1,0 +1,215 @@
+//! Finds flags by words, state, audience, owner and change history.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use featureops_api::rpc::stale_flag_service_server::StaleFlagService as _;
+use featureops_language::{FlagState, Intent, is_typo, words};
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::stale_assessment::Category;
+use featureops_proto::v1::{self, AskResponse, Flag, FlagVersionRecord};
+use featureops_text::format::key_of;
+use featureops_text::span::moment_text;
+use prost_types::Timestamp;
+use tonic::Status;
+
+use super::catalog::plain_text;
+use super::describe::time_text;
+use super::targeting::{ALL, off_variant, share};
+use super::{Caller, answer};
+use crate::learning::offload;
+use crate::services::stale::StaleFlags;
+
+pub const MAX_RESULTS: usize = 100;
+
+fn state(flag: &Flag, now: i64) -> FlagState {
+    let off = off_variant(flag).map_or("", String::as_str);
+    let mut off_shares = BTreeSet::new();
+    let is_exhaustive = flag.rules.iter().any(|rule| {
+        off_shares.insert(share(flag, rule, off, now));
+        rule.conditions.is_empty()
+    });
+    if !is_exhaustive || !flag.prerequisites.is_empty() {
+        off_shares
+            .insert(ALL * u32::from(flag.default_variant.as_ref().is_none_or(|default| default == off)));
+    }
+    match Vec::from_iter(off_shares).as_slice() {
+        _ if flag.archived => FlagState::Archived,
+        _ if flag.trip.is_some() => FlagState::Killed,
+        _ if flag.disabled => FlagState::Off,
+        _ if flag.allocation.is_some() => FlagState::Experiment,
+        [ALL] if flag.targeting.is_empty() => FlagState::Off,
+        [0] if flag.targeting.is_empty() => FlagState::Full,
+        _ => FlagState::Partial,
+    }
+}
+
+pub fn state_text(flag: &Flag, now: i64) -> &'static str {
+    match state(flag, now) {
+        FlagState::Archived => "archived",
+        FlagState::Killed => "killed",
+        FlagState::Off => "off",
+        FlagState::Experiment => "in an experiment",
+        FlagState::Full => "on for everyone",
+        _ => "on for some users",
+    }
+}
+
+pub fn versions(caller: &Caller, key: &str) -> Vec<FlagVersionRecord> {
+    let history = caller.host.replica.read(|state| state.flag_history(&caller.environment, key));
+    history.iter().flat_map(|history| history.newest_first()).collect()
+}
+
+pub fn author(version: &FlagVersionRecord) -> &str {
+    version.principal.as_ref().map_or("", |principal| &principal.id)
+}
+
+pub fn in_period(intent: &Intent, time: Option<Timestamp>) -> bool {
+    (intent.since.unwrap_or(i64::MIN)..intent.until.unwrap_or(i64::MAX))
+        .contains(&time.unwrap_or_default().seconds)
+}
+
+pub fn period_text(intent: &Intent) -> String {
+    let bounds = [("since", intent.since), ("before", intent.until)];
+    bounds.iter().filter_map(|(word, time)| Some(format!(" {word} {}", time_text((*time)?)))).collect()
+}
+
+fn mentions(text: &str, query: &str) -> bool {
+    let known = words(text);
+    words(query).iter().all(|term| {
+        known.iter().any(|word| word.starts_with(term.as_str()) || (term.len() > 5 && is_typo(term, word)))
+    })
+}
+
+async fn stale_flags(caller: &Caller) -> Result<BTreeSet<String>, Status> {
+    let (mut keys, mut page_token) = (BTreeSet::new(), String::new());
+    loop {
+        let request = v1::GetStaleReportRequest { parent: caller.parent(), page_size: 1_000, page_token };
+        let report = StaleFlags(Arc::clone(&caller.host))
+            .get_stale_report(caller.request(request))
+            .await?
+            .into_inner();
+        let stale = report
+            .flags
+            .into_iter()
+            .filter(|flag| matches!(flag.category(), Category::SafeToRemove | Category::Review));
+        keys.extend(stale.map(|flag| flag.flag));
+        if report.next_page_token.is_empty() {
+            return Ok(keys);
+        }
+        page_token = report.next_page_token;
+    }
+}
+
+pub async fn find(caller: &Caller, intent: &Intent) -> Result<AskResponse, Status> {
+    let listed = match intent.state {
+        Some(FlagState::Stale) => stale_flags(caller).await?,
+        Some(FlagState::Scheduled) => {
+            caller.schedules("").into_iter().map(|schedule| schedule.flag).collect()
+        }
+        _ => BTreeSet::new(),
+    };
+    let (owned, intent) = (caller.clone(), intent.clone());
+    offload(&caller.host, move |_| {
+        let mut flags = owned.flags(intent.state == Some(FlagState::Archived));
+        flags.retain(|flag| {
+            is_in_state(flag, &intent, &listed, owned.now()) && matches(&owned, flag, &intent)
+        });
+        flags.sort_by_key(|flag| std::cmp::Reverse(flag.update_time.unwrap_or_default().seconds));
+        Ok(report(&owned, &intent, &flags))
+    })
+    .await
+}
+
+fn is_in_state(flag: &Flag, intent: &Intent, listed: &BTreeSet<String>, now: i64) -> bool {
+    let names_audience = |rule: &&v1::Rule| {
+        let is_negated = |condition: &v1::Condition| {
+            matches!(condition.operator(), Operator::NotEquals | Operator::NotIn | Operator::NotInSegment)
+        };
+        let conditions =
+            rule.conditions.iter().filter(|condition| intent.state.is_none() || !is_negated(condition));
+        let values: Vec<String> =
+            conditions.flat_map(|condition| &condition.values).map(plain_text).collect();
+        intent.audience.iter().all(|wanted| wanted.values.iter().any(|value| values.contains(value)))
+    };
+    let mut actual = state(flag, now);
+    if !intent.audience.is_empty() {
+        match flag.rules.iter().find(names_audience) {
+            Some(rule) if off_variant(flag).is_some_and(|off| share(flag, rule, off, now) == ALL) => {
+                actual = FlagState::Off
+            }
+            None if intent.state.is_none() || actual == FlagState::Partial => return false,
+            _ => {}
+        }
+    }
+    match intent.state {
+        None => true,
+        Some(FlagState::Stale | FlagState::Scheduled) => listed.contains(key_of(&flag.name)),
+        Some(FlagState::On) => matches!(actual, FlagState::Full | FlagState::Partial | FlagState::Experiment),
+        Some(FlagState::Off) => matches!(actual, FlagState::Off | FlagState::Killed),
+        Some(wanted) => wanted == actual,
+    }
+}
+
+fn matches(caller: &Caller, flag: &Flag, intent: &Intent) -> bool {
+    let (key, tags) = (key_of(&flag.name), flag.tags.join(" "));
+    let is_named = |text: &str, name: &Option<String>| {
+        name.as_ref()
+            .is_none_or(|name| if name == "me" { text == caller.principal.id } else { mentions(text, name) })
+    };
+    if !(mentions(&format!("{key} {} {tags}", flag.description), &intent.query)
+        && is_named(&flag.owner, &intent.owner)
+        && is_named(&tags, &intent.tag))
+    {
+        return false;
+    }
+    let happened = match (&intent.author, intent.since, intent.until) {
+        (None, None, None) => return !intent.unchanged || flag.flag_version == 1,
+        (None, ..) if intent.created => in_period(intent, flag.create_time),
+        (None, _, None) => in_period(intent, flag.update_time),
+        _ => versions(caller, key).iter().any(|version| {
+            (!intent.created || version.flag_version == 1)
+                && in_period(intent, version.time)
+                && is_named(author(version), &intent.author)
+        }),
+    };
+    happened != intent.unchanged
+}
+
+fn report(caller: &Caller, intent: &Intent, flags: &[Flag]) -> AskResponse {
+    let mut filters: Vec<String> = Vec::new();
+    filters.extend((!intent.query.is_empty()).then(|| format!("matching \"{}\"", intent.query)));
+    filters.extend(intent.state.map(|state| format!("state {state:?}").to_lowercase()));
+    filters.extend(intent.audience.iter().map(|condition| format!("for {}", condition.values.join(" or "))));
+    for (label, name) in
+        [("owned by", &intent.owner), ("changed by", &intent.author), ("tagged", &intent.tag)]
+    {
+        filters.extend(name.iter().map(|name| format!("{label} {name}")));
+    }
+    if intent.since.or(intent.until).is_some() {
+        filters.push(format!(
+            "{}{}{}",
+            if intent.unchanged { "not " } else { "" },
+            if intent.created { "created" } else { "changed" },
+            period_text(intent)
+        ));
+    }
+    let heading =
+        format!("{} flag{} {}", flags.len(), if flags.len() == 1 { "" } else { "s" }, filters.join(", "));
+    let (mut lines, mut keys) = (vec![heading.trim_end().to_owned()], Vec::new());
+    for flag in flags.iter().take(MAX_RESULTS) {
+        let key = key_of(&flag.name);
+        let history = caller.host.replica.read(|state| state.flag_history(&caller.environment, key));
+        let last = history.iter().flat_map(|history| history.newest_first()).next().unwrap_or_default();
+        lines.push(format!(
+            "  {key}: {}; last changed {} by {}",
+            state_text(flag, caller.now()),
+            moment_text(flag.update_time.as_ref()),
+            author(&last)
+        ));
+        keys.push(key.to_owned());
+    }
+    let notes = (flags.len() > MAX_RESULTS)
+        .then(|| format!("Only the {MAX_RESULTS} most recently changed are shown."));
+    AskResponse { flags: keys, notes: notes.into_iter().collect(), ..answer(&lines) }
+}

@@ -1,0 +1,42 @@
+//! The plain-language service.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::ask_service_server::AskService;
+use featureops_proto::v1::{ApplyPlanRequest, ApplyPlanResponse, AskRequest, AskResponse};
+use tonic::{Request, Response, Status};
+
+use crate::ask::{self, Caller};
+use crate::host::Host;
+use crate::services::{request_id, required};
+
+pub struct Asks(pub Arc<Host>);
+
+#[tonic::async_trait]
+impl AskService for Asks {
+    async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
+        Box::pin(ask::respond(&caller, &request)).await.map(Response::new)
+    }
+
+    async fn apply_plan(
+        &self,
+        request: Request<ApplyPlanRequest>,
+    ) -> Result<Response<ApplyPlanResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
+        let (plan, id) = (required(request.plan, "plan")?, request_id(&request.request_id)?);
+        ask::apply::authorize(&caller, &plan)?;
+        self.0.accepts_writes()?;
+        let mut flag = ask::apply::dry_run(&caller, &plan, &id).await?;
+        if !request.validate_only {
+            Box::pin(ask::apply::execute(&caller, &plan, &id)).await?;
+            flag = caller.flag(&plan.flag);
+        }
+        Ok(Response::new(ApplyPlanResponse {
+            applied: plan.steps.into_iter().map(|step| step.description).collect(),
+            flag,
+        }))
+    }
+}

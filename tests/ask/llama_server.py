@@ -1,0 +1,46 @@
+"""Checks the chat and embedding protocols against a real llama-server: llama_server.py MODEL.gguf
+
+The model is too small to answer well, so this asserts that replies match the schema and are validated, not that they are right.
+"""
+
+import sys
+
+from node import PARENT, free_port, is_up, running, serve, wait_for
+
+
+def main(model: str) -> None:
+    port = free_port()
+    url = f"http://127.0.0.1:{port}"
+    options = (
+        f"--host 127.0.0.1 --port {port} -c 2048 -t 1 -np 1 --cache-ram 0 --offline --no-ui --log-disable --temp 0"
+    )
+    llama = ["llama-server", "-m", model, *options.split()]
+    settings = [f"llm.endpoint={url}", "llm.timeout_seconds=280", "limits.request_timeout_seconds=300"]
+
+    with running(*llama), serve(*settings, "llm.model=test") as node:
+        wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
+        node.ask("create a flag called dark-mode")
+        before = node.flags()
+        for text in ["bestow dark mode upon 10% of users", "nuke dark mode from orbit", "should we kill dark mode?"]:
+            response = node.call("AskService/Ask", parent=PARENT, text=text)
+            print(text, "=>", response["intent"], response["notes"])
+            note = response["notes"][0]
+            assert response["source"] == "model" or ("was rejected" in note and "schema" not in note), response
+            assert not (text.endswith("?") and "plan" in response), response
+        assert node.flags() == before
+
+    with running(*llama, "--embeddings", "--pooling", "mean"), serve(*settings, "llm.embedding_model=test") as node:
+        wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
+        effects = [{"metric": "purchase", "variant": "b", "lift": 0.02, "standardError": 0.01}]
+        entries = [
+            {"id": topic, "description": f"A simpler {topic} page", "effects": effects}
+            for topic in ("checkout", "search")
+        ]
+        imported = node.call("MemoryService/ImportMemory", name=f"{PARENT}/memory-imports/old", entries=entries)
+        assert imported.get("experiments") == 2, imported
+        found = node.call("MemoryService/SearchMemory", parent=PARENT, query="checkout")
+        assert found["usedEmbeddings"] and found["matches"], found
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,91 @@
+"""`featureops ask` against a scripted model endpoint. llama_server.py uses a real one."""
+
+import json
+import time
+import unittest
+from contextlib import ExitStack
+from typing import Any
+
+from node import Node, http_server, serve
+
+REQUEST = "bestow dark mode upon 10% of users"
+INTENT: dict[str, Any] = {
+    "action": "enable",
+    "flag": "dark-mode",
+    "percent": 10,
+    "hours": None,
+    "audience": [],
+    "query": "",
+}
+API_KEY = "key-for-this-test"
+
+
+def completion(**changes: Any) -> tuple[int, str]:
+    """A reply that is valid in both OpenAI's and Anthropic's protocol."""
+    text = json.dumps(INTENT | changes)
+    choices = [{"message": {"role": "assistant", "content": text}, "finish_reason": "stop"}]
+    return 200, json.dumps(
+        {"model": "test", "choices": choices, "content": [{"type": "text", "text": text}], "usage": {}}
+    )
+
+
+class Models(unittest.TestCase):
+    def setUp(self) -> None:
+        self.replies: list[tuple[int, str]] = []
+        self.requests: list[tuple[str, str]] = []
+        self.endpoint = self.enterContext(ExitStack())
+        self.url = self.endpoint.enter_context(http_server(self.respond))
+
+    def respond(self, path: str, body: str) -> tuple[int, str]:
+        self.requests.append((path, body))
+        if not self.replies:
+            time.sleep(10)
+            return completion()
+        return self.replies.pop(0)
+
+    def start(self, *settings: str) -> Node:
+        node = self.enterContext(
+            serve(f"llm.endpoint={self.url}", "llm.model=test", f"llm.api_key={API_KEY}", *settings)
+        )
+        node.ask("create a flag called dark-mode")
+        return node
+
+    def test_each_provider_gets_the_schema_and_is_retried(self) -> None:
+        for provider, path in [
+            ("openai", "chat/completions"),
+            ("ollama", "chat/completions"),
+            ("anthropic", "messages"),
+        ]:
+            node = self.start(f"llm.provider={provider}")
+            self.replies = [(503, "{}"), completion(), completion()]
+            self.assertEqual(node.ask(REQUEST, code=4)["source"], "model")
+            self.assertEqual(self.requests[-1][0], f"/v1/{path}")
+            self.assertIn("json_schema", self.requests[-1][1])
+            self.assertEqual(node.flags()[0]["rules"], [])
+            node.ask(REQUEST, "--yes --trust-model")
+            self.assertEqual(node.flags()[0]["rules"][0]["split"]["variants"][0]["weightBasisPoints"], 1000)
+
+    def test_a_failing_model_changes_nothing_and_sees_no_secret(self) -> None:
+        node = self.start("llm.timeout_seconds=3")
+        before = node.flags()
+
+        def note() -> str:
+            return str(node.ask(f"{REQUEST} {API_KEY} password=letmein", "--yes --trust-model", code=2)["notes"])
+
+        for reply, expected in [
+            ((200, "<html>"), "unusable"),
+            ((401, API_KEY), "HTTP 401"),
+            (completion(query="x" * 100_000), "larger than"),
+            (completion(approved=True), "schema"),
+            (completion(percent=120), "percentage"),
+            (completion(flag="payments"), "flag differs"),
+            (completion(action="archive"), "rejected"),
+        ]:
+            self.replies = [reply]
+            self.assertIn(expected, note())
+        self.assertIn("did not answer", note())
+        self.endpoint.close()
+        self.assertIn("cannot reach", note())
+        self.assertEqual(node.flags(), before)
+        self.assertNotRegex(str(self.requests), f"{API_KEY}|letmein")
+        self.assertEqual(node.ask("enable dark mode")["source"], "parser")

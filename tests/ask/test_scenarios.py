@@ -1,0 +1,123 @@
+"""`featureops ask` end to end, without a language model."""
+
+import unittest
+from datetime import UTC, datetime, timedelta
+
+from node import PARENT, http_server, serve, wait_for
+
+
+class Scenarios(unittest.TestCase):
+    def setUp(self) -> None:
+        self.node = self.enterContext(serve())
+        self.node.ask("Create a checkout flag for 10 % of premium US users")
+
+    def users_with(self, flag: str, count: int, **attributes: str) -> set[str]:
+        def gets(user: str) -> bool:
+            context = {"targetingKey": user, **attributes}
+            return bool(
+                self.node.call("EvaluationService/Evaluate", environment=PARENT, flag=flag, context=context)["value"]
+            )
+
+        return set(filter(gets, (f"user-{number}" for number in range(count))))
+
+    def test_create_explain_grow_and_search(self) -> None:
+        chosen = self.users_with("checkout", 200, plan="premium", country="US")
+        self.assertIn(len(chosen), range(3, 45))
+        self.assertFalse(self.users_with("checkout", 50, plan="premium", country="DE"))
+        self.assertFalse(self.users_with("checkout", 50, plan="free", country="US"))
+
+        why = self.node.ask(f"Why does {min(chosen)}, on the premium plan in the US, get checkout?")
+        self.assertIn('serves "on"', why["text"])
+        self.assertIn("country, plan", self.node.ask("why does user 7 not see checkout?")["notes"][0])
+
+        self.node.ask("bump checkout to half")
+        self.assertLess(chosen, self.users_with("checkout", 200, plan="premium", country="US"))
+        self.assertIn("+ rule", self.node.ask("who changed checkout?")["text"])
+
+        self.node.ask("create a flag called banner")
+        found = self.node.ask("Show me all flags related to checkout that were modified last week")
+        self.assertEqual(found["flags"], ["checkout"])
+        self.assertEqual(self.node.ask("which flags changed before 2020-01-01?")["flags"], [])
+        self.assertEqual(self.node.ask("which flags are off?")["flags"], ["banner"])
+
+    def test_gradual_rollout(self) -> None:
+        received: list[str] = []
+
+        def receive(_path: str, body: str) -> tuple[int, str]:
+            received.append(body)
+            return 200, "{}"
+
+        webhook = {"name": f"{PARENT}/webhooks/team", "url": self.enterContext(http_server(receive))}
+        self.assertIn("secret", self.node.call("WebhookService/CreateWebhook", webhook=webhook))
+        plan = self.node.ask("Gradually roll out dark mode to enterprise customers")["plan"]
+
+        flag = self.node.run("flag get dark-mode")
+        schedules = self.node.run("schedule list")["schedules"]
+        rules = [stage["rules"][0] for stage in [flag, *(schedule["change"]["flag"] for schedule in schedules)]]
+        self.assertEqual([rule["conditions"][0]["values"] for rule in rules], [["enterprise"]] * 4)
+        self.assertEqual([rule["split"]["variants"][0]["weightBasisPoints"] for rule in rules[:3]], [500, 2500, 5000])
+        self.assertEqual(rules[3]["variant"], "on")
+        duration = datetime.fromisoformat(schedules[-1]["time"]) - datetime.now(UTC)
+        self.assertLess(abs(duration - timedelta(weeks=2)), timedelta(minutes=5))
+        guard = self.node.call("GuardrailService/GetGuard", name=f"{PARENT}/guards/dark-mode")
+        self.assertEqual(guard["rules"][0]["metric"], "error_rate")
+        self.assertIn("Stage 4 of 4", plan["runbook"])
+        wait_for("the notification", lambda: any("rollout.started" in body for body in received))
+
+        self.node.ask("dark mode is broken, kill it")
+        self.assertIn("trip", self.node.run("flag get dark-mode"))
+        self.assertFalse(self.node.run("schedule list").get("schedules"))
+        self.node.ask("turn dark mode back on")
+        resumed = self.node.run("flag get dark-mode")
+        self.assertEqual((resumed.get("trip"), resumed["rules"]), (None, flag["rules"]))
+
+    def test_advice_and_variations(self) -> None:
+        advice = self.node.ask("How can we improve checkout conversion?")
+        self.assertIn("\n2. ", advice["text"])
+        self.assertNotIn("% chance", advice["text"], "there is no history to support a number")
+        variations = self.node.ask("Generate 3 variations of the checkout button")["text"]
+        self.assertIn("\n3. ", variations)
+        self.assertNotIn("\n4. ", variations)
+        self.assertIn("0 of 0", self.node.ask("have we ever tested pricing?")["text"])
+
+    def test_nothing_is_applied_without_a_clear_and_confirmed_request(self) -> None:
+        before = self.node.flags()
+        for text in ["", "x" * 50_000, "set checkout to 120 %", "don't kill checkout", "should we kill checkout?"]:
+            self.node.ask(text, code=2)
+        self.assertIn("+ killed", self.node.ask("kill checkout", "--plan-only")["plan"]["diff"])
+        self.assertFalse(self.node.ask("kill checkout", "", code=4)["applied"])
+        self.assertEqual(self.node.flags(), before)
+
+    def test_a_plan_applies_once_and_only_to_the_flag_it_saw(self) -> None:
+        plan = self.node.ask("ramp up checkout over 3 days", "--plan-only")["plan"]
+        before = self.node.flags()
+        broken = plan | {
+            "steps": [
+                *plan["steps"],
+                {"createSchedule": {"schedule": {"name": f"{PARENT}/schedules/s", "flag": "checkout"}}},
+            ]
+        }
+        self.assertEqual(self.node.call("AskService/ApplyPlan", parent=PARENT, plan=broken)["code"], "invalid_argument")
+        self.assertIn("flag", self.node.call("AskService/ApplyPlan", parent=PARENT, plan=plan, validateOnly=True))
+        self.assertEqual(self.node.flags(), before)
+        first, repeat, stale = (
+            self.node.call("AskService/ApplyPlan", parent=PARENT, plan=plan, requestId=key) for key in "aab"
+        )
+        self.assertEqual(first["flag"], repeat["flag"])
+        self.assertEqual(stale["reason"], "ETAG_MISMATCH")
+
+    def test_each_step_takes_the_callers_rights(self) -> None:
+        admin = self.node.with_token("root", "ADMIN")
+        viewer, editor, operator = (admin.with_token(role.lower(), role) for role in ("VIEW", "EDIT", "OPERATE"))
+        scoped = admin.with_token("scoped", "EDIT", flagPrefix="search-")
+        before = admin.flags()
+        viewer.ask("disable checkout", code=9)
+        operator.ask("disable checkout", code=9)
+        editor.ask("kill checkout", code=9)
+        self.assertEqual(scoped.ask("list flags")["flags"], [])
+        plan = admin.ask("disable checkout", "--plan-only")["plan"]
+        for sent, code in [(plan, "permission_denied"), (plan | {"flag": "search-x", "etag": ""}, "invalid_argument")]:
+            self.assertEqual(scoped.call("AskService/ApplyPlan", parent=PARENT, plan=sent)["code"], code)
+        self.assertEqual(admin.flags(), before)
+        operator.ask("kill checkout")
+        self.assertEqual(admin.flags()[0]["trip"]["principal"]["id"], "operate")
