@@ -26,6 +26,7 @@ mod clock;
 mod cluster;
 mod completions;
 mod connector;
+mod console;
 mod constraints;
 mod decision;
 mod demo;

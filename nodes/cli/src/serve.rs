@@ -115,6 +115,7 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
     if config.data.exists() && !config.data.is_dir() {
         return Err(Failure::usage(format!("data: '{}' is no folder", config.data.display())));
     }
+    let console = crate::console::load(&config)?;
     // Before the disk is touched: an early Ctrl-C must end a start that waits, too.
     let mut signals = Signals::install()?;
     let telemetry = telemetry::install_from_environment(&mut config).map_err(Failure::usage)?;
@@ -137,6 +138,7 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
         }
         () = signals.next() => return Ok(()),
     };
+    crate::console::mount(&node, console);
     if exports {
         telemetry::export(node.observation());
     }
@@ -148,6 +150,9 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
         node.local_addr(),
         peers.unwrap_or_default()
     ))?;
+    if node.host().console.get().is_some() {
+        tracing::info!("web console at {scheme}://{}/console/", node.local_addr());
+    }
     if let Some(ports) = node.flagd_addrs() {
         let [evaluation, management, sync, ofrep] = ports.all();
         print(&format!(

@@ -20,8 +20,9 @@
 //! command still succeeds.
 
 mod analyze;
-mod contextual;
 mod ask;
+mod console;
+mod contextual;
 mod detection;
 mod echo;
 mod etcd;
@@ -96,6 +97,8 @@ pub enum Measurement {
     Memory,
     /// The error of uplift models on synthetic data. Runs only when named.
     Uplift,
+    /// Time and weight of the console's pages with 10,000 flags, and the delay of live updates.
+    Console,
     /// Bytes a unit, time an outcome and the longest stalls of the ledger.
     Ledger,
     /// From a leader's kill -9 to the next acknowledged write, twenty times; takes a minute.
@@ -234,6 +237,7 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
             Measurement::Scale => scale::measure(&plan).await?,
             Measurement::Memory => memory::measure(&plan).await?,
             Measurement::Uplift => uplift::measure()?,
+            Measurement::Console => Box::pin(console::measure(&plan)).await?,
             Measurement::Ledger => ledger::measure().await?,
             Measurement::Failover => failover::measure(&plan).await?,
             Measurement::Replicated => replicated::measure(&plan).await?,

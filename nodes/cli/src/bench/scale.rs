@@ -166,7 +166,7 @@ async fn ready(address: SocketAddr) -> bool {
 }
 
 /// Writes the flags.
-async fn fill(address: SocketAddr) -> Result<(), Failure> {
+pub(super) async fn fill(address: SocketAddr) -> Result<(), Failure> {
     let channels = connect(address, CONNECTIONS).await?;
     let mut tasks = JoinSet::new();
     for writer in 0..WRITERS {

@@ -88,9 +88,11 @@ pub async fn run(args: DemoArgs) -> Result<(), Failure> {
         listen: std::net::SocketAddr::from(([127, 0, 0, 1], 0)),
         ..NodeConfig::default()
     };
+    let console = crate::console::load(&config)?;
     let node = Node::start(Environment::production(folder.path()), config)
         .await
         .map_err(|error| Failure::internal(error.to_string()))?;
+    crate::console::mount(&node, console);
     let mut signals = Signals::install()?;
     let told = tokio::select! {
         told = tell(&args, &node) => told,

@@ -3,7 +3,6 @@
 use prost_types::value::Kind as ValueKind;
 use v1::variation_brief::Kind;
 
-use super::flags;
 use crate::pages::prelude::*;
 
 pub fn show(cx: &Context) -> Page {
@@ -96,11 +95,14 @@ async fn save(cx: &Context) -> Result<Outcome> {
     flag.variants
         .retain(|name, _| !cx.form.all("offered").contains(name) || cx.form.all("chosen").contains(name));
     let path = format!("flags/{}", key_of(&flag.name));
-    if flag.etag.is_empty() {
-        flags::create::insert(cx, flag).await?;
-    } else {
-        cx.write(v1::SetFlagRequest { etag: flag.etag.clone(), flag: Some(flag), ..Default::default() })
-            .await?;
+    if let Some(mut current) = cx.optional(v1::GetFlagRequest { name: flag.name.clone() }).await? {
+        for (name, value) in
+            flag.variants.into_iter().filter(|(name, _)| cx.form.all("chosen").contains(name))
+        {
+            current.variants.entry(name).or_insert(value);
+        }
+        flag = current;
     }
+    cx.write(v1::SetFlagRequest { etag: flag.etag.clone(), flag: Some(flag), ..Default::default() }).await?;
     cx.done_at(&path, "Variants added")
 }

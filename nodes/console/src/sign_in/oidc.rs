@@ -82,6 +82,7 @@ impl Provider {
             return Err("oidc.issuer needs oidc.client_id".to_owned());
         }
         // Fails only if a provider is installed already.
+        #[allow(deprecated, reason = "the whole binary uses ring for TLS")]
         let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
         let client =
             reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT).build();

@@ -23,7 +23,7 @@ const NAVIGATION: &[(&str, &[Entry])] = &[
         &[
             ("flags", "Flags", "M4 18V3h12l-3 4 3 4H4"),
             ("guardrails", "Guardrails", "M10 2l7 3v4c0 4-3 7-7 9-4-2-7-5-7-9V5z"),
-            ("incidents", "Incidents", "M10 3l8 14H2zM10 8v4M10 14.500v.1"),
+            ("incidents", "Incidents", "M10 3l8 14H2zM10 8v4M10 14.5v.1"),
             ("stale", "Stale flags", "M10 3a7 7 0 100 14 7 7 0 000-14M10 6v4l3 2"),
         ],
     ),

@@ -185,7 +185,13 @@ fn parameter(line: &str) -> Result<v1::BanditParameter> {
     if let [name, min, max] | [name, min, max, "integer"] = words.as_slice()
         && let (Ok(min), Ok(max)) = (min.parse(), max.parse())
     {
-        return Ok(v1::BanditParameter { name: (*name).to_owned(), min, max, integer: words.len() == 4 });
+        return Ok(v1::BanditParameter {
+            name: (*name).to_owned(),
+            min,
+            max,
+            integer: words.len() == 4,
+            ..Default::default()
+        });
     }
     Err(Status::invalid_argument(format!(
         "Write the parameter '{line}' as name, minimum and maximum, as: discount 0 0.3"
