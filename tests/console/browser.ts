@@ -1,0 +1,78 @@
+// Chromium, and one user's tab in it.
+import assert from "node:assert/strict";
+import { execSync } from "node:child_process";
+import axe from "axe-core";
+import { type Browser, type Locator, type Page, chromium } from "playwright-core";
+
+export const DESKTOP = { width: 1440, height: 900 };
+export const PHONE = { width: 390, height: 844 };
+
+export function launch(): Promise<Browser> {
+  return chromium.launch({ executablePath: process.env.CHROMIUM ?? execSync("command -v chromium").toString().trim() });
+}
+
+export class Tab {
+  /** Script errors, policy violations, failed requests and requests to other hosts. */
+  readonly problems: string[] = [];
+
+  private constructor(readonly page: Page, private readonly url: string) {
+    page.on("console", (message) => message.type() === "error" && this.problems.push(message.text()));
+    page.on("pageerror", (error) => this.problems.push(error.message));
+    page.on("request", (request) => request.url().startsWith(url) || this.problems.push(request.url()));
+    page.on("dialog", (dialog) => dialog.accept());
+  }
+
+  static async open(browser: Browser, url: string, javaScriptEnabled = true): Promise<Tab> {
+    return new Tab(await browser.newPage({ viewport: DESKTOP, locale: "en-US", javaScriptEnabled }), url);
+  }
+
+  async go(path: string): Promise<number | undefined> {
+    return (await this.page.goto(`${this.url}/console/${path}`))?.status();
+  }
+
+  /** Fills in fields by the start of their label. Of several, it takes the last. */
+  async fill(fields: Record<string, string>): Promise<void> {
+    for (const [label, value] of Object.entries(fields)) {
+      const field = this.field(label);
+      await ((await field.and(this.page.locator("select")).count()) ? field.selectOption(value) : field.fill(value));
+    }
+  }
+
+  field(label: string): Locator {
+    const controls = this.page.locator(":is(input, select, textarea):visible");
+    return this.page.getByLabel(new RegExp(`^${label}`)).and(controls).last();
+  }
+
+  async press(name: string): Promise<void> {
+    await this.page.getByRole("button", { name, exact: true }).last().click();
+    await this.page.locator("[aria-busy]").waitFor({ state: "detached" });
+    await this.page.waitForLoadState();
+  }
+
+  /** Opens a dialog, fills it in and submits it. */
+  async confirm(name: string, fields: Record<string, string> = {}): Promise<void> {
+    await this.press(name);
+    await this.fill(fields);
+    await this.press(name);
+  }
+
+  async follow(name: string): Promise<void> {
+    await this.page.getByRole("link", { name, exact: true }).first().click();
+    await this.page.waitForLoadState();
+  }
+
+  async see(text: string | RegExp): Promise<void> {
+    const shown = this.page.getByText(text).filter({ visible: true }).first().waitFor();
+    await shown.catch(async () => assert.fail(`no ${text} in:\n${await this.page.innerText("body")}`));
+  }
+
+  /** No errors so far, no WCAG A or AA violation, and nothing wider than the window. */
+  async check(): Promise<void> {
+    await this.page.evaluate(axe.source);
+    const options = { runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa"], preload: false, resultTypes: ["violations"] };
+    const violations = await this.page.evaluate<axe.Result[]>(`axe.run(${JSON.stringify(options)}).then((all) => all.violations)`);
+    const found = violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
+    assert.deepEqual([...this.problems.splice(0), ...found], []);
+    assert(await this.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "the page scrolls sideways");
+  }
+}

@@ -1,0 +1,110 @@
+// Changes made in the browser, each confirmed by an evaluation.
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { Tab, launch } from "./browser.js";
+import { Node } from "./node.js";
+
+const [node, browser] = await Promise.all([new Node().start(), launch()]);
+after(() => browser.close().then(() => node.stop()));
+const tab = await Tab.open(browser, node.url);
+
+test("create a flag, add a rule, explain it and revert it", async () => {
+  await tab.page.goto(node.url);
+  await tab.follow("Create flag");
+  await tab.fill({ Key: "checkout" });
+  await tab.press("Create flag");
+  await tab.see("Flag created");
+
+  await tab.press("+ Add rule");
+  await tab.fill({ Attribute: "country", Values: "DE, AT" });
+  await tab.press("Review changes");
+  await tab.see('+ rule-1: country in ["DE","AT"] -> on');
+  await tab.see("Rollback risk");
+  await tab.check();
+  assert.equal(await node.variant("checkout", { country: "AT" }), "off");
+  await tab.press("Save changes");
+  await tab.see("Changes saved");
+  assert.equal(await node.variant("checkout", { country: "AT" }), "on");
+  assert.equal(await node.variant("checkout", { country: "US" }), "off");
+
+  await tab.follow("Test a user");
+  await tab.fill({ Attributes: '{"country": "DE"}' });
+  await tab.press("Explain");
+  await tab.see("This user gets on");
+
+  await tab.follow("History");
+  await tab.confirm("Revert to version 1");
+  await tab.see("Restored version 1");
+  assert.equal(await node.variant("checkout", { country: "AT" }), "off");
+});
+
+test("a decision appears without a reload, and is approved and reverted", async () => {
+  await node.setFlag("search");
+  await tab.go("decisions");
+  await tab.see(/^Live$/);
+  await node.proposeRollback("search", "latency is up");
+  await tab.follow("Roll back search");
+  assert.equal(await node.variant("search"), "on");
+  await tab.press("Approve");
+  await tab.see("Decision approved");
+  assert.equal(await node.variant("search"), "off");
+  await tab.press("Revert");
+  await tab.see("Decision reverted");
+  assert.equal(await node.variant("search"), "on");
+  await tab.check();
+});
+
+test("two editors get a conflict and both keep their input, also without JavaScript", async () => {
+  await node.setFlag("shared", { defaultVariant: "off" });
+  const other = await Tab.open(browser, node.url, false);
+  for (const [editor, plan] of [[tab, "pro"], [other, "team"]] as const) {
+    await editor.go("flags/shared");
+    await editor.press("+ Add rule");
+    await editor.fill({ Attribute: "plan", Values: plan });
+    await editor.press("Review changes");
+  }
+  await tab.press("Save changes");
+  await tab.see("Changes saved");
+  await other.press("Save changes");
+  await other.see("Someone else changed this flag");
+  await other.see('- rule-1: plan in ["pro"]');
+  assert.equal(await other.field("Values").inputValue(), "team");
+  assert.equal(await node.variant("shared", { plan: "pro" }), "on");
+  assert.equal(await node.variant("shared", { plan: "team" }), "off");
+  await other.press("Overwrite their changes");
+  assert.equal(await node.variant("shared", { plan: "team" }), "on");
+});
+
+test("markup in names stays text", async () => {
+  const markup = '"></textarea><b id=injected>x</b>';
+  await node.setFlag("markup", { description: markup, owner: markup, tags: [markup], variants: { on: true, off: false, [markup]: true } });
+  for (const path of [`flags?q=${encodeURIComponent(markup)}`, "flags/markup", "flags/markup/settings", "flags/markup/history"]) {
+    const html = await (await tab.page.request.get(`${node.url}/console/${path}`)).text();
+    assert(html.includes("&lt;b id=injected&gt;") && !html.includes("<b id="), path);
+  }
+});
+
+test("a forged form changes nothing, even while authentication is off", async () => {
+  await node.setFlag("target");
+  await tab.go("flags/target");
+  const url = tab.page.url();
+  const csrf = await tab.page.locator("[name=csrf]").first().inputValue();
+  const form = { action: "trip", reason: "forged", csrf };
+  const { request } = tab.page;
+  for (const response of [
+    await request.post(url, { form: { ...form, csrf: "" } }),
+    await request.post(url, { form, headers: { origin: "https://other.example" } }),
+    await request.post(url, { form, headers: { "sec-fetch-site": "same-site" } }),
+  ]) {
+    assert.equal(response.status(), 403);
+    assert.match(response.headers()["content-security-policy"], /^default-src 'none'; script-src 'self';/);
+  }
+  assert.equal((await fetch(url, { method: "POST", body: new URLSearchParams(form) })).status, 403);
+  await request.get(url, { params: form });
+  assert.equal(await node.variant("target"), "on");
+
+  await tab.confirm("Kill switch", { Reason: "a real outage" });
+  await tab.see("a real outage");
+  assert.equal(await node.variant("target"), "off");
+  assert.deepEqual(tab.problems, []);
+});

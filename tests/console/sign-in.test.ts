@@ -1,0 +1,111 @@
+// Sign-in with a token, and through the oidc-provider server on loopback.
+import assert from "node:assert/strict";
+import { generateKeyPairSync, randomUUID } from "node:crypto";
+import { writeFileSync } from "node:fs";
+import { createServer } from "node:http";
+import { join } from "node:path";
+import { after, beforeEach, test } from "node:test";
+import Provider from "oidc-provider";
+import { Tab, launch } from "./browser.js";
+import { Node, PRODUCTION, freePort } from "./node.js";
+
+const [node, browser] = await Promise.all([new Node().start(), launch()]);
+node.token = await node.createToken("root", "ADMIN");
+await node.setFlag("checkout");
+
+const [port, secret] = [await freePort(), randomUUID()];
+const provider = new Provider(`http://127.0.0.1:${port}`, {
+  clients: [{ client_id: "featureops", client_secret: secret, redirect_uris: [`${node.url}/console/sign-in/callback`] }],
+  jwks: { keys: [generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey.export({ format: "jwk" })] },
+  claims: { email: ["email", "email_verified"], groups: ["groups"] },
+  pkce: { required: () => true },
+  // Its sample login page loads a web font from the internet.
+  features: { devInteractions: { enabled: false } },
+  findAccount: (_context, sub) => ({
+    accountId: sub,
+    claims: () => ({ sub, email: `${sub}@example.com`, email_verified: sub !== "unverified", groups: sub === "operator" ? ["sre"] : [] }),
+  }),
+});
+/** Who logs in and consents at the provider. */
+let accountId = "";
+const server = createServer(async (request, response) => {
+  if (!request.url?.startsWith("/interaction/")) return provider.callback()(request, response);
+  const grant = new provider.Grant({ accountId, clientId: "featureops" });
+  grant.addOIDCScope("openid email groups");
+  await provider.interactionFinished(request, response, { login: { accountId }, consent: { grantId: await grant.save() } });
+}).listen(port, "127.0.0.1");
+
+writeFileSync(join(node.folder, "secret"), `${secret}\n`);
+writeFileSync(join(node.folder, "token"), `${node.token}\n`);
+await node.stop();
+await node.start(
+  `console.url=${node.url}`,
+  `oidc.issuer=${provider.issuer}`,
+  "oidc.client_id=featureops",
+  "oidc.client_secret_file=secret",
+  "oidc.token_file=token",
+  "oidc.roles=group:sre=operate,*@example.com=view",
+);
+const tab = await Tab.open(browser, node.url);
+beforeEach(() => tab.page.context().clearCookies());
+after(async () => {
+  await browser.close();
+  await node.stop();
+  server.close();
+});
+
+test("a viewer signs in, changes nothing, and is signed out by revocation", async () => {
+  const token = await node.createToken("viewer", "VIEW", { environments: ["production"] });
+  await tab.go("flags/checkout");
+  await tab.fill({ "Access token": "fo_wrong" });
+  await tab.press("Sign in");
+  await tab.see("unknown, expired or revoked");
+  await tab.fill({ "Access token": token });
+  await tab.press("Sign in");
+  await tab.see("Everyone else");
+  const [cookie] = await tab.page.context().cookies();
+  assert(cookie.httpOnly && !cookie.value.includes(token));
+
+  const csrf = await tab.page.locator("[name=csrf]").first().inputValue();
+  for (const action of ["trip", "archive"]) {
+    const response = await tab.page.request.post(tab.page.url(), { form: { csrf, action, reason: "test" } });
+    assert.equal(response.status(), 403);
+    assert.match(await response.text(), /has no role for this/);
+  }
+  assert.equal(await node.variant("checkout"), "on");
+  assert.equal(await tab.go("experiments?env=staging"), 403);
+
+  await node.call("TokenService/RevokeToken", { name: "tokens/viewer" });
+  await tab.go("flags");
+  await tab.see("Sign in to featureops");
+});
+
+test("single sign-on grants a group's roles under the user's name, until sign-out", async () => {
+  accountId = "operator";
+  await tab.go("flags/checkout");
+  await tab.follow("Continue with single sign-on");
+  await tab.confirm("Kill switch", { Reason: "drill" });
+  const flag = await node.call("FlagService/GetFlag", { name: `${PRODUCTION}/flags/checkout` });
+  assert.equal(flag.trip.principal.id, "sso:operator:example.com");
+  const token = () => node.call("TokenService/GetToken", { name: "tokens/sso:operator:example.com" });
+  assert.deepEqual((await token()).roles, ["VIEW", "OPERATE"]);
+  await tab.press("Sign out");
+  await assert.rejects(token, /not_found/);
+});
+
+test("an unverified address gets no access", async () => {
+  accountId = "unverified";
+  assert.equal(await tab.go("sign-in/oidc"), 403);
+  await tab.see("has no role here");
+});
+
+test("a callback with the wrong state or nonce is rejected", async () => {
+  accountId = "operator";
+  for (const [parameter, message] of [["state", "started in another browser"], ["nonce", "nonce mismatch"]]) {
+    const start = await tab.page.request.get(`${node.url}/console/sign-in/oidc`, { maxRedirects: 0 });
+    const url = new URL(start.headers().location);
+    url.searchParams.set(parameter, "another");
+    await tab.page.goto(url.href);
+    await tab.see(message);
+  }
+});
