@@ -74,7 +74,7 @@ async fn write(
             if let Err(error) = copied {
                 note_error(host, status, &format!("dead letters were not copied: {error}"));
             }
-            value.offsets = next.offsets;
+            value.offsets = std::mem::take(&mut next.offsets);
         };
         let ingested = checkpoint.commit(batches, advance).await?;
         guarded.into_iter().for_each(|batch| host.guards.push(batch));
