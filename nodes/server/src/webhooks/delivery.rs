@@ -28,6 +28,7 @@ const MAX_ATTEMPTS: u32 = 12;
 /// Redirects are not followed: they could send a signed event somewhere else.
 static CLIENT: LazyLock<Result<reqwest::Client, String>> = LazyLock::new(|| {
     // Fails only if a provider is installed already.
+    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds without CMake")]
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT);
     builder.user_agent(concat!("featureops/", env!("CARGO_PKG_VERSION"))).build().map_err(root_cause)
