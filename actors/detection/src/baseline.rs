@@ -21,7 +21,7 @@ const CALIBRATION_POINTS: usize = 512;
 /// The newest residuals are not used for calibration, so that a shift is not compared with itself.
 const CALIBRATION_DELAY: usize = 16;
 /// The κ of the p-to-e calibrator κ p^(κ − 1).
-const CALIBRATOR: f64 = 0.3;
+const CALIBRATOR: f64 = 0.1;
 const LEVEL_GAIN: f64 = 0.08;
 const SEASON_GAIN: f64 = 0.2;
 
@@ -72,6 +72,8 @@ pub struct Baseline {
     deseasonalized: Smoother,
     errors: VecDeque<f64>,
     log_e: f64,
+    /// Whether the last value was above its forecast.
+    above: bool,
     novelty: Novelty,
 }
 
@@ -86,6 +88,7 @@ impl Baseline {
             deseasonalized: Smoother::default(),
             errors: VecDeque::new(),
             log_e: 0.0,
+            above: false,
             novelty: Novelty::new(),
         }
     }
@@ -124,6 +127,10 @@ impl Baseline {
             0.0
         };
         let p_value = self.p_value(error);
+        if std::mem::replace(&mut self.above, value > expected) != (value > expected) {
+            // Large errors of both signs are a noisy period, not a shift.
+            self.log_e = 0.0;
+        }
         let evidence = libm::log(CALIBRATOR) + (CALIBRATOR - 1.0) * libm::log(p_value);
         self.log_e = (self.log_e + evidence).clamp(0.0, 2.0 * ALERT_LOG_E);
 

@@ -27,6 +27,9 @@ const MAX_EVIDENCE: f64 = 1e13;
 const MIN_EVENTS: f64 = 2.0;
 const MAX_POOLED_MINUTES: i64 = 10;
 const STANDS_OUT_Z: f64 = 2.5;
+/// Log evidence charged for choosing the onset from the data.
+const RUN_SELECTION_PENALTY: f64 = 3.0;
+const MAX_RUN_LENGTH: f64 = 1_000.0;
 const TREND_GAIN: f64 = 0.2;
 /// Breach probabilities at which the rollout is held and stepped down.
 const HOLD_PROBABILITY: f64 = 0.6;
@@ -151,12 +154,16 @@ struct Metric {
     pending: Span,
     comparisons: f64,
     noise: Noise,
-    previous_excess: f64,
+
     /// One e-process per effect size.
     evidence: [f64; 4],
+    e_value: f64,
     /// A CUSUM, whose last zero dates the onset.
     cusum: f64,
     since_onset: Span,
+    /// The comparisons since the onset, and their mean z-score.
+    run_length: f64,
+    run_mean: f64,
     /// The standardized difference, and the margin on the same scale.
     trend: Trend,
     margin_z: f64,
@@ -164,17 +171,22 @@ struct Metric {
 }
 
 impl Metric {
-    fn e_value(&self) -> f64 {
-        self.evidence.iter().sum::<f64>() / 4.0
+    /// The e-process assumes independent minutes, so it is capped by how far the run stands out from slow noise.
+    fn capped_evidence(&self, shared: &SharedNoise) -> f64 {
+        let evidence = self.evidence.iter().sum::<f64>() / 4.0;
+        if evidence <= 1.0 {
+            return evidence;
+        }
+        let statistic = square(self.run_mean.max(0.0)) / self.noise.variance_of_mean(self.run_length, shared);
+        evidence.min(libm::exp(statistic / 2.0 - RUN_SELECTION_PENALTY).max(1.0))
     }
 
     fn compare(&mut self, contrast: Contrast, shared: &mut SharedNoise) {
         let span = std::mem::take(&mut self.pending);
-        let (correlation, scale) = self.noise.update(contrast.difference, shared);
-        let whitened = (contrast.excess - correlation * self.previous_excess.max(-scale)) / scale;
+        self.noise.update(contrast.difference, shared);
+        let scale = self.noise.variance(shared).sqrt();
         // Nothing is known yet about the noise in the first comparison.
-        let z = whitened.clamp(-MAX_Z, if self.comparisons == 0.0 { 2.0 } else { MAX_Z });
-        self.previous_excess = contrast.excess;
+        let z = (contrast.excess / scale).clamp(-MAX_Z, if self.comparisons == 0.0 { 2.0 } else { MAX_Z });
 
         // These weights sum to one, so the error rate covers a rollout of any length.
         let age = self.comparisons + START_PRIOR_MEDIAN;
@@ -187,24 +199,24 @@ impl Metric {
         }
 
         if self.cusum == 0.0 {
-            self.since_onset = Span::default();
+            (self.since_onset, self.run_length) = (Span::default(), 0.0);
         }
         self.since_onset.extend(span);
-        self.cusum = (self.cusum + z - 0.5).clamp(0.0, 10.0 * MAX_Z);
-        let long_run_scale = scale / (1.0 - correlation);
-        let error = contrast.difference / long_run_scale - self.trend.forecast(1);
+        self.run_length = (self.run_length + 1.0).min(MAX_RUN_LENGTH);
+        self.run_mean += (contrast.difference - self.run_mean) / self.run_length;
+        self.e_value = self.capped_evidence(shared);
+        self.cusum = (self.cusum + z - 0.3).clamp(0.0, 10.0 * MAX_Z);
+
+        let error = contrast.difference / scale - self.trend.forecast(1);
         self.trend.update(error.clamp(-MAX_Z, MAX_Z), TREND_GAIN);
-        self.margin_z = (contrast.difference - contrast.excess) / long_run_scale;
-        self.catastrophic = self.rule.guardrail
-            && contrast.excess >= 8.0
-            && whitened >= MAX_Z
-            && span.is_catastrophic(self.rule);
+        self.margin_z = (contrast.difference - contrast.excess) / scale;
+        self.catastrophic = self.rule.guardrail && contrast.excess >= 8.0 && span.is_catastrophic(self.rule);
     }
 
     fn finding(&self) -> Finding {
         Finding {
             metric: self.name.to_string(),
-            log_e: libm::log(self.e_value()),
+            log_e: libm::log(self.e_value),
             onset: self.since_onset.start,
             control_mean: self.since_onset.control.mean(),
             treated_mean: self.since_onset.treated.mean(),
@@ -252,6 +264,7 @@ impl Canary {
             // Identical arms, such as no errors in either: earlier evidence fades.
             metric.pending = Span::default();
             metric.evidence = metric.evidence.map(|evidence| evidence * 0.9);
+            metric.e_value = (0.9 * metric.e_value).max(f64::MIN_POSITIVE);
             metric.trend = Trend::default();
             return;
         };
@@ -271,24 +284,30 @@ impl Canary {
         let mut peaks = None;
         for metric in self.metrics.iter().filter(|metric| metric.rule.guardrail && metric.comparisons > 0.0) {
             let [evidence, projected, drift] = peaks.get_or_insert([f64::MIN; 3]);
-            *evidence = metric.e_value().max(*evidence);
+            *evidence = metric.e_value.max(*evidence);
             *projected = (metric.trend.forecast(forecast::HORIZON) - metric.margin_z).max(*projected);
             *drift = metric.trend.slope.max(*drift);
         }
         let [evidence, projected, drift] = peaks?;
         let count = self.metrics.len() as f64;
-        Some(forecast::features(evidence * self.settings.rollback_alpha / count, projected, drift, count))
+        Some(forecast::features(
+            evidence * self.settings.rollback_alpha / count,
+            projected,
+            drift,
+            count,
+            self.noise.level(),
+        ))
     }
 
     /// What the evidence so far calls for.
     pub fn assess(&self) -> Assessment {
         let mut suspects: Vec<&Metric> =
-            self.metrics.iter().filter(|metric| metric.catastrophic || metric.e_value() > 1.0).collect();
-        suspects.sort_by(|left, right| right.e_value().total_cmp(&left.e_value()));
+            self.metrics.iter().filter(|metric| metric.catastrophic || metric.e_value > 1.0).collect();
+        suspects.sort_by(|left, right| right.e_value.total_cmp(&left.e_value));
         // e-BH rejects the k largest e-values, for the largest k whose e-value reaches m / (α k).
         let rejected = |alpha: f64| {
             let passes = |(index, metric): (usize, &&Metric)| {
-                metric.e_value() * alpha * (index + 1) as f64 >= self.metrics.len() as f64
+                metric.e_value * alpha * (index + 1) as f64 >= self.metrics.len() as f64
             };
             let count = suspects.iter().enumerate().rposition(passes).map_or(0, |index| index + 1);
             suspects.iter().copied().take(count).collect::<Vec<_>>()

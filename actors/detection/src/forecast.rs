@@ -10,14 +10,16 @@ use crate::sample::{dot, square};
 /// Minutes that the forecast looks ahead.
 pub const HORIZON: u32 = 15;
 
-pub type Features = [f64; 7];
+pub type Features = [f64; 9];
 
-pub const WEIGHTS: Features = [2.0, 0.5, 0.0, 0.0, 0.0, 0.0, 0.0];
+pub const WEIGHTS: Features = [2.459, 0.543, -0.043, -0.376, 0.418, 3.792, 0.271, -1.547, -2.915];
 
 /// `progress` is the largest e-value as a share of the rollback threshold. `projected` is the largest forecast
-/// excess over the margin and `drift` the steepest slope, both in standard errors.
-pub(crate) fn features(progress: f64, projected: f64, drift: f64, metrics: f64) -> Features {
+/// excess over the margin and `drift` the steepest slope, both in standard errors. `noise` is the variance between the arms
+/// relative to sampling error.
+pub(crate) fn features(progress: f64, projected: f64, drift: f64, metrics: f64, noise: f64) -> Features {
     let (distance, size) = (libm::log(progress), libm::log(metrics.min(500.0)));
+    let noise = libm::log(noise.clamp(1.0, 8.0));
     // The largest of many noisy slopes grows with their number.
     let unusual_drift = (10.0 * drift - 0.5 * (2.0 * size).sqrt()).clamp(0.0, 3.0);
     [
@@ -28,6 +30,8 @@ pub(crate) fn features(progress: f64, projected: f64, drift: f64, metrics: f64) 
         projected.clamp(2.0, 5.0),
         unusual_drift,
         size,
+        noise,
+        noise * unusual_drift,
     ]
 }
 

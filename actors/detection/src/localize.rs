@@ -108,6 +108,12 @@ impl Candidate {
             let evidence = point.evidence(change);
             point.codes.iter().for_each(|code| *parts.entry(*code).or_default() += evidence);
         }
+        // The whole population is affected only if that does not rest on one of its parts.
+        let dominates =
+            |evidence: &f64| (1e-6..MIN_EVIDENCE).contains(&(score + self.penalty - evidence).abs());
+        if self.dimensions.is_empty() && parts.values().any(dominates) {
+            return None;
+        }
         parts.values().all(|evidence| *evidence > -UNAFFECTED_EVIDENCE).then_some((score, change))
     }
 

@@ -17,6 +17,8 @@ const CONSTANT_SHIFT: f64 = 50.0;
 const SIDE_EFFECT_WEIGHT: f64 = 0.25;
 /// The share of a caller's anomaly that is credited to the dependency that explains it.
 const CALLER_CREDIT: f64 = 0.5;
+/// Against a distant baseline, the weight of a shift that was complete at the first point.
+const STANDING_SHIFT_WEIGHT: f64 = 0.3;
 const HIGHER_IS_BETTER: [&str; 5] = ["availability", "success", "uptime", "conversion", "apdex"];
 const TRAFFIC: [&str; 5] = ["requests", "throughput", "traffic", "rps", "qps"];
 const FAILURES: [&str; 6] = ["error", "fail", "latency", "duration", "timeout", "5xx"];
@@ -68,7 +70,7 @@ fn direction_weights(series: &Series) -> (f64, f64) {
     }
 }
 
-fn anomaly(series: &Series) -> Option<Anomaly> {
+fn anomaly(series: &Series, distant: bool) -> Option<Anomaly> {
     let (mut normal, anomalous) = (finite(&series.normal), finite(&series.anomalous));
     if normal.len() < 2 || anomalous.is_empty() {
         return None;
@@ -97,7 +99,13 @@ fn anomaly(series: &Series) -> Option<Anomaly> {
     // A metric that is mostly missing has an unreliable baseline.
     let coverage = normal.len() as f64 / series.normal.len() as f64
         * (anomalous.len() as f64 / shape.len() as f64).sqrt();
-    let score = libm::log1p(square(harm(shift) * earliness * coverage / ORDINARY_SHIFT)) / 2.0;
+    let mut score = libm::log1p(square(harm(shift) * earliness * coverage / ORDINARY_SHIFT)) / 2.0;
+    if distant {
+        let initial = ((anomalous.first()? - center) * peak.signum() / scale).max(0.0).min(shift.abs());
+        // The change within the period counts by its share of the whole shift.
+        let new_share = 1.0 - initial / shift.abs().max(f64::MIN_POSITIVE);
+        score *= STANDING_SHIFT_WEIGHT + (1.0 - STANDING_SHIFT_WEIGHT) * (2.0 * new_share).min(1.0);
+    }
     let length = dot(&shape, &shape).sqrt().max(f64::MIN_POSITIVE);
     shape.iter_mut().for_each(|z| *z /= length);
     let cause = Cause { metric: series.name.clone(), service: series.service.clone(), score, shift, onset };
@@ -148,6 +156,16 @@ fn graph_factors(anomalies: &[Anomaly], calls: &[(String, String)]) -> BTreeMap<
 /// The most likely cause first. `calls` holds (caller, callee) pairs and may be empty.
 /// Metrics with fewer than two normal values or no anomalous value are left out.
 pub fn rank(series: &[Series], calls: &[(String, String)]) -> Vec<Cause> {
+    ranking(series, calls, false)
+}
+
+/// Like [`rank`], for a normal period that does not adjoin the anomalous one. Load and deployments may have changed
+/// in between, so shifts that develop during the anomalous period count more than those it starts with.
+pub fn rank_against_distant_baseline(series: &[Series], calls: &[(String, String)]) -> Vec<Cause> {
+    ranking(series, calls, true)
+}
+
+fn ranking(series: &[Series], calls: &[(String, String)], distant: bool) -> Vec<Cause> {
     let order = |left: &Anomaly, right: &Anomaly| {
         right
             .cause
@@ -155,7 +173,7 @@ pub fn rank(series: &[Series], calls: &[(String, String)]) -> Vec<Cause> {
             .total_cmp(&left.cause.score)
             .then_with(|| left.cause.metric.cmp(&right.cause.metric))
     };
-    let mut anomalies: Vec<Anomaly> = series.iter().filter_map(anomaly).collect();
+    let mut anomalies: Vec<Anomaly> = series.iter().filter_map(|series| anomaly(series, distant)).collect();
     anomalies.sort_by(order);
     let factors = graph_factors(&anomalies, calls);
     for Anomaly { cause, .. } in &mut anomalies {

@@ -5,7 +5,7 @@ use featureops_detection::attribution::{Candidate, attribute};
 use featureops_detection::canary::MetricRule;
 use featureops_detection::localize::{Leaf, localize};
 use featureops_detection::logs::{TemplateCount, grown, template};
-use featureops_detection::rca::{Series, rank};
+use featureops_detection::rca::{Series, rank, rank_against_distant_baseline};
 use featureops_testkit::count;
 use rand::Rng;
 
@@ -27,6 +27,13 @@ fn an_early_harmful_shift_ranks_first() {
         [shifted("a", "cpu", 30.0, 20), shifted("b", "cpu", 28.0, 5), shifted("c", "availability", 90.0, 0)];
     let ranking = rank(&series, &[]);
     assert_eq!((ranking[0].metric.as_str(), ranking[0].onset), ("b_cpu", Some(5)));
+}
+
+#[test]
+fn a_standing_difference_from_a_distant_baseline_counts_less() {
+    let series = [shifted("resized", "memory", 80.0, 0), shifted("broken", "latency", 30.0, 10)];
+    assert_eq!(rank(&series, &[])[0].service, "resized");
+    assert_eq!(rank_against_distant_baseline(&series, &[])[0].service, "broken");
 }
 
 #[test]

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use featureops_detection::rca::{Series, rank};
+use featureops_detection::rca::{Series, rank, rank_against_distant_baseline};
 use featureops_plot::charts::bars;
 use serde_json::json;
 
-use super::frame::{Column, Frame};
+use super::frame::{Column, Frame, MIN_UNIX_TIME};
 use super::{FileArgs, SHOWN_ROWS, graph, note_count};
 use crate::analyze::print_value;
 use crate::failure::Failure;
@@ -48,6 +48,15 @@ fn service(column: &Column, services: &BTreeSet<&str>) -> String {
     column.group.as_deref().or(known).unwrap_or_default().to_owned()
 }
 
+/// Whether the gap between the periods exceeds both an hour and the length of the anomalous one.
+fn are_distant(normal: &Frame, anomalous: &Frame) -> bool {
+    let ([first, .., last], [start, .., end]) = (normal.times.as_slice(), anomalous.times.as_slice()) else {
+        return false;
+    };
+    let gap = (start.value - last.value).max(first.value - end.value);
+    first.value >= MIN_UNIX_TIME && gap > (end.value - start.value).max(3_600.0)
+}
+
 pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
     let read = |path: &Path| Frame::read(path, &args.files, args.time.as_deref()).map_err(in_file(path));
     let (normal, anomalous) = (read(&args.normal)?, read(&args.anomalous)?);
@@ -73,6 +82,7 @@ pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
             anomalous: during.values.clone(),
         })
     });
+    let rank = if are_distant(&normal, &anomalous) { rank_against_distant_baseline } else { rank };
     let ranking = rank(&series.collect::<Vec<_>>(), &calls);
     if ranking.is_empty() {
         return Err(Failure::usage("no metric has two values in --normal and one in --anomalous")
