@@ -2,6 +2,8 @@
 (() => {
   const COLOURS = 8;
   const CHART_HEIGHT = 200;
+  // By the seconds between ticks.
+  const TIME_LABELS = [[86_400, "{MMM} {D}"], [3_600, "{WWW} {HH}:{mm}"], [60, "{HH}:{mm}"], [0, "{HH}:{mm}:{ss}"]];
   // Counts change without an event.
   const POLL_MS = 10_000;
   const REFRESH_GAP_MS = 400;
@@ -64,7 +66,7 @@
       height: CHART_HEIGHT,
       series: [{ value: (_plot, time) => (time ? new Date(time * 1000).toLocaleString() : "") }, ...series],
       axes: [
-        { ...axis, space: 80, size: 40, grid: { show: false } },
+        { ...axis, space: 80, size: 32, grid: { show: false }, values: TIME_LABELS },
         { ...axis, size: 44, grid: { stroke: "#8089a029", width: 1 }, values: (_plot, ticks) => ticks.map(format) },
       ],
       scales: {

@@ -39,11 +39,13 @@ pub struct Field<'a> {
     hint: &'a str,
     example: &'a str,
     required: bool,
+    posted: bool,
 }
 
 impl<'a> Field<'a> {
+    /// Only posted input replaces it, so a link cannot make a stored setting look different.
     pub fn initial(self, value: impl ToString) -> Self {
-        Self { value: self.value.or_else(|| Some(value.to_string())), ..self }
+        Self { value: self.value.filter(|_| self.posted).or_else(|| Some(value.to_string())), ..self }
     }
 
     pub fn kind(self, kind: &'a str) -> Self {
@@ -100,6 +102,7 @@ impl Context {
             hint: "",
             example: "",
             required: false,
+            posted: self.posted,
         }
     }
 

@@ -155,6 +155,9 @@ fn actions(cx: &Context, experiment: &v1::Experiment, current: &v1::ExperimentSt
     let winner = current.decisions.iter().find(|arm| arm.verdict == "ship").map(|arm| arm.variant.as_str());
     let levels = [(0, "Keep the flag's level")].into_iter().chain(text::AUTONOMY);
     let arms = experiment.arms.iter().map(|arm| (&arm.variant, &arm.variant));
+    // The personalized arm is a model, not a variant that could become the default.
+    let arms = arms
+        .filter(|(arm, _)| experiment.bandit.is_none() || arm.as_str() != featureops_proto::PERSONALIZED_ARM);
     html! {
         @match experiment.state() {
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
