@@ -15,7 +15,10 @@ export class Tab {
   /** Script errors, policy violations, failed requests and requests to other hosts. */
   readonly problems: string[] = [];
 
-  private constructor(readonly page: Page, private readonly url: string) {
+  private constructor(
+    readonly page: Page,
+    private readonly url: string,
+  ) {
     page.on("console", (message) => message.type() === "error" && this.problems.push(message.text()));
     page.on("pageerror", (error) => this.problems.push(error.message));
     page.on("request", (request) => request.url().startsWith(url) || this.problems.push(request.url()));
@@ -40,7 +43,10 @@ export class Tab {
 
   field(label: string): Locator {
     const controls = this.page.locator(":is(input, select, textarea):visible");
-    return this.page.getByLabel(new RegExp(`^${label}`)).and(controls).last();
+    return this.page
+      .getByLabel(new RegExp(`^${label}`))
+      .and(controls)
+      .last();
   }
 
   async press(name: string): Promise<void> {
@@ -69,10 +75,19 @@ export class Tab {
   /** No errors so far, no WCAG A or AA violation, and nothing wider than the window. */
   async check(): Promise<void> {
     await this.page.evaluate(axe.source);
-    const options = { runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa"], preload: false, resultTypes: ["violations"] };
-    const violations = await this.page.evaluate<axe.Result[]>(`axe.run(${JSON.stringify(options)}).then((all) => all.violations)`);
+    const options = {
+      runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa"],
+      preload: false,
+      resultTypes: ["violations"],
+    };
+    const violations = await this.page.evaluate<axe.Result[]>(
+      `axe.run(${JSON.stringify(options)}).then((all) => all.violations)`,
+    );
     const found = violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
     assert.deepEqual([...this.problems.splice(0), ...found], []);
-    assert(await this.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "the page scrolls sideways");
+    assert(
+      await this.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth),
+      "the page scrolls sideways",
+    );
   }
 }

@@ -57,7 +57,10 @@ test("a decision appears without a reload, and is approved and reverted", async 
 test("two editors get a conflict and both keep their input, also without JavaScript", async () => {
   await node.setFlag("shared", { defaultVariant: "off" });
   const other = await Tab.open(browser, node.url, false);
-  for (const [editor, plan] of [[tab, "pro"], [other, "team"]] as const) {
+  for (const [editor, plan] of [
+    [tab, "pro"],
+    [other, "team"],
+  ] as const) {
     await editor.go("flags/shared");
     await editor.press("+ Add rule");
     await editor.fill({ Attribute: "plan", Values: plan });
@@ -77,8 +80,18 @@ test("two editors get a conflict and both keep their input, also without JavaScr
 
 test("markup in names stays text", async () => {
   const markup = '"></textarea><b id=injected>x</b>';
-  await node.setFlag("markup", { description: markup, owner: markup, tags: [markup], variants: { on: true, off: false, [markup]: true } });
-  for (const path of [`flags?q=${encodeURIComponent(markup)}`, "flags/markup", "flags/markup/settings", "flags/markup/history"]) {
+  await node.setFlag("markup", {
+    description: markup,
+    owner: markup,
+    tags: [markup],
+    variants: { on: true, off: false, [markup]: true },
+  });
+  for (const path of [
+    `flags?q=${encodeURIComponent(markup)}`,
+    "flags/markup",
+    "flags/markup/settings",
+    "flags/markup/history",
+  ]) {
     const html = await (await tab.page.request.get(`${node.url}/console/${path}`)).text();
     assert(html.includes("&lt;b id=injected&gt;") && !html.includes("<b id="), path);
   }

@@ -44,7 +44,10 @@ export class Node {
   /** A restart keeps the address and the data. */
   async start(...settings: string[]): Promise<this> {
     this.url ||= `http://127.0.0.1:${await freePort()}`;
-    const options = ["log_filter=error", `listen=${new URL(this.url).host}`, ...settings].flatMap((one) => ["--set", one]);
+    const options = ["log_filter=error", `listen=${new URL(this.url).host}`, ...settings].flatMap((one) => [
+      "--set",
+      one,
+    ]);
     const child = spawn(BINARY, ["serve", ...options], { cwd: this.folder, env, stdio: ["ignore", "pipe", "inherit"] });
     this.process = child;
     await Promise.race([once(child.stdout, "data"), once(child, "exit")]);
@@ -59,12 +62,22 @@ export class Node {
   /** Runs a command: the words of `line`, then `more` as they are. */
   run(line: string, ...more: string[]): void {
     const token = this.token ? { FEATUREOPS_TOKEN: this.token } : {};
-    execFileSync(BINARY, ["--server", this.url, ...line.split(" "), ...more], { env: { ...env, ...token }, stdio: "pipe" });
+    execFileSync(BINARY, ["--server", this.url, ...line.split(" "), ...more], {
+      env: { ...env, ...token },
+      stdio: "pipe",
+    });
   }
 
   async call(method: string, request: object): Promise<any> {
-    const headers = { "content-type": "application/json", ...(this.token && { authorization: `Bearer ${this.token}` }) };
-    const response = await fetch(`${this.url}/featureops.v1.${method}`, { method: "POST", headers, body: JSON.stringify(request) });
+    const headers = {
+      "content-type": "application/json",
+      ...(this.token && { authorization: `Bearer ${this.token}` }),
+    };
+    const response = await fetch(`${this.url}/featureops.v1.${method}`, {
+      method: "POST",
+      headers,
+      body: JSON.stringify(request),
+    });
     const text = await response.text();
     assert(response.ok, `${method}: ${text}`);
     return JSON.parse(text);
@@ -72,7 +85,12 @@ export class Node {
 
   /** Sets a boolean flag that is on, unless `fields` say otherwise. */
   async setFlag(key: string, fields: object = {}): Promise<void> {
-    const boolean = { type: "VALUE_TYPE_BOOLEAN", variants: { on: true, off: false }, defaultVariant: "on", safeVariant: "off" };
+    const boolean = {
+      type: "VALUE_TYPE_BOOLEAN",
+      variants: { on: true, off: false },
+      defaultVariant: "on",
+      safeVariant: "off",
+    };
     await this.call("FlagService/SetFlag", { flag: { name: `${PRODUCTION}/flags/${key}`, ...boolean, ...fields } });
   }
 
@@ -84,11 +102,15 @@ export class Node {
   /** Raises an alarm that needs approval. */
   async proposeRollback(key: string, reason: string): Promise<void> {
     const name = `${PRODUCTION}/flags/${key}`;
-    await this.call("AdministrationService/SetFlagAutonomy", { name, autonomy: { growth: "A2_RECOMMEND", protection: "A2_RECOMMEND" } });
+    await this.call("AdministrationService/SetFlagAutonomy", {
+      name,
+      autonomy: { growth: "A2_RECOMMEND", protection: "A2_RECOMMEND" },
+    });
     this.run(`--principal agent:monitor alarm ${key} --source monitor --reason`, reason);
   }
 
   async createToken(id: string, role: string, fields: object = {}): Promise<string> {
-    return (await this.call("TokenService/CreateToken", { token: { name: `tokens/${id}`, roles: [role], ...fields } })).secret;
+    return (await this.call("TokenService/CreateToken", { token: { name: `tokens/${id}`, roles: [role], ...fields } }))
+      .secret;
   }
 }

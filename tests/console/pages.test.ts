@@ -13,7 +13,10 @@ const tab = await Tab.open(browser, node.url);
 for (const path of PAGES) {
   test(`/console/${path} is accessible`, async () => {
     assert.equal(await visit(tab, path), 200);
-    for (const [size, colorScheme] of [[PHONE, "dark"], [DESKTOP, "light"]] as const) {
+    for (const [size, colorScheme] of [
+      [PHONE, "dark"],
+      [DESKTOP, "light"],
+    ] as const) {
       await tab.page.setViewportSize(size);
       await tab.page.emulateMedia({ colorScheme });
       await tab.check();
@@ -98,6 +101,8 @@ test("form: limits, a freeze and the first token", async () => {
   await tab.follow("Tokens");
   await tab.confirm("Create token", { Name: "root" });
   node.token = await tab.page.innerText(".secret");
-  const { limits, freezes } = await node.call("AdministrationService/GetOversight", { name: `${PRODUCTION}/oversight` });
+  const { limits, freezes } = await node.call("AdministrationService/GetOversight", {
+    name: `${PRODUCTION}/oversight`,
+  });
   assert.deepEqual([limits.growth, freezes[0].reason], ["A2_RECOMMEND", "Sale"]);
 });

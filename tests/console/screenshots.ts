@@ -4,7 +4,11 @@ import { DESKTOP, PHONE, Tab, launch } from "./browser.js";
 import { Node } from "./node.js";
 import { PAGES, populate, visit } from "./shop.js";
 
-const VIEWS = [["desktop", DESKTOP, "light"], ["dark", DESKTOP, "dark"], ["phone", PHONE, "light"]] as const;
+const VIEWS = [
+  ["desktop", DESKTOP, "light"],
+  ["dark", DESKTOP, "dark"],
+  ["phone", PHONE, "light"],
+] as const;
 
 const [folder = "target/console/screenshots", ...chosen] = process.argv.slice(2);
 const [node, browser] = await Promise.all([new Node().start(), launch()]);
@@ -16,7 +20,10 @@ for (const page of chosen.length ? chosen : PAGES) {
     await tab.page.emulateMedia({ colorScheme });
     await tab.page.setViewportSize(size);
     // A window as tall as the page keeps the fixed sidebar whole.
-    await tab.page.setViewportSize({ ...size, height: await tab.page.evaluate(() => document.documentElement.scrollHeight) });
+    await tab.page.setViewportSize({
+      ...size,
+      height: await tab.page.evaluate(() => document.documentElement.scrollHeight),
+    });
     await tab.page.screenshot({ path: join(folder, `${page.replaceAll(/\W/g, "-") || "overview"}.${view}.png`) });
   }
 }

@@ -42,14 +42,20 @@ async function traffic(node: Node, flag: string, rates: Record<string, Record<st
     const unit = `user-${users++}`;
     const attributes = { country: ["DE", "US", "FR"][users % 3], platform: random() < 0.4 ? "ios" : "web" };
     const variant = await node.variant(flag, { targetingKey: unit, ...attributes });
-    for (const [metric, rate] of Object.entries(rates)) outcomes.push({ metric, unit, attributes, value: Number(random() < rate[variant]) });
+    for (const [metric, rate] of Object.entries(rates))
+      outcomes.push({ metric, unit, attributes, value: Number(random() < rate[variant]) });
   }
   await sleep(700);
   if (outcomes.length) await node.call("FactService/ReportOutcomes", { environment: PRODUCTION, outcomes });
 }
 
 function split(basisPoints: number): object {
-  return { variants: [{ variant: "on", weightBasisPoints: basisPoints }, { variant: "off", weightBasisPoints: 10_000 - basisPoints }] };
+  return {
+    variants: [
+      { variant: "on", weightBasisPoints: basisPoints },
+      { variant: "off", weightBasisPoints: 10_000 - basisPoints },
+    ],
+  };
 }
 
 function texts(variants: Record<string, string>): object {
@@ -60,28 +66,53 @@ export async function populate(node: Node): Promise<void> {
   node.run("metric set purchase --kind proportion --direction higher");
   node.run("metric set error --kind proportion --direction lower");
   await node.setFlag("dark-mode", { description: "Dark theme for the storefront", owner: "web" });
-  await node.setFlag("search-ranking", { description: "Rank results with the new model", owner: "search", tags: ["backend"] });
-  await node.setFlag("headline", { description: "Headline of the start page", ...texts({ control: "Find your next bike" }) });
+  await node.setFlag("search-ranking", {
+    description: "Rank results with the new model",
+    owner: "search",
+    tags: ["backend"],
+  });
+  await node.setFlag("headline", {
+    description: "Headline of the start page",
+    ...texts({ control: "Find your next bike" }),
+  });
   const checkout = { description: "One-page checkout", owner: "payments", tags: ["web"], defaultVariant: "off" };
   await node.setFlag("new-checkout", checkout);
   const rules = [
-    { id: "staff", conditions: [{ attribute: "email", operator: "ENDS_WITH", values: ["@example.com"] }], variant: "on" },
-    { id: "first-markets", conditions: [{ attribute: "country", operator: "IN", values: ["DE", "AT"] }], split: split(2_500) },
+    {
+      id: "staff",
+      conditions: [{ attribute: "email", operator: "ENDS_WITH", values: ["@example.com"] }],
+      variant: "on",
+    },
+    {
+      id: "first-markets",
+      conditions: [{ attribute: "country", operator: "IN", values: ["DE", "AT"] }],
+      split: split(2_500),
+    },
   ];
   await node.setFlag("new-checkout", { ...checkout, rules });
-  await node.call("ImpactService/SetContextSample", { parent: PRODUCTION, sample: { attributes: ["country", "platform", "email"] } });
+  await node.call("ImpactService/SetContextSample", {
+    parent: PRODUCTION,
+    sample: { attributes: ["country", "platform", "email"] },
+  });
   await runBandit(node);
   await traffic(node, "new-checkout", {});
   await causeIncident(node);
   await node.proposeRollback("search-ranking", "p99 latency has been above 800 ms for 5 minutes");
   await node.call("UpliftService/TrainUplift", { name: `${PRODUCTION}/experiments/button-text` });
-  const campaign = { name: `${PRODUCTION}/campaigns/headline`, flag: "headline", primaryMetric: "purchase", guardrails: [{ metric: "error" }] };
+  const campaign = {
+    name: `${PRODUCTION}/campaigns/headline`,
+    flag: "headline",
+    primaryMetric: "purchase",
+    guardrails: [{ metric: "error" }],
+  };
   await node.call("CampaignService/CreateCampaign", { campaign });
-  const entries = ["Show customer reviews", "Add a countdown timer", "Remove form fields", "Show star ratings"].map((description, index) => ({
-    id: `past-${index + 1}`,
-    description,
-    effects: [{ metric: "purchase", variant: "treatment", lift: random() * 0.12 - 0.03, standardError: 0.02 }],
-  }));
+  const entries = ["Show customer reviews", "Add a countdown timer", "Remove form fields", "Show star ratings"].map(
+    (description, index) => ({
+      id: `past-${index + 1}`,
+      description,
+      effects: [{ metric: "purchase", variant: "treatment", lift: random() * 0.12 - 0.03, standardError: 0.02 }],
+    }),
+  );
   await node.call("MemoryService/ImportMemory", { name: `${PRODUCTION}/memory-imports/simulated`, entries });
 }
 
@@ -111,7 +142,12 @@ async function runBandit(node: Node): Promise<void> {
 async function causeIncident(node: Node): Promise<void> {
   node.run("telemetry configure --period 1s");
   const rules = [{ id: "rollout", split: split(2_500) }];
-  await node.setFlag("wallet-pay", { description: "Pay with a phone wallet", owner: "payments", defaultVariant: "off", rules });
+  await node.setFlag("wallet-pay", {
+    description: "Pay with a phone wallet",
+    owner: "payments",
+    defaultVariant: "off",
+    rules,
+  });
   node.run("guardrail set wallet-pay --metric error");
   for (let batch = 0; batch < 5; batch++) await traffic(node, "wallet-pay", { error: { on: 0.03, off: 0.03 } });
   await until("an incident", async () => {

@@ -15,7 +15,9 @@ await node.setFlag("checkout");
 
 const [port, secret] = [await freePort(), randomUUID()];
 const provider = new Provider(`http://127.0.0.1:${port}`, {
-  clients: [{ client_id: "featureops", client_secret: secret, redirect_uris: [`${node.url}/console/sign-in/callback`] }],
+  clients: [
+    { client_id: "featureops", client_secret: secret, redirect_uris: [`${node.url}/console/sign-in/callback`] },
+  ],
   jwks: { keys: [generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey.export({ format: "jwk" })] },
   claims: { email: ["email", "email_verified"], groups: ["groups"] },
   pkce: { required: () => true },
@@ -23,7 +25,12 @@ const provider = new Provider(`http://127.0.0.1:${port}`, {
   features: { devInteractions: { enabled: false } },
   findAccount: (_context, sub) => ({
     accountId: sub,
-    claims: () => ({ sub, email: `${sub}@example.com`, email_verified: sub !== "unverified", groups: sub === "operator" ? ["sre"] : [] }),
+    claims: () => ({
+      sub,
+      email: `${sub}@example.com`,
+      email_verified: sub !== "unverified",
+      groups: sub === "operator" ? ["sre"] : [],
+    }),
   }),
 });
 /** Who logs in and consents at the provider. */
@@ -32,7 +39,10 @@ const server = createServer(async (request, response) => {
   if (!request.url?.startsWith("/interaction/")) return provider.callback()(request, response);
   const grant = new provider.Grant({ accountId, clientId: "featureops" });
   grant.addOIDCScope("openid email groups");
-  await provider.interactionFinished(request, response, { login: { accountId }, consent: { grantId: await grant.save() } });
+  await provider.interactionFinished(request, response, {
+    login: { accountId },
+    consent: { grantId: await grant.save() },
+  });
 }).listen(port, "127.0.0.1");
 
 writeFileSync(join(node.folder, "secret"), `${secret}\n`);
@@ -101,7 +111,10 @@ test("an unverified address gets no access", async () => {
 
 test("a callback with the wrong state or nonce is rejected", async () => {
   accountId = "operator";
-  for (const [parameter, message] of [["state", "started in another browser"], ["nonce", "nonce mismatch"]]) {
+  for (const [parameter, message] of [
+    ["state", "started in another browser"],
+    ["nonce", "nonce mismatch"],
+  ]) {
     const start = await tab.page.request.get(`${node.url}/console/sign-in/oidc`, { maxRedirects: 0 });
     const url = new URL(start.headers().location);
     url.searchParams.set(parameter, "another");

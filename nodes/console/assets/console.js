@@ -3,7 +3,12 @@
   const COLOURS = 8;
   const CHART_HEIGHT = 200;
   // By the seconds between ticks.
-  const TIME_LABELS = [[86_400, "{MMM} {D}"], [3_600, "{WWW} {HH}:{mm}"], [60, "{HH}:{mm}"], [0, "{HH}:{mm}:{ss}"]];
+  const TIME_LABELS = [
+    [86_400, "{MMM} {D}"],
+    [3_600, "{WWW} {HH}:{mm}"],
+    [60, "{HH}:{mm}"],
+    [0, "{HH}:{mm}:{ss}"],
+  ];
   // Counts change without an event.
   const POLL_MS = 10_000;
   const REFRESH_GAP_MS = 400;

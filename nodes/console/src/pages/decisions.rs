@@ -121,7 +121,7 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
     let sentences =
         decision.narrative.iter().map(|sentence| &sentence.text).filter(|text| **text != decision.reason);
     html! {
-        (card("Why", html! { p { (decision.reason) } (ui::bullets(sentences)) }))
+        (card("Why", html! { p { (decision.reason) } ul.bullets { @for sentence in sentences { li { (text::rounded(sentence)) } } } }))
         @if !decision.weights_after.is_empty() { (card("Traffic", html! {
             @for (label, weights) in [("Before", &decision.weights_before), ("After", &decision.weights_after)] {
                 @if !weights.is_empty() { div { small { (label) } (chart::split(&variants(decision), weights)) } }

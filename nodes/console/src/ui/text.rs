@@ -114,3 +114,23 @@ impl Context {
 pub fn estimate([lower, value, upper]: [f64; 3], format: fn(f64) -> String) -> Markup {
     html! { strong { (format(value)) } @if value.is_finite() { small { (format(lower)) " to " (format(upper)) } } }
 }
+
+/// Shortens the ten-digit numbers that decision records keep for replay.
+pub fn rounded(text: &str) -> String {
+    let shorten = |word: &str| {
+        let figure = word.trim_end_matches(['.', ',', ';', ')']);
+        match figure.parse() {
+            Ok(value) if figure.contains('.') && figure.len() > 8 => word.replacen(figure, &number(value), 1),
+            _ => word.to_owned(),
+        }
+    };
+    text.split(' ').map(shorten).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_long_decimals_are_rounded() {
+        assert_eq!(super::rounded("1.10 of 123456789 is 0.8871156791."), "1.10 of 123456789 is 0.8871.");
+    }
+}

@@ -58,14 +58,15 @@ fn verdict(cx: &Context, experiment: &v1::Experiment, analysis: &v1::ExperimentA
         (_, Some(arm)) => advice(arm),
         (_, None) => (Tone::Info, "Waiting for data".to_owned()),
     };
-    let reasons = |arm: &v1::ArmDecision| html! { @for sentence in &arm.narrative { (sentence.text) " " } };
+    let reasons = |arm: &v1::ArmDecision| ui::bullets(arm.narrative.iter().map(|sentence| &sentence.text));
     html! { section.banner.verdict.(tone) {
         h2 { (title) }
-        @if let Some(arm) = leading { p { (reasons(arm)) } }
+        @for sentence in leading.iter().flat_map(|arm| &arm.narrative).take(2) { p { (sentence.text) } }
         @if experiment.state() == State::Tripped { p { a href=(cx.url_of("flags", &experiment.flag)) { "See why, and resume the flag" } } }
-        @for arm in analysis.decisions.iter().filter(|arm| Some(*arm) != leading) {
-            details { summary { (advice(arm).1) } p { (reasons(arm)) } }
-        }
+        @if leading.is_some() { details {
+            summary { "Reasoning for each variant" }
+            @for arm in &analysis.decisions { h3 { (advice(arm).1) } (reasons(arm)) }
+        } }
     } }
 }
 
