@@ -157,7 +157,7 @@ class SingleNode(unittest.TestCase):
         redis.run("hset user:1 plan pro")
         settings = {"redis.url": redis.url, "redis.attributes": "plan", "redis.timeout_ms": 1_000}
         node = Node(self.sandbox, export.SETTINGS | settings)
-        node.start_experiment("--policy linucb --context plan")
+        node.start_experiment("--policy linucb --attribute plan")
         node.wait_healthy("warehouse", "redis")
         for _ in range(3):
             answer = node.call(
