@@ -74,11 +74,11 @@ class Scenarios(unittest.TestCase):
     def test_advice_and_variations(self) -> None:
         advice = self.node.ask("How can we improve checkout conversion?")
         self.assertIn("\n2. ", advice["text"])
-        self.assertNotIn("% chance", advice["text"], "there is no history to support a number")
+        self.assertNotIn("Chance of success:", advice["text"], "there is no history to support a number")
         variations = self.node.ask("Generate 3 variations of the checkout button")["text"]
         self.assertIn("\n3. ", variations)
         self.assertNotIn("\n4. ", variations)
-        self.assertIn("0 of 0", self.node.ask("have we ever tested pricing?")["text"])
+        self.assertIn("among 0 past", self.node.ask("have we ever tested pricing?")["text"])
 
     def test_nothing_is_applied_without_a_clear_and_confirmed_request(self) -> None:
         before = self.node.flags()

@@ -177,6 +177,7 @@ impl Llm {
     fn http(&self) -> Result<reqwest::Client, Error> {
         let build = || {
             // Fails only if a provider is installed already.
+            #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds without CMake")]
             let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
             let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).no_gzip();
             builder.build().map_err(|error| Error::Setup(error.to_string()))
