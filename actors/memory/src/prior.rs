@@ -16,6 +16,10 @@ const SCALES: [f64; 6] = [0.125, 0.25, 0.5, 1.0, 2.0, 4.0];
 /// Pseudo-observations per component, which keep a short history from ruling any out.
 const PSEUDO_COUNTS: [f64; 6] = [0.25, 0.25, 0.5, 1.0, 0.5, 0.05];
 const EM_ROUNDS: usize = 40;
+/// Smaller tests often try larger changes, so the prior's variance may grow with a power of the standard error.
+const EXPONENTS: [f64; 2] = [1.0, 1.5];
+/// The gain in log-likelihood that justifies such a power.
+const MIN_GAIN: f64 = 3.0;
 /// At this many results, a pattern's observed success rate counts as much as the modelled one.
 const MODEL_WEIGHT: f64 = 30.0;
 
@@ -96,25 +100,27 @@ struct Center {
     wins: f64,
 }
 
+#[derive(Clone)]
 pub struct Prior {
     patterns: BTreeMap<String, Center>,
     untested: Center,
-    /// Weights and variances.
+    /// Weights, and variances at the median standard error.
     components: Vec<(f64, f64)>,
+    exponent: f64,
     /// Evenly spaced quantiles of past standard errors.
     errors: Vec<f64>,
     experiments: usize,
 }
 
-/// The posterior probability of each component, given its weight and variance and a residual with its own variance.
-fn responsibilities(components: &[(f64, f64)], residual: f64, noise: f64) -> Vec<f64> {
+/// The posterior probability of each component, and the log-likelihood, of a residual with variance `noise`.
+fn responsibilities(components: &[(f64, f64)], residual: f64, noise: f64) -> (Vec<f64>, f64) {
     let log_density = |(weight, variance): &(f64, f64)| {
         weight.ln() - 0.5 * ((variance + noise).ln() + residual * residual / (variance + noise))
     };
     let logs: Vec<f64> = components.iter().map(log_density).collect();
     let largest = logs.iter().copied().fold(f64::MIN, f64::max);
     let total: f64 = logs.iter().map(|log| (log - largest).exp()).sum();
-    logs.iter().map(|log| (log - largest).exp() / total).collect()
+    (logs.iter().map(|log| (log - largest).exp() / total).collect(), largest + total.ln())
 }
 
 impl Prior {
@@ -139,11 +145,20 @@ impl Prior {
                 ..Center::default()
             },
             components: SCALES.iter().map(|scale| (1.0, spread * scale * scale)).collect(),
+            exponent: 0.0,
             errors: (0..20).filter_map(|at| errors.get((2 * at + 1) * errors.len() / 40).copied()).collect(),
             experiments,
         };
         prior.fit_patterns(observations, spread)?;
-        prior.fit_mixture(observations);
+        let scaled = EXPONENTS.map(|exponent| Self { exponent, ..prior.clone() });
+        let mut best = prior.fit_mixture(observations) + MIN_GAIN;
+        for mut candidate in scaled {
+            let likelihood = candidate.fit_mixture(observations);
+            if likelihood <= best {
+                break;
+            }
+            (prior, best) = (candidate, likelihood);
+        }
         Some(prior)
     }
 
@@ -172,17 +187,18 @@ impl Prior {
         Some(())
     }
 
-    /// Expectation-maximization of the weights, which start equal.
-    fn fit_mixture(&mut self, observations: &[Observation]) {
+    /// Expectation-maximization of the weights, which start at 1. Returns the log-likelihood.
+    fn fit_mixture(&mut self, observations: &[Observation]) -> f64 {
         let likelihood = |each: &Observation| {
             let residual = each.study.effect - self.center(&each.effect.pattern).mean;
-            responsibilities(&self.components, residual, each.study.standard_error.powi(2))
+            let error = each.study.standard_error;
+            responsibilities(&self.components_at(error), residual, error * error)
         };
-        let likelihoods: Vec<Vec<f64>> = observations.iter().map(likelihood).collect();
+        let likelihoods: Vec<(Vec<f64>, f64)> = observations.iter().map(likelihood).collect();
         let mut weights = PSEUDO_COUNTS;
         for _ in 0..EM_ROUNDS {
             let mut counts = PSEUDO_COUNTS;
-            for row in &likelihoods {
+            for (row, _) in &likelihoods {
                 let total: f64 =
                     row.iter().zip(&weights).map(|(likelihood, weight)| likelihood * weight).sum();
                 for ((count, likelihood), weight) in counts.iter_mut().zip(row).zip(&weights) {
@@ -195,6 +211,16 @@ impl Prior {
         for (component, weight) in self.components.iter_mut().zip(weights) {
             component.0 = weight / total;
         }
+        let mixed =
+            |row: &[f64]| row.iter().zip(weights).map(|(share, weight)| share * weight / total).sum::<f64>();
+        likelihoods.iter().map(|(row, log)| log + mixed(row).ln()).sum()
+    }
+
+    /// The mixture for a test with this standard error. An error of 0 stands for a typical test.
+    fn components_at(&self, error: f64) -> Vec<(f64, f64)> {
+        let median = self.errors.get(self.errors.len() / 2).filter(|_| error > 0.0);
+        let factor = median.map_or(1.0, |median| (error / median).clamp(0.2, 5.0).powf(self.exponent));
+        self.components.iter().map(|(weight, variance)| (*weight, variance * factor)).collect()
     }
 
     fn center(&self, pattern: &str) -> Center {
@@ -209,9 +235,10 @@ impl Prior {
     pub fn shrink(&self, effect: &MemoryEffect) -> MemoryEstimate {
         let (center, study) = (self.center(&effect.pattern), study(effect));
         let (residual, noise) = (study.effect - center.mean, study.standard_error.powi(2));
-        let shares = responsibilities(&self.components, residual, noise + center.variance);
+        let components = self.components_at(study.standard_error);
+        let (shares, _) = responsibilities(&components, residual, noise + center.variance);
         let (mut mean, mut square) = (0.0, 0.0);
-        for (share, (_, variance)) in shares.iter().zip(&self.components) {
+        for (share, (_, variance)) in shares.iter().zip(&components) {
             let kept = 1.0 - noise / (variance + center.variance + noise);
             mean += share * kept * residual;
             square += share * (kept * noise + (kept * residual).powi(2));
@@ -231,7 +258,7 @@ impl Prior {
         let tail = |variance: f64| {
             normal_cdf((center.mean - threshold) / (variance + center.variance + error * error).sqrt())
         };
-        self.components.iter().map(|(weight, variance)| weight * tail(*variance)).sum()
+        self.components_at(error).iter().map(|(weight, variance)| weight * tail(*variance)).sum()
     }
 
     pub fn forecast(&self, pattern: &str) -> MemoryForecast {

@@ -184,6 +184,8 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
         outcome: rewards[*row],
     };
     let qini = qini(&rows.iter().map(ranked).collect::<Vec<_>>(), options.seed);
+    // The bootstrap holds the scores fixed, but cross-fitting can double the variance.
+    let radius = std::f64::consts::SQRT_2 * qini.radius;
     // Ties are scattered, because a file may be sorted by arm or outcome.
     let scatter = |row: usize| (row as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut ranking = rows.clone();
@@ -212,8 +214,8 @@ pub fn build(problem: &Problem, fit: &CrossFit) -> Fit {
         treated_users: rows.iter().filter(|row| data.treated[**row]).count() as u32,
         average_effect: Some(estimate(rows, |row| options.sign() * users[row].robust)),
         qini: qini.coefficient,
-        qini_lower: qini.coefficient - qini.radius,
-        qini_upper: qini.coefficient + qini.radius,
+        qini_lower: qini.coefficient - radius,
+        qini_upper: qini.coefficient + radius,
         auuc: qini.auuc,
         qini_curve: qini.curve,
         heterogeneity,

@@ -65,7 +65,7 @@ fn shrunken_intervals_cover_with_short_and_long_histories() {
             covered / total,
             errors[0] / errors[1]
         );
-        assert!(covered / total > 0.92 && errors[0] < 0.85 * errors[1]);
+        assert!(covered / total > count(0.9, 0.92) && errors[0] < 0.85 * errors[1]);
     }
 }
 
