@@ -12,7 +12,7 @@ pub const HORIZON: u32 = 15;
 
 pub type Features = [f64; 9];
 
-pub const WEIGHTS: Features = [2.459, 0.543, -0.043, -0.376, 0.418, 3.792, 0.271, -1.547, -2.915];
+pub const WEIGHTS: Features = [2.529, 0.543, 0.046, -0.393, 0.604, 3.726, 0.275, -1.586, -2.706];
 
 /// `progress` is the largest e-value as a share of the rollback threshold. `projected` is the largest forecast
 /// excess over the margin and `drift` the steepest slope, both in standard errors. `noise` is the variance between the arms

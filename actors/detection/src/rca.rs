@@ -159,7 +159,7 @@ pub fn rank(series: &[Series], calls: &[(String, String)]) -> Vec<Cause> {
     ranking(series, calls, false)
 }
 
-/// Like [`rank`], for a normal period that does not adjoin the anomalous one. Load and deployments may have changed
+/// Like [`rank`], for a normal period long before or after the anomalous one. Load and deployments may have changed
 /// in between, so shifts that develop during the anomalous period count more than those it starts with.
 pub fn rank_against_distant_baseline(series: &[Series], calls: &[(String, String)]) -> Vec<Cause> {
     ranking(series, calls, true)

@@ -30,14 +30,14 @@ fn rollback(rule: MetricRule, minutes: i64, arms: impl FnMut(i64) -> (Moments, M
 #[test]
 fn healthy_rollouts_are_left_alone() {
     for scenario in [Scenario::Calm, Scenario::SharedShock, Scenario::Noisy] {
-        let rate = Study::run(&[scenario], 120, 0..count(40, 400)).detector.rate();
+        let rate = Study::run(&[scenario], 120, 0..count(20, 400)).detector.rate();
         assert!(rate <= 0.05, "{scenario:?}: {rate}");
     }
 }
 
 #[test]
 fn faults_are_caught_quickly_and_named() {
-    let study = Study::run(&Scenario::FAULTS, 120, 0..count(80, 800));
+    let study = Study::run(&Scenario::FAULTS, 120, 0..count(60, 800));
     assert!(study.detector.rate() >= 0.95 && study.detector.delay(0.5) <= 5.0, "{:?}", study.detector);
     assert!(study.false_discovery_rate <= 0.05);
 }

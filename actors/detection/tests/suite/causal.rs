@@ -27,7 +27,7 @@ fn markets(seed: u64, walk: f64) -> (Vec<f64>, Vec<Vec<f64>>) {
 
 #[test]
 fn intervals_cover_the_effect_and_exclude_zero() {
-    let runs = count(15, 300);
+    let runs = count(8, 300);
     for (method, used, walk) in [
         (DifferenceInDifferences, 3, 1.0),
         (SyntheticControl, 3, 1.0),

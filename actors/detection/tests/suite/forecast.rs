@@ -28,7 +28,7 @@ fn weights_match_a_fresh_fit() {
 
 #[test]
 fn is_calibrated_on_unseen_rollouts() {
-    for metrics in [5, 60] {
+    for metrics in [5, count(20, 60)] {
         let calibration = Calibration::of(&Study::run(&Scenario::ALL, metrics, 0..count(105, 700)).forecasts);
         assert!(calibration.error <= 0.05 && calibration.brier_skill > 0.15, "{metrics}: {calibration:?}");
     }

@@ -48,13 +48,13 @@ fn service(column: &Column, services: &BTreeSet<&str>) -> String {
     column.group.as_deref().or(known).unwrap_or_default().to_owned()
 }
 
-/// Whether the gap between the periods exceeds both an hour and the length of the anomalous one.
+/// Whether more than a week lies between the periods.
 fn are_distant(normal: &Frame, anomalous: &Frame) -> bool {
     let ([first, .., last], [start, .., end]) = (normal.times.as_slice(), anomalous.times.as_slice()) else {
         return false;
     };
     let gap = (start.value - last.value).max(first.value - end.value);
-    first.value >= MIN_UNIX_TIME && gap > (end.value - start.value).max(3_600.0)
+    first.value >= MIN_UNIX_TIME && gap > 7.0 * 86_400.0
 }
 
 pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
