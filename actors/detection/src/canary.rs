@@ -320,11 +320,17 @@ impl Canary {
             (rejected(self.settings.rollback_alpha), rejected(self.settings.step_down_alpha));
         let probability = self.features().map_or(0.0, |features| forecast::probability(&features));
 
+        // A forecast reduces traffic only with half of the log evidence that a step down otherwise needs.
+        let halfway = |metric: &Metric| {
+            square(metric.e_value) * self.settings.step_down_alpha >= self.metrics.len() as f64
+        };
         let (action, metrics) = match suspects.iter().find(|metric| metric.rule.guardrail) {
             _ if has_guardrail(&certain) => (Some(Action::Rollback), certain),
             _ if catastrophic => (Some(Action::Rollback), catastrophes),
             _ if has_guardrail(&likely) => (Some(Action::StepDown), likely),
-            Some(worst) if probability >= STEP_DOWN_PROBABILITY => (Some(Action::StepDown), vec![*worst]),
+            Some(worst) if probability >= STEP_DOWN_PROBABILITY && halfway(worst) => {
+                (Some(Action::StepDown), vec![*worst])
+            }
             Some(worst) if probability >= HOLD_PROBABILITY => (Some(Action::Hold), vec![*worst]),
             _ => ((!likely.is_empty()).then_some(Action::Hold), likely),
         };

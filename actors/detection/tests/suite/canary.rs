@@ -36,6 +36,12 @@ fn healthy_rollouts_are_left_alone() {
 }
 
 #[test]
+fn a_few_healthy_metrics_are_rarely_even_held() {
+    let rate = Study::run(&[Scenario::Calm, Scenario::SharedShock], 3, 0..300).action_rate;
+    assert!(rate <= 0.05, "{rate}");
+}
+
+#[test]
 fn faults_are_caught_quickly_and_named() {
     let study = Study::run(&Scenario::FAULTS, 120, 0..count(60, 800));
     assert!(study.detector.rate() >= 0.95 && study.detector.delay(0.5) <= 5.0, "{:?}", study.detector);
