@@ -17,7 +17,7 @@ const CONVENTIONS: [(&str, &str); 4] = [
     ("browser", "chrome firefox safari"),
 ];
 const SYNONYMS: [&str; 4] = [
-    "employee staff internal internalstaff internalemployee",
+    "employee staff internal internally internalstaff internalemployee",
     "beta betatester",
     "ios iphone",
     "production prod",

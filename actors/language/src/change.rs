@@ -49,8 +49,12 @@ impl Parser {
         clauses::shares(tokens, &mut intent, &mut pace)?;
         let is_full = intent.percent.is_none_or(|percent| percent == 100.0) && remove(tokens, "fully");
         let mut is_destination = false;
+        let is_vague = !tokens.has("names_a_flag") && !explanation.has("names_a_flag");
 
         if !is_new {
+            if let Some(range) = tokens.locate("new_flag_noun", 0) {
+                tokens.remove(range.start);
+            }
             let may_be_new = pace.is_gradual || tokens.has("ramp");
             is_destination = self.read_flag(tokens, &explanation, may_be_new, &mut intent)?;
         }
@@ -62,14 +66,19 @@ impl Parser {
         intent.everyone |= intent.audience.is_empty() && (is_full || tokens.is("finish"));
         intent.action = if is_new {
             new_flag_action(tokens, &mut intent, pace.is_gradual)?
-        } else if pace.is_gradual {
+        } else if pace.is_gradual
+            && !(tokens.has("rollout_noun") && (tokens.is("pause") || tokens.is("kill")))
+        {
             if !tokens.is("staged") || tokens.has("lowering") {
                 return Err(not_understood(tokens));
             }
             Action::Rollout
         } else {
-            self.action(tokens, &intent, says_only || is_full)?
+            self.action(tokens, &intent, says_only || is_full || audience.has("everyone"))?
         };
+        if intent.action == Action::Archive && is_vague {
+            return Err(format!("Do you mean \"archive {}\"?", intent.flag));
+        }
         let gives = matches!(intent.action, Action::Enable | Action::Rollout);
         // "Roll back to X" does not roll back X, and "expand from staff" does not target staff.
         let removes_destination = is_destination
@@ -152,17 +161,9 @@ impl Parser {
             .or(names.first())
             .cloned()
         else {
-            let mut subject = explanation.to_vec();
-            take(&mut subject, "before_subject");
-            let subject: Vec<Token> = subject
-                .into_iter()
-                .take_while(|token| token.is_name() && !token.is("symptom") && !token.is("linking_verb"))
-                .collect();
-            let is_clear = tokens.has("pronoun") && explanation.iter().filter_map(Token::flag).count() <= 1;
             intent.flag = self
-                .find_flag(&subject.text())
-                .ok()
-                .filter(|_| is_clear)
+                .antecedent(explanation)
+                .filter(|_| tokens.has("pronoun") || tokens.is("kill"))
                 .ok_or_else(|| self.which_flag(""))?;
             return Ok(false);
         };
@@ -173,38 +174,58 @@ impl Parser {
             ([Token { kind: Kind::Flag(key), .. }], _) => key.clone(),
             // "Increase checkout conversion to 5%" is a goal.
             ([Token { kind: Kind::Metric(_), .. }], _) => return Err(self.which_flag("")),
-            (_, Ok(key)) => {
-                intent.notes.push(format!("Read \"{}\" as the flag {key}.", name.text()));
-                key
-            }
+            (_, Ok(key)) => key,
             (_, Err(candidates)) => {
-                let name = name
-                    .get(
-                        usize::from(
-                            name.len() > 2 && name.first().is_some_and(|token| token.word == "new"),
-                        )..,
-                    )
-                    .unwrap_or_default();
-                let is_plain = name.len() <= MAX_IMPLIED_NAME_WORDS
-                    && name.iter().all(|token| token.flag().is_none() && !token.word.ends_with("ly"));
-                let resembles = self
-                    .similar_flags(&name.text())
-                    .iter()
-                    .any(|key| strsim::normalized_levenshtein(key, &creation::key(name)) > 0.7);
-                if !may_be_new
-                    || !is_plain
-                    || resembles
-                    || !candidates.is_empty()
-                    || before.has("before_audience")
-                {
-                    return Err(self.which_flag(&name.text()));
-                }
-                creation::key(name)
+                let key = self
+                    .implied_key(before, &name, tokens.get(run.end))
+                    .filter(|_| may_be_new && candidates.is_empty());
+                key.ok_or_else(|| self.which_flag(&name.text()))?
             }
         };
+        if normalize(&name.text()) != normalize(&intent.flag) {
+            intent.notes.push(format!("Read \"{}\" as the flag {}.", name.text(), intent.flag));
+        }
         merge(tokens, run, Kind::Flag(intent.flag.clone()));
         remove(tokens, "flag_phrase");
         Ok(is_destination)
+    }
+
+    /// What "it" refers to: the one flag that an explanation names, or else its subject.
+    fn antecedent(&self, explanation: &[Token]) -> Option<String> {
+        let mut named = explanation.iter().filter_map(Token::flag);
+        if let Some(key) = named.next() {
+            let is_qualified = explanation.has("qualified_flag");
+            return (!is_qualified && named.all(|other| other == key)).then(|| key.to_owned());
+        }
+        let subject = explanation
+            .iter()
+            .skip_while(|token| token.is("the"))
+            .take_while(|token| token.is_name() && !token.is("symptom") && !token.is("linking_verb"));
+        self.find_flag(&subject.cloned().collect::<Vec<_>>().text()).ok()
+    }
+
+    /// The key of a flag that a rollout would create, unless the name is doubtful or resembles an existing one.
+    fn implied_key(&self, before: &[Token], name: &[Token], next: Option<&Token>) -> Option<String> {
+        let is_cut_short = next.zip(name.last()).is_some_and(|(next, last)| {
+            next.span.start == last.span.end && next.is_open() && !next.is("after_new_name")
+        });
+        let is_adjective = name.first()?.word == "new" && (name.len() > 2 || before.has_word("a"));
+        let name = name.get(usize::from(is_adjective)..)?;
+        let is_plain = |token: &Token| {
+            !matches!(token.kind, Kind::Flag(_) | Kind::Metric(_)) && !token.word.ends_with("lly")
+        };
+        let key = creation::key(name);
+        let resembles =
+            self.similar_flags(&key).iter().any(|known| strsim::normalized_levenshtein(known, &key) > 0.7);
+        let is_placed = before.has("before_new_name")
+            || (next.is_some_and(|next| next.word == "rollout")
+                && before.last().is_none_or(|token| token.is("the")));
+        (is_placed
+            && !is_cut_short
+            && !resembles
+            && name.len() <= MAX_IMPLIED_NAME_WORDS
+            && name.iter().all(is_plain))
+        .then_some(key)
     }
 
     /// Decides the action from the verbs that remain.

@@ -7,7 +7,8 @@ use crate::token::{Kind, Token, tag};
 use crate::{Guardrail, Intent, Parser, dates};
 
 pub fn guardrails(parser: &Parser, tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<(), String> {
-    let margin = if tokens.has("guardrail") { number(tokens, "margin") } else { None };
+    let margin =
+        if tokens.has("guardrail") && !tokens.has("two_margins") { number(tokens, "margin") } else { None };
     while let Some(range) = tokens.locate("guardrail", 0) {
         let flags: Vec<Token> = tokens
             .get(range.clone())
@@ -37,7 +38,7 @@ pub fn guardrails(parser: &Parser, tokens: &mut Vec<Token>, intent: &mut Intent)
             let is_absolute = predicate.has("absolute") && !predicate.has_word("by");
             match predicate.iter().find(|token| token.number().is_some()).map(|token| &token.kind) {
                 Some(Kind::Percent(percent)) if is_absolute => guardrail.threshold = Some(percent / 100.0),
-                Some(Kind::Percent(percent)) if predicate.has("worsens") => {
+                Some(Kind::Percent(percent)) if predicate.has("relative_limit") => {
                     guardrail.margin_percent = Some(*percent)
                 }
                 Some(Kind::Number(number)) if is_absolute => guardrail.threshold = Some(*number),
@@ -62,7 +63,7 @@ pub fn guardrails(parser: &Parser, tokens: &mut Vec<Token>, intent: &mut Intent)
         };
         *unset = margin;
     }
-    intent.default_guardrails |= remove(tokens, "any_guardrail");
+    intent.default_guardrails |= remove(tokens, "any_guardrail") && intent.guardrails.is_empty();
     Ok(())
 }
 
@@ -78,7 +79,15 @@ pub fn explanations(tokens: &mut Vec<Token>) -> Vec<Token> {
         let (request, reason) = clause.split_at(marker.as_ref().map_or(0, |marker| marker.start));
         let mut content =
             reason.get(marker.as_ref().map_or(0, |marker| marker.len())..).unwrap_or_default().to_vec();
-        let is_reason = marker.is_some() || (clause.len() < tokens.len() && content.has("symptom"));
+        // Background that precedes the request may be any statement, unless a colon makes the request a quotation.
+        // So may what follows a request that has no audience or share to qualify.
+        let is_background = (kept.has("explained_verb")
+            || (kept.is_empty() && clause.last().is_some_and(|token| token.word == "," && token.raw != ":")))
+            && content.has("statement")
+            && !content.has("request");
+        let is_reason = (marker.is_some() && (!reason.has("run_on") || content.has("symptom")))
+            || is_background
+            || (clause.len() < tokens.len() && reason.has("symptom"));
         take(&mut content, "opening");
         remove(&mut content, "harmless");
         // An audience that the request itself names adds nothing.
@@ -172,7 +181,7 @@ pub fn timing(tokens: &mut Vec<Token>, intent: &mut Intent, now: i64) -> Result<
     if let Some(clause) = deadline {
         intent.hours = Some((time(&clause)? - intent.start.unwrap_or(now)) as f64 / 3_600.0);
     }
-    pace.is_gradual |= intent.hours.is_some();
+    pace.is_gradual |= intent.hours.is_some() || tokens.has("then_ramp");
     if tokens.iter().any(|token| matches!(token.kind, Kind::Percent(_))) {
         tag(tokens, "then_everyone", |_| Some(Kind::Percent(100.0)));
     }
@@ -203,7 +212,9 @@ pub fn shares(tokens: &mut Vec<Token>, intent: &mut Intent, pace: &mut Pace) -> 
         && let Some(clause) = take(tokens, "share").or_else(|| take(tokens, "bare_share"))
     {
         intent.percent = clause.numbers().pop();
-        if tokens.has_word("by") || (is_relative && !clause.has_word("to")) {
+        if tokens.has_word("by")
+            || (is_relative && !clause.has_word("to") && !tokens.has_word("so") && !pace.is_gradual)
+        {
             return Err("What should the share be afterwards? Say, for example, \"to 30%\".".to_owned());
         }
         if clause.has("bare_share") && intent.percent.is_some_and(|share| share > 0.0 && share <= 1.0) {

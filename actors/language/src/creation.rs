@@ -41,6 +41,10 @@ fn take_after(tokens: &mut Vec<Token>, rule: &str) -> Option<Vec<Token>> {
 
 /// Returns whether the sentence creates a flag.
 pub fn read(tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<bool, String> {
+    if let Some(range) = tokens.locate("state_before_flag", 0) {
+        let state = tokens.remove(range.end - 1);
+        tokens.push(state);
+    }
     let mut described = None;
     if take(tokens, "create_head").is_none() {
         let Some(range) = tokens.locate("create_named_first", 0) else { return Ok(false) };
@@ -56,6 +60,7 @@ pub fn read(tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<bool, String
         remove(&mut head, "after_name");
         tokens.append(&mut head);
     }
+    intent.owner = label(tokens, "owned_by");
     let mut name = take_after(tokens, "called");
     if name.is_none() && described.is_none() {
         let at = usize::from(tokens.first().is_some_and(|token| token.word == ","));
@@ -72,7 +77,6 @@ pub fn read(tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<bool, String
     }
     intent.flag =
         key(&name.or(purpose).ok_or("What should the flag be called? Say \"create a flag called NAME\".")?);
-    intent.owner = label(tokens, "owned_by");
     intent.tag = label(tokens, "tagged");
     if let Some(list) = take(tokens, "variant_list") {
         let names = list

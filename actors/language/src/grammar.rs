@@ -51,7 +51,8 @@ static RULES: LazyLock<BTreeMap<&str, Pattern>> = LazyLock::new(|| {
     rules.into_iter().map(|(name, body)| (name, group(&mut body.into_iter(), None))).collect()
 });
 
-pub static RESERVED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["reserved"]));
+pub static RESERVED: LazyLock<BTreeSet<&str>> =
+    LazyLock::new(|| &words_of(["reserved"]) - &words_of(["unreserved"]));
 pub static CLOSED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["closed"]));
 pub static SPELLING: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["spelling"]));
 pub static VOCABULARY: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(RULES.keys().copied()));
@@ -167,7 +168,9 @@ pub trait Match {
 
 impl Match for [Token] {
     fn locate(&self, rule: &str, from: usize) -> Option<Range<usize>> {
-        (from..self.len().min(MAX_TOKENS)).find_map(|start| {
+        // One pass from all positions at once rules out most sentences.
+        let last_end = ends(rule, self, (1 << self.len().min(MAX_TOKENS)) - 1).checked_ilog2()? as usize;
+        (from..last_end).find_map(|start| {
             let end = ends(rule, self, 1 << start).checked_ilog2()? as usize;
             (end > start).then_some(start..end)
         })

@@ -107,7 +107,7 @@ impl Parser {
         if tokens.is_empty() {
             return Err("What would you like to do? Say \"help\" for examples.".to_owned());
         }
-        if tokens.has("negated") && !tokens.has("wh") && !tokens.has("harmless_negation") {
+        if tokens.has("negated") && !tokens.has("wh") && !tokens.has("harmless_opening") {
             return Err("That says what not to do, so I planned nothing. What should change?".to_owned());
         }
         let is_question = has_question_mark || tokens.has("question");

@@ -56,8 +56,10 @@ impl Parser {
                 let is_short_for = |known: &str| {
                     matches!(word, "rec" | "nav" | "notif" | "auth" | "dash") && known.starts_with(word)
                 };
+                let initial: String = word.chars().take(1).collect();
                 self.flag_words
-                    .iter()
+                    .range(initial.clone()..)
+                    .take_while(|(known, _)| known.starts_with(&initial))
                     .filter(|(known, _)| is_typo(word, known) || is_short_for(known))
                     .flat_map(|(_, uses)| uses)
                     .collect()
@@ -75,12 +77,18 @@ impl Parser {
         // Only separate words are dropped: `checkout-page` is a different key from `checkout`.
         let specific: Vec<&str> = phrase.split(' ').filter(|word| !Token::new(word).is("generic")).collect();
         let specific = words(&specific.join(" "));
+        let with_new: Vec<String> =
+            all.iter().filter(|word| *word == "new" || specific.contains(word)).cloned().collect();
+        if specific.is_empty() {
+            return Err(Vec::new());
+        }
         let is_prose = phrase.contains(' ');
         for (wanted, in_description) in [
             (&all, false),
             (&renamed, false),
-            (&specific, false),
+            (&with_new, false),
             (&all, is_prose),
+            (&specific, false),
             (&specific, is_prose && specific.len() > 1),
         ] {
             let sets = wanted.iter().map(|word| self.flags_with(word, in_description));

@@ -80,7 +80,7 @@ impl Parser {
             Action::Explain
         } else if (tokens.has("many_flags") && (exact.is_none() || !tokens.has("about_one_flag")))
             || (flag.is_none() && tokens.has("searching"))
-            || (exact.is_none() && tokens.has("search_opening"))
+            || (tokens.has("search_opening") && !tokens.has("history"))
         {
             self.filters(tokens, &mut intent)?;
             Action::Search
@@ -103,6 +103,9 @@ impl Parser {
                     .map(|token| Condition::new(USER, &token.raw)),
             );
             if intent.audience.is_empty() { Action::Status } else { Action::Explain }
+        } else if is_question && tokens.has("goal") {
+            text.trim().clone_into(&mut intent.query);
+            Action::Improve
         } else {
             return Ok(None);
         };
@@ -135,7 +138,7 @@ impl Parser {
         intent.author = label(tokens, "author");
         if tokens.has("targeting") {
             intent.audience = conditions(tokens);
-            tokens.retain(|token| token.condition().is_none());
+            tokens.retain(|token| token.condition().is_none() && !token.is("audience_noun"));
         }
         intent.state = STATES.into_iter().find(|(rule, _)| remove(tokens, rule)).map(|(_, state)| state);
         match tokens.iter().find(|token| token.is_in_class("PERCENT")).and_then(Token::number) {
@@ -147,6 +150,7 @@ impl Parser {
             None => {}
         }
         remove(tokens, "created_word");
+        remove(tokens, "state_word");
         intent.query = topic(tokens, "unchanged");
         Ok(())
     }

@@ -2,13 +2,14 @@
 
 use isocountry::CountryCode;
 
-use crate::catalog::normalize;
+use crate::catalog::{normalize, words};
 use crate::grammar::{CLOSED, MAX_TOKENS, Match, RESERVED, SPELLING, VOCABULARY};
 use crate::lookup::is_typo;
 use crate::token::{self, Kind, Token, merge, tag};
 use crate::{Condition, Operator, Parser, SEGMENT, USER, numbers};
 
 const MAX_PHRASE_WORDS: usize = 7;
+const MAX_LOOSE_WORDS: usize = 4;
 /// Country codes that usually mean something else in an engineer's sentence.
 const ABBREVIATIONS: &str = "QA GA AI ML PR HR TV ID PT ET MT NA CI CD LA SA IO CX BI";
 
@@ -41,7 +42,7 @@ impl Parser {
         });
         tag(&mut tokens, "user", |found| self.users(found));
         tag(&mut tokens, "comparison", comparison);
-        self.untag_name_parts(&mut tokens);
+        self.tag_loose_flags(&mut tokens);
         Ok(tokens)
     }
 
@@ -62,7 +63,7 @@ impl Parser {
             let is_name = token.kind == Kind::Quoted
                 || is_phrase(&token.raw)
                 || matches!(word_at(at.wrapping_sub(1)), "called" | "named" | "flag" | "toggle" | "create")
-                || word_at(at + 1) == "flag";
+                || (word_at(at + 1) == "flag" && !(last.word == "only" && is_phrase(&first.word)));
             let is_compound =
                 first.is("hyphen_prefix") || last.is("hyphen_suffix") || parts.iter().all(is_number);
             if last.word == "related" || (!is_name && is_compound && parts.iter().all(is_known)) {
@@ -89,7 +90,9 @@ impl Parser {
             let first = phrase.first()?;
             // With a flag `enable-search`, the first word of "enable search" is still the verb.
             let is_verb = first.is("command") && (before.is_empty() || before.is("opening"));
-            if is_verb || (length == 1 && CLOSED.contains(first.word.as_str()) && first.raw != "US") {
+            // "to go" is not Togo.
+let is_country = |kind: &Kind| matches!(kind, Kind::Condition(condition) if condition.attribute == self.catalog.country_attribute());
+if is_verb || ((length == 1 || meanings.iter().any(is_country)) && CLOSED.contains(first.word.as_str()) && first.raw != "US") {
                 return None;
             }
             let follows_flag = before.iter().any(|token| token.flag().is_some());
@@ -173,19 +176,40 @@ impl Parser {
         }))
     }
 
-    /// In "free shipping", "free" belongs to a flag's name and is not a plan.
-    fn untag_name_parts(&self, tokens: &mut [Token]) {
+    /// Marks references of several words, some of which may also be verbs or audiences, as in "free shipping".
+    fn tag_loose_flags(&self, tokens: &mut Vec<Token>) {
         for at in 0..tokens.len() {
-            if let Some([first, second]) = tokens.get_mut(at..at + 2)
-                && first.condition().is_some()
-                && second.kind == Kind::Word
-                && !RESERVED.contains(second.word.as_str())
-                && second.is_open()
-                && self.find_flag(&format!("{} {}", first.raw, second.raw)).is_ok()
-            {
-                *first = Token { span: first.span.clone(), ..Token::new(&first.raw) };
+            let found = (2..=MAX_LOOSE_WORDS).rev().find_map(|length| {
+                Some((length, self.loose_flag(tokens.get(..at)?, tokens.get(at..at + length)?)?))
+            });
+            if let Some((length, key)) = found {
+                merge(tokens, at..at + length, Kind::Flag(key));
             }
         }
+    }
+
+    fn loose_flag(&self, before: &[Token], phrase: &[Token]) -> Option<String> {
+        let first = phrase.first()?;
+        let is_part = |token: &Token| token.is_open() && !matches!(token.kind, Kind::Metric(_));
+        if !phrase.iter().all(is_part)
+            || !phrase.iter().any(Token::is_name)
+            || phrase.has("never_in_reference")
+        {
+            return None;
+        }
+        let is_verb = RESERVED.contains(first.word.as_str()) && (before.is_empty() || before.is("opening"));
+        let is_new = first.word == "new" && before.last().is_some_and(|token| token.word == "a");
+        let key = self.find_flag(&phrase.text()).ok().filter(|_| !is_verb && !is_new)?;
+        // A description may mention an audience, a variant or another flag, which must not vanish into the name.
+        let (parts, variants) = (words(&key), &self.catalog.flags.get(&key)?.variants);
+        let belongs = |token: &Token| match &token.kind {
+            Kind::Flag(named) => *named == key,
+            _ => {
+                parts.contains(&normalize(&token.raw))
+                    || (token.condition().is_none() && !variants.contains(&token.word))
+            }
+        };
+        phrase.iter().all(belongs).then_some(key)
     }
 }
 
@@ -234,7 +258,9 @@ fn comparison(found: &[Token]) -> Option<Kind> {
     let values = match found.last()?.condition() {
         // Versions do not order like numbers: 2.10 comes after 2.9.
         _ if found.has("comparator") && attribute.to_lowercase().contains("version") => return None,
-        _ if found.has("comparator") => vec![found.numbers().first()?.to_string()],
+        _ if found.has("comparator") || found.first()?.number().is_some() => {
+            vec![found.numbers().first()?.to_string()]
+        }
         Some(condition) if condition.attribute == *attribute => condition.values.clone(),
         Some(_) if !found.text().contains('=') => return None,
         _ => vec![found.last()?.raw.clone()],

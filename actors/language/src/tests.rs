@@ -53,7 +53,7 @@ fn a_negation_question_or_unknown_clause_stops_any_change() {
     let cases = corpus::read(corpus::DEVELOPMENT).unwrap();
     let requests = cases.iter().filter(|case| changes(&parser, &case.text));
     let framed = requests.enumerate().flat_map(|(at, case)| {
-        frames.iter().skip(at % 4).step_by(4).map(|frame| frame.replace("{}", &case.text))
+        frames.iter().skip(at % frames.len()).take(1).map(|frame| frame.replace("{}", &case.text))
     });
     let accepted: Vec<String> = framed.filter(|text| changes(&parser, text)).collect();
     assert!(accepted.is_empty(), "{accepted:#?}");

@@ -112,6 +112,8 @@ impl Token {
             ("METRIC_WORD", Kind::Word | Kind::Quoted) => {
                 (self.is_name() || word == "time") && !self.is("guard_word")
             }
+            ("PAST", Kind::Word) => word.len() > 4 && word.ends_with("ed"),
+            ("GERUND", Kind::Word) => word.len() > 4 && word.ends_with("ing"),
             ("OPEN", _) => self.is_open(),
             ("KEY", _) => self.is_key(),
             ("USER_ID", _) => self.is_user_id(),
@@ -154,8 +156,12 @@ pub fn tag(tokens: &mut Vec<Token>, rule: &str, read: impl Fn(&[Token]) -> Optio
 
 /// All punctuation between clauses becomes a comma.
 pub fn split(text: &str) -> Vec<Token> {
-    let text =
-        text.replace(['‘', '’'], "'").replace(['“', '”'], "\"").replace('−', "-").replace(" w/ ", " with ");
+    let text = text
+        .replace(['‘', '’'], "'")
+        .replace(['“', '”'], "\"")
+        .replace('−', "-")
+        .replace(" w/ ", " with ")
+        .replace("the States", "the US");
     let mut rest = text.as_str();
     let mut tokens: Vec<Token> = Vec::new();
     while let Some(first) = rest.chars().next() {
@@ -187,7 +193,7 @@ pub fn split(text: &str) -> Vec<Token> {
             "+" if !after.starts_with(char::is_numeric) => "plus",
             "@" => "at",
             "/" => "slash",
-            _ if first.is_whitespace() || "'\u{feff}🙏🚀🔥🚨🎉👍".contains(first) => continue,
+            _ if first.is_whitespace() || "'*\u{feff}🙏🚀🔥🚨🎉👍".contains(first) => continue,
             _ => raw,
         };
         if word != "," || tokens.last().is_some_and(|last| last.word != ",") {
