@@ -127,6 +127,13 @@ pub struct Host {
     pub vital: Arc<Vital>,
 }
 
+crate::thread_safe! { Host {
+    console, replica, publisher, arrival, log_clock, barrier, anonymous, guards, exposures, telemetry,
+    unit_key, keys, unit_key_fault, clock, entropy, observation, owners, usage, llm, reports, memory,
+    limits, observe_process, exports_traces, fronts, connectors, access, tls, peer_tls, advertised,
+    loopback_only, drain, parting, compute, heavy, snapshot_every_entries, backups, budget, vital
+}}
+
 /// A command and how it is to be proposed.
 pub struct Write<'a> {
     /// Whence it comes, and what was asked for.

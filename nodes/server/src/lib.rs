@@ -35,3 +35,6 @@ pub mod telemetry;
 pub mod transport;
 pub mod usage;
 pub mod webhooks;
+
+mod thread_safety;
+use thread_safety::thread_safe;

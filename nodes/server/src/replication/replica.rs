@@ -1,5 +1,6 @@
 //! The replica: this node's copy of the state and its way into the log. Alone proposes and reads.
 
+use featureops_cluster::environment::BoxFuture;
 use featureops_cluster::{Health, Member, ProposeError};
 use featureops_proto::log::{Batch, BatchReply, Reply, entry};
 use featureops_state::State;
@@ -11,6 +12,8 @@ use crate::refusal::Failure;
 /// A handle to the replica; clones are the same replica.
 #[derive(Clone)]
 pub struct Replica(Member<State>);
+
+crate::thread_safe!(Replica { 0 });
 
 impl Replica {
     /// The replica of a started member of the cluster.
@@ -24,8 +27,7 @@ impl Replica {
     /// # Errors
     /// There was no answer.
     pub async fn propose(&self, entry: Vec<u8>) -> Result<(u64, Reply), Failure> {
-        // Boxed, so that the futures of callers stay within the default recursion limit.
-        Box::pin(self.0.propose(entry.into())).await.map_err(failure)
+        erased(self.0.propose(entry.into())).await.map_err(failure)
     }
 
     /// The same as the leader, for what only a leader may say: never handed to another.
@@ -33,7 +35,7 @@ impl Replica {
     /// # Errors
     /// There was no answer, or this node does not lead.
     pub async fn propose_here(&self, entry: Vec<u8>) -> Result<(u64, Reply), Failure> {
-        self.0.propose_here(entry.into()).await.map_err(failure)
+        erased(self.0.propose_here(entry.into())).await.map_err(failure)
     }
 
     /// Keeps a command out of the log while members may run a release that cannot decode it.
@@ -64,7 +66,7 @@ impl Replica {
     /// There was no answer.
     pub async fn record(&self, batch: Batch) -> Result<BatchReply, Failure> {
         let span = tracing::debug_span!("record", events = batch.exposures.len() + batch.outcomes.len());
-        self.0.ingest(batch).instrument(span).await.map_err(failure)
+        erased(self.0.ingest(batch)).instrument(span).await.map_err(failure)
     }
 
     /// Looks at the state. Applying waits meanwhile, so be short.
@@ -83,7 +85,7 @@ impl Replica {
     /// # Errors
     /// Nobody can say what that is: there is no leader with a majority.
     pub async fn current(&self) -> Result<(), Failure> {
-        Box::pin(self.0.linearizable()).await.map(drop).map_err(failure)
+        erased(self.0.linearizable()).await.map(drop).map_err(failure)
     }
 
     /// The member of the cluster behind it.
@@ -100,8 +102,13 @@ impl Replica {
 
     /// Ends the replica in order: disk settled, folder unlocked.
     pub async fn shutdown(&self) {
-        self.0.shutdown().await;
+        erased(self.0.shutdown()).await;
     }
+}
+
+/// Hides Raft's deep future types, which the compiler would otherwise check for `Send` again in every caller.
+fn erased<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+    Box::pin(future)
 }
 
 impl Source for Replica {
