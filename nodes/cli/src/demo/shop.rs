@@ -1,39 +1,95 @@
-//! The shop of the demo: its buttons, and how visitors respond to each.
+//! The demo's shop: its users, buttons, flags and metrics.
 
+use std::collections::BTreeMap;
+
+use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use featureops_decision::traffic::Behavior;
+use featureops_proto::v1;
+use featureops_proto::v1::metric::{Direction, Kind};
+use featureops_text::rule::parse_rule;
+use prost_types::Value;
 
-/// One variant of the button, and how visitors take to it.
+use super::{PARENT, Tour, reply};
+use crate::failure::Failure;
+
 pub struct Button {
-    /// The flag's variant.
     pub variant: &'static str,
-    /// Probability that a visitor buys.
+    /// Purchases per visit.
     pub buys: f64,
 }
 
-/// Control and three ideas; the last is the right one.
 pub const BUTTONS: [Button; 4] = [
     Button { variant: "control", buys: 0.10 },
     Button { variant: "green", buys: 0.09 },
-    Button { variant: "large", buys: 0.11 },
-    Button { variant: "sticky", buys: 0.14 },
+    Button { variant: "large", buys: 0.12 },
+    Button { variant: "sticky", buys: 0.17 },
 ];
 /// Position of the best variant.
 pub const BEST: usize = 3;
-/// Share of visits that end in an error, before the planted regression.
-const ERRORS: f64 = 0.02;
-/// The same for the best variant, once the regression is planted.
-const PLANTED_ERRORS: f64 = 0.15;
 
-/// How visitors respond to a button, before or after the regression.
-pub fn behavior(button: usize, planted: bool) -> Behavior {
+/// How visitors respond to a button. The new ones also fail a little less often.
+pub fn behavior(variant: &str) -> Behavior {
     Behavior {
-        conversion_rate: BUTTONS.get(button).map_or(0.0, |b| b.buys),
-        error_rate: if planted && button == BEST { PLANTED_ERRORS } else { ERRORS },
+        conversion_rate: BUTTONS.iter().find(|button| button.variant == variant).map_or(0.0, |button| button.buys),
+        error_rate: if variant == "control" { 0.025 } else { 0.018 },
         ..Behavior::default()
     }
 }
 
-/// Sales lost against always showing the best button, for so many visitors an arm.
+pub const fn platform(user: u64) -> &'static str {
+    match user % 10 {
+        0..4 => "ios",
+        4..7 => "android",
+        _ => "web",
+    }
+}
+
+pub fn attributes(user: u64) -> BTreeMap<String, Value> {
+    let country = match user / 10 % 10 {
+        0..5 => "US",
+        5..8 => "DE",
+        _ => "FR",
+    };
+    BTreeMap::from([("country".to_owned(), Value::from(country)), ("platform".to_owned(), Value::from(platform(user)))])
+}
+
+/// A boolean flag that is off unless a rule matches.
+pub fn flag(key: &str, owner: &str, description: &str, rules: &[&str]) -> Result<v1::Flag, Failure> {
+    let rules: Result<Vec<v1::Rule>, _> =
+        rules.iter().enumerate().map(|(index, text)| parse_rule(text, &format!("rule-{}", index + 1))).collect();
+    Ok(v1::Flag {
+        name: format!("{PARENT}/flags/{key}"),
+        r#type: v1::ValueType::Boolean as i32,
+        variants: BTreeMap::from([("on".to_owned(), Value::from(true)), ("off".to_owned(), Value::from(false))]),
+        default_variant: Some("off".to_owned()),
+        safe_variant: Some("off".to_owned()),
+        rules: rules.map_err(|error| Failure::internal(format!("rule of {key}: {error:?}")))?,
+        owner: owner.to_owned(),
+        description: description.to_owned(),
+        ..v1::Flag::default()
+    })
+}
+
+pub async fn set_flag(tour: &Tour, flag: v1::Flag) -> Result<(), Failure> {
+    let request = v1::SetFlagRequest { flag: Some(flag), ..Default::default() };
+    reply(FlagServiceClient::new(tour.channel()).set_flag(request).await).map(drop)
+}
+
+pub async fn set_metric(tour: &Tour, key: &str, kind: Kind, direction: Direction) -> Result<(), Failure> {
+    let metric = v1::Metric {
+        name: format!("{PARENT}/metrics/{key}"),
+        kind: kind as i32,
+        direction: direction as i32,
+        // Longer than the experiment, so that every purchase counts.
+        attribution_window_seconds: 14 * 86_400,
+        ..v1::Metric::default()
+    };
+    let request = v1::SetMetricRequest { metric: Some(metric), ..Default::default() };
+    reply(MetricServiceClient::new(tour.channel()).set_metric(request).await).map(drop)
+}
+
+/// Sales lost against always showing the best button, given the users of each variant.
 pub fn regret(visitors: &[u64]) -> f64 {
     let best = BUTTONS.get(BEST).map_or(0.0, |b| b.buys);
     visitors.iter().zip(&BUTTONS).map(|(n, b)| *n as f64 * (best - b.buys)).sum()

@@ -1,171 +1,90 @@
-//! The demo's visitors: each asks which button to show over one gRPC stream, and what came of it is reported in batches.
-//! They return, and send no receipt.
+//! The shop's visitors: they evaluate one flag over gRPC and report outcomes. They return, and send no receipt.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
+use featureops_api::rpc::fact_service_client::FactServiceClient;
 use featureops_decision::traffic::{self, Audience, Visit};
 use featureops_proto::v1;
 use prost_types::Struct;
-use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::shop::{BUTTONS, behavior};
+use super::{PARENT, Tour, reply, shop};
 use crate::failure::Failure;
-use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
-use featureops_api::rpc::fact_service_client::FactServiceClient;
 
-const ASKED_AT_ONCE: usize = 256;
-/// Visits in one simulated hour.
-const VISITS_PER_HOUR: u64 = 250;
-
-/// The stream of visitors.
 pub struct Traffic {
     channel: Channel,
+    flag: &'static str,
     model: traffic::Traffic,
     rate: u64,
-    began: Instant,
-    questions: mpsc::Sender<v1::EvaluateRequest>,
-    answers: Streaming<v1::EvaluateResponse>,
-    visitors: u64,
-    exposed: BTreeSet<u64>,
-    bought: BTreeSet<u64>,
-    /// Buyers by the hour in which they will buy.
-    delayed: BTreeMap<u32, Vec<u64>>,
+    next_batch: Instant,
     sequence: u64,
 }
 
 impl Traffic {
-    /// Opens the stream. `rate` is visitors a second at most; 0 sets no limit.
-    pub async fn open(channel: Channel, seed: u64, rate: u64) -> Result<Self, Failure> {
-        let (questions, asked) = mpsc::channel(ASKED_AT_ONCE);
-        let answers = EvaluationServiceClient::new(channel.clone())
-            .evaluate_stream(ReceiverStream::new(asked))
-            .await
-            .map_err(|status| Failure::from_status(&status))?
-            .into_inner();
-        let began = Instant::now();
-        Ok(Self {
-            channel,
-            model: traffic::Traffic::new(seed, Audience::of(24.0 * VISITS_PER_HOUR as f64)),
-            rate,
-            began,
-            questions,
-            answers,
-            visitors: 0,
-            exposed: BTreeSet::new(),
-            bought: BTreeSet::new(),
-            delayed: BTreeMap::new(),
+    pub fn new(tour: &Tour, flag: &'static str) -> Self {
+        let audience = Audience { unexposed_share: 0.0, ..Audience::of(6_000.0) };
+        Self {
+            channel: tour.channel(),
+            flag,
+            model: traffic::Traffic::new(tour.seed, audience),
+            rate: tour.rate,
+            next_batch: Instant::now(),
             sequence: 0,
-        })
+        }
     }
 
-    /// Visitors so far.
-    pub const fn visitors(&self) -> u64 {
-        self.visitors
-    }
-
-    /// Visitors that were shown an arm of the experiment.
-    pub fn exposed(&self) -> u64 {
-        self.exposed.len() as u64
-    }
-
-    /// Those of them that bought.
-    pub fn bought(&self) -> u64 {
-        self.bought.intersection(&self.exposed).count() as u64
-    }
-
-    /// Makes the next `count` visits and reports what came of them.
-    pub async fn visit(&mut self, count: u64, planted: bool) -> Result<(), Failure> {
-        let hour = (self.visitors / VISITS_PER_HOUR) as u32;
+    /// The next visits, each with the variant that it was served.
+    pub async fn visit(&mut self, count: u64, hour: u32) -> Result<Vec<(Visit, String)>, Failure> {
+        tokio::time::sleep_until(self.next_batch).await;
+        self.next_batch =
+            Instant::now() + Duration::from_millis((count * 1_000).checked_div(self.rate).unwrap_or(0));
         let visits: Vec<Visit> = (0..count).map(|_| self.model.visit(hour)).collect();
-        let outcome = |metric: &str, user: u64| v1::Outcome {
-            metric: metric.to_owned(),
-            unit: user.to_string(),
-            ..v1::Outcome::default()
-        };
-        let mut outcomes = Vec::new();
-        for chunk in visits.chunks(ASKED_AT_ONCE / 2) {
-            for visit in chunk.iter().filter(|visit| visit.exposed) {
-                self.questions
-                    .send(question(&visit.user.to_string()))
-                    .await
-                    .map_err(|_| Failure::internal("the evaluation stream closed"))?;
-            }
-            for visit in chunk {
-                let button = if visit.exposed { self.next_button(visit.user).await? } else { 0 };
-                let response = visit.respond(&behavior(button, planted));
-                if response.failed {
-                    outcomes.push(outcome("error", visit.user));
-                }
-                if response.revenue.is_some() {
-                    self.delayed.entry(hour + response.delay_hours).or_default().push(visit.user);
-                }
-            }
+        let requests: Vec<v1::EvaluateRequest> = visits.iter().map(|visit| self.request(visit.user)).collect();
+        let mut client = EvaluationServiceClient::new(self.channel.clone());
+        let mut answers = reply(client.evaluate_stream(tokio_stream::iter(requests)).await)?;
+        let mut variants = Vec::new();
+        while let Some(answer) = answers.message().await.map_err(|status| Failure::from_status(&status))? {
+            variants.push(answer.variant.unwrap_or_default());
         }
-        for user in self.delayed.remove(&hour).unwrap_or_default() {
-            self.bought.insert(user);
-            outcomes.push(outcome("purchase", user));
-        }
-        self.visitors += count;
-        self.report(outcomes).await?;
-        self.keep_pace().await;
-        Ok(())
+        Ok(visits.into_iter().zip(variants).collect())
     }
 
-    async fn next_button(&mut self, user: u64) -> Result<usize, Failure> {
-        let answer = self.answers.message().await.map_err(|status| Failure::from_status(&status))?;
-        let answer = answer.ok_or_else(|| Failure::internal("the evaluation stream ended"))?;
-        // A tripped flag enrolls nobody.
-        if !answer.receipt.is_empty() {
-            self.exposed.insert(user);
-        }
-        Ok(BUTTONS.iter().position(|button| button.variant == answer.variant()).unwrap_or(0))
-    }
-
-    async fn report(&mut self, outcomes: Vec<v1::Outcome>) -> Result<(), Failure> {
-        if outcomes.is_empty() {
-            return Ok(());
-        }
+    pub async fn report(&mut self, outcomes: Vec<v1::Outcome>) -> Result<(), Failure> {
         self.sequence += 1;
         let request = v1::ReportOutcomesRequest {
-            environment: "environments/demo".to_owned(),
-            producer: "demo".to_owned(),
+            environment: PARENT.to_owned(),
+            producer: format!("demo-{}", self.flag),
             sequence: self.sequence,
             outcomes,
         };
-        FactServiceClient::new(self.channel.clone())
-            .report_outcomes(request)
-            .await
-            .map_err(|status| Failure::from_status(&status))?;
-        Ok(())
+        reply(FactServiceClient::new(self.channel.clone()).report_outcomes(request).await).map(drop)
     }
 
-    async fn keep_pace(&self) {
-        if let Some(due_ms) = (self.visitors * 1_000).checked_div(self.rate) {
-            tokio::time::sleep_until(self.began + Duration::from_millis(due_ms)).await;
+    /// Whether the next hundred visits all get this variant.
+    pub async fn all_get(&mut self, variant: &str) -> Result<bool, Failure> {
+        Ok(self.visit(100, 0).await?.iter().filter(|(_, served)| served == variant).count() == 100)
+    }
+
+    fn request(&self, user: u64) -> v1::EvaluateRequest {
+        let mut fields = shop::attributes(user);
+        fields.insert("targetingKey".to_owned(), user.to_string().into());
+        v1::EvaluateRequest {
+            environment: PARENT.to_owned(),
+            flag: self.flag.to_owned(),
+            context: Some(Struct { fields }),
+            ..v1::EvaluateRequest::default()
         }
-    }
-
-    /// The variant a new visitor gets now. Asked without counting as an exposure.
-    pub async fn serves(&self) -> Result<String, Failure> {
-        let request = v1::EvaluateRequest { no_exposure: true, ..question("somebody-new") };
-        let answer = EvaluationServiceClient::new(self.channel.clone())
-            .evaluate(request)
-            .await
-            .map_err(|status| Failure::from_status(&status))?;
-        Ok(answer.into_inner().variant.unwrap_or_default())
     }
 }
 
-fn question(visitor: &str) -> v1::EvaluateRequest {
-    v1::EvaluateRequest {
-        environment: "environments/demo".to_owned(),
-        flag: "buy-button".to_owned(),
-        context: Some(Struct { fields: [("targetingKey".to_owned(), visitor.into())].into() }),
-        ..v1::EvaluateRequest::default()
+pub fn outcome(metric: &str, user: u64, value: f64) -> v1::Outcome {
+    v1::Outcome {
+        metric: metric.to_owned(),
+        unit: user.to_string(),
+        value: Some(value),
+        attributes: shop::attributes(user),
+        ..v1::Outcome::default()
     }
 }

@@ -1,0 +1,151 @@
+//! Part 1 of the tour: a bandit finds the best of four buttons, confirms it and ships it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use featureops_api::rpc::decision_service_client::DecisionServiceClient;
+use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_proto::v1::experiment::State;
+use featureops_proto::v1::metric::{Direction, Kind};
+use featureops_proto::v1::{self, AutonomyLevel, ExperimentStatus};
+use featureops_state::learning::{DAY_MS, HOUR_MS};
+use tokio::time::Instant;
+
+use super::shop::{self, BEST, BUTTONS};
+use super::traffic::{Traffic, outcome};
+use super::{PARENT, TIMEOUT, Tour, reply};
+use crate::failure::Failure;
+
+/// Leaves time beyond the default minimum duration of seven days.
+pub const START_DAYS_AGO: i64 = 13;
+const FLAG: &str = "buy-button";
+const NAME: &str = "environments/production/experiments/buy-button";
+const STEP_HOURS: u32 = 6;
+const VISITS_PER_STEP: u64 = 750;
+/// The share of new users that the best button must reach, in basis points.
+const CONVERGED: u32 = 8_000;
+
+/// The shop's own record of its users, to compare with the node's counts.
+#[derive(Default)]
+struct Users {
+    exposed: BTreeSet<u64>,
+    bought: BTreeSet<u64>,
+    /// Users and order values, by the step in which they will buy.
+    orders: BTreeMap<u32, Vec<(u64, f64)>>,
+}
+
+impl Users {
+    async fn visit(&mut self, traffic: &mut Traffic, step: u32) -> Result<(), Failure> {
+        let mut outcomes = Vec::new();
+        for (visit, variant) in traffic.visit(VISITS_PER_STEP, step * STEP_HOURS).await? {
+            self.exposed.insert(visit.user);
+            let response = visit.respond(&shop::behavior(&variant));
+            if response.failed {
+                outcomes.push(outcome("error", visit.user, 1.0));
+            }
+            if let Some(revenue) = response.revenue {
+                let due = step + response.delay_hours / STEP_HOURS;
+                self.orders.entry(due).or_default().push((visit.user, revenue.round()));
+            }
+        }
+        for (user, revenue) in self.orders.remove(&step).unwrap_or_default() {
+            self.bought.insert(user);
+            outcomes.extend([outcome("purchase", user, 1.0), outcome("revenue", user, revenue)]);
+        }
+        traffic.report(outcomes).await
+    }
+
+    /// Waits until the node has counted exactly these users and buyers, or the experiment has ended.
+    async fn counted(&self, tour: &Tour) -> Result<ExperimentStatus, Failure> {
+        let (sent, deadline) = ((self.exposed.len() as u64, self.bought.len() as u64), Instant::now() + TIMEOUT);
+        loop {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let request = v1::GetExperimentStatusRequest { name: NAME.to_owned() };
+            let status = reply(ExperimentServiceClient::new(tour.channel()).get_experiment_status(request).await)?;
+            let bought: f64 = status.arms.iter().filter_map(|arm| arm.metrics.first()).map(|m| m.total).sum();
+            let counted = (status.exposed_units, bought as u64);
+            if counted == sent || !is_running(&status) {
+                return Ok(status);
+            }
+            if Instant::now() > deadline {
+                return Err(Failure::internal(format!("users and buyers: sent {sent:?}, counted {counted:?}")));
+            }
+        }
+    }
+}
+
+fn is_running(status: &ExperimentStatus) -> bool {
+    status.experiment.as_ref().is_some_and(|experiment| experiment.state() == State::Running)
+}
+
+pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
+    let rates: Vec<String> =
+        BUTTONS.iter().map(|button| format!("{} {:.0}%", button.variant, 100.0 * button.buys)).collect();
+    tour.screen.heading("1. An experiment finds its winner and ships it");
+    tour.screen.say(&format!(
+        "A bandit tests four buttons on autopilot. It does not know their purchase rates per visit:\n{}.\n",
+        rates.join(", ")
+    ));
+    start(tour).await?;
+    let (mut traffic, mut users, mut peak) = (Traffic::new(tour, FLAG), Users::default(), 0_u32);
+    for step in 0..START_DAYS_AGO as u32 * 24 / STEP_HOURS - 1 {
+        users.visit(&mut traffic, step).await?;
+        let (status, hours) = (users.counted(tour).await?, (step + 1) * STEP_HOURS);
+        tour.skip_to(START_DAYS_AGO * DAY_MS - i64::from(hours) * HOUR_MS).await?;
+        if !is_running(&status) {
+            break;
+        }
+        peak = peak.max(status.arms.get(BEST).map_or(0, |arm| arm.weight_basis_points));
+        tour.screen.show(&status, hours);
+    }
+    let request = v1::ListDecisionsRequest { parent: PARENT.to_owned(), page_size: 1, ..Default::default() };
+    for decision in reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions {
+        tour.screen.say(&format!("\nLast decision: {}", decision.reason));
+        for sentence in &decision.narrative {
+            tour.screen.say(&format!("  {}", sentence.text));
+        }
+    }
+    let shipped = traffic.all_get(BUTTONS.get(BEST).map_or("", |button| button.variant)).await?;
+    tour.check(peak > CONVERGED, "the best button gets over 80% of new users");
+    tour.check(shipped, "the best button ships to everyone");
+    Ok(())
+}
+
+async fn start(tour: &Tour) -> Result<(), Failure> {
+    let flag = v1::Flag {
+        r#type: v1::ValueType::String as i32,
+        variants: BUTTONS.iter().map(|button| (button.variant.to_owned(), button.variant.into())).collect(),
+        default_variant: Some("control".to_owned()),
+        safe_variant: Some("control".to_owned()),
+        purpose: v1::Purpose::Experiment as i32,
+        ..shop::flag(FLAG, "growth", "Style of the button on product pages", &[])?
+    };
+    shop::set_flag(tour, flag).await?;
+    shop::set_metric(tour, "purchase", Kind::Proportion, Direction::HigherIsBetter).await?;
+    shop::set_metric(tour, "revenue", Kind::Mean, Direction::HigherIsBetter).await?;
+    shop::set_metric(tour, "error", Kind::Proportion, Direction::LowerIsBetter).await?;
+    let experiment = v1::Experiment {
+        name: NAME.to_owned(),
+        flag: FLAG.to_owned(),
+        arms: BUTTONS.iter().map(|button| v1::Arm { variant: button.variant.to_owned(), established: true }).collect(),
+        primary_metric: "purchase".to_owned(),
+        secondary_metrics: vec!["revenue".to_owned()],
+        guardrails: vec![v1::Guardrail { metric: "error".to_owned(), limit_basis_points: 1_000, ..Default::default() }],
+        dimensions: vec!["country".to_owned(), "platform".to_owned()],
+        hypothesis: "A more visible buy button raises purchases".to_owned(),
+        planned_units: 10_000,
+        seed: 1,
+        ..v1::Experiment::default()
+    };
+    let mut client = ExperimentServiceClient::new(tour.channel());
+    let request = v1::CreateExperimentRequest { experiment: Some(experiment), ..Default::default() };
+    reply(client.create_experiment(request).await)?;
+    let request = v1::StartExperimentRequest {
+        name: NAME.to_owned(),
+        autonomy: AutonomyLevel::A5Autopilot as i32,
+        ..Default::default()
+    };
+    reply(client.start_experiment(request).await)?;
+    // The first visitor must already see the experiment.
+    tour.skip_to(START_DAYS_AGO * DAY_MS).await
+}
