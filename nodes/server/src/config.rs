@@ -211,6 +211,17 @@ pub struct Key {
     /// What it means, one line.
     pub meaning: &'static str,
     parse: Parse,
+    show: fn(&NodeConfig) -> String,
+}
+
+impl Key {
+    /// The default, if it is a number, a duration, a boolean or a text that is not empty.
+    #[must_use]
+    pub fn default_text(&self) -> Option<String> {
+        let text = (self.show)(&NodeConfig::default());
+        let is_plain = text.starts_with(|c: char| c == '"' || c.is_ascii_digit() || c.is_ascii_lowercase());
+        (is_plain && text != "\"\"").then(|| text.trim_matches('"').to_owned())
+    }
 }
 
 /// A row: the name and its meaning, the place in [`NodeConfig`], and what reads a text for it.
@@ -222,6 +233,10 @@ macro_rules! keys {
             parse: |config, text| {
                 config.$($place).+ = $read(text)?;
                 Ok(())
+            },
+            show: |config| {
+                let value = &config.$($place).+;
+                format!("{value:?}")
             },
         }),*]
     };

@@ -57,18 +57,22 @@ impl Users {
 
     /// Waits until the node has counted exactly these users and buyers, or the experiment has ended.
     async fn counted(&self, tour: &Tour) -> Result<ExperimentStatus, Failure> {
-        let (sent, deadline) = ((self.exposed.len() as u64, self.bought.len() as u64), Instant::now() + TIMEOUT);
+        let (sent, deadline) =
+            ((self.exposed.len() as u64, self.bought.len() as u64), Instant::now() + TIMEOUT);
         loop {
             tokio::time::sleep(Duration::from_millis(100)).await;
             let request = v1::GetExperimentStatusRequest { name: NAME.to_owned() };
-            let status = reply(ExperimentServiceClient::new(tour.channel()).get_experiment_status(request).await)?;
+            let status =
+                reply(ExperimentServiceClient::new(tour.channel()).get_experiment_status(request).await)?;
             let bought: f64 = status.arms.iter().filter_map(|arm| arm.metrics.first()).map(|m| m.total).sum();
             let counted = (status.exposed_units, bought as u64);
             if counted == sent || !is_running(&status) {
                 return Ok(status);
             }
             if Instant::now() > deadline {
-                return Err(Failure::internal(format!("users and buyers: sent {sent:?}, counted {counted:?}")));
+                return Err(Failure::internal(format!(
+                    "users and buyers: sent {sent:?}, counted {counted:?}"
+                )));
             }
         }
     }
@@ -99,7 +103,8 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
         tour.screen.show(&status, hours);
     }
     let request = v1::ListDecisionsRequest { parent: PARENT.to_owned(), page_size: 1, ..Default::default() };
-    for decision in reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions {
+    for decision in reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions
+    {
         tour.screen.say(&format!("\nLast decision: {}", decision.reason));
         for sentence in &decision.narrative {
             tour.screen.say(&format!("  {}", sentence.text));
@@ -127,10 +132,17 @@ async fn start(tour: &Tour) -> Result<(), Failure> {
     let experiment = v1::Experiment {
         name: NAME.to_owned(),
         flag: FLAG.to_owned(),
-        arms: BUTTONS.iter().map(|button| v1::Arm { variant: button.variant.to_owned(), established: true }).collect(),
+        arms: BUTTONS
+            .iter()
+            .map(|button| v1::Arm { variant: button.variant.to_owned(), established: true })
+            .collect(),
         primary_metric: "purchase".to_owned(),
         secondary_metrics: vec!["revenue".to_owned()],
-        guardrails: vec![v1::Guardrail { metric: "error".to_owned(), limit_basis_points: 1_000, ..Default::default() }],
+        guardrails: vec![v1::Guardrail {
+            metric: "error".to_owned(),
+            limit_basis_points: 1_000,
+            ..Default::default()
+        }],
         dimensions: vec!["country".to_owned(), "platform".to_owned()],
         hypothesis: "A more visible buy button raises purchases".to_owned(),
         planned_units: 10_000,

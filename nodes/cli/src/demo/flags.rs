@@ -30,30 +30,63 @@ struct OlderFlag {
 /// Oldest first.
 static FLAGS: [OlderFlag; 6] = [
     OlderFlag {
-        key: "maintenance-mode", owner: "platform", description: "Show the maintenance page",
-        purpose: Purpose::Permanent, rules: &[], used: 0..HISTORY_DAYS, on: 0.0, references: &["api/middleware.py:31"],
+        key: "maintenance-mode",
+        owner: "platform",
+        description: "Show the maintenance page",
+        purpose: Purpose::Permanent,
+        rules: &[],
+        used: 0..HISTORY_DAYS,
+        on: 0.0,
+        references: &["api/middleware.py:31"],
     },
     OlderFlag {
-        key: "legacy-search", owner: "search", description: "Fall back to the old search index",
-        purpose: Purpose::Release, rules: &[], used: 110..HISTORY_DAYS, on: 0.0, references: &[],
+        key: "legacy-search",
+        owner: "search",
+        description: "Fall back to the old search index",
+        purpose: Purpose::Release,
+        rules: &[],
+        used: 110..HISTORY_DAYS,
+        on: 0.0,
+        references: &[],
     },
     OlderFlag {
-        key: "new-cart", owner: "web", description: "Cart in a side panel",
-        purpose: Purpose::Release, rules: &["always -> on"], used: 0..150, on: 1.0,
+        key: "new-cart",
+        owner: "web",
+        description: "Cart in a side panel",
+        purpose: Purpose::Release,
+        rules: &["always -> on"],
+        used: 0..150,
+        on: 1.0,
         references: &["web/cart.tsx:18", "web/header.tsx:64"],
     },
     OlderFlag {
-        key: "sale-banner", owner: "growth", description: "Banner for the anniversary sale",
-        purpose: Purpose::Release, rules: &["always -> on"], used: 60..90, on: 1.0, references: &["web/home.tsx:42"],
+        key: "sale-banner",
+        owner: "growth",
+        description: "Banner for the anniversary sale",
+        purpose: Purpose::Release,
+        rules: &["always -> on"],
+        used: 60..90,
+        on: 1.0,
+        references: &["web/home.tsx:42"],
     },
     OlderFlag {
-        key: "search-ranking", owner: "search", description: "Rank results with the new model",
-        purpose: Purpose::Release, rules: &["always -> split on=50%,off=50%"], used: 0..30, on: 0.5,
+        key: "search-ranking",
+        owner: "search",
+        description: "Rank results with the new model",
+        purpose: Purpose::Release,
+        rules: &["always -> split on=50%,off=50%"],
+        used: 0..30,
+        on: 0.5,
         references: &["api/search.py:87"],
     },
     OlderFlag {
-        key: "new-checkout", owner: "payments", description: "One-page checkout",
-        purpose: Purpose::Release, rules: &[r#"country = "DE" -> on"#], used: 0..20, on: 0.3,
+        key: "new-checkout",
+        owner: "payments",
+        description: "One-page checkout",
+        purpose: Purpose::Release,
+        rules: &[r#"country = "DE" -> on"#],
+        used: 0..20,
+        on: 0.3,
         references: &["web/checkout.tsx:25"],
     },
 ];
@@ -71,7 +104,8 @@ pub async fn create_history(tour: &Tour, until: i64) -> Result<(), Failure> {
 
 /// Writes daily counts as a node does. Evaluating them one by one would take minutes.
 async fn add_usage(tour: &Tour, days_ago: Range<i64>) -> Result<(), Failure> {
-    let mut writer = AggregateWriter::new(&USAGE, tour.host.replica.health().node, tour.host.entropy.next_u64());
+    let mut writer =
+        AggregateWriter::new(&USAGE, tour.host.replica.health().node, tour.host.entropy.next_u64());
     for ago in days_ago {
         let time_ms = tour.clock.present_ms() - ago * DAY_MS;
         let visits = 3_000.0 + 400.0 * (ago as f64 * std::f64::consts::TAU / 7.0).sin();
@@ -91,21 +125,30 @@ async fn add_usage(tour: &Tour, days_ago: Range<i64>) -> Result<(), Failure> {
 pub async fn find_stale(tour: &mut Tour, days: i64) -> Result<(), Failure> {
     add_usage(tour, 0..days).await?;
     let mut scan = v1::CodeScan::default();
-    let older = FLAGS.iter().flat_map(|older| older.references.iter().map(move |location| (older.key, *location)));
-    for (key, location) in older.chain([("buy-button", "web/product.tsx:53"), ("wallet-pay", "api/payments.py:112")]) {
+    let older =
+        FLAGS.iter().flat_map(|older| older.references.iter().map(move |location| (older.key, *location)));
+    for (key, location) in
+        older.chain([("buy-button", "web/product.tsx:53"), ("wallet-pay", "api/payments.py:112")])
+    {
         let references = scan.references.entry(key.to_owned()).or_default();
         references.count += 1;
         references.locations.push(location.to_owned());
     }
     let mut client = StaleFlagServiceClient::new(tour.channel());
-    let request = v1::UploadCodeScanRequest { name: format!("{PARENT}/scans/shop"), scan: Some(scan), ..Default::default() };
+    let request = v1::UploadCodeScanRequest {
+        name: format!("{PARENT}/scans/shop"),
+        scan: Some(scan),
+        ..Default::default()
+    };
     reply(client.upload_code_scan(request).await)?;
 
     tour.screen.heading("3. Six months of usage reveal stale flags");
     tour.show(&["stale", "report"]).await?;
     let request = v1::GetStaleReportRequest { parent: PARENT.to_owned(), ..Default::default() };
     let report = reply(client.get_stale_report(request).await)?;
-    let is = |key: &str, category: Category| report.flags.iter().any(|flag| flag.flag == key && flag.category() == category);
+    let is = |key: &str, category: Category| {
+        report.flags.iter().any(|flag| flag.flag == key && flag.category() == category)
+    };
     tour.check(is("legacy-search", Category::SafeToRemove), "the unused flag is safe to remove");
     tour.check(is("new-checkout", Category::Healthy), "the flag in use is healthy");
     Ok(())
@@ -115,7 +158,8 @@ pub async fn assess_impact(tour: &mut Tour) -> Result<(), Failure> {
     tour.screen.heading("4. The impact of the next rollout is estimated first");
     tour.screen.say("new-checkout is on in Germany. What if everyone got it?");
     tour.show(&["impact", "assess", "new-checkout", "--stages", "5,25,100"]).await?;
-    let request = v1::AssessImpactRequest { name: format!("{PARENT}/flags/new-checkout"), ..Default::default() };
+    let request =
+        v1::AssessImpactRequest { name: format!("{PARENT}/flags/new-checkout"), ..Default::default() };
     let impact = reply(ImpactServiceClient::new(tour.channel()).assess_impact(request).await)?;
     let share = impact.stages.last().and_then(|stage| stage.affected_share.as_ref());
     let is_right = share.is_some_and(|share| (0.65..0.75).contains(&share.estimate));

@@ -84,7 +84,8 @@ pub async fn run(args: DemoArgs) -> Result<(), Failure> {
     let mut signals = Signals::install()?;
     let clock = Arc::new(PastClock::new(flags::HISTORY_DAYS * DAY_MS));
     let environment = Environment { clock: clock.clone(), ..Environment::production(folder.path()) };
-    let node = Node::start(environment, config).await.map_err(|error| Failure::internal(error.to_string()))?;
+    let node =
+        Node::start(environment, config).await.map_err(|error| Failure::internal(error.to_string()))?;
     crate::console::mount(&node, console);
     let result = tokio::select! {
         result = Box::pin(present(&args, &node, clock)) => result,

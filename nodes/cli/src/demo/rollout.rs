@@ -39,8 +39,13 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
     }
     let is_calm = incident(tour).await?.is_none();
     tour.check(is_calm, "the healthy rollout is left alone");
-    let event = v1::IncidentEvent { kind: "deploy".to_owned(), description: "payments 2.4.1".to_owned(), time: None };
-    let request = v1::RecordIncidentEventRequest { parent: PARENT.to_owned(), event: Some(event), ..Default::default() };
+    let event =
+        v1::IncidentEvent { kind: "deploy".to_owned(), description: "payments 2.4.1".to_owned(), time: None };
+    let request = v1::RecordIncidentEventRequest {
+        parent: PARENT.to_owned(),
+        event: Some(event),
+        ..Default::default()
+    };
     reply(IncidentServiceClient::new(tour.channel()).record_incident_event(request).await)?;
 
     let mut found = v1::Incident::default();
@@ -59,18 +64,26 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
     let is_off = traffic.all_get("off").await?;
     tour.check(is_off, "the faulty rollout is rolled back");
     tour.check(platform.is_some_and(|platform| platform == "ios"), "the incident names iOS");
-    tour.check(found.logs.iter().any(|log| log.template.contains(FAULT_LOG)), "the incident names the log line");
+    tour.check(
+        found.logs.iter().any(|log| log.template.contains(FAULT_LOG)),
+        "the incident names the log line",
+    );
     tour.check(found.recovery() == Recovery::Recovered, "the error rate recovers");
     Ok(())
 }
 
 async fn start(tour: &Tour) -> Result<(), Failure> {
-    let flag = shop::flag(FLAG, "payments", "Pay with a digital wallet", &["always -> split on=25%,off=75%"])?;
+    let flag =
+        shop::flag(FLAG, "payments", "Pay with a digital wallet", &["always -> split on=25%,off=75%"])?;
     shop::set_flag(tour, flag).await?;
     shop::set_metric(tour, METRIC, Kind::Proportion, Direction::LowerIsBetter).await?;
     let guard = v1::Guard {
         name: format!("{PARENT}/guards/{FLAG}"),
-        rules: vec![v1::GuardRule { metric: METRIC.to_owned(), limit_basis_points: 2_000, ..Default::default() }],
+        rules: vec![v1::GuardRule {
+            metric: METRIC.to_owned(),
+            limit_basis_points: 2_000,
+            ..Default::default()
+        }],
         ..Default::default()
     };
     let request = v1::SetGuardRequest { guard: Some(guard), ..Default::default() };
@@ -79,7 +92,8 @@ async fn start(tour: &Tour) -> Result<(), Failure> {
 
 /// The newest incident that blames the flag.
 async fn incident(tour: &Tour) -> Result<Option<v1::Incident>, Failure> {
-    let request = v1::ListIncidentsRequest { parent: PARENT.to_owned(), flag: FLAG.to_owned(), ..Default::default() };
+    let request =
+        v1::ListIncidentsRequest { parent: PARENT.to_owned(), flag: FLAG.to_owned(), ..Default::default() };
     let list = reply(IncidentServiceClient::new(tour.channel()).list_incidents(request).await)?;
     Ok(list.incidents.into_iter().next())
 }
@@ -96,7 +110,8 @@ async fn run_minute(tour: &mut Tour, traffic: &mut Traffic, ago: i64) -> Result<
         outcomes.push(outcome(METRIC, visit.user, f64::from(failed)));
         if failed {
             let cause = if is_broken { FAULT_LOG } else { "card declined" };
-            let (line, key) = (format!("{cause} for order {}", visit.user % 100_000), format!("feature_flag.{FLAG}"));
+            let (line, key) =
+                (format!("{cause} for order {}", visit.user % 100_000), format!("feature_flag.{FLAG}"));
             let time = (tour.host.clock.unix_ms() * 1_000_000).to_string();
             logs.push(json!({
                 "timeUnixNano": time,
@@ -123,7 +138,8 @@ async fn send_logs(server: &str, records: &[Value]) -> Result<(), Failure> {
     let url = format!("{server}/v1/logs");
     let body = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]}).to_string();
     let sent = tokio::task::spawn_blocking(move || {
-        let agent = ureq::Agent::config_builder().proxy(None).timeout_global(Some(TIMEOUT)).build().new_agent();
+        let agent =
+            ureq::Agent::config_builder().proxy(None).timeout_global(Some(TIMEOUT)).build().new_agent();
         let response = agent.post(url.as_str()).header("Content-Type", "application/json").send(body);
         response.map(drop).map_err(|error| Failure::internal(format!("{url}: {error}")))
     });

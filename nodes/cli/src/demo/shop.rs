@@ -31,7 +31,10 @@ pub const BEST: usize = 3;
 /// How visitors respond to a button. The new ones also fail a little less often.
 pub fn behavior(variant: &str) -> Behavior {
     Behavior {
-        conversion_rate: BUTTONS.iter().find(|button| button.variant == variant).map_or(0.0, |button| button.buys),
+        conversion_rate: BUTTONS
+            .iter()
+            .find(|button| button.variant == variant)
+            .map_or(0.0, |button| button.buys),
         error_rate: if variant == "control" { 0.025 } else { 0.018 },
         ..Behavior::default()
     }
@@ -51,17 +54,26 @@ pub fn attributes(user: u64) -> BTreeMap<String, Value> {
         5..8 => "DE",
         _ => "FR",
     };
-    BTreeMap::from([("country".to_owned(), Value::from(country)), ("platform".to_owned(), Value::from(platform(user)))])
+    BTreeMap::from([
+        ("country".to_owned(), Value::from(country)),
+        ("platform".to_owned(), Value::from(platform(user))),
+    ])
 }
 
 /// A boolean flag that is off unless a rule matches.
 pub fn flag(key: &str, owner: &str, description: &str, rules: &[&str]) -> Result<v1::Flag, Failure> {
-    let rules: Result<Vec<v1::Rule>, _> =
-        rules.iter().enumerate().map(|(index, text)| parse_rule(text, &format!("rule-{}", index + 1))).collect();
+    let rules: Result<Vec<v1::Rule>, _> = rules
+        .iter()
+        .enumerate()
+        .map(|(index, text)| parse_rule(text, &format!("rule-{}", index + 1)))
+        .collect();
     Ok(v1::Flag {
         name: format!("{PARENT}/flags/{key}"),
         r#type: v1::ValueType::Boolean as i32,
-        variants: BTreeMap::from([("on".to_owned(), Value::from(true)), ("off".to_owned(), Value::from(false))]),
+        variants: BTreeMap::from([
+            ("on".to_owned(), Value::from(true)),
+            ("off".to_owned(), Value::from(false)),
+        ]),
         default_variant: Some("off".to_owned()),
         safe_variant: Some("off".to_owned()),
         rules: rules.map_err(|error| Failure::internal(format!("rule of {key}: {error:?}")))?,

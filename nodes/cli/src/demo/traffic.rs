@@ -41,7 +41,8 @@ impl Traffic {
         self.next_batch =
             Instant::now() + Duration::from_millis((count * 1_000).checked_div(self.rate).unwrap_or(0));
         let visits: Vec<Visit> = (0..count).map(|_| self.model.visit(hour)).collect();
-        let requests: Vec<v1::EvaluateRequest> = visits.iter().map(|visit| self.request(visit.user)).collect();
+        let requests: Vec<v1::EvaluateRequest> =
+            visits.iter().map(|visit| self.request(visit.user)).collect();
         let mut client = EvaluationServiceClient::new(self.channel.clone());
         let mut answers = reply(client.evaluate_stream(tokio_stream::iter(requests)).await)?;
         let mut variants = Vec::new();
