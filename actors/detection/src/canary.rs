@@ -161,7 +161,7 @@ struct Metric {
     /// A CUSUM, whose last zero dates the onset.
     cusum: f64,
     since_onset: Span,
-    /// The comparisons since the onset, and their mean z-score.
+    /// The comparisons since the onset, and their mean z-score beyond the margin.
     run_length: f64,
     run_mean: f64,
     /// The standardized difference, and the margin on the same scale.
@@ -203,7 +203,7 @@ impl Metric {
         }
         self.since_onset.extend(span);
         self.run_length = (self.run_length + 1.0).min(MAX_RUN_LENGTH);
-        self.run_mean += (contrast.difference - self.run_mean) / self.run_length;
+        self.run_mean += (contrast.excess - self.run_mean) / self.run_length;
         self.e_value = self.capped_evidence(shared);
         self.cusum = (self.cusum + z - 0.3).clamp(0.0, 10.0 * MAX_Z);
 

@@ -16,7 +16,7 @@ const MAX_HARMLESS: f64 = 30.0;
 /// Slow noise is assumed to last about this many minutes.
 const SLOW_MINUTES: f64 = 10.0;
 /// Its variance is then at most this multiple of what consecutive changes show of it.
-const SLOW_FACTOR: f64 = 4.0;
+const SLOW_FACTOR: f64 = 10.0;
 
 /// The noise of all metrics together.
 #[derive(Debug, Clone, PartialEq)]
@@ -69,10 +69,12 @@ impl Noise {
         let shared_ratio = (shared.harmless - 1.0).min(SLOW_FACTOR * (1.0 - 1.0 / typical));
         let estimates = [
             // Raised, because false alarms come from the metrics whose noise is underestimated, mostly early on.
-            (2.0 + 12.0 / (1.0 + self.count)) * shared_ratio * fast.min(robust.max(typical)),
+            (1.5 + 8.0 / (1.0 + self.count) + 200.0 / shared.count)
+                * shared_ratio
+                * fast.min(robust.max(typical)),
             (self.harmless - fast).min(SLOW_FACTOR * (fast - 1.0)),
             // An unusually noisy metric may not have shown its harmless side yet.
-            3.0 * (robust - 2.0 * typical),
+            (1.5 + 50.0 / (1.0 + self.count)) * (robust - 2.0 * typical),
         ];
         fast / minutes
             + estimates.into_iter().fold(0.0, f64::max) * SLOW_MINUTES / (SLOW_MINUTES + minutes - 1.0)

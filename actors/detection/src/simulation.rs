@@ -23,6 +23,10 @@ pub enum Scenario {
     SharedShock,
     /// No fault, but five times the usual noise between the arms.
     Noisy,
+    /// No fault, but each arm drifts by about 3% for ten minutes at a time, hidden in the sampling error of low traffic.
+    SlowDrift,
+    /// No fault, but each arm drifts by about 10% in a tenth of the metrics.
+    FewNoisyMetrics,
     /// One to five metrics get worse at once.
     Step,
     /// The same from the first minute.
@@ -35,6 +39,7 @@ pub enum Scenario {
 
 impl Scenario {
     pub const FAULTS: [Self; 4] = [Self::Step, Self::Immediate, Self::Gradual, Self::Intermittent];
+    /// The mix on which the forecast is fitted and scored.
     pub const ALL: [Self; 7] = [
         Self::Calm,
         Self::SharedShock,
@@ -49,7 +54,7 @@ impl Scenario {
     fn strength(self, age: i64) -> f64 {
         match self {
             _ if age < 0 => 0.0,
-            Self::Calm | Self::SharedShock | Self::Noisy => 0.0,
+            Self::Calm | Self::SharedShock | Self::Noisy | Self::SlowDrift | Self::FewNoisyMetrics => 0.0,
             Self::Step | Self::Immediate => 1.0,
             Self::Gradual => (age + 1) as f64 / 20.0,
             Self::Intermittent => f64::from(age % 4 != 3),
@@ -76,12 +81,17 @@ impl SimulatedMetric {
             _ => (between(0.05, 0.4), -between(0.2, 0.5)),
         };
         let shocked = scenario == Scenario::SharedShock && rng.gen_bool(1.0 / 3.0);
-        let arm_noise = if scenario == Scenario::Noisy { 0.05 } else { 0.01 };
+        let (traffic, persistence, arm_noise): (f64, f64, f64) = match scenario {
+            Scenario::Noisy => (traffic, 0.5, 0.05),
+            Scenario::SlowDrift => (2_000.0, 0.8, rng.gen_range(0.009..0.027)),
+            Scenario::FewNoisyMetrics if rng.gen_bool(0.1) => (20_000.0, 0.6, rng.gen_range(0.04..0.12)),
+            _ => (traffic, 0.5, 0.01),
+        };
         let (mut load, mut drifts) = (0.0, [0.0; 2]);
         let (mut history, mut minutes) = (Vec::new(), Vec::new());
         for minute in -HISTORY..MINUTES {
             load = 0.9 * load + 0.01 * normal(rng);
-            drifts = drifts.map(|drift| 0.5 * drift + arm_noise * normal(rng));
+            drifts = drifts.map(|drift| persistence * drift + arm_noise * normal(rng));
             let shock = if shocked && (0..15).contains(&(minute - onset)) { 1.0 + fault } else { 1.0 };
             let harm = if faulty { (1.0 + fault * scenario.strength(minute - onset)).max(0.05) } else { 1.0 };
             let arms = [(0.9, 1.0 + drifts[0]), (0.1, (1.0 + drifts[1]) * harm)].map(|(share, factor)| {

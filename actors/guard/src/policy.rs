@@ -5,8 +5,8 @@ use featureops_detection::canary::{Action, Canary, MetricRule, Settings, contras
 use featureops_detection::{Moments, onset};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{
-    Decision, GuardAction, GuardArm, GuardBaseline, GuardDecision, GuardInputs, GuardReading, GuardSeries,
-    Number, Sentence, decision,
+    Decision, GuardAction, GuardArm, GuardBaseline, GuardDecision, GuardInputs, GuardPeriod, GuardReading,
+    GuardSeries, Number, Sentence, decision,
 };
 use featureops_proto::{timestamp, unix_ms};
 
@@ -90,6 +90,7 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
         reaches(series, USER_Z.1) && series.rule.as_ref().is_some_and(|rule| !rule.hold_only)
     };
     let mut canary = Canary::new(settings);
+    let mut observations: Vec<(usize, &GuardPeriod)> = Vec::new();
     for at in 0..own.len().max(inputs.comparisons as usize) {
         let Some((series, rule)) = own.get(at).and_then(|series| Some((*series, series.rule.as_ref()?)))
         else {
@@ -100,10 +101,13 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
             .add_metric(&at.to_string(), MetricRule { guardrail: may_reduce(series), ..tested_as(rule) });
         let events = series.periods.first().map_or(0.0, |first| first.events_since);
         if reaches(series, USER_Z.0) && events >= rule.minimum_events as f64 {
-            for period in &series.periods {
-                canary.observe(metric, period.period, moments(&period.control), moments(&period.treated));
-            }
+            observations.extend(series.periods.iter().map(|period| (metric, period)));
         }
+    }
+    // In time order, because each metric's noise is also learned from the others.
+    observations.sort_by_key(|(_, period)| period.period);
+    for (metric, period) in observations {
+        canary.observe(metric, period.period, moments(&period.control), moments(&period.treated));
     }
     let assessment = canary.assess();
     let findings = assessment.findings.iter().filter_map(|finding| {
@@ -252,16 +256,23 @@ fn choose(inputs: &GuardInputs) -> Option<GuardDecision> {
 /// The decision that the inputs call for. It is made again from only the series that its record keeps, so it replays exactly.
 #[must_use]
 pub fn decide(mut inputs: GuardInputs) -> Option<Decision> {
-    let findings = choose(&inputs)?.findings;
+    let GuardDecision { action, findings, .. } = choose(&inputs)?;
     let rank = |series: &GuardSeries| {
         let at = findings.iter().position(|finding| finding.rule == series.rule)?;
         Some((findings.get(at)?.variant != series.variant, at))
     };
-    inputs.series.retain(|series| rank(series).is_some());
-    inputs.series.sort_by_key(rank);
+    inputs.series.sort_by_key(|series| rank(series).unwrap_or((true, usize::MAX)));
     inputs.series.truncate(MAX_FINDINGS + 8);
     inputs.baselines.retain(|series| findings.iter().any(|finding| finding.rule == series.rule));
-    record(inputs)
+    let mut named = inputs.clone();
+    named.series.retain(|series| rank(series).is_some());
+    // Healthy series show the noise between the arms. They are kept if they matter, and leaving some out must not escalate.
+    let action_of = |decision: &Decision| decision.guard.as_ref().map_or(0, |guard| guard.action);
+    [inputs, named]
+        .into_iter()
+        .filter_map(record)
+        .filter(|decision| action_of(decision) <= action)
+        .max_by_key(action_of)
 }
 
 fn record(inputs: GuardInputs) -> Option<Decision> {

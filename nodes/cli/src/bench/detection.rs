@@ -108,6 +108,8 @@ pub fn accuracy() -> Vec<Figure> {
         ("false rollbacks, calm", Scenario::Calm),
         ("false rollbacks, shared shock", Scenario::SharedShock),
         ("false rollbacks, noisy arms", Scenario::Noisy),
+        ("false rollbacks, slow drift", Scenario::SlowDrift),
+        ("false rollbacks, few noisy metrics", Scenario::FewNoisyMetrics),
     ];
     let mut figures = healthy
         .map(|(name, scenario)| rollback_rate(name, &study(&[scenario])).bar(Bar::AtMost(5.0)))
