@@ -26,6 +26,7 @@ use crate::membership::survey::{Surveyed, survey};
 use crate::membership::upkeep::follow;
 use crate::options::Options;
 use crate::peer::network::Network;
+use crate::peer::relay::{RelayHandler, RelayReply};
 use crate::peer::serve::serve;
 use crate::peer::service::Service;
 use crate::peer::{Keyring, Peers, Receiver, Target, Use};
@@ -317,6 +318,14 @@ impl<F: Fold> Cluster<F> {
             }
         }
         fault.map_or(Ok(None), Err)
+    }
+
+    pub(crate) fn set_relay_handler(&self, handler: RelayHandler) {
+        self.proposer.peers().set_relay_handler(handler);
+    }
+
+    pub(crate) fn relay(&self, message: Vec<u8>) -> Option<RelayReply> {
+        Some(self.proposer.peers().relay(&self.proposer.leader()?, message))
     }
 
     /// Asks every member now: whether it is reached, its release and feature level, its clock.

@@ -35,6 +35,7 @@ use crate::membership::belonging::PATIENCE_MS;
 use crate::membership::members::{Change, ChangeError, MemberHealth};
 use crate::membership::survey::Surveyed;
 use crate::options::Options;
+use crate::peer::relay::{RelayHandler, RelayReply};
 use crate::proposer::ProposeError;
 use crate::raft::types::{Membership, Proposal};
 use crate::raft::{record, snapshots};
@@ -307,6 +308,18 @@ impl<F: Fold> Member<F> {
     pub async fn secret(&self) -> Result<Option<Vec<u8>>, String> {
         let opened = self.opened().map_err(|error| error.to_string())?;
         opened.secret().await
+    }
+
+    /// Sets what answers [`Self::relay`] on this node, until its data folder is reopened.
+    pub fn set_relay_handler(&self, handler: RelayHandler) {
+        if let Ok(cluster) = self.opened() {
+            cluster.set_relay_handler(handler);
+        }
+    }
+
+    /// Sends a message to the leader's relay handler, once. `None` if no leader is known.
+    pub fn relay(&self, message: Vec<u8>) -> Option<RelayReply> {
+        self.opened().ok()?.relay(message)
     }
 
     /// As [`Cluster::snapshot`].

@@ -27,7 +27,10 @@ class DetectionFiles(unittest.TestCase):
 
     def call(self, command: str, status: int = 0) -> str:
         binary = Path(os.environ["FEATUREOPS_BIN"]).resolve()
-        result = subprocess.run([binary, *command.split()], cwd=self.folder, capture_output=True, text=True, check=False)
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("FEATUREOPS_")}
+        result = subprocess.run(
+            [binary, *command.split()], cwd=self.folder, env=environment, capture_output=True, text=True, check=False
+        )
         self.assertEqual(result.returncode, status, result.stderr)
         return result.stderr if status else result.stdout
 

@@ -72,10 +72,11 @@ class LocalCluster:
     def read(self, line: str) -> Any:
         return json.loads(self.run(f"{line} -o json", attempts=10))
 
-    def post(self, path: str, body: object, headers: dict[str, str] | None = None) -> tuple[int, Any]:
+    def post(self, path: str, body: object, headers: dict[str, str] | None = None, node: int = 0) -> tuple[int, Any]:
         """Sends JSON and returns the status and the JSON response."""
         headers = {"content-type": "application/json", **(headers or {})}
-        request = urllib.request.Request(f"http://{self.address}{path}", json.dumps(body).encode(), headers)
+        address = self.nodes[node][0] if node else self.address
+        request = urllib.request.Request(f"http://{address}{path}", json.dumps(body).encode(), headers)
         try:
             with urllib.request.urlopen(request, timeout=60) as response:
                 return response.status, json.load(response)

@@ -1,6 +1,8 @@
 """Sends telemetry with the official OpenTelemetry exporters and a real Prometheus.
 
-    python tests/e2e/telemetry.py target/debug/featureops [--flood]
+    python tests/e2e/telemetry.py target/debug/featureops [--flood] [--cluster]
+
+With --cluster, the senders talk to a follower of three nodes.
 """
 
 import itertools
@@ -16,8 +18,8 @@ from typing import Any
 import grpc
 import prometheus_client
 from local_cluster import LocalCluster, free_address, spawn, wait_for
-from opentelemetry._logs import SeverityNumber
-from opentelemetry.exporter.otlp.proto.grpc._log_exporter import (
+from opentelemetry.logs import SeverityNumber
+from opentelemetry.exporter.otlp.proto.grpc.log_exporter import (
     OTLPLogExporter as GrpcLogs,
 )
 from opentelemetry.exporter.otlp.proto.grpc.metric_exporter import (
@@ -27,7 +29,7 @@ from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import (
     OTLPSpanExporter as GrpcSpans,
 )
 from opentelemetry.exporter.otlp.proto.http import Compression
-from opentelemetry.exporter.otlp.proto.http._log_exporter import (
+from opentelemetry.exporter.otlp.proto.http.log_exporter import (
     OTLPLogExporter as HttpLogs,
 )
 from opentelemetry.exporter.otlp.proto.http.metric_exporter import (
@@ -36,8 +38,8 @@ from opentelemetry.exporter.otlp.proto.http.metric_exporter import (
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import (
     OTLPSpanExporter as HttpSpans,
 )
-from opentelemetry.sdk._logs import LoggerProvider
-from opentelemetry.sdk._logs.export import BatchLogRecordProcessor
+from opentelemetry.sdk.logs import LoggerProvider
+from opentelemetry.sdk.logs.export import BatchLogRecordProcessor
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import PeriodicExportingMetricReader
 from opentelemetry.sdk.metrics.view import ExponentialBucketHistogramAggregation, View
@@ -100,6 +102,8 @@ def check_sdk(cluster: LocalCluster, protocol: str, temporality: str) -> None:
     os.environ["OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE"] = temporality
     serve_requests(flag, *exporters(cluster.address, protocol, gzip=temporality == "delta"))
     wait_for(f"the logs of {flag}", lambda: cluster.read(f"telemetry show --flag {flag}").get("logs"))
+    wait_for(f"the metrics of {flag}", lambda: series(cluster, flag).get("orders", {}).get("sum", 0) >= 400)
+    time.sleep(len(cluster.nodes) - 1)  # Another node's buckets and segments follow its totals.
     found = series(cluster, flag)
     for metric in ("db.duration", "cart.size", "GET /cart.duration"):
         row = found[metric]
@@ -113,7 +117,6 @@ def check_sdk(cluster: LocalCluster, protocol: str, temporality: str) -> None:
 
 
 def check_prometheus(cluster: LocalCluster, stack: ExitStack) -> None:
-    create_flag(cluster, "new-cart")
     registry = prometheus_client.CollectorRegistry()
     labels = ["feature_flag_new_cart", "code"]
     histogram = prometheus_client.Histogram("latency_seconds", "Latency", labels, registry=registry)
@@ -150,7 +153,7 @@ def check_prometheus(cluster: LocalCluster, stack: ExitStack) -> None:
     process.kill()
 
 
-def counters(users: range) -> dict[str, Any]:
+def counters(users: range, name: str = "clicks") -> dict[str, Any]:
     """OTLP JSON with one new cumulative stream per user."""
     now = time.time_ns()
 
@@ -160,7 +163,7 @@ def counters(users: range) -> dict[str, Any]:
         return {"attributes": attributes, "startTimeUnixNano": now - 1, "timeUnixNano": str(now), "asInt": "1"}
 
     data = {"aggregationTemporality": 2, "isMonotonic": True, "dataPoints": [point(user) for user in users]}
-    return {"resourceMetrics": [{"scopeMetrics": [{"metrics": [{"name": "clicks", "sum": data}]}]}]}
+    return {"resourceMetrics": [{"scopeMetrics": [{"metrics": [{"name": name, "sum": data}]}]}]}
 
 
 def check_label_sets(cluster: LocalCluster, count: int) -> None:
@@ -193,10 +196,32 @@ def check_errors_and_tokens(cluster: LocalCluster) -> None:
         assert cluster.post("/v1/metrics", body, headers)[0] == status, options
 
 
+def check_load_balancer(cluster: LocalCluster) -> None:
+    """A cumulative counter whose exports go to each node in turn counts once, also across leader changes."""
+    body, values = counters(range(1), "taps"), itertools.count(1)
+    (point,) = body["resourceMetrics"][0]["scopeMetrics"][0]["metrics"][0]["sum"]["dataPoints"]
+    point["startTimeUnixNano"] -= 10_000_000_000
+    # The first value after each change of leader is only a baseline.
+    for leader, expected in ((2, 5), (3, 10), (2, 15)):
+        cluster.run(f"cluster transfer-leader {leader}", attempts=10)
+        time.sleep(3)
+        for node in (1, 2, 3, 1, 2, 3):
+            point.update(timeUnixNano=str(time.time_ns()), asInt=str(next(values)))
+            assert cluster.post("/v1/metrics", body, node=node) == (200, {})
+        deadline = time.monotonic() + 60
+        while (total := series(cluster, "new-cart").get("taps", {}).get("sum", 0)) < expected:
+            assert time.monotonic() < deadline, total
+            time.sleep(0.3)
+        assert total == expected, total
+
+
 def main() -> None:
     with ExitStack() as stack:
-        cluster = LocalCluster(sys.argv[1], stack)
+        cluster = LocalCluster(sys.argv[1], stack, 3 if "--cluster" in sys.argv else 1)
         cluster.run("telemetry configure --period 1s")
+        create_flag(cluster, "new-cart")
+        if "--cluster" in sys.argv:
+            check_load_balancer(cluster)
         for protocol, temporality in itertools.product(("grpc", "http"), ("cumulative", "delta")):
             check_sdk(cluster, protocol, temporality)
         print(cluster.run("telemetry show --flag grpc-delta"))

@@ -47,16 +47,20 @@ def main() -> None:
 
         alarm = {"environment": "production", "flag": "cart", "source": "monitor", "reason": "<!channel> errors"}
         assert cluster.post("/v1/alarms", alarm)[0] == 200
+        wait_for("the incident", lambda: cluster.read("incident list").get("incidents"))
         cluster.run("resume cart --reason fixed")
         cluster.run("webhook ping moved")
         wait_for("a failed attempt", lambda: accepted["chat"] and delivery("ops").get("attempts"))
         cluster.kill_leader()
         statuses["ops"] = 200
         cluster.run("schedule create cart --at +3s --default off", attempts=10)
-        wait_for("three deliveries", lambda: delivery("ops").get("delivered") == "3")
+        wait_for("four deliveries", lambda: int(delivery("ops").get("delivered", 0)) >= 4)
+        cluster.run("incident resolve 1 --resolution restarted")
+        wait_for("the resolution", lambda: len(accepted["ops"]) >= 5)
 
         types = [event["type"] for event in accepted["ops"].values()]
-        assert types == ["decision.trip", "flag.resume", "rollout.stage"], types
+        types.remove("incident.opened")  # It may be found in the same scan as the resume.
+        assert types == ["decision.trip", "flag.resume", "rollout.stage", "incident.resolved"], types
         (message,) = accepted["chat"].values()
         assert "&lt;!channel&gt; errors" in message["text"], message
         assert delivery("moved")["failed"] == "1" and "307" in delivery("moved")["lastError"]

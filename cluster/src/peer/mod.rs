@@ -21,6 +21,7 @@ mod install;
 mod link;
 pub mod network;
 pub mod proof;
+pub mod relay;
 mod said;
 pub mod serve;
 pub mod service;
@@ -173,6 +174,7 @@ struct Inner {
     life: Life,
     pace: Pace,
     cluster: AtomicU64,
+    relay: Mutex<Option<relay::RelayHandler>>,
     /// Let go of at the end, so that the lane ends.
     lane: Mutex<Option<LogLane>>,
     links: Links,
@@ -226,6 +228,7 @@ impl Peers {
             pace,
             cluster: AtomicU64::new(identity.cluster),
             lane: Mutex::new(Some(lane)),
+            relay: Mutex::default(),
             heard: Mutex::default(),
             acknowledged: Mutex::default(),
             places: Mutex::default(),

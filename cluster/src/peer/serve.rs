@@ -92,6 +92,10 @@ impl<F: Fold> tower::Service<Request<Incoming>> for Door<F> {
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
         match self.service.let_pass(request.uri().path(), request.headers()) {
+            Ok(Passed::Proven) if request.uri().path() == super::relay::PATH => {
+                let response = self.service.peers().serve_relay(request);
+                Box::pin(async move { Ok::<_, Infallible>(response.await) })
+            }
             Ok(Passed::Proven) => Box::pin(self.inner.call(request)),
             Ok(Passed::Anybody) => Box::pin(self.open.call(request)),
             Err(status) => Box::pin(std::future::ready(Ok(status.into_http()))),

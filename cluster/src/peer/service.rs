@@ -65,6 +65,10 @@ impl<F: Fold> Service<F> {
         Self { proposer, facts, receiver, near: false }
     }
 
+    pub(super) fn peers(&self) -> &super::Peers {
+        self.proposer.peers()
+    }
+
     /// Whether nobody reads along on the way to it, wherever a caller is.
     pub(super) fn is_secured(&self) -> bool {
         self.proposer.options().secured

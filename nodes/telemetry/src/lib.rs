@@ -103,6 +103,14 @@ impl Collector {
         Ok(session.finish())
     }
 
+    /// Call this repeatedly while another node receives the metrics, so that what it counts is not counted here later.
+    pub fn forget_cumulative(&self, now_ms: i64) {
+        if let Some(mut senders) = self.senders.try_lock() {
+            senders.0.forget_cumulative(now_ms);
+            senders.1 = prometheus::Families::default();
+        }
+    }
+
     /// Takes the sums, in the order of [`KINDS`].
     #[must_use]
     pub fn drain(&self) -> [Vec<Pending>; 6] {

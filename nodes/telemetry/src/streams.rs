@@ -72,6 +72,8 @@ pub struct Streams {
     recent: BTreeSet<u64>,
     older: BTreeSet<u64>,
     expired_minute: i64,
+    /// Another node may have counted streams that started earlier.
+    owned_since_ns: u64,
 }
 
 impl Streams {
@@ -83,6 +85,12 @@ impl Streams {
             self.buckets = self.last.values().map(|reading| reading.buckets.len()).sum();
         }
         is_due
+    }
+
+    pub fn forget_cumulative(&mut self, now_ms: i64) {
+        self.last.clear();
+        self.buckets = 0;
+        self.owned_since_ns = now_ms.unsigned_abs().saturating_mul(1_000_000);
     }
 
     /// Rejects a point that was seen recently.
@@ -114,7 +122,9 @@ impl Streams {
             Some(last) if last.layout == reading.layout && reading.time_ns - last.time_ns <= MAX_GAP_NS => {
                 Ok(reading.since(&last).unwrap_or(reading))
             }
-            None if (1..=NEW_STREAM_NS).contains(&reading.time_ns.saturating_sub(reading.start_ns)) => {
+            None if reading.start_ns >= self.owned_since_ns
+                && (1..=NEW_STREAM_NS).contains(&reading.time_ns.saturating_sub(reading.start_ns)) =>
+            {
                 Ok(reading)
             }
             _ => Err(Dropped::Baseline),

@@ -1,6 +1,7 @@
 //! Incoming telemetry: the receivers, and the task that moves their sums into the log.
 
 pub mod receivers;
+mod relay;
 pub mod report;
 
 use std::sync::Arc;
@@ -72,6 +73,11 @@ async fn send(host: &Host) {
 pub(crate) async fn run(host: Arc<Host>) {
     let mut waited_ms = 0;
     loop {
+        // Repeated, because the handler is lost when the data folder is reopened after a disk error.
+        host.replica.member().set_relay_handler(relay::handler(&host));
+        if relay::is_follower(&host) {
+            host.telemetry.collector.forget_cumulative(host.log_time_ms());
+        }
         let period_ms = host.replica.read(State::telemetry_period_ms);
         host.telemetry.collector.advance(host.log_time_ms(), period_ms);
         let interval_ms = period_ms.unsigned_abs() / FLUSHES_PER_PERIOD;

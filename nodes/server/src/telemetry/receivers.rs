@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tonic::codec::{EncodeBody, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 
+use super::relay;
 use crate::access::grant::{Grant, granted};
 use crate::host::Host;
 use crate::ingest::webhook::plain;
@@ -59,16 +60,17 @@ pub(crate) fn routes(host: &Arc<Host>) -> Router {
 }
 
 /// Who sends, and for which environment.
-struct Sender {
-    host: Arc<Host>,
-    grant: Option<Arc<Grant>>,
+pub(super) struct Sender {
+    pub host: Arc<Host>,
+    /// The token's environments, if it is limited.
+    pub allowed: Option<Vec<String>>,
     /// From the header or the token's scope.
-    environment: Option<String>,
+    pub environment: Option<String>,
 }
 
 impl Catalog for Sender {
     fn has_environment(&self, environment: &str) -> bool {
-        self.grant.as_ref().is_none_or(|grant| grant.covers(environment))
+        self.allowed.as_ref().is_none_or(|allowed| allowed.iter().any(|own| own == environment))
             && self.host.replica.read(|state| !state.flags(environment, "", 1, true).is_empty())
     }
 
@@ -106,7 +108,8 @@ impl Sender {
             let message = "telemetry needs feature level 4; see 'featureops upgrade plan'";
             return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
         }
-        Ok(Self { host, grant, environment })
+        let allowed = grant.as_deref().and_then(Grant::environments).map(<[String]>::to_vec);
+        Ok(Self { host, allowed, environment })
     }
 
     async fn read(&self, body: Body) -> Result<Bytes, Status> {
@@ -136,7 +139,15 @@ impl Sender {
         collector.receive(&scope, format, body)
     }
 
-    async fn receive(self, format: Format, body: Bytes) -> Result<Receipt, Status> {
+    /// Returns the body of the response.
+    async fn receive(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
+        if matches!(format.signal, Signal::Metrics | Signal::RemoteWrite) && relay::is_follower(&self.host) {
+            return relay::send(self, format, body.into()).await;
+        }
+        self.receive_here(format, body).await
+    }
+
+    pub(super) async fn receive_here(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
         let permit = Arc::clone(&self.host.telemetry.decoder).acquire_owned().await;
         let (compute, (reply, result)) = (Arc::clone(&self.host.compute), oneshot::channel());
         let work = move || {
@@ -145,7 +156,7 @@ impl Sender {
         };
         compute.run(Box::new(work)).await;
         let result = result.await.map_err(|_| Status::internal("decoding crashed; see the node's log"))?;
-        result.map_err(|error| match error {
+        result.map(|receipt| format.response(&receipt)).map_err(|error| match error {
             Error::TooLarge => Status::out_of_range(error.to_string()),
             Error::Malformed(_) => refusal::coded(ErrorCode::InvalidArgument, &error),
         })
@@ -193,9 +204,8 @@ async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Respons
     };
     match received.await {
         Ok(_) if signal == Signal::RemoteWrite => StatusCode::NO_CONTENT.into_response(),
-        Ok(receipt) => {
-            ([(header::CONTENT_TYPE, if format.json { JSON } else { PROTOBUF })], format.response(&receipt))
-                .into_response()
+        Ok(body) => {
+            ([(header::CONTENT_TYPE, if format.json { JSON } else { PROTOBUF })], body).into_response()
         }
         Err(status) if status.code() == Code::OutOfRange => {
             refused(StatusCode::PAYLOAD_TOO_LARGE, "TOO_LARGE".to_owned(), status.message().to_owned())
@@ -222,7 +232,7 @@ async fn over_grpc(host: Arc<Host>, signal: Signal, request: Request) -> Result<
         _ => return Err(Status::invalid_argument("send exactly one gRPC message")),
     };
     let format = Format { signal, json: false, compression };
-    Ok(format.response(&sender.receive(format, frame.slice(FRAME_HEADER_BYTES..)).await?))
+    sender.receive(format, frame.slice(FRAME_HEADER_BYTES..)).await
 }
 
 /// Passes an encoded response through.

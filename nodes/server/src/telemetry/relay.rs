@@ -1,0 +1,89 @@
+//! Sends metrics to the leader. An increase is only right if one node sees every value of a cumulative series.
+
+use std::sync::Arc;
+
+use featureops_cluster::peer::relay::{RelayHandler, RelayReply};
+use featureops_telemetry::{Compression, Format, Signal};
+use prost::Message as _;
+use tonic::{Code, Status};
+
+use super::receivers::Sender;
+use crate::host::Host;
+
+/// An authorized request, with its body still compressed.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Relayed {
+    #[prost(bytes = "vec", tag = "1")]
+    body: Vec<u8>,
+    #[prost(bool, tag = "2")]
+    remote_write: bool,
+    #[prost(bool, tag = "3")]
+    json: bool,
+    #[prost(bool, tag = "4")]
+    gzip: bool,
+    #[prost(bool, tag = "5")]
+    snappy: bool,
+    #[prost(string, optional, tag = "6")]
+    environment: Option<String>,
+    /// Whether the token is limited to `allowed`.
+    #[prost(bool, tag = "7")]
+    limited: bool,
+    #[prost(string, repeated, tag = "8")]
+    allowed: Vec<String>,
+}
+
+pub(super) fn is_follower(host: &Host) -> bool {
+    let health = host.replica.health();
+    health.leader.is_some_and(|leader| leader != health.node)
+}
+
+/// Returns the body of the leader's response.
+pub(super) async fn send(sender: Sender, format: Format, body: Vec<u8>) -> Result<Vec<u8>, Status> {
+    let Sender { host, allowed, environment } = sender;
+    let message = Relayed {
+        body,
+        remote_write: format.signal == Signal::RemoteWrite,
+        json: format.json,
+        gzip: format.compression == Compression::Gzip,
+        snappy: format.compression == Compression::Snappy,
+        environment,
+        limited: allowed.is_some(),
+        allowed: allowed.unwrap_or_default(),
+    }
+    .encode_to_vec();
+    let reply = host.replica.member().relay(message);
+    let reply = reply.ok_or_else(|| Status::unavailable("the cluster has no leader; send it again later"))?;
+    reply.await.map_err(|status| match status.code() {
+        Code::InvalidArgument | Code::OutOfRange => status,
+        _ => Status::unavailable(format!(
+            "the leader did not accept the metrics ({}); send them again later",
+            status.message()
+        )),
+    })
+}
+
+async fn receive(host: Option<Arc<Host>>, message: Vec<u8>) -> Result<Vec<u8>, Status> {
+    let Some(host) = host.filter(|host| !is_follower(host)) else {
+        return Err(Status::unavailable("the leader has changed"));
+    };
+    host.accepts_writes()?;
+    let request =
+        Relayed::decode(bytes::Bytes::from(message)).map_err(|error| Status::internal(error.to_string()))?;
+    let format = Format {
+        signal: if request.remote_write { Signal::RemoteWrite } else { Signal::Metrics },
+        json: request.json,
+        compression: match (request.gzip, request.snappy) {
+            (true, _) => Compression::Gzip,
+            (_, true) => Compression::Snappy,
+            _ => Compression::None,
+        },
+    };
+    let allowed = request.limited.then_some(request.allowed);
+    let sender = Sender { host, allowed, environment: request.environment };
+    sender.receive_here(format, request.body.into()).await
+}
+
+pub(super) fn handler(host: &Arc<Host>) -> RelayHandler {
+    let host = Arc::downgrade(host);
+    Arc::new(move |message: Vec<u8>| -> RelayReply { Box::pin(receive(host.upgrade(), message)) })
+}
