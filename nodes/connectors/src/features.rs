@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use serde_json::Value;
@@ -17,6 +17,8 @@ use crate::settings::{Secret, choice, list};
 
 const PLACEHOLDER: &str = "{targetingKey}";
 const MAX_IN_FLIGHT: usize = 1_024;
+/// Small, so that an evaluation's lookup never queues behind many others.
+const PREFETCH_IN_FLIGHT: usize = 64;
 const MAX_VALUE_BYTES: usize = 1_024;
 /// A reply that misses the evaluation's deadline but arrives within this time still fills the cache.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -216,6 +218,31 @@ impl FeatureStore {
             self.failed.fetch_add(1, Ordering::Relaxed);
             cached.map_or(Lookup::Unavailable, |(_, features)| Lookup::Stale(features))
         })
+    }
+
+    /// Refreshes the cache for background work. Gives up after a second.
+    pub fn prefetch<'a>(&'a self, users: &'a [&'a str]) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Some(connection) = self.connection.lock().clone() else { return };
+            let deadline = Instant::now() + REPLY_TIMEOUT;
+            for chunk in users.chunks(PREFETCH_IN_FLIGHT) {
+                let mut fetches = Vec::new();
+                for &user in chunk {
+                    let age = self.cache.lock().entries.get(user).map(|(read_at, _)| read_at.elapsed());
+                    if age.is_none_or(|age| age >= self.settings.cache_ttl) {
+                        fetches.push(self.fetch(connection.clone(), Arc::from(user)));
+                    }
+                }
+                if tokio::time::timeout_at(deadline, join_all(fetches)).await.is_err() {
+                    break;
+                }
+            }
+        })
+    }
+
+    /// The user's cached attributes, however old.
+    pub fn cached(&self, user: &str) -> Option<Features> {
+        self.cache.lock().entries.get(user).map(|(_, features)| Arc::clone(features))
     }
 
     async fn fetch_in_time(self: &Arc<Self>, user: &str) -> Option<Features> {

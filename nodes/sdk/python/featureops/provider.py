@@ -146,6 +146,8 @@ class FeatureOpsProvider(AbstractProvider):
         finally:
             if self._is_local:
                 attributes = {"targetingKey": context.targeting_key, **context.attributes} if context else {}
+                # A receipt would mark the value as one that a node evaluated.
+                attributes.pop("featureopsReceipt", None)
                 event = {"flag": str(flag)[:1_024], "variant": variant or "", "context": self._sendable(attributes)}
                 self._reporter.add("evaluations", _encode(event))
 

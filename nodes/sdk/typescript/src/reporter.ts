@@ -78,8 +78,11 @@ export class Reporter {
     this.add("outcomes", encode({ metric: String(metric).slice(0, 1_024), unit, value, attributes }));
   }
 
-  evaluated(flag: string, variant: string | undefined, attributes: Attributes, noExposure = false): void {
-    const context = this.sendable({ targetingKey: attributes.targetingKey, ...attributes });
+  /** `remote` is set for a value that a node evaluated. Without a receipt, no experiment chose that value. */
+  evaluated(flag: string, variant: string | undefined, attributes: Attributes, remote?: { receipt: unknown }): void {
+    const sendable = this.sendable({ targetingKey: attributes.targetingKey, ...attributes });
+    const context = { ...sendable, featureopsReceipt: remote?.receipt };
+    const noExposure = remote && !remote.receipt;
     this.add("evaluations", encode({ flag: String(flag).slice(0, 1_024), variant, context, noExposure }));
   }
 

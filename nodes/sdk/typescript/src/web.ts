@@ -14,9 +14,8 @@ export class FeatureOpsProvider extends OFREPWebProvider {
   override readonly hooks: Hook[] = [
     {
       finally: ({ flagKey, context }, { errorCode, variant, flagMetadata }) => {
-        // Without a receipt, the value was fetched outside the experiment or before it started.
-        const noExposure = !flagMetadata.featureopsReceipt || this.contextChanges > 0;
-        this.reporter.evaluated(flagKey, errorCode ? undefined : variant, context, noExposure);
+        const receipt = this.contextChanges > 0 ? undefined : flagMetadata.featureopsReceipt;
+        this.reporter.evaluated(flagKey, errorCode ? undefined : variant, context, { receipt });
       },
     },
   ];

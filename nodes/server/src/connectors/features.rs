@@ -7,11 +7,13 @@ use axum::http::{Extensions, HeaderMap};
 use featureops_connectors::features::{FeatureStore, Lookup};
 use featureops_evaluation::limits::MAX_UNIT_BYTES;
 use featureops_evaluation::{CompiledFlag, Context};
+use featureops_proto::v1::Outcome;
 use featureops_text::json;
 use prost_types::Struct;
 use prost_types::value::Kind;
 
 use crate::fronts::selector::Scope;
+use crate::guard::outcomes::Guarded;
 use crate::host::Host;
 use crate::publish::publisher::Published;
 
@@ -67,6 +69,26 @@ pub async fn enrich_flagd(
     {
         let complete = host.fronts.overlay.over(context.take(), headers);
         enrich(host, Flags::Scope(&scope), Some(key), context.insert(complete)).await;
+    }
+}
+
+/// The same for outcomes, whose flags the guardrails evaluate again.
+pub async fn enrich_guarded(host: &Host, batches: &mut [Guarded]) {
+    let Some(store) = &host.connectors.features else { return };
+    let mut outcomes: Vec<&mut Outcome> = Vec::new();
+    for batch in batches {
+        if batch.reads(host, &|name| store.provides(name)) {
+            outcomes.extend(batch.outcomes_mut().map(|(_, outcome)| outcome));
+        }
+    }
+    outcomes.retain(|outcome| outcome.unit.len() <= MAX_UNIT_BYTES);
+    let users: Vec<&str> = outcomes.iter().map(|outcome| outcome.unit.as_str()).collect();
+    store.prefetch(&users).await;
+    for outcome in outcomes {
+        tokio::task::coop::consume_budget().await;
+        for (name, value) in store.cached(&outcome.unit).unwrap_or_default().iter() {
+            outcome.attributes.entry(name.clone()).or_insert_with(|| json::value(value.clone()));
+        }
     }
 }
 

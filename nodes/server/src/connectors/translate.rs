@@ -1,6 +1,7 @@
 //! Turns Kafka records into validated batches of exposures and outcomes.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -14,6 +15,7 @@ use featureops_state::connectors::KAFKA_IN;
 use featureops_text::json;
 use prost_types::Timestamp;
 
+use crate::guard::outcomes::Guarded;
 use crate::host::Host;
 use crate::ingest::validation::detail;
 use crate::limits::EVENTS_MAX;
@@ -24,7 +26,7 @@ use crate::services::facts::Facts;
 pub struct Translated {
     pub batches: Vec<Batch>,
     /// For the guardrails, once the batches are committed.
-    pub guarded: Vec<crate::guard::outcomes::Guarded>,
+    pub guarded: Vec<Guarded>,
     pub rejected: Vec<(Message, String)>,
     pub offsets: Offsets,
     pub records: u64,
@@ -60,7 +62,10 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
             );
         }
         batches.push(batch);
-        guarded.extend(host.guards.select(host, sent));
+        if let Some(mut selected) = host.guards.select(host, sent) {
+            add_attributes(host, &mut selected, &sources, &messages);
+            guarded.push(selected);
+        }
     }
     let (records, last_time_ms) = (messages.len() as u64, messages.last().and_then(record_time_ms));
     let rejected = messages
@@ -78,6 +83,27 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
         lost,
         last_time_ms,
     })
+}
+
+/// Only guardrails read an outcome's attributes, so they are parsed only for guarded outcomes.
+fn add_attributes(host: &Host, guarded: &mut Guarded, sources: &[usize], messages: &[Message]) {
+    let names = RefCell::new(BTreeSet::<String>::new());
+    let reads_all = guarded.reads(host, &|name| {
+        names.borrow_mut().insert(name.to_owned());
+        false
+    });
+    let names = names.into_inner();
+    if !reads_all && names.is_empty() {
+        return;
+    }
+    let mapping = &host.connectors.settings.kafka.mapping;
+    for (index, outcome) in guarded.outcomes_mut() {
+        let record = sources.get(index as usize).and_then(|source| messages.get(*source)?.value.as_deref());
+        if let Some(event) = record.and_then(|record| mapping.read(record).ok()) {
+            let read = event.attributes().into_iter().filter(|(name, _)| reads_all || names.contains(name));
+            outcome.attributes = read.map(|(name, value)| (name, json::value(value))).collect();
+        }
+    }
 }
 
 /// Events, each with the index of its record.

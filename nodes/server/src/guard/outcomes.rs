@@ -86,6 +86,22 @@ pub struct Guarded {
 }
 
 impl Guarded {
+    /// Whether the sums depend on an attribute that `wanted` accepts.
+    pub(crate) fn reads(&self, host: &Host, wanted: &dyn Fn(&str) -> bool) -> bool {
+        let snapshot = &self.published.snapshot;
+        let segments = host.replica.read(|state| state.telemetry_settings().segment_attributes);
+        let evaluated = self.routes.plans.values().filter(|plan| plan.experiment == 0);
+        segments.iter().any(|name| wanted(name.as_str()))
+            || evaluated
+                .filter_map(|plan| snapshot.get(&plan.environment, &plan.flag))
+                .any(|flag| snapshot.depends_on(flag, wanted, &|_| false))
+    }
+
+    /// The outcomes, each with its index in the batch.
+    pub(crate) fn outcomes_mut(&mut self) -> impl Iterator<Item = (u32, &mut Outcome)> {
+        self.indices.iter().copied().zip(&mut self.outcomes)
+    }
+
     /// Reports the outcomes that only a guardrail uses as counted.
     pub fn acknowledge(&self, response: &mut ReportFactsResponse) {
         let before = response.verdicts.len();
@@ -271,8 +287,9 @@ pub(super) async fn run(host: &Arc<Host>) {
     loop {
         tokio::time::sleep(TICK).await;
         let (arrived, _) = std::mem::take(&mut *host.guards.batches.lock());
-        let due: Vec<Guarded> = std::mem::replace(&mut waiting, arrived);
+        let mut due: Vec<Guarded> = std::mem::replace(&mut waiting, arrived);
         if !due.is_empty() {
+            crate::connectors::features::enrich_guarded(host, &mut due).await;
             if writers.is_empty() {
                 let node = host.replica.health().node;
                 writers.extend(KINDS.map(|kind| AggregateWriter::new(kind, node, host.entropy.next_u64())));

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use featureops_api::rpc::tracking_service_server::TrackingService;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
-use featureops_evaluation::{Context, Evaluation, evaluate};
+use featureops_evaluation::{Context, RECEIPT_ATTRIBUTE, evaluate_flag};
 use featureops_proto::ErrorCode;
 use featureops_proto::v1::{
-    EventVerdict, Exposure, FactBatch, LocalEvaluation, ReportActivityRequest, ReportActivityResponse,
+    EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, ReportActivityRequest,
+    ReportActivityResponse,
 };
 use featureops_state::BATCH_ID_LEVEL;
 use prost::Message as _;
@@ -18,33 +19,63 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::access::grant::{check, granted};
 use crate::connectors::features::{self, Flags};
 use crate::host::Host;
-use crate::limits::EVENTS_MAX;
-use crate::publish::registry::Registry;
+use crate::limits::{ATTRIBUTES_MAX, EVENTS_MAX};
+use crate::publish::publisher::Published;
 use crate::publish::view::View;
 use crate::services::facts::Facts;
 use crate::{refusal, usage};
 
 pub struct Tracking(pub Arc<Host>);
 
-/// The exposure to the variant that the client served, if the node's own evaluation puts the user in an experiment.
-fn exposure(
-    registry: &Registry,
-    local: &LocalEvaluation,
-    context: &Context<'_>,
-    evaluation: &Evaluation<'_>,
+/// The exposure to the variant that the client served, if an experiment chose it.
+///
+/// A value that a node evaluated comes with its receipt, which holds the arm and propensity of that moment. An in-process
+/// evaluation is repeated here on what the client saw, which excludes headers and Redis.
+async fn exposure(
+    view: &View<'_>,
+    published: &Published,
+    overlay: &Struct,
+    local: &mut LocalEvaluation,
 ) -> Option<Exposure> {
-    let number = evaluation.assignment.filter(|_| !local.no_exposure)?.experiment;
-    let experiment = registry.experiment_by_number(number)?;
-    let declared = experiment.attributes();
+    let (host, flag, attributes) = (view.host(), view.flag(&local.flag)?, local.context.as_mut()?);
+    let is_remote = attributes.fields.contains_key(RECEIPT_ATTRIBUTE);
+    let overlay = if is_remote { overlay } else { host.fronts.overlay.values() };
+    attributes.fields.extend(overlay.fields.clone());
+    let number = flag.experiment().filter(|_| !local.no_exposure)?;
+    let is_assigned = {
+        let context = view.context(attributes);
+        if is_remote {
+            context.receipt()?.fields().experiment == number
+        } else {
+            evaluate_flag(&published.snapshot, flag, &context, view.now_ms()).assignment.is_some()
+        }
+    };
+    let experiment = published.registry.experiment_by_number(number).filter(|_| is_assigned)?;
+    // A contextual bandit must log the attributes that chose the variant, or the propensity would be wrong.
+    if is_remote || flag.model_attributes().is_none() {
+        features::enrich(host, Flags::Environment(view.environment()), Some(&local.flag), attributes).await;
+    }
+    let (context, declared) = (Context::new(attributes), experiment.attributes());
     Some(Exposure {
-        experiment: registry.experiment_key(number)?.to_owned(),
+        experiment: published.registry.experiment_key(number)?.to_owned(),
         unit: context.unit()?.to_owned(),
         variant: local.variant.clone(),
+        receipt: context.receipt_text().unwrap_or_default().to_owned(),
         attributes: declared
             .filter_map(|name| Some((name.to_string(), context.attribute(name)?.clone())))
             .collect(),
         ..Exposure::default()
     })
+}
+
+/// Gives an outcome the user and attributes that its evaluations had, since guardrails evaluate flags for it again.
+fn apply_overlay(overlay: &Struct, outcome: &mut Outcome) {
+    if let Some(unit) = Context::new(overlay).unit() {
+        unit.clone_into(&mut outcome.unit);
+    }
+    if outcome.attributes.len() + overlay.fields.len() <= ATTRIBUTES_MAX {
+        outcome.attributes.extend(overlay.fields.clone());
+    }
 }
 
 impl Tracking {
@@ -73,26 +104,26 @@ impl TrackingService for Tracking {
         &self,
         request: Request<ReportActivityRequest>,
     ) -> Result<Response<ReportActivityResponse>, Status> {
-        let (_, extensions, request) = request.into_parts();
+        let (headers, extensions, request) = request.into_parts();
         let grant = granted(&extensions);
         check(grant, &request.environment, "")?;
         self.validate(&request)?;
-        let ReportActivityRequest { environment, batch_id, mut evaluations, outcomes } = request;
+        let ReportActivityRequest { environment, batch_id, mut evaluations, mut outcomes } = request;
         let environment = super::environment(&environment, "environment")?;
         evaluations.retain(|local| grant.is_none_or(|grant| grant.covers_flag(&local.flag)));
 
+        let overlay = self.0.fronts.overlay.over(None, headers.as_ref());
+        outcomes.iter_mut().for_each(|outcome| apply_overlay(&overlay, outcome));
         let published = arc_swap::Guard::into_inner(self.0.publisher.load());
         let (view, empty) = (View::new(&self.0, &published, environment), Struct::default());
         let mut exposures = Vec::new();
         for local in &mut evaluations {
             local.context.take_if(|context| context.encoded_len() > MAX_CONTEXT_BYTES);
             tokio::task::coop::consume_budget().await;
-            if let Some(context) = local.context.as_mut().filter(|_| !local.no_exposure) {
-                features::enrich(&self.0, Flags::Environment(environment), Some(&local.flag), context).await;
+            exposures.extend(exposure(&view, &published, &overlay, local).await);
+            if let Some(context) = &mut local.context {
+                context.fields.remove(RECEIPT_ATTRIBUTE);
             }
-            let context = view.context(local.context.as_ref().unwrap_or(&empty));
-            let evaluation = evaluate(&published.snapshot, environment, &local.flag, &context, view.now_ms());
-            exposures.extend(exposure(&published.registry, local, &context, &evaluation));
         }
 
         let mut response = ReportActivityResponse::default();
