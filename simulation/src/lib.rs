@@ -4,6 +4,7 @@
 #![forbid(unsafe_code)]
 
 pub mod aim;
+pub mod automation;
 pub mod caller;
 pub mod campaign_year;
 pub mod checks;

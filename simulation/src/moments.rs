@@ -6,6 +6,8 @@
 use std::fmt;
 
 use featureops_cluster::storage::{Change, LogPosition};
+use featureops_proto::v1::GuardAction;
+use featureops_proto::v1::campaign_round::Outcome;
 use prost::Message;
 
 use crate::history::Seen;
@@ -173,6 +175,7 @@ impl Marks {
             add(FROM_AFTER, from(&|opened, fold| opened.snapshot.is_some_and(|at| fold <= at)));
         }
         of_cluster(seen, &mut add);
+        of_automation(seen, &mut add);
         Self(marks)
     }
 }
@@ -217,6 +220,23 @@ fn of_cluster(seen: &Seen, add: &mut impl FnMut(&'static str, usize)) {
     add(SAID_STALE, seen.reads.iter().filter(|read| read.stale).count());
 }
 
+fn of_automation(seen: &Seen, add: &mut impl FnMut(&'static str, usize)) {
+    let Some((_, log)) = seen.refolded.first() else { return };
+    let steps = || log.automation.guard_steps.iter().filter(|step| step.accepted);
+    add(STEPPED_DOWN, steps().filter(|step| step.action == GuardAction::StepDown).count());
+    add(ROLLED_BACK, steps().filter(|step| step.action == GuardAction::Rollback).count());
+    let pairs = steps().zip(steps().skip(1));
+    add(GUARD_MOVED, pairs.filter(|(a, b)| a.flag == b.flag && a.stamp.epoch != b.stamp.epoch).count());
+    for (name, outcome) in [(SHIPPED, Outcome::Shipped), (HARMED, Outcome::Harm)] {
+        add(name, log.automation.rounds().iter().filter(|round| round.outcome() == outcome).count());
+    }
+}
+
+const STEPPED_DOWN: &str = "guardrail stepped a variant down";
+const ROLLED_BACK: &str = "guardrail rolled a flag back";
+const GUARD_MOVED: &str = "guardrail acted under a new owner";
+const SHIPPED: &str = "campaign shipped a winner";
+const HARMED: &str = "campaign round ended by harm";
 const LEADER_CHANGED: &str = "leader changed under load";
 const STALE_OWNER: &str = "stale owner rejected";
 const MOVED_IN_FLIGHT: &str = "owner moved with a decision in flight";
@@ -278,6 +298,11 @@ pub const NAMES: &[&str] = &[
     OWNER_FAILED,
     FLOOD_ANSWERED,
     STOPPED,
+    STEPPED_DOWN,
+    ROLLED_BACK,
+    GUARD_MOVED,
+    SHIPPED,
+    HARMED,
 ];
 
 impl fmt::Display for Marks {

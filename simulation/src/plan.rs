@@ -310,6 +310,12 @@ impl Plan {
         }
     }
 
+    /// Whether guarded flags and a campaign run too. They need the newest feature level and room for their users.
+    #[must_use]
+    pub fn has_shop(&self) -> bool {
+        self.seed % 2 == 1 && self.brim.is_none() && !self.upgrades && self.plant.is_none()
+    }
+
     /// Whether the fold is stopped.
     #[must_use]
     pub fn stops(&self) -> bool {
@@ -449,6 +455,9 @@ impl fmt::Display for Plan {
             self.restarts, self.upgrades
         )?;
         writeln!(f, "  autonomy A{}, plant {}", self.autonomy, self.plant.map_or("none", Plant::name))?;
+        if self.has_shop() {
+            writeln!(f, "  with guarded flags and a campaign")?;
+        }
         if let Some(brim) = &self.brim {
             write!(f, "{brim}")?;
         }

@@ -14,6 +14,7 @@ use featureops_proto::{ErrorCode, v1};
 use featureops_state::State;
 use prost::Message;
 
+use crate::automation::{Automation, GuardStep};
 use crate::fence::Unfenced;
 use crate::folds::{Fold, Unfolded};
 use crate::generation::{is_closed, left_open};
@@ -83,6 +84,8 @@ pub struct Refolded {
     pub budgeted: Vec<Budgeted>,
     /// Places at which units of half of a ledger's hash space left.
     pub thinnings: Vec<u64>,
+    /// What guarded flags and the campaign did.
+    pub automation: Automation,
 }
 
 /// How often a command came, and how often the fold judged it.
@@ -236,11 +239,10 @@ pub struct Counted {
 
 /// The epochs of running experiments' owners, by name.
 fn epochs(state: &State) -> BTreeMap<String, u64> {
-    let experiments = state.experiments(ENVIRONMENT, "", KEPT).into_iter();
-    let running = experiments.filter(|experiment| experiment.state() == Phase::Running);
-    // Both are in the order of their names.
-    let owned = state.running_experiments();
-    running.zip(owned).map(|(experiment, owned)| (experiment.name, owned.epoch)).collect()
+    let running = state.running_experiments().into_iter();
+    running
+        .filter_map(|owned| Some((state.experiment_by_number(owned.experiment)?.name, owned.epoch)))
+        .collect()
 }
 
 fn stamped(
@@ -257,7 +259,7 @@ fn stamped(
     };
     let late = refusal
         .is_some_and(|refusal| refusal.code == ErrorCode::Fenced.as_str() && refusal.field == "owner.epoch");
-    let decision = submitted.decision.as_ref()?;
+    let decision = submitted.decision.as_ref().filter(|decision| decision.guard.is_none())?;
     let raced = decision.action() == Action::Reallocate
         && refusal.is_some_and(|refusal| refusal.code == ErrorCode::Tripped.as_str());
     Some(Stamped {
@@ -309,6 +311,7 @@ pub fn refold(
             None if plant == Some(Plant::RequestForgotten) && times > 0 => forgotten(&command, times),
             None => record.proposal.clone(),
         };
+        let guard_step = GuardStep::before(&state, &command);
         let reply = match state.apply(entry.position.index, &folded, &mut effects) {
             Ok(reply) => reply,
             Err(violation) => {
@@ -319,6 +322,7 @@ pub fn refold(
         if let Some(unfenced) = &mut unfenced {
             unfenced.note(&reply);
         }
+        refolded.automation.record(&state, &command, &reply, guard_step);
         refolded.advice.extend(advised(entry.position.index, &command, &reply));
         refolded.stamped.extend(stamped((entry.position.index, assigned), &command, &epochs, &reply));
         if !command.request_id.is_empty() {

@@ -39,7 +39,7 @@ use crate::trace::{Landmark, Trace, TraceSubscriber};
 use crate::wires::Wires;
 use crate::workload::{
     LeaderCell, Stage, StageCell, Works, World, adviser, auditor, crowd, eraser, flood, lister, operator,
-    overseer, sentinel, service, steward, witness,
+    overseer, sentinel, service, shop, steward, witness,
 };
 
 /// Simulated time after which a world that does not end is ended.
@@ -382,6 +382,9 @@ fn clients(world: &World, active: &Arc<AtomicU64>) -> (Vec<Client>, Vec<Client>)
     add(Box::pin(lister::run(world.clone())));
     add(Box::pin(eraser::run(world.clone())));
     add(Box::pin(flood::run(world.clone())));
+    if plan.has_shop() {
+        add(Box::pin(shop::run(world.clone())));
+    }
     if let Some(brim) = &plan.brim {
         add(Box::pin(crowd::run(world.clone(), brim.clone())));
     }

@@ -47,7 +47,8 @@ fn ensure(holds: bool, invariant: &str) -> Result<(), Fault> {
     if holds { Ok(()) } else { Err(Fault(format!("it does not hold that {invariant}"))) }
 }
 
-fn check_oversight(flag: &v1::Flag) -> Result<(), Fault> {
+/// The bounds of a campaign with default settings, on a flag whose first default is named `original`.
+pub fn check_oversight(flag: &v1::Flag) -> Result<(), Fault> {
     let Some(allocation) = &flag.allocation else { return Ok(()) };
     let arms = || allocation.variants.iter().zip(&allocation.weights_basis_points);
     let new: u32 = arms()

@@ -7,6 +7,7 @@ mod advice;
 mod allocation;
 mod audit;
 pub mod bounds;
+mod campaigns;
 mod convergence;
 mod counting;
 mod digests;
@@ -14,6 +15,7 @@ mod erasure;
 mod evaluation;
 mod facts;
 mod folds;
+mod guards;
 mod history_of_flag;
 mod invariants;
 mod leaders;
@@ -63,7 +65,7 @@ pub fn tripped_at(seen: &Seen, flag: &str, version: u64) -> bool {
 /// What must hold in a world whose fold stopped, too: nobody writes there any more, and nobody is asked at the end.
 const WITHOUT_WRITES: &[&str] = &[
     "I", "R2", "R3", "R4", "H1c", "H1r", "H2", "H3", "H4", "H4t", "H5", "H5a", "H5n", "H5s", "H5v", "H6",
-    "H8", "F1", "G1", "G2", "H1", "O3", "S1", "V",
+    "H8", "F1", "G1", "G2", "H1", "O3", "S1", "U1", "C1", "V",
 ];
 
 /// Whether a property is asked of a world.
@@ -114,5 +116,9 @@ pub const ALL: &[(&str, &str, Check)] = &[
     ("P2", "a schedule happens once, not before its time", schedules::once),
     ("R1", "nodes tell what their log says, folded anew", log::told),
     ("S1", "one position, one digest", digests::equal),
+    ("U1", "guard decisions are fenced and only protect", guards::fenced),
+    ("U2", "a harmful flag is rolled back", guards::rolled_back),
+    ("C1", "campaign steps happen once, within bounds", campaigns::bounded),
+    ("C2", "a campaign runs and stops cleanly", campaigns::progresses),
     ("V", "healed: service is there again", convergence::served),
 ];

@@ -13,6 +13,7 @@ pub mod operator;
 pub mod overseer;
 pub mod sentinel;
 pub mod service;
+pub mod shop;
 pub mod steward;
 pub mod witness;
 
