@@ -37,7 +37,7 @@ class Scenarios(unittest.TestCase):
         self.node.ask("create a flag called banner")
         found = self.node.ask("Show me all flags related to checkout that were modified last week")
         self.assertEqual(found["flags"], ["checkout"])
-        self.assertEqual(self.node.ask("which flags changed before 2020-01-01?")["flags"], [])
+        self.assertNotIn("flags", self.node.ask("which flags changed before 2020-01-01?"))
         self.assertEqual(self.node.ask("which flags are off?")["flags"], ["banner"])
 
     def test_gradual_rollout(self) -> None:
@@ -70,6 +70,32 @@ class Scenarios(unittest.TestCase):
         self.node.ask("turn dark mode back on")
         resumed = self.node.run("flag get dark-mode")
         self.assertEqual((resumed.get("trip"), resumed["rules"]), (None, flag["rules"]))
+
+    def test_stages_stop_after_a_manual_edit_or_trip(self) -> None:
+        keys = ("banner", "sidebar", "wishlist")
+        stages = []
+        for key in keys:
+            text = f"gradually roll out {key} to premium users"
+            plan = self.node.call("AskService/Ask", parent=PARENT, text=text)["plan"]
+            stages += [step["createSchedule"]["schedule"] for step in plan["steps"] if "createSchedule" in step]
+            plan["steps"] = [step for step in plan["steps"] if "createSchedule" not in step]
+            self.assertIn("flag", self.node.call("AskService/ApplyPlan", parent=PARENT, plan=plan))
+        self.node.run("flag set banner --update --description 'Not a targeting change'")
+        self.node.run("flag set sidebar --update --rule 'seats > 5 -> on'")
+        self.node.run("trip wishlist --reason errors")
+        before = {key: self.node.run(f"flag get {key}")["rules"] for key in keys}
+
+        # The planned stages are days away, so they are created here with earlier times.
+        for stage in stages:
+            stage["time"] = (datetime.now(UTC) + timedelta(seconds=3)).isoformat()
+            self.assertIn("name", self.node.call("ScheduleService/CreateSchedule", schedule=stage))
+        wait_for("the stages", lambda: not self.node.call("ScheduleService/ListSchedules", parent=PARENT)["schedules"])
+
+        states = [self.node.call("ScheduleService/GetSchedule", name=stage["name"])["state"] for stage in stages]
+        self.assertEqual(states, ["DONE"] * 3 + ["FAILED"] * 6)
+        self.assertEqual(self.node.run("flag get banner")["rules"][0]["variant"], "on")
+        for key in keys[1:]:
+            self.assertEqual(self.node.run(f"flag get {key}")["rules"], before[key])
 
     def test_advice_and_variations(self) -> None:
         advice = self.node.ask("How can we improve checkout conversion?")
@@ -114,7 +140,7 @@ class Scenarios(unittest.TestCase):
         viewer.ask("disable checkout", code=9)
         operator.ask("disable checkout", code=9)
         editor.ask("kill checkout", code=9)
-        self.assertEqual(scoped.ask("list flags")["flags"], [])
+        self.assertNotIn("flags", scoped.ask("list flags"))
         plan = admin.ask("disable checkout", "--plan-only")["plan"]
         for sent, code in [(plan, "permission_denied"), (plan | {"flag": "search-x", "etag": ""}, "invalid_argument")]:
             self.assertEqual(scoped.call("AskService/ApplyPlan", parent=PARENT, plan=sent)["code"], code)

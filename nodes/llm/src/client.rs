@@ -154,7 +154,8 @@ impl Llm {
         })
     }
 
-    fn redact(&self, text: &str) -> String {
+    /// Removes credentials. Every call does this to its input.
+    pub fn redact(&self, text: &str) -> String {
         redact(text, &self.settings.api_key.0)
     }
 

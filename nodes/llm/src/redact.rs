@@ -11,7 +11,7 @@ pub fn redact(text: &str, api_key: &str) -> String {
     let text = if api_key.len() < 8 { text.to_owned() } else { text.replace(api_key, REDACTED) };
     let is_separator = |c: char| c.is_whitespace() || "\"',\\".contains(c);
     let mut redacted = String::new();
-    let mut follows_label = false;
+    let (mut follows_label, mut follows_name) = (false, false);
     for piece in text.split_inclusive(is_separator) {
         let word = piece.trim_end_matches(is_separator);
         if word.is_empty() {
@@ -26,7 +26,9 @@ pub fn redact(text: &str, api_key: &str) -> String {
         let is_secret = follows_label || value.is_some() || word.contains("://") || has_token(word);
         redacted.push_str(if is_secret { REDACTED } else { word });
         redacted.push_str(piece.get(word.len()..).unwrap_or_default());
-        follows_label = value == Some("") || lower == "bearer";
+        follows_label =
+            value == Some("") || lower == "bearer" || (follows_name && matches!(word, "=" | "==" | "is"));
+        follows_name = LABELS.iter().any(|label| lower.ends_with(label));
     }
     redacted
 }
@@ -45,9 +47,16 @@ mod tests {
     #[test]
     fn credentials_are_removed_and_other_text_is_kept() {
         let token = format!("(fo_0123456789abcdef_{})", "5e".repeat(32));
-        for secret in
-            [&token, "https://hooks.example/5e", "password: 5e", "DB_SECRET=5e", "Bearer 5e", "own-key-5e"]
-        {
+        for secret in [
+            &token,
+            "https://hooks.example/5e",
+            "password: 5e",
+            "token = 5e",
+            "password is 5e",
+            "DB_SECRET=5e",
+            "Bearer 5e",
+            "own-key-5e",
+        ] {
             let text = redact(&format!("use {secret} now"), "own-key-5e");
             assert!(text.starts_with("use ") && text.ends_with(" now") && !text.contains("5e"), "{text}");
         }

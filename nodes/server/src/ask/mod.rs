@@ -6,6 +6,7 @@ pub mod apply;
 mod catalog;
 mod describe;
 mod plan;
+pub mod precondition;
 mod search;
 mod targeting;
 
@@ -146,7 +147,8 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
 async fn consult_model(caller: &Caller, parser: &Parser, text: &str) -> Result<Intent, String> {
     let prompt = Prompt {
         system: model::INSTRUCTIONS.to_owned(),
-        user: parser.model_input(text),
+        // Redacted before parsing, which would separate a secret from its label.
+        user: parser.model_input(&caller.host.llm.redact(text)),
         schema: model::schema(),
         max_tokens: MAX_REPLY_TOKENS,
     };

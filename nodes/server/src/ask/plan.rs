@@ -13,13 +13,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::Values;
 use super::describe::{self, Setup, time_text};
+use super::precondition::{self, SCHEDULE_PREFIX};
 use super::targeting::{self, ALL, Target};
 use super::{Caller, answer};
 use crate::services::flag::definition;
 use crate::services::schedule::changed;
 
-/// Marks the schedules that a later plan may replace.
-const SCHEDULE_PREFIX: &str = "ask-";
 const HEALTH_WORDS: [&str; 4] = ["error", "crash", "latency", "fail"];
 const MAX_DEFAULT_GUARDRAILS: usize = 3;
 
@@ -149,10 +148,10 @@ impl Planner<'_> {
         }
     }
 
-    fn schedule(&mut self, at: i64, description: String, action: schedule::Action) {
+    fn schedule(&mut self, at: i64, suffix: &str, description: String, action: schedule::Action) {
         let position = self.caller.host.replica.read(|state| state.position());
         let id = format!(
-            "{SCHEDULE_PREFIX}{:08x}-{position}-{:02}",
+            "{SCHEDULE_PREFIX}{:08x}-{position}-{:02}{suffix}",
             xxh3_64(self.intent.flag.as_bytes()) as u32,
             self.steps.len()
         );
@@ -219,7 +218,9 @@ impl Planner<'_> {
         }
         let interval = intent.rollout_hours() * 3_600.0 / (stages.len().max(2) - 1) as f64;
         for (index, share) in stages.iter().enumerate() {
-            flag = target.apply(&flag, *share);
+            let next = target.apply(&flag, *share);
+            let suffix = precondition::suffix(&flag, &next, intent.action == Action::Disable);
+            flag = next;
             let description = match stages.len() {
                 1 => format!("Serve {}", target.describe(*share)),
                 count => format!("Stage {} of {count}: serve {}", index + 1, target.describe(*share)),
@@ -247,6 +248,7 @@ impl Planner<'_> {
             };
             self.schedule(
                 start + (interval * index as f64).round() as i64,
+                &suffix,
                 description,
                 schedule::Action::Change(change),
             );
@@ -422,7 +424,7 @@ impl Planner<'_> {
         self.cancel_schedules(true);
         let description = format!("Archive {key}: code that still reads it gets its own default");
         if let Some(start) = self.intent.start {
-            self.schedule(start, description, schedule::Action::Archive(true));
+            self.schedule(start, "", description, schedule::Action::Archive(true));
         } else {
             let request = v1::ArchiveFlagRequest {
                 name: caller.name("flags", key),

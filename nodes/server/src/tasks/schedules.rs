@@ -95,6 +95,9 @@ fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
     let Some(Action::Change(change)) = schedule.action.as_ref().filter(|_| !held.archived) else {
         return empty();
     };
+    if let Some(reason) = crate::ask::precondition::violation(schedule, &held) {
+        return ExecuteSchedule { failure: reason.to_owned(), ..empty() };
+    }
     let flag = match changed(held, change) {
         Ok(flag) => flag,
         Err(status) => return ExecuteSchedule { failure: status.message().to_owned(), ..empty() },
