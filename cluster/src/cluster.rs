@@ -52,14 +52,14 @@ pub enum StartError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// An option is out of its range.
-    #[error("options of the node: {why}")]
+    #[error("invalid node options: {why}")]
     Options {
         /// Which, and why.
         why: String,
     },
     /// The disk takes no writes, and what it holds cannot be served meanwhile.
     #[error(
-        "{why}; nor can what it holds be read without a write ({glimpse}): {} and start again",
+        "{why}; the data cannot be opened read-only either ({glimpse}): {} and start again",
         way_out(why)
     )]
     NoRoom {
@@ -211,7 +211,7 @@ impl<F: Fold> Cluster<F> {
             if !log.lane().fault().passes() {
                 return Err(OpenError::io("marks", error).into());
             }
-            tracing::warn!(error = %error, "this start of the data folder could not be noted; nothing is written");
+            tracing::warn!(error = %error, "could not record this startup in the data folder; writes are disabled");
         }
         let identity = Identity { life, ..identity };
         let peers = Peers::new(environment.clone(), identity, log.lane(), keyring, options.pace());
@@ -461,7 +461,7 @@ impl<F: Fold> Cluster<F> {
         let identity = self.proposer.peers().identity();
         let excluded = self.proposer.belonging().excluded();
         let ended = self.proposer.belonging().has_ended();
-        let ended = ended.then(|| "it panicked; the log says where".to_owned());
+        let ended = ended.then(|| "it panicked; see the log".to_owned());
         Health {
             node: metrics.id,
             cluster: identity.cluster,
@@ -532,18 +532,18 @@ impl Running {
         let Self { tasks, lanes, hold } = self;
         for task in tasks {
             if let Err(error) = task.await {
-                tracing::error!(error = %error, "a task of the node did not end by itself");
+                tracing::error!(error = %error, "a node task did not stop in time");
             }
         }
         if let Err(error) = proposer.scoped(proposer.raft().shutdown()).await {
-            tracing::error!(error = %error, "raft did not end by itself");
+            tracing::error!(error = %error, "raft did not stop in time");
         }
         proposer.peers().close();
         let mut open = Vec::new();
         for mut lane in lanes {
             let end = lane.wait_for(|ended| *ended);
             if tokio::time::timeout(Duration::from_millis(LANE_END_MS_MAX), end).await.is_err() {
-                tracing::warn!("the disk did not settle in time");
+                tracing::warn!("pending disk writes did not finish in time");
                 open.push(lane);
             }
         }
@@ -575,9 +575,7 @@ async fn initialize<F: Fold>(proposer: &Proposer<F>) -> Result<(), StartError> {
     let own = proposer.peers().identity();
     if own.cluster != 0 && own.cluster == own.incarnation {
         // The start that founded it ended before the first entry: there is no such cluster, and nobody else is in it.
-        tracing::warn!(
-            "an earlier start began a cluster of its own and did not finish: it is begun anew, or another is joined"
-        );
+        tracing::warn!("an earlier cluster initialization was interrupted; initializing or joining again");
         proposer.peers().leave();
     }
     if proposer.options().initialize { found(proposer).await } else { Ok(()) }

@@ -165,7 +165,7 @@ pub struct SystemEntropy {
 impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         if let Err(error) = getrandom::fill(bytes) {
-            tracing::error!(error = %error, "the operating system gives no entropy; numbers are only distinct");
+            tracing::error!(error = %error, "the operating system provides no entropy; random numbers are unique but predictable");
             let mut fallback = self.fallback.lock();
             for byte in bytes {
                 *fallback = fallback.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -186,7 +186,7 @@ impl Compute for BlockingThreads {
     fn run(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if let Err(error) = tokio::task::spawn_blocking(work).await {
-                tracing::error!(error = %error, "heavy work did not finish");
+                tracing::error!(error = %error, "a background computation did not finish");
             }
         })
     }

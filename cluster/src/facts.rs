@@ -70,12 +70,13 @@ impl Facts {
         let (answer, receiver) = oneshot::channel();
         self.queue.try_send(Waiting { batch, bytes, here, answer }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
-                ProposeError::Overloaded { what: "fact batches", bound: self.bound }
+                ProposeError::Overloaded { what: "event batches", bound: self.bound }
             }
             mpsc::error::TrySendError::Closed(_) => ProposeError::ShuttingDown,
         })?;
-        let lost =
-            || ProposeError::Unknown { why: "the node ended before the facts were answered".to_owned() };
+        let lost = || ProposeError::Unknown {
+            why: "the node stopped before the events were acknowledged".to_owned(),
+        };
         receiver.await.unwrap_or_else(|_| Err(lost()))
     }
 }
@@ -193,9 +194,7 @@ fn split(position: u64, reply: Reply, count: usize) -> Result<Vec<BatchReply>, P
             let refused = BatchReply { position, refusal: Some(refusal), ..BatchReply::default() };
             Ok(vec![refused; count])
         }
-        _ => Err(ProposeError::Unknown {
-            why: format!("{count} batches were answered by another number of replies"),
-        }),
+        _ => Err(ProposeError::Unknown { why: format!("wrong number of replies for {count} batches") }),
     }
 }
 
@@ -219,7 +218,7 @@ async fn caught_up<F: Fold>(
             Err(_) => Err(ProposeError::ShuttingDown),
         },
         () = tokio::time::sleep(hold) => {
-            let why = "facts wait for a leader's first tick".to_owned();
+            let why = "events cannot be accepted until a leader sets the cluster time".to_owned();
             Err(ProposeError::NotReady { why })
         }
     }

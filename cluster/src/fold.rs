@@ -32,7 +32,7 @@ pub struct Halted {
 
 impl fmt::Display for Halted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the fold stopped at position {}: {}", self.position, self.violation)
+        write!(f, "the state machine stopped at position {}: {}", self.position, self.violation)
     }
 }
 

@@ -61,7 +61,7 @@ impl<F: Fold> Proposer<F> {
         let placed = match response.outcome {
             Some(forward_response::Outcome::Placed(placed)) => placed,
             Some(forward_response::Outcome::Failure(failure)) => return Err(meant(read(failure))),
-            None => return Err(Refused::Final(unknown("the leader answered with no outcome"))),
+            None => return Err(Refused::Final(unknown("the leader's response has no result"))),
         };
         let reply = Reply::decode(placed.reply.as_slice());
         let reply =
@@ -120,7 +120,7 @@ impl<F: Fold> Proposer<F> {
                         }
                         sent = true;
                     }
-                    Ok(_) => return Err(unknown("the leader answered another number of batches")),
+                    Ok(_) => return Err(unknown("the leader returned the wrong number of batch replies")),
                     Err(status) => sent |= !unheard(&status),
                 }
             } else if leader.is_none() && self.raft().is_leader() {
@@ -128,7 +128,7 @@ impl<F: Fold> Proposer<F> {
             }
             if left(until).is_zero() {
                 return Err(match sent {
-                    true => unknown("the leader gave no answer within the time of one call"),
+                    true => unknown("the request to the leader timed out"),
                     false => ProposeError::NotLeader { leader },
                 });
             }
@@ -144,7 +144,7 @@ fn answered(outcome: Option<ingest_answer::Outcome>) -> Result<BatchReply, Refus
             BatchReply::decode(reply.as_slice()).map_err(|error| Refused::Final(unknown(&error.to_string())))
         }
         Some(ingest_answer::Outcome::Failure(failure)) => Err(meant(read(failure))),
-        None => Err(Refused::Final(unknown("the leader answered with no outcome"))),
+        None => Err(Refused::Final(unknown("the leader's response has no result"))),
     }
 }
 

@@ -144,7 +144,7 @@ impl<F: Fold> Member<F> {
                     Some(Err(fault)) => return Err(fault.into()),
                     _ => return Err(error),
                 };
-                tracing::error!(error = %error, position, "the disk takes no writes; serving what it holds");
+                tracing::error!(error = %error, position, "the disk is not writable; serving the stored state");
                 let health = Health {
                     node,
                     applied: position,
@@ -366,7 +366,7 @@ impl<F: Fold> Member<F> {
         if let Some(keeper) = keeper
             && let Err(error) = keeper.await
         {
-            tracing::error!(error = %error, "the disk's keeper did not end by itself");
+            tracing::error!(error = %error, "the disk monitor did not stop in time");
         }
         let opened = match &*self.0.standing.read() {
             Standing::Open(cluster) => Some(cluster.clone()),
@@ -417,7 +417,7 @@ async fn open<F: Fold>(
         match tokio::time::timeout(Duration::from_millis(patience_ms), current).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::warn!(error = %error, "no leader yet; serving the last good state"),
-            Err(_) => tracing::warn!("nobody says in time what is newest; serving the last good state"),
+            Err(_) => tracing::warn!("timed out confirming the latest state; serving the last good state"),
         }
     };
     let mut why = tokio::select! {
@@ -553,7 +553,7 @@ async fn keep<F: Fold>(member: Member<F>) {
 async fn catches_up<F: Fold>(inner: &Inner<F>, cluster: &Cluster<F>, position: u64) -> Result<(), String> {
     if let Standing::Waiting { health, .. } = &mut *inner.standing.write() {
         health.disk_error =
-            Some("it takes writes again; what was served before is still to be caught up with".to_owned());
+            Some("the disk is writable again; catching up to the previously served state".to_owned());
     }
     loop {
         let now = cluster.health();
@@ -561,7 +561,7 @@ async fn catches_up<F: Fold>(inner: &Inner<F>, cluster: &Cluster<F>, position: u
             return Ok(());
         }
         if *inner.closing.borrow() {
-            return Err("the node ends".to_owned());
+            return Err("the node is shutting down".to_owned());
         }
         if let Some(why) = cluster.disk_failure().map(|error| error.to_string()).or(now.stopped) {
             return Err(why);
@@ -588,7 +588,7 @@ async fn again<F: Fold>(member: &Member<F>, mut health: Health, room: u64) {
     let (waits, why) = match opened {
         Ok(cluster) => match catches_up(inner, &cluster, health.applied).await {
             Ok(()) => {
-                tracing::info!(attempts, "the disk takes writes again");
+                tracing::info!(attempts, "the disk is writable again");
                 cluster.announce(|state, position| {
                     gate.open.store(true, Ordering::Release);
                     *inner.standing.write() = Standing::Open(cluster.clone());
@@ -607,7 +607,7 @@ async fn again<F: Fold>(member: &Member<F>, mut health: Health, room: u64) {
         }
         Err(error) if passes(&error) => (Waits::Tries { attempts }, error.to_string()),
         Err(error) => {
-            tracing::error!(error = %error, "the disk is not opened again");
+            tracing::error!(error = %error, "could not reopen the disk");
             (Waits::Person, error.to_string())
         }
     };

@@ -42,7 +42,7 @@ pub(crate) const RETRY_MS_MAX: u64 = 100;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Another node leads, or none does. Nothing was written.
-    #[error("this node does not lead the cluster; leader: {}", leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()))]
+    #[error("this node is not the leader; leader: {}", leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string()))]
     NotLeader {
         /// The leader, if one is known.
         leader: Option<u64>,
@@ -54,7 +54,7 @@ pub enum ProposeError {
         why: String,
     },
     /// Too much is in flight. Nothing was written.
-    #[error("overloaded: {what} in flight are at their bound of {bound}; try again later")]
+    #[error("overloaded: {what} in flight are at their limit of {bound}; try again later")]
     Overloaded {
         /// What is bounded.
         what: &'static str,
@@ -66,12 +66,13 @@ pub enum ProposeError {
     Halted(Halted),
     /// The fold stopped at this very entry: it is in the log and was not applied.
     #[error(
-        "the entry is in the log at position {} and was not applied: it stopped the fold, {}; run `featureops doctor`",
+        "the entry is in the log at position {} and was not applied: it stopped the state machine, {}; run \
+         `featureops doctor`",
         .0.position, .0.violation
     )]
     Violated(Halted),
     /// No node leads, and no majority is there to elect one. Nothing was written.
-    #[error("{why}; start them again, or mend the network between")]
+    #[error("{why}; restart them, or fix the network between them")]
     NoQuorum {
         /// Who is missing.
         why: String,
@@ -89,22 +90,22 @@ pub enum ProposeError {
         why: String,
     },
     /// The node is ending. Nothing was written.
-    #[error("this node is shutting down; ask another one")]
+    #[error("this node is shutting down; try another one")]
     ShuttingDown,
     /// The node stopped writing after an error of its disk. Nothing was written.
-    #[error("this node stopped writing: {why}; see its disk")]
+    #[error("this node stopped writing: {why}; check its disk")]
     Stopped {
         /// The error.
         why: String,
     },
     /// The disk takes no writes; the node opens it again by itself. Nothing was written.
-    #[error("this node takes no writes until its disk does: {why}; try again, or {}", way_out(why))]
+    #[error("this node rejects writes until its disk is writable: {why}; try again, or {}", way_out(why))]
     Waiting {
         /// The disk's error.
         why: String,
     },
     /// The entry breaks a bound. Nothing was written.
-    #[error("entry of {bytes} bytes is over the bound of {bytes_max}; send less at once")]
+    #[error("entry of {bytes} bytes exceeds the limit of {bytes_max}; send less at once")]
     TooLarge {
         /// Its length.
         bytes: usize,
@@ -276,7 +277,7 @@ impl<F: Fold> Proposer<F> {
         let called = self.peers().estranged(true).or_else(unused)?;
         let is_alone = self.members().len() <= 1 && !self.shared().read(Fold::is_restored);
         is_alone.then(|| {
-            format!("{called}. What is written here would be lost with it: `featureops doctor` on this node says the way out")
+            format!("{called}. Writes to this node could be lost; run `featureops doctor` on it for the fix")
         })
     }
 
@@ -341,7 +342,7 @@ impl<F: Fold> Proposer<F> {
                 biased;
                 answered = &mut attempt => answered,
                 () = &mut over => {
-                    drop(answer.send(Err(unknown("no answer within the time of one call"))));
+                    drop(answer.send(Err(unknown("the request timed out"))));
                     drop(attempt.await);
                     return;
                 }
@@ -500,7 +501,7 @@ fn replied(position: u64, answer: Answer) -> Outcome {
         Answer::Halted(halted) if halted.position == position => Err(ProposeError::Violated(halted)),
         // In the log, behind the entry that stopped the fold: applied as soon as somebody gets it going again.
         Answer::Halted(halted) => Err(unknown(&format!("the entry is in the log, not applied: {halted}"))),
-        Answer::Nothing => Err(unknown("the entry was answered as raft's own")),
+        Answer::Nothing => Err(unknown("the entry was treated as an internal raft entry")),
     }
 }
 

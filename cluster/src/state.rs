@@ -40,10 +40,10 @@ impl Fold for State {
         if !self.has_tokens() {
             return Ok(String::new());
         }
-        const WAY_OUT: &str = "an admin makes one with 'featureops token create NAME --role join --expires +1h', and the node is \
-                               started with --join-token FILE";
+        const WAY_OUT: &str = "create one with 'featureops token create NAME --role join --expires +1h', and start the node \
+         with --join-token FILE";
         if token.is_empty() {
-            return Err(format!("this cluster has tokens, and the node that joins showed none: {WAY_OUT}"));
+            return Err(format!("this cluster requires a join token: {WAY_OUT}"));
         }
         let key_id =
             token.strip_prefix(TOKEN_PREFIX).and_then(|rest| rest.split_once('_')).map(|(key_id, _)| key_id);
@@ -54,15 +54,13 @@ impl Fold for State {
             Ok(record) | Err(JoinRefused::Role(record) | JoinRefused::Expired(record))
                 if !bool::from(record.secret_hash.as_slice().ct_eq(shown.as_slice())) =>
             {
-                "this cluster knows no such token: it was revoked, or mistyped, or is another cluster's"
-                    .to_owned()
+                "unknown token: it is revoked, mistyped or from another cluster".to_owned()
             }
             Err(JoinRefused::Unknown) => {
-                "this cluster knows no such token: it was revoked, or mistyped, or is another cluster's"
-                    .to_owned()
+                "unknown token: it is revoked, mistyped or from another cluster".to_owned()
             }
             Ok(record) => return Ok(record.token.clone()),
-            Err(JoinRefused::Role(record)) => format!("token '{}' has no role join", record.token),
+            Err(JoinRefused::Role(record)) => format!("token '{}' does not have the join role", record.token),
             Err(JoinRefused::Expired(record)) => format!("token '{}' has expired", record.token),
         };
         Err(format!("{refused}; {WAY_OUT}"))
@@ -93,22 +91,22 @@ impl Fold for State {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let mut rest = bytes.strip_prefix(LAYOUT).ok_or("it is of a layout this version does not know")?;
+        let mut rest = bytes.strip_prefix(LAYOUT).ok_or("this version does not support its format")?;
         let mut sections = Vec::new();
         while !rest.is_empty() {
             if sections.len() == SECTIONS_MAX {
                 return Err(format!("it has more than {SECTIONS_MAX} sections"));
             }
-            let name = take(&mut rest).ok_or("a section's name is cut")?;
+            let name = take(&mut rest).ok_or("a section's name is truncated")?;
             if name.len() > NAME_BYTES_MAX {
                 return Err(format!(
-                    "a section's name of {} bytes is over the bound of {NAME_BYTES_MAX}",
+                    "a section's name of {} bytes exceeds the limit of {NAME_BYTES_MAX}",
                     name.len()
                 ));
             }
             let name =
                 String::from_utf8(name.to_vec()).map_err(|error| format!("a section's name: {error}"))?;
-            let bytes = take(&mut rest).ok_or_else(|| format!("section `{name}` is cut"))?.to_vec();
+            let bytes = take(&mut rest).ok_or_else(|| format!("section `{name}` is truncated"))?.to_vec();
             sections.push(Section { name, bytes });
         }
         State::from_sections(&sections).map_err(|error| error.to_string())

@@ -258,7 +258,7 @@ pub(crate) async fn tick<F: Fold>(
                 now_ms,
                 earliest_ms,
                 latest_ms,
-                "this node's clock is far from most others: it ticks by theirs"
+                "this node's clock differs from the majority; using the majority's time"
             );
         }
         told &= off;

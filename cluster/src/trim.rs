@@ -48,7 +48,7 @@ pub(crate) async fn trim<F: Fold>(proposer: Proposer<F>) {
         if due.snapshot
             && let Err(error) = proposer.scoped(proposer.raft().trigger().snapshot()).await
         {
-            tracing::debug!(error = %error, "snapshot not asked for");
+            tracing::debug!(error = %error, "could not request a snapshot");
         }
     }
 }

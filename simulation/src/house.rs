@@ -116,9 +116,9 @@ pub async fn node(machine: Machine, world: World) -> turmoil::Result {
                     return std::future::pending().await;
                 }
                 // A process that ends lets go of its ports. Here a request of the life before may still be answered.
-                let held = error.to_string().contains("cannot be taken");
+                let held = error.to_string().contains("cannot be bound");
                 let ails =
-                    held || refused || refuses() || error.to_string().contains("first start found no room");
+                    held || refused || refuses() || error.to_string().contains("no space to initialize");
                 if !ails || error.to_string().contains("disk loss") {
                     world.history.write(|seen| seen.refused_starts.push(error.to_string()));
                     return std::future::pending().await;

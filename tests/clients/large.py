@@ -14,7 +14,7 @@ from server import Server
 FLAGS = 5_000
 PADDING = "x" * 900
 PART = "shop"
-LIMIT_TOLD = "larger than clients take by default"
+LIMIT_TOLD = "default message size limit"
 # As many as one import may hold.
 IMPORTED_AT_ONCE = 2_500
 

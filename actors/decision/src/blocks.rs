@@ -48,26 +48,27 @@ impl Block {
     /// A sentence for people.
     #[must_use]
     pub fn text(&self) -> String {
-        let percent = |share: f64| crate::number::ten_digits(share * 100.0);
+        let percent = |share: f64| crate::number::ten_digits(libm::round(share * 10_000.0) / 100.0);
         match self {
             Self::Unrecorded { share } => {
-                format!("{} % of exposures are marked or lost, more than 0.5 %", percent(*share))
+                format!(
+                    "{} % of exposures are flagged as unreliable or lost, more than 0.5 %",
+                    percent(*share)
+                )
             }
-            Self::UnequalMarks { p_value } => format!(
-                "marked exposures differ between arms (p = {}, below 0.001)",
-                crate::number::ten_digits(*p_value)
-            ),
-            Self::SampleRatio { p_value } => format!(
-                "units do not follow the weights (p = {}, below 0.001)",
-                crate::number::ten_digits(*p_value)
-            ),
+            Self::UnequalMarks { p_value } => {
+                format!("flagged exposures differ between arms (p = {p_value:.1e}, below 0.001)")
+            }
+            Self::SampleRatio { p_value } => {
+                format!("sample ratio mismatch (p = {p_value:.1e}, below 0.001)")
+            }
             Self::Crossed { share } => {
                 // Each of them is counted once in each arm.
                 let of_units = (share / (1.0 - share).max(f64::MIN_POSITIVE)).min(1.0);
-                let shown = libm::round(of_units * 10_000.0) / 10_000.0;
                 format!(
-                    "{} % of units saw two arms, more than 1 %: such outcomes belong to neither alone",
-                    percent(shown)
+                    "{} % of units saw two arms, more than 1 %, so their events cannot be attributed to \
+                     one arm",
+                    percent(of_units)
                 )
             }
         }

@@ -84,19 +84,16 @@ pub fn lacks(hypothesis: &str, metric: &str) -> Vec<&'static str> {
 /// Whether a hypothesis can be proven wrong.
 #[must_use]
 pub fn hypothesis(text: &str, metric: &str) -> Point {
-    let example = format!("as: {metric} rises by 2 %, because fewer people have to search");
+    let example = format!("for example: {metric} rises by 2 %, because fewer people have to search");
     if text.trim().is_empty() {
-        return point("hypothesis", true, format!("there is none; write what is to happen, {example}"));
+        return point("hypothesis", true, format!("no hypothesis; state the expected result, {example}"));
     }
     match lacks(text, metric).as_slice() {
         [] => point("hypothesis", false, "it names the metric, a direction and a size"),
         lacking => point(
             "hypothesis",
             true,
-            format!(
-                "it does not name {}, so nothing could prove it wrong; write it {example}",
-                lacking.join(" or ")
-            ),
+            format!("it does not name {}, so it cannot be tested; {example}", lacking.join(" or ")),
         ),
     }
 }
@@ -142,9 +139,13 @@ pub fn units_to_plan(mut draft: Draft<'_>) -> Option<u64> {
 pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<Point> {
     let mut found = vec![hypothesis(draft.hypothesis, draft.metric)];
     found.push(match draft.guardrails {
-        0 => point("guardrails", true, "no metric would stop an arm that does harm: name one (--guardrail)"),
-        1 => point("guardrails", false, "one metric stops an arm that does harm"),
-        count => point("guardrails", false, format!("{count} metrics stop an arm that does harm")),
+        0 => point(
+            "guardrails",
+            true,
+            "no guardrail metric would stop a harmful arm; add one with --guardrail",
+        ),
+        1 => point("guardrails", false, "one guardrail metric is set"),
+        count => point("guardrails", false, format!("{count} guardrail metrics are set")),
     });
     let lift = crate::number::ten_digits(draft.lift * 100.0);
     let whole = |units: f64| libm::ceil(units) as u64;
@@ -152,19 +153,26 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
         (None, _) => found.push(point(
             "history",
             true,
-            format!("no earlier experiment measured {}, so no size can be said: see `featureops design sample-size`", draft.metric),
+            format!(
+                "no earlier experiment measured {}, so the sample size cannot be estimated; see \
+             `featureops design sample-size`",
+                draft.metric
+            ),
         )),
         (Some(_), None) => found.push(point(
             "size",
             true,
-            format!("no number of units finds a lift of {lift} % of {}: choose another metric or a larger lift", draft.metric),
+            format!(
+                "no sample size can detect a lift of {lift} % in {}; choose another metric or a larger lift",
+                draft.metric
+            ),
         )),
         (Some(_), Some(needed)) if needed > draft.planned as f64 => found.push(point(
             "size",
             true,
             format!(
-                "a lift of {lift} % takes {} units for a power of 80 %, and {} are planned: plan more (--planned-units), accept a larger \
-                 lift, or add a covariate",
+                "a lift of {lift} % needs {} units for 80% power, but {} are planned; raise \
+                 --planned-units, accept a larger lift, or add a covariate",
                 whole(needed),
                 draft.planned
             ),
@@ -172,7 +180,11 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
         (Some(_), Some(needed)) => found.push(point(
             "size",
             false,
-            format!("a lift of {lift} % takes {} units for a power of 80 %; {} are planned", whole(needed), draft.planned),
+            format!(
+                "a lift of {lift} % needs {} units for 80% power; {} are planned",
+                whole(needed),
+                draft.planned
+            ),
         )),
     }
     if let Some(days) = days {
@@ -181,10 +193,10 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
             point(
                 "duration",
                 true,
-                format!("at the traffic seen that takes {shown} days, more than eight weeks"),
+                format!("at current traffic this takes {shown} days, more than eight weeks"),
             )
         } else {
-            point("duration", false, format!("at the traffic seen that takes {shown} days"))
+            point("duration", false, format!("at current traffic this takes {shown} days"))
         });
     }
     found

@@ -24,7 +24,7 @@ impl fmt::Display for InputError {
         match self {
             Self::Arms(count) => write!(formatter, "an experiment has 2 to 32 arms, not {count}"),
             Self::Shape(what) => write!(formatter, "lengths differ: {what}"),
-            Self::Moments(what) => write!(formatter, "moments contradict themselves: {what}"),
+            Self::Moments(what) => write!(formatter, "inconsistent summary statistics: {what}"),
             Self::Range(what) => write!(formatter, "out of range: {what}"),
             Self::Metric(what) => write!(formatter, "metric: {what}"),
             Self::Degenerate => write!(formatter, "the strata do not determine the arms' contrasts"),

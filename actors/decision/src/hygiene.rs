@@ -110,14 +110,14 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
     }
     let Edits { arms, audience } = evidence.edits;
     if arms > 0 {
-        let text = "an arm's value was changed while the experiment ran, so its units saw two things under one name; stop it and start \
-             a new one";
+        let text = "an arm's value was changed while the experiment ran, so its results mix two treatments; stop \
+         it and start a new one";
         say("edited", true, text.to_owned());
     }
     if audience > 0 {
         let text = format!(
-            "what else the flag serves, or to whom, was changed {audience} times while the experiment ran: units before and after may \
-             not be alike"
+            "the flag's targeting was changed {audience} times while the experiment ran, so earlier and \
+             later units may not be comparable"
         );
         say("edited", false, text);
     }
@@ -144,7 +144,8 @@ pub fn peeking(units: f64, horizon: f64) -> Option<Finding> {
     (units < horizon).then(|| Finding {
         id: "peeking",
         text: format!(
-            "a fixed test holds at one look, at its horizon of {} units, and {} are there: wait, or read the sequential one",
+            "a fixed-horizon test is valid only at its planned size of {} units, and there are {}; wait, \
+             or use --method sequential",
             ten_digits(horizon),
             ten_digits(units)
         ),
@@ -160,7 +161,8 @@ fn late(verdicts: &BTreeMap<String, u64>) -> Option<String> {
     let share = lost as f64 / events.max(1) as f64;
     (events >= EVENTS_MIN && share > LATE_SHARE_MAX).then(|| {
         format!(
-            "{} % of events came too late or before their exposure and count nowhere: send them sooner, or give the metric a longer limit",
+            "{} % of events arrived too late or before their exposure and were not counted; send them \
+             sooner, or raise the metric's late limit",
             ten_digits(libm::round(share * 1_000.0) / 10.0)
         )
     })
@@ -171,11 +173,11 @@ fn no_traffic(evidence: &Evidence<'_>) -> Option<String> {
     if evidence.last_unit_ms == 0 {
         let since = now.saturating_sub(evidence.started_ms);
         return (since > HOUR_MS).then(|| {
-            "no unit was exposed since the start: is the flag asked for, and do exposures arrive?".to_owned()
+            "no exposures since the start; check that the flag is evaluated and exposures are sent".to_owned()
         });
     }
     let quiet = now.saturating_sub(evidence.last_unit_ms);
-    (quiet > DAY_MS).then(|| format!("no new unit for {} hours", quiet / HOUR_MS))
+    (quiet > DAY_MS).then(|| format!("no new units for {} hours", quiet / HOUR_MS))
 }
 
 fn no_outcomes(inputs: &v1::DecisionInputs) -> Option<String> {
@@ -186,8 +188,9 @@ fn no_outcomes(inputs: &v1::DecisionInputs) -> Option<String> {
     };
     let all = || inputs.strata.iter().flat_map(|stratum| &stratum.arms);
     let units = all().fold(0_u64, |sum, arm| sum.saturating_add(arm.units));
-    (units >= SILENT_UNITS && all().all(silent))
-        .then(|| format!("{units} units, and not one outcome of {}: does anybody report it?", metric.metric))
+    (units >= SILENT_UNITS && all().all(silent)).then(|| {
+        format!("{units} units but no events for {}; check that the metric is being sent", metric.metric)
+    })
 }
 
 fn zombie(evidence: &Evidence<'_>) -> Vec<String> {
@@ -198,17 +201,17 @@ fn zombie(evidence: &Evidence<'_>) -> Vec<String> {
     let running = now.saturating_sub(evidence.started_ms);
     if inputs.exposed_units >= planned.saturating_mul(2) {
         found.push(format!(
-            "{} units, twice the {planned} that were planned: decide, and stop it",
+            "{} units, twice the planned {planned}; make a decision and stop the experiment",
             inputs.exposed_units
         ));
     } else if evidence.started_ms > 0 && running > RUN_MS_MAX {
-        found.push(format!("it has run for {} days: decide, and stop it", running / DAY_MS));
+        found.push(format!("running for {} days; make a decision and stop the experiment", running / DAY_MS));
     }
     if let Some(since) = evidence.proposed_ms
         && now.saturating_sub(since) > ANSWER_MS_MAX
     {
         let days = now.saturating_sub(since) / DAY_MS;
-        found.push(format!("its proposal has waited for {days} days: is anybody looking?"));
+        found.push(format!("a proposed decision has been waiting for review for {days} days"));
     }
     found
 }

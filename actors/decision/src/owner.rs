@@ -284,7 +284,7 @@ impl Owner {
                 return Ok(retirement);
             }
             let note = format!(
-                "{} trips {}; level {} leaves it to a person",
+                "{} breaches guardrail {}; level {} requires human approval to roll back",
                 trip.variant,
                 trip.reason,
                 view.protection.as_str_name()
@@ -342,7 +342,7 @@ impl Owner {
         let now = view.inputs.log_time_ms;
         let status = status_of(view.growth, AutonomyLevel::A4Bounded).ok_or(Wait::Quiet)?;
         if view.cool_down_until_ms > now {
-            return Err(Wait::Because("cool-down after a human command".to_owned()));
+            return Err(Wait::Because("cool-down after a manual change".to_owned()));
         }
         if view.frozen_until_ms > now {
             return Err(Wait::Because("freeze window".to_owned()));

@@ -34,10 +34,14 @@ pub enum Unavailable {
 impl fmt::Display for Unavailable {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Alarm => write!(formatter, "an alarm made it: its evidence is the monitor's"),
-            Self::NoInputs => write!(formatter, "the record holds no moments any more"),
-            Self::Engine(version) => write!(formatter, "engine {version} is gone; this is {ENGINE}"),
-            Self::Policy(policy) => write!(formatter, "policy {policy} is gone"),
+            Self::Alarm => {
+                write!(formatter, "it was triggered by an external alarm and has no recorded inputs")
+            }
+            Self::NoInputs => write!(formatter, "its inputs are no longer retained"),
+            Self::Engine(version) => {
+                write!(formatter, "engine {version} is not available; this release has {ENGINE}")
+            }
+            Self::Policy(policy) => write!(formatter, "policy {policy} is not available in this release"),
             Self::Inputs(error) => write!(formatter, "inputs: {error}"),
             Self::NoAction => write!(formatter, "the policy takes no action on these inputs"),
         }

@@ -27,14 +27,15 @@ pub(crate) async fn admit<F: Fold>(
     let node = *node;
     if node == 0 || address.is_empty() || address.len() > 255 {
         return refused(format!(
-            "node {node} at `{address}`: give a number from 1 on, and a host and a port"
+            "node {node} at `{address}`: expected a node id of at least 1 and a host:port address"
         ));
     }
     let taken = standing.membership.nodes().find(|(other, peer)| **other != node && peer.address == *address);
     if let Some((other, _)) = taken {
         return refused(format!(
-            "address {address} is that of node {other}: if that one is gone for good, remove it (featureops cluster remove {other}), and node \
-             {node} comes in by itself; else give node {node} an address of its own"
+            "address {address} belongs to node {other}; if that node is permanently gone, remove it \
+             (featureops cluster remove {other}) and node {node} joins automatically; otherwise give node \
+             {node} its own address"
         ));
     }
     let member = standing.membership.get_node(&node);
@@ -50,7 +51,7 @@ pub(crate) async fn admit<F: Fold>(
         }
         if found.level < LEVEL_MIN {
             return refused(format!(
-                "node {node} speaks level {} of the peer protocol, this cluster {LEVEL}: update it",
+                "node {node} uses peer protocol version {} and this cluster uses {LEVEL}; upgrade it",
                 found.level
             ));
         }
@@ -58,16 +59,16 @@ pub(crate) async fn admit<F: Fold>(
         // One of before there were levels says none, and knows the first.
         if found.feature_level_max.max(1) < level {
             return refused(format!(
-                "node {node} (release {}) knows feature levels up to {}, and the cluster is at {level}: start a release that \
-                 knows level {level} there",
+                "node {node} (release {}) supports feature levels up to {}, and the cluster is at {level}: \
+                 start a release that supports level {level} there",
                 if found.release.is_empty() { "unknown" } else { &found.release },
                 found.feature_level_max.max(1)
             ));
         }
         if member.is_none() && !found.empty {
             return refused(format!(
-                "node {node} at {address} holds a log, and is no member: it may have been one once; empty its data folder, \
-                 and let it join again"
+                "node {node} at {address} has existing data but is not a member; empty its data folder and \
+                 join again"
             ));
         }
         let incarnation = found.incarnation;
@@ -77,8 +78,9 @@ pub(crate) async fn admit<F: Fold>(
     let change = match member {
         Some(known) if known.incarnation != incarnation && known.incarnation != 0 => {
             return refused(format!(
-                "node {node} is a member under incarnation {:016x}, and the one at {address} is {incarnation:016x}: its data \
-                 folder was emptied, or two nodes have one number; remove node {node} first, or give this one another number",
+                "node {node} is a member under incarnation {:016x}, and the one at {address} is \
+                 {incarnation:016x}: its data folder was emptied, or two nodes share an id; remove node \
+                 {node} first, or give this one another id",
                 known.incarnation
             ));
         }
@@ -90,9 +92,7 @@ pub(crate) async fn admit<F: Fold>(
             ChangeMembers::SetNodes as fn(_) -> _
         }
         None if standing.membership.nodes().count() >= MEMBERS_MAX => {
-            return refused(format!(
-                "there are {MEMBERS_MAX} members, the most there may be: remove one first"
-            ));
+            return refused(format!("the limit of {MEMBERS_MAX} members is reached; remove one first"));
         }
         None => ChangeMembers::AddNodes as fn(_) -> _,
     };
@@ -129,8 +129,8 @@ async fn check_moved<F: Fold>(
     });
     if is_there {
         return refused(format!(
-            "node {node} runs at {} and at {}, on two copies of one data folder: stop the one that is the copy, and give it an empty \
-             folder and a number of its own",
+            "node {node} runs at {} and at {}, on two copies of one data folder: stop the copy and give it \
+             an empty folder and its own id",
             known.address, target.address
         ));
     }

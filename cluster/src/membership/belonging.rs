@@ -52,8 +52,9 @@ pub(crate) const FORGOTTEN: Life = Life { number: u64::MAX, boot: 0 };
 /// The way out for a folder that must not go on.
 pub(crate) fn way_back(node: u64) -> String {
     format!(
-        "stop that process. If another one runs on the original folder, that is all. Else remove node {node} on a member (featureops cluster \
-         remove {node}; or replace it by another node), empty the folder, and let it join anew (featureops serve --join)"
+        "stop that process. If another process runs on the original folder, nothing more is needed. \
+         Otherwise remove node {node} (featureops cluster remove {node}; or replace it with another node), \
+         empty the folder, and join again (featureops serve --join)"
     )
 }
 
@@ -134,7 +135,7 @@ impl Belonging {
         let is_news =
             excluded.as_ref().is_none_or(|(known, _)| *known == Cause::Removed && cause == Cause::Copy);
         if is_news {
-            tracing::error!(why, "this node takes no part in its cluster; it goes on to serve what it holds");
+            tracing::error!(why, "this node is not participating in its cluster; serving its stored state");
             *excluded = Some((cause, why));
         }
         is_news
@@ -185,7 +186,8 @@ impl<F: Fold> Proposer<F> {
     /// Refuses when no majority is there that could elect a leader soon, once either the call or this node has waited long enough.
     pub(crate) fn check_quorum(&self, since: tokio::time::Instant) -> Result<(), ProposeError> {
         if self.peers().identity().cluster == 0 {
-            let why = "this node is in no cluster yet: `featureops cluster status` says what it waits for, and how to found or join one";
+            let why = "this node is not in a cluster yet; see `featureops cluster status` for how to create or \
+             join one";
             return Err(ProposeError::NoQuorum { why: why.to_owned() });
         }
         let waited = since.elapsed().max(Duration::from_millis(self.unled_ms()));
@@ -211,7 +213,7 @@ impl<F: Fold> Proposer<F> {
     pub(crate) fn called_as_member(&self) {
         let belonging = self.belonging();
         if belonging.is_removed() {
-            tracing::info!("a leader calls this node: it is a member");
+            tracing::info!("contacted by a leader; this node is a member");
             *belonging.0.excluded.lock() = None;
             settle_standing(self);
         }
@@ -221,12 +223,12 @@ impl<F: Fold> Proposer<F> {
 fn outlived_text(own: &Identity, known: Life, by: &str) -> String {
     let what = match known.number {
         number if number == FORGOTTEN.number => "lacks entries that this node had acknowledged".to_owned(),
-        number if number == own.life.number => format!("was copied: its start {number} was made twice"),
-        number => format!("is at its start {}, and {by} knows start {number} of it", own.life.number),
+        number if number == own.life.number => format!("was copied: startup {number} occurred twice"),
+        number => format!("is at startup {}, but {by} has seen startup {number}", own.life.number),
     };
     format!(
-        "the data folder of node {} is a copy, or an old one that was put back: it {what}. It forgot what it voted and acknowledged since, so \
-         it takes no part; {}",
+        "the data folder of node {} is a copy or an outdated version: it {what}. It may have lost votes \
+         and acknowledged writes, so the node is not participating; {}",
         own.node,
         way_back(own.node)
     )
@@ -303,7 +305,7 @@ impl std::fmt::Display for Missing {
         let (voters, silent) = (self.voters.len(), self.silent.len());
         write!(
             f,
-            "no node leads, and of {voters} voters {} are needed and only {} answer; not heard: node {}",
+            "no leader: of {voters} voters, a quorum needs {} and only {} respond; unreachable: node {}",
             voters / 2 + 1,
             voters.saturating_sub(silent),
             listed(&self.silent, ", node ")
@@ -311,7 +313,7 @@ impl std::fmt::Display for Missing {
         let Some([before, after]) = &self.changing else { return Ok(()) };
         write!(
             f,
-            "; the voters were being changed from {} to {}, which the next leader finishes: to elect it, a majority of each is needed",
+            "; a voter change from {} to {} is in progress, so an election needs a majority of both sets",
             listed(before, ", "),
             listed(after, ", ")
         )
@@ -395,10 +397,10 @@ async fn begin<F: Fold>(proposer: &Proposer<F>) {
         let (said, twins) = join(ask_all(peers, &known), join_all(twins)).await;
         if let Some((life, address)) = twins.into_iter().flatten().next() {
             let why = format!(
-                "the data folder of node {} was copied: at {address} another process runs on it, at its start {}, and this one at its \
-                 start {}. Two of them could vote twice, so this one takes no part: stop it, and give it an empty data folder and a \
-                 number of its own (featureops serve --node, --join); if it is to take the other's place, stop that one first and copy \
-                 its folder then",
+                "the data folder of node {} was copied: another process uses it at {address} (startup {}; \
+                 this one is at startup {}). To avoid double voting, this node is not participating. Stop \
+                 it and give it an empty data folder and its own id (featureops serve --node, --join). To \
+                 move a node, stop it before copying its folder",
                 own.node, life.number, own.life.number
             );
             proposer.take_no_part(Cause::Copy, why);
@@ -436,9 +438,9 @@ fn heed<F: Fold>(
     }
     if let Some((from, at)) = removed {
         let why = format!(
-            "node {} was removed from its cluster, or whoever let it in lost the lead before that was agreed on: node {from} knows the members \
-             as of entry {}, and it is none of them. It stands for no election and takes no writes, and what it serves gets old; stop it, or \
-             empty its data folder and let it join anew (featureops serve --join)",
+            "node {} was removed from its cluster, or its join was never committed: node {from} does not \
+             list it as of entry {}. It cannot be elected, rejects writes and serves stale data; stop it, \
+             or empty its data folder and join again (featureops serve --join)",
             own.node, at.index
         );
         proposer.take_no_part(Cause::Removed, why);
@@ -515,7 +517,7 @@ mod tests {
         let missing = |said: &[Said]| judge(&OWN, &known(10, 30), said).missing;
         assert_eq!(missing(&[said(2, 10, true, LIFE)]), None);
         let text = missing(&[]).unwrap().to_string();
-        assert!(text.contains("2 are needed and only 1 answer; not heard: node 1, node 2"), "{text}");
+        assert!(text.contains("needs 2 and only 1 respond; unreachable: node 1, node 2"), "{text}");
         let newer = Life { number: 5, boot: 1 };
         assert_eq!(judge(&OWN, &known(10, 30), &[said(2, 10, true, newer)]).newer, Some((newer, 2)));
     }
@@ -531,7 +533,10 @@ mod tests {
         let missing = judge(&OWN, &known, &[said(1, 10, true, LIFE)]).missing.unwrap();
         assert_eq!(missing.silent, BTreeSet::from([2]));
         let text = missing.to_string();
-        assert!(text.contains("of 2 voters 2 are needed and only 1 answer; not heard: node 2"), "{text}");
+        assert!(
+            text.contains("of 2 voters, a quorum needs 2 and only 1 respond; unreachable: node 2"),
+            "{text}"
+        );
         assert!(text.contains("from 1, 2 to 1, 2, 3"), "{text}");
         assert_eq!(judge(&OWN, &known, &[1, 2].map(|from| said(from, 10, true, LIFE))).missing, None);
     }

@@ -66,15 +66,16 @@ async fn hand<F: Fold>(
     let node = found.node;
     if found.level < LEVEL_OF_PROOFS {
         return Err(format!(
-            "node {node} speaks level {} of the peer protocol, and this cluster asks for the proofs of level {LEVEL_OF_PROOFS}: \
-             update it",
+            "node {node} uses peer protocol version {}, but peer authentication requires \
+             {LEVEL_OF_PROOFS}; upgrade it",
             found.level
         ));
     }
     if !proposer.options().secured && !is_loopback(&target.address) {
         return Err(format!(
-            "node {node} at {} is not on this machine, and the peer port has no TLS, so it is not handed the peer key: give the \
-             nodes --peer-tls-cert, --peer-tls-key and --peer-tls-ca, or copy peer.key (mode 0600) into its data folder",
+            "node {node} at {} is not on this machine, and the peer port has no TLS, so the peer key is \
+             not sent: give the nodes --peer-tls-cert, --peer-tls-key and --peer-tls-ca, or copy peer.key \
+             (mode 0600) into its data folder",
             target.address
         ));
     }
@@ -85,7 +86,7 @@ async fn hand<F: Fold>(
     let answered = peers.call(target, within, client.entrust(request)).await;
     answered.map(drop).map_err(|status| match status.code() {
         Code::FailedPrecondition => status.message().to_owned(),
-        _ => format!("node {node} at {} did not keep the peer key: {}", target.address, status.message()),
+        _ => format!("node {node} at {} did not store the peer key: {}", target.address, status.message()),
     })
 }
 
@@ -143,7 +144,7 @@ async fn look<F: Fold>(proposer: &Proposer<F>, round: &mut Round) -> Result<(), 
             Ok(found) => lacking.push((target, found)),
             // One that is away is asked when it is back.
             Err(_) if held.is_some() => {}
-            Err(why) => return Err(format!("it is made when all answer: {why}")),
+            Err(why) => return Err(format!("it is created once all members respond: {why}")),
         }
     }
     if let Some(key) = held {
@@ -164,11 +165,11 @@ async fn look<F: Fold>(proposer: &Proposer<F>, round: &mut Round) -> Result<(), 
     let key = match &round.made {
         Some(key) => key.clone(),
         None => PeerKey::draw(proposer.peers().environment().entropy.as_ref())
-            .map_err(|error| format!("no entropy for it: {error}"))?,
+            .map_err(|error| format!("no entropy to generate it: {error}"))?,
     };
     for (target, found) in &lacking {
         if found.level < LEVEL_OF_PROOFS {
-            return Err(format!("node {} is of a release without it: update it", target.node));
+            return Err(format!("node {} runs a release without peer keys; upgrade it", target.node));
         }
         if found.peer_key_id != 0 && found.peer_key_id != key.id() {
             return Err(format!(
@@ -184,9 +185,9 @@ async fn look<F: Fold>(proposer: &Proposer<F>, round: &mut Round) -> Result<(), 
     }
     // Last: from here on this node refuses whoever has none.
     let kept = keyring.keep(proposer.peers().environment(), key).await;
-    kept.map_err(|error| format!("it was not kept here: {error}"))?;
+    kept.map_err(|error| format!("could not store it on this node: {error}"))?;
     round.made = None;
-    tracing::info!("this cluster's members prove who they are from now on");
+    tracing::info!("peer authentication is now enabled");
     Ok(())
 }
 

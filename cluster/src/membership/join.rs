@@ -84,7 +84,7 @@ pub(crate) async fn join<F: Fold>(
             let (ignored, is_known) = look_at(&proposer, &addresses).await;
             if let Some(why) = ignored.as_ref().filter(|why| awaited.borrow().ignored.as_ref() != Some(*why))
             {
-                tracing::error!(why, "told to join, and does not");
+                tracing::error!(why, "ignoring the join setting");
             }
             let is_well = ignored.is_none() && is_known;
             awaited.send_replace(Joining { waits: None, ignored });
@@ -116,8 +116,8 @@ pub(crate) async fn found_at<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) 
         };
         if is_one {
             return Some(format!(
-                "node {} was started to join {seed}, where a cluster answers; `featureops cluster status` says what it waits for. To found \
-                 another cluster here, start it without --join",
+                "node {} was started to join the existing cluster at {seed}; see `featureops cluster \
+                 status`. To create a new cluster, start it without --join",
                 proposer.options().node
             ));
         }
@@ -136,8 +136,9 @@ async fn look_at<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) -> (Option<S
                 let own = peers.identity();
                 ignored.get_or_insert_with(|| {
                     format!(
-                        "node {} was told to join {seed}, and is in cluster {:016x} already, where it stays: {}. To give up what it holds \
-                         and join there, empty its data folder; to keep it, take `join` out of its settings",
+                        "node {} is configured to join {seed} but already belongs to cluster {:016x}: {}. \
+                         To discard its data and join, empty its data folder; to stay, remove the `join` \
+                         setting",
                         own.node,
                         own.cluster,
                         status.message()
@@ -162,7 +163,7 @@ async fn ask_around<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) -> Result
     if proposer.leader().is_some() {
         return change(proposer, &admit).await.map(drop).map_err(|error| error.to_string());
     }
-    let mut why = "it waits for `featureops cluster init` here, or for a node to join".to_owned();
+    let mut why = "waiting for `featureops cluster init`, or for a cluster to join".to_owned();
     for seed in seeds.iter().take(SEEDS_MAX).filter(|seed| **seed != proposer.options().address) {
         let found = match hello(proposer, &Target::anybody(seed)).await {
             Ok(found) => found,
@@ -174,8 +175,8 @@ async fn ask_around<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) -> Result
         let level_max = proposer.shared().read(Fold::feature_level_max);
         if found.feature_level > level_max.max(1) {
             why = format!(
-                "the cluster of node {} at {seed} is at feature level {}, and this build (release {}) knows levels up to \
-                 {level_max}: start a release that knows level {} here",
+                "the cluster of node {} at {seed} is at feature level {}, and this build (release {}) \
+                 supports levels up to {level_max}: start a release that supports level {} here",
                 found.node,
                 found.feature_level,
                 proposer.options().release,
@@ -188,7 +189,7 @@ async fn ask_around<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) -> Result
                 Target { node, ..Target::anybody(&found.leader_address) }
             }
             _ => {
-                why = format!("node {} at {seed} knows no leader yet", found.node);
+                why = format!("node {} at {seed} has no leader yet", found.node);
                 continue;
             }
         };
@@ -196,7 +197,7 @@ async fn ask_around<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) -> Result
             Ok(_) => return Ok(()),
             Err(ChangeError::Refused { why: refused }) => why = refused,
             Err(ChangeError::Failed(ProposeError::NotLeader { .. })) => {
-                why = format!("node {} does not lead any more", leader.node);
+                why = format!("node {} is no longer the leader", leader.node);
             }
             Err(ChangeError::Failed(error)) => why = error.to_string(),
         }

@@ -44,7 +44,7 @@ const TURN_MS_MAX: u64 = 2_000;
 const TURN_MS: u64 = 20;
 /// Time that a promotion waits for a node that is just joining, in milliseconds.
 const ARRIVAL_MS_MAX: u64 = 2_000;
-const UNDER_WAY: &str = "another change of the membership is under way: try again in a moment";
+const UNDER_WAY: &str = "another membership change is in progress; try again in a moment";
 
 /// A change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -254,7 +254,7 @@ pub(crate) async fn ask<F: Fold>(
             return Err(ProposeError::NotLeader { leader: None }.into());
         }
         Err(status) => {
-            return Err(unknown(&format!("the leader gave no answer: {}", status.message())).into());
+            return Err(unknown(&format!("the leader did not respond: {}", status.message())).into());
         }
     };
     match response.outcome {
@@ -265,7 +265,7 @@ pub(crate) async fn ask<F: Fold>(
             Meaning::Final(error) => error,
         }
         .into()),
-        None => Err(unknown("the leader answered with no outcome").into()),
+        None => Err(unknown("the leader's response has no result").into()),
     }
 }
 
@@ -296,10 +296,10 @@ pub(crate) async fn hello<F: Fold>(proposer: &Proposer<F>, target: &Target) -> R
         Code::FailedPrecondition => status.message().to_owned(),
         // What the port for clients says to a name that it does not know.
         Code::Unimplemented | Code::Unauthenticated | Code::PermissionDenied => format!(
-            "{} is no peer's address, but perhaps one for clients: give the one that its node was started with as --peer-listen",
+            "{} is not a peer address and may be a client port; use the node's --peer-listen address",
             target.address
         ),
-        _ => format!("nobody answers at {}: {}", target.address, status.message()),
+        _ => format!("cannot reach {}: {}", target.address, status.message()),
     })
 }
 
@@ -380,8 +380,8 @@ fn check_quorum<F: Fold>(
     }
     let silent: BTreeSet<u64> = after.difference(&answering).copied().collect();
     refused(format!(
-        "{doing} would leave the voters {}, of whom {} are needed and only {} answer ({}); start the silent ones again \
-         ({}), or remove them first",
+        "{doing} would leave the voters {}: a quorum needs {} and only {} respond ({}); restart the \
+         unreachable nodes ({}), or remove them first",
         listed(after),
         needed,
         answering.len(),
@@ -393,14 +393,15 @@ fn check_quorum<F: Fold>(
 fn check_caught_up(standing: &Standing, node: u64) -> Result<(), ChangeError> {
     let Some(matched) = standing.matched.get(&node).copied().filter(|matched| *matched > 0) else {
         return refused(format!(
-            "node {node} has nothing of the log yet: see that it runs and that its address is right, and try again"
+            "node {node} has not replicated any entries yet; check that it is running and its address is \
+             correct, then try again"
         ));
     };
     let lag = standing.last.saturating_sub(matched);
     if lag > LAG_ENTRIES_MAX {
         return refused(format!(
-            "node {node} is {lag} entries behind the leader's log of {}; it may vote when it is at most {LAG_ENTRIES_MAX} \
-             behind: try again in a moment",
+            "node {node} is {lag} entries behind the leader's log of {}; it can be promoted when it is at \
+             most {LAG_ENTRIES_MAX} behind: try again in a moment",
             standing.last
         ));
     }
@@ -410,7 +411,8 @@ fn check_caught_up(standing: &Standing, node: u64) -> Result<(), ChangeError> {
 fn check_learner<F: Fold>(proposer: &Proposer<F>, standing: &Standing, node: u64) -> Result<(), ChangeError> {
     if !standing.is_member(node) {
         return refused(format!(
-            "node {node} is no member: let it join first (featureops serve --join); `featureops doctor` there says what it waits for"
+            "node {node} is not a member; join it first (featureops serve --join), and run `featureops \
+             doctor` there if it does not join"
         ));
     }
     if alive(proposer, &BTreeSet::from([node])).is_empty() {
@@ -458,17 +460,15 @@ pub(crate) async fn change_here<F: Fold>(
             if voters.contains(node) {
                 // It votes by the membership; whether it answers as who it is there is another matter.
                 return match proposer.peers().fault_of(*node) {
-                    Some(fault) if *node != proposer.options().node => refused(format!(
-                        "node {node} is a voter already, and does not answer as one: {fault}"
-                    )),
+                    Some(fault) if *node != proposer.options().node => {
+                        refused(format!("node {node} is already a voter but is unhealthy: {fault}"))
+                    }
                     _ => Ok(standing.position),
                 };
             }
             check_learner(proposer, &standing, *node)?;
             if voters.len() >= VOTERS_MAX {
-                return refused(format!(
-                    "there are {VOTERS_MAX} voters, the most there may be: remove one first"
-                ));
+                return refused(format!("the limit of {VOTERS_MAX} voters is reached; remove one first"));
             }
             voters.insert(*node);
             check_quorum(proposer, &format!("promoting node {node}"), &voters)?;
@@ -491,7 +491,7 @@ async fn remove<F: Fold>(proposer: &Proposer<F>, standing: &Standing, node: u64)
     }
     if voters.is_empty() {
         return refused(format!(
-            "node {node} is the only voter, and holds the cluster: let another node join, promote it, and then remove this one"
+            "node {node} is the only voter; add and promote another node before removing it"
         ));
     }
     check_quorum(proposer, &format!("removing node {node}"), &voters)?;
@@ -512,16 +512,16 @@ async fn replace<F: Fold>(
         return Ok(standing.position);
     }
     if !voters.contains(&old) {
-        return refused(format!("node {old} does not vote; the voters are {}", listed(&voters)));
+        return refused(format!("node {old} is not a voter; the voters are {}", listed(&voters)));
     }
     if voters.contains(&new) {
-        return refused(format!("node {new} votes already; remove node {old} instead"));
+        return refused(format!("node {new} is already a voter; remove node {old} instead"));
     }
     check_learner(proposer, standing, new)?;
     voters.remove(&old);
     let staying = voters.clone();
     voters.insert(new);
-    check_quorum(proposer, &format!("replacing node {old} by node {new}"), &voters)?;
+    check_quorum(proposer, &format!("replacing node {old} with node {new}"), &voters)?;
     if old == proposer.options().node {
         if staying.is_empty() {
             return refused(format!(
@@ -556,7 +556,7 @@ async fn transfer<F: Fold>(proposer: &Proposer<F>, to: u64) -> Result<u64, Chang
     }
     let voters = standing.voters();
     if !voters.contains(&to) {
-        return refused(format!("node {to} does not vote; the voters are {}", listed(&voters)));
+        return refused(format!("node {to} is not a voter; the voters are {}", listed(&voters)));
     }
     if alive(proposer, &BTreeSet::from([to])).is_empty() {
         return refused(format!("node {to} does not answer: start it, and try again"));
@@ -570,7 +570,8 @@ async fn transfer<F: Fold>(proposer: &Proposer<F>, to: u64) -> Result<u64, Chang
     match proposer.scoped(taken).await {
         Ok(_) => Ok(standing.position),
         Err(_) => refused(format!(
-            "node {to} did not take over within {TRANSFER_MS_MAX} ms; see who leads, and try again"
+            "node {to} did not take over within {TRANSFER_MS_MAX} ms; check the current leader and try \
+             again"
         )),
     }
 }
@@ -586,7 +587,7 @@ pub(crate) async fn leave<F: Fold>(proposer: &Proposer<F>) {
         return;
     }
     if let Err(ChangeError::Refused { why }) = hand_over(proposer, &voters).await {
-        tracing::info!(why, "ending as the leader");
+        tracing::info!(why, "shutting down while still the leader");
     }
 }
 
@@ -620,8 +621,7 @@ pub(crate) async fn made<F: Fold>(
         }
         Ok(Err(error)) => Err(failed(error)),
         Err(_) => {
-            Err(unknown("the change was not committed in time; look at the members before repeating it")
-                .into())
+            Err(unknown("the change was not committed in time; check the members before retrying").into())
         }
     }
 }

@@ -53,7 +53,7 @@ pub(crate) async fn stand<F: Fold>(proposer: Proposer<F>) {
             biased;
             _ = closing.wait_for(|closing| *closing) => return,
             changed = metrics.changed() => if changed.is_err() {
-                tracing::error!("raft has ended by itself");
+                tracing::error!("raft stopped unexpectedly");
                 proposer.belonging().end();
                 return;
             },

@@ -79,8 +79,8 @@ async fn ask<F: Fold>(proposer: &Proposer<F>, target: &Target, surveyed: Surveye
     match said {
         // This question takes no proof; all of raft's do.
         Ok(said) if said.peer_key_id != 0 && own_key_id.is_some_and(|own| own != said.peer_key_id) => {
-            let fault = "its peer key is not this node's, and neither believes the other: stop the one that differs from most members, \
-                         and copy peer.key from another's data folder";
+            let fault = "its peer key differs from this node's; stop the node that differs from the majority, and \
+             copy peer.key from another member's data folder";
             Surveyed { answer_ms, fault: Some(fault.to_owned()), ..surveyed }
         }
         Ok(said) => Surveyed {

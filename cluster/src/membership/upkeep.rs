@@ -52,14 +52,14 @@ pub(crate) async fn follow<F: Fold>(proposer: Proposer<F>) {
             continue;
         }
         let Some(Due { change, retain, unless }) = due(&proposer) else { continue };
-        tracing::debug!(%change, "the leader changes the membership by itself");
+        tracing::debug!(%change, "the leader is updating the membership automatically");
         let making = proposer.scoped(proposer.raft().change_membership_if(change, retain, [unless]));
         tokio::select! {
             biased;
             _ = closing.wait_for(|closing| *closing) => return,
             made = making => if let Err(error) = made {
                 // Another change is under way, or another node leads: the next look tells.
-                tracing::debug!(error = %error, "the membership is not changed yet");
+                tracing::debug!(error = %error, "the membership change is not complete yet");
             }
         }
     }

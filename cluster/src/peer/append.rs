@@ -99,8 +99,8 @@ impl Answers {
             Err(StreamAppendError::Conflict(at)) if self.peers.lacks(&self.target, term, at.index()) => {
                 let node = self.target.node;
                 Some(Status::failed_precondition(format!(
-                    "node {node} does not have entry {} any more, which it had acknowledged: an old copy of its data folder was put \
-                     back; {}",
+                    "node {node} has lost entry {}, which it had acknowledged: an old copy of its data \
+                     folder was restored; {}",
                     at.index(),
                     way_back(node)
                 )))

@@ -60,34 +60,35 @@ pub fn check(
     let refuse = |why: String| Err(Status::failed_precondition(why));
     if caller.level < LEVEL_MIN {
         return refuse(format!(
-            "node {} speaks level {} of the peer protocol, node {} needs {LEVEL_MIN} at least: update node {}",
+            "node {} uses peer protocol version {}, but node {} needs at least {LEVEL_MIN}: upgrade node {}",
             caller.node, caller.level, own.node, caller.node
         ));
     }
     if caller.cluster != own.cluster && caller.cluster != 0 && own.cluster != 0 {
         return refuse(format!(
-            "node {} at this address belongs to cluster {:016x}, the calling node {} to cluster {:016x}: clusters do not \
-             mix; give the node that shall join an empty data folder",
+            "node {} at this address belongs to cluster {:016x}, the calling node {} to cluster {:016x}; \
+             give the joining node an empty data folder",
             own.node, own.cluster, caller.node, caller.cluster
         ));
     }
     if caller.node == own.node && caller.incarnation != own.incarnation {
         return refuse(format!(
-            "node number {} is in use at this address, under incarnation {:016x}: start the calling node, {:016x}, under \
-             another number",
+            "node id {} is in use at this address, under incarnation {:016x}: start the calling node, \
+             {:016x}, with another id",
             own.node, own.incarnation, caller.incarnation
         ));
     }
     if caller.to_node != 0 && caller.to_node != own.node {
         return refuse(format!(
-            "node {} is meant, and node {} is at this address: correct the address by which one of them is advertised",
+            "expected node {} at this address but found node {}; correct the advertised address",
             caller.to_node, own.node
         ));
     }
     if caller.to_incarnation != 0 && caller.to_incarnation != own.incarnation {
         return refuse(format!(
-            "node {} is a member under incarnation {:016x}, and this one is {:016x}: its data folder was emptied, so it \
-             forgot what it voted and acknowledged; remove node {} from the cluster and let it join again",
+            "node {} is a member under incarnation {:016x}, and this one is {:016x}: its data folder was \
+             emptied, so it lost its votes and acknowledged writes; remove node {} from the cluster and \
+             let it join again",
             own.node, caller.to_incarnation, own.incarnation, own.node
         ));
     }
@@ -99,7 +100,7 @@ pub fn check(
     };
     if strangers {
         return refuse(format!(
-            "node {} and the calling node {} are not in one cluster yet",
+            "node {} and the calling node {} are not in the same cluster yet",
             own.node, caller.node
         ));
     }
@@ -117,18 +118,18 @@ fn unproven(caller: &Caller, own: &Identity) -> String {
     let what = match (caller.proof.is_empty(), caller.level < LEVEL_OF_PROOFS) {
         (true, true) => {
             return format!(
-                "node {} is of a release that proves nothing, and node {} asks for a proof: update node {}, and give it peer.key \
-                 (mode 0600) of another member's data folder",
+                "node {} runs a release without peer authentication, which node {} requires; upgrade node \
+                 {} and copy peer.key (mode 0600) from another member's data folder",
                 caller.node, own.node, caller.node
             );
         }
-        (true, false) => "shows no proof that it is a member: it has no peer.key",
-        (false, _) => "shows a proof under another peer key than that of",
+        (true, false) => "cannot authenticate as a member: it has no peer.key",
+        (false, _) => "uses a different peer key than",
     };
     let whose = if caller.proof.is_empty() { String::new() } else { format!(" node {}", own.node) };
     format!(
-        "node {} {what}{whose}; copy peer.key (mode 0600) as most members have it into the data folder of the node that lacks \
-         it, or let that one join again with an empty folder",
+        "node {} {what}{whose}; copy peer.key (mode 0600) from a healthy member into the affected node's data \
+         folder, or rejoin it with an empty folder",
         caller.node
     )
 }
@@ -162,10 +163,10 @@ mod tests {
     fn whoever_is_of_another_cluster_or_level_or_means_somebody_else_is_refused_with_the_way_out() {
         assert_eq!(checked(&caller(), &OWN, Purpose::Raft), Ok(caller()));
         for (refused, part) in [
-            (Caller { level: 0, ..caller() }, "update node 1"),
-            (Caller { cluster: 8, ..caller() }, "clusters do not mix"),
-            (Caller { node: 2, incarnation: 21, ..caller() }, "under another number"),
-            (Caller { to_node: 3, ..caller() }, "node 3 is meant"),
+            (Caller { level: 0, ..caller() }, "upgrade node 1"),
+            (Caller { cluster: 8, ..caller() }, "give the joining node an empty data folder"),
+            (Caller { node: 2, incarnation: 21, ..caller() }, "with another id"),
+            (Caller { to_node: 3, ..caller() }, "expected node 3"),
             (Caller { to_incarnation: 19, ..caller() }, "remove node 2"),
         ] {
             for purpose in [Purpose::Raft, Purpose::Write, Purpose::Join] {
@@ -203,15 +204,18 @@ mod tests {
         for purpose in [Purpose::Raft, Purpose::Write] {
             assert_eq!(checked(&good, &OWN, purpose), Ok(good.clone()));
             for (refused, part) in [
-                (caller.clone(), "shows no proof"),
-                (Caller { level: 1, ..caller.clone() }, "update node 1"),
-                (with(&other, caller.clone()), "under another peer key"),
+                (caller.clone(), "cannot authenticate as a member"),
+                (Caller { level: 1, ..caller.clone() }, "upgrade node 1"),
+                (with(&other, caller.clone()), "a different peer key"),
                 // Another node's proof, and one that was meant for another node.
-                (Caller { node: 3, ..good.clone() }, "under another peer key"),
-                (Caller { to_node: 0, to_incarnation: 0, ..good.clone() }, "under another peer key"),
+                (Caller { node: 3, ..good.clone() }, "a different peer key"),
+                (Caller { to_node: 0, to_incarnation: 0, ..good.clone() }, "a different peer key"),
             ] {
                 let why = checked(&refused, &OWN, purpose).unwrap_err();
-                assert!(why.contains(part) && (why.contains("peer.key") || part == "update node 1"), "{why}");
+                assert!(
+                    why.contains(part) && (why.contains("peer.key") || part == "upgrade node 1"),
+                    "{why}"
+                );
             }
         }
         assert!(checked(&caller, &OWN, Purpose::Join).is_ok());

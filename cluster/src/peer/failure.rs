@@ -56,7 +56,7 @@ pub(crate) fn read(failure: Failure) -> Meaning {
     Meaning::Final(match kind {
         Kind::NotLeader | Kind::Unable => return Meaning::Again { leader: failure.leader },
         Kind::Overloaded => {
-            let known = ["entries", "bytes", "fact batches"];
+            let known = ["entries", "bytes", "event batches"];
             let what = known.into_iter().find(|known| *known == failure.why).unwrap_or("requests");
             ProposeError::Overloaded { what, bound: number(failure.bound) }
         }

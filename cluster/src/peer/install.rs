@@ -59,10 +59,10 @@ pub(super) async fn send(
         last: meta.last_log_id.as_ref().map(wire::position),
         membership: record::encode_membership(&meta.last_membership),
         length,
-        crc32: sum.ok_or_else(|| Status::internal("the snapshot's checksum was not made"))?,
+        crc32: sum.ok_or_else(|| Status::internal("could not compute the snapshot's checksum"))?,
     };
     let (queue, requests) = mpsc::channel(2);
-    let broken = |_| Status::aborted("the stream of the snapshot broke");
+    let broken = |_| Status::aborted("the snapshot stream was interrupted");
     queue.send(InstallRequest { begin: Some(begin), ..InstallRequest::default() }).await.map_err(broken)?;
     let within = Duration::from_millis(ANSWER_MS_MAX);
     let mut client = peers.client(&target.address, Use::Bulk);
@@ -93,8 +93,8 @@ pub(super) async fn send(
 
 async fn answer(answers: &mut Streaming<InstallResponse>) -> Result<InstallResponse, Status> {
     let answer = tokio::time::timeout(Duration::from_millis(ANSWER_MS_MAX), answers.message()).await;
-    let answer = answer.map_err(|_| Status::deadline_exceeded("no answer to a piece of the snapshot"))??;
-    answer.ok_or_else(|| Status::aborted("the follower ended the stream of the snapshot"))
+    let answer = answer.map_err(|_| Status::deadline_exceeded("no response to a snapshot chunk"))??;
+    answer.ok_or_else(|| Status::aborted("the follower closed the snapshot stream"))
 }
 
 /// What was received of one snapshot.
@@ -150,7 +150,7 @@ impl Receiver {
         let this = self.clone();
         tokio::spawn(async move {
             if let Err(status) = this.run(proposer, &mut stream, &answers, one).await {
-                tracing::info!(why = status.message(), "a snapshot was not received whole");
+                tracing::info!(why = status.message(), "received an incomplete snapshot");
                 let _ = answers.send(Err(status)).await;
             }
         });
@@ -169,7 +169,7 @@ impl Receiver {
             first.ok_or_else(|| Status::invalid_argument("the stream does not begin with a snapshot"))?;
         if begin.length > SNAPSHOT_BYTES_MAX {
             let why =
-                format!("a snapshot of {} bytes is over the bound of {SNAPSHOT_BYTES_MAX}", begin.length);
+                format!("a snapshot of {} bytes exceeds the limit of {SNAPSHOT_BYTES_MAX}", begin.length);
             return Err(Status::out_of_range(why));
         }
         let vote = wire::vote(begin.vote).map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -181,7 +181,7 @@ impl Receiver {
         let held = self.partial.lock().take().filter(|partial| partial.is_of(&begin));
         let bytes = held.map(|partial| partial.bytes).unwrap_or_default();
         if !bytes.is_empty() {
-            tracing::info!(received = bytes.len(), length = begin.length, "receiving a snapshot goes on");
+            tracing::info!(received = bytes.len(), length = begin.length, "resuming a snapshot transfer");
         }
         let mut keeper = Keeper { receiver: self, partial: Some(Partial { begin, bytes }) };
         keeper.fill(stream, answers).await?;
@@ -239,19 +239,19 @@ impl Keeper<'_> {
         answers: &Answers,
     ) -> Result<(), Status> {
         let Some(Partial { begin, bytes }) = &mut self.partial else { return Ok(()) };
-        let gone = |_| Status::cancelled("the sender of the snapshot is gone");
+        let gone = |_| Status::cancelled("the snapshot sender disconnected");
         let say = |received: usize| Ok(InstallResponse { received: received as u64, vote: None });
         answers.send(say(bytes.len())).await.map_err(gone)?;
         while (bytes.len() as u64) < begin.length {
             let request = message(stream).await?;
-            let request = request.ok_or_else(|| Status::aborted("the stream of the snapshot ended early"))?;
+            let request = request.ok_or_else(|| Status::aborted("the snapshot stream ended early"))?;
             let piece: Bytes = request.piece;
             let room = begin.length.saturating_sub(bytes.len() as u64);
             if request.offset != bytes.len() as u64 || piece.is_empty() || piece.len() as u64 > room {
-                return Err(Status::invalid_argument("a piece of the snapshot is out of its place"));
+                return Err(Status::invalid_argument("a snapshot chunk is out of order"));
             }
             if crc32fast::hash(&piece) != request.crc32 {
-                return Err(Status::data_loss("a piece of the snapshot does not match its checksum"));
+                return Err(Status::data_loss("a snapshot chunk does not match its checksum"));
             }
             bytes.extend_from_slice(&piece);
             self.receiver.bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
@@ -271,5 +271,5 @@ impl Drop for Keeper<'_> {
 
 async fn message(stream: &mut Streaming<InstallRequest>) -> Result<Option<InstallRequest>, Status> {
     let message = tokio::time::timeout(Duration::from_millis(ANSWER_MS_MAX), stream.message()).await;
-    message.map_err(|_| Status::deadline_exceeded("no piece of the snapshot came"))?
+    message.map_err(|_| Status::deadline_exceeded("timed out waiting for a snapshot chunk"))?
 }

@@ -375,7 +375,7 @@ impl Peers {
             _ => format!("{} does not answer: {}", target.address, cause(status)),
         };
         if self.is_news(target.node, &text) {
-            tracing::warn!(peer = target.node, why = text, "a peer is not reached");
+            tracing::warn!(peer = target.node, why = text, "a peer is unreachable");
         }
         let fault = (text, self.monotonic_ms());
         self.keep(&mut self.0.faults.lock(), target.node, fault);
@@ -406,12 +406,16 @@ impl Peers {
             return;
         }
         let text = format!(
-            "node {} of cluster {:016x} calls node {} under incarnation {:016x}, and this one, {:016x}, made a cluster of its own: \
-             its data folder was emptied, it was restored from a backup, or another node has its number and address",
+            "node {} of cluster {:016x} expects node {} under incarnation {:016x}, but this one, {:016x}, \
+             created its own cluster: its data folder was emptied, it was restored from a backup, or \
+             another node has its id and address",
             caller.node, caller.cluster, own.node, caller.to_incarnation, own.incarnation
         );
         if self.is_news(caller.node, &text) {
-            tracing::warn!(why = text, "this node is called by what it is not (featureops doctor)");
+            tracing::warn!(
+                why = text,
+                "a peer expects a different node at this address (see featureops doctor)"
+            );
         }
         let at_ms = self.monotonic_ms();
         let mut strangers = self.0.strangers.lock();

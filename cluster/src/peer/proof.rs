@@ -173,7 +173,7 @@ impl Keyring {
     /// Keeps a key, and proves by it from now on.
     pub(crate) async fn keep(&self, environment: &Environment, key: PeerKey) -> io::Result<()> {
         let Some(PeerKeys(store)) = self.store.clone() else {
-            return Err(io::Error::other("this node keeps no peer key"));
+            return Err(io::Error::other("this node has no peer key store"));
         };
         let held = Arc::clone(&self.held);
         let kept = environment.run(move || {
@@ -181,7 +181,7 @@ impl Keyring {
             *held.write() = Some(key);
             Ok(())
         });
-        kept.await.unwrap_or_else(|| Err(io::Error::other("the peer key's store ended")))
+        kept.await.unwrap_or_else(|| Err(io::Error::other("the peer key store stopped")))
     }
 
     /// Makes one where there is none: for whoever founds a cluster.
@@ -200,7 +200,7 @@ impl Keyring {
             Some(Ok(Some(key))) => {
                 let mut held = self.held.write();
                 if held.is_none() {
-                    tracing::info!("a peer key was put here");
+                    tracing::info!("loaded a new peer key");
                     *held = Some(key);
                 }
             }

@@ -59,10 +59,10 @@ pub(crate) async fn serve<F: Fold>(
                         drop(place);
                     });
                 }
-                Err(_) => tracing::warn!(%from, bound = CONNECTIONS_MAX, "too many streams of peers"),
+                Err(_) => tracing::warn!(%from, bound = CONNECTIONS_MAX, "too many peer streams"),
             },
             Err(error) => {
-                tracing::warn!(error = %error, "a peer's stream was not taken");
+                tracing::warn!(error = %error, "could not accept a peer stream");
                 tokio::time::sleep(Duration::from_millis(PAUSE_MS)).await;
             }
         }

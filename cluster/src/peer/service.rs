@@ -84,15 +84,15 @@ impl<F: Fold> Service<F> {
         let caller = self.checked(metadata, Purpose::Raft)?;
         self.proposer.belonging().check_votes().map_err(|refusal| match refusal {
             Refusal::Copy(why) => Status::failed_precondition(why),
-            Refusal::Early => Status::unavailable(
-                "this node has just started, and asks the others first what they know of it",
-            ),
+            Refusal::Early => {
+                Status::unavailable("this node has just started and is verifying its identity with its peers")
+            }
         })?;
         if self.proposer.peers().identity().cluster == 0 {
             tracing::info!(
                 cluster = format!("{:016x}", caller.cluster),
                 by = caller.node,
-                "entering a cluster"
+                "joining a cluster"
             );
             let entered = self.proposer.peers().enter(caller.cluster).await;
             entered.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -124,7 +124,7 @@ impl<F: Fold> Service<F> {
         let same = known.as_ref().filter(|known| known.incarnation == caller.incarnation);
         if same.is_some_and(|known| is_outlived(life, known.life)) {
             return Err(Status::failed_precondition(format!(
-                "node {} calls from a copy of its data folder, or an old one that was put back (start {}): {}",
+                "node {} is running on a copied or outdated data folder (start {}): {}",
                 caller.node,
                 life.number,
                 way_back(caller.node)
@@ -133,7 +133,7 @@ impl<F: Fold> Service<F> {
         // One that was removed has the key still.
         if purpose == Purpose::Write && !known.is_some_and(|known| known.is_folder(caller.incarnation)) {
             return Err(Status::permission_denied(format!(
-                "node {}, incarnation {:016x}, is no member: let it join with an empty data folder",
+                "node {}, incarnation {:016x}, is not a member: let it join with an empty data folder",
                 caller.node, caller.incarnation
             )));
         }
@@ -170,7 +170,7 @@ impl<F: Fold> Service<F> {
         let refused = |why: String| Err(ChangeError::Refused { why });
         if caller.node != newcomer.node || caller.incarnation != newcomer.incarnation {
             return refused(format!(
-                "node {} asks for node {}: whoever is no member asks for itself",
+                "node {} sent a request for node {}, but a non-member can only request its own admission",
                 caller.node, newcomer.node
             ));
         }
@@ -186,8 +186,8 @@ impl<F: Fold> Service<F> {
             known.incarnation != newcomer.incarnation || known.address != newcomer.address
         }) {
             return refused(format!(
-                "node {} is a member, and this one does not prove that it is the same: remove node {} first, or give this one \
-                 another number",
+                "node {} is already a member, and the caller cannot authenticate as it; remove node {} \
+                 first, or use another id",
                 newcomer.node, newcomer.node
             ));
         }
@@ -204,7 +204,7 @@ impl<F: Fold> Service<F> {
                 "token '{name}' may have expired, because the clock jumped: see 'featureops clock status'"
             )),
             Ok(name) => {
-                tracing::info!(node = newcomer.node, token = name, "a node asks to be let in");
+                tracing::info!(node = newcomer.node, token = name, "a node requested to join");
                 Ok(name)
             }
             Err(why) => refused(why),
@@ -225,7 +225,7 @@ impl<F: Fold> Service<F> {
         let Ok((index, members)) = tokio::time::timeout(COMMIT_PATIENCE, committed).await else { return };
         let Some(entry) = F::admission(token, index, members) else { return };
         if let Err(error) = self.proposer.take(entry.into()).await {
-            tracing::warn!(error = %error, token, "it was not noted which token let a node in");
+            tracing::warn!(error = %error, token, "could not record which token admitted a node");
         }
     }
 
@@ -255,8 +255,9 @@ impl<F: Fold> Service<F> {
             return Ok(());
         }
         Err(Status::permission_denied(
-            "this port has no TLS: keys are handed over on one machine only; give the nodes --peer-tls-cert, --peer-tls-key and \
-             --peer-tls-ca, or copy unit.key and peer.key (mode 0600) from another node's data folder into the calling node's",
+            "this port has no TLS, so keys are only sent to the same machine; give the nodes \
+             --peer-tls-cert, --peer-tls-key and --peer-tls-ca, or copy unit.key and peer.key (mode 0600) \
+             from another node's data folder into the calling node's",
         ))
     }
 }
@@ -371,7 +372,7 @@ impl<F: Fold> PeerService for Service<F> {
         self.checked(request.metadata(), Purpose::Write)?;
         let entry = request.into_inner().entry;
         // At the door, as one of this node's own: in the log it would stop the fold everywhere.
-        F::inspect(&entry).map_err(|why| invalid(format!("the entry was not taken: {why}")))?;
+        F::inspect(&entry).map_err(|why| invalid(format!("the entry was rejected: {why}")))?;
         let outcome = match self.proposer.take(entry).await {
             Ok((position, reply)) => {
                 forward_response::Outcome::Placed(Placed { position, reply: reply.encode_to_vec() })
@@ -385,7 +386,7 @@ impl<F: Fold> PeerService for Service<F> {
         self.checked(request.metadata(), Purpose::Write)?;
         let batches = request.into_inner().batches;
         if batches.len() > BATCHES_MAX {
-            return Err(invalid(format!("{} batches are over the bound of {BATCHES_MAX}", batches.len())));
+            return Err(invalid(format!("{} batches exceed the limit of {BATCHES_MAX}", batches.len())));
         }
         let batches =
             batches.into_iter().map(Batch::decode).collect::<Result<Vec<_>, _>>().map_err(invalid)?;
@@ -424,7 +425,8 @@ impl<F: Fold> PeerService for Service<F> {
     }
 
     async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<ChangeResponse>, Status> {
-        let request_change = Change::read(request.get_ref()).ok_or_else(|| invalid("no known change"))?;
+        let request_change =
+            Change::read(request.get_ref()).ok_or_else(|| invalid("unknown membership change"))?;
         let purpose = match request_change {
             Change::Admit(_) => Purpose::Join,
             _ => Purpose::Write,
@@ -457,7 +459,7 @@ impl<F: Fold> PeerService for Service<F> {
         self.check_near()?;
         let known = self.proposer.member(caller.node);
         if known.is_none_or(|known| known.incarnation != caller.incarnation) {
-            return Err(Status::permission_denied(format!("node {} is no member", caller.node)));
+            return Err(Status::permission_denied(format!("node {} is not a member", caller.node)));
         }
         let secret = self.proposer.options().secret.as_ref().and_then(|secret| (secret.0)());
         Ok(Response::new(SecretResponse { secret: secret.unwrap_or_default() }))
@@ -475,14 +477,14 @@ impl<F: Fold> PeerService for Service<F> {
         let own = peers.identity();
         let refuse = |why: String| Err(Status::failed_precondition(why));
         if caller.cluster == 0 || caller.to_node != own.node || caller.to_incarnation != own.incarnation {
-            return refuse(format!("node {} is entrusted with a key by a member that means it", own.node));
+            return refuse(format!("node {} only accepts a key that a member addressed to it", own.node));
         }
         match peers.keyring().key() {
             Some(held) if held == key => return Ok(Response::new(EntrustResponse {})),
             Some(held) if own.cluster != 0 => {
                 return refuse(format!(
-                    "node {} holds peer key {:016x}, and node {} hands over {:016x}: copy peer.key from the data folder of the \
-                     members that the cluster goes on with",
+                    "node {} has peer key {:016x}, but node {} sent {:016x}: copy peer.key from the data \
+                     folder of a member with the correct key",
                     own.node,
                     held.id(),
                     caller.node,
@@ -496,13 +498,13 @@ impl<F: Fold> PeerService for Service<F> {
                     .member(caller.node)
                     .is_none_or(|known| known.incarnation != caller.incarnation) =>
             {
-                return refuse(format!("node {} is no member that node {} knows", caller.node, own.node));
+                return refuse(format!("node {} is not a member known to node {}", caller.node, own.node));
             }
             _ => {}
         }
         let kept = peers.keyring().keep(peers.environment(), key).await;
-        kept.map_err(|error| Status::unavailable(format!("the peer key was not kept: {error}")))?;
-        tracing::info!(by = caller.node, "entrusted with the cluster's peer key");
+        kept.map_err(|error| Status::unavailable(format!("could not store the peer key: {error}")))?;
+        tracing::info!(by = caller.node, "received the cluster's peer key");
         Ok(Response::new(EntrustResponse {}))
     }
 }

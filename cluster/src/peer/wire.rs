@@ -121,7 +121,7 @@ pub fn raft_append_request(request: AppendRequest) -> io::Result<AppendEntriesRe
     let entries = request.entries.into_iter().map(|entry| {
         // raft takes it for granted, and panics otherwise.
         if entry.index != next {
-            return Err(invalid("the entries do not follow one another"));
+            return Err(invalid("the entries are not consecutive"));
         }
         next = next.saturating_add(1);
         let position = LogPosition::new(entry.term, entry.index);
@@ -160,6 +160,6 @@ pub fn raft_append_response(response: AppendResponse) -> io::Result<StreamAppend
         Some(append_response::Result::HigherVote(ballot)) => {
             Ok(Err(StreamAppendError::HigherVote(vote(Some(ballot))?)))
         }
-        None => Err(invalid("the answer to entries is of a kind this release does not know")),
+        None => Err(invalid("this release does not support the append response type")),
     }
 }

@@ -175,7 +175,7 @@ impl<F: Fold> Machine<F> {
             },
         };
         let halted = Halted { position, violation };
-        tracing::error!(position, violation = %halted.violation, "the fold stopped");
+        tracing::error!(position, violation = %halted.violation, "the state machine stopped");
         *self.shared.halted.lock() = Some(halted.clone());
         Answer::Halted(halted)
     }

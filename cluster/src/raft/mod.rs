@@ -91,8 +91,8 @@ pub fn open_stores<F: Fold>(
         && !mark.installs
     {
         let why = format!(
-            "the stored snapshot reaches {reached}, and no position was ever marked as acknowledged: log and marks are \
-             not the ones it was taken beside"
+            "the stored snapshot reaches {reached}, and no position was ever marked as acknowledged: the \
+             log and marks files do not belong to this snapshot"
         );
         return Err(OpenError::loss("log", "start", why));
     }

@@ -93,7 +93,7 @@ impl Snapshots {
         let length = state.len() as u64;
         if length > SNAPSHOT_BYTES_MAX {
             return Err(invalid(format!(
-                "state of {length} bytes is over the bound of {SNAPSHOT_BYTES_MAX}"
+                "state of {length} bytes exceeds the limit of {SNAPSHOT_BYTES_MAX}"
             )));
         }
         let stored = self.manifest()?;
@@ -165,7 +165,7 @@ fn manifest(values: &dyn Values) -> io::Result<Option<Manifest>> {
 pub fn load(values: &dyn Values) -> io::Result<Option<Snapshot>> {
     let Some(manifest) = manifest(values)? else { return Ok(None) };
     if manifest.length > SNAPSHOT_BYTES_MAX {
-        return Err(invalid(format!("snapshot length {} is over the bound", manifest.length)));
+        return Err(invalid(format!("snapshot length {} exceeds the limit", manifest.length)));
     }
     let mut state = BytesMut::new();
     let mut number = 0;

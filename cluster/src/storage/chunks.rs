@@ -74,7 +74,7 @@ impl Decode for Payload {
         if length > PAYLOAD_BYTES_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("payload length {length} is over the bound of {PAYLOAD_BYTES_MAX} bytes"),
+                format!("payload length {length} exceeds the limit of {PAYLOAD_BYTES_MAX} bytes"),
             ));
         }
         let mut payload = vec![0; length];
@@ -156,7 +156,8 @@ pub fn inspect(folder: &Path) -> io::Result<Inspection> {
                 if let Some(end) = previous_end
                     && end != *chunk
                 {
-                    found.fault = fault(format!("a file is missing or cut: the one before ends at {end}"));
+                    found.fault =
+                        fault(format!("a file is missing or truncated: the previous one ends at {end}"));
                     return Ok(());
                 }
             }
@@ -182,7 +183,7 @@ fn follow(extent: &mut LogExtent, record: &raft_log::RaftLogRecord<Types>) -> Re
             if let Some(last) = extent.last
                 && (position.0.index != last.index.saturating_add(1) || position.0.term < last.term)
             {
-                return Err(format!("entry {} does not follow {last}: a hole", position.0));
+                return Err(format!("entry {} does not follow {last}: the log has a gap", position.0));
             }
             extent.last = Some(position.0);
         }
@@ -240,7 +241,7 @@ pub fn replay(
                 return Ok(());
             }
             if index != next {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a hole at {next}")));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, format!("a gap at {next}")));
             }
             next = next.saturating_add(1);
             each(LogEntry { position: position.0, payload: payload.0 })

@@ -275,7 +275,7 @@ fn check_opened(log: &ChunkLog, durable: Option<LogPosition>) -> io::Result<()> 
     each_entry(log, next, last, BLOCK_BYTES, &mut |entry| {
         let position = entry.position;
         if position.index != next || previous.is_some_and(|previous| position.term < previous.term) {
-            return Err(io::Error::other(format!("entry {position} stands where {next} should")));
+            return Err(io::Error::other(format!("found entry {position} where {next} was expected")));
         }
         if let Some(durable) = durable
             && position.index == durable.index
@@ -309,7 +309,7 @@ impl Storage for Folder {
         let found = inspect(&log_path).map_err(|error| fault(&log_path, "open", error))?;
         let verdict = verify(reading.as_ref(), &found)?;
         if let (Verdict::Whole, Some((file, record, why))) = (verdict, &found.fault) {
-            tracing::info!(file, record, why, "cutting an unacknowledged tail off the log");
+            tracing::info!(file, record, why, "truncating unacknowledged entries at the end of the log");
         }
 
         let values = SledValues::open(&values_path).map_err(|error| fault(&values_path, "open", error))?;

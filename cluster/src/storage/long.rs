@@ -137,7 +137,7 @@ impl LongValues {
             Err(error) => return Err(error),
         };
         let cut = |error: io::Error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => damaged(name, "is cut off"),
+            io::ErrorKind::UnexpectedEof => damaged(name, "is truncated"),
             _ => error,
         };
         let at = number.saturating_mul(SLOT_BYTES);
@@ -147,7 +147,7 @@ impl LongValues {
         let bytes = u32::from_be_bytes(length) as usize;
         // A flipped bit in the length must not become an allocation of gigabytes.
         if bytes > VALUE_BYTES_MAX {
-            return Err(damaged(name, "is longer than any"));
+            return Err(damaged(name, "exceeds the maximum length"));
         }
         let mut value = vec![0; bytes];
         file.read_exact_at(&mut value, at.saturating_add(HEAD_BYTES as u64)).map_err(cut)?;

@@ -199,7 +199,7 @@ pub fn read(bytes: &[u8]) -> Result<Reading, String> {
         (Some((even, first)), Some((odd, second))) => {
             if even.abs_diff(odd) != 1 {
                 return Err(format!(
-                    "slots hold sequences {even} and {odd}, which are not neighbours: a write was lost"
+                    "slots hold sequences {even} and {odd}, which are not consecutive: a write was lost"
                 ));
             }
             if (first.node, first.incarnation) != (second.node, second.incarnation) {
@@ -373,7 +373,7 @@ mod tests {
         let offset = if read(&stale).unwrap().sequence.is_multiple_of(2) { SLOT_STRIDE_BYTES } else { 0 };
         stale[offset..offset + SLOT_BYTES]
             .copy_from_slice(&file_after(4, false)[offset..offset + SLOT_BYTES]);
-        assert!(read(&stale).unwrap_err().contains("not neighbours"));
+        assert!(read(&stale).unwrap_err().contains("not consecutive"));
 
         let mut swapped = whole.clone();
         swapped[..SLOT_BYTES].copy_from_slice(&whole[SLOT_STRIDE_BYTES..]);

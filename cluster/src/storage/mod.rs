@@ -51,10 +51,10 @@ pub enum OpenError {
     },
     /// Acknowledged data is gone or damaged.
     #[error(
-        "disk loss in `{place}` at {position}: {why}; this node does not vote on what is left: a member of a \
-         cluster is removed there, and joins again with an empty folder (featureops cluster remove); one that was alone begins \
-         anew from its last backup (featureops restore); never put back an old copy of the folder, which forgot what it \
-         acknowledged"
+        "disk loss in `{place}` at {position}: {why}; this node will not vote with incomplete data. Remove \
+         it from its cluster (featureops cluster remove) and rejoin with an empty folder, or restore a \
+         standalone node from its last backup (featureops restore). Never put back an old copy of the \
+         folder: it lacks acknowledged writes"
     )]
     DiskLoss {
         /// The file or folder.
@@ -66,8 +66,8 @@ pub enum OpenError {
     },
     /// What this process had opened there is not there now.
     #[error(
-        "data folder `{folder}` {}: it is missing, or another one lies there; mount or move it back, or stop this node before it is \
-         to run on another folder",
+        "data folder `{folder}` {}: it is missing or was replaced; mount or move it back, or stop this \
+         node before changing its folder",
         NOT_THE_SAME
     )]
     Gone {
@@ -76,18 +76,15 @@ pub enum OpenError {
     },
     /// A restore was cut off.
     #[error(
-        "data folder `{folder}` is half restored: a restore into it was cut off; run the same `featureops restore` again, \
-         which begins anew, or choose another folder"
+        "data folder `{folder}` is half restored: the restore was interrupted; run the same `featureops \
+         restore` again, or choose another folder"
     )]
     HalfRestored {
         /// The folder.
         folder: String,
     },
     /// A restore asks for an empty folder.
-    #[error(
-        "folder `{folder}` is not empty, it holds `{holds}`: a backup is restored into an empty folder, as a new cluster; \
-         choose another one"
-    )]
+    #[error("folder `{folder}` is not empty (it contains `{holds}`); restore into an empty folder")]
     NotEmpty {
         /// The folder.
         folder: String,
@@ -194,11 +191,12 @@ pub fn is_file_bound(why: &str) -> bool {
 #[must_use]
 pub fn way_out(why: &str) -> &'static str {
     if is_file_bound(why) {
-        "lift the bound on the length of files (`ulimit -f`, of a service LimitFSIZE; `prlimit --fsize` for a process that runs)"
+        "raise the file size limit (`ulimit -f`, LimitFSIZE in systemd, or `prlimit --fsize` for a running \
+         process)"
     } else if why.contains(NOT_THE_SAME) {
         "mount or move the folder back"
     } else {
-        "make room on the disk"
+        "free up disk space"
     }
 }
 
@@ -319,7 +317,7 @@ pub(crate) fn each_entry(
     while next <= last.index {
         let entries = log.read(next..last.index.saturating_add(1), bytes_max)?;
         let Some(end) = entries.last().map(|entry| entry.position.index) else {
-            let why = format!("a hole at {next}, before the end at {last}");
+            let why = format!("a gap at {next}, before the end at {last}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         };
         entries.into_iter().try_for_each(&mut *each)?;
@@ -353,7 +351,7 @@ pub fn verify(mark: Option<&Reading>, found: &Inspection) -> Result<Verdict, Ope
         return Err(OpenError::loss(
             "marks",
             "start",
-            "the vote file is missing beside a log that is not empty",
+            "the vote file is missing although the log is not empty",
         ));
     };
     if reading.damaged_slot && found.fault.is_some() {
@@ -400,7 +398,7 @@ pub(crate) fn verify_new(verdict: Verdict, values: &dyn Values) -> Result<(), Op
 
 /// The refusal of a disk that has values, and neither a log nor marks.
 fn values_alone() -> OpenError {
-    OpenError::loss("log", "start", "`log` and `marks` are missing beside values that are not")
+    OpenError::loss("log", "start", "`log` and `marks` are missing although `values` exists")
 }
 
 #[cfg(test)]
@@ -420,7 +418,7 @@ mod tests {
         // `EFBIG` and `ENOSPC`, as the system words them.
         let said = |code| io::Error::from_raw_os_error(code).to_string();
         assert!(way_out(&format!("raft log: {}", said(27))).contains("ulimit -f"), "{}", said(27));
-        assert_eq!(way_out(&said(28)), "make room on the disk");
+        assert_eq!(way_out(&said(28)), "free up disk space");
     }
 
     #[test]

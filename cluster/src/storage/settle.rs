@@ -87,7 +87,7 @@ impl Copy {
             return Err(io::Error::new(
                 io::ErrorKind::StorageFull,
                 format!(
-                    "it has {bytes} bytes, over the bound of {COPY_BYTES_MAX}; make room on the data disk"
+                    "it has {bytes} bytes, over the limit of {COPY_BYTES_MAX}; make room on the data disk"
                 ),
             ));
         }
@@ -100,7 +100,7 @@ impl Copy {
         }
         Err(io::Error::new(
             io::ErrorKind::StorageFull,
-            format!("neither /dev/shm nor the folder for temporary files takes {bytes} bytes: {last}"),
+            format!("neither /dev/shm nor the temporary folder has room for {bytes} bytes: {last}"),
         ))
     }
 
@@ -171,7 +171,7 @@ fn sweep(place: &Path) {
             && is_at(&file, &path)
             && let Err(error) = std::fs::remove_dir_all(&path)
         {
-            tracing::warn!(path = %path.display(), error = %error, "a copy that nobody holds was not removed");
+            tracing::warn!(path = %path.display(), error = %error, "could not remove an unused temporary copy");
         }
     }
 }

@@ -48,7 +48,7 @@ async fn an_old_copy_of_a_folder_that_is_put_back_neither_votes_nor_acknowledges
     third.shutdown().await;
 
     let old: Cluster<Toy> = backup.start(&[1, 2]).await;
-    excluded(&old, "an old one that was put back").await;
+    excluded(&old, "outdated").await;
     // It reads what it knew to be committed, and nothing of what came later.
     assert!(old.read(|toy| toy.entries.len()) <= 1);
     // With it there are two voters of three that run, and it counts for none.
@@ -164,7 +164,7 @@ async fn a_node_with_a_cluster_of_its_own_says_that_it_does_not_join_another() {
         alone
             .health()
             .ignored_join
-            .is_some_and(|why| why.contains("was told to join") && why.contains("empty its data folder"))
+            .is_some_and(|why| why.contains("is configured to join") && why.contains("empty its data folder"))
     })
     .await;
     alone.propose(entry("still")).await.unwrap();

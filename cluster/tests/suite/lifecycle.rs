@@ -258,7 +258,10 @@ async fn facts_that_would_wait_too_long_are_refused_and_the_reason_is_said() {
     options.fact_hold_ms_max = 100;
     let cluster = Cluster::start(environment, options, Toy::default(), Arc::new(NoSink)).await.unwrap();
     let held = cluster.ingest(facts(1)).await;
-    assert!(matches!(&held, Err(ProposeError::NotReady { why }) if why.contains("first tick")), "{held:?}");
+    assert!(
+        matches!(&held, Err(ProposeError::NotReady { why }) if why.contains("sets the cluster time")),
+        "{held:?}"
+    );
     cluster.shutdown().await;
     assert_eq!(cluster.ingest(facts(3)).await, Err(ProposeError::ShuttingDown));
 }
@@ -411,7 +414,7 @@ async fn a_crash_keeps_what_was_acknowledged_and_a_lying_disk_is_refused() {
     let Err(StartError::Open(error)) = refused else { panic!("a lost tail went unseen") };
     let text = error.to_string();
     assert!(
-        text.contains("joins again with an empty folder") && text.contains("below the acknowledged position"),
+        text.contains("rejoin with an empty folder") && text.contains("below the acknowledged position"),
         "{text}"
     );
 }

@@ -283,7 +283,7 @@ async fn an_emptied_disk_a_taken_number_and_another_cluster_are_refused() {
         }))
         .await
         .unwrap_err();
-    assert!(error.to_string().contains("clusters do not mix"), "{error}");
+    assert!(error.to_string().contains("give the joining node an empty data folder"), "{error}");
     let error = clusters[0]
         .change(&Change::Admit(featureops_cluster::Newcomer {
             node: 6,
@@ -292,7 +292,7 @@ async fn an_emptied_disk_a_taken_number_and_another_cluster_are_refused() {
         }))
         .await
         .unwrap_err();
-    assert!(matches!(&error, ChangeError::Refused { why } if why.contains("that of node 2")), "{error}");
+    assert!(matches!(&error, ChangeError::Refused { why } if why.contains("belongs to node 2")), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

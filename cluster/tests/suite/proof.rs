@@ -80,9 +80,11 @@ async fn who_speaks_in_a_members_name_without_its_key_votes_writes_and_learns_no
         let good = machines[0].key.0.lock().clone().unwrap();
         let elsewhere = in_the_name_of(from, &clusters[(to + 2) % 3]);
         let replayed = Caller { proof: good.proof(&elsewhere), ..bare.clone() };
-        for (caller, part) in
-            [(bare.clone(), "no proof"), (wrong, "another peer key"), (replayed, "another peer key")]
-        {
+        for (caller, part) in [
+            (bare.clone(), "cannot authenticate as a member"),
+            (wrong, "a different peer key"),
+            (replayed, "a different peer key"),
+        ] {
             let vote = VoteRequest {
                 vote: Some(Ballot { term: 99, node: 1, committed: false }),
                 ..VoteRequest::default()
@@ -101,7 +103,7 @@ async fn who_speaks_in_a_members_name_without_its_key_votes_writes_and_learns_no
             let stream = tokio_stream::iter(Vec::new());
             refused(client.install(as_caller(&caller, stream)).await.map(drop), part);
             let entrust = EntrustRequest { peer_key: vec![9; 32] };
-            refused(client.entrust(as_caller(&caller, entrust)).await, "holds peer key");
+            refused(client.entrust(as_caller(&caller, entrust)).await, "has peer key");
         }
         // Who is there is told to anybody; the key only by its name.
         let said = client.hello(as_caller(&bare, HelloRequest {})).await.unwrap().into_inner();
@@ -128,7 +130,7 @@ async fn who_speaks_in_a_members_name_without_its_key_votes_writes_and_learns_no
         let answer = stranger(&net, leads).await.change(as_caller(&caller, change)).await;
         match answer.map(|answer| answer.into_inner().outcome) {
             Ok(Some(change_response::Outcome::Refused(why))) => {
-                assert!(why.contains("does not prove"), "{why}");
+                assert!(why.contains("cannot authenticate as it"), "{why}");
             }
             // The leader is not called in its own name.
             Err(status) => assert_eq!((node, status.code()), (leads, Code::FailedPrecondition), "{status}"),
@@ -147,7 +149,7 @@ async fn who_speaks_in_a_members_name_without_its_key_votes_writes_and_learns_no
     let forward = ForwardRequest { entry: entry("late") };
     let status = stranger(&net, leads).await.forward(as_caller(&proven, forward)).await.unwrap_err();
     assert_eq!(status.code(), Code::PermissionDenied, "{status}");
-    assert!(status.message().contains("is no member"), "{status}");
+    assert!(status.message().contains("is not a member"), "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -170,7 +172,7 @@ async fn a_member_that_lost_its_key_is_told_and_works_again_with_the_file_put_ba
     let third: Cluster<Toy> = machines[2].start(&[1, 2]).await;
     let why = || {
         let members = clusters.iter().flat_map(|cluster| cluster.health().members);
-        members.filter_map(|member| member.fault).find(|fault| fault.contains("another peer key"))
+        members.filter_map(|member| member.fault).find(|fault| fault.contains("a different peer key"))
     };
     eventually("it is said who has which key", || why().is_some()).await;
     assert!(why().unwrap().contains("copy peer.key"), "{:?}", why());
@@ -225,7 +227,7 @@ async fn a_cluster_of_before_there_were_keys_goes_on_and_gets_one_when_all_are_t
     }
     let mut client = stranger(&net, 1).await;
     let bare = in_the_name_of(&clusters[1], &clusters[0]);
-    refused(client.barrier(as_caller(&bare, Default::default())).await, "no proof");
+    refused(client.barrier(as_caller(&bare, Default::default())).await, "cannot authenticate as a member");
     // A folder of one node alone gets one, too.
     let alone = Machine::new(&Net::default(), 9);
     let cluster = before(&alone, &[]).await;
@@ -304,12 +306,12 @@ async fn where_there_are_tokens_a_node_is_let_in_by_one_of_the_role_join_and_no_
 
     let mut number = 2;
     for (shown, part) in [
-        (None, "showed none"),
-        (Some(gone), "revoked, or mistyped"),
-        (Some(good.replace("ab", "cd")), "revoked, or mistyped"),
-        (Some("nonsense".to_owned()), "revoked, or mistyped"),
+        (None, "requires a join token"),
+        (Some(gone), "revoked, mistyped"),
+        (Some(good.replace("ab", "cd")), "revoked, mistyped"),
+        (Some("nonsense".to_owned()), "revoked, mistyped"),
         (Some(short), "token 'short' has expired"),
-        (Some(root), "token 'root' has no role join"),
+        (Some(root), "token 'root' does not have the join role"),
     ] {
         let machine = Machine::new(&net, number);
         let refused = joining(&machine, shown).await;
@@ -328,7 +330,7 @@ async fn where_there_are_tokens_a_node_is_let_in_by_one_of_the_role_join_and_no_
     let change = ChangeRequest { change: Some(change_request::Change::Admit(admit)) };
     let answered = client.change(as_caller(&caller, change)).await.unwrap().into_inner();
     assert!(
-        matches!(&answered.outcome, Some(change_response::Outcome::Refused(why)) if why.contains("asks for itself")),
+        matches!(&answered.outcome, Some(change_response::Outcome::Refused(why)) if why.contains("its own admission")),
         "{answered:?}"
     );
 
@@ -349,7 +351,7 @@ async fn where_there_are_tokens_a_node_is_let_in_by_one_of_the_role_join_and_no_
     let reply = does(&joined, entry::Command::SetMetric(log::SetMetric::default())).await;
     assert!(matches!(reply.result, Some(reply::Result::Refusal(_))), "{reply:?}");
     let error = joined.propose(Bytes::from_static(b"garbage")).await.unwrap_err();
-    assert!(error.to_string().contains("was not taken"), "{error}");
+    assert!(error.to_string().contains("was rejected"), "{error}");
     assert!(cluster.health().halted.is_none());
 
     // An admin lets one in by name: it needs no token, and gets the key all the same.
@@ -469,6 +471,6 @@ async fn an_emptied_node_that_made_a_cluster_of_its_own_hears_from_its_peers_tha
     alone.ready(5_000).await.unwrap();
     eventually("it hears", || alone.health().estranged.is_some()).await;
     let why = alone.health().estranged.unwrap();
-    assert!(why.contains("made a cluster of its own") && why.contains("emptied"), "{why}");
+    assert!(why.contains("created its own cluster") && why.contains("emptied"), "{why}");
     assert!(clusters[1].health().estranged.is_none());
 }

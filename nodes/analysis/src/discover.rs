@@ -39,13 +39,14 @@ pub fn search(named: &Named, metric: &Metric, report: &Report<'_>) -> SegmentSea
     let mut answer = SegmentSearch { metric: metric.name.clone(), ..SegmentSearch::default() };
     if metric.kind.needs_order() {
         answer.unavailable = format!(
-            "'{}' is about the order of values; segments are looked for under a proportion, a mean or a ratio: name one first",
+            "'{}' is a rank-based metric; segment search needs a proportion, mean or ratio as the primary \
+             metric",
             metric.name
         );
         return answer;
     }
     if let Some(finding) = report.blocked(None) {
-        answer.unavailable = format!("the data contradict their own plan: {}", finding.text);
+        answer.unavailable = format!("a data-quality check failed: {}", finding.text);
         return answer;
     }
     // Error shared over the arms.
@@ -79,7 +80,7 @@ pub fn search(named: &Named, metric: &Metric, report: &Report<'_>) -> SegmentSea
 
 /// Where nothing could be looked at.
 pub const TOO_FEW: &str =
-    "no segment has enough units yet: 200 of each half of the sample, and as many others";
+    "no segment has enough units yet: each half of the sample needs 200 inside the segment and 200 outside";
 
 /// The search as JSON.
 #[must_use]

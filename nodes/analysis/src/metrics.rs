@@ -87,7 +87,8 @@ pub fn parse(
 ) -> Result<Vec<Metric>, InputError> {
     if texts.is_empty() || texts.len() > METRICS_MAX {
         return Err(InputError::new(format!(
-            "--metric is given {} times; an analysis has 1 to {METRICS_MAX}, as --metric retention=retained:proportion",
+            "--metric is given {} times; an analysis has 1 to {METRICS_MAX}, e.g. --metric \
+             retention=retained:proportion",
             texts.len()
         )));
     }
@@ -100,7 +101,7 @@ pub fn parse(
             text.parse()
                 .ok()
                 .filter(|level: &f64| *level > 0.0 && *level < 1.0)
-                .ok_or_else(|| wrong("the level after @ must lie above 0 and below 1, as quantile@.9"))
+                .ok_or_else(|| wrong("the level after @ must be above 0 and below 1, e.g. quantile@.9"))
         };
         let kind = match kind.split_once('@') {
             Some(("quantile", at)) => Kind::Quantile(level(at)?),
@@ -132,7 +133,10 @@ pub fn parse(
     let mut find = |option: &str, name: &str, set: &dyn Fn(&mut Metric)| {
         let metric = metrics.iter_mut().find(|metric| metric.name == name);
         let metric = metric.ok_or_else(|| {
-            InputError::new(format!("{option} '{name}' names no --metric; there are {}", names.join(", ")))
+            InputError::new(format!(
+                "{option} '{name}' does not match any --metric; available: {}",
+                names.join(", ")
+            ))
         })?;
         set(metric);
         Ok::<(), InputError>(())
@@ -151,7 +155,7 @@ pub fn parse(
         find("--guardrail", name, &|metric| metric.guardrail = Some(margin))?;
     }
     for text in ranges {
-        let wrong = || InputError::new(format!("--range '{text}' must be METRIC=LOW,HIGH, as spend=0,500"));
+        let wrong = || InputError::new(format!("--range '{text}' must be METRIC=LOW,HIGH, e.g. spend=0,500"));
         let (name, ends) = text.split_once('=').ok_or_else(wrong)?;
         let (low, high) = ends.split_once(',').ok_or_else(wrong)?;
         let ends: Result<Vec<f64>, _> = [low, high].iter().map(|end| end.trim().parse::<f64>()).collect();

@@ -184,7 +184,7 @@ impl Question {
             alpha
                 .as_f64()
                 .filter(|alpha| *alpha > 0.0 && *alpha < 0.5)
-                .ok_or_else(|| format!("alpha is {alpha}; it must lie above 0 and below .5"))
+                .ok_or_else(|| format!("alpha is {alpha}; it must be above 0 and below .5"))
         })?;
         let pair = |value: &Value, path: &str| -> Result<(Arm, Arm), String> {
             let name = |part: &str| if path.is_empty() { part.to_owned() } else { format!("{path}.{part}") };

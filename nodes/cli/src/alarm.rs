@@ -15,10 +15,10 @@ use featureops_api::rpc::administration_service_client::AdministrationServiceCli
 pub struct AlarmArgs {
     /// The flag's key.
     key: String,
-    /// The monitor that raises it.
+    /// Name of the monitor raising the alarm.
     #[arg(long)]
     source: String,
-    /// What it saw.
+    /// What the monitor detected.
     #[arg(long)]
     reason: String,
     #[command(flatten)]
@@ -43,7 +43,7 @@ pub async fn run(session: &Session, args: AlarmArgs) -> Result<(), Failure> {
     session.show(&answer, |page| {
         let number = key_of(&answer.decision);
         if args.write.dry_run {
-            let what = if answer.tripped { "trip the flag" } else { "wait for a person" };
+            let what = if answer.tripped { "trip the flag" } else { "wait for approval" };
             page.line(Tone::Good, format!("the alarm would {what}; nothing was changed"));
             return;
         }
@@ -52,7 +52,10 @@ pub async fn run(session: &Session, args: AlarmArgs) -> Result<(), Failure> {
         } else {
             page.line(
                 Tone::Warn,
-                format!("decision {number} waits for a person: the protection level does not allow a trip"),
+                format!(
+                    "decision {number} needs approval: the protection level does not allow an automatic \
+                 trip"
+                ),
             );
             page.line(Tone::Plain, format!("approve with: featureops decision approve {number}"));
         }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use featureops_proto::v1;
+use featureops_text::stored;
 
 use super::failure::{Exit, Failure};
 use super::listing::{listed, parse_limit};
@@ -18,12 +19,12 @@ use featureops_text::span::moment_text;
 
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
-    /// Follow the records as they are made, until interrupted.
+    /// Stream new audit records until interrupted.
     Tail {
-        /// The first number wanted [default: only new ones].
+        /// Record number to start from [default: new records only].
         #[arg(long)]
         from: Option<u64>,
-        /// Said for those who are used to say it: it follows anyway.
+        /// Accepted for familiarity; this command always follows.
         #[arg(long)]
         follow: bool,
     },
@@ -32,16 +33,16 @@ pub enum AuditCommand {
         #[arg(long, default_value_t = 50, value_parser = parse_limit)]
         limit: usize,
     },
-    /// Recompute the hash chain: of the records that the node keeps or, of an export, of those in the file; then no node is asked.
+    /// Verify the hash chain of the server's audit log, or of an exported file (needs no server).
     Verify {
-        /// An export; - for standard input.
+        /// An exported audit log; - reads standard input.
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
-        /// The head that the export must end with, as 'audit verify' or 'audit export' printed it.
+        /// Expected hash of the last record, as printed by 'audit verify' or 'audit export'.
         #[arg(long, value_name = "HASH", requires = "file")]
         head: Option<String>,
     },
-    /// Write every kept record, oldest first, with position and hash, as JSON lines or CSV.
+    /// Export all retained records with their hashes, oldest first, as JSON Lines or CSV.
     #[command(after_help = "Example:
   featureops audit export audit.jsonl
   featureops audit verify audit.jsonl --head HASH")]
@@ -78,7 +79,7 @@ fn row(record: &v1::AuditRecord) -> Vec<Cell> {
         Cell::new(&record.action),
         Cell::new(&record.resource),
         Cell::new(record.refused.to_lowercase()).tone(Tone::Warn),
-        Cell::new(&record.detail),
+        Cell::new(stored::detail(&record.detail)),
     ]
 }
 
@@ -104,7 +105,7 @@ async fn tail(session: &Session, from: u64) -> Result<(), Failure> {
                         record.resource,
                     );
                     if !record.detail.is_empty() {
-                        let _ = write!(line, "  {}", record.detail);
+                        let _ = write!(line, "  {}", stored::detail(&record.detail));
                     }
                     if !record.refused.is_empty() {
                         let _ = write!(line, "  refused: {}", record.refused.to_lowercase());

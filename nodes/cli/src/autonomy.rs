@@ -18,23 +18,23 @@ use featureops_text::span::{moment_text, parse_moment, parse_span};
 /// Who may act without a person.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Level {
-    /// Off.
-    #[value(name = "A0")]
+    /// Or `off`: make no automatic decisions.
+    #[value(name = "A0", alias = "off")]
     A0,
-    /// Observe: decisions are recorded, never applied.
-    #[value(name = "A1")]
+    /// Or `observe`: record decisions without applying them.
+    #[value(name = "A1", alias = "observe")]
     A1,
-    /// Recommend: a person approves.
-    #[value(name = "A2")]
+    /// Or `recommend`: propose decisions for human approval.
+    #[value(name = "A2", alias = "recommend")]
     A2,
-    /// Guarded: may only reduce exposure.
-    #[value(name = "A3")]
+    /// Or `guarded`: apply only decisions that reduce exposure.
+    #[value(name = "A3", alias = "guarded")]
     A3,
-    /// Bounded: reallocates, ramps, adds arms under the cap.
-    #[value(name = "A4")]
+    /// Or `bounded`: also reallocate traffic and advance ramps, within the cap.
+    #[value(name = "A4", alias = "bounded")]
     A4,
-    /// Autopilot: generates, tests, promotes after a confirmatory phase.
-    #[value(name = "A5")]
+    /// Or `autopilot`: also promote a winner after a confirmation phase.
+    #[value(name = "A5", alias = "autopilot")]
     A5,
 }
 
@@ -53,9 +53,9 @@ impl Level {
 
 #[derive(Debug, Subcommand)]
 pub enum AutonomyCommand {
-    /// Show a flag's levels, or without a flag the environment's limits.
+    /// Show a flag's autonomy levels, or the environment's limits if no flag is given.
     Get { flag: Option<String> },
-    /// Set a flag's levels.
+    /// Set a flag's autonomy levels.
     Set {
         flag: String,
         #[command(flatten)]
@@ -63,15 +63,15 @@ pub enum AutonomyCommand {
         #[command(flatten)]
         request: WriteArgs,
     },
-    /// Set the environment's limits.
+    /// Set the highest autonomy levels allowed in the environment.
     Limit {
         #[command(flatten)]
         levels: LevelArgs,
-        /// A limit of an action class, as reallocate=A3 (reallocate, trip, promote). Repeatable.
+        /// Limit one action (reallocate, trip or promote), e.g. reallocate=guarded. Repeatable.
         #[arg(long, value_name = "ACTION=LEVEL")]
         action: Vec<String>,
-        /// Traffic to arms that are not established never exceeds it in any experiment, in basis points.
-        #[arg(long, value_name = "BASIS_POINTS")]
+        /// Maximum traffic to new variants in any experiment, e.g. 20% or 2000 basis points.
+        #[arg(long, value_name = "SHARE", value_parser = crate::layer::parse_basis_points)]
         new_arm_budget: Option<u32>,
         #[command(flatten)]
         request: WriteArgs,
@@ -80,10 +80,10 @@ pub enum AutonomyCommand {
 
 #[derive(Debug, Args)]
 pub struct LevelArgs {
-    /// Actions that move traffic towards an arm.
+    /// Level for actions that give a variant more traffic.
     #[arg(long, value_enum, ignore_case = true)]
     growth: Option<Level>,
-    /// Actions that only reduce exposure, as a trip does.
+    /// Level for actions that only reduce exposure, such as a rollback.
     #[arg(long, value_enum, ignore_case = true)]
     protection: Option<Level>,
 }
@@ -108,19 +108,19 @@ impl LevelArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum FreezeCommand {
-    /// List the windows.
+    /// List freeze windows.
     List,
-    /// Add a window: from a time until a time, or for a span.
+    /// Add a freeze window.
     Add {
-        /// RFC 3339 or unix seconds [default: now, by log time].
+        /// Start time, in RFC 3339 or Unix seconds [default: now].
         #[arg(long, value_name = "TIME", value_parser = parse_moment)]
         from: Option<prost_types::Timestamp>,
         #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with = "span")]
         until: Option<prost_types::Timestamp>,
-        /// Instead of --until, as 48h.
+        /// Duration, e.g. 48h, instead of --until.
         #[arg(long = "for", id = "span", value_name = "SPAN", value_parser = parse_span)]
         span: Option<std::time::Duration>,
-        /// Why; people see it where a decision is blocked.
+        /// Reason, shown when the freeze blocks a decision.
         #[arg(long)]
         reason: String,
         #[command(flatten)]
@@ -325,7 +325,7 @@ fn describe_flag(page: &mut Page, flag: &v1::Flag) {
 fn describe(page: &mut Page, oversight: &v1::Oversight) {
     let limits = oversight.limits.unwrap_or_default();
     let or_none = |level| match level {
-        v1::AutonomyLevel::Unspecified => "no limit of its own (A5)".to_owned(),
+        v1::AutonomyLevel::Unspecified => "no limit (A5)".to_owned(),
         level => level_text(level).to_owned(),
     };
     page.line(Tone::Strong, &oversight.name);
@@ -334,9 +334,7 @@ fn describe(page: &mut Page, oversight: &v1::Oversight) {
         ("protection", or_none(limits.protection())),
         (
             "new-arm budget",
-            oversight
-                .new_arm_budget_basis_points
-                .map_or_else(|| "no limit of its own".to_owned(), share_text),
+            oversight.new_arm_budget_basis_points.map_or_else(|| "no limit".to_owned(), share_text),
         ),
         ("etag", oversight.etag.clone()),
     ]);

@@ -59,23 +59,23 @@ impl PassphraseArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Write the cluster's state, as it is now, into a file (mode 0600), while the cluster goes on.
+    /// Back up the running cluster to a file (mode 0600).
     #[command(
-        after_help = "A backup holds secrets: the keys that seal receipts, and hashes of tokens. The unit key, by which keys of
-units are hashed, is in it only with --with-unit-key; without it a restore needs --unit-key FILE.
+        after_help = "A backup contains secrets: receipt signing keys and token hashes. The unit key, which hashes targeting keys,
+is included only with --with-unit-key; otherwise restoring requires --unit-key FILE.
 With a passphrase the file is encrypted in the age format.
-  featureops backup create /backups       # names the file itself
+  featureops backup create /backups       # generates the file name
   featureops backup verify /backups/NAME.fobackup
   featureops restore /backups/NAME.fobackup --data ./new --unit-key unit.key"
     )]
     Create {
-        /// A folder, in which the file is named by cluster and position, or the file itself; one that is there is never replaced.
+        /// Output file, or a folder in which to create it. An existing file is never overwritten.
         #[arg(value_name = "FOLDER|FILE")]
         to: PathBuf,
-        /// Also the unit key: whoever has the file and a list of people can then tell who is counted in it.
+        /// Include the unit key. Anyone with the backup can then check whether a given user is in it.
         #[arg(long)]
         with_unit_key: bool,
-        /// The state as the asked node has it, though it may hear no leader.
+        /// Back up the node's local state, even if it cannot reach a leader.
         #[arg(long)]
         local: bool,
         #[command(flatten)]
@@ -83,18 +83,18 @@ With a passphrase the file is encrypted in the age format.
         #[command(flatten)]
         request: RequestArgs,
     },
-    /// Check a whole file against its checksums and its digest. No server is asked.
+    /// Verify a backup's checksums and digest. Needs no server.
     Verify {
         #[arg(value_name = "FILE")]
         file: PathBuf,
         #[command(flatten)]
         passphrase: PassphraseArgs,
     },
-    /// List the backups in a folder, oldest first. Their middles are not read without --verify.
+    /// List the backups in a folder, oldest first.
     List {
         #[arg(value_name = "FOLDER")]
         folder: PathBuf,
-        /// Read every file whole, as `backup verify` does; fails if one of them is not whole.
+        /// Also verify each backup, and fail if any is damaged.
         #[arg(long)]
         verify: bool,
         #[command(flatten)]
@@ -104,23 +104,23 @@ With a passphrase the file is encrypted in the age format.
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The new cluster has one node and an id of its own; the nodes of the one before and its own never mix. Flags,
-experiments, counts, tokens and the audit are those of the backup's position; experiments get new owners; schedules whose
-time has passed run as after a long stop. Receipts of the cluster before count if they were given up to that position.
+    after_help = "The restored cluster has one node and a new ID, so the original nodes cannot join it with their old data.
+Flags, experiments, counts, tokens and the audit log are as of the backup. Overdue schedules run at startup.
+Receipts issued before the backup remain valid.
   featureops restore NAME.fobackup --data ./new
   featureops serve --data ./new"
 )]
 pub struct RestoreArgs {
-    /// The backup.
+    /// The backup file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The new cluster's data folder: empty, or not there.
+    /// Data folder of the new cluster; must be empty or not exist.
     #[arg(long, value_name = "FOLDER")]
     data: PathBuf,
-    /// The number of its first node.
+    /// ID of the new cluster's first node.
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=65_535))]
     node: u64,
-    /// unit.key of a node of the cluster before, for a backup without it.
+    /// The original cluster's unit.key file, if the backup does not include it.
     #[arg(long, value_name = "FILE")]
     unit_key: Option<PathBuf>,
     #[command(flatten)]
@@ -135,14 +135,14 @@ pub async fn run(session: &Session, command: BackupCommand) -> Result<(), Failur
             let mut signals = Signals::install()?;
             tokio::select! {
                 created = create(session, &to, with_unit_key, local, passphrase.as_ref(), &request) => created,
-                () = signals.next() => Err(refused("interrupted: nothing was kept".to_owned())),
+                () = signals.next() => Err(refused("interrupted: nothing was saved".to_owned())),
             }
         }
         BackupCommand::Verify { file, passphrase } => {
             let manifest =
                 check_with(&file, passphrase.read()?.as_ref(), &mut |_| Ok(())).map_err(refused)?;
             session.show(&manifest, |page| {
-                page.line(Tone::Good, format!("{} is whole", manifest.file));
+                page.line(Tone::Good, format!("{} is intact", manifest.file));
                 describe(page, &manifest);
             })
         }
@@ -174,7 +174,7 @@ async fn create(
         .await?;
     let ended = || {
         refused(
-            "the node ended the stream before the backup was whole: see its log, and try again".to_owned(),
+            "the node ended the stream before the backup was complete: see its log, and try again".to_owned(),
         )
     };
     let mut next = async || match frames.message().await {
@@ -194,7 +194,7 @@ async fn create(
         if let Some(Frame::Tail(tail)) = &frame.frame {
             if tail.sha256 != sum.finish() {
                 return Err(refused(
-                    "what came is not what the node sent: nothing was kept, try again".to_owned(),
+                    "the backup was corrupted in transit and was not saved; try again".to_owned(),
                 ));
             }
             break;
@@ -206,7 +206,8 @@ async fn create(
     note(session, &manifest, &request_id).await;
     if with_unit_key && passphrase.is_none() {
         progress(
-            "THIS FILE HOLDS THE UNIT KEY: whoever has it and a list of people can tell who is counted in it. Keep it as you keep unit.key.",
+            "THIS FILE CONTAINS THE UNIT KEY: anyone who has it can check whether a given user is in it. \
+             Protect it like unit.key.",
         );
     }
     session.show(&manifest, |page| {
@@ -241,7 +242,7 @@ async fn note(session: &Session, manifest: &BackupManifest, request_id: &str) {
         BackupServiceClient::new(channel).record_backup(request).await
     });
     if let Err(failure) = noted.await {
-        progress(&format!("the backup is whole; the cluster has no note of it: {}", failure.message));
+        progress(&format!("the backup is intact, but the cluster did not record it: {}", failure.message));
     }
 }
 
@@ -256,7 +257,7 @@ fn describe(page: &mut Page, manifest: &BackupManifest) {
     page.facts([
         ("cluster", head.cluster),
         ("position", count_text(head.position)),
-        ("log time", moment_text(head.log_time.as_ref())),
+        ("cluster time", moment_text(head.log_time.as_ref())),
         (
             "made",
             format!(
@@ -267,15 +268,14 @@ fn describe(page: &mut Page, manifest: &BackupManifest) {
             ),
         ),
         ("feature level", head.feature_level.to_string()),
-        (
-            "size",
-            format!("{} bytes, {} of the state", count_text(manifest.file_bytes), count_text(tail.bytes)),
-        ),
+        ("size", format!("{} bytes, {} of state", count_text(manifest.file_bytes), count_text(tail.bytes))),
         (
             "unit key",
             match head.has_unit_key {
-                true => format!("in it, id {:016x}", head.unit_key_id),
-                false => format!("not in it (id {:016x}): a restore takes --unit-key FILE", head.unit_key_id),
+                true => format!("included, id {:016x}", head.unit_key_id),
+                false => {
+                    format!("not included (id {:016x}): a restore requires --unit-key FILE", head.unit_key_id)
+                }
             },
         ),
         ("digest", format!("{:016x}", tail.digest)),
@@ -335,12 +335,12 @@ fn list(
                 Cell::new(&manifest.fault).tone(Tone::Bad),
             ]
         });
-        let heads = ["FILE", "CLUSTER", "POSITION", "LOG TIME", "RELEASE", "BYTES", "FAULT"];
+        let heads = ["FILE", "CLUSTER", "POSITION", "CLUSTER TIME", "RELEASE", "BYTES", "FAULT"];
         page.table(&heads, rows.collect(), "no backups");
     })?;
     match all.backups.iter().filter(|manifest| !manifest.fault.is_empty()).count() {
         bad if verify && bad > 0 => {
-            Err(refused(format!("{bad} of {} backups are not whole: see FAULT", all.backups.len())))
+            Err(refused(format!("{bad} of {} backups are damaged: see FAULT", all.backups.len())))
         }
         _ => Ok(()),
     }
@@ -379,16 +379,16 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
         "tokens": tokens,
     });
     session.show_value(&value, |page| {
-        page.line(Tone::Good, format!("cluster {} begins in {}", restored.cluster, data.display()));
+        page.line(Tone::Good, format!("cluster {} restored to {}", restored.cluster, data.display()));
         page.facts([
             ("from", format!("cluster {}, position {}", head.cluster, count_text(head.position))),
-            ("log time", moment_text(head.log_time.as_ref())),
-            ("digest", format!("{:016x}, as the backup says", tail.digest)),
+            ("cluster time", moment_text(head.log_time.as_ref())),
+            ("digest", format!("{:016x}, matches the backup", tail.digest)),
             ("tokens", format!("{tokens}, including any revoked since the backup")),
             (
                 "receipts",
                 format!(
-                    "of the cluster before count if they were given up to position {}",
+                    "from the original cluster are valid if issued up to position {}",
                     count_text(head.position)
                 ),
             ),

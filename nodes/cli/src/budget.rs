@@ -11,15 +11,16 @@ use featureops_api::rpc::administration_service_client::AdministrationServiceCli
 
 #[derive(Debug, Subcommand)]
 pub enum BudgetCommand {
-    /// Show the budgets, and what is held.
+    /// Show the budgets and current usage.
     Get,
-    /// Set budgets; what is not named stays as it is.
-    #[command(after_help = "Example: room for more units, where there is the memory (15 bytes each)
+    /// Set budgets. Omitted ones are unchanged.
+    #[command(after_help = "Example: allow more units (15 bytes of memory each)
   featureops budget set --experiment-units 33554432 --units 134217728")]
     Set {
         #[command(flatten)]
         budgets: BudgetArgs,
-        /// Let units leave, for good, where more are held than the new budget allows; the answer names whose, with --dry-run before it.
+        /// Permanently drop units that exceed the new budget. Use --dry-run to see the affected
+        /// experiments.
         #[arg(long)]
         thin: bool,
         #[command(flatten)]
@@ -30,22 +31,22 @@ pub enum BudgetCommand {
 /// 0 is the starting value.
 #[derive(Debug, Args)]
 pub struct BudgetArgs {
-    /// Exposed units of one experiment; when full, it counts half of the hash space that it counted.
+    /// Maximum exposed units per experiment. At the limit, its sampling rate is halved.
     #[arg(long, value_name = "COUNT")]
     experiment_units: Option<u64>,
-    /// Exposed units over all experiments; when full, the one with most gives way so.
+    /// Maximum exposed units in total. At the limit, the largest experiment's sampling rate is halved.
     #[arg(long, value_name = "COUNT")]
     units: Option<u64>,
-    /// Sums of single units of one experiment; beyond it they are folded into hash clusters.
+    /// Maximum per-unit sums per experiment. Beyond it, sums are merged into hash clusters.
     #[arg(long, value_name = "COUNT")]
     experiment_sums: Option<u64>,
-    /// Sums of single units over all experiments; beyond it those of the one with most are folded.
+    /// Maximum per-unit sums in total. Beyond it, the largest experiment's sums are merged.
     #[arg(long, value_name = "COUNT")]
     sums: Option<u64>,
-    /// Units of one experiment that changed arms; when full, as --experiment-units.
+    /// Maximum units that changed arms, per experiment. Enforced like --experiment-units.
     #[arg(long, value_name = "COUNT")]
     experiment_crossed: Option<u64>,
-    /// Units' sums of metrics with a cap, of one experiment; when full, as --experiment-units.
+    /// Maximum per-unit sums of capped metrics, per experiment. Enforced like --experiment-units.
     #[arg(long, value_name = "COUNT")]
     experiment_capped: Option<u64>,
 }
@@ -117,12 +118,12 @@ async fn fetch(session: &Session) -> Result<v1::BudgetsStatus, Failure> {
 fn describe(page: &mut Page, status: &v1::BudgetsStatus) {
     let budgets = status.budgets.unwrap_or_default();
     page.facts([
-        ("units of one experiment", count_text(budgets.experiment_units)),
-        ("units over all", format!("{}, {} held", count_text(budgets.units), count_text(status.units))),
-        ("sums of one experiment", count_text(budgets.experiment_sums)),
-        ("sums over all", format!("{}, {} held", count_text(budgets.sums), count_text(status.sums))),
-        ("crossed units of one experiment", count_text(budgets.experiment_crossed)),
-        ("capped sums of one experiment", count_text(budgets.experiment_capped)),
+        ("units per experiment", count_text(budgets.experiment_units)),
+        ("units in total", format!("{}, {} held", count_text(budgets.units), count_text(status.units))),
+        ("sums per experiment", count_text(budgets.experiment_sums)),
+        ("sums in total", format!("{}, {} held", count_text(budgets.sums), count_text(status.sums))),
+        ("crossed units per experiment", count_text(budgets.experiment_crossed)),
+        ("capped sums per experiment", count_text(budgets.experiment_capped)),
     ]);
 }
 
@@ -131,7 +132,7 @@ fn thinned(page: &mut Page, status: &v1::BudgetsStatus) {
     if status.thinned.is_empty() {
         return;
     }
-    page.heading("Units that leave for good");
+    page.heading("Units dropped permanently");
     let row = |one: &v1::ThinnedExperiment| {
         vec![
             Cell::new(&one.name),
@@ -142,6 +143,6 @@ fn thinned(page: &mut Page, status: &v1::BudgetsStatus) {
     page.table(&["EXPERIMENT", "UNITS", "STILL COUNTED"], status.thinned.iter().map(row).collect(), "");
     let more = (status.thinned_count as usize).saturating_sub(status.thinned.len());
     if more > 0 {
-        page.line(Tone::Warn, format!("and of {more} experiments more"));
+        page.line(Tone::Warn, format!("and {more} more experiments"));
     }
 }

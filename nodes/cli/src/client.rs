@@ -58,7 +58,10 @@ impl Client {
     pub fn new(settings: &Settings) -> Result<Self, Failure> {
         let endpoint = Endpoint::from_shared(settings.server.clone())
             .map_err(|_| {
-                Failure::usage(format!("server '{}' is not a URL, as http://127.0.0.1:7400", settings.server))
+                Failure::usage(format!(
+                    "server '{}' is not a URL such as http://127.0.0.1:7400",
+                    settings.server
+                ))
             })?
             .connect_timeout(settings.request_timeout.min(Duration::from_secs(5)))
             .http2_keep_alive_interval(Duration::from_secs(20))
@@ -106,7 +109,7 @@ impl Client {
         F: Fn(Channel, Request<M>) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-        let repeat_with = format!("repeat it with --request-id {request_id}: it takes effect once");
+        let repeat_with = format!("retry with --request-id {request_id}; it takes effect only once");
         self.call(Intent::Write { repeat_with: &repeat_with }, message, call).await
     }
 
@@ -171,7 +174,8 @@ impl Client {
     fn warn_if_stale(&self, metadata: &MetadataMap) {
         if metadata.contains_key(STALE.0.as_str()) && !self.has_warned.swap(true, Ordering::Relaxed) {
             progress(
-                "warning: this node cannot tell what is current, and may lack the last changes; ask another node, or featureops doctor",
+                "warning: this node may be missing recent changes; try another node, or run featureops \
+                 doctor",
             );
         }
     }
@@ -195,11 +199,12 @@ impl Client {
         if never_connected(status) && !(matches!(intent, Intent::Write { .. }) && may_have_arrived) {
             return Failure::new(
                 Exit::Unavailable,
-                format!("no server answers at {}{}", self.server, cause(status)),
+                format!("cannot reach a server at {}{}", self.server, cause(status)),
             )
             .note("start a node with: featureops serve")
             .note(
-                "or name another one: --server URL, FEATUREOPS_SERVER, or `server` in the configuration file",
+                "or use another server: --server URL, FEATUREOPS_SERVER, or `server` in the configuration \
+                 file",
             );
         }
         let unanswered = matches!(
@@ -219,13 +224,14 @@ impl Client {
                 if nothing_written(status) {
                     // Of two attempts: the server speaks of the last one.
                     failure.message = format!(
-                        "the change may have taken effect: an attempt of it had no answer, and the one after it was refused: {}",
+                        "the change may have taken effect: one attempt got no response and the retry was \
+                         rejected: {}",
                         failure.message
                     );
                     return if repeat_with.is_empty() { failure } else { failure.note(repeat_with) };
                 }
                 let what = if no_words(status) {
-                    format!("no answer from {} within {:?}", self.server, self.timeout)
+                    format!("no response from {} within {:?}", self.server, self.timeout)
                 } else if std::error::Error::source(status).is_some() {
                     // The transport's words; the server said nothing.
                     format!("the connection to {} was lost{}", self.server, cause(status))
@@ -242,9 +248,9 @@ impl Client {
                     // The transport's words; the server said nothing.
                     failure.message = format!("the connection to {} was lost{}", self.server, cause(status));
                     failure = failure
-                        .note("the node is gone or hangs, or speaks TLS: then ask --server https://...");
+                        .note("the node is down or unresponsive; if it uses TLS, pass --server https://...");
                 } else if no_words(status) {
-                    failure.message = format!("no answer from {} within {:?}", self.server, self.timeout);
+                    failure.message = format!("no response from {} within {:?}", self.server, self.timeout);
                 }
                 failure
             }

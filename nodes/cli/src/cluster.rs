@@ -20,78 +20,78 @@ const DRAIN_LOOK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Make a cluster of the asked node, which was started with --join and is in none.
-    #[command(after_help = "Example: three nodes that all wait for one another
+    /// Initialize a new cluster on a node that was started with --join.
+    #[command(after_help = "Example: bootstrap a three-node cluster
   featureops serve --node 1 --peer-listen 127.0.0.1:7411 --join 127.0.0.1:7411,127.0.0.1:7412,127.0.0.1:7413
   (and so on for 2 and 3)
   featureops cluster init
   featureops cluster promote 2; featureops cluster promote 3")]
     Init(RequestArgs),
-    /// Tell the asked node, which is in no cluster, whose it shall join.
+    /// Make a node that is not yet a member join a cluster.
     Join {
-        /// Peer addresses of members, as 127.0.0.1:7411.
+        /// Peer addresses of members, e.g. 127.0.0.1:7411.
         #[arg(value_name = "ADDRESS", required = true)]
         addresses: Vec<String>,
         #[command(flatten)]
         request: RequestArgs,
     },
-    /// Let a running node in, as a learner: it follows the log and does not vote.
+    /// Add a running node as a non-voting member (a Raft learner).
     AddLearner {
-        /// Its number.
+        /// Node ID.
         #[arg(value_name = "NODE")]
         node: u64,
-        /// Its peer address, as 127.0.0.1:7412.
+        /// Peer address, e.g. 127.0.0.1:7412.
         #[arg(value_name = "ADDRESS")]
         address: String,
         #[command(flatten)]
         request: RequestArgs,
     },
-    /// Let a learner vote that has caught up.
+    /// Promote a caught-up non-voting member to voter.
     Promote(NodeArgs),
-    /// Remove a member: a voter, or a learner.
-    #[command(after_help = "A node whose data folder was lost is removed, and joins again with an empty one:
+    /// Remove a member.
+    #[command(after_help = "If a node loses its data folder, remove it and rejoin with an empty one:
   featureops cluster remove 3
   featureops serve --node 3 --peer-listen 127.0.0.1:7413 --join 127.0.0.1:7411
   featureops cluster promote 3")]
     Remove(NodeArgs),
-    /// Let a learner vote instead of a voter, who leaves: one change.
-    #[command(after_help = "Example: the machine of node 1 is gone for good, and node 4 takes its place
+    /// Replace a voter with a non-voting member in one change.
+    #[command(after_help = "Example: replace the failed node 1 with node 4
   featureops serve --node 4 --peer-listen 127.0.0.1:7414 --join 127.0.0.1:7412
   featureops --server 127.0.0.1:7402 cluster replace 1 4
-Any node that runs may be asked: --server names one, when the usual one is down.")]
+Any running node accepts this command; select one with --server.")]
     Replace {
-        /// The voter that leaves.
+        /// The voter to remove.
         #[arg(value_name = "OLD")]
         old: u64,
-        /// The learner that votes instead.
+        /// The non-voting member to promote.
         #[arg(value_name = "NEW")]
         new: u64,
         #[command(flatten)]
         request: RequestArgs,
     },
-    /// Let another voter lead.
+    /// Transfer leadership to another voter.
     TransferLeader(NodeArgs),
-    /// Move a member's owners, lead and clients elsewhere, and wait until it has none; it stays a member and answers.
-    #[command(after_help = "Example: a machine that is to be repaired
+    /// Move experiments, leadership and clients off a node, and wait until done. It remains a member.
+    #[command(after_help = "Example: take a node out for maintenance
   featureops cluster drain 3
   (stop the node, repair, start it)
   featureops cluster drain 3 --undo")]
     Drain {
-        /// The node's number.
+        /// Node ID.
         #[arg(value_name = "NODE")]
         node: u64,
-        /// Let it take owners and the lead again.
+        /// Return the node to service.
         #[arg(long)]
         undo: bool,
-        /// Longest wait for its owners and its lead to be elsewhere, and for the others to be a majority without it, in seconds.
+        /// Seconds to wait for the node to be drained and the other nodes to have a quorum.
         #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(0..=3_600))]
         wait: u64,
         #[command(flatten)]
         request: WriteArgs,
     },
-    /// Say how many owners a member takes beside the others; 100 is the usual weight.
+    /// Set a node's relative share of experiment actors. The default weight is 100.
     Weight {
-        /// The node's number.
+        /// Node ID.
         #[arg(value_name = "NODE")]
         node: u64,
         /// 1 to 10,000.
@@ -100,16 +100,16 @@ Any node that runs may be asked: --server names one, when the usual one is down.
         #[command(flatten)]
         request: WriteArgs,
     },
-    /// Move every owner at once to the member that should have it; by itself the cluster moves 64 a second.
+    /// Rebalance all experiment actors now. Automatic rebalancing moves 64 per second.
     Rebalance {
         #[command(flatten)]
         request: WriteArgs,
     },
     /// List the members.
     Members,
-    /// Show the cluster as the asked node knows it.
+    /// Show cluster status as seen by the contacted node.
     Status {
-        /// Also a digest of its state: nodes at the same position have the same one.
+        /// Include a state digest, which is equal on all nodes at the same log position.
         #[arg(long)]
         digest: bool,
     },
@@ -117,7 +117,7 @@ Any node that runs may be asked: --server names one, when the usual one is down.
 
 #[derive(Debug, Args)]
 pub struct NodeArgs {
-    /// The node's number.
+    /// Node ID.
     #[arg(value_name = "NODE")]
     node: u64,
     #[command(flatten)]
@@ -228,12 +228,13 @@ pub async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failu
             match (was_there, is_there) {
                 // The one that leaves is told nothing more, and others hear it a moment later.
                 (_, true) => {
-                    let text = format!("node {node} is removed; node {} has not heard of it", cluster.node);
+                    let text =
+                        format!("node {node} is removed; node {} has not seen the change yet", cluster.node);
                     page.line(Tone::Good, text);
                 }
                 (true, false) => page.line(Tone::Good, format!("node {node} is removed")),
                 (false, false) => {
-                    page.line(Tone::Warn, format!("node {node} was no member: nothing was changed"));
+                    page.line(Tone::Warn, format!("node {node} was not a member: nothing was changed"));
                 }
             }
         }
@@ -265,7 +266,8 @@ fn needed_by_majority(cluster: &Cluster, asked: &[v1::UpgradeMember], node: u64)
     let votes = voters.iter().any(|member| member.node == node);
     (votes && others < needed).then(|| {
         format!(
-            "stopped it would leave {others} of {} voters, and {needed} are needed to write: start or remove those that are down first",
+            "stopping it would leave {others} of {} voters, and a quorum needs {needed}; first start or \
+             remove the nodes that are down",
             voters.len()
         )
     })
@@ -280,10 +282,10 @@ async fn drained(session: &Session, node: u64, wait: Duration, cluster: Cluster)
     };
     loop {
         if owns(&cluster) == 0 && cluster.leader != node && cluster.leader != 0 {
-            let done = format!("node {node} owns nothing and does not lead");
+            let done = format!("node {node} runs no experiments and is not the leader");
             let Some(why) = needed_by_majority(&cluster, &fetch_plan(session).await?.members, node) else {
                 return session.show(&cluster, |page| {
-                    page.line(Tone::Good, format!("{done}; it may be stopped"));
+                    page.line(Tone::Good, format!("{done}; it is safe to stop"));
                     members(page, &cluster);
                 });
             };
@@ -293,16 +295,16 @@ async fn drained(session: &Session, node: u64, wait: Duration, cluster: Cluster)
                 return Err(Failure::new(Exit::Refused, format!("{done}, but {why}")).note(undo));
             }
         } else if Instant::now() >= until {
-            let leads = if cluster.leader == node { ", and leads" } else { "" };
+            let leads = if cluster.leader == node { ", and is the leader" } else { "" };
             let owners = owns(&cluster);
             return Err(Failure::new(
                 Exit::Unavailable,
                 format!(
-                    "node {node} drains, and after {} s it still owns {owners} experiments{leads}",
+                    "node {node} is still draining after {} s: it runs {owners} experiments{leads}",
                     wait.as_secs()
                 ),
             )
-            .note("see: featureops cluster members; asked again, the command waits on"));
+            .note("see: featureops cluster members; run the command again to keep waiting"));
         }
         tokio::time::sleep(DRAIN_LOOK).await;
         // The asked node sends its clients away when it is the one: asked again, it answers.
@@ -334,7 +336,7 @@ fn moves(page: &mut Page, response: &v1::RebalanceOwnersResponse, dry_run: bool)
 
 fn describe(page: &mut Page, cluster: &Cluster) {
     let leader = match cluster.leader {
-        0 => "none is known".to_owned(),
+        0 => "unknown".to_owned(),
         leader => format!("node {leader}, term {}", cluster.term),
     };
     let name = if cluster.cluster.is_empty() { "none yet" } else { &cluster.cluster };
@@ -357,7 +359,7 @@ fn describe(page: &mut Page, cluster: &Cluster) {
     }
     if cluster.misplaced > 0 {
         let misplaced = count_text(u64::from(cluster.misplaced));
-        owners.push_str(&format!(", {misplaced} on their way to a better place"));
+        owners.push_str(&format!(", {misplaced} being rebalanced"));
     }
     page.facts([("owners", owners)]);
     if !cluster.digest.is_empty() {
@@ -365,15 +367,15 @@ fn describe(page: &mut Page, cluster: &Cluster) {
         page.line(Tone::Plain, format!("digest {} at {position}", cluster.digest));
     }
     if !cluster.joins.is_empty() {
-        page.line(Tone::Warn, format!("it waits to join: {}", cluster.joins));
+        page.line(Tone::Warn, format!("waiting to join: {}", cluster.joins));
     }
 }
 
 /// Whoever asks a node that is none of them must not take its list for the cluster's.
 fn outside(page: &mut Page, cluster: &Cluster) {
     if !cluster.excluded.is_empty() {
-        page.line(Tone::Bad, format!("node {} takes no part: {}", cluster.node, cluster.excluded));
-        page.line(Tone::Faint, "the members as it knew them last:");
+        page.line(Tone::Bad, format!("node {} is not participating: {}", cluster.node, cluster.excluded));
+        page.line(Tone::Faint, "last known members:");
     }
 }
 
@@ -429,12 +431,12 @@ fn members(page: &mut Page, cluster: &Cluster) {
     let rows = rows.collect();
     let heads =
         ["NODE", "ROLE", "ADDRESS", "BEHIND", "HEARD", "CHANGED BY", "STANDING", "OWNERS", "WEIGHT", "FAULT"];
-    page.table(&heads, rows, "the node is in no cluster");
+    page.table(&heads, rows, "the node is not in a cluster");
     if cluster.leader != 0 && cluster.leader != cluster.node && !cluster.members.is_empty() {
         page.line(
             Tone::Faint,
             format!(
-                "node {} follows; BEHIND, HEARD and most faults are known where the lead is: ask node {}",
+                "node {} is a follower; for BEHIND, HEARD and most faults, query the leader, node {}",
                 cluster.node, cluster.leader
             ),
         );

@@ -24,7 +24,7 @@ use show::{describe, explain, headline, status_of};
 pub enum DecisionCommand {
     /// List decisions, newest first.
     List {
-        /// Only those about this flag.
+        /// Only decisions on this flag.
         #[arg(long)]
         flag: Option<String>,
         #[arg(long, value_enum)]
@@ -32,15 +32,15 @@ pub enum DecisionCommand {
         #[arg(long, default_value_t = 50, value_parser = parse_limit)]
         limit: usize,
     },
-    /// Show a decision: what, why, within which bounds, and the way back.
+    /// Show a decision, its reasons and limits, and how to revert it.
     Show { number: String },
-    /// Show each sentence with its numbers, and the inputs the policy saw.
+    /// Show the statistics and inputs behind a decision.
     Explain { number: String },
     /// Apply a proposed decision.
     Approve(ResolveArgs),
-    /// Turn a proposed decision down.
+    /// Reject a proposed decision.
     Reject(ResolveArgs),
-    /// Restore what was before the decision. Facts stay.
+    /// Undo a decision. Recorded events are kept.
     Revert(ResolveArgs),
     /// Recompute the decision from its recorded inputs and compare.
     Replay { number: String },
@@ -66,7 +66,7 @@ pub enum Status {
 pub struct ResolveArgs {
     /// The decision's number.
     number: String,
-    /// Why; the record keeps it.
+    /// A note to store with the decision.
     #[arg(long, default_value = "")]
     note: String,
     #[command(flatten)]
@@ -174,8 +174,8 @@ fn demotion(flag: &str, before: v1::AutonomyLevel, after: v1::AutonomyLevel) -> 
     (after != v1::AutonomyLevel::Unspecified && after < before).then(|| {
         let short = |level| level_text(level).split(' ').next().unwrap_or_default();
         format!(
-            "an autonomous act was taken back, so growth of flag {flag} went from {} to {}; give it again with: \
-             featureops autonomy set {flag} --growth {}",
+            "an automatic decision was reverted, so the growth autonomy of flag {flag} was lowered from {} \
+             to {}; restore it with: featureops autonomy set {flag} --growth {}",
             level_text(before),
             level_text(after),
             short(before)
@@ -252,9 +252,12 @@ async fn replay(session: &Session, number: &str) -> Result<(), Failure> {
         if !answer.unavailable.is_empty() {
             page.line(Tone::Warn, format!("cannot be replayed: {}", answer.unavailable));
         } else if answer.same {
-            page.line(Tone::Good, "the same: the recorded inputs give the recorded decision, byte for byte");
+            page.line(
+                Tone::Good,
+                "identical: the recorded inputs reproduce the recorded decision, byte for byte",
+            );
         } else {
-            page.line(Tone::Bad, "NOT the same: the recorded inputs give another decision today");
+            page.line(Tone::Bad, "DIFFERENT: the recorded inputs now produce a different decision");
         }
         for (label, decision) in [("recorded", &answer.recorded), ("recomputed", &answer.recomputed)] {
             if let Some(decision) = decision {
@@ -268,9 +271,10 @@ async fn replay(session: &Session, number: &str) -> Result<(), Failure> {
             Exit::Refused,
             format!("decision {number} cannot be replayed: {}", answer.unavailable),
         )),
-        (false, true) => {
-            Err(Failure::new(Exit::Refused, format!("decision {number} does not recompute from its inputs")))
-        }
+        (false, true) => Err(Failure::new(
+            Exit::Refused,
+            format!("decision {number} cannot be reproduced from its inputs"),
+        )),
     }
 }
 

@@ -115,7 +115,7 @@ impl EffectArgs {
             return Err(Failure::usage("--comparisons is 0; it must be at least 1"));
         }
         if !(-0.999_999..=0.999_999).contains(&self.covariate_correlation) {
-            return Err(Failure::usage("--covariate-correlation must lie above -1 and below 1"));
+            return Err(Failure::usage("--covariate-correlation must be above -1 and below 1"));
         }
         if !(self.lift.is_finite() && self.lift != 0.0) {
             return Err(Failure::usage("--lift must not be 0; give the smallest effect worth detecting"));
@@ -233,7 +233,7 @@ fn power(output: Option<Output>, args: &PowerArgs) -> Result<(), Failure> {
     let inside = goal.alpha > 0.0 && goal.alpha < 1.0 && goal.ratio > 0.0;
     if !inside || args.units < 2 {
         return Err(Failure::usage(
-            "--alpha must lie between 0 and 1, --ratio be positive, --units at least 2",
+            "--alpha must be between 0 and 1, --ratio be positive, --units at least 2",
         ));
     }
     // Also checks the proportions.
@@ -249,7 +249,7 @@ fn power(output: Option<Output>, args: &PowerArgs) -> Result<(), Failure> {
     let assured = match &args.prior {
         None => None,
         Some(text) => {
-            let wrong = || Failure::usage(format!("--prior '{text}' must be MEAN,SD, as 0.02,0.05"));
+            let wrong = || Failure::usage(format!("--prior '{text}' must be MEAN,SD, e.g. 0.02,0.05"));
             let (mean, sd) = text.split_once(',').ok_or_else(wrong)?;
             let mean: f64 = mean.trim().parse().map_err(|_| wrong())?;
             let sd: f64 = sd.trim().parse().ok().filter(|sd| *sd >= 0.0).ok_or_else(wrong)?;
@@ -277,7 +277,7 @@ fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
         return Err(Failure::usage(format!("--daily takes 1 to {DAYS_MAX} numbers of at least 0")));
     }
     if !(args.alpha > 0.0 && args.alpha < 1.0) {
-        return Err(Failure::usage(format!("--alpha is {}; it must lie between 0 and 1", args.alpha)));
+        return Err(Failure::usage(format!("--alpha is {}; it must be between 0 and 1", args.alpha)));
     }
     let (expected, low, high) = duration(args.units as f64, &args.daily, args.alpha).ok_or_else(|| {
         Failure::usage("cannot estimate a duration: --units and at least one --daily value must be above 0")

@@ -27,7 +27,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
         page.facts([
             ("version", health.version.clone()),
             ("position", health.position.clone()),
-            ("log time", moment_text(health.log_time.as_ref())),
+            ("cluster time", moment_text(health.log_time.as_ref())),
             ("flags", count_text(health.flags)),
             ("running", format!("{} experiments", count_text(health.running_experiments))),
             ("memory", format!("{} MiB", count_text(health.resident_bytes / 1_048_576))),

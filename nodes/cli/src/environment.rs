@@ -19,26 +19,26 @@ use featureops_text::span::moment_text;
 
 #[derive(Debug, Subcommand)]
 pub enum EnvironmentCommand {
-    /// Show what the flags of an environment share.
+    /// Show an environment's settings and shared rules.
     Get {
-        /// [default: the one of --environment]
+        /// Environment name [default: --environment]
         id: Option<String>,
     },
-    /// List the environments that hold anything or were set.
+    /// List environments.
     List,
-    /// Change what the flags of an environment share; what is not named stays as it is.
+    /// Change an environment's settings. Omitted ones are unchanged.
     Set(Box<SetArgs>),
-    /// Write flags of one environment into another, as one change.
+    /// Copy flags from one environment to another atomically.
     Promote(promote::PromoteArgs),
 }
 
 /// Which bytes `fractional` and the allocation hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Generation {
-    /// Of text, as flagd 0.16 and its clients up to October 2026.
+    /// Hash text, like flagd 0.16 and its clients up to October 2026.
     #[value(name = "2")]
     Second,
-    /// Of deterministic CBOR, as newer clients.
+    /// Hash deterministic CBOR, like newer clients.
     #[value(name = "3")]
     Third,
 }
@@ -59,35 +59,35 @@ impl Generation {
   featureops environment set --evaluator staff=staff.json --dry-run
   featureops environment get -o yaml > environment.yaml && featureops environment set --file environment.yaml")]
 pub struct SetArgs {
-    /// [default: the one of --environment]
+    /// Environment name [default: --environment]
     id: Option<String>,
     /// The whole environment as JSON or YAML, as `environment get -o yaml` prints it; `-` reads standard input.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["source", "metadata", "no_metadata", "fractional", "evaluators", "evaluator", "no_evaluators", "description"])]
     file: Option<PathBuf>,
-    /// What selectors call source; empty for the environment's id.
+    /// Source name for flagd selectors; empty means the environment's name.
     #[arg(long)]
     source: Option<String>,
-    /// Added to every flag's metadata, as flagSetId=shop; these replace what was there. Repeatable.
+    /// Metadata added to every flag, e.g. flagSetId=shop. Replaces existing metadata. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     metadata: Vec<String>,
-    /// Take all metadata away.
+    /// Remove all metadata.
     #[arg(long, conflicts_with = "metadata")]
     no_metadata: bool,
-    /// The generation of `fractional`; it cannot change while an experiment runs.
+    /// Hashing version of `fractional`. Cannot change while an experiment is running.
     #[arg(long, value_enum)]
     fractional: Option<Generation>,
     /// A file of all shared rules, {"NAME": JsonLogic}, or a flagd document that holds them as "$evaluators".
     #[arg(long, value_name = "FILE")]
     evaluators: Option<PathBuf>,
-    /// One shared rule from a file of JsonLogic; the others stay. Repeatable.
+    /// Set one shared rule from a JsonLogic file and keep the others. Repeatable.
     #[arg(long, value_name = "NAME=FILE")]
     evaluator: Vec<String>,
-    /// Take all shared rules away.
+    /// Remove all shared rules.
     #[arg(long, conflicts_with_all = ["evaluators", "evaluator"])]
     no_evaluators: bool,
     #[arg(long)]
     description: Option<String>,
-    /// Refuse if the environment changed since this etag was read.
+    /// Fail if the environment changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
     #[command(flatten)]
@@ -155,7 +155,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             .collect();
         let headings =
             ["ENVIRONMENT", "SOURCE", "FRACTIONAL", "EVALUATORS", "METADATA", "VERSION", "DESCRIPTION"];
-        page.table(&headings, rows, "no environments; one is there as soon as it holds a flag");
+        page.table(&headings, rows, "no environments; one is created with its first flag");
     })
 }
 
@@ -181,7 +181,7 @@ fn describe(page: &mut Page, environment: &v1::Environment) {
         (
             "version",
             match environment.environment_version {
-                0 => "0, never set: these are the defaults".to_owned(),
+                0 => "0 (default settings)".to_owned(),
                 version => format!("{version}, {}", moment_text(environment.update_time.as_ref())),
             },
         ),
@@ -261,21 +261,21 @@ fn changed(mut environment: v1::Environment, args: &SetArgs) -> Result<v1::Envir
     for text in &args.evaluator {
         let Some((name, path)) = text.split_once('=') else {
             return Err(Failure::usage(format!(
-                "--evaluator '{text}' must be NAME=FILE, as staff=staff.json"
+                "--evaluator '{text}' must be NAME=FILE, e.g. staff=staff.json"
             )));
         };
         let rule = render::read_text(Path::new(path))?;
         let rule = render::parse_object(&rule).map_err(|error| Failure::usage(format!("{path}: {error}")))?;
         if rule.get("$evaluators").is_some() {
             let message =
-                format!("{path}: holds \"$evaluators\", shared rules by their names, and not one rule");
-            return Err(Failure::usage(message).note(format!("give all of them: --evaluators {path}")));
+                format!("{path}: contains several shared rules (\"$evaluators\"), not a single rule");
+            return Err(Failure::usage(message).note(format!("to set them all: --evaluators {path}")));
         }
         environment.evaluators.insert(name.to_owned(), rule.to_string());
         named = true;
     }
     if !named && before == environment {
-        return Err(Failure::usage("nothing is named that could change; see environment set --help"));
+        return Err(Failure::usage("nothing to change; see environment set --help"));
     }
     Ok(environment)
 }
@@ -293,6 +293,6 @@ fn evaluators(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
         serde_json::Value::Object(rules) => {
             Ok(rules.into_iter().map(|(name, rule)| (name, rule.to_string())).collect())
         }
-        _ => Err(fault("must be an object of shared rules by their names".to_owned())),
+        _ => Err(fault("must be an object of shared rules keyed by name".to_owned())),
     }
 }

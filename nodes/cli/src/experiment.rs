@@ -33,24 +33,24 @@ pub enum ExperimentCommand {
     Get { key: String },
     /// List the environment's experiments.
     List,
-    /// Define an experiment on a flag; it starts with `start`.
+    /// Create a draft experiment on a flag.
     Create(Box<CreateArgs>),
-    /// Open a generation and serve the first allocation.
+    /// Start or resume an experiment.
     Start {
         key: String,
-        /// The flag's growth level while it runs: who may move traffic [default: as the flag has it, A2].
+        /// The flag's growth autonomy while the experiment runs [default: unchanged, initially A2].
         #[arg(long, value_enum, ignore_case = true)]
         autonomy: Option<Level>,
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Keep serving the allocation as it is, without autonomous decisions.
+    /// Pause automatic decisions and keep the current traffic split.
     Pause {
         key: String,
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// End it. The flag serves its default variant again, or the one given with --ship.
+    /// Stop an experiment. The flag serves its default variant again, or the one given with --ship.
     Stop {
         key: String,
         /// The variant that becomes the flag's default.
@@ -59,40 +59,42 @@ pub enum ExperimentCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Show arms, metrics and contrasts with their intervals.
+    /// Show arms, metrics, lifts and confidence intervals.
     Status {
         key: String,
-        /// Show it again at every change, until interrupted.
+        /// Refresh on every change until interrupted.
         #[arg(long)]
         watch: bool,
     },
-    /// Say what somebody should look at before it starts: hypothesis, guardrails, size, duration.
+    /// Review a draft's hypothesis, guardrails, sample size and duration.
     Check(check::CheckArgs),
     /// Show the stored results of ended experiments.
     #[command(subcommand)]
     Summary(summary::SummaryCommand),
     /// Find which users a variant helps, and derive targeting rules.
     Uplift(crate::uplift::live::LiveArgs),
-    /// Show what the arms' differences are worth, and what to do: as `featureops analyze` does of a file.
+    /// Analyze the results and recommend whether to ship.
     Analyze(analyze::AnalyzeArgs),
-    /// Show what arrived in each sealed minute or hour.
+    /// Show a metric by minute or hour.
     Series(series::SeriesArgs),
-    /// Show the sampled units by their values of the declared dimensions.
+    /// Break a sample of units down by the experiment's dimensions.
     Sample(series::SampleArgs),
-    /// Change how much of its layer an experiment has, or a draft asks for at its start. More keeps every unit it has; less
-    /// begins a new generation. Of a running or paused one it starts a cool-down.
+    /// Change an experiment's share of its layer
+    ///
+    /// An increase keeps all enrolled units; a decrease starts a new generation. On a running or paused
+    /// experiment, this starts a cool-down.
     LayerShare {
         key: String,
-        /// In basis points or percent, as 3000 or 30%.
+        /// The new share, e.g. 30% or 3000 basis points.
         #[arg(value_parser = parse_share)]
         share: u32,
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Set the arms' traffic by hand. Starts a cool-down for autonomous decisions.
+    /// Set the traffic split manually. Starts a cool-down for automatic decisions.
     SetAllocation {
         key: String,
-        /// Every arm with its share in basis points or percent, as off=7500 on=25%.
+        /// Each arm's share in percent or basis points, e.g. off=75% on=25%.
         #[arg(required = true, value_name = "ARM=SHARE")]
         shares: Vec<String>,
         #[command(flatten)]
@@ -103,7 +105,7 @@ pub enum ExperimentCommand {
 /// Options of a change to an existing resource.
 #[derive(Debug, Args)]
 pub struct ChangeArgs {
-    /// Refuse if it changed since this etag was read.
+    /// Fail if the experiment changed since this etag was read.
     #[arg(long)]
     pub(super) etag: Option<String>,
     #[command(flatten)]
@@ -113,7 +115,7 @@ pub struct ChangeArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   featureops experiment create checkout-test --flag checkout --arm off --arm on \\
-    --primary-metric conversion --guardrail latency:limit=500,minimum=2000 --control-floor 1000
+    --primary-metric conversion --guardrail latency:limit=5%,minimum=2000 --control-floor 10%
   featureops experiment create new-cart-ramp --flag checkout --arm off --arm on --primary-metric conversion \\
     --guardrail errors --policy ramp --step 1%:1h:1000 --step 5%:1h --step 50%:24h:approve --step 100%:24h")]
 pub struct CreateArgs {
@@ -130,24 +132,26 @@ pub struct CreateArgs {
     /// An arm known to be safe: it does not count against the cap on new variants. Repeatable.
     #[arg(long, value_name = "VARIANT")]
     established: Vec<String>,
-    /// The metric that decides.
+    /// The metric that determines the winner.
     #[arg(long, value_name = "METRIC")]
     primary_metric: Option<String>,
-    /// A metric that stops an arm when harmed, as latency:limit=500,minimum=1000 (basis points, units). Repeatable.
-    /// The option mean, rate or a quantile such as p99 compares recent events; per-user compares users' totals.
+    /// A metric that stops an arm when it regresses, e.g. latency:limit=5%,minimum=1000 (tolerated
+    /// regression, minimum units). Repeatable. The option mean, rate or a quantile such as p99 compares
+    /// recent events; per-user compares users' totals.
     #[arg(long, value_name = "METRIC[:OPTIONS]")]
     guardrail: Vec<String>,
-    /// A further metric, counted and shown. Repeatable.
+    /// An additional metric to report. Repeatable.
     #[arg(long, value_name = "METRIC")]
     secondary_metric: Vec<String>,
     #[arg(long, value_enum, default_value = "thompson")]
     policy: Policy,
-    /// A step of --policy ramp: SHARE:HOLD[:UNITS][:approve], as 5%:1h:1000. Repeatable, rising; the first is served at the
-    /// start. UNITS of the second arm must be exposed before the next; one with `approve` begins only when a person says yes.
+    /// A step of --policy ramp: SHARE:HOLD[:UNITS][:approve], e.g. 5%:1h:1000. Repeat in increasing order.
+    /// UNITS is the number of treatment units required before the next step; `approve` makes the step wait
+    /// for human approval.
     #[arg(long, value_name = "STEP")]
     step: Vec<String>,
-    /// Control's traffic never falls below it, in basis points [default: the bandit keeps 500].
-    #[arg(long, value_name = "BASIS_POINTS")]
+    /// Minimum traffic to control, e.g. 10% or 1000 basis points [default: 5% for the bandit].
+    #[arg(long, value_name = "SHARE", value_parser = crate::layer::parse_basis_points)]
     control_floor: Option<u32>,
     /// The earliest automatic promotion at A5, counted from the start [default: 7d].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
@@ -155,28 +159,28 @@ pub struct CreateArgs {
     /// Let the bandit move returning users too: more reward, weaker evidence.
     #[arg(long)]
     no_sticky: bool,
-    /// Traffic to arms that are not established never exceeds it [default: 2000].
-    #[arg(long, value_name = "BASIS_POINTS")]
+    /// Maximum total traffic to arms not marked --established, in percent or basis points [default: 20%].
+    #[arg(long, value_name = "SHARE", value_parser = crate::layer::parse_basis_points)]
     new_arm_cap: Option<u32>,
     #[arg(long)]
     hypothesis: Option<String>,
-    /// Units planned in all; intervals are tightest there [default: 20000].
+    /// Planned total sample size, at which confidence intervals are tightest [default: 20000].
     #[arg(long, value_name = "UNITS")]
     planned_units: Option<u64>,
-    /// No autonomous growth for this long after a human command [default: 5m].
+    /// How long automatic traffic increases pause after a manual change [default: 5m].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     cool_down: Option<Duration>,
-    /// Bulk evaluation implies exposures too.
+    /// Also record exposures for bulk evaluations.
     #[arg(long)]
     bulk_exposes: bool,
-    /// Seed of the owner's decisions [default: given at creation].
+    /// Random seed for automatic decisions [default: generated].
     #[arg(long)]
     seed: Option<u64>,
-    /// A context attribute whose values a sample of units keeps, as country or plan. Repeatable, at most 8.
+    /// A context attribute to break results down by, such as country or plan. Repeatable, at most 8.
     #[arg(long, value_name = "ATTRIBUTE")]
     dimension: Vec<String>,
-    /// A numeric context attribute that is known of a unit before its exposure, as spend_last_month, by which estimates become more
-    /// precise (CUPED); with the decimal places to keep, as spend_last_month:2 [default: 6]. Repeatable, at most 4.
+    /// A numeric context attribute measured before exposure, used to reduce variance (CUPED). Append the
+    /// decimal places to keep, e.g. spend_last_month:2 [default: 6]. Repeatable, at most 4.
     #[arg(long, value_name = "ATTRIBUTE[:PLACES]")]
     covariate: Vec<String>,
     #[command(flatten)]
@@ -436,7 +440,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
                 ]
             })
             .collect();
-        page.table(&["METRIC", "HARM STOPPED AT", "AFTER UNITS"], rows, "");
+        page.table(&["METRIC", "MAX REGRESSION", "MIN UNITS"], rows, "");
     }
 }
 
@@ -527,7 +531,7 @@ fn covariate(text: &str) -> Result<v1::Covariate, Failure> {
         Some((name, places)) => {
             let places = places.parse::<u32>().map_err(|_| {
                 Failure::usage(format!(
-                    "covariate '{text}': '{places}' is no number of decimal places; give {name}:2"
+                    "covariate '{text}': '{places}' is not a number of decimal places; for example {name}:2"
                 ))
             })?;
             (name, Some(places))
@@ -555,7 +559,8 @@ pub fn guardrail(text: &str) -> Result<v1::Guardrail, Failure> {
             }
             _ => {
                 return Err(Failure::usage(format!(
-                    "--guardrail {metric}: '{option}' is neither limit=BASIS_POINTS nor minimum=UNITS, nor one of mean, rate, p99, per-user"
+                    "--guardrail {metric}: '{option}' is not a valid option; use limit=5%, minimum=UNITS, \
+                     mean, rate, p99 or per-user"
                 )));
             }
         }
@@ -595,7 +600,7 @@ fn weights(arms: &[&str], shares: &[String]) -> Result<Vec<u32>, Failure> {
     let mut given = std::collections::BTreeMap::new();
     for text in shares {
         let wrong = || {
-            Failure::usage(format!("'{text}' is not ARM=SHARE, as on=2500 or on=25%"))
+            Failure::usage(format!("'{text}' is not ARM=SHARE, e.g. on=2500 or on=25%"))
                 .note(format!("arms: {}", arms.join(", ")))
         };
         let (arm, share) = text.rsplit_once('=').ok_or_else(wrong)?;
@@ -605,7 +610,8 @@ fn weights(arms: &[&str], shares: &[String]) -> Result<Vec<u32>, Failure> {
         };
         let weight = weight.filter(|weight| (0.0..=10_000.0).contains(weight)).ok_or_else(wrong)?;
         if weight.fract() != 0.0 {
-            let message = format!("'{text}': a share is a whole number of basis points, as 3333 or 33.33%");
+            let message =
+                format!("'{text}': a share must be a whole number of basis points, e.g. 3333 or 33.33%");
             return Err(Failure::usage(message));
         }
         if !arms.contains(&arm) {
@@ -625,7 +631,7 @@ fn weights(arms: &[&str], shares: &[String]) -> Result<Vec<u32>, Failure> {
     let sum: u32 = given.values().sum();
     if sum != 10_000 {
         return Err(Failure::usage(format!(
-            "shares are basis points and sum to 10000 (100 %); these sum to {sum}"
+            "shares must sum to 100% (10000 basis points); these sum to {sum}"
         )));
     }
     Ok(arms.iter().filter_map(|arm| given.get(*arm).copied()).collect())

@@ -24,15 +24,15 @@ macro_rules! exits {
 
 exits! {
     Done = 0, "done";
-    Internal = 1, "a flag test or a strict lint did not pass; or an internal error";
-    Usage = 2, "the command line or a file given to it is wrong";
-    NotFound = 3, "the named resource does not exist";
-    Refused = 4, "refused: the state does not allow it, events were not counted, or a check failed";
-    Conflict = 5, "conflict: it exists, or it changed since it was read (etag)";
-    Unavailable = 6, "no server answered, or none that could do it now; nothing was changed";
+    Internal = 1, "a flag test or strict lint failed, or an internal error occurred";
+    Usage = 2, "invalid arguments or input file";
+    NotFound = 3, "resource not found";
+    Refused = 4, "rejected: not allowed in the current state, events were not counted, or a check failed";
+    Conflict = 5, "conflict: the resource already exists, or changed since it was read (etag)";
+    Unavailable = 6, "server unavailable; nothing was changed";
     Unknown = 7, "outcome unknown: it may have taken effect; repeating with the same --request-id is safe";
-    Invalid = 8, "a field has a value that can never be accepted";
-    NotPermitted = 9, "the principal may not do this";
+    Invalid = 8, "invalid field value";
+    NotPermitted = 9, "permission denied";
 }
 
 /// The table as shown below every `--help`.

@@ -36,22 +36,22 @@ pub enum FlagCommand {
     Get { key: String },
     /// List the environment's flags.
     List {
-        /// Archived ones too.
+        /// Include archived flags.
         #[arg(long)]
         archived: bool,
     },
-    /// Define a flag, from a file or from options.
+    /// Create or update a flag from options or a file.
     Set(Box<definition::SetArgs>),
-    /// Archive a flag: it evaluates like an unknown one and keeps its history.
+    /// Archive a flag. It evaluates as not found, and its history is kept.
     Archive {
         key: String,
-        /// Refuse if the flag changed since this etag was read.
+        /// Fail if the flag changed since this etag was read.
         #[arg(long)]
         etag: Option<String>,
         #[command(flatten)]
         write: WriteArgs,
     },
-    /// Evaluate a flag for one unit and show every step. Counts as no exposure.
+    /// Evaluate a flag for one unit and show every step. Records no exposure.
     Explain(ExplainArgs),
     /// Show evaluation counts by variant and day, and requests for unknown keys.
     Usage(usage::UsageArgs),
@@ -61,30 +61,32 @@ pub enum FlagCommand {
         #[arg(long, default_value_t = 20, value_parser = parse_limit)]
         limit: usize,
     },
-    /// Write an earlier version's definition as a new version.
+    /// Restore an earlier version of a flag, as a new version.
     Revert {
         key: String,
         /// The version to return to.
         #[arg(long, value_name = "VERSION")]
         to: u64,
-        /// Refuse if the flag changed since this etag was read.
+        /// Fail if the flag changed since this etag was read.
         #[arg(long)]
         etag: Option<String>,
         #[command(flatten)]
         write: WriteArgs,
     },
-    /// Serve a unit one variant, whatever the flag's rules, prerequisites and experiment say: for trying out. It is no
-    /// assignment and counts in no experiment. Units are kept in clear.
+    /// Override the variant served to specific users
+    ///
+    /// An override takes precedence over rules, prerequisites and experiments, and is excluded from
+    /// experiment results. Its targeting key is stored in plain text.
     Force(forced::ForceArgs),
-    /// Serve a unit what everybody like it gets, again.
+    /// Remove a user override.
     Unforce(forced::UnforceArgs),
     /// Import flags from flagd, Kubernetes, LaunchDarkly, Unleash, GrowthBook or Flipt.
     Import(document::ImportArgs),
     /// Print the environment's flags as a flagd document.
     Export,
-    /// Compare answers with a table of contexts and what is expected, on the server or on a file of definitions.
+    /// Run a table of test cases against the server's flags or a definitions file.
     Test(test::TestArgs),
-    /// Find what can never happen: rules that never match, variants never served, shared rules nobody refers to.
+    /// Find unreachable rules, unused variants and unused shared rules.
     Lint(lint::LintArgs),
 }
 
@@ -101,7 +103,8 @@ pub struct ContextArgs {
     /// The targeting key.
     #[arg(long)]
     unit: Option<String>,
-    /// A context attribute; a value that reads as JSON is one (18, true, "18"), else it is text. Repeatable.
+    /// A context attribute. The value is parsed as JSON if possible (18, true, "18"), otherwise as a
+    /// string. Repeatable.
     #[arg(long = "attribute", short = 'a', value_name = "NAME=VALUE")]
     attributes: Vec<String>,
     /// The whole context as a JSON object.
@@ -267,7 +270,7 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
         ("metadata", flag.metadata.as_ref().map(metadata_text).unwrap_or_default()),
         (
             "imported",
-            if flag.imported { "yes, kept as flagd would keep it".to_owned() } else { String::new() },
+            if flag.imported { "yes, with flagd's lenient validation".to_owned() } else { String::new() },
         ),
         ("autonomy", autonomy),
         ("version", format!("{}, {}", flag.flag_version, moment_text(flag.update_time.as_ref()))),
@@ -298,17 +301,17 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
         }
     }
     if !flag.forced.is_empty() {
-        page.heading("Forced units");
+        page.heading("User overrides");
         let rows =
             flag.forced.iter().map(|(unit, variant)| vec![Cell::new(unit), Cell::new(variant)]).collect();
         page.table(&["UNIT", "VARIANT"], rows, "none");
     }
     if !flag.prerequisites.is_empty() {
-        page.heading("Prerequisites, all must hold");
+        page.heading("Prerequisites (all must be met)");
         let row = |p: &v1::Prerequisite| vec![Cell::new(&p.flag), Cell::new(p.variants.join(", "))];
         page.table(&["FLAG", "SERVES"], flag.prerequisites.iter().map(row).collect(), "none");
     }
-    page.heading("Rules, first match serves");
+    page.heading("Rules (first match wins)");
     let rows = flag.rules.iter().map(|rule| vec![Cell::new(&rule.id), describe_rule(rule).into()]).collect();
     page.table(&["ID", "RULE"], rows, "no rules");
     if let Some(allocation) = &flag.allocation {
@@ -356,7 +359,7 @@ fn context(args: &ContextArgs) -> Result<prost_types::Struct, Failure> {
     };
     for text in &args.attributes {
         let Some((name, value)) = text.split_once('=') else {
-            return Err(Failure::usage(format!("--attribute '{text}' must be NAME=VALUE, as country=DE")));
+            return Err(Failure::usage(format!("--attribute '{text}' must be NAME=VALUE, e.g. country=DE")));
         };
         let value =
             serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
@@ -419,7 +422,7 @@ pub fn show_steps(page: &mut Page, steps: &[v1::ExplainStep]) {
             vec![Cell::new(&step.subject), Cell::new(mark).tone(tone), Cell::new(&step.finding)]
         })
         .collect();
-    page.table(&["LOOKED AT", "MATCHED", "FINDING"], rows, "no steps");
+    page.table(&["CHECKED", "MATCHED", "FINDING"], rows, "no steps");
 }
 
 async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failure> {

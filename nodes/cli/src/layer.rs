@@ -15,7 +15,7 @@ use featureops_api::rpc::layer_service_client::LayerServiceClient;
 
 #[derive(Debug, Subcommand)]
 pub enum LayerCommand {
-    /// Show a layer: which experiments have how much of it.
+    /// Show a layer and each experiment's share of it.
     Get { key: String },
     /// List the environment's layers.
     List,
@@ -31,7 +31,7 @@ pub enum LayerCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Delete a layer that no experiment names any more.
+    /// Delete an unused layer.
     Delete {
         key: String,
         #[command(flatten)]
@@ -41,21 +41,21 @@ pub enum LayerCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum HoldoutCommand {
-    /// Show a holdout: how many it holds, out of which experiments.
+    /// Show a holdout's size and the experiments it applies to.
     Get { key: String },
     /// List the environment's holdouts.
     List,
-    /// Create a holdout, or change it; what is not named stays as it is. While experiments use it, it only grows.
+    /// Create or update a holdout. It cannot shrink while experiments use it.
     #[command(after_help = "Examples:
   featureops holdout set q3 --share 5% --everywhere true
   featureops holdout set prices --share 200             # basis points: 2 %, for experiments that name it
   featureops experiment create button --holdout prices ...")]
     Set {
         key: String,
-        /// How many units it holds, in basis points or percent, as 500 or 5%.
+        /// Share of units to hold out, e.g. 5% or 500 basis points.
         #[arg(long, value_parser = parse_share)]
         share: Option<u32>,
-        /// Out of all experiments of the environment, not only of those that name it.
+        /// Apply to all experiments in the environment, not only those created with --holdout.
         #[arg(long, value_name = "BOOLEAN")]
         everywhere: Option<bool>,
         #[arg(long)]
@@ -63,7 +63,7 @@ pub enum HoldoutCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Delete a holdout that no experiment uses any more.
+    /// Delete an unused holdout.
     Delete {
         key: String,
         #[command(flatten)]
@@ -74,13 +74,13 @@ pub enum HoldoutCommand {
 /// Who may be in an experiment.
 #[derive(Debug, Args)]
 pub struct PlacementArgs {
-    /// A layer: experiments in one layer never share a unit.
+    /// The layer to run in. Experiments in a layer are mutually exclusive.
     #[arg(long, requires = "layer_share")]
     pub layer: Option<String>,
-    /// How much of the layer the start takes, in basis points or percent, as 3000 or 30%.
+    /// Share of the layer to reserve at the start, e.g. 30% or 3000 basis points.
     #[arg(long, value_name = "SHARE", requires = "layer", value_parser = parse_share)]
     pub layer_share: Option<u32>,
-    /// A holdout: whom it holds is in no arm, besides whom holdouts hold that are everywhere. Repeatable.
+    /// Exclude this holdout's units, in addition to global holdouts. Repeatable.
     #[arg(long)]
     pub holdout: Vec<String>,
 }
@@ -94,8 +94,15 @@ pub fn parse_share(text: &str) -> Result<u32, String> {
     match basis_points.filter(|share| share.fract() == 0.0 && (0.0..=10_000.0).contains(share)) {
         // In range and whole: checked just above.
         Some(share) => Ok(share as u32),
-        None => Err("a share is basis points or percent, as 3000 or 30%, up to 10000 or 100%".to_owned()),
+        None => {
+            Err("expected a percentage up to 100% or basis points up to 10000, e.g. 30% or 3000".to_owned())
+        }
     }
+}
+
+/// Like [`parse_share`], but leaves the range check of a plain number to the server.
+pub fn parse_basis_points(text: &str) -> Result<u32, String> {
+    text.parse().or_else(|_| parse_share(text))
 }
 
 /// `30 % of checkout-page`; empty without a layer.
@@ -239,7 +246,9 @@ pub async fn run_holdout(session: &Session, command: HoldoutCommand) -> Result<(
                 (Some(held), _) => held,
                 (None, Some(_)) => v1::Holdout { name: session.name(Holdouts, &key)?, ..Default::default() },
                 (None, None) => {
-                    return Err(Failure::usage(format!("there is no holdout {key} yet: say --share, as 5%")));
+                    return Err(Failure::usage(format!(
+                        "holdout {key} does not exist yet; create it with --share, e.g. 5%"
+                    )));
                 }
             };
             holdout.basis_points = share.unwrap_or(holdout.basis_points);
@@ -293,7 +302,7 @@ async fn list_holdouts(session: &Session) -> Result<(), Failure> {
             ]
         };
         let rows = all.holdouts.iter().map(row).collect();
-        let headings = ["HOLDOUT", "HOLDS", "OUT OF", "EXPERIMENTS NOW", "DESCRIPTION"];
+        let headings = ["HOLDOUT", "HOLDS", "APPLIES TO", "ACTIVE EXPERIMENTS", "DESCRIPTION"];
         page.table(
             &headings,
             rows,
@@ -303,7 +312,7 @@ async fn list_holdouts(session: &Session) -> Result<(), Failure> {
 }
 
 const fn where_text(holdout: &v1::Holdout) -> &'static str {
-    if holdout.everywhere { "all experiments" } else { "those that name it" }
+    if holdout.everywhere { "all experiments" } else { "experiments that opt in" }
 }
 
 fn describe_holdout(page: &mut Page, holdout: &v1::Holdout) {
@@ -311,7 +320,7 @@ fn describe_holdout(page: &mut Page, holdout: &v1::Holdout) {
     page.line(Tone::Strong, format!("{key} holds {share} of units out of experiments"));
     page.facts([
         ("name", holdout.name.clone()),
-        ("out of", where_text(holdout).to_owned()),
+        ("applies to", where_text(holdout).to_owned()),
         ("description", holdout.description.clone()),
         ("etag", holdout.etag.clone()),
     ]);
@@ -336,7 +345,7 @@ async fn set_holdout(session: &Session, holdout: v1::Holdout, change: ChangeArgs
         let (share, place) = (share_text(holdout.basis_points), where_text(&holdout));
         page.line(Tone::Good, format!("{verb} holdout {key}: {share} out of {place}, etag {}", holdout.etag));
         if holdout.basis_points == 10_000 {
-            page.line(Tone::Warn, "it holds everybody: no unit enters an experiment that uses it");
+            page.line(Tone::Warn, "it covers all users, so none can enter an experiment that uses it");
         }
     })
 }
@@ -376,7 +385,8 @@ pub async fn warn_of_place(session: &Session, experiment: &v1::Experiment) -> Re
         if free < share {
             let (free, share) = (share_text(free), share_text(share));
             warnings.push(format!(
-                "layer {} has {free} free, less than {share}: a start is refused until others give some back",
+                "layer {} has {free} free, less than {share}: the experiment cannot start until others \
+                 release their share",
                 experiment.layer
             ));
         }
@@ -384,7 +394,7 @@ pub async fn warn_of_place(session: &Session, experiment: &v1::Experiment) -> Re
     for id in &experiment.holdouts {
         let holdout = present(fetch_holdout(session, id).await)?;
         if holdout.is_some_and(|holdout| holdout.basis_points == 10_000) {
-            warnings.push(format!("holdout {id} holds everybody: no unit would enter the experiment"));
+            warnings.push(format!("holdout {id} covers all users, so none would enter the experiment"));
         }
     }
     session.say(|page| {

@@ -40,6 +40,7 @@ pub mod failure;
 mod files;
 mod flag;
 mod guardrail;
+mod help;
 mod impact;
 mod incident;
 mod layer;
@@ -79,7 +80,7 @@ use failure::{Exit, Failure};
 use session::Session;
 use settings::{GlobalArgs, Settings};
 
-/// Feature flags and experiments that optimize themselves, within bounds that people set.
+/// Feature flags and experiments that optimize themselves, within limits you set.
 #[derive(Debug, Parser)]
 #[command(name = "featureops", version, propagate_version = true, arg_required_else_help = true)]
 struct Cli {
@@ -91,39 +92,39 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a node in this process.
+    /// Run a server node.
     Serve(Box<serve::ServeArgs>),
-    /// See it work: a node in a temporary folder, an experiment that finds its winner, a regression that trips.
+    /// Run a guided demo on a temporary node.
     Demo(demo::DemoArgs),
     /// Ask a question or request a change in plain English.
     Ask(ask::AskArgs),
     /// Serve the Model Context Protocol for coding agents.
     Mcp(mcp::McpArgs),
-    /// Flags: define, read, explain, revert.
+    /// Create, inspect, test and revert feature flags.
     #[command(subcommand)]
     Flag(flag::FlagCommand),
     /// Find stale flags and remove them from code.
     #[command(subcommand)]
     Stale(stale::StaleCommand),
-    /// Environments: what all their flags share.
+    /// Manage environments and promote flags between them.
     #[command(subcommand)]
     Environment(environment::EnvironmentCommand),
-    /// Segments: groups of units that many flags ask about.
+    /// Manage reusable groups of users.
     #[command(subcommand)]
     Segment(segment::SegmentCommand),
-    /// Schedules: changes of a flag at a time to come.
+    /// Schedule flag changes.
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),
-    /// Metrics: what an outcome means.
+    /// Define metrics.
     #[command(subcommand)]
     Metric(metric::MetricCommand),
-    /// Guardrails: step a flag down or roll it back when its metrics get worse.
+    /// Roll a flag back automatically when its metrics get worse.
     #[command(subcommand)]
     Guardrail(guardrail::GuardrailCommand),
-    /// Incidents: what went wrong, which flag caused it, and what to do next.
+    /// Investigate regressions and the flags that caused them.
     #[command(subcommand)]
     Incident(incident::IncidentCommand),
-    /// Experiments: arms on a flag, a primary metric, guardrails.
+    /// Create, run and analyze experiments.
     #[command(subcommand)]
     Experiment(experiment::ExperimentCommand),
     /// Predict the impact of a change before rolling it out.
@@ -138,10 +139,10 @@ enum Command {
     /// Generate copy, layouts, prices and images to test.
     #[command(subcommand)]
     Variation(memory::variation::VariationCommand),
-    /// Layers: experiments that never share a unit.
+    /// Make experiments mutually exclusive.
     #[command(subcommand)]
     Layer(layer::LayerCommand),
-    /// Holdouts: units that are in no experiment.
+    /// Exclude a share of users from experiments.
     #[command(subcommand)]
     Holdout(layer::HoldoutCommand),
     /// Keep improving a flag with one automatic experiment after another.
@@ -153,63 +154,63 @@ enum Command {
     /// Send decisions, incidents and rollout stages to Slack or any URL.
     #[command(subcommand)]
     Webhook(webhook::WebhookCommand),
-    /// Units: erase one.
+    /// Erase a user's data.
     #[command(subcommand)]
     Unit(unit::UnitCommand),
-    /// Exposures: who saw what.
+    /// Send exposure events.
     #[command(subcommand)]
     Exposure(facts::ExposureCommand),
-    /// Outcomes: what came of it.
+    /// Send metric events.
     #[command(subcommand)]
     Outcome(facts::OutcomeCommand),
-    /// Replay a finished experiment's file through the running node and compare the numbers.
+    /// Replay an experiment's data file through a node and compare the results.
     Replay(replay::ReplayArgs),
-    /// Serve a flag's safe variant to everybody, until a person resumes it.
+    /// Kill switch: serve a flag's safe variant to all users until resumed.
     Trip(trip::TripArgs),
     /// Resume a tripped flag.
     Resume(trip::TripArgs),
-    /// Raise an outside monitor's alarm about a flag.
+    /// Report an alert on a flag from an external monitor.
     Alarm(alarm::AlarmArgs),
-    /// Decisions: read, approve, reject, revert, replay.
+    /// Review, approve, reject and revert automatic decisions.
     #[command(subcommand)]
     Decision(decision::DecisionCommand),
-    /// How far the platform may act alone.
+    /// Set which decisions are applied without approval.
     #[command(subcommand)]
     Autonomy(autonomy::AutonomyCommand),
-    /// Windows without autonomous growth.
+    /// Pause automatic rollouts for a period.
     #[command(subcommand)]
     Freeze(autonomy::FreezeCommand),
-    /// How much the ledgers of experiments may hold.
+    /// Limit the memory used by experiment data.
     #[command(subcommand)]
     Budget(budget::BudgetCommand),
-    /// Tokens: who may do what.
+    /// Manage access tokens.
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// The audit chain.
+    /// Read, export and verify the audit log.
     #[command(subcommand)]
     Audit(audit::AuditCommand),
-    /// The cluster: its members, and who leads.
+    /// Manage cluster membership and leadership.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Show cluster time, or confirm it after a clock jump.
     #[command(subcommand)]
     Clock(clock::ClockCommand),
-    /// Connectors: status of Kafka, Redis and the warehouse export.
+    /// Show the status of Kafka, Redis and the warehouse export.
     #[command(subcommand)]
     Connector(connector::ConnectorCommand),
-    /// Backups: a cluster's state in a file.
+    /// Create, list and verify backups.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Found a new cluster from a backup, in an empty data folder.
+    /// Restore a backup as a new cluster.
     Restore(backup::RestoreArgs),
-    /// Upgrades: releases of the members, and the cluster's feature level.
+    /// Plan a rolling upgrade and raise the feature level.
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Analyze an experiment from a data file or summary statistics. Needs no server.
+    /// Analyze an experiment's data file or summary statistics. Needs no server.
     Analyze(Box<analyze::AnalyzeArgs>),
     /// Estimate from a data file which users a treatment helps. Needs no server.
     Uplift(Box<uplift::UpliftArgs>),
-    /// Plan an experiment: hypotheses, sample size, power and duration. Only `goal` needs a server.
+    /// Plan hypotheses, sample size, power and duration. Only `goal` needs a server.
     #[command(subcommand)]
     Design(design::DesignCommand),
     /// Test for a sample ratio mismatch. Needs no server.
@@ -223,9 +224,9 @@ enum Command {
     /// Simulate and evaluate bandit policies. Needs no server.
     #[command(subcommand)]
     Bandit(bandit::BanditCommand),
-    /// Check the node and print the way out of what is wrong.
+    /// Check a node's health and suggest fixes.
     Doctor,
-    /// Measure this machine: each figure beside its limit.
+    /// Run benchmarks on this machine.
     Bench(bench::BenchArgs),
     /// Print a completion script for a shell.
     Completions(completions::CompletionsArgs),
@@ -235,7 +236,7 @@ enum Command {
 
 /// The commands as clap knows them, with the exit codes below every help.
 fn command() -> clap::Command {
-    with_exit_codes(Cli::command(), 0)
+    help::grouped(with_exit_codes(Cli::command(), 0))
 }
 
 fn with_exit_codes(command: clap::Command, depth: usize) -> clap::Command {
@@ -382,6 +383,15 @@ mod tests {
         let flag = command.find_subcommand_mut("flag").unwrap();
         let set = flag.find_subcommand_mut("set").unwrap();
         assert!(set.render_long_help().to_string().contains("7  outcome unknown"));
+    }
+
+    #[test]
+    fn percentages_and_level_names_equal_their_numeric_forms() {
+        let parse = |line: &str| format!("{:?}", Cli::try_parse_from(line.split(' ')).unwrap());
+        assert_eq!(
+            parse("featureops autonomy limit --growth autopilot --new-arm-budget 12.5%"),
+            parse("featureops autonomy limit --growth A5 --new-arm-budget 1250")
+        );
     }
 
     #[test]

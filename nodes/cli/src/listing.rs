@@ -14,7 +14,7 @@ pub const MAX_LISTED: usize = 100_000;
 pub fn parse_limit(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(limit) if (1..=MAX_LISTED).contains(&limit) => Ok(limit),
-        _ => Err(format!("a number from 1 to {MAX_LISTED}; more are paged over the API")),
+        _ => Err(format!("expected a number from 1 to {MAX_LISTED}; use the API to page through more")),
     }
 }
 

@@ -21,7 +21,7 @@ pub enum MetricCommand {
     Get { key: String },
     /// List the environment's metrics.
     List,
-    /// Define a metric, from a file or from options.
+    /// Create or update a metric from options or a file.
     Set(Box<SetArgs>),
 }
 
@@ -68,24 +68,24 @@ pub struct SetArgs {
     file: Option<PathBuf>,
     #[arg(long, value_enum)]
     kind: Option<Kind>,
-    /// Which way is better.
+    /// Whether higher or lower values are better.
     #[arg(long, value_enum, default_value = "higher")]
     direction: Direction,
     /// Decimal places kept, 0 to 9 [default: 6].
     #[arg(long, value_name = "PLACES", value_parser = clap::value_parser!(u32).range(0..=9))]
     scale: Option<u32>,
-    /// How long after its exposure a unit's outcomes count, 60s to 30d [default: 7d].
+    /// Attribution window: how long after exposure a unit's events count, 60s to 30d [default: 7d].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     window: Option<Duration>,
-    /// How late an event may come, 60s to 72h [default: 72h].
+    /// How late an event may arrive, 60s to 72h [default: 72h].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     late_limit: Option<Duration>,
-    /// Whether late events count until their limit, or only until the experiment's end.
+    /// Whether late events count until the late limit, or only until the experiment ends.
     #[arg(long, value_enum)]
     late_rule: Option<LateRule>,
     #[arg(long)]
     description: Option<String>,
-    /// What is counted, as EUR or ms.
+    /// Unit of measurement, such as EUR or ms.
     #[arg(long)]
     unit: Option<String>,
     /// For a ratio: a metric's key.
@@ -94,10 +94,10 @@ pub struct SetArgs {
     /// For a ratio: a metric's key.
     #[arg(long, value_name = "METRIC")]
     denominator: Option<String>,
-    /// Of a mean or a count: the most that one unit's sum is worth, so that a few heavy units cannot hide an effect.
+    /// Cap each unit's total to limit the influence of outliers (mean and count metrics).
     #[arg(long, value_name = "VALUE")]
     cap: Option<f64>,
-    /// Refuse if the metric changed since this etag was read.
+    /// Fail if the metric changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
     #[command(flatten)]
@@ -233,7 +233,9 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
         return Err(Failure::usage("a definition needs --kind proportion|mean|ratio|count, or --file"));
     };
     if (kind == Kind::Ratio) != (args.numerator.is_some() && args.denominator.is_some()) {
-        return Err(Failure::usage("--numerator and --denominator belong to --kind ratio, both of them"));
+        return Err(Failure::usage(
+            "--kind ratio needs both --numerator and --denominator; other kinds take neither",
+        ));
     }
     let seconds = |span: Option<Duration>| span.map_or(0, |s| i64::try_from(s.as_secs()).unwrap_or(i64::MAX));
     let direction = match args.direction {

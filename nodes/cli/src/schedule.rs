@@ -5,6 +5,7 @@ use featureops_cluster::environment::{Clock as _, SystemClock};
 use featureops_proto::Collection::Schedules;
 use featureops_proto::v1::schedule::{Action, State};
 use featureops_proto::v1::{self, ScheduledChange};
+use featureops_text::stored;
 use prost_types::{FieldMask, Timestamp};
 
 use super::failure::Failure;
@@ -18,23 +19,23 @@ use featureops_text::span::{moment_text, parse_moment_from};
 
 #[derive(Debug, Subcommand)]
 pub enum ScheduleCommand {
-    /// Change or archive a flag at a time to come.
+    /// Schedule a flag to be changed or archived.
     Create(Box<CreateArgs>),
-    /// List what is to come.
+    /// List pending schedules.
     List {
-        /// Of this flag only.
+        /// Only schedules for this flag.
         #[arg(long, value_name = "FLAG")]
         flag: Option<String>,
-        /// Those that are done, failed or cancelled, too.
+        /// Include completed, failed and cancelled schedules.
         #[arg(long)]
         finished: bool,
     },
     /// Show a schedule.
     Get { id: String },
-    /// Cancel a schedule that is to come.
+    /// Cancel a pending schedule.
     Cancel {
         id: String,
-        /// Refuse if the schedule changed since this etag was read.
+        /// Fail if the schedule changed since this etag was read.
         #[arg(long)]
         etag: Option<String>,
         #[command(flatten)]
@@ -49,21 +50,21 @@ pub enum ScheduleCommand {
   featureops schedule create checkout --at +2h --default on
   featureops schedule create checkout --at 2027-01-01T00:00:00Z --archive
 
-What is named is written over the flag as it stands then, in your name. What you may not do then, or what does
-not compile then, fails: the schedule says why, and the flag stays as it is. In a freeze window it waits.")]
+The given fields are applied to the flag at the scheduled time, with your permissions. If the change is then
+invalid or not permitted, the schedule records the error and the flag is unchanged. A freeze window delays it.")]
 pub struct CreateArgs {
     /// The flag.
     flag: String,
-    /// When: RFC 3339, unix seconds or milliseconds, or a span from now on, as +2h.
+    /// When to run: RFC 3339, Unix seconds or milliseconds, or an offset such as +2h.
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Timestamp,
-    /// The schedule's id [default: the flag's and the time].
+    /// Schedule ID [default: derived from the flag and time].
     #[arg(long)]
     id: Option<String>,
     /// Archive the flag.
     #[arg(long)]
     archive: bool,
-    /// Why; not the flag's own description.
+    /// Reason for the change.
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
     #[command(flatten)]
@@ -118,10 +119,10 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     let action = match (args.archive, paths.is_empty()) {
         (true, true) => Action::Archive(true),
         (true, false) => {
-            return Err(Failure::usage("--archive stands alone: an archived flag serves nothing"));
+            return Err(Failure::usage("--archive cannot be combined with other changes"));
         }
         (false, true) => {
-            return Err(Failure::usage("name what changes, as --default on, or --archive")
+            return Err(Failure::usage("specify a change, such as --default on or --archive")
                 .note("the options are those of flag set --update"));
         }
         (false, false) => {
@@ -184,7 +185,7 @@ async fn list(session: &Session, flag: String, show_finished: bool) -> Result<()
                     Cell::new(state(schedule)).tone(tone(schedule)),
                     Cell::new(what(schedule)),
                     Cell::new(principal_text(schedule.author.as_ref())),
-                    Cell::new(&schedule.reason),
+                    Cell::new(stored::detail(&schedule.reason)),
                 ]
             })
             .collect();
@@ -224,7 +225,7 @@ fn describe(page: &mut Page, schedule: &v1::Schedule) {
         ("flag", schedule.flag.clone()),
         ("time", moment_text(schedule.time.as_ref())),
         ("what", what(schedule)),
-        ("reason", schedule.reason.clone()),
+        ("reason", stored::detail(&schedule.reason)),
         (
             "flag version",
             if schedule.flag_version > 0 { schedule.flag_version.to_string() } else { String::new() },
@@ -235,5 +236,5 @@ fn describe(page: &mut Page, schedule: &v1::Schedule) {
         ("finished", schedule.finish_time.as_ref().map(|time| moment_text(Some(time))).unwrap_or_default()),
         ("etag", schedule.etag.clone()),
     ]);
-    page.line(Tone::Plain, "all of what it changes: -o yaml");
+    page.line(Tone::Plain, "use -o yaml to see the full change");
 }

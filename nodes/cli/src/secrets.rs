@@ -67,9 +67,7 @@ impl Token {
     pub fn read(text: &str) -> Result<Self, Failure> {
         let text = text.trim();
         if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(Failure::usage(
-                "the token is empty or no token: it looks like fo_0123456789abcdef_...",
-            ));
+            return Err(Failure::usage("the token is empty or malformed; expected fo_0123456789abcdef_..."));
         }
         Ok(Self(text.to_owned()))
     }
@@ -81,7 +79,8 @@ impl Token {
     pub fn of_file(path: &Path) -> Result<Self, Failure> {
         if path.to_string_lossy().starts_with("fo_") && !path.exists() {
             return Err(Failure::usage(
-                "the token file is not there, and its name looks like a token: that goes into FEATUREOPS_TOKEN",
+                "the token file does not exist and its name looks like a token; pass a token in \
+                 FEATUREOPS_TOKEN",
             ));
         }
         let text = read_bounded(path, TOKEN_FILE_BYTES_MAX)
@@ -129,14 +128,12 @@ impl Tls {
             named.into_iter().chain(SYSTEM_BUNDLES.map(PathBuf::from)).find(|path| path.is_file())
         };
         let Some(ca_cert) = ca_cert.or_else(system) else {
-            return Err(Failure::usage(
-                "no authority to trust an https server by: name one with --ca-cert FILE",
-            ));
+            return Err(Failure::usage("no trusted CA certificates found; use --ca-cert FILE"));
         };
         let own = match (client_cert, client_key) {
             (Some(cert), Some(key)) => Some((text("--client-cert", &cert)?, text("--client-key", &key)?)),
             (None, None) => None,
-            _ => return Err(Failure::usage("--client-cert and --client-key go together")),
+            _ => return Err(Failure::usage("--client-cert and --client-key must be used together")),
         };
         Ok(Self { authorities: text("--ca-cert", &ca_cert)?, own })
     }
@@ -170,6 +167,6 @@ mod tests {
         let missing = || Some(PathBuf::from("no-such-file"));
         assert!(Tls::read([missing(), None, None]).unwrap_err().render().contains("--ca-cert no-such-file"));
         let half = Tls::read([Some(PathBuf::from("/dev/null")), missing(), None]).unwrap_err();
-        assert!(half.render().contains("go together"));
+        assert!(half.render().contains("must be used together"));
     }
 }

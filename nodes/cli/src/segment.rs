@@ -20,26 +20,26 @@ use featureops_text::span::moment_text;
 
 #[derive(Debug, Subcommand)]
 pub enum SegmentCommand {
-    /// Show a segment, and who asks about it.
+    /// Show a segment and where it is used.
     Get { key: String },
     /// List the environment's segments.
     List,
-    /// Define a segment, or change what is named of it; its list of units stays.
+    /// Create or update a segment. Its list of units is kept.
     Set(Box<SetArgs>),
-    /// Delete a segment with its list. Refused while a flag or another segment asks about it.
+    /// Delete a segment and its list. Fails if a flag or another segment uses it.
     Delete {
         key: String,
-        /// Refuse if the segment changed since this etag was read.
+        /// Fail if the segment changed since this etag was read.
         #[arg(long)]
         etag: Option<String>,
         #[command(flatten)]
         write: WriteArgs,
     },
-    /// Put units on a segment's list.
+    /// Add units to a segment's list.
     Add(units::UnitsArgs),
-    /// Take units off a segment's list.
+    /// Remove units from a segment's list.
     Remove(units::UnitsArgs),
-    /// Ask whether a unit is in a segment, and show every step.
+    /// Check whether a unit is in a segment, and show every step.
     Test {
         key: String,
         #[command(flatten)]
@@ -49,7 +49,7 @@ pub enum SegmentCommand {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "A unit is in a segment when one of its clauses holds, or when it is on its list (segment add).
+    after_help = "A unit is in a segment when one of its clauses matches, or when it is on its list (segment add).
 
 Examples:
   featureops segment set staff --clause 'email ends_with \"@example.com\"'
@@ -64,20 +64,20 @@ pub struct SetArgs {
     /// The whole segment as JSON or YAML, as `segment get -o yaml` prints it; `-` reads standard input.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["clause", "no_clauses", "description", "owner", "tag"])]
     file: Option<PathBuf>,
-    /// Conditions that all hold; these replace the clauses that were there. Repeatable.
+    /// Conditions that must all match. Replaces the existing clauses. Repeatable.
     #[arg(long, value_name = "CONDITIONS")]
     clause: Vec<String>,
-    /// Take all clauses away: only the list counts.
+    /// Remove all clauses and keep only the list.
     #[arg(long, conflicts_with = "clause")]
     no_clauses: bool,
     #[arg(long)]
     description: Option<String>,
     #[arg(long)]
     owner: Option<String>,
-    /// These replace what was there. Repeatable.
+    /// A tag. Replaces the existing tags. Repeatable.
     #[arg(long)]
     tag: Vec<String>,
-    /// Refuse if the segment changed since this etag was read.
+    /// Fail if the segment changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
     #[command(flatten)]
@@ -148,13 +148,13 @@ fn describe(page: &mut Page, segment: &v1::Segment) {
         ("description", segment.description.clone()),
         ("owner", segment.owner.clone()),
         ("tags", segment.tags.join(", ")),
-        ("units on its list", count_text(segment.unit_count)),
-        ("asked by flags", segment.used_by_flags.join(", ")),
-        ("asked by segments", segment.used_by_segments.join(", ")),
+        ("listed units", count_text(segment.unit_count)),
+        ("used by flags", segment.used_by_flags.join(", ")),
+        ("used by segments", segment.used_by_segments.join(", ")),
         ("version", format!("{}, {}", segment.segment_version, moment_text(segment.update_time.as_ref()))),
         ("etag", segment.etag.clone()),
     ]);
-    page.heading("Clauses, any one holds");
+    page.heading("Clauses (any may match)");
     let rows = segment
         .clauses
         .iter()

@@ -32,69 +32,72 @@ use featureops_server::transport::tls::peers::PeerTls;
 #[derive(Debug, Args)]
 #[command(after_help = settings_help())]
 pub struct ServeArgs {
-    /// Folder of the log, the snapshots and the unit key [default: featureops-data].
+    /// Data folder for the log, snapshots and the unit key [default: featureops-data].
     #[arg(long, value_name = "FOLDER")]
     data: Option<PathBuf>,
-    /// Address and port; port 0 takes a free one. Beyond loopback only with TLS and a token [default: 127.0.0.1:7400].
+    /// Client listen address; port 0 picks a free port. A non-loopback address requires TLS and a token
+    /// [default: 127.0.0.1:7400].
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<String>,
-    /// This node's number in its cluster, its own for good [default: 1].
+    /// This node's permanent ID in the cluster [default: 1].
     #[arg(long, value_name = "NUMBER")]
     node: Option<u64>,
-    /// Address and port for the other nodes of a cluster; without it a new node runs alone, and a member of a cluster does not start. Beyond loopback only with --peer-tls-*.
+    /// Listen address for other nodes. Required for cluster members; without it a new node runs standalone.
+    /// A non-loopback address requires --peer-tls-*.
     #[arg(long, value_name = "ADDRESS")]
     peer_listen: Option<String>,
-    /// Host and port by which the other nodes reach it [default: that of --peer-listen].
+    /// Address advertised to other nodes [default: --peer-listen].
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<String>,
-    /// Peer addresses of nodes that let it in, with commas between; without it an empty folder makes a cluster of its own.
+    /// Comma-separated peer addresses of the cluster to join. Without it, an empty data folder starts a new
+    /// cluster.
     #[arg(long, value_name = "ADDRESSES")]
     join: Option<String>,
-    /// File that holds a token of the role join, to be let in where the cluster has tokens. Read again at each attempt.
+    /// File with a join token, required if the cluster uses authentication. Reloaded on each attempt.
     #[arg(long, value_name = "FILE")]
     join_token: Option<PathBuf>,
-    /// PEM file of this node's certificate chain for the other nodes. Read again when it changes, and on SIGHUP.
+    /// Certificate chain (PEM) for peer connections. Reloaded on change and on SIGHUP.
     #[arg(long, value_name = "FILE", requires_all = ["peer_tls_key", "peer_tls_ca"])]
     peer_tls_cert: Option<PathBuf>,
-    /// PEM file of its private key.
+    /// Private key (PEM) for the certificate.
     #[arg(long, value_name = "FILE", requires = "peer_tls_cert")]
     peer_tls_key: Option<PathBuf>,
-    /// PEM file of the authority of all nodes: every connection between nodes is of it, both ways.
+    /// CA certificate (PEM) for mutual TLS between nodes.
     #[arg(long, value_name = "FILE", requires = "peer_tls_cert")]
     peer_tls_ca: Option<PathBuf>,
-    /// Also listen where flagd's clients look: 8013, 8014, 8015 and 8016, or at four addresses with commas between.
+    /// Also listen on flagd's ports (8013, 8014, 8015 and 8016), or on four comma-separated addresses.
     #[arg(long, value_name = "ADDRESSES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     flagd_ports: Option<String>,
-    /// PEM file of the certificate chain of all ports. Read again when it changes, and on SIGHUP.
+    /// Certificate chain (PEM) for all client ports. Reloaded on change and on SIGHUP.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
-    /// PEM file of its private key.
+    /// Private key (PEM) for the certificate.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// PEM file of authorities: whoever connects must show a certificate of one of them.
+    /// Require client certificates signed by a CA in this PEM file.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_client_ca: Option<PathBuf>,
-    /// Environments in which callers without a token may evaluate, with commas between; * for all, none for none
-    /// [default: all on loopback, none elsewhere].
+    /// Comma-separated environments that allow evaluation without a token, * or none [default: all on
+    /// loopback, otherwise none].
     #[arg(long, value_name = "ENV,...")]
     anonymous_evaluation: Option<String>,
-    /// Make an admin token at the start, into the file admin.token of the data folder: for whoever has none (any more).
+    /// Create an admin token at startup and write it to admin.token in the data folder.
     #[arg(long)]
     recover_admin: bool,
-    /// Added to every flagd and OFREP context, over the caller's own. Repeatable.
+    /// Attribute added to every flagd and OFREP context, overriding the caller's. Repeatable.
     #[arg(long, value_name = "KEY=VALUE")]
     context_value: Vec<String>,
-    /// A header added to the context, over both. Repeatable.
+    /// Copy a request header into the context, overriding all other values. Repeatable.
     #[arg(long, value_name = "HEADER=KEY")]
     context_from_header: Vec<String>,
-    /// A web page's origin whose scripts may evaluate flags and report events, as https://shop.example; * lets all evaluate.
-    /// Repeatable [default: none].
+    /// Browser origin allowed to evaluate flags and send events, e.g. https://shop.example; * allows
+    /// evaluation from any origin. Repeatable [default: none].
     #[arg(long, value_name = "ORIGIN")]
     cors_origin: Vec<String>,
-    /// How long an event or sync stream may last, as 10m.
+    /// Maximum duration of an event or sync stream, e.g. 10m.
     #[arg(long, value_name = "TIME")]
     stream_deadline: Option<String>,
-    /// Any setting by its name. Repeatable.
+    /// Override any setting by name. Repeatable.
     #[arg(long = "set", value_name = "NAME=VALUE")]
     settings: Vec<String>,
 }
@@ -113,7 +116,7 @@ fn settings_help() -> String {
 pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
     let mut config = load(file, args, variables())?;
     if config.data.exists() && !config.data.is_dir() {
-        return Err(Failure::usage(format!("data: '{}' is no folder", config.data.display())));
+        return Err(Failure::usage(format!("data: '{}' is not a folder", config.data.display())));
     }
     let console = crate::console::load(&config)?;
     // Before the disk is touched: an early Ctrl-C must end a start that waits, too.
@@ -124,7 +127,7 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
         tracing::warn!(
             wanted,
             room,
-            "the limit of open files leaves room for fewer connections; raise it (ulimit -Hn)"
+            "the open file limit reduces the number of connections; raise it (ulimit -Hn)"
         );
         config.limits.connections = room;
     }
@@ -163,12 +166,13 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
         () = signals.next() => {}
         never = follow_hangups(node.tls().cloned(), node.peer_tls().cloned(), clock) => match never {},
     }
-    progress("draining; the same signal again ends at once");
+    progress("draining; send the signal again to exit immediately");
     tokio::select! {
         () = node.shutdown() => {}
         () = signals.next() => {
-            return Err(Failure::new(Exit::Internal, "ended before the drain was done")
-                .note("nothing acknowledged is lost; requests in flight are unknown to their callers and safe to repeat"));
+            return Err(Failure::new(Exit::Internal, "exited before draining finished")
+                .note("no acknowledged write is lost; in-flight requests have an unknown outcome and are \
+                 safe to retry"));
         }
     }
     // The drain is done: a second signal costs the last traces now, and nothing else.
@@ -221,12 +225,15 @@ fn load(
     // The option names a file: whoever lists processes would see the token itself.
     if args.join_token.as_ref().is_some_and(|file| file.to_string_lossy().starts_with(PREFIX)) {
         return Err(Failure::usage(
-            "--join-token takes a file, not a token, which whoever lists processes would see; or FEATUREOPS_JOIN_TOKEN",
+            "--join-token takes a file, because a token would show in the process list; or set \
+             FEATUREOPS_JOIN_TOKEN",
         ));
     }
     for setting in args.settings {
         let Some((name, value)) = setting.split_once('=') else {
-            return Err(Failure::usage(format!("--set '{setting}' must be NAME=VALUE, as log_format=json")));
+            return Err(Failure::usage(format!(
+                "--set '{setting}' must be NAME=VALUE, e.g. log_format=json"
+            )));
         };
         flags.push((name.to_owned(), value.to_owned()));
     }

@@ -23,7 +23,7 @@ pub struct Session {
 /// Options of a write whose request has no dry run.
 #[derive(Debug, Clone, Args)]
 pub struct RequestArgs {
-    /// Names this request: repeating it under the same id takes effect once [default: random].
+    /// Idempotency key: retries with the same ID take effect once [default: random].
     #[arg(long, value_name = "ID")]
     pub request_id: Option<String>,
 }
@@ -33,7 +33,7 @@ pub struct RequestArgs {
 pub struct WriteArgs {
     #[command(flatten)]
     pub request: RequestArgs,
-    /// The server checks everything and changes nothing.
+    /// Validate the request on the server without changing anything.
     #[arg(long, alias = "validate-only")]
     pub dry_run: bool,
 }
@@ -50,7 +50,7 @@ impl RequestArgs {
     pub fn id(&self) -> Result<String, Failure> {
         match &self.request_id {
             Some(id) if id.is_empty() || id.len() > 128 => {
-                Err(Failure::usage("--request-id has 1 to 128 bytes"))
+                Err(Failure::usage("--request-id must have 1 to 128 bytes"))
             }
             Some(id) => Ok(id.clone()),
             None => new_request_id(),
@@ -177,7 +177,7 @@ pub fn progress(text: &str) {
 /// What stands above is what would be.
 pub fn rehearsed(page: &mut Page, request: &WriteArgs) {
     if request.dry_run {
-        page.line(Tone::Warn, "a rehearsal: nothing was written");
+        page.line(Tone::Warn, "dry run: nothing was written");
     }
 }
 

@@ -20,11 +20,11 @@ use featureops_text::span::parse_span;
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// Aligned columns for people.
+    /// Human-readable tables.
     Table,
     /// Canonical proto3 JSON.
     Json,
-    /// The same as YAML.
+    /// YAML with the same fields as JSON.
     Yaml,
     /// SARIF 2.1.0, for `stale scan` only.
     Sarif,
@@ -34,44 +34,44 @@ pub enum Output {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
-    /// Where a node listens [default: http://127.0.0.1:7400].
+    /// Server URL [default: http://127.0.0.1:7400].
     #[arg(long, global = true, value_name = "URL", env = "FEATUREOPS_SERVER")]
     pub server: Option<String>,
-    /// The environment of flags, metrics and experiments [default: production].
+    /// Environment to work in [default: production].
     #[arg(long, global = true, value_name = "NAME", env = "FEATUREOPS_ENVIRONMENT")]
     pub environment: Option<String>,
-    /// Who asks, as human:ID or agent:ID [default: human:local].
+    /// Caller identity: human:ID or agent:ID [default: human:local].
     #[arg(long, global = true, value_name = "KIND:ID", env = "FEATUREOPS_PRINCIPAL")]
     pub principal: Option<String>,
-    /// A token, as `featureops token create` shows it; whoever lists processes sees it here: prefer the variable or the file.
+    /// Access token. Visible in the process list, so prefer the environment variable or --token-file.
     #[arg(long, global = true, value_name = "TOKEN", env = "FEATUREOPS_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// A file that holds it; a token that is given itself comes first.
+    /// File containing the access token; --token takes precedence.
     #[arg(long, global = true, value_name = "FILE", env = "FEATUREOPS_TOKEN_FILE")]
     pub token_file: Option<PathBuf>,
-    /// Send the token even where everybody on the way can read it: over http to another machine.
+    /// Allow sending the token to a remote server over unencrypted HTTP.
     #[arg(long, global = true, env = "FEATUREOPS_INSECURE_TOKEN")]
     pub insecure_token: bool,
-    /// PEM file of the authority that an https server's certificate is of [default: the system's].
+    /// CA certificate (PEM) used to verify the server [default: system trust store].
     #[arg(long, global = true, value_name = "FILE", env = "FEATUREOPS_CA_CERT")]
     pub ca_cert: Option<PathBuf>,
-    /// PEM file of a certificate of one's own, for a server that asks for one.
+    /// Client certificate (PEM) for mutual TLS.
     #[arg(long, global = true, value_name = "FILE", env = "FEATUREOPS_CLIENT_CERT")]
     pub client_cert: Option<PathBuf>,
-    /// PEM file of its private key.
+    /// Private key (PEM) for the certificate.
     #[arg(long, global = true, value_name = "FILE", env = "FEATUREOPS_CLIENT_KEY")]
     pub client_key: Option<PathBuf>,
-    /// How results are printed [default: table].
+    /// Output format [default: table].
     #[arg(short, long, global = true, value_name = "FORMAT", env = "FEATUREOPS_OUTPUT")]
     pub output: Option<Output>,
-    /// How long one request may take, retries included, as 500ms or 10s [default: 10s].
+    /// Request timeout including retries, e.g. 500ms or 10s [default: 10s].
     #[arg(long, global = true, value_name = "SPAN", env = "FEATUREOPS_REQUEST_TIMEOUT")]
     pub request_timeout: Option<String>,
     /// The command's own default for `request_timeout`.
     #[arg(skip)]
     pub default_timeout: Option<&'static str>,
-    /// TOML file with these settings [default: featureops/config.toml in the user's configuration directory]; of serve, one with the
-    /// node's own, and none by default.
+    /// TOML file with these settings [default: featureops/config.toml in the user's configuration
+    /// directory]. For `serve`, the server configuration, which has no default.
     #[arg(long, global = true, value_name = "FILE", env = "FEATUREOPS_CONFIG")]
     pub config: Option<PathBuf>,
 }
@@ -154,10 +154,9 @@ impl Settings {
             Some(output) => output,
             None => {
                 let name = text(&None, "output", "table")?;
-                Output::from_str(&name, false)
-                    .ok()
-                    .filter(|output| *output != Output::Sarif)
-                    .ok_or_else(|| Failure::usage(format!("output '{name}' is none of table, json, yaml")))?
+                Output::from_str(&name, false).ok().filter(|output| *output != Output::Sarif).ok_or_else(
+                    || Failure::usage(format!("output '{name}' is not one of table, json, yaml")),
+                )?
             }
         };
         let timeout = text(&args.request_timeout, "request_timeout", args.default_timeout.unwrap_or("10s"))?;
@@ -182,8 +181,8 @@ impl Settings {
         let server = with_scheme(&text(&args.server, "server", "http://127.0.0.1:7400")?)?;
         if token.is_some() && !args.insecure_token && is_open_way(&server) {
             return Err(Failure::usage(format!(
-                "the token is not sent to {server}: everybody on the way could read it; use https (--ca-cert), or a tunnel to the \
-                 node's loopback address; --insecure-token sends it all the same"
+                "refusing to send the token unencrypted to {server}; use https (--ca-cert) or a tunnel to \
+                 the node's loopback address, or override with --insecure-token"
             )));
         }
         let files = [
@@ -240,9 +239,9 @@ fn with_scheme(server: &str) -> Result<String, Failure> {
     match server.split_once("://") {
         None => Ok(format!("http://{server}")),
         Some(("http" | "https", _)) => Ok(server.to_owned()),
-        Some((scheme, _)) => {
-            Err(Failure::usage(format!("server '{server}': '{scheme}' is not spoken, only http and https")))
-        }
+        Some((scheme, _)) => Err(Failure::usage(format!(
+            "server '{server}': '{scheme}' is not supported, only http and https"
+        ))),
     }
 }
 
@@ -283,7 +282,7 @@ fn parse_file(text: &str) -> Result<toml::Table, String> {
     for key in table.keys() {
         if !KEYS.contains(&key.as_str()) {
             let way_out = match NODE_KEYS.iter().any(|setting| setting.name.split('.').next() == Some(key)) {
-                true => "it is a node's: give that file to featureops serve alone".to_owned(),
+                true => "it is a server setting; pass this file only to featureops serve".to_owned(),
                 false => suggestion(key, &KEYS),
             };
             return Err(format!("unknown key '{key}'; {way_out}"));
@@ -383,7 +382,11 @@ mod tests {
     #[test]
     fn a_nodes_file_is_known_as_one() {
         let failure = resolve("listen = \"127.0.0.1:7400\"\n", GlobalArgs::default()).unwrap_err();
-        assert!(failure.message.contains("unknown key 'listen'; it is a node's"), "{}", failure.message);
+        assert!(
+            failure.message.contains("unknown key 'listen'; it is a server setting"),
+            "{}",
+            failure.message
+        );
     }
 
     #[test]
@@ -401,7 +404,7 @@ mod tests {
         for (text, part) in [
             ("request_timeout = \"0s\"", "more than 0"),
             ("request_timeout = 10", "text in quotes"),
-            ("output = \"xml\"", "none of table"),
+            ("output = \"xml\"", "not one of table"),
             ("principal = \"anna\"", "human:ID"),
             ("environment = \"a b\"", "environment"),
             ("server = ", "configuration"),

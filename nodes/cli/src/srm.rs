@@ -41,10 +41,7 @@ pub fn run(output: Option<Output>, args: &SrmArgs) -> Result<(), Failure> {
         return Err(Failure::usage(format!("--weights has {wrong}; a weight must be at least 0")));
     }
     if !(args.threshold > 0.0 && args.threshold < 1.0) {
-        return Err(Failure::usage(format!(
-            "--threshold is {}; it must lie between 0 and 1",
-            args.threshold
-        )));
+        return Err(Failure::usage(format!("--threshold is {}; it must be between 0 and 1", args.threshold)));
     }
     let ln_p = ln_p_value(&[Shares { units: &args.users, expected: &weights }])
         .ok_or_else(|| Failure::usage("nothing to test: fewer than two arms have units and a share"))?;

@@ -16,13 +16,13 @@ use featureops_text::span::{moment_text, parse_moment_from, parse_span};
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token. Its secret is shown once.
+    /// Create a token. Its secret is shown once.
     Create(CreateArgs),
-    /// List tokens: names, roles, scopes, ends, last uses; never secrets.
+    /// List tokens with their roles, scopes, expiry and last use.
     List,
     /// Show a token.
     Get { name_or_secret: String },
-    /// Revoke a token: it stops working within moments, and so do streams that it opened.
+    /// Revoke a token and close its open streams.
     Revoke {
         name_or_secret: String,
         /// Revoke the last token and turn authentication off: anyone on a node's machine can then do everything.
@@ -36,23 +36,23 @@ pub enum TokenCommand {
 /// A role, as people write it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum RoleName {
-    /// Asks for values: evaluation, flagd's protocols, OFREP
+    /// Evaluate flags over gRPC, the flagd protocols and OFREP
     Evaluate,
-    /// Reports exposures and outcomes
+    /// Send exposures and metric events
     Track,
-    /// Reads everything but tokens
+    /// Read everything except tokens
     View,
-    /// View, and writes flags, segments, metrics, layers, schedules, experiments
+    /// View, and change flags, segments, metrics, layers, schedules and experiments
     Edit,
-    /// View, and approves, rejects and reverts decisions; never its own
+    /// View, and approve, reject or revert decisions, except its own
     Approve,
-    /// View, and trips, resumes, raises alarms, sets autonomy and freezes, erases units
+    /// View, trip and resume flags, raise alarms, set autonomy and freezes, and erase units
     Operate,
-    /// All of these, tokens and budgets
+    /// All of the above, and manage tokens and budgets
     Admin,
-    /// Lets a node into the cluster (serve --join-token), and nothing else: takes --expires
+    /// Only join a node to the cluster (serve --join-token); requires --expires
     Join,
-    /// View and edit as an agent: what takes a person it may not do; goes with no approve and no admin
+    /// View and edit, except actions reserved for humans; cannot be combined with approve or admin
     Agent,
     /// Evaluate and track from a web page or app, without access to flag rules
     Browser,
@@ -77,30 +77,30 @@ impl RoleName {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  featureops token create root --role admin                          # the first; from then on everybody needs one
+  featureops token create root --role admin                          # the first token turns authentication on
   featureops token create anna --role edit --role approve
   featureops token create shop --role evaluate --role track --in production --expires +90d
   featureops token create tuner --role agent --in staging --flags checkout-
   featureops token create node-4 --role join --expires +1h -o json | jq -r .secret > join.token
   featureops token create ci --role edit --in staging -o json | jq -r .secret > ci.token
 
-The name is whom the audit names; a person and a service have one each. -o json has the secret in `secret`.")]
+The name appears in the audit log, so give each person and service its own token. -o json has the secret in `secret`.")]
 pub struct CreateArgs {
-    /// Under which name it acts.
+    /// Token name, shown in the audit log.
     id: String,
-    /// What it may do. Repeatable.
+    /// Role to grant. Repeatable.
     #[arg(long = "role", value_name = "ROLE", required = true)]
     roles: Vec<RoleName>,
-    /// In this environment only. Repeatable [default: all].
+    /// Restrict to this environment. Repeatable [default: all].
     #[arg(long = "in", value_name = "ENVIRONMENT")]
     environments: Vec<String>,
-    /// Of flags whose keys begin so only [default: all].
+    /// Restrict to flags with this key prefix [default: all].
     #[arg(long = "flags", value_name = "PREFIX", default_value = "", hide_default_value = true)]
     flag_prefix: String,
-    /// When it ends: RFC 3339, unix seconds or milliseconds, or a span from now on, as +90d or 90d [default: never].
+    /// Expiry: RFC 3339, Unix seconds or milliseconds, or a duration such as 90d [default: never].
     #[arg(long, value_name = "TIME", value_parser = moment)]
     expires: Option<Timestamp>,
-    /// What it is for.
+    /// What the token is for.
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     note: String,
     #[command(flatten)]
@@ -187,13 +187,16 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
         page.line(Tone::Good, format!("{verb} {}: {}", id_of(&token), what(&token)));
         if !answer.secret.is_empty() {
             page.line(Tone::Plain, answer.secret.clone());
-            page.line(Tone::Warn, "this is the only time that it is shown; use it by FEATUREOPS_TOKEN or --token-file");
+            page.line(
+                Tone::Warn,
+                "the secret is shown only once; pass it in FEATUREOPS_TOKEN or --token-file",
+            );
         } else if !args.write.dry_run {
             page.line(
                 Tone::Warn,
                 format!(
-                    "an earlier attempt made it, and its answer had the secret; without it: featureops token revoke {}, and \
-                     create it again",
+                    "an earlier attempt created this token and returned its secret; if you lost it, run \
+                     featureops token revoke {} and create it again",
                     id_of(&token)
                 ),
             );
@@ -239,8 +242,12 @@ async fn list(session: &Session) -> Result<(), Failure> {
                 ]
             })
             .collect();
-        let headings = ["TOKEN", "MAY", "ENDS", "LAST USE HERE", "KEY", "MADE BY", "NOTE"];
-        page.table(&headings, rows, "no tokens; the first one: featureops token create NAME --role admin");
+        let headings = ["TOKEN", "MAY", "ENDS", "LAST USED HERE", "KEY", "CREATED BY", "NOTE"];
+        page.table(
+            &headings,
+            rows,
+            "no tokens; create the first with: featureops token create NAME --role admin",
+        );
     })
 }
 
@@ -269,10 +276,10 @@ fn describe(page: &mut Page, token: &v1::Token) {
         ("token", id_of(token).to_owned()),
         ("may", what(token)),
         ("ends", ends(token)),
-        ("last use here", token.last_use_time.as_ref().map_or("-".to_owned(), |t| moment_text(Some(t)))),
+        ("last used here", token.last_use_time.as_ref().map_or("-".to_owned(), |t| moment_text(Some(t)))),
         ("key", token.key_id.clone()),
         ("made", moment_text(token.create_time.as_ref())),
-        ("made by", principal_text(token.author.as_ref())),
+        ("created by", principal_text(token.author.as_ref())),
         ("note", token.description.clone()),
     ]);
 }

@@ -14,7 +14,7 @@ use featureops_api::rpc::administration_service_client::AdministrationServiceCli
 pub struct TripArgs {
     /// The flag's key.
     key: String,
-    /// Why; the audit keeps it.
+    /// Reason, recorded in the audit log.
     #[arg(long)]
     reason: String,
     #[command(flatten)]
@@ -38,7 +38,7 @@ pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
     session.show(&flag, |page| {
         let safe = flag.safe_variant.as_deref().unwrap_or("the caller's code default");
         let verb = verb(args.write.dry_run, "tripped", "would trip");
-        page.line(Tone::Bad, format!("{verb} flag {}: everybody gets {safe}", key_of(&flag.name)));
+        page.line(Tone::Bad, format!("{verb} flag {}: all users get {safe}", key_of(&flag.name)));
         page.line(Tone::Plain, format!("resume with: featureops resume {} --reason ...", key_of(&flag.name)));
     })
 }

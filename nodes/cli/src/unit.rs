@@ -11,21 +11,19 @@ use featureops_api::rpc::ledger_service_client::LedgerServiceClient;
 
 #[derive(Debug, Subcommand)]
 pub enum UnitCommand {
-    /// Erase a unit: out of experiments, samples and segments' lists. Takes a person.
+    /// Erase a unit from experiments, samples and segment lists. Requires a human caller.
     #[command(
-        after_help = "Its rows, sums, marks and waiting outcomes go, and the experiments' moments become what they would be \
-had it never been seen. The audit tells that a unit was erased, not which. A new exposure of it begins afresh: change \
-the services that report it first.
+        after_help = "Deletes the unit's exposures, metric values and pending events, and removes its contribution to experiment results. The audit log records the erasure but not the key. A new exposure enrolls the unit again, so stop sending its events first.
 
 Examples:
   featureops unit erase --key user-17 --dry-run
   featureops unit erase --key user-17 --all-environments"
     )]
     Erase {
-        /// The unit's key, as services send it.
+        /// The unit's targeting key.
         #[arg(long)]
         key: String,
-        /// In every environment, not only in the one of --environment.
+        /// Erase it in every environment.
         #[arg(long)]
         all_environments: bool,
         #[command(flatten)]
@@ -51,21 +49,24 @@ pub async fn run(session: &Session, command: UnitCommand) -> Result<(), Failure>
     session.show(&erased, |page| {
         let verb = verb(write.dry_run, "erased", "would erase");
         if erased.experiments + erased.waiting + erased.segments == 0 {
-            page.line(Tone::Warn, "nothing was held of this unit: is it spelt as services send it?");
+            page.line(
+                Tone::Warn,
+                "no data found for this unit; check that the key matches what your services send",
+            );
         } else {
             page.line(Tone::Good, format!("{verb} the unit, at position {}", erased.position));
         }
         let some = |count: u32| if count == 0 { "none".to_owned() } else { count_text(u64::from(count)) };
         page.facts([
             ("experiments", some(erased.experiments)),
-            ("arms it was in", some(erased.stays)),
+            ("enrollments", some(erased.stays)),
             ("sums", some(erased.sums)),
-            ("fresh marks", some(erased.marks)),
+            ("recent markers", some(erased.marks)),
             ("sampled", some(erased.sampled)),
-            ("waiting outcomes", some(erased.waiting)),
+            ("pending events", some(erased.waiting)),
             ("segments", some(erased.segments)),
         ]);
-        page.heading("What stays");
+        page.heading("Not erased");
         for stays in &erased.stays_until {
             page.line(Tone::Plain, format!("- {stays}"));
         }

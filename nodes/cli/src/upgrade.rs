@@ -11,17 +11,17 @@ use featureops_api::rpc::upgrade_service_client::UpgradeServiceClient;
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
-    /// Ask every member for its release and feature level, and print what is to be done, in order.
+    /// Show each member's release and feature level, and the remaining upgrade steps.
     #[command(
-        after_help = "A rolling upgrade: learners, then voters, the leader last, one at a time; then the level.
-  featureops upgrade plan                 # repeated after each step
+        after_help = "Upgrade one node at a time: non-voting members, then voters, the leader last. Then raise the feature level.
+  featureops upgrade plan                 # repeat after each step
   featureops upgrade raise --to 3 --dry-run
   featureops upgrade raise --to 3"
     )]
     Plan,
-    /// Raise the cluster's feature level: from then on the log may hold what it brings. There is no way back.
+    /// Raise the cluster's feature level to enable new features. Cannot be undone.
     Raise {
-        /// The level; each member must know it.
+        /// The new level, which every member must support.
         #[arg(long, value_name = "LEVEL")]
         to: u32,
         #[command(flatten)]
@@ -65,12 +65,12 @@ pub(super) async fn fetch_plan(session: &Session) -> Result<v1::UpgradePlan, Fai
 
 fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
     let known = match plan.feature_level_max {
-        0 => "not known while a member is not heard".to_owned(),
+        0 => "unknown while a member is unreachable".to_owned(),
         level => level.to_string(),
     };
-    page.facts([("feature level", plan.feature_level.to_string()), ("every member knows", known)]);
+    page.facts([("feature level", plan.feature_level.to_string()), ("all members support", known)]);
     for level in plan.levels.iter().filter(|level| level.feature_level > plan.feature_level) {
-        page.line(Tone::Plain, format!("level {} brings {}", level.feature_level, level.brings));
+        page.line(Tone::Plain, format!("level {} adds: {}", level.feature_level, level.brings));
     }
     let rows = plan.members.iter().map(|member| {
         let level = if member.feature_level == 0 { "-".to_owned() } else { member.feature_level.to_string() };
@@ -83,13 +83,16 @@ fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
         ]
     });
     page.table(
-        &["NODE", "ROLE", "RELEASE", "KNOWS LEVEL", "FAULT"],
+        &["NODE", "ROLE", "RELEASE", "MAX LEVEL", "FAULT"],
         rows.collect(),
-        "the node is in no cluster",
+        "the node is not in a cluster",
     );
     page.heading("Next");
     if plan.steps.is_empty() {
-        page.line(Tone::Good, "nothing: every member runs the same release, at the highest level it knows");
+        page.line(
+            Tone::Good,
+            "nothing: every member runs the same release, at the highest level it supports",
+        );
     }
     for (number, step) in plan.steps.iter().enumerate() {
         page.line(Tone::Plain, format!("{}. {step}", number + 1));

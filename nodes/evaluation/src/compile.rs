@@ -117,7 +117,7 @@ fn targeting(
         return refused(
             "targeting",
             &flag.targeting,
-            "a flag has rules or targeting, not both: write the rules as targeting, or leave one out",
+            "a flag has rules or targeting, not both; remove one of them",
         );
     }
     let is_variant = |name: &str| find(variants, name).is_some();
@@ -156,7 +156,7 @@ const fn state(flag: &v1::Flag) -> State {
 fn value_type(flag: &v1::Flag) -> Outcome<ValueType> {
     match ValueType::try_from(flag.r#type) {
         Ok(ValueType::Unspecified) | Err(_) => {
-            refused("type", flag.r#type, "a flag has one type: BOOLEAN, STRING, NUMBER or OBJECT")
+            refused("type", flag.r#type, "the type must be BOOLEAN, STRING, NUMBER or OBJECT")
         }
         Ok(value_type) => Ok(value_type),
     }
@@ -170,7 +170,7 @@ fn stale_after_ms(flag: &v1::Flag) -> Outcome<Option<i64>> {
         1..=limits::MAX_STALE_AFTER_SECONDS => refused(
             "stale_after_seconds",
             seconds,
-            "a stale flag serves its safe variant: name one in safe_variant, or set this to 0",
+            "a stale flag serves its safe variant: set safe_variant, or set this to 0",
         ),
         _ => refused(
             "stale_after_seconds",
@@ -215,7 +215,7 @@ fn variants(flag: &v1::Flag) -> Outcome<(ValueType, Box<[Variant]>)> {
                     format_args!("variants[{name}]"),
                     kind_name(value),
                     format_args!(
-                        "the flag's type is {}: give every variant a value of it",
+                        "the flag's type is {}; every variant must have a value of that type",
                         type_name(value_type)
                     ),
                 );
@@ -327,7 +327,7 @@ fn rules(flag: &v1::Flag, variants: &[Variant], conditions: &mut Conditions) -> 
                     return refused(
                         format_args!("rules[{at}].serve"),
                         "",
-                        "a rule serves a variant, a split or a ramp",
+                        "a rule must serve a variant, a split or a ramp",
                     );
                 }
             };
@@ -438,13 +438,17 @@ fn scalar(value: &Value, path: &str) -> Outcome<Scalar> {
 fn text(scalar: Scalar, path: &str) -> Outcome<Box<str>> {
     match scalar {
         Scalar::Text(text) => Ok(text),
-        Scalar::Boolean(value) => refused(path, value, "this operator compares strings: put it in quotes"),
-        Scalar::Number(value) => refused(path, value, "this operator compares strings: put it in quotes"),
+        Scalar::Boolean(value) => {
+            refused(path, value, "this operator compares strings; put the value in quotes")
+        }
+        Scalar::Number(value) => {
+            refused(path, value, "this operator compares strings; put the value in quotes")
+        }
     }
 }
 
 fn number(scalar: &Scalar, path: &str) -> Outcome<f64> {
-    let hint = "order is defined for numbers only: send a number, for a time its unix seconds";
+    let hint = "this operator compares numbers only; for a time, use Unix seconds";
     match scalar {
         Scalar::Number(number) => Ok(*number),
         Scalar::Boolean(value) => refused(path, value, hint),

@@ -223,11 +223,11 @@ pub(crate) fn before_prerequisites<'s>(
             return Some(Evaluation::error(EvaluationError::General, flag.flag_version));
         }
         State::Archived => {
-            trace.step(|| step("flag", "archived: as if it did not exist", false));
+            trace.step(|| step("flag", "archived: treated as not found", false));
             return Some(Evaluation::error(EvaluationError::FlagNotFound, flag.flag_version));
         }
         State::Tripped => {
-            trace.step(|| step("trip", "tripped: everybody is served the safe variant", true));
+            trace.step(|| step("trip", "tripped: all users get the safe variant", true));
             return Some(serve(flag, flag.safe, Reason::Tripped, trace));
         }
         State::Disabled | State::Serving => {}
@@ -248,7 +248,7 @@ pub(crate) fn before_prerequisites<'s>(
         return None;
     }
     let variant = prerequisite::forced_for(flag, context.unit()?)?;
-    trace.step(|| step("forced", "this unit is forced to a variant", true));
+    trace.step(|| step("forced", "this unit has an override", true));
     Some(serve(flag, Some(variant), Reason::TargetingMatch, trace))
 }
 
@@ -271,8 +271,7 @@ pub(crate) fn after_prerequisites<'s>(
                 Serve::Split { stretches, sticky } => match find_bucket(flag, context, trace) {
                     Some(bucket) => {
                         if *sticky {
-                            let finding =
-                                || format!("sticky: its map of {} stretches is kept", stretches.len());
+                            let finding = || format!("sticky: uses {} stored bucket ranges", stretches.len());
                             trace.step(|| step("split", finding(), true));
                         }
                         Evaluation {
@@ -443,7 +442,10 @@ fn counts(context: &Context<'_>, trace: &mut impl Trace) -> bool {
     let counts = context.unit().is_none_or(|unit| unit.len() <= MAX_UNIT_BYTES);
     if !counts {
         trace.step(|| {
-            let finding = format!("the targetingKey has more than {MAX_UNIT_BYTES} bytes: no fact can name it, so it gets no arm");
+            let finding = format!(
+                "the targetingKey has more than {MAX_UNIT_BYTES} bytes, so it cannot be enrolled in the \
+             experiment"
+            );
             step("allocation", finding, false)
         });
     }
@@ -472,9 +474,9 @@ fn honour_receipt<'s>(
         && usize::from(arm) < allocation.arms.len();
     trace.step(|| {
         let finding = if honoured {
-            "of the living generation: its arm is kept"
+            "from the current generation: its arm is kept"
         } else {
-            "of another experiment or generation: not used"
+            "from another experiment or generation: ignored"
         };
         step("receipt", finding, honoured)
     });

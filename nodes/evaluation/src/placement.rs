@@ -66,7 +66,7 @@ impl Placement {
     /// `None`: every unit may be in the experiment.
     pub(crate) fn of(given: &v1::Allocation, generation: Generation) -> Outcome<Option<Box<Self>>> {
         if given.layer.is_empty() && !given.slots.is_empty() {
-            return refused("allocation.slots", given.slots.len(), "slots of no layer: name it in layer");
+            return refused("allocation.slots", given.slots.len(), "slots require a layer");
         }
         if given.layer.is_empty() && given.holdouts.is_empty() {
             return Ok(None);
@@ -76,7 +76,7 @@ impl Placement {
         let ranges = ranges(given);
         let overlap = ranges.iter().zip(ranges.iter().skip(1)).any(|((_, end), (next, _))| next < end);
         if overlap || ranges.last().is_some_and(|(_, end)| *end > BUCKETS) {
-            let message = "slots lie apart from each other, from 0 to 9999";
+            let message = "slots must be from 0 to 9999 and must not overlap";
             return refused("allocation.slots", format_args!("{ranges:?}"), message);
         }
         let id = given.layer.as_str();
@@ -86,7 +86,11 @@ impl Placement {
         let holdout = |(nth, share): (usize, &v1::HoldoutShare)| {
             if share.basis_points > BUCKETS {
                 let path = format!("allocation.holdouts[{nth}].basis_points");
-                return refused(path, share.basis_points, "a holdout holds 0 to 10000 of 10,000");
+                return refused(
+                    path,
+                    share.basis_points,
+                    "a holdout's share must be 0 to 10000 basis points",
+                );
             }
             let id = share.holdout.as_str();
             Ok(Holdout { id: id.into(), hashed: holdout_text(id).into(), end: share.basis_points as u16 })
@@ -103,7 +107,7 @@ impl Placement {
             let at = layer.slots.partition_point(|(_, end)| *end <= slot);
             let own = layer.slots.get(at).is_some_and(|(start, _)| *start <= slot);
             trace.step(|| {
-                let whose = if own { "the experiment's" } else { "not the experiment's" };
+                let whose = if own { "in the experiment" } else { "not in the experiment" };
                 step(format!("layer {}", layer.id), format!("slot {slot} of 10,000 is {whose}"), own)
             });
             if !own {

@@ -29,14 +29,14 @@ pub(crate) fn prerequisites(flag: &v1::Flag, name: Name<'_>) -> Outcome<Box<[Pre
             return refused(path, &given.flag, error);
         }
         if given.flag == name.id {
-            return refused(path, &given.flag, "a flag cannot be its own prerequisite; name another");
+            return refused(path, &given.flag, "a flag cannot be its own prerequisite");
         }
         if flag.prerequisites.iter().take(at).any(|earlier| earlier.flag == given.flag) {
-            return refused(path, &given.flag, "named already; name all its variants there");
+            return refused(path, &given.flag, "duplicate prerequisite; list all its variants in one entry");
         }
         let path = format!("prerequisites[{at}].variants");
         if given.variants.is_empty() {
-            return refused(path, 0, "name the variants of which the other flag must serve one");
+            return refused(path, 0, "list at least one variant of the prerequisite flag");
         }
         within(&path, given.variants.len(), limits::MAX_VARIANTS, "variants")?;
         for (nth, variant) in given.variants.iter().enumerate() {
@@ -54,7 +54,7 @@ pub(crate) fn forced(flag: &v1::Flag, variants: &[Variant]) -> Outcome<Box<[Forc
     let one = |(unit, variant): (&String, &String)| {
         if unit.is_empty() || unit.len() > limits::MAX_UNIT_BYTES {
             let max = limits::MAX_UNIT_BYTES;
-            return refused("forced", unit, format_args!("a unit has 1 to {max} bytes"));
+            return refused("forced", unit, format_args!("a unit must have 1 to {max} bytes"));
         }
         let variant =
             index_of(variants, variant, || format!("forced[{}]", unit.chars().take(80).collect::<String>()))?;
@@ -131,11 +131,11 @@ impl<'s> Asking<'s, '_> {
             return Ok(*served);
         }
         if level > limits::MAX_PREREQUISITE_LEVELS {
-            return Err("too many levels below; it counts as not holding");
+            return Err("prerequisites are nested too deeply; treated as not met");
         }
         let at = self.count;
         if at >= limits::MAX_PREREQUISITE_FLAGS {
-            return Err("too many flags below; it counts as not holding");
+            return Err("too many prerequisite flags; treated as not met");
         }
         // Its place is taken before it is asked, so that a circle finds it there, serving nothing.
         self.count += 1;

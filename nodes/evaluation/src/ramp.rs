@@ -50,7 +50,7 @@ impl Shares {
         }
         let (from, to) = (ramp.start_basis_points, ramp.end_basis_points.unwrap_or(BUCKETS));
         if to > BUCKETS {
-            return refused("end_basis_points", to, "a share is 0 to 10000 basis points");
+            return refused("end_basis_points", to, "a share must be 0 to 10000 basis points");
         }
         if from >= to {
             return refused(
@@ -147,7 +147,7 @@ impl Ramp {
             return refused(
                 path("otherwise"),
                 &given.otherwise,
-                "a ramp leads from one variant to another; this is the one that grows (empty means the flag's default)",
+                "must differ from the variant being ramped up (empty means the flag's default)",
             );
         }
         let shares = Shares::of(given).map_err(|error| CompileError { path: path(&error.path), ..error })?;
@@ -173,23 +173,21 @@ impl Ramp {
         let Shares { start, end, sum, .. } = self.shares;
         let weight = self.shares.weight(second);
         let phase = match second {
-            _ if second < start => "not begun",
+            _ if second < start => "not started",
             _ if second >= end => "over",
-            _ => "under way",
+            _ => "in progress",
         };
         let share = weight as f64 * 100.0 / sum as f64;
-        format!("{phase} at {second}: {share:.2} % have the growing variant, {weight} of {sum}")
+        format!("{phase} at {second}: {share:.2} % get the ramped variant, {weight} of {sum}")
     }
 }
 
 fn second(field: &str, time: Option<&Timestamp>) -> Outcome<i64> {
     match time {
         Some(time) if time.nanos == 0 && (0..MAX_SECOND).contains(&time.seconds) => Ok(time.seconds),
-        Some(time) if time.nanos != 0 => {
-            refused(field, time, "a ramp's times are whole seconds, as clients know no finer time")
-        }
-        Some(time) => refused(field, time.seconds, "a ramp's times lie between 1970 and 9999"),
-        None => refused(field, "", "a ramp has a start_time and an end_time"),
+        Some(time) if time.nanos != 0 => refused(field, time, "a ramp's times must be whole seconds"),
+        Some(time) => refused(field, time.seconds, "a ramp's times must be between 1970 and 9999"),
+        None => refused(field, "", "a ramp needs a start_time and an end_time"),
     }
 }
 

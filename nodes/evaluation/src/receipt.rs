@@ -127,10 +127,10 @@ impl fmt::Display for ReceiptError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Form => "receipt is not 32 characters of url-safe base64 in a known version",
-            Self::UnknownKey => "receipt was sealed with a key that is not live",
+            Self::UnknownKey => "receipt was signed with a key that is no longer active",
             Self::BadTag => "receipt was changed or belongs to another unit",
             Self::OtherCluster => {
-                "receipt was given by the cluster before, after the backup that this one was restored from"
+                "receipt was issued by the original cluster after the restored backup was taken"
             }
             Self::NoUnit => "receipt cannot be verified without a targetingKey",
         })

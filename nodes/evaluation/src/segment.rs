@@ -140,7 +140,11 @@ pub fn compile_segment(
     for (at, clause) in segment.clauses.iter().enumerate() {
         let path = format!("clauses[{at}].conditions");
         if clause.conditions.is_empty() {
-            return refused(path, 0, "a clause needs a condition; who means everybody needs no segment");
+            return refused(
+                path,
+                0,
+                "a clause needs a condition; to match all users, use a rule without a segment",
+            );
         }
         clauses.push(conditions.add(&clause.conditions, &path)?);
     }
@@ -174,18 +178,18 @@ fn check_size(segment: &v1::Segment) -> Outcome<()> {
 /// A condition about segments.
 pub(crate) fn condition(given: &v1::Condition, path: &str) -> Outcome<Condition> {
     if !given.attribute.is_empty() {
-        let message = "a condition about segments asks about the whole context: leave the attribute empty";
+        let message = "a segment condition applies to the whole context: leave the attribute empty";
         return refused(format_args!("{path}.attribute"), &given.attribute, message);
     }
     let values = format!("{path}.values");
     within(&values, given.values.len(), limits::MAX_VALUES, "segments")?;
     if given.values.is_empty() {
-        return refused(values, 0, "name the segments that are asked about");
+        return refused(values, 0, "list at least one segment");
     }
     let one = |(nth, value): (usize, &prost_types::Value)| {
         let path = format!("{values}[{nth}]");
         let Some(Kind::StringValue(id)) = &value.kind else {
-            return refused(path, crate::refusal::kind_name(value), "name a segment by its id, as a text");
+            return refused(path, crate::refusal::kind_name(value), "a segment id must be a string");
         };
         match Name::parse(&Name::format("e", Collection::Segments, id), Collection::Segments) {
             Ok(_) => Ok(Box::from(id.as_str())),
@@ -264,11 +268,11 @@ impl<'s, 'c> Asking<'s, 'c> {
         }
         // The first is no link yet.
         if self.level > limits::MAX_SEGMENT_LEVELS {
-            return say(trace, "too many levels below; nobody counts as being in it");
+            return say(trace, "segments are nested too deeply; treated as not a member");
         }
         let at = self.count;
         if at >= limits::MAX_SEGMENTS_ASKED {
-            return say(trace, "too many segments below; nobody counts as being in it");
+            return say(trace, "too many nested segments; treated as not a member");
         }
         // Its place is taken before it is asked, so that a circle finds it there, holding nobody.
         self.count += 1;
@@ -293,12 +297,12 @@ impl<'s, 'c> Asking<'s, 'c> {
             conditions = rest;
             let context = self.context;
             if all_hold(&segment.attributes, own, context, &mut kept, self, trace) {
-                trace.step(|| step(subject(), format!("in it: clause {at} holds"), true));
+                trace.step(|| step(subject(), format!("member: clause {at} matches"), true));
                 return true;
             }
         }
         let Some(list) = &segment.list else {
-            trace.step(|| step(subject(), "not in it: no clause holds, and nobody is on its list", false));
+            trace.step(|| step(subject(), "not a member: no clause matches and the list is empty", false));
             return false;
         };
         let hashed = self.context.unit_hash();
@@ -309,18 +313,20 @@ impl<'s, 'c> Asking<'s, 'c> {
         };
         trace.step(|| {
             let finding = match hashed {
-                _ if contained => "in it: the unit is on its list".to_owned(),
+                _ if contained => "member: the unit is on the list".to_owned(),
                 Some((key, _)) if key != list.unit_key_id => {
-                    "nobody can tell: its list was made with another unit key than this node's".to_owned()
+                    "unknown: the list was hashed with a different unit key than this node's".to_owned()
                 }
                 Some(_) => {
-                    format!("not in it: no clause holds, and its list of {} is without the unit", list.len())
+                    format!(
+                        "not a member: no clause matches and the unit is not on the list of {}",
+                        list.len()
+                    )
                 }
                 None if self.context.listable_unit().is_some() => {
-                    "nobody can tell: its list was made with a unit key, and this node has none".to_owned()
+                    "unknown: this node has no unit key to read the list with".to_owned()
                 }
-                None => "not in it: no clause holds, and the context has no unit that could be on its list"
-                    .to_owned(),
+                None => "not a member: no clause matches and the context has no targeting key".to_owned(),
             };
             step(subject(), finding, contained)
         });

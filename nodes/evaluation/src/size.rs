@@ -68,7 +68,7 @@ fn weigh(value: &Value, depth: usize, path: &dyn Fn() -> String) -> Outcome<usiz
             return refused(
                 path(),
                 number,
-                "numbers are finite and at most 2^53 - 1 in size, or they would not read back equal; use a string",
+                "numbers must be finite and at most 2^53 - 1 in size, or they lose precision; use a string",
             );
         }
         None | Some(Kind::NullValue(_) | Kind::BoolValue(_) | Kind::NumberValue(_)) => 0,

@@ -24,7 +24,7 @@ pub(crate) fn kept(split: &v1::Split, cut: &[Stretch], path: &str) -> Outcome<Op
     }
     for (nth, entry) in split.variants.iter().enumerate() {
         if split.variants.iter().take(nth).any(|earlier| earlier.variant == entry.variant) {
-            let message = "a sticky split names each variant once: add the weights up";
+            let message = "a sticky split must list each variant once; combine the weights";
             return refused(format_args!("{path}.variants[{nth}].variant"), &entry.variant, message);
         }
     }
@@ -47,7 +47,7 @@ pub(crate) fn kept(split: &v1::Split, cut: &[Stretch], path: &str) -> Outcome<Op
     }
     let stated = split.variants.iter().map(|entry| u64::from(entry.weight_basis_points));
     if !stated.eq(weights.iter().copied()) {
-        let message = "must add up to the weights; leave runs out, they are the server's to write";
+        let message = "must add up to the weights; omit runs and the server computes them";
         return refused(path, format_args!("{weights:?}"), message);
     }
     Ok(Some(stretches))

@@ -97,7 +97,7 @@ impl<'de> Visitor<'de> for &mut Duplicates {
         while let Some(key) = entries.next_key::<String>()? {
             self.path.extend((parent > 0).then_some('.').into_iter().chain(key.chars().take(80)));
             if !seen.insert(key) && self.notes.len() < MAX_NOTES {
-                let message = "this key is written more than once; the last one counts".to_owned();
+                let message = "duplicate key; the last one is used".to_owned();
                 self.notes.push(Note { path: self.path.clone(), message });
             }
             entries.next_value_seed(&mut *self)?;

@@ -79,7 +79,8 @@ impl JoinToken {
         if text.starts_with(PREFIX) {
             return Ok(text.to_owned());
         }
-        Err("join_token: the file holds no token, as 'featureops token create NAME --role join' shows it"
+        Err("join_token: the file does not contain a token; create one with 'featureops token create NAME \
+         --role join'"
             .to_owned())
     }
 }
@@ -244,34 +245,36 @@ macro_rules! keys {
 
 /// Every setting there is.
 pub const KEYS: &[Key] = keys! {
-    "data", "folder of the log, the snapshots and the unit key" => data = folder;
-    "listen", "address and port, as 127.0.0.1:7400; beyond loopback only with TLS and a token" => listen = address;
-    "node", "this node's number in its cluster, its own for good" => node = whole(1..=65_535);
-    "peer_listen", "address and port for the other nodes, as 127.0.0.1:7401; beyond loopback only with peer_tls; empty: this node runs alone"
+    "data", "data folder for the log, snapshots and the unit key" => data = folder;
+    "listen", "client listen address, e.g. 127.0.0.1:7400; non-loopback requires TLS and a token" => listen = address;
+    "node", "this node's permanent id in the cluster" => node = whole(1..=65_535);
+    "peer_listen", "peer listen address, e.g. 127.0.0.1:7401; non-loopback requires peer_tls; empty: standalone"
         => peer_listen = peer_address;
-    "advertise", "host and port by which the other nodes reach it; empty: peer_listen" => advertise = reachable;
-    "join", "peer addresses of nodes to be let in by, as 127.0.0.1:7401,127.0.0.1:7402; empty: it makes a cluster of its own"
+    "advertise", "address advertised to other nodes; empty: peer_listen" => advertise = reachable;
+    "join", "peers to join, e.g. 127.0.0.1:7401,127.0.0.1:7402; empty: start a new cluster"
         => join = reachables;
-    "join_token", "file that holds a token of the role join, or the token itself: shown to be let in where there are tokens"
+    "join_token", "a join token or a file containing one; required if the cluster uses authentication"
         => join_token = join_token;
-    "peer_round_trip_ms", "longest usual time to another node and back, the same on all nodes: heartbeats and elections follow from it"
+    "peer_round_trip_ms", "highest normal round-trip time between nodes; sets heartbeat and election timeouts; must match on \
+     all nodes"
         => peer_round_trip_ms = whole(1..=ROUND_TRIP_MS_MAX);
-    "peer_tls.cert", "PEM file of this node's certificate chain for the other nodes, read again when it changes"
+    "peer_tls.cert", "certificate chain (PEM) for peer connections; reloaded on change"
         => peer_tls.cert = file;
-    "peer_tls.key", "PEM file of its private key" => peer_tls.key = file;
-    "peer_tls.ca", "PEM file of the authority of all nodes: every connection between nodes is of it, both ways"
+    "peer_tls.key", "private key (PEM) for the certificate" => peer_tls.key = file;
+    "peer_tls.ca", "CA certificate (PEM) for mutual TLS between nodes"
         => peer_tls.ca = file;
-    "snapshot_every_entries", "log entries between two snapshots of the state"
+    "snapshot_every_entries", "log entries between snapshots"
         => snapshot_every_entries = whole(100..=100_000_000);
-    "snapshot_every_bytes", "bytes of log entries between two snapshots; a larger snapshot waits for as many as it has"
+    "snapshot_every_bytes", "log bytes between snapshots; at least the size of the last snapshot"
         => snapshot_every_bytes = whole(65_536..=1_099_511_627_776);
-    "log_keep_entries", "log entries kept behind a snapshot, so that a node that lags a little needs none"
+    "log_keep_entries", "log entries kept after a snapshot so that slow followers can catch up"
         => log_keep_entries = whole(10..=100_000_000);
     "drain_timeout_seconds", "how long a stopping node waits for requests in flight" => drain_timeout = seconds(0..=600);
-    "otlp_endpoint", "where traces and metrics go by OTLP over gRPC, as http://127.0.0.1:4317; empty: OTEL_EXPORTER_OTLP_ENDPOINT"
+    "otlp_endpoint", "OTLP/gRPC endpoint for traces and metrics, e.g. http://127.0.0.1:4317; empty: \
+     OTEL_EXPORTER_OTLP_ENDPOINT"
         => otlp_endpoint = collector;
     "log_format", "text or json" => log_format = log_format;
-    "log_filter", "which log lines are written, as info,featureops=debug,openraft=warn" => log_filter = any;
+    "log_filter", "log filter, e.g. info,featureops=debug,openraft=warn" => log_filter = any;
     "llm.provider", "openai (also for compatible servers), anthropic or ollama" => llm.provider = featureops_llm::settings::provider;
     "llm.endpoint", "base URL of the model API; empty: the provider's own" => llm.endpoint = featureops_llm::settings::endpoint;
     "llm.api_key", "key for the model API" => llm.api_key = featureops_llm::settings::api_key;
@@ -281,60 +284,62 @@ pub const KEYS: &[Key] = keys! {
     "llm.timeout_seconds", "deadline of a model call, including retries" => llm.timeout = seconds(1..=600);
     "flagd_ports", "true opens 8013 (evaluation), 8014 (management), 8015 (sync), 8016 (OFREP); or four addresses"
         => fronts.ports = settings::ports;
-    "flagd_environments", "what flagd and OFREP clients see, as base,production: of equal keys the later one's flag"
+    "flagd_environments", "environments served to flagd and OFREP clients, e.g. base,production; later ones take precedence"
         => fronts.environments = settings::environments;
-    "flagd_authorities", "the same by the name a client calls, as eu.flags.example=production+eu"
+    "flagd_authorities", "environments by host name, e.g. eu.flags.example=production+eu"
         => fronts.authorities = settings::authorities;
-    "flagd_certificates", "the same by a name in the client's certificate (tls.client_ca), as shop=production+eu; one that is not named sees nothing"
+    "flagd_certificates", "environments by client certificate name (tls.client_ca), e.g. shop=production+eu; unlisted \
+     clients get no flags"
         => fronts.certificates = settings::certificates;
-    "flagd_stream_deadline", "how long an event or sync stream may last, as 10m; 0: as long as the client wants"
+    "flagd_stream_deadline", "maximum duration of an event or sync stream, e.g. 10m; 0: unlimited"
         => fronts.stream_deadline = settings::duration;
-    "flagd_strict_errors", "true answers UNKNOWN for GENERAL, as flagd does; its clients then try again for seconds"
+    "flagd_strict_errors", "true returns UNKNOWN for GENERAL errors like flagd, which makes its clients retry"
         => fronts.strict_errors = settings::truth;
-    "flagd_disable_sync_metadata", "true answers UNIMPLEMENTED to the deprecated GetMetadata"
+    "flagd_disable_sync_metadata", "true returns UNIMPLEMENTED for the deprecated GetMetadata"
         => fronts.disable_sync_metadata = settings::truth;
-    "anonymous_evaluation", "where callers without a token may evaluate: environments, as production,eu; * or none; by default \
-                             all of them on loopback and none elsewhere" => anonymous = settings::anonymous;
-    "tls.cert", "PEM file of the listeners' certificate chain, read again when it changes; with tls.key"
+    "anonymous_evaluation", "environments that allow evaluation without a token: a list, * or none; default: all on loopback, \
+     otherwise none" => anonymous = settings::anonymous;
+    "tls.cert", "certificate chain (PEM) for client ports; reloaded on change; requires tls.key"
         => tls.cert = file;
-    "tls.key", "PEM file of its private key" => tls.key = file;
-    "tls.client_ca", "PEM file of authorities: whoever connects must show a certificate of one of them"
+    "tls.key", "private key (PEM) for the certificate" => tls.key = file;
+    "tls.client_ca", "require client certificates signed by a CA in this PEM file"
         => tls.client_ca = file;
-    "plain_text", "true listens beyond loopback without TLS, behind a proxy that speaks it" => plain_text = settings::truth;
+    "plain_text", "true allows non-loopback addresses without TLS, for use behind a TLS proxy" => plain_text = settings::truth;
     "console.disabled", "true turns the web console off" => console.disabled = settings::truth;
-    "console.url", "the address that browsers use, as https://flags.example; needed for OIDC" => console.url = any;
+    "console.url", "the address that browsers use, e.g. https://flags.example; needed for OIDC" => console.url = any;
     "oidc.issuer", "URL of the OpenID Connect provider for console sign-in" => console.oidc_issuer = any;
     "oidc.client_id", "the console's client id at that provider" => console.oidc_client_id = any;
     "oidc.client_secret_file", "file with its client secret" => console.oidc_client_secret_file = file;
     "oidc.token_file", "file with the admin token that issues users' tokens" => console.oidc_token_file = file;
-    "oidc.roles", "who may sign in, as group:sre=edit+operate,*@example.com=view" => console.oidc_roles = any;
-    "feature_level_max", "the highest feature level that this node takes part in, as an older release would: for trying an upgrade out"
+    "oidc.roles", "who may sign in, e.g. group:sre=edit+operate,*@example.com=view" => console.oidc_roles = any;
+    "feature_level_max", "highest feature level this node supports; lower it to test an upgrade"
         => feature_level_max = level;
-    "cors_origins", "web pages whose scripts may evaluate flags and report events, as https://shop.example; * lets all evaluate"
+    "cors_origins", "browser origins allowed to evaluate flags and send events, e.g. https://shop.example; * allows \
+     evaluation from any"
         => fronts.cors_origins = settings::origins;
-    "context_values", "added to every flagd and OFREP context over the caller's own, as region=eu,tier=2"
+    "context_values", "attributes that override every flagd and OFREP context, e.g. region=eu,tier=2"
         => fronts.context_values = settings::context_values;
-    "context_from_headers", "headers added to the context over both, as X-Region=region"
+    "context_from_headers", "headers copied into the context, with top precedence, e.g. X-Region=region"
         => fronts.context_headers = settings::context_headers;
-    "kafka.brokers", "bootstrap brokers, as kafka-1:9092,kafka-2:9092" => connectors.kafka.brokers = reachables;
+    "kafka.brokers", "bootstrap brokers, e.g. kafka-1:9092,kafka-2:9092" => connectors.kafka.brokers = reachables;
     "kafka.topics", "topics to read exposures and outcomes from" => connectors.kafka.topics = list;
     "kafka.environment", "the environment of those events" => connectors.kafka.environment = any;
     "kafka.start", "where to begin in a new topic: earliest or latest" => connectors.kafka.start = kafka::Start::parse;
-    "kafka.mapping", "JSON paths of event fields, as user=customer.id,event=name" => connectors.kafka.mapping = kafka::Mapping::parse;
+    "kafka.mapping", "JSON paths of event fields, e.g. user=customer.id,event=name" => connectors.kafka.mapping = kafka::Mapping::parse;
     "kafka.exposure_events", "names of the events that are exposures" => connectors.kafka.exposure_events = list;
-    "kafka.metrics", "event names and their metrics, as Order Completed=revenue" => connectors.kafka.metrics = pairs;
+    "kafka.metrics", "event names and their metrics, e.g. Order Completed=revenue" => connectors.kafka.metrics = pairs;
     "kafka.dead_letter_topic", "topic for copies of invalid records" => connectors.kafka.dead_letter_topic = any;
     "kafka.publish_topic", "topic for decisions, incidents and audit records" => connectors.kafka.publish_topic = any;
     "kafka.tls", "true connects with TLS" => connectors.kafka.tls = settings::truth;
     "kafka.tls_ca", "PEM file of the brokers' CA, instead of the system's" => connectors.kafka.tls_ca = file;
     "kafka.tls_cert", "PEM file of a client certificate" => connectors.kafka.tls_cert = file;
-    "kafka.tls_key", "PEM file of its private key" => connectors.kafka.tls_key = file;
+    "kafka.tls_key", "private key (PEM) for the certificate" => connectors.kafka.tls_key = file;
     "kafka.sasl", "none, plain, scram-sha-256 or scram-sha-512" => connectors.kafka.sasl = kafka::Sasl::parse;
     "kafka.username", "SASL user name" => connectors.kafka.username = any;
     "kafka.password", "SASL password" => connectors.kafka.password = Secret::parse;
-    "redis.url", "the feature store, as redis://host:6379; rediss:// for TLS" => connectors.redis.url = Secret::parse;
-    "redis.key", "key of a user's hash, as user:{targetingKey}" => connectors.redis.key = any;
-    "redis.attributes", "hash fields added to contexts, as plan,spend:number" => connectors.redis.attributes = features::Attribute::parse_list;
+    "redis.url", "the feature store, e.g. redis://host:6379; rediss:// for TLS" => connectors.redis.url = Secret::parse;
+    "redis.key", "key of a user's hash, e.g. user:{targetingKey}" => connectors.redis.key = any;
+    "redis.attributes", "hash fields added to contexts, e.g. plan,spend:number" => connectors.redis.attributes = features::Attribute::parse_list;
     "redis.timeout_ms", "how long an evaluation waits for Redis" => connectors.redis.timeout_ms = whole(1..=1_000);
     "redis.cache_seconds", "how long attributes are cached" => connectors.redis.cache_ttl = seconds(0..=86_400);
     "redis.cache_users", "users in the cache" => connectors.redis.cache_users = whole(0..=10_000_000);
@@ -343,19 +348,19 @@ pub const KEYS: &[Key] = keys! {
     "warehouse.credentials", "keys (AWS_* variables), or role to ask the cloud's metadata service" => connectors.warehouse.credentials = warehouse::Credentials::parse;
     "warehouse.interval_seconds", "longest wait before records are written" => connectors.warehouse.interval = seconds(1..=600);
     "warehouse.buffer_bytes", "unsent records kept during an outage" => connectors.warehouse.buffer_bytes = whole(65_536..=1_073_741_824);
-    "limits.connections", "connections served at once" => limits.connections = whole(1..=1_000_000);
-    "limits.streams_per_connection", "requests in flight on one HTTP/2 connection"
+    "limits.connections", "maximum concurrent connections" => limits.connections = whole(1..=1_000_000);
+    "limits.streams_per_connection", "maximum concurrent requests per HTTP/2 connection"
         => limits.streams_per_connection = whole(1..=65_536);
-    "limits.header_bytes", "bytes of one request's headers" => limits.header_bytes = whole(8_192..=1_048_576);
-    "limits.request_bytes", "bytes of one request message" => limits.request_bytes = whole(65_536..=6_291_456);
-    "limits.request_bytes_in_flight", "bytes of all request messages in flight together"
+    "limits.header_bytes", "maximum size of a request's headers" => limits.header_bytes = whole(8_192..=1_048_576);
+    "limits.request_bytes", "maximum size of a request message" => limits.request_bytes = whole(65_536..=6_291_456);
+    "limits.request_bytes_in_flight", "maximum total size of in-flight requests"
         => limits.request_bytes_in_flight = whole(16_777_216..=1_099_511_627_776);
-    "limits.request_timeout_seconds", "longest time a unary request may take" => limits.request_timeout = seconds(1..=600);
-    "limits.exposure_cache", "units per arm remembered as already exposed" => limits.exposure_cache = whole(1..=134_217_728);
-    "limits.exposure_queue", "implied exposures that may wait for the log" => limits.exposure_queue = whole(512..=16_777_216);
-    "limits.writes_per_second", "commands a second of one token; twice as many at once"
+    "limits.request_timeout_seconds", "timeout for unary requests" => limits.request_timeout = seconds(1..=600);
+    "limits.exposure_cache", "units per arm cached to deduplicate exposures" => limits.exposure_cache = whole(1..=134_217_728);
+    "limits.exposure_queue", "maximum queued automatic exposures" => limits.exposure_queue = whole(512..=16_777_216);
+    "limits.writes_per_second", "writes per second per token; bursts can be twice this"
         => limits.writes_per_second = whole(1..=1_000_000);
-    "limits.fact_requests_per_second", "requests with facts a second of one token; twice as many at once"
+    "limits.fact_requests_per_second", "event requests per second per token; bursts can be twice this"
         => limits.fact_requests_per_second = whole(1..=1_000_000);
 };
 
@@ -397,7 +402,7 @@ fn file(text: &str) -> Result<Option<PathBuf>, String> {
 }
 
 fn address(text: &str) -> Result<SocketAddr, String> {
-    text.parse().map_err(|_| format!("'{text}' is not an address and port, as 127.0.0.1:{PORT}"))
+    text.parse().map_err(|_| format!("'{text}' is not an address and port, e.g. 127.0.0.1:{PORT}"))
 }
 
 fn peer_address(text: &str) -> Result<Option<SocketAddr>, String> {
@@ -417,14 +422,14 @@ fn reachable(text: &str) -> Result<String, String> {
     if text.is_empty() || is_reachable(text) {
         return Ok(text.to_owned());
     }
-    Err(format!("'{}' is not a host and a port, as node-2:7401", text.chars().take(80).collect::<String>()))
+    Err(format!("'{}' is not a host and a port, e.g. node-2:7401", text.chars().take(80).collect::<String>()))
 }
 
 fn reachables(text: &str) -> Result<Vec<String>, String> {
     let entries: Vec<&str> =
         text.split([',', '\n']).map(str::trim).filter(|entry| !entry.is_empty()).collect();
     if entries.len() > MAX_MEMBERS {
-        return Err(format!("names {} addresses; {MAX_MEMBERS} are enough", entries.len()));
+        return Err(format!("lists {} addresses; the limit is {MAX_MEMBERS}", entries.len()));
     }
     entries.into_iter().map(reachable).collect()
 }
@@ -511,7 +516,7 @@ impl NodeConfig {
     fn take_file(&mut self, text: &str) -> Result<(), ConfigError> {
         let fault = |message: String| ConfigError { source: "file", key: String::new(), message };
         if text.len() > FILE_BYTES_MAX {
-            return Err(fault(format!("has {} bytes, over the bound of {FILE_BYTES_MAX}", text.len())));
+            return Err(fault(format!("has {} bytes, over the limit of {FILE_BYTES_MAX}", text.len())));
         }
         let table: toml::Table =
             text.parse().map_err(|error: toml::de::Error| fault(error.message().to_owned()))?;
@@ -543,7 +548,7 @@ impl NodeConfig {
                     source: "file",
                     key: name.to_owned(),
                     message: format!(
-                        "is a {}; a text, a number or a list of texts is accepted",
+                        "is a {}; expected a string, a number or a list of strings",
                         other.type_str()
                     ),
                 });
@@ -602,10 +607,10 @@ fn unknown(
     let near = nearest(compared, names.iter().map(|(_, flat)| flat.as_str()));
     let near = near.and_then(|near| names.iter().find(|(_, flat)| flat == near));
     let message = match near {
-        Some((name, _)) => format!("is not known; the nearest one is '{}'", render(name)),
+        Some((name, _)) => format!("is not known; did you mean '{}'?", render(name)),
         None => {
             let known: Vec<String> = names.iter().map(|(name, _)| render(name)).collect();
-            format!("is not known; there are {}", known.join(", "))
+            format!("is not known; available: {}", known.join(", "))
         }
     };
     ConfigError { source, key: written.chars().take(80).collect(), message }
@@ -637,9 +642,9 @@ mod tests {
     #[test]
     fn an_unknown_name_is_refused_with_the_nearest_known_one() {
         let error = NodeConfig::load(Some("lisen = 'x'"), none(), &[], none()).unwrap_err();
-        assert_eq!(error.to_string(), "file setting 'lisen': is not known; the nearest one is 'listen'");
+        assert_eq!(error.to_string(), "file setting 'lisen': is not known; did you mean 'listen'?");
         let far = NodeConfig::load(Some("zzz = 'x'"), none(), &[], none()).unwrap_err();
-        assert!(far.message.starts_with("is not known; there are data, "), "{far}");
+        assert!(far.message.starts_with("is not known; available: data, "), "{far}");
         let variable = vec![("FEATUREOPS_OTLP_ENDPONT".to_owned(), "x".to_owned())];
         let error = NodeConfig::load(None, variable.clone(), &[], none()).unwrap_err();
         assert!(error.message.contains("FEATUREOPS_OTLP_ENDPOINT"), "{error}");

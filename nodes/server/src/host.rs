@@ -301,7 +301,7 @@ impl Host {
         });
         let (state, applied) = rehearsed.await?;
         let reply = applied.map_err(|violation| {
-            Status::internal(format!("the command would stop the fold: {}", violation.detail))
+            Status::internal(format!("the command would stop the state machine: {}", violation.detail))
         })?;
         let answer = outcome(reply).and_then(|done| read(&state, &done).ok_or_else(|| vanished(&done)));
         // Letting go of a copy takes as long as making it.
@@ -320,7 +320,7 @@ impl Host {
         let _one = self.heavy.acquire().await;
         let (sender, receiver) = oneshot::channel();
         self.compute.run(Box::new(move || drop(sender.send(work())))).await;
-        receiver.await.map_err(|_| Status::internal("the work behind this request did not finish"))
+        receiver.await.map_err(|_| Status::internal("the request's background task did not finish"))
     }
 
     /// Whether a drain has begun.
@@ -386,7 +386,8 @@ impl Host {
             (Some(key), Standing::Good) => Ok(key),
             (_, Standing::Unasked) => Err(refusal::coded(
                 ErrorCode::NotInitialized,
-                "the cluster has no identity yet; facts are taken once this node has joined or started it",
+                "the cluster is not initialized yet; events are accepted once this node has joined or \
+                 created one",
             )),
             (_, standing) => Err(refusal::wrong_unit_key(&standing)),
         }
@@ -429,7 +430,7 @@ fn outcome(reply: log::Reply) -> Result<Done, Status> {
         Some(reply::Result::Done(done)) => Ok(done),
         Some(reply::Result::Refusal(refusal)) => Err(refusal::refused(&refusal)),
         Some(reply::Result::Ingested(_)) | None => {
-            Err(Status::internal("apply answered with no outcome of a command"))
+            Err(Status::internal("the state machine returned no result for the command"))
         }
     }
 }

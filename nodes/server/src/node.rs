@@ -57,9 +57,9 @@ const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
 /// How often gRPC health is brought up to date.
 const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Why a node does not start where nobody could be let in.
-const TOKENS_NEEDED: &str = "listen: beyond loopback a node needs tokens, and there is none: make the first one on loopback (start with --listen \
-                             127.0.0.1:7400, then 'featureops token create NAME --role admin'), or start once with --recover-admin, which \
-                             leaves one in the data folder; a node that is to enter a cluster starts with --join";
+const TOKENS_NEEDED: &str = "listen: a non-loopback address requires a token, and none exists. Create one on loopback (start with \
+ --listen 127.0.0.1:7400, then run 'featureops token create NAME --role admin'), or start once with \
+ --recover-admin to write one to the data folder. To join an existing cluster, use --join";
 /// How long a start waits to be let into a cluster; after that it serves, and goes on asking.
 const JOIN_PATIENCE: Duration = Duration::from_secs(3);
 /// How long flags that are here wait for a unit key that is not; after that they are served, and the key is asked for beside that.
@@ -167,7 +167,7 @@ impl Node {
         let tls = Tls::open(&config.tls).map_err(StartError::new)?.map(Arc::new);
         if !config.fronts.certificates.is_empty() && config.tls.client_ca.is_none() {
             return Err(StartError::new(
-                "flagd_certificates: needs tls.client_ca, by which clients are asked for theirs",
+                "flagd_certificates: needs tls.client_ca to verify client certificates",
             ));
         }
         let peer_tls = PeerTls::open(&config.peer_tls).map_err(StartError::new)?.map(Arc::new);
@@ -213,7 +213,7 @@ impl Node {
             None if config.join.is_empty() && config.advertise.is_empty() => (None, None),
             None => {
                 return Err(StartError::new(
-                    "join, advertise: a node of a cluster needs an address for its peers, too: give --peer-listen",
+                    "join, advertise: a cluster member needs a peer address; set --peer-listen",
                 ));
             }
         };
@@ -227,7 +227,8 @@ impl Node {
             advertised.parse::<SocketAddr>().ok().filter(|address| address.ip().is_unspecified());
         if let Some(unspecified) = unspecified.filter(|_| peer_address.is_some()) {
             return Err(StartError::new(format!(
-                "advertise: the other nodes cannot reach this one at '{unspecified}': name it as they do, as --advertise flags-1:{}",
+                "advertise: the other nodes cannot reach this one at '{unspecified}': set a reachable \
+                 address, e.g. --advertise flags-1:{}",
                 unspecified.port()
             )));
         }
@@ -483,7 +484,7 @@ impl Node {
         let served = async {
             for served in serving {
                 if let Err(error) = served.await {
-                    tracing::error!(error = %error, "serving did not end by itself");
+                    tracing::error!(error = %error, "the server did not stop in time");
                 }
             }
         };
@@ -495,7 +496,10 @@ impl Node {
             crate::telemetry::flush(&host)
         );
         if !flushed {
-            tracing::warn!(waiting = host.exposures.waiting(), "implied exposures were lost in the drain");
+            tracing::warn!(
+                waiting = host.exposures.waiting(),
+                "automatic exposures were lost during shutdown"
+            );
         }
         host.owners.stop().await;
         tasks.shutdown().await;
@@ -512,8 +516,8 @@ fn needs_peers(health: &Health) -> Option<String> {
     let address = own.map_or_else(|| "ADDRESS".to_owned(), |own| own.address.clone());
     (others > 0).then(|| {
         format!(
-            "peer_listen: this data folder is of node {} of a cluster with {others} more members, which would not reach it: start it as it was, \
-             with --peer-listen (they know it at {address})",
+            "peer_listen: this data folder belongs to node {} of a cluster with {others} more members; \
+             start it with --peer-listen (they expect it at {address})",
             health.node
         )
     })
@@ -565,19 +569,20 @@ async fn listen(
     let is_beyond = config.loopback_only && !wanted.ip().is_loopback() && !is_secret;
     if is_beyond && setting == "peer_listen" {
         return Err(StartError::new(format!(
-            "{setting}: '{wanted}' is not a loopback address, and what the nodes of a cluster say to each other would go there in \
-             plain text, keys among it: give every node certificates (--peer-tls-cert, --peer-tls-key, --peer-tls-ca), or listen on \
-             127.0.0.1"
+            "{setting}: '{wanted}' is not a loopback address, so peer traffic, including keys, would be \
+             sent in plain text: give every node certificates (--peer-tls-cert, --peer-tls-key, \
+             --peer-tls-ca), or listen on 127.0.0.1"
         )));
     }
     if is_beyond {
         return Err(StartError::new(format!(
-            "{setting}: '{wanted}' is not a loopback address, and tokens would go there in plain text: give the node \
-             certificates (--tls-cert, --tls-key), or listen on 127.0.0.1; behind a proxy that speaks TLS, --set plain_text=true"
+            "{setting}: '{wanted}' is not a loopback address, so tokens would be sent in plain text: give \
+             the node certificates (--tls-cert, --tls-key), or listen on 127.0.0.1; behind a TLS proxy, \
+             use --set plain_text=true"
         )));
     }
     let listener = environment.transport.listen(wanted).await.map_err(|error| {
-        StartError::new(format!("{setting}: '{wanted}' cannot be taken: {error}; choose another port"))
+        StartError::new(format!("{setting}: '{wanted}' cannot be bound: {error}; choose another port"))
     })?;
     let address = listener.address().map_err(StartError::new)?;
     Ok((listener, address))
@@ -593,7 +598,7 @@ async fn follow_readiness(host: Arc<Host>, health: HealthReporter) {
         let _ = host.log_time_ms();
         let drains = host.is_drained_by_person();
         if drains && !std::mem::replace(&mut drained, drains) {
-            tracing::info!("drained by a person's word: clients are asked to go elsewhere");
+            tracing::info!("drained by an operator; asking clients to reconnect to other nodes");
             host.parting.begin();
         }
         drained = drains;
@@ -615,13 +620,15 @@ fn say_key(own: Option<u64>, needed: u64, has_peers: bool) {
     if own.is_none() && has_peers {
         tracing::warn!(
             needed,
-            "no unit key yet: the other nodes are asked for it; until it comes facts are refused, and flags that ask for a segment's list have no answer"
+            "no unit key yet; requesting it from peers. Until then, events are rejected and flags that use \
+             segment lists cannot be evaluated"
         );
     } else {
         tracing::error!(
             found,
             needed,
-            "the unit key is not the cluster's; until its file is put back facts are refused, and flags that ask for a segment's list have no answer"
+            "the unit key is not the cluster's; until it is restored, events are rejected and flags that \
+             use segment lists cannot be evaluated"
         );
     }
 }
@@ -639,6 +646,6 @@ async fn joined(replica: &Replica) {
     };
     if tokio::time::timeout(JOIN_PATIENCE, entered).await.is_err() {
         let waits = replica.health().joins.unwrap_or_default();
-        tracing::warn!(waits, "not in a cluster yet; serving, and asking on");
+        tracing::warn!(waits, "not in a cluster yet; still trying to join");
     }
 }

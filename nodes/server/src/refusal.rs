@@ -77,7 +77,7 @@ impl From<Failure> for Status {
             Failure::NotLeader(detail) => (
                 Code::Unavailable,
                 "NOT_LEADER",
-                format!("this node cannot write now: {detail}; try again, or ask another node"),
+                format!("this node cannot write now: {detail}; try again, or try another node"),
             ),
             Failure::NotReady(detail) => {
                 (Code::Unavailable, "NOT_READY", format!("{detail}; nothing was written: try again"))
@@ -91,7 +91,8 @@ impl From<Failure> for Status {
                 Code::Unavailable,
                 "HALTED",
                 format!(
-                    "{detail}; nothing was written, evaluation goes on from what flags it has: see /readyz?verbose or 'featureops doctor'"
+                    "{detail}; nothing was written, evaluation continues from the last good state: see \
+                     /readyz?verbose or 'featureops doctor'"
                 ),
             ),
             Failure::TooLarge(detail) => (
@@ -104,7 +105,7 @@ impl From<Failure> for Status {
                 "UNKNOWN_OUTCOME",
                 format!(
                     "{detail}; it is unknown whether it took effect: repeating it with the same request_id \
-                     (facts: the same producer and sequence) is safe"
+                     (events: the same producer and sequence) is safe"
                 ),
             ),
             Failure::Unseen(position) => (
@@ -178,43 +179,44 @@ pub fn coded(code: ErrorCode, message: impl ToString) -> Status {
 /// What rests on the cluster's state, on a node that has none of it yet, and waits for `what`: clients keep what they have, and ask another
 /// node.
 pub fn no_state(what: Option<&str>) -> Status {
-    let why = what.unwrap_or("it waits to be let into its cluster, or catches up with it");
-    let message = format!("this node has no flags yet, and knows no tokens: {why}; ask another node");
+    let why = what.unwrap_or("it is joining or catching up with its cluster");
+    let message = format!("this node has no flags yet and cannot check tokens: {why}; try another node");
     with_reason(Code::Unavailable, "NO_STATE", message, &[])
 }
 
 /// A stream on a connection that has a place for a moment only.
 pub fn no_place() -> Status {
-    let message = "connections of this node are at their bound, and no further stream finds a place; ask another node, or raise \
-                   limits.connections";
+    let message = "this node is at its connection limit and cannot open another stream; try another node, or raise \
+     limits.connections";
     Failure::Overloaded(message.to_owned()).into()
 }
 
 /// A question about a segment whose list this node cannot read.
 pub fn no_unit_key() -> Status {
-    let message = "this node has not the cluster's unit key, and so cannot tell who is on a segment's list; ask another node, or \
-                   `featureops doctor`";
+    let message = "this node lacks the cluster's unit key and cannot read segment lists; try another node, or run \
+     `featureops doctor`";
     with_reason(Code::Unavailable, "NO_UNIT_KEY", message.to_owned(), &[])
 }
 
 /// What needs the cluster's unit key, on a node that has another or none. Another node can do it, and this one once it has the key: so
 /// clients keep their facts, as they would not for a refusal of the log.
 pub fn wrong_unit_key(standing: &Standing) -> Status {
-    let message = format!("{}; ask another node, or {}", standing.fault(), Standing::REMEDY);
+    let message = format!("{}; try another node, or {}", standing.fault(), Standing::REMEDY);
     with_reason(Code::Unavailable, ErrorCode::WrongUnitKey.as_str(), message, &[])
 }
 
 /// What a stream ends with when the node drains.
 pub fn draining() -> Status {
-    let message = "this node is draining: open the stream again, here later or at another node; facts without an answer are \
-                   repeated safely under their producer and sequence";
+    let message = "this node is draining: reopen the stream on another node or later; unacknowledged events are safe \
+     to resend with the same producer and sequence";
     with_reason(Code::Unavailable, "DRAINING", message.to_owned(), &[])
 }
 
 /// A caller that reached the node by a name that is not loopback.
 pub fn foreign_host(authority: &str) -> Status {
     let message = format!(
-        "host '{}' is not loopback, and no token was shown: ask for localhost, 127.0.0.1 or [::1], or show a token",
+        "host '{}' is not loopback, and no token was sent: use localhost, 127.0.0.1 or [::1], or send a \
+         token",
         clip(authority)
     );
     with_reason(Code::PermissionDenied, "FOREIGN_HOST", message, &[])
@@ -232,8 +234,8 @@ pub fn permission_denied(reason: &str, message: String) -> Status {
 
 /// A token in a URL, which every proxy on the way writes down.
 pub fn token_in_query() -> Status {
-    let message = "a token in a URL is refused, whoever's it is: send authorization: Bearer fo_..., and revoke this one, for URLs \
-                   are kept in logs";
+    let message = "tokens in URLs are rejected; send authorization: Bearer fo_..., and revoke this token, because \
+     URLs are often logged";
     with_reason(Code::InvalidArgument, "TOKEN_IN_URL", message.to_owned(), &[])
 }
 
@@ -247,7 +249,7 @@ pub fn too_many(what: String, wait: Duration) -> Status {
 
 /// What the fold refused.
 pub fn refused(refusal: &Refusal) -> Status {
-    let said = shortened(&refusal.message, MESSAGE_CHARACTERS);
+    let said = shortened(&featureops_text::stored::display(&refusal.message), MESSAGE_CHARACTERS);
     let Some(code) = ErrorCode::parse(&refusal.code) else {
         return with_reason(Code::Internal, &clip(&refusal.code), said, &[]);
     };

@@ -6,3 +6,4 @@ pub mod nearest;
 pub mod rule;
 pub mod secret;
 pub mod span;
+pub mod stored;

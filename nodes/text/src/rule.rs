@@ -91,11 +91,11 @@ pub fn parse_named_rule(text: &str) -> Result<(Option<String>, v1::Rule), RuleEr
     let mut parser = Parser { text, tokens: tokens(text)?, next: 0 };
     let id = parser.id();
     let conditions = parser.conditions()?;
-    parser.symbol("->", "'->' and what to serve, as: country = \"DE\" -> on")?;
+    parser.symbol("->", "'->' and what to serve, e.g. country = \"DE\" -> on")?;
     let serve = parser.serve()?;
     match parser.peek().token {
         Token::End => Ok((id, v1::Rule { id: String::new(), conditions, serve: Some(serve) })),
-        _ => Err(parser.error("nothing may follow; another rule is another --rule")),
+        _ => Err(parser.error("unexpected text after the rule; use a separate --rule for each rule")),
     }
 }
 
@@ -114,9 +114,9 @@ pub fn parse_clause(text: &str) -> Result<Vec<v1::Condition>, RuleError> {
     let mut parser = Parser { text, tokens: tokens(text)?, next: 0 };
     let conditions = parser.conditions()?;
     match parser.peek().token {
-        Token::End if conditions.is_empty() => Err(parser.error("a clause has at least one condition")),
+        Token::End if conditions.is_empty() => Err(parser.error("a clause needs at least one condition")),
         Token::End => Ok(conditions),
-        _ => Err(parser.error("conditions are joined by 'and'; nothing else follows them")),
+        _ => Err(parser.error("conditions are joined by 'and'; found unexpected text after the last one")),
     }
 }
 
@@ -156,7 +156,7 @@ fn tokens(text: &str) -> Result<Vec<Placed>, RuleError> {
                             _ => return Err(fault(place, "an escape is one of \\\" \\' \\\\ \\n \\t")),
                         },
                         Some((_, other)) => value.push(other),
-                        None => return Err(fault(at, "this text is not closed by the same quote")),
+                        None => return Err(fault(at, "this string is not closed; add the matching quote")),
                     }
                 }
                 Token::Text(value)
@@ -198,12 +198,13 @@ fn tokens(text: &str) -> Result<Vec<Placed>, RuleError> {
             '(' | ')' => {
                 return Err(fault(
                     at,
-                    "rules have no parentheses but those of in-segment(NAME); a list stands in [ ], an alternative is another rule",
+                    "parentheses are only allowed in in-segment(NAME); use [ ] for a list and a separate \
+                     rule for an alternative",
                 ));
             }
             '&' => return Err(fault(at, "conditions are joined by 'and'")),
             '|' => return Err(fault(at, "there is no 'or': write the alternative as another rule")),
-            _ => return Err(fault(at, "this character has no meaning here")),
+            _ => return Err(fault(at, "unexpected character")),
         };
         found.push(Placed { token, at });
     }
@@ -326,7 +327,9 @@ impl Parser<'_> {
             Token::Word(word) if !matches!(word.as_str(), "and" | "or" | "not" | "in") => word,
             // In quotes an attribute may have any characters.
             Token::Text(text) if !text.is_empty() => text,
-            _ => return Err(self.error_at(placed.at, "expected an attribute of the context, as country")),
+            _ => {
+                return Err(self.error_at(placed.at, "expected an attribute of the context, such as country"));
+            }
         };
         let placed = self.take();
         let (operator, values) = match placed.token {
@@ -344,7 +347,7 @@ impl Parser<'_> {
                 "exists" => (Operator::Exists, Vec::new()),
                 "not" if self.keyword("in") => (Operator::NotIn, self.list()?),
                 "not" if self.keyword("exists") => (Operator::NotExists, Vec::new()),
-                "not" => return Err(self.error("after 'not' comes 'in' or 'exists'")),
+                "not" => return Err(self.error("expected 'in' or 'exists' after 'not'")),
                 _ => return Err(self.error_at(placed.at, OPERATORS)),
             },
             _ => return Err(self.error_at(placed.at, OPERATORS)),
@@ -359,7 +362,7 @@ impl Parser<'_> {
         loop {
             let placed = self.take();
             let (Token::Word(id) | Token::Text(id)) = placed.token else {
-                return Err(self.error_at(placed.at, "expected a segment, as in-segment(beta)"));
+                return Err(self.error_at(placed.at, "expected a segment, e.g. in-segment(beta)"));
             };
             values.push(prost_types::Value { kind: Some(Kind::StringValue(id)) });
             if values.len() > MAX_VALUES {
@@ -381,10 +384,10 @@ impl Parser<'_> {
             Token::Word(word) if word == "true" => Kind::BoolValue(true),
             Token::Word(word) if word == "false" => Kind::BoolValue(false),
             Token::Word(word) => {
-                return Err(self.error_at(placed.at, format!("text stands in quotes: \"{word}\"")));
+                return Err(self.error_at(placed.at, format!("strings must be quoted: \"{word}\"")));
             }
             Token::Symbol("[") => {
-                return Err(self.error_at(placed.at, "a list follows 'in': plan in [\"pro\",\"team\"]"));
+                return Err(self.error_at(placed.at, "a list requires 'in': plan in [\"pro\",\"team\"]"));
             }
             _ => return Err(self.error_at(placed.at, "expected a value: \"text\", a number, true or false")),
         };
@@ -396,12 +399,12 @@ impl Parser<'_> {
         let value = self.value()?;
         match value.kind {
             Some(Kind::StringValue(_)) => Ok(value),
-            _ => Err(self.error_at(at, format!("{operator} compares with text in quotes"))),
+            _ => Err(self.error_at(at, format!("{operator} requires a quoted string"))),
         }
     }
 
     fn list(&mut self) -> Result<Vec<prost_types::Value>, RuleError> {
-        self.symbol("[", "a list, as [\"pro\",\"team\"]")?;
+        self.symbol("[", "a list, e.g. [\"pro\",\"team\"]")?;
         let mut values = vec![self.value()?];
         loop {
             if self.peek().token == Token::Symbol("]") {
@@ -438,7 +441,7 @@ impl Parser<'_> {
         let mut variants = Vec::new();
         loop {
             let variant = self.variant()?;
-            self.symbol("=", "'=' and a weight, as split on=2500,off=7500")?;
+            self.symbol("=", "'=' and a weight, e.g. split on=2500,off=7500")?;
             variants.push(v1::WeightedVariant { variant, weight_basis_points: self.weight()? });
             if variants.len() > MAX_SPLIT {
                 return Err(self.error(format!("a split has at most {MAX_SPLIT} variants")));
@@ -452,7 +455,7 @@ impl Parser<'_> {
         if sum != 10_000 {
             return Err(self.error_at(
                 start,
-                format!("weights are basis points (2500 = 25 %) and sum to 10000; these sum to {sum}"),
+                format!("weights must sum to 100% (10000 basis points); these sum to {sum}"),
             ));
         }
         Ok(v1::rule::Serve::Split(v1::Split { variants, sticky, runs: Vec::new() }))
@@ -465,7 +468,7 @@ impl Parser<'_> {
             Token::Percent(percent) => basis_points_of_percent(percent),
             _ => {
                 return Err(
-                    self.error_at(placed.at, "expected a weight: basis points, or a percentage as 25%")
+                    self.error_at(placed.at, "expected a weight: basis points, or a percentage such as 25%")
                 );
             }
         };
@@ -605,13 +608,13 @@ mod tests {
     #[test]
     fn errors_point_to_the_character() {
         for (text, at, part) in [
-            ("country = DE -> on", 10, "text stands in quotes: \"DE\""),
+            ("country = DE -> on", 10, "strings must be quoted: \"DE\""),
             ("country \"DE\" -> on", 8, "expected an operator"),
             ("country = \"DE\"", 14, "expected '->'"),
             ("country = \"DE -> on", 10, "not closed"),
             ("a = 1 or b = 2 -> on", 6, "there is no 'or'"),
             ("a = 1 and -> on", 10, "expected an attribute"),
-            ("(a = 1) -> on", 0, "no parentheses"),
+            ("(a = 1) -> on", 0, "parentheses are only allowed"),
             ("a in \"x\" -> on", 5, "expected a list"),
             ("a in [] -> on", 6, "expected a value"),
             ("a in [1 2] -> on", 8, "',' or ']'"),
@@ -623,15 +626,15 @@ mod tests {
             ("a = 1 -> ramp on from yesterday to 2", 22, "a time in quotes"),
             ("a = 1 -> ramp on from 1.5 to 2", 22, "whole seconds"),
             ("a = 1 -> ramp on from 101% at 1 to 2", 22, "from 0 to 10000"),
-            ("a = 1 -> on off", 12, "nothing may follow"),
-            ("a contains 1 -> on", 11, "compares with text"),
+            ("a = 1 -> on off", 12, "unexpected text after the rule"),
+            ("a contains 1 -> on", 11, "requires a quoted string"),
             ("a not 1 -> on", 6, "after 'not'"),
             ("a = 1e999 -> on", 4, ""),
             ("in-segment() -> on", 11, "expected a segment"),
             ("in-segment(a b) -> on", 13, "',' or ')'"),
             ("in-segment(a -> on", 13, "',' or ')'"),
             ("not in-segment(3) -> on", 15, "expected a segment"),
-            ("(in-segment(a)) -> on", 0, "no parentheses"),
+            ("(in-segment(a)) -> on", 0, "parentheses are only allowed"),
             ("", 0, "expected an attribute"),
         ] {
             let error = parse_rule(text, "r").unwrap_err();

@@ -16,7 +16,7 @@ pub fn parse_span(text: &str) -> Result<Duration, String> {
     let known = units.all(|unit| ["", "ms", "s", "m", "min", "h", "d"].contains(&unit));
     let span = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text)).ok();
     span.filter(|span| known && u64::try_from(span.as_millis()).is_ok())
-        .ok_or_else(|| format!("'{text}' is not a span of time: write 500ms, 10s, 5m, 72h or 7d"))
+        .ok_or_else(|| format!("'{text}' is not a duration: write 500ms, 10s, 5m, 72h or 7d"))
 }
 
 /// Parses RFC 3339, or unix time: from 100,000,000,000 on it is milliseconds, below it seconds.
@@ -48,7 +48,7 @@ pub fn parse_moment(text: &str) -> Result<Timestamp, String> {
 /// Names the accepted forms.
 pub fn parse_moment_from(text: &str, now_ms: i64) -> Result<Timestamp, String> {
     let Some(span) = text.trim().strip_prefix('+') else {
-        return parse_moment(text).map_err(|message| format!("{message}, or a span from now on (+2h)"));
+        return parse_moment(text).map_err(|message| format!("{message}, or an offset from now (+2h)"));
     };
     let span = i64::try_from(parse_span(span)?.as_millis()).unwrap_or(i64::MAX);
     Ok(timestamp(now_ms.saturating_add(span)))

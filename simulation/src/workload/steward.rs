@@ -274,8 +274,9 @@ impl Steward {
         let act =
             |channel, request| async move { ClusterServiceClient::new(channel).get_cluster(request).await };
         let told = caller.call("ask the newcomer", v1::GetClusterRequest::default(), act).await.ok();
-        let is_sent_back =
-            |cluster: v1::Cluster| cluster.joins.contains("holds a log") || !cluster.excluded.is_empty();
+        let is_sent_back = |cluster: v1::Cluster| {
+            cluster.joins.contains("has existing data") || !cluster.excluded.is_empty()
+        };
         if told.is_some_and(is_sent_back) {
             machine.life.retire();
             self.done("not replaced");

@@ -220,7 +220,10 @@ fn what_is_wrong_with_a_file_is_said_by_name() {
     );
     desk.refuses("--horizon", &shop_with(&file, &[&paid[..], &["--method", "obf"]].concat()));
     desk.refuses("--alpha", &shop_with(&file, &[&paid[..], &["--alpha", "1.5"]].concat()));
-    desk.refuses("names no --metric", &shop_with(&file, &[&paid[..], &["--guardrail", "cost"]].concat()));
+    desk.refuses(
+        "does not match any --metric",
+        &shop_with(&file, &[&paid[..], &["--guardrail", "cost"]].concat()),
+    );
     let one = desk.file("one.csv", "arm,paid\na,1\na,0\n");
     desk.refuses("one arm only", &shop_with(&one, &paid));
     let empty = desk.file("empty.csv", "arm,paid\na,1\na,0\nb,\n");

@@ -127,7 +127,7 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
         assert!(known.acknowledged.units[0] > 0 && known.faults.is_empty(), "{:?}", known.faults);
         let audited = old.ask(&["audit", "list", "--limit", "20"]).unwrap();
         assert!(audited.contains("cluster.note_backup"), "{audited}");
-        assert!(old.ask(&["backup", "verify", file.to_str().unwrap()]).unwrap().contains("is whole"));
+        assert!(old.ask(&["backup", "verify", file.to_str().unwrap()]).unwrap().contains("is intact"));
         let listed = json(&old.ask(&["backup", "list", folder.to_str().unwrap(), "-o", "json"]).unwrap());
         assert_eq!(listed["backups"][0]["tail"]["digest"], manifest["tail"]["digest"]);
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 1, "nothing lies beside it");
@@ -146,10 +146,10 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
         fs::write(&bad, bytes).unwrap();
         old.ask(&["backup", "list", folder.to_str().unwrap()]).unwrap();
         let why = old.ask(&["backup", "list", folder.to_str().unwrap(), "--verify"]).unwrap_err();
-        assert!(why.contains("1 of 2 backups are not whole"), "{why}");
+        assert!(why.contains("1 of 2 backups are damaged"), "{why}");
         fs::remove_file(&bad).unwrap();
         let again = old.ask(&["backup", "create", file.to_str().unwrap()]).unwrap_err();
-        assert!(again.contains("a backup replaces none"), "{again}");
+        assert!(again.contains("never overwrites"), "{again}");
 
         let address = format!("127.0.0.1:{}", Site::another_port());
         let new = Site::new().with("FEATUREOPS_PEER_LISTEN", &address);
@@ -255,12 +255,12 @@ fn what_is_not_exactly_a_backup_is_refused_by_name_and_nothing_is_written() {
             assert!(!to.data.exists(), "{part}: something was written");
         };
         for length in [0, 7, 8, 20, bytes.len() / 2, bytes.len() - 17, bytes.len() - 1] {
-            refuse(&bytes[..length], if length < 8 { "is no backup" } else { "cut off" });
+            refuse(&bytes[..length], if length < 8 { "is not a backup" } else { "truncated" });
         }
-        refuse(b"#!/bin/sh\necho a file of somebody else\n", "is no backup");
+        refuse(b"#!/bin/sh\necho a file of somebody else\n", "is not a backup");
         let mut longer = bytes.clone();
         longer.extend_from_slice(b"more");
-        refuse(&longer, "cut off");
+        refuse(&longer, "truncated");
         let mut chance = Chance::new(seed);
         for _ in 0..flips {
             let (at, bit) = (chance.below(bytes.len() as u64) as usize, chance.below(8));
@@ -293,13 +293,13 @@ fn what_is_not_exactly_a_backup_is_refused_by_name_and_nothing_is_written() {
             draft.finish().map(drop)
         };
         let why = rewritten(&|head| head.format = 2).unwrap_err();
-        assert!(why.contains("of format 2") && !broken.exists(), "{why}");
+        assert!(why.contains("uses format 2") && !broken.exists(), "{why}");
         for (change, part) in [
             (
                 &(|head: &mut BackupHead| head.feature_level = 99) as &dyn Fn(&mut BackupHead),
                 "feature level 99",
             ),
-            (&|head| head.position += 1, "not the one that head and tail speak of"),
+            (&|head| head.position += 1, "does not match its header and trailer"),
         ] {
             rewritten(change).unwrap();
             let why = restored(&to, &broken, &[]).unwrap_err();
@@ -312,14 +312,14 @@ fn what_is_not_exactly_a_backup_is_refused_by_name_and_nothing_is_written() {
         let (key, other) = (site.data.join("unit.key"), site.beside("other.key"));
         fs::write(&other, [1; 16]).unwrap();
         let why = restored(&to, &without, &["--unit-key", other.to_str().unwrap()]).unwrap_err();
-        assert!(why.contains("was counted under") && !to.data.exists(), "{why}");
+        assert!(why.contains("the backup requires") && !to.data.exists(), "{why}");
         fs::write(&other, [1; 15]).unwrap();
         let why = restored(&to, &without, &["--unit-key", other.to_str().unwrap()]).unwrap_err();
         assert!(why.contains("a key has 16 bytes") && !to.data.exists(), "{why}");
         fs::create_dir(&to.data).unwrap();
         fs::write(to.data.join("letter.txt"), "mine").unwrap();
         let why = restored(&to, &with, &[]).unwrap_err();
-        assert!(why.contains("is not empty, it holds `letter.txt`"), "{why}");
+        assert!(why.contains("is not empty (it contains `letter.txt`"), "{why}");
         assert_eq!(fs::read_dir(&to.data).unwrap().count(), 1);
         fs::remove_dir_all(&to.data).unwrap();
         restored(&to, &without, &["--unit-key", key.to_str().unwrap()]).unwrap();

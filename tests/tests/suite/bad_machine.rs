@@ -117,7 +117,10 @@ fn a_full_disk() {
         for refused in [rehearse_flag(&client).await.unwrap_err(), write_flag(&client).await.unwrap_err()] {
             assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused}");
             let said = refused.message();
-            assert!(said.contains("nothing was written") && said.contains("by itself"), "{said}");
+            assert!(
+                said.contains("nothing was written") && said.contains("retry in a few seconds"),
+                "{said}"
+            );
             assert!(!said.contains("unknown whether") && !said.contains("leader"), "{said}");
         }
         assert!(node.runs(), "the process ended: {}", node.output());
@@ -161,7 +164,7 @@ fn a_full_disk() {
         std::fs::create_dir_all(&empty.data).unwrap();
         mirror.fill_disk(true);
         let ended = empty.start_unready().await.map(Node::kill).unwrap_err();
-        assert!(ended.status.is_some() && ended.output.contains("make room"), "{ended}");
+        assert!(ended.status.is_some() && ended.output.contains("free up disk space"), "{ended}");
     });
 }
 

@@ -234,7 +234,7 @@ fn a_node_in_a_minority_evaluates_reads_with_a_word_of_warning_and_writes_nothin
         get.args(["flag", "get", EXPERIMENT, "--environment", "production"]);
         let told =
             get.args(["--server", &format!("http://127.0.0.1:{}", trio.site(3).port)]).output().unwrap();
-        let warned = String::from_utf8_lossy(&told.stderr).contains("may lack the last changes");
+        let warned = String::from_utf8_lossy(&told.stderr).contains("may be missing recent changes");
         assert!(told.status.success() && warned, "{told:?}");
         let refused = trio.site(3).ask(&["trip", EXPERIMENT, "--reason", "x", "--environment", "production"]);
         assert!(refused.is_err(), "{refused:?}");
@@ -244,7 +244,7 @@ fn a_node_in_a_minority_evaluates_reads_with_a_word_of_warning_and_writes_nothin
         site.unset("FEATUREOPS_PEER_LISTEN");
         let ended = site.start_unready().await.unwrap_err();
         assert!(
-            ended.output.contains(&format!("with --peer-listen (they know it at {}", peers.display())),
+            ended.output.contains(&format!("with --peer-listen (they expect it at {}", peers.display())),
             "{ended}"
         );
         site.set("FEATUREOPS_PEER_LISTEN", peers);

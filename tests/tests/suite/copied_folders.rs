@@ -27,9 +27,9 @@ async fn says(site: &Site, word: &str) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let log = std::fs::read_to_string(site.beside("node.log")).unwrap();
-    assert!(log.contains("takes no part in its cluster") && log.contains(word), "{log}");
+    assert!(log.contains("is not participating in its cluster") && log.contains(word), "{log}");
     let members = site.ask(&["cluster", "members"]).unwrap();
-    assert!(members.contains("takes no part"), "{members}");
+    assert!(members.contains("is not participating"), "{members}");
     let members = site.ask(&["cluster", "members", "-o", "json"]).unwrap();
     assert!(members.contains(word), "{members}");
     let doctor = Line(site).run(&["doctor", "-o", "json"]);
@@ -88,7 +88,7 @@ fn a_folder_that_was_copied_or_put_back_and_a_removed_member_take_no_part_and_sa
         trio.nodes.remove(&3).unwrap().kill();
         copy(&backup, &trio.site(3).data);
         let old = trio.site(3).start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
-        says(trio.site(3), "an old one that was put back").await;
+        says(trio.site(3), "outdated").await;
         old.kill();
         trio.patiently(&["cluster", "remove", "3"]).await;
         std::fs::remove_dir_all(&trio.site(3).data).unwrap();

@@ -25,7 +25,7 @@ fn an_environment_and_a_document_from_the_command_line() {
         let line = Line(&site);
 
         line.says(0, "no environments", &["environment", "list"]);
-        line.says(0, "never set", &["environment", "get"]);
+        line.says(0, "default settings", &["environment", "get"]);
         line.ends(2, &["environment", "set"]);
         let shared = line.file("evaluators.json", r#"{"staff": {"==": [{"var": "role"}, "staff"]}}"#);
         let one = line.file("one.json", r#"{"==": [1, 1]}"#);
@@ -89,7 +89,7 @@ fn an_environment_and_a_document_from_the_command_line() {
         let given: Value = serde_json::from_str(DOCUMENT).unwrap();
         assert_eq!(exported["flags"], given["flags"]);
         assert_eq!(exported["$evaluators"], given["$evaluators"]);
-        line.says(0, "kept as flagd", &["flag", "get", "banner"]);
+        line.says(0, "lenient validation", &["flag", "get", "banner"]);
         line.says(0, "import", &["flag", "history", "banner"]);
         let less = line.file(
             "less.yaml",
@@ -126,7 +126,7 @@ fn flags_promoted_from_the_command_line() {
         };
 
         // A rehearsal says what would differ, and nothing comes.
-        line.says(0, "would change 2 flags of prod; 0 archived, 0 as they are", &with(&["--dry-run"]));
+        line.says(0, "would change 2 flags in prod; 0 archived, 0 unchanged", &with(&["--dry-run"]));
         line.says(0, "default_variant, prerequisites", &with(&["--dry-run"]));
         line.ends(3, &["--environment", "prod", "flag", "get", "cart"]);
         assert_eq!(default(), "off");
@@ -134,7 +134,11 @@ fn flags_promoted_from_the_command_line() {
         line.says(8, "flags.checkout.prerequisites", &with(&["--flag", "checkout"]));
         line.says(3, "flags[0]", &with(&["--flag", "nothing"]));
         line.ends(2, &with(&["--flag", "cart", "--prune"]));
-        line.says(8, "name another environment", &["environment", "promote", "--from", "dev", "--to", "dev"]);
+        line.says(
+            8,
+            "choose a different target",
+            &["environment", "promote", "--from", "dev", "--to", "dev"],
+        );
         assert_eq!(default(), "off");
         // What an experiment holds there stays.
         line.ends(
@@ -156,7 +160,7 @@ fn flags_promoted_from_the_command_line() {
             ["create", "e", "--flag", "checkout", "--arm", "off", "--arm", "on", "--primary-metric", "sales"];
         line.ends(0, &[experiment.as_slice(), &create].concat());
         line.ends(0, &[experiment.as_slice(), &["start", "e"]].concat());
-        line.says(4, "an experiment holds it there", &promote);
+        line.says(4, "an experiment uses this flag", &promote);
         line.ends(0, &[experiment.as_slice(), &["stop", "e"]].concat());
         assert_eq!(default(), "off");
 
@@ -164,10 +168,10 @@ fn flags_promoted_from_the_command_line() {
         let told = (&done["changed"], &done["archived"], &done["changedCount"]);
         assert_eq!(told, (&json!(["cart", "checkout"]), &json!(["old"]), &json!(2)));
         assert_eq!(default(), "on");
-        line.says(0, "changed 0 flags of prod; 0 archived, 2 as they are", &promote);
+        line.says(0, "changed 0 flags in prod; 0 archived, 2 unchanged", &promote);
         // In the caller's own name, as an import.
         let agent = ["--principal", "agent:copilot"];
-        line.says(0, "0 flags of prod", &[agent.as_slice(), &promote].concat());
+        line.says(0, "0 flags in prod", &[agent.as_slice(), &promote].concat());
         let document = line.ends(0, &["--environment", "dev", "flag", "export"]);
         let document = line.file("dev.json", &document);
         let import = ["--environment", "prod", "flag", "import", &document, "--dry-run"];
@@ -262,7 +266,7 @@ fn flags_that_rest_on_another_and_units_that_are_forced() {
             "no such variant",
             &["flag", "force", "checkout", "--unit", "qa-1", "--variant", "beta"],
         );
-        line.says(0, "forced units", &["flag", "force", "checkout", "--unit", "qa-1", "--variant", "on"]);
+        line.says(0, "set overrides", &["flag", "force", "checkout", "--unit", "qa-1", "--variant", "on"]);
         let steps = explain("country=FR");
         assert!(steps.contains("on = true, because targeting match") && steps.contains("forced"), "{steps}");
         assert_eq!(line.json(0, &["flag", "get", "checkout"])["forced"], json!({"qa-1": "on"}));
@@ -272,10 +276,10 @@ fn flags_that_rest_on_another_and_units_that_are_forced() {
         let parsed: Value = serde_json::from_str(&document).unwrap();
         let conditions = parsed["flags"]["checkout"]["targeting"]["if"].as_array().unwrap();
         assert_eq!(conditions[0], json!({"in": [{"var": "targetingKey"}, ["qa-1"]]}));
-        line.says(0, "let go of units", &["flag", "unforce", "checkout", "--unit", "qa-1"]);
+        line.says(0, "removed overrides", &["flag", "unforce", "checkout", "--unit", "qa-1"]);
         assert!(explain("country=FR").contains("serves off, not on"));
         let file = line.file("flags.json", &document);
-        line.says(0, "prerequisites and forced units go", &["flag", "import", &file]);
+        line.says(0, "prerequisites and user overrides are replaced", &["flag", "import", &file]);
         assert!(explain("country=FR").contains("on = true"));
         assert!(line.json(0, &["flag", "get", "checkout"]).get("prerequisites").is_none());
         drop(node);
@@ -336,7 +340,7 @@ fn segments_with_clauses_and_a_list_from_a_file() {
         line.says(0, "is not in beta", &["segment", "test", "beta", "--unit", "u1"]);
         line.says(
             0,
-            "clause 0 holds",
+            "clause 0 matches",
             &["segment", "test", "beta", "-a", "email=a@example.com", "-a", "plan=pro"],
         );
         line.says(0, "on = true, because targeting match", &["flag", "explain", "f", "--unit", "u2"]);
@@ -348,10 +352,10 @@ fn segments_with_clauses_and_a_list_from_a_file() {
         let file = line.file("beta.yaml", &printed);
         line.says(0, "set segment beta", &["segment", "set", "beta", "--file", &file]);
         assert_eq!(line.json(0, &["segment", "get", "beta"])["unitCount"], "6000");
-        line.says(0, "the list of segment beta is not in it", &["flag", "lint"]);
+        line.says(0, "the list of segment beta is not exported", &["flag", "lint"]);
         line.ends(0, &["segment", "set", "idle"]);
         line.says(0, "segment-unused", &["flag", "lint"]);
-        line.says(4, "flag f asks about it", &["segment", "delete", "beta"]);
+        line.says(4, "flag f uses it", &["segment", "delete", "beta"]);
         line.says(0, "deleted segment idle", &["segment", "delete", "idle"]);
         line.ends(3, &["segment", "get", "idle"]);
         drop(node);

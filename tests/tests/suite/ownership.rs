@@ -380,7 +380,7 @@ fn a_drained_node_gives_up_owners_lead_and_streams_and_one_that_ends_says_so() {
         three.patiently(&["cluster", "drain", &named, "--validate-only"]).await;
         assert!(three.cluster(leader).await.unwrap().members.iter().all(|member| !member.draining));
         let said = three.site(leader).ask(&["cluster", "drain", &named]).unwrap();
-        assert!(said.contains(&format!("node {leader} owns nothing and does not lead")), "{said}");
+        assert!(said.contains(&format!("node {leader} runs no experiments and is not the leader")), "{said}");
         let (cluster, _) = three.until("drained", |seen| owners(seen)[&leader] == 0).await;
         assert!(cluster.leader != leader && cluster.leader != 0);
         let member = cluster.members.iter().find(|member| member.node == leader).unwrap();

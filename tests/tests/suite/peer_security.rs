@@ -116,15 +116,21 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
         // A token that lets nodes in ends, and does nothing else.
         for (arguments, word) in [
             (&["x", "--role", "join"][..], "--expires"),
-            (&["x", "--role", "join", "--role", "view", "--expires", "1h"][..], "does nothing else"),
-            (&["x", "--role", "join", "--in", "production", "--expires", "1h"][..], "does nothing else"),
+            (
+                &["x", "--role", "join", "--role", "view", "--expires", "1h"][..],
+                "cannot have other roles or a scope",
+            ),
+            (
+                &["x", "--role", "join", "--in", "production", "--expires", "1h"][..],
+                "cannot have other roles or a scope",
+            ),
         ] {
             let why = first.ask(&[&["token", "create"], arguments, root].concat()).unwrap_err();
             assert!(why.contains(word), "{why}");
         }
         let door = made(&first, root, &["door", "--role", "join", "--expires", "1h"]);
         let why = first.ask(&["flag", "list", "--token", &door]).unwrap_err();
-        assert!(why.contains("has no role"), "{why}");
+        assert!(why.contains("lacks the required role"), "{why}");
 
         // Without one it waits, and says for what.
         let token = home.beside("join.token");
@@ -133,9 +139,9 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
             .with("FEATUREOPS_JOIN_TOKEN", &token);
         std::fs::write(&token, "").unwrap();
         let two = second.start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
-        until("the file is said", || logged(&second).contains("holds no token")).await;
+        until("the file is said", || logged(&second).contains("does not contain a token")).await;
         std::fs::write(&token, format!("fo_0123456789abcdef_{}\n", "0".repeat(64))).unwrap();
-        until("a wrong one is said", || logged(&second).contains("revoked, or mistyped")).await;
+        until("a wrong one is said", || logged(&second).contains("revoked, mistyped")).await;
         assert!(!second.data.join("peer.key").exists() && !second.data.join("unit.key").exists());
         // The right one in its place, without a restart: with it come both keys and all that there is.
         std::fs::write(&token, format!("{door}\n")).unwrap();
@@ -155,7 +161,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
             format!("{}{}", text(&ended.stdout), text(&ended.stderr))
         };
         let said = says(&second);
-        assert!(said.contains("peer certificate") && said.contains("members prove who they are"), "{said}");
+        assert!(said.contains("peer certificate") && said.contains("peer authentication is on"), "{said}");
 
         // Revoked: nobody comes in by it any more; an admin may let one in by name, and it gets the keys.
         first.ask(&[&["token", "revoke", "door"], root].concat()).unwrap();
@@ -163,7 +169,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
             .with("FEATUREOPS_JOIN", format!("127.0.0.1:{}", ports[1]))
             .with("FEATUREOPS_JOIN_TOKEN", &token);
         let three = third.start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
-        until("revoked", || logged(&third).contains("revoked, or mistyped")).await;
+        until("revoked", || logged(&third).contains("revoked, mistyped")).await;
         let address = format!("127.0.0.1:{}", ports[2]);
         until("let in by name", || {
             first.ask(&[&["cluster", "add-learner", "3", &address], root].concat()).is_ok()
@@ -172,7 +178,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
         until("it has what there is", || third.ask(&[&["flag", "get", "f"], root].concat()).is_ok()).await;
         same_private(&first.data, &third.data, "peer.key");
         // Its certificate ends soon: it says so itself, and so do those that dial it.
-        until("soon", || says(&first).contains(&format!("that of {address} ends"))).await;
+        until("soon", || says(&first).contains(&format!("that of {address} expires"))).await;
         assert!(says(&third).contains("this node's ends"), "{}", says(&third));
 
         // New files in their place are taken on SIGHUP, without a restart.
@@ -190,9 +196,9 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
         let mut second = second;
         for (files, here, there) in [
             (Some(expired), "its certificate has expired", "has expired"),
-            (Some(foreign), "is of another authority", "is of another authority"),
-            (Some(misnamed), "", "is not of the name that was dialed"),
-            (None, "it speaks no TLS", "speaks no TLS"),
+            (Some(foreign), "is not signed by", "is not signed by"),
+            (Some(misnamed), "", "does not match the host name"),
+            (None, "it does not use TLS", "does not use TLS"),
         ] {
             drop(two.drain().await);
             second = match files {
@@ -208,9 +214,9 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
             until(there, || fault(&first, root, 2).contains(there)).await;
             until(here, || logged(&first).contains(here)).await;
             // Of its own name it can know itself.
-            let misnamed = there.contains("the name that was dialed");
+            let misnamed = there.contains("does not match the host name");
             assert_eq!(
-                says(&second).contains("this node's is not for '127.0.0.1'"),
+                says(&second).contains("this node's is not valid for '127.0.0.1'"),
                 misnamed,
                 "{}",
                 says(&second)
@@ -223,7 +229,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
             .output()
             .unwrap();
         drop(ended);
-        until("no certificate", || logged(&first).contains("it showed no certificate")).await;
+        until("no certificate", || logged(&first).contains("it presented no certificate")).await;
         // Plain text is answered by nobody.
         let raw =
             http::exchange(ports[0], b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n", Duration::from_secs(3)).await;
@@ -391,7 +397,7 @@ fn an_emptied_first_node_that_makes_a_cluster_of_its_own_is_not_ready_and_says_w
         drop(one.drain().await);
         std::fs::remove_dir_all(&first.data).unwrap();
         let one = first.start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
-        until("the log says it", || logged(&first).contains("called by what it is not")).await;
+        until("the log says it", || logged(&first).contains("expects a different node")).await;
         let ready = http::get(first.port, "/readyz?verbose").await.unwrap();
         assert_eq!(ready.status, 503, "{}", ready.body);
         assert!(ready.body.contains("membership"), "{}", ready.body);
@@ -400,13 +406,13 @@ fn an_emptied_first_node_that_makes_a_cluster_of_its_own_is_not_ready_and_says_w
         // What is written there would be lost: it takes nothing, and lets nobody in who asks it before the cluster's members.
         let takes_nothing = || {
             let written = first.ask(&["flag", "set", "ghost", "--type", "boolean", "--variant", "on=true"]);
-            assert!(written.as_ref().is_err_and(|why| why.contains("would be lost")), "{written:?}");
+            assert!(written.as_ref().is_err_and(|why| why.contains("could be lost")), "{written:?}");
         };
         takes_nothing();
         // Whoever finds a node not ready starts it again.
         drop(one.drain().await);
         let one = first.start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
-        until("it is called again", || first.diagnosis().contains("cluster of its own")).await;
+        until("it is called again", || first.diagnosis().contains("created its own cluster")).await;
         takes_nothing();
         let request = featureops_proto::v1::EvaluateRequest {
             environment: "production".into(),

@@ -55,7 +55,7 @@ fn from_the_first_token_to_the_last_and_no_secret_in_any_log() {
         let root = secret_of(&line.ends(0, &["token", "create", "root", "--role", "admin"]));
 
         line.says(9, "a token is needed", &["flag", "list"]);
-        line.says(9, "no such token", &["flag", "list", "--token", "fo_0123"]);
+        line.says(9, "unknown token", &["flag", "list", "--token", "fo_0123"]);
         let ends = |code: i32, arguments: &[&str], token: &str| {
             let with = [arguments, &["--token", token]].concat();
             line.ends(code, &with)
@@ -82,7 +82,7 @@ fn from_the_first_token_to_the_last_and_no_secret_in_any_log() {
         let audit = ends(0, &["audit", "list"], &root);
         assert!(audit.contains("human:anna ") && audit.contains("human:local (unverified)"), "{audit}");
         assert!(!audit.contains("human:anna (unverified)"), "{audit}");
-        line.says(0, "callers show tokens", &["doctor", "--token", &root]);
+        line.says(0, "token authentication is on", &["doctor", "--token", &root]);
 
         // A service's client shows one, too.
         let told = Arc::new(AtomicU64::new(0));
@@ -238,7 +238,7 @@ fn a_node_behind_tls_is_reached_by_those_who_trust_it_and_takes_new_certificates
     // One that has ended is not taken in place of one that has not.
     authority.sign_between("node", "20200101000000Z", "20210101000000Z");
     until("an ended one is said", &|| {
-        text(&node.run(&site, &["doctor", "--ca-cert", ca]).stdout).contains("that lies there now ended")
+        text(&node.run(&site, &["doctor", "--ca-cert", ca]).stdout).contains("new certificate expired")
     });
     node.ends(&site, 0, &["flag", "list", "--ca-cert", ca]);
     // SIGHUP takes it at once.

@@ -175,7 +175,7 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             let leads = leader(&sites[..3], None).await;
             let at = left.iter().copied().find(|at| *at != leads).unwrap_or(leads);
             let why = sites[2].ask(&["upgrade", "raise", "--to", &newer]).unwrap_err();
-            assert!(why.contains(&format!("not every member knows feature level {newer}")), "{why}");
+            assert!(why.contains(&format!("not every member supports feature level {newer}")), "{why}");
             for old in &left {
                 assert!(why.contains(&format!("node {} ", old + 1)), "{why}");
             }
@@ -241,7 +241,7 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
         }
         let why = sites[0].ask(&["cluster", "add-learner", "4", &peers[3]]).unwrap_err();
         assert!(
-            why.contains("node 4") && why.contains(&format!("knows feature levels up to {older}")),
+            why.contains("node 4") && why.contains(&format!("supports feature levels up to {older}")),
             "{why}"
         );
         drop(late);

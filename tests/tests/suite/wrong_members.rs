@@ -128,7 +128,7 @@ fn a_members_number_taken_again_and_a_node_of_another_cluster_stay_out() {
         let node = again.start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
         until("the number is said to be taken", || {
             let log = logged(&again);
-            log.contains("node number 3 is in use") && log.contains("under another number")
+            log.contains("node id 3 is in use") && log.contains("with another id")
         })
         .await;
         // It has no flags, and says so: an empty set would take good ones out of clients' caches.
@@ -137,7 +137,7 @@ fn a_members_number_taken_again_and_a_node_of_another_cluster_stay_out() {
         let answer = featureops_tests::http::request(again.port, "POST", path, json, b"{}").await.unwrap();
         assert!(answer.status == 503 && answer.body.contains("PROVIDER_NOT_READY"), "{answer:?}");
         // Nor does it found a cluster beside the one that it asks.
-        Line(&again).says(4, "where a cluster answers", &["cluster", "init"]);
+        Line(&again).says(4, "the existing cluster", &["cluster", "init"]);
         writes(&trio, "meanwhile").await;
         assert_eq!(trio.cluster(1)["members"].as_array().unwrap().len(), 3);
         node.kill();
@@ -165,7 +165,7 @@ fn a_members_number_taken_again_and_a_node_of_another_cluster_stay_out() {
         let node = own.start_unready().await.unwrap_or_else(|ended| panic!("{ended}"));
         let mut said = String::new();
         let begin = Instant::now();
-        while !said.contains("was told to join") {
+        while !said.contains("is configured to join") {
             assert!(begin.elapsed() < PATIENCE, "{said}");
             tokio::time::sleep(Duration::from_millis(200)).await;
             said = featureops_tests::http::get(own.port, "/readyz?verbose").await.unwrap().body;
@@ -344,11 +344,8 @@ fn a_member_with_another_peer_key_is_named_and_no_other_voter_may_be_stopped() {
         trio.nodes.remove(&3).unwrap().kill();
         std::fs::write(trio.site(3).data.join("peer.key"), [7; 32]).unwrap();
         let _third = trio.site(3).start_unready().await.unwrap();
-        until("the doctor names the key", || {
-            trio.site(1).diagnosis().contains("its peer key is not this node's")
-        })
-        .await;
+        until("the doctor names the key", || trio.site(1).diagnosis().contains("its peer key differs")).await;
         let drain = || trio.site(1).ask(&["cluster", "drain", "2", "--wait", "1"]);
-        until("a drain ends badly", || drain().is_err_and(|why| why.contains("are needed to write"))).await;
+        until("a drain ends badly", || drain().is_err_and(|why| why.contains("a quorum needs"))).await;
     });
 }

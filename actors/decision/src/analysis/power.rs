@@ -39,7 +39,7 @@ impl core::fmt::Display for GoalError {
     fn fmt(&self, formatter: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::Range(what) => write!(formatter, "{what}"),
-            Self::Unreachable => write!(formatter, "no size up to 1e15 units reaches this power"),
+            Self::Unreachable => write!(formatter, "no sample size up to 1e15 units reaches this power"),
         }
     }
 }
@@ -105,7 +105,7 @@ pub fn units_for_proportions(
         return Err(GoalError::Range("both proportions must lie between 0 and 1; a smaller effect may help"));
     }
     if control == treatment {
-        return Err(GoalError::Range("the two proportions are equal: no size tells them apart"));
+        return Err(GoalError::Range("the two proportions are equal, so there is no effect to detect"));
     }
     let k = goal.ratio;
     let (z_alpha, z_power) = (normal_quantile(1.0 - goal.alpha / 2.0), normal_quantile(goal.power));

@@ -244,10 +244,10 @@ fn without_echoes(units: &Units, scores: &[f64], told: Vec<Told>) -> Vec<Told> {
 fn check(units: &Units, search: Search) -> Result<(), SearchError> {
     let len = units.outcomes.len();
     if len > UNITS_MAX {
-        return Err(SearchError::Shape("more units than are looked at; take a sample"));
+        return Err(SearchError::Shape("too many units to search; take a sample"));
     }
     if units.dimensions.len() > DIMENSIONS_MAX {
-        return Err(SearchError::Shape("more dimensions than are looked at"));
+        return Err(SearchError::Shape("too many dimensions to search"));
     }
     let even = units.hashes.len() == len
         && units.treated.len() == len
@@ -264,7 +264,7 @@ fn check(units: &Units, search: Search) -> Result<(), SearchError> {
     }
     let inside = |value: f64| value > 0.0 && value < 1.0;
     if !inside(search.treated_share) {
-        return Err(SearchError::Range("the chance to be treated must lie between 0 and 1"));
+        return Err(SearchError::Range("the treatment probability must lie between 0 and 1"));
     }
     if !inside(search.alpha) {
         return Err(SearchError::Range("alpha must lie between 0 and 1"));

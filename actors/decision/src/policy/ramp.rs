@@ -89,19 +89,21 @@ impl Wait {
     pub fn text(&self) -> String {
         match self {
             Self::Hold { until_ms } => {
-                format!("the step is held until {}", featureops_proto::timestamp(*until_ms))
+                format!("the current step lasts until {}", featureops_proto::timestamp(*until_ms))
             }
             Self::Units { units, units_min } => {
-                format!("the treatment has {units} exposed units of {units_min} that the step asks for")
+                format!("the treatment has {units} exposed units; this step requires {units_min}")
             }
             Self::Guardrail { metric, harm, limit } => format!(
-                "guardrail {metric}: harm is estimated at {} %, beyond its limit of {} %, though not beyond doubt",
-                ten_digits(harm * 100.0),
-                ten_digits(limit * 100.0)
+                "guardrail {metric}: the estimated regression of {:.1}% exceeds its limit of {:.1}%, but is \
+                 not yet significant",
+                harm * 100.0,
+                limit * 100.0
             ),
             Self::Cap { wanted, cap } => {
                 format!(
-                    "the next step is {wanted} basis points, new arms may have {cap}: raise the budget, or promote"
+                    "the next step is {wanted} basis points, but new variants are capped at {cap}; raise \
+                     the budget, or promote"
                 )
             }
         }

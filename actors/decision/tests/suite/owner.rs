@@ -369,7 +369,7 @@ fn an_alarm_is_not_replayed_its_evidence_is_the_monitors() {
     };
     let unavailable = replay(&alarm).unwrap_err();
     assert_eq!(unavailable, Unavailable::Alarm);
-    assert!(unavailable.to_string().contains("its evidence is the monitor's"));
+    assert!(unavailable.to_string().contains("triggered by an external alarm"));
     // Inputs would change nothing: no policy of this crate made it.
     let with_inputs = v1::Decision { inputs: Some(view().inputs), ..alarm };
     assert_eq!(replay(&with_inputs), Err(Unavailable::Alarm));

@@ -142,7 +142,8 @@ fn findings(data: &[Finding], report: &Report<'_>) -> Vec<Finding> {
     let mismatch = report.srm().filter(|_| report.mismatches()).map(|p| Finding {
         id: "sample_ratio",
         text: format!(
-            "sample ratio mismatch: units do not follow the weights (p = {}); no effect can be trusted",
+            "sample ratio mismatch: the arm sizes do not match the traffic split (p = {}), so the results \
+             are unreliable",
             p_text(p)
         ),
         blocks: true,

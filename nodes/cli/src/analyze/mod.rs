@@ -136,7 +136,7 @@ pub fn parse_prior(text: &str) -> Result<Prior, String> {
         .split_once(',')
         .and_then(|(mean, sd)| Some(Prior { mean: mean.trim().parse().ok()?, sd: sd.trim().parse().ok()? }));
     let possible = |prior: &Prior| prior.mean.is_finite() && prior.sd.is_finite() && prior.sd > 0.0;
-    numbers.filter(possible).ok_or_else(|| "must be MEAN,SD, as 0,0.1".to_owned())
+    numbers.filter(possible).ok_or_else(|| "must be MEAN,SD, e.g. 0,0.1".to_owned())
 }
 
 impl AnalyzeArgs {
@@ -179,7 +179,7 @@ impl AnalyzeArgs {
             if value > low && value < high {
                 Ok(())
             } else {
-                Err(Failure::usage(format!("{name} is {value}; it must lie above {low} and below {high}")))
+                Err(Failure::usage(format!("{name} is {value}; it must be above {low} and below {high}")))
             }
         };
         inside("--alpha", self.alpha, 0.0, 0.5)?;

@@ -37,18 +37,18 @@ const COLUMNS: [&str; 12] = [
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// One record of the API a line.
+    /// One JSON record per line.
     Jsonl,
-    /// A line of names, then one record a line.
+    /// A header row, then one record per row.
     Csv,
 }
 
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// Where to; - for standard output. A file that is there is not replaced.
+    /// Output file, or - for standard output. An existing file is never overwritten.
     #[arg(value_name = "FILE")]
     to: PathBuf,
-    /// [default: by the file's ending, else jsonl]
+    /// Export format [default: from the file extension, otherwise jsonl]
     #[arg(long, value_enum)]
     format: Option<Format>,
 }
@@ -81,11 +81,11 @@ impl Chain {
             self.first = number;
             self.begins_behind.clone_from(&record.previous_hash);
             if number == 1 && !record.previous_hash.is_empty() {
-                return Err("record 1 names a record before it".to_owned());
+                return Err("record 1 refers to a previous record".to_owned());
             }
         } else if number != self.last + 1 || record.previous_hash != self.head {
             return Err(format!(
-                "record {number} is not linked to record {}: one is missing, or was put in",
+                "record {number} is not linked to record {}: a record was removed or inserted",
                 self.last
             ));
         }
@@ -133,7 +133,7 @@ fn parse_row(row: &csv::StringRecord) -> Result<AuditRecord, String> {
     let field = |at: usize| row.get(at).unwrap_or_default();
     let number = |at: usize| {
         let name = COLUMNS.get(at).copied().unwrap_or_default();
-        field(at).parse::<u64>().map_err(|_| format!("{name} '{}' is no number", field(at)))
+        field(at).parse::<u64>().map_err(|_| format!("{name} '{}' is not a number", field(at)))
     };
     let kind = field(3).to_ascii_uppercase();
     // As the table shows it: without what stands before each name, if anything does.
@@ -145,7 +145,7 @@ fn parse_row(row: &csv::StringRecord) -> Result<AuditRecord, String> {
         position: number(1)?,
         time: match field(2) {
             "" => None,
-            text => Some(text.parse().map_err(|_| format!("time '{text}' is no time"))?),
+            text => Some(text.parse().map_err(|_| format!("time '{text}' is not a valid time"))?),
         },
         principal: Some(Principal {
             kind: kind.into(),
@@ -156,8 +156,8 @@ fn parse_row(row: &csv::StringRecord) -> Result<AuditRecord, String> {
         resource: field(7).to_owned(),
         detail: field(8).to_owned(),
         refused: field(9).to_owned(),
-        previous_hash: unhex(field(10)).ok_or("previous_hash is no hash")?,
-        hash: unhex(field(11)).ok_or("hash is no hash")?,
+        previous_hash: unhex(field(10)).ok_or("previous_hash is not a valid hash")?,
+        hash: unhex(field(11)).ok_or("hash is not a valid hash")?,
     })
 }
 
@@ -179,7 +179,7 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
     }
     let folder = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if to.symlink_metadata().is_ok() {
-        return Err(said(std::io::Error::new(std::io::ErrorKind::AlreadyExists, "there is such a file")));
+        return Err(said(std::io::Error::new(std::io::ErrorKind::AlreadyExists, "the file already exists")));
     }
     let draft = tempfile::NamedTempFile::new_in(folder).map_err(said)?;
     let chain = written(session, draft.as_file(), format).await?;
@@ -227,13 +227,13 @@ async fn written(session: &Session, to: impl Write, format: Format) -> Result<Ch
         while chain.last < kept.last {
             let record = match records.message().await {
                 Ok(Some(record)) => record,
-                Ok(None) => return Err(broken(format!("it ended behind record {}", chain.last))),
+                Ok(None) => return Err(broken(format!("it ended after record {}", chain.last))),
                 Err(status) => return Err(session.client.stream_failure(&status)),
             };
             if chain.first == 0 && record.number != kept.first {
                 return Err(Failure::new(
                     Exit::Refused,
-                    "the oldest records left while they were read: try again",
+                    "the oldest records expired during the export; try again",
                 ));
             }
             chain.add(&record).map_err(broken)?;
@@ -243,7 +243,7 @@ async fn written(session: &Session, to: impl Write, format: Format) -> Result<Ch
             }
         }
         if chain.head != kept.head {
-            return Err(broken("its head is not the one that the node named".to_owned()));
+            return Err(broken("its last hash differs from the one the node reported".to_owned()));
         }
     }
     to.flush().map_err(|error| Failure::output(&error))?;
@@ -285,10 +285,13 @@ pub fn verify(session: &Session, path: &Path, head: Option<&str>) -> Result<(), 
         page.line(Tone::Good, format!("intact: records {first} to {last}"));
         page.facts([("head", found.clone())]);
         if !is_whole {
-            page.line(Tone::Plain, format!("it begins behind hash {}", hex(&chain.begins_behind)));
+            page.line(Tone::Plain, format!("it starts after hash {}", hex(&chain.begins_behind)));
         }
         if head.is_none() {
-            page.line(Tone::Warn, "that nothing is missing at its end only the head says: give --head HASH, as 'audit verify' prints it");
+            page.line(
+                Tone::Warn,
+                "to detect truncation, pass --head HASH with the hash that 'audit verify' prints",
+            );
         }
     })
 }
@@ -309,7 +312,7 @@ fn checked(source: impl Read) -> Result<Chain, String> {
                 continue;
             }
             let record: AuditRecord = parse_message(text.trim())
-                .map_err(|why| format!("line {number} is no audit record: {why}"))?;
+                .map_err(|why| format!("line {number} is not an audit record: {why}"))?;
             chain.add(&record).map_err(|why| format!("line {number}: {why}"))?;
         }
     } else {
@@ -318,17 +321,19 @@ fn checked(source: impl Read) -> Result<Chain, String> {
         if !names.iter().eq(COLUMNS) {
             let mut wanted = String::new();
             let _ = write!(wanted, "{}", COLUMNS.join(","));
-            return Err(format!("it is no export: its first line is neither a record in JSON nor {wanted}"));
+            return Err(format!(
+                "not an audit export: its first line is neither a record in JSON nor {wanted}"
+            ));
         }
         for (number, row) in reader.records().enumerate() {
             let at = number + 2;
             let row = row.map_err(|error| format!("line {at}: {error}"))?;
-            let record = record_of(&row).map_err(|why| format!("line {at} is no audit record: {why}"))?;
+            let record = record_of(&row).map_err(|why| format!("line {at} is not an audit record: {why}"))?;
             chain.add(&record).map_err(|why| format!("line {at}: {why}"))?;
         }
     }
     if chain.first == 0 {
-        return Err("it holds no record".to_owned());
+        return Err("it contains no records".to_owned());
     }
     Ok(chain)
 }

@@ -36,14 +36,14 @@ pub struct SimulateArgs {
     /// thompson, top-two, ucb1, kl-ucb, epsilon-greedy or fixed.
     #[arg(long, value_enum, default_value = "thompson", hide_possible_values = true)]
     policy: Policy,
-    /// Control's least traffic in basis points. A live experiment keeps 500 by default.
-    #[arg(long, value_name = "BP", default_value_t = 0, value_parser = value_parser!(u32).range(..=10_000))]
+    /// Minimum traffic to control, in percent or basis points. A live experiment keeps 5% by default.
+    #[arg(long, value_name = "SHARE", default_value_t = 0, value_parser = crate::layer::parse_share)]
     control_floor: u32,
-    /// The most traffic for all other arms together, in basis points.
-    #[arg(long, value_name = "BP", default_value_t = 10_000, value_parser = value_parser!(u32).range(..=10_000))]
+    /// The most traffic for all other arms together, in percent or basis points.
+    #[arg(long, value_name = "SHARE", default_value_t = 10_000, value_parser = crate::layer::parse_share)]
     new_arm_cap: u32,
-    /// Basis points of users who are assigned at random [default: 1000 for epsilon-greedy, otherwise 100].
-    #[arg(long, value_name = "BP", value_parser = value_parser!(u32).range(100..10_000))]
+    /// Share of users who are assigned at random [default: 10% for epsilon-greedy, otherwise 1%].
+    #[arg(long, value_name = "SHARE", value_parser = parse_exploration)]
     exploration: Option<u32>,
     /// Users between two decisions [default: 100, or 1% of a horizon below 10,000].
     #[arg(long, value_name = "B", value_parser = value_parser!(u64).range(1..))]
@@ -95,6 +95,13 @@ fn scenario(args: &SimulateArgs) -> Result<Scenario, Failure> {
         new_arm_cap: args.new_arm_cap,
         stop_at: args.stop_at,
     })
+}
+
+fn parse_exploration(text: &str) -> Result<u32, String> {
+    match crate::layer::parse_share(text)? {
+        share @ 100..10_000 => Ok(share),
+        _ => Err("must be at least 1% and below 100%".to_owned()),
+    }
 }
 
 pub fn run(output: Option<Output>, args: &SimulateArgs) -> Result<(), Failure> {

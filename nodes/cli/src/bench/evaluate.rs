@@ -100,7 +100,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
                 cost(&ours, &echoes)
             )),
         Figure::beside("evaluate, every unit new", "/s", &new.rates, "bare gRPC echo", &echoes.rates)
-            .note(format!("{written} of {shown} implied exposures are in the log; {}", latency(&new))),
+            .note(format!("{written} of {shown} automatic exposures are in the log; {}", latency(&new))),
         Figure::beside(
             "evaluate stream",
             "/s",

@@ -85,8 +85,8 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let bar = Bar::AtLeast(100_000.0);
     let mut figures = vec![
         Figure::beside("facts by unit", "/s", &unit, name, &bare).bar(bar).note(format!(
-            "{PRODUCERS} producers, {BATCHES_IN_FLIGHT} batches of {BATCH} each in flight, {UNITS} units exposed \
-             before; {:.1} bytes a fact in the log, {:.1} with a receipt",
+            "{PRODUCERS} producers, {BATCHES_IN_FLIGHT} batches of {BATCH} each in flight, {UNITS} units \
+             exposed before; {:.1} bytes per event in the log, {:.1} with a receipt",
             bytes(false),
             bytes(true)
         )),

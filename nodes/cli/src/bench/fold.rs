@@ -83,9 +83,9 @@ impl Fold {
 
     fn apply(&mut self, bytes: &[u8]) -> Result<log::Reply, Failure> {
         self.position += 1;
-        self.state
-            .apply(self.position, bytes, &mut Vec::new())
-            .map_err(|violation| Failure::internal(format!("the fold stopped: {}", violation.detail)))
+        self.state.apply(self.position, bytes, &mut Vec::new()).map_err(|violation| {
+            Failure::internal(format!("the state machine stopped: {}", violation.detail))
+        })
     }
 
     fn command(&mut self, command: entry::Command) -> Result<(), Failure> {

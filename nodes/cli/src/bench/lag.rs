@@ -69,7 +69,8 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     let tick_ms = tick_ms as f64;
     let bar = Bar::AtMost(2_000.0);
     let note = format!(
-        "{REPEATS} repeats from {shortest:.0} to {longest:.0} ms; log time ticks every {tick_ms:.0} ms{}",
+        "{REPEATS} repeats from {shortest:.0} to {longest:.0} ms; cluster time ticks every {tick_ms:.0} \
+         ms{}",
         if given_up > 0 { format!("; {given_up} moved nothing within {PATIENCE:?}") } else { String::new() }
     );
     let name = "mean wait for a tick";

@@ -86,7 +86,7 @@ fn run() -> Result<Vec<Figure>, Failure> {
         Figure::beside("ledger, an outcome by unit", "ns", &outcome_ns, "bare memory, one word", &memory_ns)
             .bar(Bar::AtMost(600.0))
             .note(format!(
-                "an exposure {:.0} ns; the longest entry of {BATCH} outcomes {:.1} ms, the fold among them",
+                "an exposure {:.0} ns; the longest entry of {BATCH} outcomes {:.1} ms, including compaction",
                 median(&exposure_ns),
                 longest_ns / 1e6
             )),
@@ -162,11 +162,11 @@ fn stalls() -> Result<Vec<Figure>, Failure> {
     let (thin_ns, _) = fold.offer(one())?;
     let view = fold.view("many")?;
     if view.thinned == 0 {
-        return Err(Failure::internal("the budget was full and nobody left"));
+        return Err(Failure::internal("the budget was full and no unit was dropped"));
     }
     let thin = Figure::new("ledger, thinning", "ms", thin_ns / 1e6)
         .bar(Bar::AtMost(50.0))
-        .note(format!("one unit too many: {} of {budget} leave at once", view.thinned));
+        .note(format!("one unit too many: {} of {budget} are dropped at once", view.thinned));
     Ok(vec![grow, sums, kept, thin])
 }
 

@@ -67,7 +67,7 @@ use report::{Figure, json, table};
 /// What can be measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Measurement {
-    /// Evaluations a second over gRPC, unary and streamed.
+    /// Evaluations per second over gRPC, unary and streamed.
     Evaluate,
     /// Unary evaluations with a million sticky users, against the same without stickiness. Runs only when named.
     Sticky,
@@ -77,7 +77,7 @@ pub enum Measurement {
     Experiments,
     /// The default policy's regret in standard scenarios, and the Branin search. Runs only when named.
     Regret,
-    /// Evaluations a second by flagd's clients.
+    /// Evaluations per second over the flagd protocols.
     Flagd,
     /// What usage tracking and model training cost evaluations.
     Learning,
@@ -85,13 +85,13 @@ pub enum Measurement {
     Detection,
     /// False rollbacks, faults caught and delay on simulated rollouts. Runs only when named.
     Canary,
-    /// Durable facts a second over gRPC.
+    /// Durably stored events per second over gRPC.
     Facts,
-    /// From an outcome's acknowledgement to the allocation it leads to.
+    /// Latency from an acknowledged event to the resulting traffic change.
     Lag,
     /// Accuracy and speed of the plain-language parser.
     Ask,
-    /// Memory and start of a node with 10,000 flags.
+    /// Memory use and startup time with 10,000 flags.
     Scale,
     /// Search over 10,000 past experiments. Runs only when named.
     Memory,
@@ -99,21 +99,22 @@ pub enum Measurement {
     Uplift,
     /// Time and weight of the console's pages with 10,000 flags, and the delay of live updates.
     Console,
-    /// Bytes a unit, time an outcome and the longest stalls of the ledger.
+    /// Experiment data: memory per unit, time per event and longest pauses.
     Ledger,
-    /// From a leader's kill -9 to the next acknowledged write, twenty times; takes a minute.
+    /// Time from killing the leader to the next acknowledged write, over 20 runs; takes a minute.
     Failover,
-    /// Facts and flag writes that three nodes replicate a second, the writes beside etcd's.
+    /// Events and flag writes per second on three nodes; writes are compared with etcd.
     Replicated,
-    /// From a node's kill -9 to all of its owners running elsewhere, with 1,000 experiments; takes minutes.
+    /// Time to move a killed node's actors, with 1,000 experiments; takes minutes.
     Owners,
-    /// The ledger with the units of a whole fleet; takes minutes and a gigabyte.
+    /// Experiment data at full scale; takes minutes and 1 GB of memory.
     Fleet,
-    /// A file's analysis, ten million rows, and one from sums beside GrowthBook's; takes a minute and writes 200 MB.
+    /// Analysis of ten million rows, and of summary statistics against GrowthBook; takes a minute and
+    /// writes 200 MB.
     Analyze,
     /// Ten million Parquet rows, compared with DuckDB; needs --python with the duckdb package. Not run by default.
     Parquet,
-    /// Error and power of every method of analysis under peeking: a table from simulated experiments.
+    /// False positive rate and power of each test under peeking, by simulation.
     Peeking,
 }
 
@@ -122,17 +123,17 @@ pub struct BenchArgs {
     /// What to measure [default: everything but failover, replicated, owners, fleet, analyze and peeking].
     #[arg(value_enum)]
     measurements: Vec<Measurement>,
-    /// Seconds under load for each comparison; setting up comes on top.
+    /// Seconds of load per comparison, excluding setup.
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=300))]
     seconds: u64,
     /// Print one JSON object.
     #[arg(long)]
     json: bool,
-    /// Folder in which nodes put their data while they are measured: its disk is the one measured [default: the
-    /// system's temporary folder].
+    /// Data folder for the benchmark nodes, on the disk to measure [default: the system's temporary
+    /// folder].
     #[arg(long, value_name = "FOLDER")]
     data: Option<PathBuf>,
-    /// Simulated experiments of each scenario, for peeking.
+    /// Simulated experiments per scenario, for peeking.
     #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     runs: u32,
     /// Labelled sentences in JSON Lines, for ask [default: the built-in development set].
@@ -141,10 +142,10 @@ pub struct BenchArgs {
     /// Folder with peeking.json to compare with, for peeking.
     #[arg(long, value_name = "FOLDER")]
     golden: Option<PathBuf>,
-    /// The Python that has GrowthBook's gbstats, which `analyze` measures beside.
+    /// Python interpreter with the packages to compare against, such as gbstats.
     #[arg(long, value_name = "PROGRAM", default_value = "python3")]
     python: PathBuf,
-    /// The etcd that `replicated` measures beside [default: the one on the PATH, if there is one].
+    /// The etcd binary that `replicated` compares against [default: from PATH, if installed].
     #[arg(long, value_name = "PROGRAM")]
     etcd: Option<PathBuf>,
 }
@@ -174,7 +175,10 @@ pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure>
     let quiet = NodeConfig { log_filter: "error".to_owned(), ..NodeConfig::default() };
     let _telemetry = telemetry::install(&quiet).map_err(Failure::internal)?;
     if cfg!(debug_assertions) {
-        progress("warning: this is a debug build; its figures say nothing: cargo run --release -- bench");
+        progress(
+            "warning: this is a debug build, so the results are not representative; use cargo run \
+         --release -- bench",
+        );
     }
     let plan = Plan {
         under_load: Duration::from_secs(args.seconds),
@@ -272,7 +276,11 @@ struct Machine {
 
 impl Machine {
     fn text(&self) -> String {
-        let build = if cfg!(debug_assertions) { "DEBUG build: no figures to go by" } else { "release build" };
+        let build = if cfg!(debug_assertions) {
+            "DEBUG build: results are not representative"
+        } else {
+            "release build"
+        };
         format!(
             "{build}, {} cores, load {} before and {} after (1 minute; the measurement itself included)",
             self.cores, self.load_before, self.load_after

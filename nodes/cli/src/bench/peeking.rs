@@ -103,7 +103,10 @@ pub fn run(as_json: bool, runs: u32, folder: Option<&Path>) -> Result<(), Failur
     let mut page = Page::new(false);
     page.line(
         Tone::Plain,
-        format!("{runs} runs each, seed {SEED}; no effect: rejections are errors (bar 5 %); with one: power"),
+        format!(
+            "{runs} runs each, seed {SEED}; rejections are false positives without an effect (target 5%), \
+         and power with one"
+        ),
     );
     let cells = rows
         .iter()

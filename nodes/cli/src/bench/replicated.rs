@@ -75,8 +75,8 @@ async fn facts(plan: &Plan, channels: &[Channel], control: &Channel) -> Result<F
     Ok(Figure::beside("facts on three nodes", "/s", &ours, "bare log engine", &bare)
         .bar(Bar::AtLeast(100_000.0))
         .note(format!(
-            "batches go to all three nodes, each fact durable on two before it is acknowledged; producers and bare \
-             engine, in this process, used {:.0} % of a core meanwhile",
+            "batches go to all three nodes, each event durable on two before it is acknowledged; producers \
+             and bare engine, in this process, used {:.0} % of a core meanwhile",
             used / seconds * 100.0
         )))
 }
@@ -109,7 +109,7 @@ async fn writes(plan: &Plan, channels: &[Channel], etcds: Option<&Etcds>) -> Res
         for _ in 0..ROUNDS {
             ours.add(write(slice).await?);
         }
-        let note = "no etcd to compare with: install etcd-server, or name one by --etcd";
+        let note = "no etcd to compare with: install etcd-server, or pass --etcd";
         return Ok(Figure::new(name, "/s", median(&ours.rates)).note(note));
     };
     let their = over(&etcds.addresses).await?;

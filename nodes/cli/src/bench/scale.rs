@@ -68,8 +68,8 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
             .limit("the empty node", mib(empty_bytes))
             .bar(Bar::AtMost(150.0))
             .note(format!(
-                "resident after the restart and an evaluation of all flags; {:.0} MiB when ready, {:.0} MiB in the life \
-                 that wrote them ({:.0} flags/s)",
+                "resident after the restart and an evaluation of all flags; {:.0} MiB when ready, {:.0} \
+                 MiB in the process that wrote them ({:.0} flags/s)",
                 mib(restarted_bytes),
                 mib(full_bytes),
                 FLAGS as f64 / filled_in.as_secs_f64()
@@ -77,7 +77,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
         Figure::new("start to ready, 10,000 flags", "s", restart.as_secs_f64())
             .limit("the empty node", first_start.as_secs_f64())
             .bar(Bar::AtMost(2.0))
-            .note(format!("after kill -9, from a snapshot at {SNAPSHOT_EVERY} entries and the log behind it")),
+            .note(format!("after kill -9, from a snapshot at {SNAPSHOT_EVERY} entries and the log after it")),
     ])
 }
 

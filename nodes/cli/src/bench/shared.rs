@@ -62,7 +62,7 @@ pub async fn measure(
         let row = |name, measured: &[f64], cost: &Cost| {
             Figure::beside(name, "/s", measured, "bare log engine", &bare)
                 .bar(Bar::AtLeast(100_000.0))
-                .note(format!("{:.2} µs of processor a fact, its clients included", cost.microseconds()))
+                .note(format!("{:.2} µs of CPU per event, clients included", cost.microseconds()))
         };
         figures.push(row(unit_row, &unit, &unit_cost));
         figures.push(row(receipt_row, &receipt, &receipt_cost));

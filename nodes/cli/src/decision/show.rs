@@ -2,6 +2,7 @@
 
 use featureops_proto::v1;
 use featureops_text::span::moment_text;
+use featureops_text::stored;
 
 use crate::autonomy::level_text;
 use crate::page::{Cell, Page, Tone};
@@ -67,7 +68,7 @@ pub(super) fn describe(page: &mut Page, decision: &v1::Decision) {
     let (status, tone) = status_of(decision);
     page.line(tone, format!("decision {number} is {status}: {}", headline(decision)));
     let expected = decision.expected_effect.as_ref().map(|effect| match effect.value.parse::<f64>() {
-        Ok(relative) => format!("{}, relative, on the primary metric", percent_text(relative)),
+        Ok(relative) => format!("{} relative lift in the primary metric", percent_text(relative)),
         Err(_) => effect.value.clone(),
     });
     let policy = if decision.engine.is_empty() {
@@ -92,33 +93,33 @@ pub(super) fn describe(page: &mut Page, decision: &v1::Decision) {
         ),
         ("policy", policy),
         ("autonomy", level_text(decision.autonomy()).to_owned()),
-        ("reason", decision.reason.clone()),
+        ("reason", stored::display(&decision.reason)),
         ("expected effect", expected.unwrap_or_default()),
         ("traffic moved", moved),
     ]);
     if !decision.narrative.is_empty() {
         page.heading("Why");
         for sentence in &decision.narrative {
-            page.line(Tone::Plain, &sentence.text);
+            page.line(Tone::Plain, stored::display(&sentence.text));
         }
     }
     allocation(page, decision);
     numbers(page, "Numbers", &decision.statistics);
     numbers(page, "Thresholds", &decision.thresholds);
     if !decision.bounds.is_empty() {
-        page.heading("Bounds that held");
+        page.heading("Limits that applied");
         for bound in &decision.bounds {
-            page.line(Tone::Plain, format!("- {bound}"));
+            page.line(Tone::Plain, format!("- {}", stored::display(bound)));
         }
     }
     if !decision.alternatives.is_empty() {
-        page.heading("Considered and not done");
+        page.heading("Alternatives considered");
         let rows = decision
             .alternatives
             .iter()
             .map(|alternative| {
                 let weights: Vec<String> = alternative.weights.iter().map(|w| share_text(*w)).collect();
-                vec![Cell::new(weights.join(" / ")), Cell::new(&alternative.reason)]
+                vec![Cell::new(weights.join(" / ")), Cell::new(stored::display(&alternative.reason))]
             })
             .collect();
         page.table(&["WEIGHTS", "WHY NOT"], rows, "");
@@ -193,7 +194,7 @@ fn way_back(page: &mut Page, decision: &v1::Decision, number: &str) {
     match decision.status() {
         S::Proposed => {
             page.line(Tone::Plain, format!("apply it:     featureops decision approve {number} --note ..."));
-            page.line(Tone::Plain, format!("turn it down: featureops decision reject {number} --note ..."));
+            page.line(Tone::Plain, format!("reject it:    featureops decision reject {number} --note ..."));
         }
         S::Applied => {
             let restores = match &decision.inverse {
@@ -202,8 +203,8 @@ fn way_back(page: &mut Page, decision: &v1::Decision, number: &str) {
                     format!("makes {variant} the default again")
                 }
                 Some(_) if decision.guard.is_some() => "restores the shares and ends the hold".to_owned(),
-                Some(_) => "restores the allocation and the learner's record before it".to_owned(),
-                None => "restores what was before it".to_owned(),
+                Some(_) => "restores the previous traffic split and policy state".to_owned(),
+                None => "restores the previous state".to_owned(),
             };
             page.line(
                 Tone::Plain,
@@ -227,7 +228,7 @@ fn way_back(page: &mut Page, decision: &v1::Decision, number: &str) {
     }
     page.line(
         Tone::Plain,
-        format!("doubt it:     featureops decision explain {number}; featureops decision replay {number}"),
+        format!("check it:     featureops decision explain {number}; featureops decision replay {number}"),
     );
 }
 
@@ -235,9 +236,9 @@ pub(super) fn explain(page: &mut Page, decision: &v1::Decision) {
     page.line(Tone::Strong, format!("decision {}: {}", key_of(&decision.name), headline(decision)));
     let all: Vec<&v1::Number> =
         decision.statistics.iter().chain(&decision.thresholds).chain(&decision.expected_effect).collect();
-    page.heading("Each sentence and its numbers");
+    page.heading("Reasons and supporting statistics");
     for sentence in &decision.narrative {
-        page.line(Tone::Plain, &sentence.text);
+        page.line(Tone::Plain, stored::display(&sentence.text));
         for name in &sentence.numbers {
             let value =
                 all.iter().find(|number| &number.name == name).map_or("(not in the record)", |n| &n.value);
@@ -245,16 +246,16 @@ pub(super) fn explain(page: &mut Page, decision: &v1::Decision) {
         }
     }
     if decision.narrative.is_empty() {
-        page.line(Tone::Faint, "no sentences");
+        page.line(Tone::Faint, "no reasons recorded");
     }
     let Some(inputs) = &decision.inputs else { return };
-    page.heading("What the policy was shown");
+    page.heading("Policy inputs");
     page.facts([
-        ("frozen position", inputs.frozen_position.to_string()),
+        ("log position", inputs.frozen_position.to_string()),
         ("digest", format!("{:016x}", inputs.digest)),
         ("generation", inputs.generation.to_string()),
         ("planned units", count_text(inputs.planned_units)),
-        ("marked units", count_text(inputs.marked_units)),
+        ("flagged units", count_text(inputs.marked_units)),
         ("crossed units", count_text(inputs.crossed_units)),
         ("lost units", count_text(inputs.lost_units)),
         ("control floor", share_text(inputs.control_floor_basis_points)),

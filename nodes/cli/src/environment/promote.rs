@@ -12,8 +12,8 @@ use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Copied are definitions: variants, rules, targeting, prerequisites, and what describes a flag. Not copied are
-forced units, trips, experiments and autonomy. It is one change: all of it takes effect, or none.
+    after_help = "Copies variants, rules, targeting, prerequisites and descriptive fields. User overrides, trips, experiments
+and autonomy levels are not copied. The change is atomic.
 
 Examples:
   featureops environment promote --from dev --to prod --dry-run
@@ -21,16 +21,16 @@ Examples:
   featureops environment promote --from dev --to prod --prune"
 )]
 pub struct PromoteArgs {
-    /// The environment whose flags are taken.
+    /// Source environment.
     #[arg(long, value_name = "ID")]
     from: String,
-    /// The environment that they are written into.
+    /// Target environment.
     #[arg(long, value_name = "ID")]
     to: String,
     /// Only this flag. Repeatable. [default: every flag that is not archived]
     #[arg(long, value_name = "ID")]
     flag: Vec<String>,
-    /// Archive flags that the first environment does not hold, unless something holds them.
+    /// Archive target flags that are not in the source, unless they are tripped or in use.
     #[arg(long, conflicts_with = "flag")]
     prune: bool,
     #[command(flatten)]
@@ -62,7 +62,7 @@ fn describe(page: &mut Page, done: &v1::PromoteFlagsResponse, to: &str, dry: boo
     let verb = verb(dry, "changed", "would change");
     page.line(
         Tone::Good,
-        format!("{verb} {changed} flags of {to}; {archived} archived, {unchanged} as they are"),
+        format!("{verb} {changed} flags in {to}; {archived} archived, {unchanged} unchanged"),
     );
     let differences = done.differences.iter().map(|difference| {
         let what = if difference.created { "new".to_owned() } else { difference.fields.join(", ") };
@@ -72,7 +72,7 @@ fn describe(page: &mut Page, done: &v1::PromoteFlagsResponse, to: &str, dry: boo
     let kept = done
         .kept
         .iter()
-        .map(|id| vec![Cell::new(id), Cell::new("kept: a trip, an experiment or a flag holds it")]);
+        .map(|id| vec![Cell::new(id), Cell::new("kept: tripped, or used by an experiment or another flag")]);
     let rows: Vec<_> = differences.chain(archived).chain(kept).collect();
-    page.table(&["FLAG", "DIFFERENCE"], rows, "nothing differs");
+    page.table(&["FLAG", "DIFFERENCE"], rows, "no differences");
 }

@@ -35,36 +35,38 @@ enum Method {
   featureops experiment analyze checkout-test --method fixed -o json
   featureops experiment analyze checkout-test --segments --watch
 
-Ship: the primary metric is better, believed among all arms, and no guardrail may be worse than its margin. Kill: it or a guardrail is
-worse, or another arm is better still. Iterate: an effect that matters would have been found, or no more units come. Blocked: the data
-contradict their own plan.")]
+Verdicts:
+  Ship     the primary metric is significantly better and all guardrails pass
+  Kill     the primary metric or a guardrail is worse, or another arm is better
+  Iterate  no significant effect, despite enough power or at the end of the experiment
+  Blocked  a data-quality check failed, such as a sample ratio mismatch")]
 pub struct AnalyzeArgs {
     key: String,
-    /// How effects are tested; looking again and again takes sequential or obf.
+    /// Statistical test. Use sequential or obf if you check the results repeatedly.
     #[arg(long, value_enum, default_value = "sequential")]
     method: Method,
-    /// Error of the intervals and of the decisions.
+    /// Significance level; 0.05 gives 95% confidence intervals.
     #[arg(long, default_value_t = 0.05)]
     alpha: f64,
-    /// Smallest relative lift that would matter.
+    /// Minimum detectable effect, as a relative lift.
     #[arg(long, value_name = "LIFT", default_value_t = 0.02)]
     mde: f64,
-    /// Units planned over both arms of a comparison [default: their share of the experiment's].
+    /// Planned sample size of control and one treatment together [default: from the experiment].
     #[arg(long, value_name = "UNITS")]
     horizon: Option<u64>,
-    /// Units at an earlier look, for obf. Repeatable.
+    /// Sample size at an earlier interim analysis, for --method obf. Repeatable.
     #[arg(long, value_name = "UNITS")]
     look: Vec<u64>,
-    /// MEAN,SD of the belief about the relative lift, for bayes [default: flat].
+    /// Normal prior on the relative lift, for --method bayes [default: flat].
     #[arg(long, value_name = "MEAN,SD", value_parser = parse_prior)]
     prior: Option<Prior>,
-    /// Below this p units contradict the weights, and nothing is decided.
+    /// The p-value below which a sample ratio mismatch blocks the decision.
     #[arg(long, value_name = "P", default_value_t = 0.001)]
     srm_threshold: f64,
-    /// Look for segments in which the effect differs, of an experiment that declares dimensions. Exploratory.
+    /// Search the experiment's dimensions for segments with a different effect (exploratory).
     #[arg(long)]
     segments: bool,
-    /// Show it again when the numbers have changed, until interrupted.
+    /// Refresh when the results change, until interrupted.
     #[arg(long)]
     watch: bool,
 }
@@ -75,7 +77,7 @@ pub async fn run(session: &Session, args: AnalyzeArgs) -> Result<(), Failure> {
         [("--alpha", args.alpha), ("--mde", args.mde), ("--srm-threshold", args.srm_threshold)]
     {
         if value.is_nan() || value <= 0.0 {
-            return Err(Failure::usage(format!("{name} is {value}; it must lie above 0")));
+            return Err(Failure::usage(format!("{name} is {value}; it must be above 0")));
         }
     }
     only_where_used(
@@ -121,14 +123,10 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
     let state = word_of(analysis.state().as_str_name(), "STATE_");
     page.line(
         Tone::Strong,
-        format!(
-            "{} is {state}, log time {}",
-            key_of(&analysis.name),
-            moment_text(analysis.log_time.as_ref())
-        ),
+        format!("{} is {state} as of {}", key_of(&analysis.name), moment_text(analysis.log_time.as_ref())),
     );
     if analysis.stale {
-        page.line(Tone::Warn, "the cluster has no leader: this node may lack what others have");
+        page.line(Tone::Warn, "the cluster has no leader: this node may be out of date");
     }
     page.blank();
     table(page, &report_of(analysis, &metrics_of(analysis)));
@@ -141,7 +139,7 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
 pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
     page.heading("Segments that stand out (exploratory: confirm in a new experiment)");
     if !search.findings.is_empty() {
-        page.line(Tone::Faint, format!("differences of {}, in its own unit", search.metric));
+        page.line(Tone::Faint, format!("absolute differences in {}", search.metric));
     }
     if !search.unavailable.is_empty() {
         page.line(Tone::Warn, &search.unavailable);
@@ -165,7 +163,7 @@ pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
         ]
     });
     let none = format!(
-        "none of {} segments of {} sampled units",
+        "none among {} segments ({} sampled units)",
         count_text(search.candidates),
         count_text(search.units)
     );
@@ -212,8 +210,9 @@ pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
         );
         // Its size is that of one look.
         let key = shell_word(key_of(&experiment.name));
-        let text =
-            format!("featureops experiment analyze {key} --method fixed   # once, when its units are there");
+        let text = format!(
+            "featureops experiment analyze {key} --method fixed   # once, at the planned sample size"
+        );
         page.line(Tone::Plain, text);
     }
 }

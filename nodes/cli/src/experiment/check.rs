@@ -16,17 +16,17 @@ use featureops_server::insights::message::days_text;
   featureops experiment check checkout-test --mde .05
   featureops experiment start checkout-test
 
-Nothing in the list keeps an experiment from its start.")]
+The findings are advisory and do not prevent a start.")]
 pub struct CheckArgs {
     key: String,
-    /// Smallest relative lift that would matter.
+    /// Minimum detectable effect, as a relative lift.
     #[arg(long, value_name = "LIFT", default_value_t = 0.02)]
     mde: f64,
 }
 
 pub async fn run(session: &Session, args: CheckArgs) -> Result<(), Failure> {
     if args.mde.is_nan() || args.mde <= 0.0 {
-        return Err(Failure::usage(format!("--mde is {}; it must lie above 0", args.mde)));
+        return Err(Failure::usage(format!("--mde is {}; it must be above 0", args.mde)));
     }
     let request =
         v1::CheckExperimentRequest { name: session.name(Experiments, &args.key)?, minimum_effect: args.mde };
@@ -44,17 +44,17 @@ fn describe(page: &mut Page, check: &v1::ExperimentCheck) {
         let (word, tone) = if point.open { ("look", Tone::Warn) } else { ("fine", Tone::Good) };
         vec![Cell::new(word).tone(tone), Cell::new(&point.id), Cell::new(&point.text)]
     });
-    page.table(&["", "POINT", "WHAT IS KNOWN"], rows.collect(), "nothing to check");
+    page.table(&["", "POINT", "FINDING"], rows.collect(), "nothing to check");
     if !check.guardrails.is_empty() {
         let metrics = check.guardrails.join(", ");
-        page.line(Tone::Plain, format!("other experiments here are guarded by: {metrics}"));
+        page.line(Tone::Plain, format!("guardrails used by other experiments: {metrics}"));
     }
     if check.units > 0 {
         let days = check.duration.as_ref().map(|days| format!(", {}", days_text(days))).unwrap_or_default();
         let by = key_of(&check.measured_by);
         page.line(
             Tone::Plain,
-            format!("size: {} units{days}, by what {by} measured", count_text(check.units)),
+            format!("sample size: {} units{days}, based on {by}", count_text(check.units)),
         );
     }
 }

@@ -11,7 +11,7 @@ use featureops_text::span::{moment_text, parse_span, span_text};
 pub fn step(text: &str) -> Result<v1::RampStep, Failure> {
     let wrong = || {
         Failure::usage(format!(
-            "--step '{text}' must be SHARE:HOLD[:UNITS][:approve], as 5%:1h:1000 or 50%:24h:approve"
+            "--step '{text}' must be SHARE:HOLD[:UNITS][:approve], e.g. 5%:1h:1000 or 50%:24h:approve"
         ))
     };
     let mut parts = text.split(':');
@@ -61,26 +61,26 @@ pub fn steps(page: &mut Page, steps: &[v1::RampStep]) {
                 Cell::number(share_text(step.basis_points)),
                 Cell::number(span_text(step.hold_seconds)),
                 Cell::number(count_text(step.minimum_units.max(1))),
-                Cell::new(if step.approval { "a person's approval" } else { "" }),
+                Cell::new(if step.approval { "approval" } else { "" }),
             ]
         })
         .collect();
-    page.table(&["STEP", "TREATMENT", "HELD", "UNITS", "BEGINS WITH"], rows, "");
+    page.table(&["STEP", "TREATMENT", "HELD", "UNITS", "REQUIRES"], rows, "");
 }
 
 /// Where a ramp stands, and what it waits for.
 pub fn status(page: &mut Page, ramp: &v1::RampStatus) {
     page.heading("Ramp");
     let comes_next = match ramp.next_basis_points {
-        0 => "promotion, by a person".to_owned(),
-        next if ramp.approval => format!("{}, by a person's approval", share_text(next)),
+        0 => "manual promotion".to_owned(),
+        next if ramp.approval => format!("{}, after approval", share_text(next)),
         next => share_text(next),
     };
     page.facts([
         ("step", format!("{} of {}", ramp.step, ramp.steps)),
         ("held until", moment_text(ramp.hold_until.as_ref())),
         ("units", format!("{} of {}", count_text(ramp.units), count_text(ramp.minimum_units))),
-        ("comes next", comes_next),
+        ("next step", comes_next),
     ]);
     for wait in &ramp.waits_for {
         page.line(Tone::Plain, format!("- waits: {wait}"));
@@ -131,12 +131,9 @@ mod tests {
         };
         status(&mut page, &ramp);
         let text = page.into_text();
-        for line in [
-            "step        2 of 3\n",
-            "2026-12-01 08:00:00Z\n",
-            "812 of 1,000\n",
-            "50 %, by a person's approval\n",
-        ] {
+        for line in
+            ["step        2 of 3\n", "2026-12-01 08:00:00Z\n", "812 of 1,000\n", "50 %, after approval\n"]
+        {
             assert!(text.contains(line), "{line}{text}");
         }
         assert!(

@@ -18,7 +18,7 @@ pub struct SeriesArgs {
     /// A metric of the experiment [default: the primary one].
     #[arg(long)]
     metric: Option<String>,
-    /// The last 168 hours instead of the last 64 minutes; of the primary metric and of guardrails.
+    /// Show the last 168 hours instead of the last 64 minutes (primary and guardrail metrics only).
     #[arg(long)]
     hours: bool,
 }
@@ -26,7 +26,7 @@ pub struct SeriesArgs {
 #[derive(Debug, Args)]
 pub struct SampleArgs {
     key: String,
-    /// Groups with the most units that are shown, 1 to 1000.
+    /// Number of groups to show, largest first, 1 to 1000.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     groups: u32,
 }
@@ -54,7 +54,7 @@ fn describe(page: &mut Page, series: &v1::ExperimentSeries) {
     };
     page.line(
         Tone::Strong,
-        format!("{} of {}: sealed, of the last {last}", series.metric, key_of(&series.name)),
+        format!("{} of {}: completed periods in the last {last}", series.metric, key_of(&series.name)),
     );
     page.blank();
     let mut rows = Vec::new();
@@ -73,12 +73,12 @@ fn describe(page: &mut Page, series: &v1::ExperimentSeries) {
             ]);
         }
     }
-    let none = format!("no {each} is sealed yet in which anything arrived");
+    let none = format!("no completed {each} has data yet");
     page.table(&["START", "ARM", "NEW UNITS", "EVENTS", "SUM", "CONVERTED", "LATE"], rows, &none);
     if series.periods.iter().flat_map(|period| &period.arms).any(is_late) {
         page.line(
             Tone::Faint,
-            format!("late: came when their {each} was sealed; they are in the totals only"),
+            format!("late: arrived after their {each} closed; included in the totals only"),
         );
     }
 }
@@ -102,7 +102,10 @@ pub async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> 
 fn describe_sample(page: &mut Page, sample: &v1::ExperimentSample) {
     let status = sample.status.clone().unwrap_or_default();
     page.line(Tone::Strong, format!("{}: {}", key_of(&sample.name), size_text(&status)));
-    page.line(Tone::Faint, "sizes and means of a sample; intervals are of all units: experiment status");
+    page.line(
+        Tone::Faint,
+        "sizes and means are from a sample; for confidence intervals over all units, see experiment status",
+    );
     page.blank();
     let mut headings: Vec<&str> = sample.dimensions.iter().map(String::as_str).collect();
     headings.extend(["ARM", "UNITS"]);
@@ -123,19 +126,19 @@ fn describe_sample(page: &mut Page, sample: &v1::ExperimentSample) {
             rows.push(row);
         }
     }
-    page.table(&headings, rows, "no unit yet");
+    page.table(&headings, rows, "no units yet");
 }
 
 /// `1,204 units, 1 in 1 of all; 12 of 4,096 tuples`.
 #[must_use]
 pub fn size_text(status: &v1::SampleStatus) -> String {
     let mut text = format!(
-        "{} units, 1 in {} of all; {} of 4,096 tuples",
+        "{} units, sampled 1 in {}; {} of 4,096 value combinations",
         count_text(status.units),
         count_text(1u64.checked_shl(status.level).unwrap_or(u64::MAX)),
         count_text(status.dictionary)
     );
-    for (count, what) in [(status.other, "without room there"), (status.unknown, "of unknown values")] {
+    for (count, what) in [(status.other, "over that limit"), (status.unknown, "with unknown values")] {
         if count > 0 {
             text.push_str(&format!(", {} {what}", count_text(count)));
         }
@@ -170,18 +173,18 @@ mod tests {
             page.into_text()
         };
         let shown = text(&series);
-        assert!(shown.contains("revenue of e: sealed, of the last 64 minutes"), "{shown}");
-        assert!(shown.contains("late: came when their minute was sealed"), "{shown}");
+        assert!(shown.contains("revenue of e: completed periods in the last 64 minutes"), "{shown}");
+        assert!(shown.contains("late: arrived after their minute closed"), "{shown}");
         assert_eq!(shown.lines().filter(|line| line.contains("2026-06-01")).count(), 2, "{shown}");
         series.periods.clear();
-        assert!(text(&series).contains("no minute is sealed yet"));
+        assert!(text(&series).contains("no completed minute has data yet"));
     }
 
     #[test]
     fn a_samples_size_is_told_with_what_it_lacks() {
         let status =
             v1::SampleStatus { units: 40_000, level: 2, dictionary: 4_096, other: 12, ..Default::default() };
-        let expected = "40,000 units, 1 in 4 of all; 4,096 of 4,096 tuples, 12 without room there";
+        let expected = "40,000 units, sampled 1 in 4; 4,096 of 4,096 value combinations, 12 over that limit";
         assert_eq!(size_text(&status), expected);
     }
 }

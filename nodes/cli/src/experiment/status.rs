@@ -53,7 +53,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     page.line(
         tone,
         format!(
-            "{} is {word}: {} exposed units, log time {}",
+            "{} is {word}: {} exposed units as of {}",
             key_of(&experiment.name),
             count_text(status.exposed_units),
             moment_text(status.log_time.as_ref())
@@ -75,9 +75,9 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
                 .sample_ratio_p
                 .map(|p| {
                     let verdict = if p < 0.001 {
-                        "units do NOT follow the weights"
+                        "MISMATCH with the traffic split"
                     } else {
-                        "units follow the weights"
+                        "matches the traffic split"
                     };
                     format!("p = {}: {verdict}", number_text(p))
                 })
@@ -110,7 +110,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
         ("lost", some(status.lost_units)),
         ("strata", some(status.strata)),
         ("kept", if status.thinned_units == 0 { String::new() } else { kept(status) }),
-        ("sums", if status.folded { "folded into hash clusters".to_owned() } else { String::new() }),
+        ("sums", if status.folded { "merged into hash clusters".to_owned() } else { String::new() }),
         ("ledger", ledger_text(status)),
         ("capped sums", some(status.capped_entries)),
         ("covariates", status.covariates.iter().map(covariate_text).collect::<Vec<_>>().join(", ")),
@@ -125,9 +125,9 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     super::policy::status(page, status);
     verdicts(page, status);
     page.heading(if status.blocked.is_empty() {
-        "Nothing stands in the way of a decision"
+        "Nothing blocks automatic decisions"
     } else {
-        "No autonomous decision now"
+        "Automatic decisions are on hold"
     });
     for reason in &status.blocked {
         page.line(Tone::Warn, format!("- {reason}"));
@@ -156,7 +156,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
 /// What of the experiment is counted, once a budget was full.
 fn kept(status: &v1::ExperimentStatus) -> String {
     format!(
-        "{} of all units are counted; {} left when a budget was full",
+        "{} of all units are counted; {} were dropped at the budget limit",
         share_text((status.kept * 10_000.0).round() as u32),
         count_text(status.thinned_units)
     )
@@ -226,7 +226,7 @@ fn contrasts(page: &mut Page, status: &v1::ExperimentStatus) {
     if status.contrasts.is_empty() {
         return;
     }
-    page.heading("Against control, with intervals that hold at every look");
+    page.heading("Compared with control (anytime-valid confidence intervals)");
     let rows = status
         .contrasts
         .iter()
@@ -275,7 +275,7 @@ fn adjustments(page: &mut Page, status: &v1::ExperimentStatus) {
     };
     let rows: Vec<Vec<Cell>> = adjusted.map(row).collect();
     if !rows.is_empty() {
-        page.heading("The same without covariates, and what they take");
+        page.heading("Unadjusted results, and variance removed by covariates");
         let headings = ["METRIC", "ARM", "DIFFERENCE", "INTERVAL", "THETA", "VARIANCE", "DECIDES"];
         page.table(&headings, rows, "");
     }
@@ -323,7 +323,7 @@ mod tests {
         let mut page = Page::new(false);
         describe(&mut page, &status);
         let expected = "\
-gate is running: 90,189 exposed units, log time -
+gate is running: 90,189 exposed units as of -
 flag            gate
 primary metric  kept
 crossed arms    902 (1.00 %)
@@ -333,11 +333,11 @@ ARM      TRAFFIC   UNITS  P(BEST)   kept
 control     50 %  44,700    0.500   0.19
 gate_40     50 %  45,489    0.500  0.182
 
-Against control, with intervals that hold at every look
+Compared with control (anytime-valid confidence intervals)
 METRIC  ROLE     ARM      DIFFERENCE  RELATIVE            INTERVAL
 kept    primary  gate_40     -0.0082   -4.31 %  [-0.0161, -0.0003]  differs
 
-No autonomous decision now
+Automatic decisions are on hold
 - policy is fixed
 ";
         assert_eq!(page.into_text(), expected);
@@ -370,7 +370,7 @@ No autonomous decision now
         let mut page = Page::new(false);
         contrasts(&mut page, &status);
         let text = page.into_text();
-        let plain = text.split("The same without covariates, and what they take").nth(1).unwrap();
+        let plain = text.split("Unadjusted results, and variance removed by covariates").nth(1).unwrap();
         for shown in ["[-0.25, 1.25]", "spent 0.75, visits 0", "-49.00 %", "adjusted"] {
             assert!(plain.contains(shown), "{shown}: {text}");
         }

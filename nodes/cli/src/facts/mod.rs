@@ -30,7 +30,7 @@ use spool::Spool;
 
 #[derive(Debug, Subcommand)]
 pub enum OutcomeCommand {
-    /// Send outcomes from a data file.
+    /// Send metric events from a data file.
     Send(SendOutcomes),
 }
 
@@ -41,28 +41,30 @@ pub enum ExposureCommand {
 }
 
 const EXACTLY_ONCE: &str = "Exactly once:
-  Without --producer the batches are named after a hash of the content. Repeating the command, whatever happened the
-  first time, counts every line once (names are kept for 96 hours). Equal content is the same facts: to count it again
-  on purpose, or to send a file that grew, name the producer of the part you send: --producer shop-2025-03-01.";
+  Batches are deduplicated by producer name for 96 hours, so it is safe to repeat the command. The default name is a
+  hash of the content. To count the same content again, or to send the new part of a file that grew, choose
+  a new name: --producer shop-2025-03-01.";
 
 #[derive(Debug, Args)]
-#[command(after_help = format!("Columns: unit, metric, value (default 1), event_time or eventTime (RFC 3339, unix seconds or milliseconds),\n\
-receipt, attribute.NAME. JSONL: one object a line with the same names; attributes may be an object.\n\n{EXACTLY_ONCE}"))]
+#[command(after_help = format!("Columns: unit, metric, value (default 1), event_time or eventTime (RFC 3339, unix seconds or \
+ milliseconds),\nreceipt, attribute.NAME. JSONL: one object per line with the same names; attributes \
+ may be an object.\n\n{EXACTLY_ONCE}"))]
 pub struct SendOutcomes {
     #[command(flatten)]
     source: SourceArgs,
-    /// The metric of rows without one.
+    /// Metric for rows that do not name one.
     #[arg(long)]
     metric: Option<String>,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = format!("Columns: unit, variant, experiment, event_time (RFC 3339, unix seconds or milliseconds), receipt,\n\
-forced, attribute.NAME. JSONL: one object a line with the same names; attributes may be an object.\n\n{EXACTLY_ONCE}"))]
+#[command(after_help = format!("Columns: unit, variant, experiment, event_time (RFC 3339, unix seconds or milliseconds), \
+ receipt,\nforced, attribute.NAME. JSONL: one object per line with the same names; attributes may be \
+ an object.\n\n{EXACTLY_ONCE}"))]
 pub struct SendExposures {
     #[command(flatten)]
     source: SourceArgs,
-    /// The experiment of rows without one.
+    /// Experiment for rows that do not name one.
     #[arg(long)]
     experiment: Option<String>,
 }
@@ -83,10 +85,10 @@ pub struct SourceArgs {
     format: Option<Format>,
     #[command(flatten)]
     table: TableArgs,
-    /// The name under which batches are counted once [default: a hash of the content].
+    /// Producer name used to deduplicate batches [default: a hash of the content].
     #[arg(long)]
     producer: Option<String>,
-    /// Send the rows that can be read although others cannot.
+    /// Skip malformed rows and send the rest.
     #[arg(long)]
     skip_malformed: bool,
     /// Check the file and send nothing.

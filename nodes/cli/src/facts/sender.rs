@@ -50,10 +50,10 @@ const fn meaning(verdict: v1::Verdict) -> &'static str {
     match verdict {
         v1::Verdict::Unspecified => "",
         v1::Verdict::Counted => "counted",
-        v1::Verdict::Waiting => "no exposure yet: held for 60 s, counted if one comes",
+        v1::Verdict::Waiting => "no exposure yet: held for 60 s, counted if one arrives",
         v1::Verdict::Unused => "no running experiment uses the metric",
         v1::Verdict::Repeated => "the unit was already recorded in this arm",
-        v1::Verdict::Duplicate => "the batch was answered before",
+        v1::Verdict::Duplicate => "duplicate batch",
         v1::Verdict::Late => "event time is before the late limit",
         v1::Verdict::Early => "event time is more than 5 minutes ahead of the cluster's",
         v1::Verdict::BeforeExposure => "event time is before the unit's exposure",
@@ -66,16 +66,14 @@ const fn meaning(verdict: v1::Verdict) -> &'static str {
         v1::Verdict::Oversized => "a key or attribute is too long",
         v1::Verdict::SumOverflow => "the unit's sum would be too large",
         v1::Verdict::CrossedTwice => "the unit has changed arms more than once",
-        v1::Verdict::BadReceipt => "the receipt's tag is wrong",
+        v1::Verdict::BadReceipt => "the receipt's signature is invalid",
         v1::Verdict::ExpiredReceipt => "the receipt's generation closed too long ago",
         v1::Verdict::NoRoom => "the experiment's budget is full",
-        v1::Verdict::Forced => "assigned by force: left out of analysis",
+        v1::Verdict::Forced => "assigned by an override: excluded from analysis",
         v1::Verdict::NotRunning => "the experiment is not running",
-        v1::Verdict::NoExposure => "held for 60 s and no exposure came",
+        v1::Verdict::NoExposure => "no exposure arrived within 60 s",
         v1::Verdict::MissingUnit => "the unit is empty",
-        v1::Verdict::Thinned => {
-            "a budget was full: the unit is in the part that the experiment no longer counts"
-        }
+        v1::Verdict::Thinned => "the unit was sampled out because a budget was full",
         v1::Verdict::WaitingFull => "too many newer events wait for exposures",
     }
 }
@@ -146,7 +144,8 @@ impl Summary {
             page.line(
                 Tone::Plain,
                 format!(
-                    "{} batches had been answered before: nothing was counted again; for another experiment name them anew (--producer NAME)",
+                    "{} batches were duplicates and were not counted again; to count them for another \
+                     experiment, use a new --producer NAME",
                     count_text(self.repeated_batches)
                 ),
             );
@@ -197,11 +196,11 @@ pub async fn send(
         let answer = answer.map_err(|failure| {
             failure
                 .note(format!(
-                    "{} of {} events were answered before this",
+                    "{} of {} events were acknowledged before the error",
                     count_text(summary.events.saturating_sub(before)),
                     count_text(total)
                 ))
-                .note("repeat the same command: what was counted is not counted again")
+                .note("repeat the same command: no event is counted twice")
         })?;
         summary.take(size, &answer, |index| lines.get(index).copied());
         if last_progress.elapsed() >= PROGRESS_EVERY {

@@ -56,30 +56,30 @@ impl Purpose {
 #[command(after_help = "Examples:
   featureops flag set checkout --type boolean --variant on=true --variant off=false \\
     --default off --safe off --rule 'country = \"DE\" -> on' \\
-    --rule 'plan in [\"pro\",\"team\"] and age >= 18 -> split on=2500,off=7500'
+    --rule 'plan in [\"pro\",\"team\"] and age >= 18 -> split on=25%,off=75%'
   featureops flag set checkout --update --disabled
   featureops flag get checkout -o yaml > flag.yaml && featureops flag set checkout --file flag.yaml
 
-Rules: conditions joined by 'and', an arrow, and a variant, a split in basis points (or percent), or a ramp:
+Rules: conditions joined by 'and', an arrow, and a variant, a split in percent (or basis points), or a ramp:
   --rule 'country = \"DE\" -> ramp on from 1% at \"2026-12-01T08:00:00Z\" to 100% at \"2026-12-08T08:00:00Z\" else off'
-which grows by itself, second by second; a unit that has its variant keeps it.
-'sticky' instead of 'split' keeps who has what: 'beta: always -> sticky new=10%,old=90%', written again under the same id with other
-weights, moves as few units as it must, and a variant that grows loses none.
+A ramp increases continuously, and a unit keeps the variant once it has it.
+Use 'sticky' instead of 'split' to preserve assignments: 'beta: always -> sticky new=10%,old=90%'. Changing the weights
+under the same rule id then moves as few units as possible, and a variant that grows loses none.
 Operators: = != < <= > >= in, not in, starts_with, ends_with, contains, exists, not exists;
 and in-segment(NAME,...), not in-segment(NAME,...).
-'id: ...' names a rule. Text stands in quotes. An alternative ('or') is another --rule.")]
+'id: ...' names a rule. Strings must be quoted. For 'or', add another --rule.")]
 pub struct SetArgs {
     key: String,
-    /// The whole definition as JSON or YAML, as `flag get -o yaml` prints it; `-` reads standard input. Targeting may stand
-    /// there as text or as the JSON it is.
+    /// The whole definition as JSON or YAML, as `flag get -o yaml` prints it; `-` reads standard input.
+    /// Targeting can be inline JSON or a JSON string.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "rule", "owner", "tag", "description", "disabled", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "update"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     fields: Fields,
-    /// Change only what is given; without it the whole definition is replaced.
+    /// Change only the given fields instead of replacing the whole definition.
     #[arg(long)]
     update: bool,
-    /// Refuse if the flag changed since this etag was read.
+    /// Fail if the flag changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
     #[command(flatten)]
@@ -92,44 +92,45 @@ pub struct Fields {
     /// The type of every variant's value.
     #[arg(long = "type", id = "type", value_enum)]
     kind: Option<Type>,
-    /// A variant and its value, as on=true; objects as JSON. Repeatable.
+    /// A variant and its value, e.g. on=true; objects as JSON. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     variant: Vec<String>,
     /// Served when no rule matches; without one the caller's code default is used.
     #[arg(long, value_name = "VARIANT")]
     default: Option<String>,
-    /// Served to everybody when the flag trips.
+    /// Served to all users when the flag is tripped.
     #[arg(long, value_name = "VARIANT")]
     safe: Option<String>,
-    /// A targeting rule; the first that matches serves. Repeatable, in order.
+    /// A targeting rule. Repeatable; the first match wins.
     #[arg(long, value_name = "RULE")]
     rule: Vec<String>,
     #[arg(long)]
     owner: Option<String>,
-    /// Repeatable.
+    /// A tag. Repeatable.
     #[arg(long)]
     tag: Vec<String>,
     #[arg(long)]
     description: Option<String>,
-    /// JsonLogic as flagd writes it, instead of rules; @FILE reads a file.
+    /// JsonLogic targeting in flagd's format, instead of rules; @FILE reads a file.
     #[arg(long, value_name = "JSON", conflicts_with = "rule")]
     targeting: Option<String>,
-    /// Another flag that must serve one of these variants, as new-cart=on,beta; else the default is served. Repeatable.
+    /// Another flag that must serve one of these variants, e.g. new-cart=on,beta; otherwise the default is
+    /// served. Repeatable.
     #[arg(long, value_name = "FLAG=VARIANT,...", conflicts_with = "no_prerequisites")]
     prerequisite: Vec<String>,
-    /// Rest on no other flag any more.
+    /// Remove all prerequisites.
     #[arg(long)]
     no_prerequisites: bool,
-    /// Handed to clients with every answer, as team=payments. Repeatable.
+    /// Metadata returned with every evaluation, e.g. team=payments. Repeatable.
     #[arg(long, value_name = "NAME=VALUE")]
     metadata: Vec<String>,
     /// What the flag is for.
     #[arg(long, value_enum)]
     purpose: Option<Purpose>,
-    /// Turn the flag off (or, with --update --disabled=false, on again).
+    /// Disable the flag. Enable it again with --update --disabled=false.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     disabled: Option<bool>,
-    /// Serve the safe variant once a node's state is older than this; 0s: however old it is, go on.
+    /// Serve the safe variant once a node's state is older than this; 0s means no limit.
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     stale_after: Option<std::time::Duration>,
 }
@@ -168,9 +169,8 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         })
         .await
         .map_err(|failure| match failure.exit {
-            Exit::Conflict if guarded => failure.note(
-                "the file carries the etag it was read with: read it again, or remove the etag to overwrite",
-            ),
+            Exit::Conflict if guarded => failure
+                .note("the file has an outdated etag: fetch the flag again, or remove the etag to overwrite"),
             _ => failure,
         })?;
     show_written(session, &flag, verb(args.write.dry_run, "set", "would set"))
@@ -221,7 +221,7 @@ pub fn named(args: &Fields, name: String) -> Result<(v1::Flag, Vec<String>), Fai
         let sticky = matches!(&rule.serve, Some(v1::rule::Serve::Split(split)) if split.sticky);
         if sticky && id.is_none() {
             return Err(Failure::usage(format!(
-                "--rule {}: a sticky split keeps its map under its rule's id, which must be written: 'beta: always -> sticky …'",
+                "--rule {}: a sticky split needs a rule id, e.g. 'beta: always -> sticky …'",
                 place + 1
             )));
         }
@@ -282,7 +282,7 @@ pub fn named(args: &Fields, name: String) -> Result<(v1::Flag, Vec<String>), Fai
 /// `on=true` by the flag's type. Without a type (an update) a value that reads as JSON is one.
 fn variant(text: &str, kind: Option<Type>) -> Result<(String, prost_types::Value), Failure> {
     let Some((name, value)) = text.split_once('=') else {
-        return Err(Failure::usage(format!("--variant '{text}' must be NAME=VALUE, as on=true")));
+        return Err(Failure::usage(format!("--variant '{text}' must be NAME=VALUE, e.g. on=true")));
     };
     let wrong = |wanted: &str| Failure::usage(format!("--variant {name}: '{value}' is not {wanted}"));
     let json: Option<serde_json::Value> = serde_json::from_str(value).ok();
@@ -305,7 +305,7 @@ fn prerequisite(text: &str) -> Result<v1::Prerequisite, Failure> {
     let (flag, variants) = text.split_once('=').unwrap_or_default();
     let variants: Vec<String> = variants.split(',').map(|variant| variant.trim().to_owned()).collect();
     if flag.is_empty() || variants.iter().any(String::is_empty) {
-        let message = format!("--prerequisite '{text}' must be FLAG=VARIANT,..., as new-cart=on,beta");
+        let message = format!("--prerequisite '{text}' must be FLAG=VARIANT,..., e.g. new-cart=on,beta");
         return Err(Failure::usage(message));
     }
     Ok(v1::Prerequisite { flag: flag.trim().to_owned(), variants })
@@ -316,7 +316,9 @@ pub fn metadata(given: &[String]) -> Result<prost_types::Struct, Failure> {
     let mut fields = std::collections::BTreeMap::new();
     for text in given {
         let Some((name, value)) = text.split_once('=') else {
-            return Err(Failure::usage(format!("--metadata '{text}' must be NAME=VALUE, as team=payments")));
+            return Err(Failure::usage(format!(
+                "--metadata '{text}' must be NAME=VALUE, e.g. team=payments"
+            )));
         };
         let value =
             serde_json::from_str(value).unwrap_or_else(|_| serde_json::Value::String(value.to_owned()));
@@ -419,7 +421,7 @@ mod tests {
         // And an attribute of that name is none.
         for text in ["always -> sticky on=25%,off=75%", "rule-1 exists -> sticky on=25%,off=75%"] {
             let refused = rule(text).unwrap_err().render();
-            assert!(refused.contains("must be written"), "{text}: {refused}");
+            assert!(refused.contains("needs a rule id"), "{text}: {refused}");
         }
     }
 
@@ -445,7 +447,7 @@ mod tests {
         assert_eq!(value_text(&variant("o={\"a\":1}", Some(Type::Object)).unwrap().1), "{\"a\":1}");
         let error =
             parsed(&["c", "--type", "boolean", "--variant", "on=true", "--rule", "x = y -> on"]).unwrap_err();
-        assert!(error.render().contains("--rule 1: text stands in quotes"), "{}", error.render());
+        assert!(error.render().contains("--rule 1: strings must be quoted"), "{}", error.render());
     }
 
     #[test]

@@ -26,11 +26,12 @@ pub const KEY: UnitKey = UnitKey::new([0; 16]);
 /// Files to ask instead of a server.
 #[derive(Debug, Args)]
 pub struct DefinitionsArgs {
-    /// Take these definitions instead of the server's: a flagd document, a flag, or a list of flags, as JSON or YAML.
+    /// Use these definitions instead of the server's: a flagd document, a flag, or a list of flags, as JSON
+    /// or YAML.
     #[arg(long, value_name = "FILE")]
     definitions: Option<PathBuf>,
-    /// The segments that they ask about: one, or a list as `segment list -o yaml` prints it. `units: [user-1]` names who is
-    /// on a segment's list.
+    /// Segments used by --definitions, in the format of `segment list -o yaml`. List members with `units:
+    /// [user-1]`.
     #[arg(long, value_name = "FILE", requires = "definitions")]
     segments: Option<PathBuf>,
     /// The environment, namespace, flag set or Kubernetes resource to take from --definitions.
@@ -110,7 +111,7 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
         let mut flag: v1::Flag =
             render::message_of(given).map_err(|error| format!("flags[{at}]: {error}"))?;
         if flag.name.is_empty() {
-            return Err(format!("flags[{at}].name: is missing; a flag in a file is known by its name"));
+            return Err(format!("flags[{at}].name: is missing; each flag needs a name"));
         }
         flag.name = Name::format(id, Collection::Flags, key_of(&flag.name));
         flags.push(flag);
@@ -134,14 +135,14 @@ fn parse_segments(text: &str, id: &str) -> Result<(Vec<v1::Segment>, Units), Str
         let mut segment: v1::Segment =
             render::message_of(given).map_err(|error| format!("segments[{at}]: {error}"))?;
         if segment.name.is_empty() {
-            return Err(format!("segments[{at}].name: is missing; flags ask about a segment by its name"));
+            return Err(format!("segments[{at}].name: is missing; each segment needs a name"));
         }
         segment.name = Name::format(id, Collection::Segments, key_of(&segment.name));
         if let Some(listed) = listed {
             let texts: Option<Vec<&str>> =
                 listed.as_array().and_then(|units| units.iter().map(Json::as_str).collect());
             let Some(texts) = texts else {
-                return Err(format!("segments[{at}].units: must be a list of texts, the targeting keys"));
+                return Err(format!("segments[{at}].units: must be a list of targeting keys, as strings"));
             };
             let hashes: BTreeSet<u64> = texts.iter().map(|unit| KEY.hash(unit.as_bytes())).collect();
             segment.unit_count = hashes.len() as u64;
@@ -182,8 +183,7 @@ impl Definitions {
     pub fn snapshot(&self, now_ms: i64) -> Result<Snapshot, Failure> {
         if let Some((flag, path, segment)) = self.unknown_segments().into_iter().next() {
             let place = if flag.is_empty() { path } else { format!("flag {flag}: {path}") };
-            let message =
-                format!("{place}: asks about segment {segment}, which is not among the definitions");
+            let message = format!("{place}: uses segment {segment}, which is not among the definitions");
             return Err(Failure::usage(message).note(WITH_SEGMENTS));
         }
         let segments = self
@@ -212,7 +212,8 @@ impl Definitions {
 }
 
 /// The way out for whoever asks about a segment that a file does not hold.
-pub const WITH_SEGMENTS: &str = "give them with --segments FILE, as `segment list -o yaml` prints them; `units: [user-1]` names who is on a list";
+pub const WITH_SEGMENTS: &str = "pass them with --segments FILE, in the format of `segment list -o yaml`; list members with `units: \
+ [user-1]`";
 
 #[cfg(test)]
 mod tests {
@@ -240,17 +241,14 @@ mod tests {
                     rules: [{id: r, variant: 'on', conditions: [{operator: IN_SEGMENT, values: [beta]}]}]\n";
         let mut read = parse(flag, "p", None).unwrap();
         let missing = read.snapshot(0).unwrap_err();
-        assert!(
-            missing.message.contains("flag a: rules[0].conditions: asks about segment beta"),
-            "{missing:?}"
-        );
+        assert!(missing.message.contains("flag a: rules[0].conditions: uses segment beta"), "{missing:?}");
         let segments = "segments:\n- {name: environments/q/segments/beta, clauses: [{conditions: [{operator: IN_SEGMENT, \
                         values: [staff]}]}]}\n- {name: staff, units: [ada, bob, ada]}\n";
         let (segments, units) = parse_segments(segments, "p").unwrap();
         assert_eq!((segments.len(), segments[1].unit_count), (2, 2));
         (read.segments, read.units) = (segments[..1].to_vec(), BTreeMap::new());
         let below = read.snapshot(0).unwrap_err();
-        assert!(below.message.starts_with("segments.beta.clauses[0]: asks about segment staff"), "{below:?}");
+        assert!(below.message.starts_with("segments.beta.clauses[0]: uses segment staff"), "{below:?}");
         (read.segments, read.units) = (segments, units);
         let snapshot = read.snapshot(0).unwrap();
         for (unit, variant) in [("ada", "on"), ("eve", "off")] {

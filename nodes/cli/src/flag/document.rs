@@ -24,10 +24,10 @@ const NAMES_SHOWN: usize = 20;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Another vendor's export is converted first. A flag that cannot be converted is skipped and named.
-The document is taken in whole or not at all. What flagd would load is kept: where it cannot compile, a
-warning says so and the flag answers PARSE_ERROR. `flag set` on an imported flag ends that.
-A document has at most 4 MiB; a larger set is split by flags and imported part by part, without --prune."
+    after_help = "Another vendor's export is converted first. A flag that cannot be converted is skipped and reported.
+The import is atomic. Anything flagd would load is accepted: a flag that does not compile gets a warning
+and evaluates to PARSE_ERROR. After `flag set`, an imported flag is validated strictly.
+The size limit is 4 MiB; import a larger set in parts, without --prune."
 )]
 pub struct ImportArgs {
     /// A flagd document, FeatureFlag manifests, or a LaunchDarkly, Unleash, GrowthBook or Flipt export; `-` reads standard input.
@@ -41,7 +41,7 @@ pub struct ImportArgs {
     /// Import nothing if any flag cannot be converted.
     #[arg(long)]
     strict: bool,
-    /// Archive the environment's flags that the document does not hold, unless a trip or an experiment holds them.
+    /// Archive flags that are not in the file, unless they are tripped or used by an experiment.
     #[arg(long)]
     prune: bool,
     #[command(flatten)]

@@ -79,7 +79,7 @@ fn before_allocation(flag: &v1::Flag, environment: &v1::Environment) -> Option<F
         flag: key_of(&flag.name).to_owned(),
         code: "allocation-never-reached",
         path: "targeting".to_owned(),
-        message: "decides for everybody, so that no unit ever enters the running experiment".to_owned(),
+        message: "matches all users, so none can enter the running experiment".to_owned(),
     })
 }
 
@@ -128,7 +128,7 @@ impl Look<'_> {
             self.found(
                 "no-safe",
                 "safe_variant",
-                "missing: the flag can neither trip nor hold an experiment",
+                "missing: the flag cannot be tripped or used in an experiment",
             );
         }
         self.rules();
@@ -157,7 +157,7 @@ impl Look<'_> {
             // One is what a switch keeps for later.
             let names = unserved.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(", ");
             let default = flag.default_variant.as_deref().unwrap_or("the code default");
-            let message = format!("everybody gets {default}; nothing serves {names}");
+            let message = format!("all users get {default}; nothing serves {names}");
             self.found("variants-unused", "variants", message);
         }
     }
@@ -175,7 +175,7 @@ impl Look<'_> {
                     && shadow::covers(&self.natures.deciding(&earlier.conditions), &rule.conditions)
             });
             if let Some(earlier) = earlier {
-                let message = format!("rule '{}' before it matches whenever it would", earlier.id);
+                let message = format!("unreachable: the earlier rule '{}' always matches first", earlier.id);
                 self.found("rule-never-matches", format!("rules[{at}]"), message);
             }
         }
@@ -184,7 +184,7 @@ impl Look<'_> {
         if let Some(at) = everybody
             && flag.allocation.is_some()
         {
-            let message = "matches everybody, so that no unit ever enters the running experiment";
+            let message = "matches all users, so none can enter the running experiment";
             self.found("allocation-never-reached", format!("rules[{at}]"), message);
         }
     }
@@ -195,7 +195,7 @@ impl Look<'_> {
         let Some(allocation) = &flag.allocation else { return };
         for (at, share) in allocation.holdouts.iter().enumerate().filter(|(_, s)| s.basis_points >= 10_000) {
             let message = format!(
-                "holdout {} holds everybody, so that no unit ever enters the running experiment",
+                "holdout {} covers all users, so none can enter the running experiment",
                 share.holdout
             );
             self.found("allocation-never-reached", format!("allocation.holdouts[{at}]"), message);
@@ -248,7 +248,7 @@ impl Look<'_> {
             self.found(
                 "reference",
                 "targeting",
-                format!("refers to the shared rule '{name}', which is none"),
+                format!("refers to the shared rule '{name}', which does not exist"),
             );
         }
         referred.extend(own);
@@ -258,7 +258,7 @@ impl Look<'_> {
         let strangers: Vec<String> =
             results.variants.iter().filter(|name| !self.flag.variants.contains_key(*name)).cloned().collect();
         for name in strangers {
-            self.found("targeting", "targeting", format!("results in '{name}', which is no variant"));
+            self.found("targeting", "targeting", format!("results in '{name}', which is not a variant"));
         }
         Some(results)
     }
@@ -297,7 +297,7 @@ impl Look<'_> {
                 Some(Json::Number(number)) => {
                     let Some(weight) = number.as_i64() else {
                         let message =
-                            format!("the weight {number} is no whole number: everybody gets the default");
+                            format!("the weight {number} is not a whole number: all users get the default");
                         self.found("weight", format!("{path}[{at}]"), message);
                         return;
                     };
@@ -311,7 +311,7 @@ impl Look<'_> {
             sum = sum.saturating_add(weight.max(0));
         }
         if sum > WEIGHT_MAX {
-            let message = format!("weights sum to {sum}, more than {WEIGHT_MAX}: everybody gets the default");
+            let message = format!("weights sum to {sum}, more than {WEIGHT_MAX}: all users get the default");
             self.found("weight", path, message);
         }
     }

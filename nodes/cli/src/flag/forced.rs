@@ -21,7 +21,7 @@ pub struct ForceArgs {
     /// The targeting key. Repeatable.
     #[arg(long, required = true)]
     unit: Vec<String>,
-    /// What it gets.
+    /// The variant to serve.
     #[arg(long)]
     variant: String,
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub struct UnforceArgs {
     /// The targeting key. Repeatable.
     #[arg(long, required_unless_present = "all")]
     unit: Vec<String>,
-    /// All units of the flag.
+    /// Remove all of the flag's overrides.
     #[arg(long, conflicts_with = "unit")]
     all: bool,
     #[command(flatten)]
@@ -46,14 +46,14 @@ pub async fn force(session: &Session, args: ForceArgs) -> Result<(), Failure> {
     let flag = fetch(session, &args.key).await?;
     let mut forced = flag.forced.clone();
     forced.extend(args.unit.into_iter().map(|unit| (unit, args.variant.clone())));
-    let done = verb(args.write.dry_run, "forced units of", "would force units of");
+    let done = verb(args.write.dry_run, "set overrides on", "would set overrides on");
     write(session, flag, forced, &args.write, done).await
 }
 
 pub async fn unforce(session: &Session, args: UnforceArgs) -> Result<(), Failure> {
     let flag = fetch(session, &args.key).await?;
     let forced = if args.all { BTreeMap::new() } else { without(flag.forced.clone(), &args.unit)? };
-    let done = verb(args.write.dry_run, "let go of units of", "would let go of units of");
+    let done = verb(args.write.dry_run, "removed overrides from", "would remove overrides from");
     write(session, flag, forced, &args.write, done).await
 }
 
@@ -63,7 +63,7 @@ fn without(
 ) -> Result<BTreeMap<String, String>, Failure> {
     for unit in units {
         if forced.remove(unit).is_none() {
-            return Err(Failure::usage(format!("--unit {unit} is not forced; see featureops flag get")));
+            return Err(Failure::usage(format!("--unit {unit} has no override; see featureops flag get")));
         }
     }
     Ok(forced)

@@ -15,29 +15,28 @@ use crate::session::Session;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Looks for:
-  rule-never-matches    an earlier rule always wins, conditions contradict each other, or nobody is in the segment asked about
-  allocation-never-reached  a rule or targeting decides for everybody before the running experiment
-  weight                entries of a split or fractional that nobody is served by
+  rule-never-matches    an earlier rule always wins, conditions contradict each other, or the segment is empty
+  allocation-never-reached  a rule or targeting matches all users before the running experiment
+  weight                entries of a split or fractional that get no traffic
   never-buckets         a fractional whose key is not text, or is the same for all users
   variant-never-served  no rule, split, arm, default or safe variant serves it
-  variants-unused       a static flag with two or more variants that nobody is served
-  no-default, no-safe   the code default is used; the flag can neither trip nor hold an experiment
+  variants-unused       a static flag with two or more unused variants
+  no-default, no-safe   the code default is used; the flag cannot be tripped or used in an experiment
   ramp-over             a ramp that has reached its end
-  reference             a shared rule nobody refers to, or a reference to a shared rule or segment that is none
-  clause-never-holds    a segment's clause whose conditions contradict each other, or that asks about a segment nobody is in
-  segment-empty         a segment that nobody is in: no clause that can hold, and an empty list
-  segment-everybody     a segment that everybody is in
-  segment-unused        a segment that no flag and no other segment asks about
-  segment-list          a flag asks about a list: clients that evaluate by themselves do not have it
-  prerequisite-lost     a prerequisite that a flagd document cannot say: to clients that evaluate by themselves it does not
-                        hold
-  targeting             targeting that is not JSON, names a variant that is none, or has a part that cannot work, as an import warns")]
+  reference             an unused shared rule, or a reference to a missing shared rule or segment
+  clause-never-holds    a segment's clause whose conditions contradict each other, or that requires an empty segment
+  segment-empty         a segment with no clause that can match, and an empty list
+  segment-everybody     a segment that matches all users
+  segment-unused        a segment that no flag or other segment uses
+  segment-list          a flag uses a segment list, which in-process clients do not receive
+  prerequisite-lost     a prerequisite that a flagd document cannot express; in-process clients treat it as not met
+  targeting             targeting that is not JSON, names an unknown variant, or contains an invalid expression")]
 pub struct LintArgs {
     /// Only these flags [default: all].
     keys: Vec<String>,
     #[command(flatten)]
     definitions: DefinitionsArgs,
-    /// End with 1 when anything is found.
+    /// Exit with code 1 if there are findings.
     #[arg(long)]
     strict: bool,
 }
@@ -50,8 +49,7 @@ pub async fn run(session: &Session, args: LintArgs) -> Result<(), Failure> {
     let mut all = findings(&found.flags, &found.environment, &found.segments);
     all.extend(segments::findings(&found.flags, &found.environment, &found.segments));
     all.extend(found.unknown_segments().into_iter().map(|(flag, path, segment)| {
-        let message =
-            format!("asks about segment {segment}, which is not among the definitions; {WITH_SEGMENTS}");
+        let message = format!("uses segment {segment}, which is not among the definitions; {WITH_SEGMENTS}");
         Finding { flag, code: "reference", path, message }
     }));
     all.extend(ramps::over(&found.flags, SystemClock::start().unix_ms()));
@@ -60,7 +58,7 @@ pub async fn run(session: &Session, args: LintArgs) -> Result<(), Failure> {
     {
         return Err(Failure::new(
             Exit::NotFound,
-            format!("there is no flag {unknown} among the {} looked at", found.flags.len()),
+            format!("there is no flag {unknown} among the {} checked", found.flags.len()),
         ));
     }
     if !args.keys.is_empty() {

@@ -65,8 +65,8 @@ impl<'s> Natures<'s> {
             return Nature::Sometimes;
         }
         Nature::Never(match clauses.is_empty() {
-            true => "has no clause and nobody on its list: nobody is in it".to_owned(),
-            false => "none of its clauses can hold, and nobody is on its list: nobody is in it".to_owned(),
+            true => "is empty: it has no clauses and no listed units".to_owned(),
+            false => "is empty: no clause can match and it has no listed units".to_owned(),
         })
     }
 
@@ -87,7 +87,7 @@ impl<'s> Natures<'s> {
     pub fn clause(&self, conditions: &[Condition]) -> Nature {
         for (at, condition) in conditions.iter().enumerate() {
             if let Nature::Never(why) = self.condition(condition) {
-                return Nature::Never(format!("condition {at} never holds: {why}"));
+                return Nature::Never(format!("condition {at} never matches: {why}"));
             }
         }
         if let Some(places) = shadow::contradiction(conditions) {
@@ -107,16 +107,16 @@ impl<'s> Natures<'s> {
         let found: Vec<&Nature> = asked(condition).map(|id| self.get(id)).collect();
         match condition.operator() {
             Op::Equals | Op::In if condition.values.is_empty() => {
-                Nature::Never("it names no value".to_owned())
+                Nature::Never("it has no values".to_owned())
             }
             Op::NotEquals | Op::NotIn if condition.values.is_empty() => Nature::Always,
             Op::InSegment if found.contains(&&Nature::Always) => Nature::Always,
             Op::InSegment if found.iter().all(nobody) => {
                 let ids: Vec<String> = asked(condition).map(str::to_owned).collect();
-                Nature::Never(format!("nobody is in {}", listed(&ids)))
+                Nature::Never(format!("no unit is in {}", listed(&ids)))
             }
             Op::NotInSegment if found.contains(&&Nature::Always) => {
-                Nature::Never("everybody is in one of these segments".to_owned())
+                Nature::Never("one of these segments matches all users".to_owned())
             }
             Op::NotInSegment if found.iter().all(nobody) => Nature::Always,
             _ => Nature::Sometimes,
@@ -204,7 +204,7 @@ mod tests {
             Nature::Never(why) => why,
             other => format!("{other:?}"),
         };
-        assert_eq!(why("a = 1 and in-segment(bare)"), "condition 1 never holds: nobody is in bare");
+        assert_eq!(why("a = 1 and in-segment(bare)"), "condition 1 never matches: no unit is in bare");
         assert_eq!(why("a = 1 and b = 1 and a = 2"), "conditions 0 and 2 contradict each other");
         assert_eq!(why("a in [1, 2] and a != 1 and a != 2"), "conditions 0, 1 and 2 contradict each other");
         assert_eq!(why("a in [1, 2] and a != 1"), "Sometimes");

@@ -20,10 +20,11 @@ pub fn over(flags: &[v1::Flag], now_ms: i64) -> Vec<Finding> {
             format!("serve {variant} instead")
         } else {
             format!(
-                "write a split with {variant}={share} instead (units are dealt anew), or a ramp that goes on from there"
+                "write a split with {variant}={share} instead (units are reassigned), or a ramp that \
+                 continues from there"
             )
         };
-        let message = format!("over since {}: {way_out}", moment_text(Some(end)));
+        let message = format!("ended at {}: {way_out}", moment_text(Some(end)));
         let flag = key_of(&flag.name).to_owned();
         Some(Finding { flag, code: "ramp-over", path: format!("rules[{at}].ramp"), message })
     };

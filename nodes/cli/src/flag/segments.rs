@@ -24,10 +24,10 @@ pub fn findings(flags: &[v1::Flag], environment: &v1::Environment, segments: &[v
             !segment.used_by_flags.is_empty() || !segment.used_by_segments.is_empty() || used.contains(id);
         match natures.get(id) {
             _ if !is_used => {
-                found("segment-unused", "", "no flag and no segment asks about it".to_owned());
+                found("segment-unused", "", "no flag or segment uses it".to_owned());
             }
             Nature::Never(why) => found("segment-empty", "", why.clone()),
-            Nature::Always => found("segment-everybody", "", "everybody is in it".to_owned()),
+            Nature::Always => found("segment-everybody", "", "it matches all users".to_owned()),
             Nature::Sometimes => {}
         }
         for (at, clause) in segment.clauses.iter().enumerate() {

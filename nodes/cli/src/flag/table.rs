@@ -54,7 +54,7 @@ pub fn read(path: &Path) -> Result<Vec<Case>, Failure> {
     let cases = if is_table { of_table(path) } else { of_json(&render::read_text(path)?) };
     cases
         .and_then(|cases| match cases.len() {
-            0 => Err("holds no case".to_owned()),
+            0 => Err("contains no test cases".to_owned()),
             1..=CASES_MAX => Ok(cases),
             _ => Err(format!("holds more than {CASES_MAX} cases; split it")),
         })
@@ -67,7 +67,7 @@ fn of_json(text: &str) -> Result<Vec<Case>, String> {
         parsed = cases.take();
     }
     let Json::Array(cases) = parsed else {
-        return Err("must be a list of cases, or an object with one as 'cases'".to_owned());
+        return Err("must be a list of cases, or an object with a 'cases' list".to_owned());
     };
     cases
         .into_iter()
@@ -169,7 +169,7 @@ fn of_fields(place: &str, given: Json) -> Result<Case, String> {
                 let known = Reason::from_str_name(&word).filter(|reason| *reason != Reason::Unspecified);
                 case.reason = Some(known.ok_or_else(|| {
                     format!(
-                        "reason: '{word}' is none; {}",
+                        "reason: '{word}' is not valid; {}",
                         suggestion(
                             &word,
                             &[
@@ -192,7 +192,7 @@ fn of_fields(place: &str, given: Json) -> Result<Case, String> {
                     .filter(|error| *error != EvaluationError::Unspecified);
                 case.error = Some(known.ok_or_else(|| {
                     let known = ["FLAG_NOT_FOUND", "TYPE_MISMATCH", "GENERAL", "PARSE_ERROR", "NOT_READY"];
-                    format!("error: '{word}' is none; {}", suggestion(&word, &known))
+                    format!("error: '{word}' is not valid; {}", suggestion(&word, &known))
                 })?);
             }
             other => return Err(format!("'{other}' is not known; {}", suggestion(other, FIELDS))),
@@ -202,7 +202,7 @@ fn of_fields(place: &str, given: Json) -> Result<Case, String> {
         return Err("flag: is missing".to_owned());
     }
     if case.variant.is_none() && case.value.is_none() && case.reason.is_none() && case.error.is_none() {
-        return Err("expects nothing; name a variant, a value, a reason or an error".to_owned());
+        return Err("has no expectation; add a variant, value, reason or error".to_owned());
     }
     if let Some(unit) = unit {
         case.context.fields.insert("targetingKey".to_owned(), unit.into());
@@ -261,7 +261,7 @@ mod tests {
     fn faults_name_the_case_and_the_way_out() {
         for (text, part) in [
             ("7", "a list of cases"),
-            (r#"[{"flag": "f"}]"#, "case 1: expects nothing"),
+            (r#"[{"flag": "f"}]"#, "case 1: has no expectation"),
             (r#"[{"variant": "on"}]"#, "case 1: flag: is missing"),
             (r#"[{"flag": "f", "varient": "on"}]"#, "did you mean 'variant'?"),
             (r#"[{"flag": "f", "reason": "STATIK"}]"#, "did you mean 'STATIC'?"),

@@ -41,7 +41,7 @@ pub enum ImpactCommand {
 )]
 pub struct AssessArgs {
     key: String,
-    /// Percent of users that get the draft at each stage, as 5,25,100 [default: 100].
+    /// Percent of users that get the draft at each stage, e.g. 5,25,100 [default: 100].
     #[arg(long, value_name = "PERCENT", value_delimiter = ',', value_parser = parse_stage)]
     stages: Vec<f64>,
     /// List which of these users would get another value: CSV, JSON, xlsx or Parquet.

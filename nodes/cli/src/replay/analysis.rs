@@ -170,7 +170,7 @@ impl Comparison {
     }
 
     pub fn describe(&self, page: &mut Page) {
-        page.heading("The node's numbers beside the file's");
+        page.heading("Results from the node and from the file");
         let rows = self
             .pairs
             .iter()
@@ -201,7 +201,11 @@ impl Comparison {
         if self.strata > 1 {
             page.line(
                 Tone::Plain,
-                format!("contrasts are combined within {} time strata, so they are not the pooled ones of the file", self.strata),
+                format!(
+                    "the node stratifies by {} time periods, so its effects differ from the file's pooled \
+                 ones",
+                    self.strata
+                ),
             );
         }
         if self.agrees() {

@@ -55,11 +55,11 @@ pub async fn assign(
             return Err(Failure::new(
                 Exit::Refused,
                 format!(
-                    "the node answered '{variant}' because {}, which is no arm of the experiment",
+                    "the node served '{variant}' because {}, which is not an arm of the experiment",
                     word_of(answer.reason().as_str_name(), "")
                 ),
             )
-            .note("a targeting rule may stand before the experiment, or the flag is tripped or disabled")
+            .note("a targeting rule may match before the experiment, or the flag is tripped or disabled")
             .note(format!("see: featureops flag explain {} --unit ...", experiment.flag)));
         };
         answers.push((place, arm, answer.receipt));

@@ -39,7 +39,7 @@ use source::Source;
     --arm gate_30=control --arm gate_40=later --outcome retention=retention_7 --outcome rounds=sum_gamerounds --create
 
 Without --arm-column the node assigns the arms. Columns of TRUE/FALSE, yes/no or 1/0 are proportions, other numbers are
-means. Rows of one unit belong together: any success, or the sum of the values.")]
+means. Rows of the same unit are combined: any success, or the sum of the values.")]
 pub struct ReplayArgs {
     /// A CSV, JSON Lines, xlsx or Parquet file, or a folder of parts, with one or more rows per unit.
     #[arg(long, value_name = "FILE")]
@@ -54,7 +54,7 @@ pub struct ReplayArgs {
     experiment: String,
     #[arg(long, value_name = "COLUMN")]
     unit_column: String,
-    /// Arms as the file assigned them; without it the node assigns.
+    /// Column with each unit's arm [default: the node assigns arms].
     #[arg(long, value_name = "COLUMN")]
     arm_column: Option<String>,
     /// A value of the arm column and the variant it stands for; the first is control. Repeatable.
@@ -63,33 +63,33 @@ pub struct ReplayArgs {
     /// A metric and the column it is read from; the first is primary. Repeatable.
     #[arg(long, value_name = "METRIC=COLUMN", required = true)]
     outcome: Vec<String>,
-    /// When a row happened; without it, when it is sent.
+    /// Column with the event time [default: the time of sending].
     #[arg(long, value_name = "COLUMN")]
     time_column: Option<String>,
-    /// Move all times by one span, so that the latest is now by log time. What happened over more than 72 hours is
-    /// replayed without --time-column: a node counts no event that is older.
+    /// Shift all timestamps so that the latest is now. Events older than 72 hours are rejected, so omit
+    /// --time-column for data that spans longer.
     #[arg(long, requires = "time_column")]
     shift_time: bool,
-    /// Create what is missing of flag, metrics and experiment, and start it.
+    /// Create the flag, metrics and experiment if needed, and start the experiment.
     #[arg(long)]
     create: bool,
     /// The flag to create the experiment on [default: the experiment's key].
     #[arg(long, value_name = "KEY")]
     flag: Option<String>,
-    /// Send events in an order drawn from this seed.
+    /// Shuffle the events with this seed.
     #[arg(long, value_name = "SEED")]
     shuffle: Option<u64>,
-    /// Send this share of the units' exposures and successes again, as new events that must not change anything.
-    /// (A second value of a mean is a second value, so those are not repeated.)
+    /// Resend this fraction of exposures and conversions as new events, to check that results do not
+    /// change. Values of mean metrics are not resent
     #[arg(long, value_name = "SHARE", default_value_t = 0.0)]
     repeat: f64,
-    /// Send every batch twice under its own name; it must count once.
+    /// Send every batch twice to test deduplication.
     #[arg(long)]
     duplicate_batches: bool,
-    /// The experiment holds units already, from this same replay: send it again, nothing may change.
+    /// Repeat an earlier replay into the same experiment, to check that results do not change.
     #[arg(long)]
     again: bool,
-    /// Replay the rows that can be read although others cannot.
+    /// Skip malformed rows and replay the rest.
     #[arg(long)]
     skip_malformed: bool,
 }
@@ -101,7 +101,7 @@ const SETTLE: Duration = Duration::from_secs(15);
 
 pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
     if !(0.0..=1.0).contains(&args.repeat) {
-        return Err(Failure::usage("--repeat is a share from 0 to 1"));
+        return Err(Failure::usage("--repeat must be a fraction from 0 to 1"));
     }
     let mut table = Table::open(&args.file, &source::options(&args)).map_err(in_file(&args.file))?;
     let mut source = Source::read(&mut table, &args)?;
@@ -110,8 +110,8 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
     let span = source.span_seconds();
     if args.time_column.is_some() && span > LATE_SECONDS_MAX {
         return Err(Failure::usage(format!(
-            "--time-column: the file's times span {} hours, and a node counts no event older than {}; leave the column out, \
-             and all is counted as of now",
+            "--time-column: the file's times span {} hours, and a node rejects events older than {}; omit \
+             the column to use the current time",
             span / 3_600,
             LATE_SECONDS_MAX / 3_600
         )));
@@ -123,11 +123,11 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
         return Err(Failure::new(
             Exit::Refused,
             format!(
-                "experiment {} holds {} units already: the numbers could not be compared",
+                "experiment {} already has {} units, so the results cannot be compared",
                 args.experiment, before.exposed_units
             ),
         )
-        .note("use another --experiment; or, to send the very same replay once more, add --again"));
+        .note("use another --experiment, or add --again to repeat the same replay"));
     }
     if args.shift_time {
         let now = super::doctor::fetch(session).await?.log_time.unwrap_or_default();
@@ -155,9 +155,9 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
             cut = cut.into_iter().flat_map(|batch| [batch.clone(), batch]).collect();
         }
         let total = cut.iter().map(|batch| batch.len() as u64).sum();
-        sender::send(session, cut.into_iter().map(Ok), total, &mut summary)
-            .await
-            .map_err(|failure| failure.note("with --again, as the experiment may hold a part of it now"))?;
+        sender::send(session, cut.into_iter().map(Ok), total, &mut summary).await.map_err(|failure| {
+            failure.note("add --again, because part of the replay may have been recorded")
+        })?;
     }
 
     let expected = analysis::analyse(&source);

@@ -108,7 +108,7 @@ impl Source {
         for text in &args.arm {
             let Some((value, variant)) = text.rsplit_once('=') else {
                 return Err(Failure::usage(format!(
-                    "--arm '{text}' must be VALUE=VARIANT, as gate_30=control"
+                    "--arm '{text}' must be VALUE=VARIANT, e.g. gate_30=control"
                 )));
             };
             mapping.insert(value.to_owned(), variant.to_owned());

@@ -171,7 +171,7 @@ impl Sending<'_> {
         match self.sent {
             0 => failure,
             sent => failure.note(format!(
-                "{} units before were taken; those that are there again are no error",
+                "{} units were already processed; it is safe to send them again",
                 count_text(sent)
             )),
         }
@@ -210,7 +210,7 @@ fn units(args: &UnitsArgs) -> Result<Units<'_>, Failure> {
 fn checked(unit: String) -> Result<String, String> {
     match unit.len() {
         0 => Err("is empty".to_owned()),
-        bytes if bytes > MAX_UNIT_BYTES => Err(format!("has {bytes} bytes, a unit at most {MAX_UNIT_BYTES}")),
+        bytes if bytes > MAX_UNIT_BYTES => Err(format!("has {bytes} bytes; the limit is {MAX_UNIT_BYTES}")),
         _ => Ok(unit),
     }
 }
@@ -253,7 +253,7 @@ mod tests {
         assert_eq!(list("idp|1\nidp|2\n").unwrap(), ["idp|1", "idp|2"]);
         assert_eq!(
             list(&format!("ada\n{}\n", "x".repeat(2_000))).unwrap_err(),
-            "line 2: has 2000 bytes, a unit at most 1024"
+            "line 2: has 2000 bytes; the limit is 1024"
         );
         for separator in [",", ";", "\t", "|"] {
             let table = "id; unit\n1;ada\n2;\n3;NULL\n4; bob \n".replace(';', separator);

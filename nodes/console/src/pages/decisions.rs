@@ -121,7 +121,7 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
     let sentences =
         decision.narrative.iter().map(|sentence| &sentence.text).filter(|text| **text != decision.reason);
     html! {
-        (card("Why", html! { p { (decision.reason) } ul.bullets { @for sentence in sentences { li { (text::rounded(sentence)) } } } }))
+        (card("Why", html! { p { (decision.reason) } ul.bullets { @for sentence in sentences { li { (text::rounded(&featureops_text::stored::display(sentence))) } } } }))
         @if !decision.weights_after.is_empty() { (card("Traffic", html! {
             @for (label, weights) in [("Before", &decision.weights_before), ("After", &decision.weights_after)] {
                 @if !weights.is_empty() { div { small { (label) } (chart::split(&variants(decision), weights)) } }
@@ -129,7 +129,7 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
         })) }
         @if let Some(guard) = &decision.guard { (card("Guardrails", guardrails::readings(cx, &guard.findings))) (guardrails::evidence_chart(guard)) }
         @if !decision.statistics.is_empty() { (card("Evidence", html! { (numbers("Statistic", &decision.statistics)) (numbers("Threshold", &decision.thresholds)) })) }
-        @if !decision.bounds.is_empty() { (card("Limits that applied", ui::bullets(&decision.bounds))) }
+        @if !decision.bounds.is_empty() { (card("Limits that applied", ui::bullets(&decision.bounds.iter().map(|bound| featureops_text::stored::display(bound)).collect::<Vec<_>>()))) }
         @if !decision.alternatives.is_empty() { (card("Alternatives considered", ui::bullets(decision.alternatives.iter().map(|other| &other.reason)))) }
     }
 }

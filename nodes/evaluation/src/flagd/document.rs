@@ -71,7 +71,9 @@ pub(crate) fn read(text: &str) -> Outcome<Document> {
         .and_then(|root| json.end().map(|()| root));
     match read {
         Ok(Value::Object(root)) => Ok(Document { root, duplicates: reader.duplicates }),
-        Ok(_) => refused("document", "no object", "a flagd document is an object: write {\"flags\": {}}"),
+        Ok(_) => {
+            refused("document", "no object", "a flagd document must be an object: write {\"flags\": {}}")
+        }
         Err(error) => {
             let place = format!("line {}, column {}", error.line(), error.column());
             let said = error.to_string();

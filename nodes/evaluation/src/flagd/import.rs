@@ -62,7 +62,7 @@ pub fn bounded(mut warnings: Vec<v1::ImportWarning>, mut more: usize) -> Vec<v1:
     more += warnings.len().saturating_sub(limits::MAX_WARNINGS);
     warnings.truncate(limits::MAX_WARNINGS);
     if more > 0 {
-        let message = format!("{more} more warnings; mend the first ones and import again");
+        let message = format!("{more} more warnings; fix the first ones and import again");
         warnings.push(v1::ImportWarning { path: "document".to_owned(), message });
     }
     warnings
@@ -80,7 +80,7 @@ pub fn import(text: &str, environment: &str, present: &v1::Environment) -> Outco
     let document = document::read(text)?;
     let mut warnings = Warnings::default();
     for path in document.duplicates {
-        warnings.add(path, "this key is written more than once; the last one counts");
+        warnings.add(path, "duplicate key; the last one is used");
     }
     let root = Path::Root("");
     let mut environment = v1::Environment { name: format!("environments/{environment}"), ..present.clone() };
@@ -94,11 +94,11 @@ pub fn import(text: &str, environment: &str, present: &v1::Environment) -> Outco
             "$evaluators" if given.is_null() => {}
             "$evaluators" => environment.evaluators = evaluators(given, path, &mut warnings)?,
             "$schema" => {}
-            _ => warnings.add(path, "no part of a flagd document; it was left out"),
+            _ => warnings.add(path, "not a field of a flagd document; ignored"),
         }
     }
     let Some(flags) = flags else {
-        return refused("flags", "", "a document without flags; write \"flags\": {} for an empty set");
+        return refused("flags", "", "the document has no flags; write \"flags\": {} for an empty set");
     };
     let flags = by_key(flags, root.key("flags"), &mut warnings)?;
     let id = environment.name.strip_prefix("environments/").unwrap_or_default();
@@ -162,7 +162,7 @@ fn by_key(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<BTree
                     return refused(
                         own.key("key"),
                         "",
-                        "a flag in a list is an object with its key, a string",
+                        "a flag in a list must be an object with a string key",
                     );
                 };
                 let set = |flag: &Json| flag.pointer("/metadata/flagSetId").cloned();
@@ -172,8 +172,7 @@ fn by_key(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<BTree
                     return refused(own.key("key"), key, fix);
                 }
                 if flags.insert(key, given).is_some() {
-                    warnings
-                        .add(own.key("key"), "an earlier flag of the list has this key; the last one counts");
+                    warnings.add(own.key("key"), "duplicate flag key; the last one is used");
                 }
             }
         }
@@ -181,7 +180,7 @@ fn by_key(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<BTree
             return refused(
                 path,
                 kind_of(&other),
-                "flags are an object by key, or a list of flags with keys",
+                "flags must be an object by key, or a list of flags with keys",
             );
         }
     }
@@ -201,11 +200,12 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
     let path = flags.key(key);
     let name = Name::format(environment, Collection::Flags, key);
     if Name::parse(&name, Collection::Flags).is_err() {
-        let way_out =
-            "a flag's key has 1 to 128 letters, digits or . _ - : and names the flag here; rename it";
+        let way_out = "a flag's key must have 1 to 128 letters, digits or . _ - : (rename the flag)";
         return refused(path, key, way_out);
     }
-    let Json::Object(fields) = given else { return refused(path, kind_of(&given), "a flag is an object") };
+    let Json::Object(fields) = given else {
+        return refused(path, kind_of(&given), "a flag must be an object");
+    };
     let mut flag = v1::Flag { name, imported: true, ..v1::Flag::default() };
     let (mut state, mut default) = (None, Json::Null);
     let text = |given: &Json| given.as_str().map(str::to_owned);
@@ -223,7 +223,7 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
             "tags" if given.as_array().is_some_and(|tags| tags.iter().all(Json::is_string)) => {
                 flag.tags = given.as_array().into_iter().flatten().filter_map(text).collect();
             }
-            _ => warnings.add(own, "no part of a flag; it was left out"),
+            _ => warnings.add(own, "not a field of a flag; ignored"),
         }
     }
     flag.disabled = match state {
@@ -231,7 +231,7 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
         Some(Json::String(state)) if state == "DISABLED" => true,
         odd => {
             let found = odd.map_or_else(|| "missing".to_owned(), |odd| clip(&odd));
-            let message = format!("{found} is no state; write ENABLED or DISABLED. It counts as ENABLED");
+            let message = format!("{found} is not ENABLED or DISABLED; treated as ENABLED");
             warnings.add(path.key("state"), message);
             false
         }
@@ -269,10 +269,10 @@ fn default_variant(
         Json::String(name) => name,
         // As its text, which is what a boolean result of targeting is.
         Json::Bool(name) => {
-            warnings.add(path, format_args!("a boolean; it counts as \"{name}\""));
+            warnings.add(path, format_args!("a boolean; treated as \"{name}\""));
             name.to_string()
         }
-        other => return refused(path, kind_of(&other), "a default is the name of a variant, a string"),
+        other => return refused(path, kind_of(&other), "the default must be a variant name, as a string"),
     };
     if !variants.contains_key(&name) {
         let known: Vec<&str> = variants.keys().take(8).map(String::as_str).collect();
@@ -297,10 +297,7 @@ fn targeting(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<St
 
 fn rule_text(mut rule: Json, path: Path<'_>, warnings: &mut Warnings) -> String {
     value::normalize(&mut rule, path, &mut |path, number| {
-        warnings.add(
-            path,
-            format_args!("{number} is beyond 2^53 - 1: clients compare it with its neighbours as equal"),
-        );
+        warnings.add(path, format_args!("{number} is beyond 2^53 - 1, so clients cannot compare it exactly"));
     });
     rule.to_string()
 }
@@ -313,7 +310,7 @@ fn evaluators(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<B
     within(path, fields.len(), limits::MAX_EVALUATORS, "shared rules")?;
     if fields.contains_key("$evaluators") {
         let way_out =
-            "wraps shared rules once more; write them by their names, {\"$evaluators\": {\"NAME\": {...}}}";
+            "shared rules are nested one level too deep; expected {\"$evaluators\": {\"NAME\": {...}}}";
         return refused(path.key("$evaluators"), "$evaluators", way_out);
     }
     fields
@@ -335,14 +332,17 @@ fn metadata(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<Opt
         Json::Null => return Ok(None),
         Json::Object(fields) => fields,
         other => {
-            warnings.add(path, format_args!("{}, not an object; it was left out", kind_of(&other)));
+            warnings.add(path, format_args!("{}, not an object; ignored", kind_of(&other)));
             return Ok(None);
         }
     };
     for (key, value) in &fields {
         if !matches!(value, Json::String(_) | Json::Number(_) | Json::Bool(_)) {
             let found = kind_of(value);
-            warnings.add(path.key(key), format_args!("{found}; metadata are strings, numbers and booleans"));
+            warnings.add(
+                path.key(key),
+                format_args!("{found}; metadata values must be strings, numbers or booleans"),
+            );
         }
     }
     value::fields_of(fields, path, 1).map(Some)

@@ -37,7 +37,7 @@ pub fn left_out(flags: &[v1::Flag], environment: &v1::Environment, segments: &[v
     let mut told: Vec<LeftOut> = all.by_ref().take(limits::MAX_WARNINGS).collect();
     let more = all.count();
     if let Some(last) = told.last_mut().filter(|_| more > 0) {
-        last.message = format!("{}; and {more} more that are not told here", last.message);
+        last.message = format!("{}; and {more} more", last.message);
     }
     told.shrink_to_fit();
     told
@@ -59,7 +59,7 @@ pub fn left_out_of<'a>(
         let conditions = flag.rules.iter().flat_map(|rule| &rule.conditions);
         for segment in segments::with_lists(conditions, form.segments()) {
             let message = format!(
-                "the list of segment {segment} is not in it: to clients that evaluate by themselves nobody is on that list"
+                "the list of segment {segment} is not exported: in-process clients treat it as empty"
             );
             add(What::SegmentList, message);
         }
@@ -67,9 +67,8 @@ pub fn left_out_of<'a>(
         let varies = !flag.rules.is_empty() || !flag.targeting.is_empty() || flag.allocation.is_some();
         if varies && !flag.prerequisites.is_empty() {
             for why in prerequisites::lost(flag, &form, &others) {
-                let message = format!(
-                    "a prerequisite is not in it ({why}): to clients that evaluate by themselves it does not hold"
-                );
+                let message =
+                    format!("a prerequisite is not exported ({why}): in-process clients treat it as not met");
                 add(What::Prerequisite, message);
             }
         }

@@ -37,7 +37,7 @@ const MAX_JSON_DEPTH: usize = 100;
 /// What of another flag FRACTIONAL_VERSION_3 has no words for.
 const BUCKETS: &str = "with FRACTIONAL_VERSION_3 the buckets";
 /// Why prerequisites that could be said are not.
-const TOO_LARGE: &str = "with all it rests on it is more than a rule may hold";
+const TOO_LARGE: &str = "with its dependencies it exceeds the rule size limit";
 /// Text of what `fractional` hashes that is written twice.
 const MAX_HASHED_BYTES: usize = 4_096;
 
@@ -135,7 +135,7 @@ impl<'i, 'f> Inlined<'i, 'f> {
     }
 
     fn loses(&mut self, id: &str, what: &str) -> Json {
-        self.lost.insert(format!("{what} of flag {id} cannot be said there"));
+        self.lost.insert(format!("{what} of flag {id} cannot be expressed in flagd's format"));
         Json::Bool(false)
     }
 

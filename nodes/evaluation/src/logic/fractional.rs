@@ -144,7 +144,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
         };
         if answer.is_null() {
             self.trace
-                .detail(|| step("fractional", "null: no unit to hash, or its stretches do not fit", false));
+                .detail(|| step("fractional", "null: no unit to hash, or invalid bucket ranges", false));
         }
         Ok(answer)
     }

@@ -95,7 +95,7 @@ impl Program {
         };
         let found = match name_of(machine.arena, value) {
             Named::Nothing => {
-                machine.trace.step(|| step("targeting", "null: it leaves the choice open", false));
+                machine.trace.step(|| step("targeting", "null: no variant selected", false));
                 return Decision::Nothing;
             }
             Named::Text(name) => find(name),
@@ -107,7 +107,7 @@ impl Program {
             let finding = describe(arena, value);
             match found {
                 Some(_) => step("targeting", finding, true),
-                None => step("targeting", format!("{finding} is no variant of this flag"), false),
+                None => step("targeting", format!("{finding} is not a variant of this flag"), false),
             }
         });
         found.map_or(Decision::Error(EvaluationError::General), Decision::Variant)
@@ -139,8 +139,8 @@ impl Program {
 impl Stop {
     const fn describe(self) -> &'static str {
         match self {
-            Self::UnknownOperator => "an operator or a shared rule that does not exist was reached",
-            Self::OverBudget => "the budget for one evaluation is spent",
+            Self::UnknownOperator => "reached an unknown operator or shared rule",
+            Self::OverBudget => "the evaluation exceeded its work limit",
         }
     }
 }

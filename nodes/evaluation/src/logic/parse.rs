@@ -130,7 +130,7 @@ impl Parser<'_> {
             self.issue(
                 self.bytes,
                 format_args!(
-                    "a rule has at most {max} bytes with its shared rules put in; use fewer of them"
+                    "a rule is limited to {max} bytes with its shared rules expanded; use fewer of them"
                 ),
             );
         }
@@ -165,7 +165,7 @@ impl Parser<'_> {
             Json::Array(items) if items.iter().any(is_logic) => Node::List(self.nodes(items, place.inner())),
             Json::Array(_) => {
                 if place.is_result {
-                    self.issue("a list", "a rule's result is the name of a variant");
+                    self.issue("a list", "a rule must return a variant name");
                 }
                 self.data(json, place)
             }
@@ -177,7 +177,7 @@ impl Parser<'_> {
                 _ => {
                     self.issue(
                         format_args!("an object of {} keys", fields.len()),
-                        "an operator is an object of exactly one key; this is taken as a value",
+                        "an operator must have exactly one key; this object is treated as a value",
                     );
                     self.data(json, place)
                 }
@@ -188,7 +188,7 @@ impl Parser<'_> {
     /// A constant that may be the result must name a variant.
     fn result(&mut self, name: &str, place: Place) {
         if place.is_result && !(self.target.is_variant)(name) {
-            self.issue(name, "no such variant: name one of the flag's, or null for its default");
+            self.issue(name, "no such variant: use one of the flag's variants, or null for its default");
         }
     }
 
@@ -263,7 +263,7 @@ impl Parser<'_> {
     /// An operator and its arguments; one that is no list stands for a list of one.
     fn operator(&mut self, operator: &str, arguments: &Json, place: Place) -> Node {
         let Some(arity) = arity(operator) else {
-            return self.unknown(operator, format_args!("no such operator; there are {OPERATORS}"));
+            return self.unknown(operator, format_args!("no such operator; supported: {OPERATORS}"));
         };
         let single = [arguments];
         let listed: Vec<&Json>;
@@ -482,7 +482,7 @@ impl Parser<'_> {
             Node::Text(name) if !semver::is_operator(name) => {
                 let name = name.clone();
                 self.at(format_args!("[1]"), |parser| {
-                    parser.issue(name, "no such relation; there are = != < <= > >= ^ ~");
+                    parser.issue(name, "no such comparison; supported: = != < <= > >= ^ ~");
                 });
             }
             _ => {}
@@ -493,7 +493,7 @@ impl Parser<'_> {
             {
                 let text = text.clone();
                 self.at(format_args!("[{nth}]"), |parser| {
-                    parser.issue(text, "is no version: write it as 1.2.3, 1.2.3-beta.1, 1.2 or 1");
+                    parser.issue(text, "is not a version; use 1.2.3, 1.2.3-beta.1, 1.2 or 1");
                 });
             }
         }
@@ -535,12 +535,12 @@ impl Parser<'_> {
             Json::Array(items) => items,
             Json::Object(_) => return Entry::Computed(self.node(entry, place.inner())),
             _ => {
-                self.issue(entry, "an entry of fractional is a list: [variant, weight]");
+                self.issue(entry, "an entry of fractional must be a list: [variant, weight]");
                 return Entry::Computed(self.node(entry, place.inner()));
             }
         };
         if items.is_empty() || items.len() > 2 {
-            self.issue(items.len(), "an entry of fractional is a list: [variant, weight]");
+            self.issue(items.len(), "an entry of fractional must be a list: [variant, weight]");
         }
         let Some((variant, rest)) = items.split_first() else { return Entry::Computed(Node::Null) };
         let variant = self.at(format_args!("[0]"), |parser| parser.node(variant, place));
@@ -559,7 +559,7 @@ impl Parser<'_> {
             _ => true,
         };
         if !fits {
-            self.issue(json, "a weight is a whole number of at most 2147483647");
+            self.issue(json, "a weight must be a whole number of at most 2147483647");
         }
         node
     }

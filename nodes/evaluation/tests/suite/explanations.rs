@@ -85,6 +85,6 @@ fn no_unit_and_a_trip() {
     );
     assert_eq!(
         lines(&Flag { trip: Some(v1::Trip::default()), ..flag() }, &[("country", "DE")]),
-        ["flag: found at version 41", "trip: tripped: everybody is served the safe variant", "variant: a"]
+        ["flag: found at version 41", "trip: tripped: all users get the safe variant", "variant: a"]
     );
 }

@@ -117,7 +117,7 @@ fn flags_may_be_a_list() {
     let twice = r#"{"flags": [{"key": "a", "state": "ENABLED", "variants": {"x": 1}}, {"key": "a", "state": "DISABLED", "variants": {}}]}"#;
     let imported = taken_in(twice);
     assert_eq!(imported.flags.len(), 1);
-    assert!(imported.flags[0].disabled, "the last one counts");
+    assert!(imported.flags[0].disabled, "the last one is used");
     assert_eq!(imported.warnings[0].path, "flags[1].key");
 }
 
@@ -130,12 +130,12 @@ fn what_cannot_be_kept_is_refused_with_its_path() {
         ("{\"flags\": {\n  \"a\": }}", "document 'line 2, column 8': not readable as JSON: expected value"),
         ("{\"flags\": {}} x", "document 'line 1, column 15': not readable as JSON: trailing characters"),
         ("[]", "document 'no object'"),
-        ("{}", "flags '': a document without flags"),
-        (r#"{"flags": 3}"#, "flags 'a number': flags are an object by key"),
-        (r#"{"flags": {"a": 3}}"#, "flags.a 'a number': a flag is an object"),
-        (r#"{"flags": {"a b": {}}}"#, "flags.a b 'a b': a flag's key has 1 to 128 letters"),
+        ("{}", "flags '': the document has no flags"),
+        (r#"{"flags": 3}"#, "flags 'a number': flags must be an object by key"),
+        (r#"{"flags": {"a": 3}}"#, "flags.a 'a number': a flag must be an object"),
+        (r#"{"flags": {"a b": {}}}"#, "flags.a b 'a b': a flag's key must have 1 to 128 letters"),
         (r#"{"flags": {"a/b": {}}}"#, "flags.a/b 'a/b': a flag's key has"),
-        (r#"{"flags": {"": {}}}"#, "flags. '': a flag's key has"),
+        (r#"{"flags": {"": {}}}"#, "flags. '': a flag's key must have"),
         (
             &flag(r#""variants": {"a": 1}, "defaultVariant": "b""#),
             "flags.f.defaultVariant 'b': no such variant; this flag has a",
@@ -194,24 +194,24 @@ fn what_the_schema_does_not_know_only_warns() {
         "$evaluators": {"e": true}, "metadata": [], "more": 1
     }"#;
     let expected = [
-        "flags.f.variants.a: this key is written more than once; the last one counts",
+        "flags.f.variants.a: duplicate key; the last one is used",
         "$evaluators.e: a boolean, not an object of JsonLogic",
-        "metadata: a list, not an object; it was left out",
-        "more: no part of a flagd document; it was left out",
-        "flags.f.metadata.n: null; metadata are strings, numbers and booleans",
-        "flags.f.metadata.o: an object; metadata are strings, numbers and booleans",
-        "flags.f.source: no part of a flag; it was left out",
+        "metadata: a list, not an object; ignored",
+        "more: not a field of a flagd document; ignored",
+        "flags.f.metadata.n: null; metadata values must be strings, numbers or booleans",
+        "flags.f.metadata.o: an object; metadata values must be strings, numbers or booleans",
+        "flags.f.source: not a field of a flag; ignored",
         "flags.f.targeting: a string, not an object of JsonLogic",
-        "flags.f.state: 'enabled' is no state; write ENABLED or DISABLED. It counts as ENABLED",
-        "flags.f.defaultVariant: a boolean; it counts as \"true\"",
-        "flags.g.metadata: a number, not an object; it was left out",
-        "flags.g.targeting.<[1]: 1e+300 is beyond 2^53 - 1: clients compare it with its neighbours as equal",
+        "flags.f.state: 'enabled' is not ENABLED or DISABLED; treated as ENABLED",
+        "flags.f.defaultVariant: a boolean; treated as \"true\"",
+        "flags.g.metadata: a number, not an object; ignored",
+        "flags.g.targeting.<[1]: 1e+300 is beyond 2^53 - 1, so clients cannot compare it exactly",
         "flags.g.variants: a list, not an object; the flag has no variants",
-        "flags.g.state: missing is no state; write ENABLED or DISABLED. It counts as ENABLED",
+        "flags.g.state: missing is not ENABLED or DISABLED; treated as ENABLED",
     ];
     assert_eq!(warnings(document), expected);
     let imported = taken_in(document);
-    assert_eq!(imported.flags[0].variants["a"], Value::from(2.0), "the last one counts");
+    assert_eq!(imported.flags[0].variants["a"], Value::from(2.0), "the last one is used");
     assert_eq!(imported.flags[0].default_variant.as_deref(), Some("true"));
     assert_eq!(imported.flags[0].targeting, "\"a\"");
     assert_eq!(imported.flags[2].default_variant, None);

@@ -97,7 +97,7 @@ fn what_no_generation_can_say_behind_a_prerequisite_is_told() {
     assert!(items.len() == 1 && items[0].contains("items of a list"), "{items:?}");
     let long = "x".repeat(5_000);
     let large = messages(&format!(r#"{{"fractional":[{{"var":["a","{long}"]}},["on",1],["off",1]]}}"#));
-    assert!(large.len() == 1 && large[0].contains("more than a rule may hold"), "{large:?}");
+    assert!(large.len() == 1 && large[0].contains("exceeds the rule size limit"), "{large:?}");
     assert_eq!(messages(r#"{"if":[{"==":[{"var":"a"},1]},"on","off"]}"#), Vec::<String>::new());
 }
 

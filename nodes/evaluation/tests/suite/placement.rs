@@ -86,7 +86,7 @@ fn an_explanation_names_the_slots() {
 
     let nobody = flag(|given| given.slots.clear());
     let told = lines(&nobody, &unit("ada"));
-    assert!(told[0].ends_with("is not the experiment's"), "{told:?}");
+    assert!(told[0].ends_with("is not in the experiment"), "{told:?}");
     assert_eq!(told[1..], ["default: the default variant", "variant: c"]);
     let told = lines(&nobody, &Struct::default());
     assert!(told[0].starts_with("bucket: the context has no targetingKey"), "{told:?}");

@@ -99,9 +99,9 @@ fn what_is_refused_and_the_way_out() {
     let cases: [Wrong; 12] = [
         ("variant", "blue", "this flag has off, on", |r| r.variant = "blue".to_owned()),
         ("otherwise", "blue", "this flag has off, on", |r| r.otherwise = "blue".to_owned()),
-        ("otherwise", "on", "from one variant to another", |r| r.otherwise = "on".to_owned()),
-        ("start_time", "", "has a start_time", |r| r.start_time = None),
-        ("end_time", "", "has a start_time and an end_time", |r| r.end_time = None),
+        ("otherwise", "on", "must differ from the variant", |r| r.otherwise = "on".to_owned()),
+        ("start_time", "", "needs a start_time", |r| r.start_time = None),
+        ("end_time", "", "needs a start_time and an end_time", |r| r.end_time = None),
         ("start_time", "", "whole seconds", |r| r.start_time = Some(Timestamp { seconds: START, nanos: 1 })),
         ("start_time", "-1", "1970", |r| r.start_time = time(-1)),
         ("end_time", "", "must come after", |r| r.end_time = r.start_time),
@@ -140,8 +140,8 @@ fn explained_with_the_share_of_the_moment() {
         explained.steps.into_iter().find(|step| step.subject == "ramp").unwrap().finding
     };
     let now = START + 500;
-    assert_eq!(said(now), format!("under way at {now}: 25.00 % have the growing variant, 500 of 2000"));
-    assert!(said(START - 1).starts_with("not begun"));
+    assert_eq!(said(now), format!("in progress at {now}: 25.00 % get the ramped variant, 500 of 2000"));
+    assert!(said(START - 1).starts_with("not started"));
     assert!(said(START + 1_000).starts_with("over"));
 }
 

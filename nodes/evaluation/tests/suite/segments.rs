@@ -244,9 +244,9 @@ fn an_explanation_says_why() {
     let expected = [
         "flag: found at version 0",
         "condition country: EQUALS does not hold for a missing attribute",
-        "segment staff: in it: the unit is on its list",
+        "segment staff: member: the unit is on the list",
         "condition: IN_SEGMENT staff holds",
-        "segment beta: in it: clause 0 holds",
+        "segment beta: member: clause 0 matches",
         "condition: IN_SEGMENT beta holds",
         "rule r0: matches",
         "variant: v0",
@@ -254,10 +254,10 @@ fn an_explanation_says_why() {
     assert_eq!(ada, expected);
     let said =
         |steps: Vec<String>, part: &str| assert!(steps.iter().any(|step| step.contains(part)), "{steps:?}");
-    said(why(&context(Some("bob"), None, 30.0), Some(&KEY)), "its list of 1 is without the unit");
-    said(why(&context(None, None, 30.0), Some(&KEY)), "no unit that could be on its list");
-    said(why(&context(Some("ada"), None, 30.0), Some(&UnitKey::new([8; 16]))), "another unit key");
-    said(why(&context(Some("ada"), Some("DE"), 30.0), None), "segment staff: in it: clause 0 holds");
+    said(why(&context(Some("bob"), None, 30.0), Some(&KEY)), "not on the list of 1");
+    said(why(&context(None, None, 30.0), Some(&KEY)), "has no targeting key");
+    said(why(&context(Some("ada"), None, 30.0), Some(&UnitKey::new([8; 16]))), "a different unit key");
+    said(why(&context(Some("ada"), Some("DE"), 30.0), None), "segment staff: member: clause 0 matches");
 }
 
 /// A segment is looked at once a flag, whatever a snapshot holds: chains, circles, and a web that doubles at each level.

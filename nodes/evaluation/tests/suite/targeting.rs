@@ -73,7 +73,7 @@ fn what_cannot_work_is_refused_natively_and_warned_of_when_imported() {
         (r#"{"if": [true, "b", 2]}"#, "targeting.if[2]", "no such variant"),
         (r#"{"if": [true, false]}"#, "targeting.if[1]", "no such variant"),
         (r#""c""#, "targeting", "no such variant"),
-        (r#"["b"]"#, "targeting", "name of a variant"),
+        (r#"["b"]"#, "targeting", "a variant name"),
         (r#"{"or": [{"var": "x"}, "c"]}"#, "targeting.or[1]", "no such variant"),
         (r#"{"and": [{"var": "x"}, "c"]}"#, "targeting.and[1]", "no such variant"),
         (r#"{"fractional": [["a", 1], ["c", 1]]}"#, "targeting.fractional[1][0]", "no such variant"),
@@ -85,19 +85,19 @@ fn what_cannot_work_is_refused_natively_and_warned_of_when_imported() {
             "targeting.fractional",
             "sum of 1 to 2147483647",
         ),
-        (r#"{"fractional": [{"var": "x"}, "b"]}"#, "targeting.fractional[1]", "is a list"),
+        (r#"{"fractional": [{"var": "x"}, "b"]}"#, "targeting.fractional[1]", "must be a list"),
         (r#"{"fractional": [["a", 0]]}"#, "targeting.fractional", "sum of 1 to 2147483647"),
         (r#"{"if": [{"starts_with": [{"var": "x"}]}, "b"]}"#, "targeting.if[0].starts_with", "exactly 2"),
         (r#"{"if": [{"sem_ver": [{"var": "x"}, "=="]}, "b"]}"#, "targeting.if[0].sem_ver", "exactly 3"),
         (
             r#"{"if": [{"sem_ver": [{"var": "x"}, "==", "1"]}, "b"]}"#,
             "targeting.if[0].sem_ver[1]",
-            "no such relation",
+            "no such comparison",
         ),
         (
             r#"{"if": [{"sem_ver": [{"var": "x"}, "=", "1.x"]}, "b"]}"#,
             "targeting.if[0].sem_ver[2]",
-            "is no version",
+            "is not a version",
         ),
         (r#"{"if": [{"<": [1]}, "b"]}"#, "targeting.if[0].<", "2 to 3"),
         (r#"{"if": [{"==": 1, "!": 2}, "b"]}"#, "targeting.if[0]", "exactly one key"),
@@ -164,7 +164,7 @@ fn shared_rules_cannot_grow_without_bound() {
     environment.evaluators = (0..20).map(one).chain([("r20".to_owned(), "true".to_owned())]).collect();
     let targeting = r#"{"if": [{"$ref": "r0"}, "b"]}"#;
     let error = compile(&flag(targeting), &environment).unwrap_err();
-    assert!(error.message.contains("with its shared rules put in"), "{error}");
+    assert!(error.message.contains("with its shared rules expanded"), "{error}");
     let snapshot = Snapshot::empty().apply([compile(&imported(targeting), &environment).unwrap()], 1, 0);
     let evaluation = evaluate(&snapshot, "production", "checkout", &Context::empty(), 0);
     assert_eq!(evaluation.error, Some(EvaluationError::ParseError));
@@ -305,7 +305,7 @@ fn an_explanation_shows_what_decided() {
             "var country: null",
             "in: does not hold for null",
             "if: condition 1 of 1 does not hold",
-            "targeting: null: it leaves the choice open",
+            "targeting: null: no variant selected",
             "default: the default variant",
             "variant: a"
         ]

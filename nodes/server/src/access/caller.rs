@@ -25,7 +25,7 @@ pub fn principal(metadata: &MetadataMap) -> Result<Principal, Status> {
         return Ok(Principal { kind: Kind::Human.into(), id: "local".to_owned(), verified: false });
     };
     if named_as.next().is_some() {
-        return Err(refusal::invalid(HEADER, "", "is there more than once: a caller is one"));
+        return Err(refusal::invalid(HEADER, "", "must not be sent more than once"));
     }
     let text = value
         .to_str()

@@ -192,7 +192,11 @@ impl Grant {
         let own = self.environments.as_deref().unwrap_or_default().join(", ");
         Err(refusal::permission_denied(
             "OUT_OF_SCOPE",
-            format!("token '{}' is of environment {own}, not of '{}'", self.id(), clip(environment)),
+            format!(
+                "token '{}' is limited to environment {own} and cannot access '{}'",
+                self.id(),
+                clip(environment)
+            ),
         ))
     }
 
@@ -206,7 +210,12 @@ impl Grant {
         }
         Err(refusal::permission_denied(
             "OUT_OF_SCOPE",
-            format!("token '{}' is of flags {}*, not of '{}'", self.id(), self.flag_prefix, clip(flag)),
+            format!(
+                "token '{}' is limited to flags {}* and cannot access '{}'",
+                self.id(),
+                self.flag_prefix,
+                clip(flag)
+            ),
         ))
     }
 
@@ -221,7 +230,7 @@ impl Grant {
         Err(refusal::permission_denied(
             "OUT_OF_SCOPE",
             format!(
-                "token '{}' is of flags {}* only, and this concerns others too",
+                "token '{}' is limited to flags {}*, but this request affects other flags",
                 self.id(),
                 self.flag_prefix
             ),

@@ -205,12 +205,13 @@ impl Access {
         let (bucket, rate, what): (&Mutex<Bucket>, _, _) = match rule.kind() {
             Kind::Read => return Ok(()),
             Kind::Write => (&grant.writes, self.writes, "writes"),
-            Kind::Fact => (&grant.facts, self.facts, "requests with facts"),
+            Kind::Fact => (&grant.facts, self.facts, "event requests"),
         };
         match bucket.lock().take(rate, now.monotonic_ms) {
             Ok(()) => Ok(()),
             Err(wait) => {
-                let message = format!("token '{}' may do {} {what} a second", grant.id(), rate.a_second());
+                let message =
+                    format!("token '{}' is limited to {} {what} per second", grant.id(), rate.a_second());
                 Err(refusal::too_many(message, wait))
             }
         }
@@ -221,12 +222,11 @@ impl Access {
         if let Some(peer) = peer
             && let Err(wait) = self.wrong.lock().take(peer, now.monotonic_ms)
         {
-            return refusal::too_many("too many wrong tokens from this address".to_owned(), wait);
+            return refusal::too_many("too many invalid tokens from this address".to_owned(), wait);
         }
         refusal::unauthenticated(
             "TOKEN_UNKNOWN",
-            "this cluster knows no such token: it was revoked, or mistyped, or is another cluster's"
-                .to_owned(),
+            "unknown token: it is revoked, mistyped or from another cluster".to_owned(),
         )
     }
 
@@ -282,7 +282,7 @@ fn shown<'a>(path: &str, headers: &'a HeaderMap) -> Result<Option<&'a str>, Stat
         return Ok(key.and_then(|key| key.to_str().ok()));
     };
     if given.next().is_some() {
-        let message = "authorization: is there more than once: show one token".to_owned();
+        let message = "authorization: sent more than once; send one token".to_owned();
         return Err(refusal::unauthenticated("TOKEN_UNKNOWN", message));
     }
     let text = value.to_str().unwrap_or("?");
@@ -323,8 +323,8 @@ pub fn lapsed(grant: &Grant) -> Status {
 pub fn no_token() -> Status {
     refusal::unauthenticated(
         "TOKEN_MISSING",
-        "a token is needed: send authorization: Bearer fo_... (--token, FEATUREOPS_TOKEN); an admin makes one with \
-         'featureops token create'"
+        "a token is needed: send authorization: Bearer fo_... (--token, FEATUREOPS_TOKEN); an admin can \
+         create one with 'featureops token create'"
             .to_owned(),
     )
 }
@@ -335,7 +335,7 @@ pub(crate) fn check_roles(rule: &Rule, grant: &Grant) -> Result<(), Status> {
         return Err(refusal::permission_denied(
             "ROLE_MISSING",
             format!(
-                "token '{}' has no role for this: it takes {}, and the token has {}",
+                "token '{}' lacks the required role: this needs {}, and the token has {}",
                 grant.id(),
                 needed.join(" or "),
                 grant.roles_text()

@@ -40,7 +40,7 @@ pub async fn make(folder: &Path, entropy: &dyn Entropy, replica: &Replica) -> Re
     match keep(folder, &made.text) {
         Ok(()) => {}
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            tracing::warn!(file = %path.display(), "an admin token's file is there already, so no other was made; take it away for that");
+            tracing::warn!(file = %path.display(), "the admin token file already exists; remove it to create a new token");
             return Ok(());
         }
         Err(error) => return Err(format!("'{}' cannot be written: {error}", path.display())),
@@ -53,7 +53,7 @@ pub async fn make(folder: &Path, entropy: &dyn Entropy, replica: &Replica) -> Re
         let token = Token {
             name: format!("tokens/{id}"),
             roles: vec![Role::Admin.into()],
-            description: "made by a start with --recover-admin".to_owned(),
+            description: "created by --recover-admin".to_owned(),
             ..Token::default()
         };
         let command = entry::Command::CreateToken(CreateToken {
@@ -86,11 +86,11 @@ pub async fn make(folder: &Path, entropy: &dyn Entropy, replica: &Replica) -> Re
         return said(&path, "admin");
     }
     let _ = std::fs::remove_file(&path);
-    Err(format!("no admin token was made: {last}"))
+    Err(format!("could not create an admin token: {last}"))
 }
 
 fn said(path: &Path, id: &str) -> Result<(), String> {
-    tracing::warn!(file = %path.display(), token = id, "an admin token was made; move its file to whoever is to have it");
+    tracing::warn!(file = %path.display(), token = id, "created an admin token; move its file to a safe place");
     Ok(())
 }
 

@@ -35,7 +35,7 @@ pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) 
     let (parts, body) = request.into_parts();
     let Ok(bytes) = axum::body::to_bytes(body, host.limits.request_bytes + HEAD_BYTES).await else {
         let message =
-            format!("the request has more than {} bytes, or was not sent whole", host.limits.request_bytes);
+            format!("the request has more than {} bytes, or is incomplete", host.limits.request_bytes);
         return refused(Status::out_of_range(message));
     };
     let checked =
@@ -53,7 +53,7 @@ fn refused(status: Status) -> Response {
 fn whole(grant: &Grant) -> Status {
     refusal::permission_denied(
         "OUT_OF_SCOPE",
-        format!("token '{}' has a scope, and this concerns all environments", grant.id()),
+        format!("token '{}' is scoped, but this request affects all environments", grant.id()),
     )
 }
 

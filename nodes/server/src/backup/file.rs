@@ -57,7 +57,7 @@ impl Draft {
         if path.symlink_metadata().is_ok() {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
-                "there is such a file; a backup replaces none",
+                "the file already exists; a backup never overwrites a file",
             ));
         }
         let mut beside = path.as_os_str().to_owned();
@@ -130,7 +130,7 @@ impl Draft {
         let synced = File::open(parent.unwrap_or(Path::new("."))).and_then(|folder| folder.sync_all());
         synced.map_err(|error| {
             format!(
-                "'{}' is written and whole, but its folder was not synced, and a loss of power may take it: {error}",
+                "'{}' was written, but its folder was not synced, so a power failure could lose it: {error}",
                 self.path.display()
             )
         })?;
@@ -177,7 +177,7 @@ fn left_before(beside: &Path) -> io::Result<Option<File>> {
     if !seen.is_file() {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
-            format!("'{}' is no file of a backup, perhaps a link: remove it", beside.display()),
+            format!("'{}' is not a backup file and may be a link: remove it", beside.display()),
         ));
     }
     let file = File::open(beside)?;
@@ -199,7 +199,7 @@ fn lock(file: &File) -> io::Result<()> {
 }
 
 fn written_elsewhere() -> io::Error {
-    io::Error::new(io::ErrorKind::WouldBlock, "another process writes this backup")
+    io::Error::new(io::ErrorKind::WouldBlock, "another process is writing this backup")
 }
 
 /// CRC-32 as it stands before a frame.
@@ -223,7 +223,7 @@ impl Frames {
         let file = File::open(path).map_err(said)?;
         let kind = file.metadata().map_err(said)?;
         if !kind.is_file() {
-            return Err(format!("'{}' is no file", path.display()));
+            return Err(format!("'{}' is not a file", path.display()));
         }
         let mut file =
             encryption::open(file, passphrase).map_err(|why| format!("'{}' {why}", path.display()))?;
@@ -235,13 +235,14 @@ impl Frames {
         let mut magic = [0; 8];
         if length < MAGIC.len() as u64 || frames.take(&mut magic).map(|()| magic)? != *MAGIC {
             return Err(format!(
-                "'{}' is no backup: it does not begin as one; give a file that 'featureops backup create' made",
+                "'{}' is not a backup; use a file created by 'featureops backup create'",
                 path.display()
             ));
         }
         let cut = || {
             format!(
-                "'{}' was cut off, or something was added to it: it has {length} bytes and does not end as a backup; take another copy of it",
+                "'{}' is truncated or has trailing data ({length} bytes, no valid trailer); use another \
+                 copy",
                 path.display()
             )
         };
@@ -274,17 +275,17 @@ impl Frames {
         let (number, begin) = (self.number, self.at);
         self.number += 1;
         let wrong =
-            |why: String| format!("frame {number} at byte {begin} {why}: the file was changed or cut");
+            |why: String| format!("frame {number} at byte {begin} {why}: the file was changed or truncated");
         let mut prefix = [0; 8];
         if self.end - self.at < PREFIX_BYTES {
-            return Err(wrong("has no room for its length".to_owned()));
+            return Err(wrong("has an incomplete length".to_owned()));
         }
         self.take(&mut prefix)?;
         let (length, checksum) = prefix.split_at(4);
         let word = |bytes: &[u8]| bytes.try_into().map(u32::from_be_bytes).unwrap_or_default();
         let length = word(length) as usize;
         if length > FRAME_BYTES_MAX || length as u64 > self.end - self.at {
-            return Err(wrong(format!("says that it has {length} bytes")));
+            return Err(wrong(format!("declares {length} bytes")));
         }
         let mut bytes = vec![0; length];
         self.take(&mut bytes)?;
@@ -295,7 +296,7 @@ impl Frames {
         match frame {
             Some(frame) => Ok(Some((bytes, frame))),
             None => Err(format!(
-                "frame {number} at byte {begin} is of a kind that this release does not know: use the release that made the file"
+                "frame {number} at byte {begin} has an unsupported type: use the release that made the file"
             )),
         }
     }
@@ -304,7 +305,8 @@ impl Frames {
 fn check_head(head: &BackupHead) -> Result<(), String> {
     if head.format != FORMAT {
         return Err(format!(
-            "it is of format {}, and this release (level {}) reads format {FORMAT}: use a release that reads it",
+            "it uses format {}, and this release (level {}) reads format {FORMAT}: use a release that \
+             reads it",
             head.format,
             featureops_state::FEATURE_LEVEL
         ));
@@ -346,7 +348,7 @@ fn checked(
 ) -> Result<BackupManifest, String> {
     let (mut frames, tail_at) = Frames::open(path, passphrase)?;
     let Some((bytes, Frame::Head(head))) = frames.next()? else {
-        return Err("it does not begin with a head: the file was changed or cut".to_owned());
+        return Err("its header is missing: the file was changed or truncated".to_owned());
     };
     check_head(&head)?;
     let (mut sum, mut sections) = (Sum::default(), Sections::default());
@@ -356,7 +358,7 @@ fn checked(
     let tail: BackupTail = loop {
         let begin = frames.at;
         let Some((bytes, frame)) = frames.next()? else {
-            return Err("it has no tail: the file was cut".to_owned());
+            return Err("its trailer is missing: the file was truncated".to_owned());
         };
         match frame {
             Frame::Piece(piece) if !keyed => {
@@ -372,17 +374,15 @@ fn checked(
             }
             Frame::Tail(tail) if begin == tail_at => break tail,
             _ => {
-                return Err(format!(
-                    "the frame at byte {begin} stands where none of its kind may: the file was changed"
-                ));
+                return Err(format!("the frame at byte {begin} is out of order: the file was changed"));
             }
         }
     };
     if frames.at != frames.end {
-        return Err(format!("{} bytes stand behind its tail: the file was changed", frames.end - frames.at));
+        return Err(format!("{} bytes follow its trailer: the file was changed", frames.end - frames.at));
     }
     if keyed != head.has_unit_key {
-        return Err("its head says that the unit key follows, and none does: the file was changed".to_owned());
+        return Err("the unit key declared in its header is missing: the file was changed".to_owned());
     }
     if sum.finish() != tail.sha256 {
         return Err("it does not match its SHA-256: the file was changed".to_owned());
@@ -390,12 +390,14 @@ fn checked(
     let (bytes, digest) = sections.finish()?;
     for (what, found, said) in [("bytes", bytes, tail.bytes), ("pieces", pieces, tail.pieces)] {
         if found != said {
-            return Err(format!("the state has {found} {what}, its tail says {said}: the file was changed"));
+            return Err(format!(
+                "the state has {found} {what}, but its trailer says {said}: the file was changed"
+            ));
         }
     }
     if digest != tail.digest {
         return Err(format!(
-            "the state's digest is {digest:016x}, its tail says {:016x}: the file was changed",
+            "the state's digest is {digest:016x}, but its trailer says {:016x}: the file was changed",
             tail.digest
         ));
     }
@@ -432,17 +434,17 @@ pub fn peek(path: &Path) -> Result<BackupManifest, String> {
 pub fn peek_with(path: &Path, passphrase: Option<&Passphrase>) -> Result<BackupManifest, String> {
     let (mut frames, tail_at) = Frames::open(path, passphrase)?;
     let Some((_, Frame::Head(head))) = frames.next()? else {
-        return Err("it does not begin with a head: the file was changed".to_owned());
+        return Err("its header is missing: the file was changed".to_owned());
     };
     check_head(&head)?;
     if tail_at < frames.at || tail_at >= frames.end {
-        return Err("its end names no place in it: the file was changed".to_owned());
+        return Err("its trailer offset is invalid: the file was changed".to_owned());
     }
     let sought = frames.file.seek(SeekFrom::Start(tail_at));
     sought.map_err(|error| format!("it cannot be read at byte {tail_at}: {error}"))?;
     frames.at = tail_at;
     let Some((_, Frame::Tail(tail))) = frames.next()? else {
-        return Err("it does not end with a tail: the file was changed".to_owned());
+        return Err("its trailer is missing: the file was changed".to_owned());
     };
     Ok(BackupManifest {
         head: Some(head),
@@ -508,16 +510,16 @@ impl Sections {
         let number = held.as_slice().try_into().map(u64::from_be_bytes).unwrap_or_default();
         Ok(match reads {
             Reads::Layout if held != LAYOUT => {
-                return Err("its state is of a layout that this release does not know".to_owned());
+                return Err("this release does not support its state format".to_owned());
             }
             Reads::Layout => Reads::NameLength,
             Reads::NameLength if number == 0 || number > NAME_BYTES_MAX => {
                 return Err(format!("a section's name of {number} bytes: the file was changed"));
             }
             Reads::NameLength => Reads::Name(number),
-            Reads::Name(_) => {
-                Reads::Length(String::from_utf8(held).map_err(|_| "a section's name is no text".to_owned())?)
-            }
+            Reads::Name(_) => Reads::Length(
+                String::from_utf8(held).map_err(|_| "a section's name is not valid UTF-8".to_owned())?,
+            ),
             Reads::Length(name) => {
                 self.digest.section(&name, number);
                 if number == 0 { Reads::NameLength } else { Reads::Body(number) }
@@ -567,7 +569,7 @@ mod tests {
         std::fs::write(&theirs, "theirs").unwrap();
         std::os::unix::fs::symlink(&theirs, &beside).unwrap();
         let refused = Draft::begin(&path).err().unwrap();
-        assert!(refused.to_string().contains("perhaps a link: remove it"), "{refused}");
+        assert!(refused.to_string().contains("may be a link: remove it"), "{refused}");
         assert_eq!(std::fs::read(&theirs).unwrap(), b"theirs");
         assert!(beside.symlink_metadata().unwrap().is_symlink());
         std::fs::remove_file(&beside).unwrap();

@@ -90,7 +90,7 @@ pub async fn restore_with(
         position,
     };
     state.restore_as(&restoration).map_err(|refusal| refusal.message)?;
-    state.check().map_err(|violation| format!("the restored state is not sound: {violation}"))?;
+    state.check().map_err(|violation| format!("the restored state is inconsistent: {violation}"))?;
     let encoded = state.encode();
     let tokens = state.token_records().count();
     drop(state);
@@ -138,15 +138,15 @@ fn judged(
     let said = (head.position, head.cluster.as_str(), head.unit_key_id, head.feature_level, tail.digest);
     if held != said {
         return Err(named(
-            "its state is not the one that head and tail speak of: the file was changed".to_owned(),
+            "its state does not match its header and trailer: the file was changed".to_owned(),
         ));
     }
-    state.check().map_err(|violation| named(format!("its state is not sound: {violation}")))?;
+    state.check().map_err(|violation| named(format!("its state is inconsistent: {violation}")))?;
     let key = match (kept_key, key_file) {
         (None, None) => {
             return Err(named(
-                "it holds no unit key, and without the key nobody keeps their variant: give --unit-key FILE, the unit.key of a node \
-                 of the cluster before; or make the backup with --with-unit-key"
+                "it contains no unit key, which is needed to preserve assignments; pass the original \
+                 cluster's unit.key with --unit-key FILE, or create the backup with --with-unit-key"
                     .to_owned(),
             ));
         }
@@ -155,7 +155,7 @@ fn judged(
             let given = key_of(path)?;
             if kept.is_some_and(|kept| kept != given) {
                 return Err(format!(
-                    "'{}' is another key than the backup's own: leave --unit-key out",
+                    "'{}' differs from the key in the backup; omit --unit-key",
                     path.display()
                 ));
             }
@@ -163,11 +163,12 @@ fn judged(
         }
     };
     let key: [u8; KEY_BYTES] =
-        key.try_into().map_err(|_| named(format!("its unit key has not {KEY_BYTES} bytes")))?;
+        key.try_into().map_err(|_| named(format!("its unit key is not {KEY_BYTES} bytes long")))?;
     let id = UnitKey::new(key).id();
     if id != state.unit_key_id() {
         return Err(format!(
-            "the unit key has id {id:016x}, and the state was counted under {:016x}: give the unit.key of a node of the cluster before",
+            "the unit key has id {id:016x}, but the backup requires {:016x}; use the original cluster's \
+             unit.key",
             state.unit_key_id()
         ));
     }

@@ -112,7 +112,7 @@ async fn resolved(host: Arc<Host>, request: Request<Body>) -> Result<Json, Statu
     let asked = Asked::read(request).await?;
     let path = asked.path.clone();
     let unknown =
-        || Status::unimplemented("no such method, or one that streams: send application/connect+json");
+        || Status::unimplemented("unknown method, or a streaming method that needs application/connect+json");
     let (value, variant, reason, metadata): (Option<Json>, Option<String>, String, Option<Struct>) =
         match method(&path) {
             Some((V1, method)) => {
@@ -210,11 +210,11 @@ impl Asked {
         let (parts, body) = request.into_parts();
         let encoding = parts.headers.get(header::CONTENT_ENCODING).map(HeaderValue::as_bytes);
         if encoding.is_some_and(|encoding| encoding != b"identity") {
-            return Err(Status::unimplemented("content-encoding: send the body as it is"));
+            return Err(Status::unimplemented("content-encoding: not supported; send the body uncompressed"));
         }
         let body = ofrep::read(body).await.map_err(|refusal| refusal.status())?;
         let invalid =
-            |what: &str| Status::invalid_argument(format!("{what}, as {{\"flagKey\": \"banner\"}}"));
+            |what: &str| Status::invalid_argument(format!("{what}, e.g. {{\"flagKey\": \"banner\"}}"));
         let Ok(Json::Object(mut fields)) = serde_json::from_slice(&body) else {
             return Err(invalid("the body is not a JSON object"));
         };
@@ -222,7 +222,7 @@ impl Asked {
         let flag_key = match fields.remove("flagKey").or_else(|| fields.remove("flag_key")) {
             None | Some(Json::Null) => String::new(),
             Some(Json::String(key)) => key,
-            Some(_) => return Err(invalid("flagKey must be a text")),
+            Some(_) => return Err(invalid("flagKey must be a string")),
         };
         let context = match fields.remove("context") {
             None | Some(Json::Null) => None,

@@ -128,7 +128,7 @@ fn any_flag(flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata: Option<S
         Outcome::Served(variant, value) => (variant, Some(any_value(value)?)),
         Outcome::Disabled => ("", zero(flag.value_type())),
         Outcome::Failed(failure) => {
-            tracing::debug!(flag = flag.key(), ?failure, "a flag of all has no answer");
+            tracing::debug!(flag = flag.key(), ?failure, "a flag in the bulk evaluation has no result");
             ("", None)
         }
         Outcome::CodeDefault => return None,

@@ -361,7 +361,8 @@ pub(super) async fn read(body: Body) -> Result<Vec<u8>, Refusal> {
                 status: StatusCode::PAYLOAD_TOO_LARGE,
                 code: None,
                 details: format!(
-                    "the body has more than {FLAGD_REQUEST_BYTES_MAX} bytes: send the attributes that rules look at"
+                    "the body has more than {FLAGD_REQUEST_BYTES_MAX} bytes: send only the attributes that \
+                     rules use"
                 ),
             });
         }

@@ -45,7 +45,7 @@ impl Selector {
     /// Another key: what is wrong, and what would be right.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.len() > SELECTOR_BYTES_MAX {
-            return Err(format!("has {} bytes, over the bound of {SELECTOR_BYTES_MAX}", text.len()));
+            return Err(format!("has {} bytes, over the limit of {SELECTOR_BYTES_MAX}", text.len()));
         }
         let mut selector = Self::default();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -56,12 +56,12 @@ impl Selector {
                 other => {
                     let other: String = other.chars().take(80).collect();
                     return Err(format!(
-                        "'{other}' is no key of a selector; use {SOURCE}=x or {FLAG_SET_ID}=x"
+                        "'{other}' is not a selector key; use {SOURCE}=x or {FLAG_SET_ID}=x"
                     ));
                 }
             };
             if place.replace(value.trim().to_owned()).is_some() {
-                return Err(format!("'{}' stands twice; once is enough", key.trim()));
+                return Err(format!("'{}' appears twice", key.trim()));
             }
         }
         Ok(selector)

@@ -102,7 +102,7 @@ pub fn ports(text: &str) -> Parsed<Option<Ports>> {
     match parsed.as_deref() {
         Ok(&[evaluation, management, sync, ofrep]) => Ok(Some(Ports { evaluation, management, sync, ofrep })),
         _ => Err(format!(
-            "'{}' is neither true nor false nor four addresses, as \
+            "'{}' is neither true nor false nor four addresses, e.g. \
              127.0.0.1:8013,127.0.0.1:8014,127.0.0.1:8015,127.0.0.1:8016",
             shown(text)
         )),
@@ -113,7 +113,7 @@ pub fn ports(text: &str) -> Parsed<Option<Ports>> {
 pub fn environments(text: &str) -> Parsed<Vec<String>> {
     let found = entries(text)?;
     if found.is_empty() {
-        return Err("is empty; name one environment or more, as production".to_owned());
+        return Err("is empty; name one environment or more, e.g. production".to_owned());
     }
     found.into_iter().map(environment).collect()
 }
@@ -126,10 +126,7 @@ pub fn authorities(text: &str) -> Parsed<BTreeMap<String, Vec<String>>> {
             let (name, environments) = pair(entry, "eu.flags.example=production+eu")?;
             let name = name.to_ascii_lowercase();
             if name.parse::<Authority>().is_err() {
-                return Err(format!(
-                    "'{}' is no name that a client can call, as eu.flags.example",
-                    shown(&name)
-                ));
+                return Err(format!("'{}' is not a valid host name, e.g. eu.flags.example", shown(&name)));
             }
             let environments = environments.split('+').map(environment).collect::<Parsed<_>>()?;
             Ok((name, environments))
@@ -167,7 +164,7 @@ pub fn context_headers(text: &str) -> Parsed<BTreeMap<String, String>> {
             let (header, key) = pair(entry, "X-Region=region")?;
             match header.parse::<HeaderName>() {
                 Ok(header) if !key.is_empty() => Ok((header.as_str().to_owned(), key.to_owned())),
-                _ => Err(format!("'{}' is no header and context key, as X-Region=region", shown(entry))),
+                _ => Err(format!("'{}' is not a header and context key, e.g. X-Region=region", shown(entry))),
             }
         })
         .collect()
@@ -182,7 +179,7 @@ pub fn origins(text: &str) -> Parsed<Vec<String>> {
         if entry == "*" || is_origin {
             return Ok(entry.to_owned());
         }
-        Err(format!("'{}' is no origin, as https://shop.example, or * for all", shown(entry)))
+        Err(format!("'{}' is not an origin, e.g. https://shop.example, or * for all", shown(entry)))
     };
     entries(text)?.into_iter().map(origin).collect()
 }
@@ -190,7 +187,8 @@ pub fn origins(text: &str) -> Parsed<Vec<String>> {
 /// `500ms`, `30s`, `10m` or `1h`; `0` for none.
 pub fn duration(text: &str) -> Parsed<Option<Duration>> {
     let text = text.trim();
-    let fault = || format!("'{}' is no time, as 500ms, 30s, 10m or 1h; 0 is none", shown(text));
+    let fault =
+        || format!("'{}' is not a duration, e.g. 500ms, 30s, 10m or 1h; 0 means no limit", shown(text));
     let span = featureops_text::span::parse_span(text).map_err(|_| fault())?;
     let has_unit = text.ends_with(char::is_alphabetic);
     match span {
@@ -222,7 +220,7 @@ fn entries(text: &str) -> Parsed<Vec<&str>> {
     let separator = if text.contains('\n') { '\n' } else { ',' };
     let found: Vec<&str> = text.split(separator).map(str::trim).filter(|entry| !entry.is_empty()).collect();
     if found.len() > ENTRIES_MAX {
-        return Err(format!("has {} entries, over the bound of {ENTRIES_MAX}", found.len()));
+        return Err(format!("has {} entries, over the limit of {ENTRIES_MAX}", found.len()));
     }
     match found.iter().find(|entry| entry.len() > ENTRY_BYTES_MAX) {
         Some(long) => Err(format!("'{}' has more than {ENTRY_BYTES_MAX} bytes", shown(long))),

@@ -93,7 +93,8 @@ impl Documents {
             tracing::warn!(
                 bytes = document.len(),
                 selector = scope.selector().text(),
-                "a sync document is larger than clients take by default: raise their largest message, or use selectors"
+                "a sync document exceeds the clients' default message size limit; raise the limit, or use \
+                 selectors"
             );
         }
         *made = Some(Made { of: now, document: Arc::clone(&document) });

@@ -395,7 +395,7 @@ async fn send(exposures: Arc<Exposures>, log: Arc<dyn FactLog>, batch: Batch, ex
                     tracing::warn!(
                         code = refusal.code,
                         message = refusal.message,
-                        "implied exposures were refused"
+                        "automatic exposures were rejected"
                     );
                     // The log took nothing of the batch, so what it would have told is owed again.
                     batch.lost.iter().for_each(|lost| exposures.owe(lost.experiment, lost.count));
@@ -414,7 +414,7 @@ async fn send(exposures: Arc<Exposures>, log: Arc<dyn FactLog>, batch: Batch, ex
                 return;
             }
             Err(failure) => {
-                tracing::debug!(?failure, sequence = batch.sequence, "implied exposures are sent again");
+                tracing::debug!(?failure, sequence = batch.sequence, "retrying automatic exposures");
                 tokio::time::sleep(pause).await;
                 pause = pause.saturating_mul(2).min(RETRY_MAX);
             }

@@ -237,7 +237,8 @@ fn check_producer(producer: &str) -> Result<(), Status> {
             "producer",
             producer,
             format!(
-                "has {} bytes; name the sending process by 1 to {PRODUCER_BYTES_MAX} bytes that no other process uses",
+                "has {} bytes; use a name of 1 to {PRODUCER_BYTES_MAX} bytes that is unique to the sending \
+                 process",
                 producer.len()
             ),
         ));
@@ -246,7 +247,7 @@ fn check_producer(producer: &str) -> Result<(), Status> {
         return Err(refusal::invalid(
             "producer",
             producer,
-            "is of the form that nodes report their own exposures by; name the sending process otherwise",
+            "is reserved for the nodes' own exposures; choose another producer name",
         ));
     }
     Ok(())
@@ -300,19 +301,19 @@ pub fn unix_minute(unix_ms: i64) -> u32 {
 #[must_use]
 pub fn detail(verdict: i32) -> &'static str {
     match Verdict::try_from(verdict).unwrap_or_default() {
-        Verdict::Unspecified => "a verdict this node does not know",
+        Verdict::Unspecified => "unknown verdict",
         Verdict::Counted => "",
-        Verdict::Waiting => "no exposure of the unit yet: held for 60 s and counted if one comes",
+        Verdict::Waiting => "no exposure of the unit yet: held for 60 s and counted if one arrives",
         Verdict::Unused => "no running experiment uses the metric",
         Verdict::Repeated => "the unit was already recorded in this arm",
-        Verdict::Duplicate => "the batch was answered before; nothing was counted again",
+        Verdict::Duplicate => "duplicate batch; nothing was counted again",
         Verdict::Late => "event_time is before the metric's late limit (at most 72 hours)",
         Verdict::Early => "event_time is more than 5 minutes ahead of the cluster's time: check the clock",
         Verdict::BeforeExposure => "event_time is before the unit's exposure",
         Verdict::OutsideWindow => "event_time is after the metric's attribution window",
-        Verdict::UnknownMetric => "metric is not known in this environment: set it first",
+        Verdict::UnknownMetric => "metric is not known in this environment: create it first",
         Verdict::UnknownExperiment => "experiment is not known in this environment",
-        Verdict::UnknownVariant => "variant is no arm of the experiment",
+        Verdict::UnknownVariant => "variant is not an arm of the experiment",
         Verdict::NonFinite => "value is NaN or infinite: send a finite number",
         Verdict::OutOfScale => {
             "|value x 10^decimal_scale| is above 2^53: lower the metric's decimal_scale or the value"
@@ -320,20 +321,18 @@ pub fn detail(verdict: i32) -> &'static str {
         Verdict::Oversized => {
             "a key has more than 1,024 bytes, or the attributes more than 64 entries or 8 KiB"
         }
-        Verdict::SumOverflow => "the unit's sum would pass 2^57 at the metric's scale",
+        Verdict::SumOverflow => "the unit's sum would exceed 2^57 at the metric's scale",
         Verdict::CrossedTwice => "the unit has changed arms more than once",
         Verdict::BadReceipt => {
             "the receipt does not verify for this unit; the outcome was joined by unit instead"
         }
         Verdict::ExpiredReceipt => "the receipt's generation closed more than one attribution window ago",
         Verdict::NoRoom => "the budget of the experiment or of the cluster is full",
-        Verdict::Forced => "assigned by force: left out of analysis",
+        Verdict::Forced => "assigned by an override: excluded from analysis",
         Verdict::NotRunning => "the experiment is not running",
-        Verdict::NoExposure => "held for 60 s, and no exposure of the unit came",
+        Verdict::NoExposure => "no exposure for the unit arrived within 60 s",
         Verdict::MissingUnit => "unit is empty: send the targeting key of the evaluation",
-        Verdict::Thinned => {
-            "a budget was full, and the unit is in the part of the hash space that the experiment no longer counts"
-        }
+        Verdict::Thinned => "the unit was sampled out because a budget was full",
         Verdict::WaitingFull => "no exposure of the unit, and too many newer events were waiting for theirs",
     }
 }

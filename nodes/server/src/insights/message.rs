@@ -146,7 +146,7 @@ fn decision(verdict: &Verdict, primary: Option<&EffectResult>) -> ArmDecision {
             && units > 0.0
         {
             say(format!(
-                "At the traffic seen, {} more units take {}.",
+                "At current traffic, {} more units take {}.",
                 count_text(units.ceil() as u64),
                 days_text(left)
             ));
@@ -166,9 +166,9 @@ pub fn days_text(left: &featureops_proto::v1::DaysLeft) -> String {
         }
     };
     if left.days < 0.05 {
-        return "less than an hour or so".to_owned();
+        return "about an hour or less".to_owned();
     }
-    let upper = if left.upper.is_finite() { day(left.upper) } else { "any number".to_owned() };
+    let upper = if left.upper.is_finite() { day(left.upper) } else { "unbounded".to_owned() };
     format!("{} days ({} to {upper})", day(left.days), day(left.lower))
 }
 

@@ -52,7 +52,7 @@ pub fn inside(field: &str, value: f64, absent: f64, most: f64) -> Result<f64, St
     } else if value > 0.0 && value < most {
         Ok(value)
     } else {
-        let way_out = format!("must lie above 0 and below {most}; 0 stands for {absent}");
+        let way_out = format!("must be above 0 and below {most}; 0 means {absent}");
         Err(refusal::invalid(field, value, way_out))
     }
 }
@@ -63,7 +63,7 @@ pub fn inside(field: &str, value: f64, absent: f64, most: f64) -> Result<f64, St
 /// Fields outside their range, by name.
 pub fn question(request: &AnalyzeExperimentRequest) -> Result<Question, Status> {
     let Ok(method) = Asked::try_from(request.method) else {
-        let way_out = "is no method; send FIXED, SEQUENTIAL, OBRIEN_FLEMING or BAYESIAN";
+        let way_out = "is not a valid method; send FIXED, SEQUENTIAL, OBRIEN_FLEMING or BAYESIAN";
         return Err(refusal::invalid("method", request.method, way_out));
     };
     if request.earlier_looks.len() > LOOKS_MAX {
@@ -71,7 +71,11 @@ pub fn question(request: &AnalyzeExperimentRequest) -> Result<Question, Status> 
         return Err(refusal::invalid("earlier_looks", request.earlier_looks.len(), way_out));
     }
     if request.earlier_looks.contains(&0) {
-        return Err(refusal::invalid("earlier_looks", 0, "is no look; name the units that were there"));
+        return Err(refusal::invalid(
+            "earlier_looks",
+            0,
+            "is not a valid look; give the sample size at that interim analysis",
+        ));
     }
     let prior = request.prior.map(|prior| Prior { mean: prior.mean, sd: prior.standard_deviation });
     if let Some(Prior { mean, sd }) = prior
@@ -210,7 +214,8 @@ fn partly_tested(inputs: &DecisionInputs) -> Option<Finding> {
     (tested < inputs.exposed_units / 10 * 9).then(|| Finding {
         id: "partly_tested",
         text: format!(
-            "the sample ratio is that of {} units of {}: others came within minutes of a change of the weights, or are known by a receipt only",
+            "the sample ratio check covers {} of {} units; the rest arrived within minutes of a weight \
+             change or are known only by a receipt",
             count_text(tested),
             count_text(inputs.exposed_units)
         ),

@@ -31,7 +31,8 @@ pub fn search(state: &State, view: &ExperimentView, question: &Question, traffic
     let dimensions = &view.experiment.dimensions;
     if dimensions.is_empty() {
         return unavailable(
-            "the experiment declares no dimensions, so it keeps no sample; name some when an experiment is created (--dimension)",
+            "the experiment declares no dimensions, so it keeps no sample; set them at creation with \
+             --dimension",
         );
     }
     let Ok(name) = Name::parse(&view.experiment.name, Collection::Experiments) else {
@@ -166,7 +167,7 @@ fn told(
         policy: Policy::Fixed.into(),
         planned_units: units,
         hypothesis: format!(
-            "where {}, {variant} {} {} beside {control}",
+            "where {}, {variant} {} {} compared with {control}",
             said.join(" and "),
             if finding.effect > 0.0 { "raises" } else { "lowers" },
             metric.metric

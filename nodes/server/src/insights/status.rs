@@ -110,7 +110,7 @@ fn ramp_of(inputs: &DecisionInputs) -> Option<RampStatus> {
     let standing = ramp::standing(inputs).ok()?;
     let waits = match ramp::decide(inputs) {
         Ok(ramp::Verdict::Wait(waits)) => waits.iter().map(ramp::Wait::text).collect(),
-        Ok(ramp::Verdict::Go(climb)) if climb.standing.approval => vec!["a person's approval".to_owned()],
+        Ok(ramp::Verdict::Go(climb)) if climb.standing.approval => vec!["human approval".to_owned()],
         Ok(ramp::Verdict::Go(_)) => Vec::new(),
         Err(error) => vec![format!("inputs refused: {error}")],
     };
@@ -136,10 +136,12 @@ fn blocked(view: &ExperimentView, assessment: Option<&Assessment>) -> Vec<String
     }
     match view.reallocate {
         AutonomyLevel::A4Bounded | AutonomyLevel::A5Autopilot => {}
-        level => reasons.push(format!("level {} leaves growth to a person", level.as_str_name())),
+        level => {
+            reasons.push(format!("level {} does not increase traffic automatically", level.as_str_name()))
+        }
     }
     if view.cool_down_until_ms > 0 {
-        reasons.push("cool-down after a human command".to_owned());
+        reasons.push("cool-down after a manual change".to_owned());
     }
     if view.frozen_until_ms > 0 {
         reasons.push("freeze window".to_owned());
@@ -185,7 +187,11 @@ fn cap_text(inputs: &DecisionInputs, allocation: &thompson::Allocation) -> Optio
         new(&allocation.weights) == cap && wanted > cap.saturating_add(thompson::MOVE_MIN_BASIS_POINTS);
     held.then(|| {
         let percent = |points: u32| f64::from(points) / 100.0;
-        format!("new-arm cap: new arms have {} % at most, and would get {} %", percent(cap), percent(wanted))
+        format!(
+            "new-arm cap: new variants are limited to {} % of traffic and would otherwise get {} %",
+            percent(cap),
+            percent(wanted)
+        )
     })
 }
 
@@ -245,7 +251,12 @@ mod tests {
             ..DecisionInputs::default()
         };
         let said = capped(&inputs).unwrap();
-        assert!(said.starts_with("new-arm cap: new arms have 20 % at most, and would get "), "{said}");
+        assert!(
+            said.starts_with(
+                "new-arm cap: new variants are limited to 20 % of traffic and would otherwise get "
+            ),
+            "{said}"
+        );
         // Below its cap it moves; and where nothing wants more, nothing is held back.
         inputs.weights = vec![9_500, 500];
         assert_eq!(capped(&inputs), None);

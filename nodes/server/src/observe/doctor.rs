@@ -149,21 +149,22 @@ fn vital_findings(host: &Host, log_time_ms: i64) -> Vec<Finding> {
             true,
             (!ended.is_empty()).then(|| format!("ended: {}", ended.join(", "))),
             "running".to_owned(),
-            "answers rest on what this node knew then; the process log has the crash: report it, then restart the node",
+            "evaluations use the state from before the crash; report the crash from the process log, then \
+             restart the node",
         ),
         Finding::new(
             "snapshot",
             true,
             (behind_ms > SNAPSHOT_LAG_MS_MAX)
-                .then(|| format!("evaluations rest on a state {behind_ms} ms behind the one applied here")),
+                .then(|| format!("evaluations use a state {behind_ms} ms behind the one applied here")),
             format!("{} ms behind the state applied here", behind_ms.max(0)),
-            "see 'tasks' and 'publication'; give the node more processor time, or restart it",
+            "see 'tasks' and 'publication'; give the node more CPU, or restart it",
         ),
     ]
 }
 
 /// The way out of what follows from being in no cluster.
-const OUTSIDE: &str = "it comes with the membership: see 'membership'";
+const OUTSIDE: &str = "available once the node has joined; see 'membership'";
 
 /// Whether this node is not let in yet, or not in any more.
 fn is_outside(health: &Health) -> bool {
@@ -182,17 +183,18 @@ fn log_findings(health: &Health, initialized: bool) -> Vec<Finding> {
                 .halted
                 .as_ref()
                 .map(ToString::to_string)
-                .or_else(|| health.stopped.as_ref().map(|why| format!("raft has ended: {why}"))),
+                .or_else(|| health.stopped.as_ref().map(|why| format!("raft has stopped: {why}"))),
             applied,
             // A fold that stopped meets the same entry after a restart; a log that stopped for its disk's sake does not.
             match health.halted {
                 None => {
-                    "evaluation goes on from the last good state; see 'disk' and the process log; if 'disk' is well, restart \
-                     the node"
+                    "evaluation continues from the last good state; see 'disk' and the process log; if \
+                     'disk' is healthy, restart the node"
                 }
                 Some(_) => {
-                    "evaluation goes on from the last good state; keep the data folder, upgrade to a release that names \
-                     this position in its notes, or restore the last backup from before it into a new cluster (featureops restore)"
+                    "evaluation continues from the last good state; keep the data folder, upgrade to a \
+                     release that fixes the failure, or restore the last backup from before this position \
+                     into a new cluster (featureops restore)"
                 }
             },
         ),
@@ -201,24 +203,24 @@ fn log_findings(health: &Health, initialized: bool) -> Vec<Finding> {
             true,
             health.disk_error.clone().map(|why| match health.waits {
                 Some(Waits::Tries { attempts }) => {
-                    format!("{why} (opened again without success: {attempts} times)")
+                    format!("{why} ({attempts} failed attempts to reopen)")
                 }
                 _ => why,
             }),
             format!("log up to {}", health.last_log.unwrap_or_default()),
             match health.waits {
                 Some(Waits::Person) => {
-                    "nothing is acknowledged since, and evaluation goes on; this does not pass by itself: do what it says, \
-                     then restart the node"
+                    "writes are rejected, but evaluation continues; fix the reported problem, then restart \
+                     the node"
                 }
                 _ if health.disk_error.as_deref().is_some_and(is_file_bound) => {
-                    "nothing is acknowledged since, and evaluation goes on; a file may not grow further: lift the bound on the \
-                     length of files (`ulimit -f`, of a service LimitFSIZE; `prlimit --fsize` for a process that runs): the node \
-                     tries it every few seconds and takes writes again by itself"
+                    "writes are rejected, but evaluation continues; raise the file size limit (`ulimit \
+                     -f`, LimitFSIZE in systemd, or `prlimit --fsize` for a running process), and the node \
+                     recovers within seconds"
                 }
                 _ => {
-                    "nothing is acknowledged since, and evaluation goes on; make room on the disk: the node tries it every \
-                     few seconds and takes writes again by itself"
+                    "writes are rejected, but evaluation continues; free up disk space, and the node \
+                     recovers within seconds"
                 }
             },
         ),
@@ -234,18 +236,18 @@ fn log_findings(health: &Health, initialized: bool) -> Vec<Finding> {
                 .filter(|_| health.disk_error.is_none()),
             match health.leader {
                 Some(leader) => format!("node {leader} leads term {}", health.term),
-                None => "not asked for while the disk takes no writes: see 'disk'".to_owned(),
+                None => "not checked while the disk is not writable; see 'disk'".to_owned(),
             },
             if is_outside {
                 OUTSIDE
             } else {
-                "check that a majority of the nodes runs and that they reach each other"
+                "check that a majority of the nodes are running and can reach each other"
             },
         ),
         Finding::new(
             "identity",
             true,
-            (!initialized).then(|| "the cluster has no identity yet".to_owned()),
+            (!initialized).then(|| "the cluster is not initialized yet".to_owned()),
             "initialized".to_owned(),
             if is_outside {
                 OUTSIDE
@@ -259,13 +261,13 @@ fn log_findings(health: &Health, initialized: bool) -> Vec<Finding> {
             health.clock_off_ms.map(|off_ms| {
                 let way = if off_ms < 0 { "behind" } else { "ahead of" };
                 format!(
-                    "the wall clock is {} ms {way} the time since start; log time goes on by the latter",
+                    "the wall clock is {} ms {way} the monotonic clock, which cluster time follows",
                     off_ms.unsigned_abs()
                 )
             }),
             "trusted".to_owned(),
-            "mend the machine's clock; if it is right (the machine was suspended, or its clock was set), restart the node to \
-             take the new time",
+            "fix the machine's clock; if it is right (the machine was suspended, or its clock was set), \
+             restart the node to adopt the new time",
         ),
     ]
 }
@@ -291,13 +293,14 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
             match (host.is_draining(), host.is_drained_by_person()) {
                 (true, _) => Some("this node is draining".to_owned()),
                 (false, true) => Some(format!(
-                    "this node is draining by a person's word; it answers (featureops cluster drain {} --undo)",
+                    "this node is draining at an operator's request and still serves requests (featureops \
+                     cluster drain {} --undo)",
                     health.node
                 )),
                 (false, false) => None,
             },
-            "taking requests".to_owned(),
-            "send new work to another node",
+            "accepting requests".to_owned(),
+            "send new requests to another node",
         ),
         Finding::new(
             "log time",
@@ -308,10 +311,10 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
                 "the clock jumped by more than 7 days and is not followed: correct it, or if it is right run 'featureops clock \
                  confirm DATE' with today's date"
             } else if lag_ms < 0 {
-                "guardrails go on; cool-downs, windows and growth wait until the clock has caught up: mend the machine's clock \
-                 and restart the node, or wait"
+                "guardrails still run, but cool-downs, windows and traffic increases wait for the clock to \
+                 catch up; fix the machine's clock and restart the node, or wait"
             } else {
-                "answers rest on the last good state and say their age; see 'leader' and 'clock'"
+                "evaluations use the last good state and report its age; see 'leader' and 'clock'"
             },
         ),
         Finding::new(
@@ -320,7 +323,7 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
             (host.publisher.lag_ms() > PUBLISH_LAG_MS_MAX)
                 .then(|| format!("the last one took {} ms", host.publisher.lag_ms())),
             format!("position {published}, {} ms after it was applied", host.publisher.lag_ms()),
-            "the node is short of processor time; give it more, or fewer requests",
+            "the node is short of CPU; add CPU or reduce its load",
         ),
         Finding::new(
             "compilation",
@@ -328,32 +331,34 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
             (host.publisher.not_compiled() > 0)
                 .then(|| format!("{} committed definitions did not compile", host.publisher.not_compiled())),
             "every committed flag compiles".to_owned(),
-            "the log names the flags; write their definitions again, or revert them",
+            "the process log lists the flags; set them again, or revert them",
         ),
         Finding::new(
             "unit key",
             false,
             match (&host.unit_key_fault, standing == Standing::Good) {
-                (Some(fault), false) => Some(format!("facts are refused: {fault}")),
-                (_, false) => Some(format!("facts are refused: {}", standing.fault())),
+                (Some(fault), false) => Some(format!("events are rejected: {fault}")),
+                (_, false) => Some(format!("events are rejected: {}", standing.fault())),
                 (_, true) => None,
             },
-            "the cluster's".to_owned(),
+            "matches the cluster's".to_owned(),
             if is_outside(health) { OUTSIDE } else { Standing::REMEDY },
         ),
         Finding::new(
             "exposures",
             false,
-            (lost > 0).then(|| format!("{lost} implied exposures were lost since the start")),
+            (lost > 0).then(|| format!("{lost} automatic exposures were lost since the start")),
             format!("{} waiting, none lost", host.exposures.waiting()),
             exposures_remedy(&host.exposures.refused()),
         ),
         Finding::new(
             "owners",
             false,
-            (!held.is_empty()).then(|| format!("experiments {held:?} have no owner: it crashed too often")),
+            (!held.is_empty())
+                .then(|| format!("experiments {held:?} have no actor because it crashed repeatedly")),
             format!("{} running", host.owners.running()),
-            "their allocations keep serving; the process log has the crash: report it, then restart the node",
+            "their traffic splits are still served; report the crash from the process log, then restart \
+             the node",
         ),
     ]
 }
@@ -363,7 +368,8 @@ fn history_finding((flags, versions): (u64, u64)) -> Finding {
     let detail = match flags {
         0 => format!("the last {MAX_HISTORY} versions of each flag"),
         _ => format!(
-            "{versions} versions of {flags} flags went before there were {MAX_HISTORY}: a flag's history has at most {} KiB, and its last {LEAST_HISTORY} versions however long",
+            "{versions} versions of {flags} flags were dropped before the limit of {MAX_HISTORY}: history \
+             is capped at {} KiB per flag, but the last {LEAST_HISTORY} versions are always kept",
             MAX_HISTORY_BYTES >> 10
         ),
     };
@@ -373,7 +379,7 @@ fn history_finding((flags, versions): (u64, u64)) -> Finding {
 /// How full the ledgers of experiments are.
 fn ledger_finding(usage: &LedgerUsage) -> Finding {
     let (rows, most) = usage.rows;
-    let held = format!("{rows} of {most} units over all experiments, {} MiB", usage.bytes >> 20);
+    let held = format!("{rows} of {most} units across all experiments, {} MiB", usage.bytes >> 20);
     let near =
         usage.near.iter().map(|(name, held, what, most)| format!("{name} has {held} of {most} {what}"));
     let mut faults: Vec<String> = near.collect();
@@ -385,8 +391,9 @@ fn ledger_finding(usage: &LedgerUsage) -> Finding {
         false,
         (!faults.is_empty()).then(|| faults.join("; ")),
         held,
-        "when it is full, half of the hash space that is counted leaves for good: stop experiments that have their answer (their \
-         units go when their windows close), put fewer units in them by a layer's share, or give room (featureops budget set)",
+        "at the limit, half of the counted units are dropped permanently; stop finished experiments \
+         (memory is freed when their attribution windows close), reduce their layer share, or raise the \
+         budget (featureops budget set)",
     )
 }
 
@@ -403,12 +410,12 @@ fn placement_finding(host: &Host) -> Option<Finding> {
     let orphans = owned.iter().filter(|owned| stands(owned.node).is_none()).count();
     let mut faults = Vec::new();
     if orphans > 0 {
-        faults.push(format!("{orphans} running experiments have no owner among the members"));
+        faults.push(format!("{orphans} running experiments are not assigned to a member"));
     }
     for record in marks.iter().filter(|record| record.mark() != Mark::Up) {
         let count = owned.iter().filter(|owned| owned.node == record.node).count();
         if count > 0 {
-            faults.push(format!("node {} is not up, and owns {count} running experiments", record.node));
+            faults.push(format!("node {} is down and owns {count} running experiments", record.node));
         }
     }
     let up = marks.iter().filter(|record| record.mark() == Mark::Up).count();
@@ -418,21 +425,23 @@ fn placement_finding(host: &Host) -> Option<Finding> {
         (!faults.is_empty()).then(|| faults.join("; ")),
         match host.replica.health().leader {
             Some(_) => format!("{} running experiments on {up} members that are up", owned.len()),
-            None => format!("{} running experiments; nobody leads, and says who is up", owned.len()),
+            None => format!("{} running experiments; member status is unknown without a leader", owned.len()),
         },
-        "their allocations keep serving; the leader places them within seconds: if this stays, see 'leader', and whether a voter is \
-         up that does not drain (featureops cluster members)",
+        "their traffic splits are still served, and the leader reassigns them within seconds; if this \
+         persists, see 'leader' and check that a voter is up and not draining (featureops cluster members)",
     ))
 }
 
 /// Who is let in.
 fn access_finding(host: &Host) -> Finding {
     let detail = match (host.access.has_tokens(), host.access.is_open()) {
-        (true, _) => "callers show tokens".to_owned(),
+        (true, _) => "token authentication is on".to_owned(),
         (false, true) => {
-            "no token yet: whoever is on this machine may do everything (featureops token create NAME --role admin)".to_owned()
+            "no token yet: anyone on this machine has full access (featureops token create NAME --role \
+             admin)"
+                .to_owned()
         }
-        (false, false) => "no token: nobody is let in but whoever may evaluate without one".to_owned(),
+        (false, false) => "no token exists, so only anonymous evaluation is possible".to_owned(),
     };
     let closed = !host.access.has_tokens() && !host.access.is_open();
     Finding::new(
@@ -440,7 +449,7 @@ fn access_finding(host: &Host) -> Finding {
         false,
         closed.then(|| detail.clone()),
         detail,
-        "start the node with --recover-admin: it leaves an admin token in the data folder",
+        "start the node with --recover-admin to write an admin token to the data folder",
     )
 }
 
@@ -453,7 +462,7 @@ fn access_finding(host: &Host) -> Finding {
 fn membership_finding(health: &Health, restored: bool) -> Finding {
     let members = health.members.len();
     let detail =
-        if health.cluster == 0 { "in no cluster yet".to_owned() } else { format!("{members} members") };
+        if health.cluster == 0 { "not in a cluster yet".to_owned() } else { format!("{members} members") };
     // What keeps clients away comes first, whoever found it.
     let own = own_finding(health, restored).filter(|(needed, ..)| *needed || health.estranged.is_none());
     if let Some((needed, fault, remedy)) = own {
@@ -462,18 +471,19 @@ fn membership_finding(health: &Health, restored: bool) -> Finding {
     let (needed, remedy) = match (restored, members) {
         (true, _) => (
             false,
-            "this cluster was restored from a backup, and nodes of the one before still run: stop them, and give each an empty data \
-             folder and --join before it comes into this one; nothing is to be done here",
+            "this cluster was restored from a backup, and nodes of the original cluster are still running; \
+             stop them, and start each with an empty data folder and --join. This node needs no change",
         ),
         (false, 0 | 1) => (
             true,
-            "if its data folder was emptied by mistake, put it back; else empty it again, remove the node from the cluster \
-             (featureops cluster remove, on another node) and start it with --join, as every node of a cluster should be",
+            "if its data folder was emptied by mistake, put it back; otherwise empty it again, remove the \
+             node from the cluster (featureops cluster remove, on another node) and start it with --join",
         ),
         (false, _) => (
             false,
-            "this cluster has members and goes on; the caller has this node's number and address from another cluster: stop it, or \
-             remove this node there (featureops cluster remove, on a node of that cluster)",
+            "this cluster is unaffected; the caller belongs to another cluster that lists this node's id \
+             and address: stop it, or remove this node there (featureops cluster remove, on a node of that \
+             cluster)",
         ),
     };
     Finding::new("membership", needed, health.estranged.clone(), detail, remedy)
@@ -482,21 +492,24 @@ fn membership_finding(health: &Health, restored: bool) -> Finding {
 /// What the node itself finds of its place, whether it must get no work for it, and the way out.
 fn own_finding(health: &Health, restored: bool) -> Option<(bool, String, &'static str)> {
     if let Some(why) = &health.excluded {
-        let remedy = "it serves what it holds, which gets old: send no work here, and do what it says; the folder is not needed by the others";
+        let remedy = "the node serves stale data; send requests elsewhere and fix the reported problem. Other nodes \
+         do not need its data folder";
         return Some((true, why.clone(), remedy));
     }
     if let Some(why) = &health.joins {
-        let remedy = "it asks again every few seconds, and is let in as soon as what it says is done";
+        let remedy = "fix the reported problem; the node retries every few seconds";
         // A member whose new address is refused serves as before.
-        return Some((health.cluster == 0, format!("it is not let in yet: {why}"), remedy));
+        return Some((health.cluster == 0, format!("it has not joined yet: {why}"), remedy));
     }
     if health.cluster != 0 && !health.arrived {
-        let fault = "it has not caught up with its cluster yet, and evaluates nothing".to_owned();
-        let remedy = "it takes seconds; if this stays, see 'disk', and whether this node and the leader reach each other";
+        let fault = "it has not caught up with its cluster yet and cannot evaluate flags".to_owned();
+        let remedy =
+            "this normally takes seconds; if it persists, see 'disk' and check connectivity to the leader";
         return Some((true, fault, remedy));
     }
     if let Some(why) = &health.ignored_join {
-        let remedy = "decide which cluster this node is to be in: it does not leave one by itself, since what it holds would be lost";
+        let remedy = "choose which cluster this node belongs to; it never switches automatically, because its data \
+         would be lost";
         // One that is alone answers from a world of its own to clients that were sent to the other.
         return Some((!restored && health.members.len() <= 1, why.clone(), remedy));
     }
@@ -511,15 +524,12 @@ fn peer_findings(host: &Host, health: &Health) -> Vec<Finding> {
         "peer key",
         false,
         lacks.then(|| {
-            format!(
-                "this node has no {}: it proves nothing to its peers, and believes whoever calls",
-                peer_key::FILE_NAME
-            )
+            format!("this node has no {}, so peer connections are not authenticated", peer_key::FILE_NAME)
         }),
-        if health.peer_key { "members prove who they are" } else { "comes with the cluster that lets it in" }
+        if health.peer_key { "peer authentication is on" } else { "received when the node joins a cluster" }
             .to_owned(),
-        "a cluster of before there were peer keys gets one as soon as all of its members answer, each of this release; where others \
-         have one, copy peer.key (mode 0600) from another member's data folder: the node takes it without a restart",
+        "an older cluster creates a peer key once all members are upgraded and reachable; if other members \
+         have one, copy peer.key (mode 0600) from one of their data folders. No restart is needed",
     );
     let own =
         host.peer_tls.as_ref().map(|tls| certificates::between_nodes(tls, advertised, host.clock.unix_ms()));
@@ -535,17 +545,17 @@ fn erasure_finding(erasures: &ErasuresRecord, health: &Health) -> Finding {
     let detail = match (snapshot, purged) {
         (_, true) => {
             format!(
-                "{count} units erased, the last at {at}: this node's log and snapshot say nothing of them any more; a file of the \
-                 log keeps the bytes until it is full (2 MiB) and purged whole"
+                "{count} units erased, the last at {at}: removed from this node's log and snapshot; the \
+                 bytes remain on disk until their log file fills (2 MiB) and is purged"
             )
         }
         (true, false) => format!(
-            "{count} units erased, the last at {at}: gone from the snapshot; the log holds what came before until it is purged \
-             beyond it, which is with a later snapshot"
+            "{count} units erased, the last at {at}: removed from the snapshot, but still in the log until \
+             a later snapshot purges it"
         ),
         (false, false) => format!(
-            "{count} units erased, the last at {at}: the log holds what came before, and so does the snapshot, until the next \
-             one is taken and the log purged (snapshot_every_entries, snapshot_every_bytes)"
+            "{count} units erased, the last at {at}: still in the log and snapshot until the next snapshot \
+             and log purge (snapshot_every_entries, snapshot_every_bytes)"
         ),
     };
     Finding::new("erasures", false, None, detail, "")
@@ -554,10 +564,12 @@ fn erasure_finding(erasures: &ErasuresRecord, health: &Health) -> Finding {
 /// The way out of lost exposures, by what the newest batch of them was refused with.
 fn exposures_remedy(refused: &str) -> &'static str {
     if refused == ErrorCode::TooManyProducers.as_str() {
-        return "the bound on producers (65,536, and 1,024 more for nodes) is reached: give senders of facts names that last, \
-                and stop whoever makes up new ones; a name leaves 96 h after its last batch";
+        return "the limit on producers (65,536, and 1,024 more for nodes) is reached: use stable producer \
+         names, and stop clients that keep generating new ones; a name expires 96 h after its last \
+         batch";
     }
-    "the log takes less than evaluations imply; raise limits.exposure_queue, or report exposures in batches"
+    "evaluations produce exposures faster than they can be written; raise limits.exposure_queue, or report \
+     exposures in batches"
 }
 
 /// Bytes of memory the process holds; 0 where the system does not say.
@@ -643,12 +655,12 @@ mod tests {
         for health in &outside {
             assert_eq!(remedies(health), [OUTSIDE, OUTSIDE]);
         }
-        assert!(remedies(&inside)[0].contains("a majority of the nodes runs"));
+        assert!(remedies(&inside)[0].contains("a majority of the nodes are running"));
     }
 
     #[test]
     fn lost_exposures_are_told_what_to_raise_by_why_they_were_lost() {
-        assert!(exposures_remedy("TOO_MANY_PRODUCERS").contains("bound on producers"));
+        assert!(exposures_remedy("TOO_MANY_PRODUCERS").contains("limit on producers"));
         for other in ["", "WRONG_UNIT_KEY"] {
             assert!(exposures_remedy(other).contains("limits.exposure_queue"));
         }

@@ -27,33 +27,37 @@ pub fn exposition(host: &Host) -> String {
     metrics.counters("facts", "events by verdict", "verdict", observation.facts());
     metrics.counters("proposals", "commands by outcome", "outcome", observation.proposals());
     let implied = &observation.exposures_implied;
-    metrics.counter("exposures_implied", "exposures implied by evaluations", read(implied));
+    metrics.counter("exposures_implied", "exposures recorded automatically by evaluations", read(implied));
     let lost = &observation.exposures_lost;
-    metrics.counter("exposures_lost", "implied exposures that were lost", read(lost));
+    metrics.counter("exposures_lost", "automatic exposures lost", read(lost));
     let unusable = &observation.covariates_unusable;
-    let what = "values of covariates that are no numbers that can be kept";
+    let what = "covariate values that were not valid numbers";
     metrics.counter("covariates_unusable", what, read(unusable));
-    metrics.gauge("exposures_waiting", "implied exposures waiting for the log", host.exposures.waiting());
-    metrics.gauge("request_bytes_in_flight", "bytes that requests in flight hold", host.budget.held());
-    metrics.gauge("connections", "connections served now", read(&observation.connections));
+    metrics.gauge("exposures_waiting", "automatic exposures queued for writing", host.exposures.waiting());
+    metrics.gauge("request_bytes_in_flight", "bytes held by in-flight requests", host.budget.held());
+    metrics.gauge("connections", "open connections", read(&observation.connections));
     let turned_away = read(&observation.turned_away);
-    metrics.counter("turned_away", "requests that no token let in, or too many", turned_away);
-    metrics.counter("connections", "connections taken", read(&observation.connections_taken));
+    metrics.counter("turned_away", "requests rejected by authentication or rate limits", turned_away);
+    metrics.counter("connections", "connections accepted", read(&observation.connections_taken));
     metrics.gauge("applied_position", "position of the last applied entry", health.applied);
     metrics.gauge("log_last_index", "index of the last log entry", health.last_log.unwrap_or_default());
-    metrics.gauge("raft_term", "term of the log", health.term);
-    metrics.gauge("raft_leads", "1 while this node leads", u8::from(health.leads));
-    metrics.gauge("fold_halted", "1 when the fold stopped", u8::from(health.halted.is_some()));
+    metrics.gauge("raft_term", "current Raft term", health.term);
+    metrics.gauge("raft_leads", "1 if this node is the leader", u8::from(health.leads));
+    metrics.gauge("fold_halted", "1 if the state machine has halted", u8::from(health.halted.is_some()));
     let log_time_ms = host.replica.read(State::log_time_ms);
     let lag_ms = host.clock.unix_ms().saturating_sub(log_time_ms).max(0);
-    metrics.duration("log_time_lag", "age of log time by this node's clock", lag_ms);
+    metrics.duration("log_time_lag", "lag of cluster time behind this node's clock", lag_ms);
     let publisher = &host.publisher;
-    metrics.gauge("published_position", "position evaluations rest on", publisher.load().snapshot.position());
-    metrics.duration("publish_lag", "from applied to published, last time", publisher.lag_ms());
+    metrics.gauge(
+        "published_position",
+        "log position visible to evaluations",
+        publisher.load().snapshot.position(),
+    );
+    metrics.duration("publish_lag", "latest delay from applying a change to serving it", publisher.lag_ms());
     metrics.counter("publications", "snapshots published", publisher.publications());
     let running = publisher.load().registry.running();
     metrics.gauge("experiments_running", "running experiments", running);
-    metrics.gauge("owners_running", "owners that run on this node", host.owners.running());
+    metrics.gauge("owners_running", "experiment actors running on this node", host.owners.running());
     let decisions = Family::<[(&str, &str); 2], Gauge>::default();
     let mut longest_ms = 0;
     let mut count = |decision: &Decision| {
@@ -68,10 +72,14 @@ pub fn exposition(host: &Host) -> String {
         }
     };
     host.replica.read(|state| state.newest_decisions(DECISIONS_COUNTED_MAX).for_each(&mut count));
-    metrics.0.register("decisions", "kept decisions by action and status", decisions);
-    metrics.duration("reallocation_lag", "log time from inputs to reallocation, longest kept", longest_ms);
+    metrics.0.register("decisions", "retained decisions by action and status", decisions);
+    metrics.duration(
+        "reallocation_lag",
+        "longest delay from inputs to reallocation among retained decisions",
+        longest_ms,
+    );
     if host.observe_process {
-        metrics.gauge("process_resident_bytes", "memory the process holds", doctor::resident_bytes());
+        metrics.gauge("process_resident_bytes", "resident memory of the process", doctor::resident_bytes());
     }
     metrics.connectors(&crate::connectors::status(host));
     metrics.text()

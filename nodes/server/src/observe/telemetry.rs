@@ -58,7 +58,7 @@ impl Telemetry {
         let metrics = tokio::task::spawn_blocking(move || metrics.shutdown_with_timeout(END_PATIENCE));
         let sent = tokio::time::timeout(END_PATIENCE, async { (traces.await, metrics.await) }).await;
         if !matches!(sent, Ok((Ok(Ok(())), Ok(Ok(()))))) {
-            tracing::warn!("the collector did not take the last traces and metrics; they are lost");
+            tracing::warn!("the collector did not accept the last traces and metrics; they are lost");
         }
     }
 }

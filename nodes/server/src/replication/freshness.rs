@@ -71,7 +71,7 @@ pub async fn publish(host: &Host) -> Result<bool, Failure> {
 }
 
 fn late() -> Failure {
-    Failure::NotReady("this node cannot tell in time what is current".to_owned())
+    Failure::NotReady("this node timed out confirming that its state is current".to_owned())
 }
 
 /// Waits until the state here is current, as far as the method asks for it; whether it is.

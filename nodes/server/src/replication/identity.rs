@@ -44,13 +44,13 @@ pub async fn fetch_key(replica: &Replica, keys: &dyn UnitKeyStore) {
         Ok(Some(bytes)) => match <[u8; KEY_BYTES]>::try_from(bytes.as_slice()) {
             // One that is kept is kept for good.
             Ok(bytes) if UnitKey::new(bytes).id() != replica.read(State::unit_key_id) => {
-                tracing::error!("what the leader sent is another cluster's unit key");
+                tracing::error!("the leader sent another cluster's unit key");
             }
             Ok(bytes) => match keys.keep(bytes) {
-                Ok(()) => tracing::info!("the unit key came from the leader"),
-                Err(error) => tracing::error!(error = %error, "the unit key was not kept"),
+                Ok(()) => tracing::info!("received the unit key from the leader"),
+                Err(error) => tracing::error!(error = %error, "could not store the unit key"),
             },
-            Err(_) => tracing::error!(length = bytes.len(), "what the leader sent is no unit key"),
+            Err(_) => tracing::error!(length = bytes.len(), "the leader sent an invalid unit key"),
         },
         Ok(None) => {}
         Err(why) => tracing::debug!(why, "no unit key from the leader"),
@@ -99,7 +99,7 @@ pub async fn give_identity(
         let why = health.disk_error.unwrap_or_default();
         let way_out = way_out(&why);
         return Err(StartError::new(format!(
-            "the first start found no room: {why}; {way_out} and start again"
+            "no space to initialize the data folder: {why}; {way_out} and start again"
         )));
     }
     if !health.leads {
@@ -161,7 +161,7 @@ pub async fn give_identity(
         }
     };
     if tokio::time::timeout(FIRST_TICK_PATIENCE, ticked).await.is_err() {
-        tracing::warn!("no log time yet; see the leader check of doctor");
+        tracing::warn!("cluster time is not set yet; see 'leader' in featureops doctor");
     }
     Ok(())
 }
@@ -173,7 +173,8 @@ pub fn read_unit_key(keys: &dyn UnitKeyStore) -> (Option<UnitKey>, Option<String
         Ok(Some(key)) => (Some(key), None),
         Ok(None) => (None, None),
         Err(error) => {
-            tracing::error!(error = %error, "the unit key cannot be read; facts are refused, and flags that ask for a segment's list have no answer");
+            tracing::error!(error = %error, "the unit key cannot be read; events are rejected and flags that use segment lists cannot \
+             be evaluated");
             (None, Some(error.to_string()))
         }
     }

@@ -23,7 +23,7 @@ impl PeerKeyStore for KeyFile {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "'{}' is not a key of {PEER_KEY_BYTES} bytes; put back that of another member's data folder",
+                    "'{}' is not a key of {PEER_KEY_BYTES} bytes; copy it from another member's data folder",
                     path.display()
                 ),
             )

@@ -130,15 +130,15 @@ pub(crate) fn failure(error: ProposeError) -> Failure {
         // The entry is in the log: never "nothing was written".
         ProposeError::Violated(_) => Failure::Unknown(error.to_string()),
         ProposeError::Overloaded { what, bound } => {
-            Failure::Overloaded(format!("{what} in flight are at their bound of {bound}"))
+            Failure::Overloaded(format!("{what} in flight are at their limit of {bound}"))
         }
         ProposeError::TooLarge { bytes, bytes_max } => {
-            Failure::TooLarge(format!("the command has {bytes} bytes, over the bound of {bytes_max}"))
+            Failure::TooLarge(format!("the command has {bytes} bytes, over the limit of {bytes_max}"))
         }
         ProposeError::Halted(halted) => Failure::Halted(halted.to_string()),
         ProposeError::Waiting { why } => Failure::Halted(format!(
-            "this node takes no writes until its disk does ({why}); it opens the disk again by itself every few seconds: make \
-             room, then repeat this"
+            "this node rejects writes until its disk is writable ({why}); free up disk space and retry in \
+             a few seconds"
         )),
         ProposeError::ShuttingDown => Failure::Halted("this node is shutting down".to_owned()),
         ProposeError::Stopped { why } => Failure::Halted(format!("this node stopped writing: {why}")),

@@ -130,7 +130,7 @@ impl UnitKeyStore for KeyFile {
 fn damaged(path: &Path) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("'{}' is not a key of {KEY_BYTES} bytes; put back the cluster's key file", path.display()),
+        format!("'{}' is not a key of {KEY_BYTES} bytes; restore the cluster's key file", path.display()),
     )
 }
 
@@ -168,7 +168,7 @@ impl Standing {
     pub fn fault(&self) -> String {
         match self {
             Self::Good => String::new(),
-            Self::Unasked => "the cluster has no identity yet".to_owned(),
+            Self::Unasked => "the cluster is not initialized yet".to_owned(),
             Self::Missing => format!("this node has no {FILE_NAME}"),
             Self::Foreign { held, wanted } => {
                 format!("this node's {FILE_NAME} has id {held:016x}, the cluster's has {wanted:016x}")

@@ -41,7 +41,7 @@ fn oversight_of<'a>(text: &'a str, field: &str) -> Result<&'a str, Status> {
 fn check_level(level: i32, field: &str) -> Result<(), Status> {
     AutonomyLevel::try_from(level)
         .map(|_| ())
-        .map_err(|_| refusal::invalid(field, level, "is no autonomy level; send A0_OFF to A5_AUTOPILOT"))
+        .map_err(|_| refusal::invalid(field, level, "is not an autonomy level; send A0_OFF to A5_AUTOPILOT"))
 }
 
 fn check_levels(levels: Option<&AutonomyLevels>, field: &str) -> Result<(), Status> {

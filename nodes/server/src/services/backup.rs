@@ -54,13 +54,16 @@ impl BackupService for Backups {
         let StreamBackupRequest { with_unit_key, local } = request.into_inner();
         host.goes_on()?;
         let Ok(permit) = Arc::clone(&host.backups).try_acquire_owned() else {
-            return Err(Failure::Overloaded("backups of this node are at their bound of 1".to_owned()).into());
+            return Err(
+                Failure::Overloaded("another backup is already running on this node".to_owned()).into()
+            );
         };
         let key = if with_unit_key { Some(unit_key(&host)?) } else { None };
         if !local {
             host.replica.current().await.map_err(|failure| match failure {
                 Failure::NotLeader(why) => Failure::NotLeader(format!(
-                    "{why}; with --local (local: true) a backup is of what this node holds, which may lack the last changes"
+                    "{why}; use --local (local: true) to back up this node's state, which may lack recent \
+                     changes"
                 )),
                 other => other,
             })?;
@@ -68,7 +71,9 @@ impl BackupService for Backups {
         let health = host.replica.health();
         let state = host.replica.member().frozen();
         if !state.is_initialized() {
-            return Err(refusal::not_now("the cluster has no identity yet: there is nothing to keep"));
+            return Err(refusal::not_now(
+                "the cluster is not initialized yet, so there is nothing to back up",
+            ));
         }
         let head = BackupHead {
             format: FORMAT,
@@ -83,7 +88,7 @@ impl BackupService for Backups {
             has_unit_key: key.is_some(),
         };
         let (sender, receiver) = mpsc::channel(BACKUP_FRAMES_MAX);
-        tracing::info!(position = head.position, with_unit_key, "a backup is streamed");
+        tracing::info!(position = head.position, with_unit_key, "streaming a backup");
         tokio::spawn(stream(Arc::clone(&host), state, head, key, sender, permit));
         Ok(Response::new(until_end(&self.0, ReceiverStream::new(receiver))))
     }
@@ -109,8 +114,9 @@ impl BackupService for Backups {
 fn unit_key(host: &Host) -> Result<Vec<u8>, Status> {
     if !host.answers_in_secret() {
         return Err(refusal::not_now(
-            "with_unit_key: this node is reached beyond its machine in plain text, and the unit key would be, too: give it certificates \
-             (tls.cert, tls.key), or leave the key out and copy unit.key by a way that is secret (restore --unit-key)",
+            "with_unit_key: the unit key would be sent over the network in plain text; configure \
+             certificates (tls.cert, tls.key), or leave the key out and copy unit.key over a secure \
+             channel (restore --unit-key)",
         ));
     }
     // Also says why, where the key is another's or not there.
@@ -119,7 +125,7 @@ fn unit_key(host: &Host) -> Result<Vec<u8>, Status> {
         .keys
         .bytes()
         .map_err(|error| refusal::not_now(format!("the unit key cannot be read: {error}")))?;
-    let bytes = bytes.ok_or_else(|| refusal::not_now("this node does not hand its unit key out"))?;
+    let bytes = bytes.ok_or_else(|| refusal::not_now("this node does not export its unit key"))?;
     Ok(bytes.to_vec())
 }
 

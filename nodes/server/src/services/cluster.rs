@@ -56,14 +56,14 @@ fn number(node: u64, field: &str) -> Result<u64, Status> {
     if (1..=65_535).contains(&node) {
         return Ok(node);
     }
-    Err(refusal::invalid(field, node, "is no node's number; they are 1 to 65535"))
+    Err(refusal::invalid(field, node, "is not a valid node id; use 1 to 65535"))
 }
 
 fn address(text: &str, field: &str) -> Result<String, Status> {
     if is_reachable(text) {
         return Ok(text.to_owned());
     }
-    Err(refusal::invalid(field, text, "is not a host and a port, as node-2:7401"))
+    Err(refusal::invalid(field, text, "is not a host and a port, e.g. node-2:7401"))
 }
 
 /// Waits until this node knows that the change at `position` is committed, a bounded time.
@@ -142,7 +142,7 @@ pub async fn follow_members(host: Arc<Host>) {
         if std::mem::replace(&mut seen, index) == index
             && let Err(status) = note(&host, caller::system("membership"), String::new(), String::new()).await
         {
-            tracing::debug!(why = status.message(), "the members are not noted yet");
+            tracing::debug!(why = status.message(), "the members are not recorded yet");
         }
     }
 }
@@ -176,7 +176,7 @@ impl Clusters {
         if let (true, Err(_)) = (leaves, &changed) {
             let refused = format!("{asked}: it was not done");
             if let Err(status) = note(&self.0, principal.clone(), String::new(), refused).await {
-                tracing::warn!(why = status.message(), "a refused change of the cluster was not noted");
+                tracing::warn!(why = status.message(), "could not record a rejected cluster change");
             }
         }
         committed(&self.0, changed?).await;
@@ -185,7 +185,7 @@ impl Clusters {
         }
         // It is made by now. Should the note fail, the leader makes it a moment later, under its own name.
         if let Err(status) = note(&self.0, principal, request_id, asked).await {
-            tracing::warn!(why = status.message(), "a change of the cluster was not noted");
+            tracing::warn!(why = status.message(), "could not record a cluster change");
         }
         Ok(Response::new(self.cluster().await))
     }
@@ -194,7 +194,7 @@ impl Clusters {
     async fn note_rest(&self) {
         let noted = note(&self.0, caller::system("membership"), String::new(), String::new()).await;
         if let Err(status) = noted {
-            tracing::debug!(why = status.message(), "the members are not noted yet");
+            tracing::debug!(why = status.message(), "the members are not recorded yet");
         }
     }
 
@@ -236,8 +236,10 @@ impl Clusters {
             let way_out = match self.0.replica.member().is_alone()
                 && self.0.replica.health().node == mark.node
             {
-                true => format!("node {} is the only one: there is no other to give its work to", mark.node),
-                false => format!("node {} is no member; featureops cluster members lists them", mark.node),
+                true => {
+                    format!("node {} is the only one, so no other node can take over its work", mark.node)
+                }
+                false => format!("node {} is not a member; featureops cluster members lists them", mark.node),
             };
             return Err(refusal::not_now(way_out));
         };
@@ -362,7 +364,7 @@ impl ClusterService for Clusters {
         given.await.map_err(|error| refusal::not_now(error.message))?;
         take_key(host);
         if let Err(status) = note(host, principal, String::new(), "found the cluster".to_owned()).await {
-            tracing::warn!(why = status.message(), "the founding was not noted");
+            tracing::warn!(why = status.message(), "could not record the cluster's creation");
         }
         Ok(Response::new(self.cluster().await))
     }
@@ -421,8 +423,8 @@ impl ClusterService for Clusters {
         let TransferLeadershipRequest { node, request_id } = request.get_ref().clone();
         if self.0.replica.read(|state| state.liveness_of(node).is_some_and(|marked| marked.draining)) {
             return Err(refusal::not_now(format!(
-                "node {node} drains, and would hand the lead on at once: choose another, or undo it first (featureops cluster drain \
-                 {node} --undo)"
+                "node {node} is draining and cannot be the leader: choose another, or undo the drain first \
+                 (featureops cluster drain {node} --undo)"
             )));
         }
         self.change(&request, &request_id, Change::Transfer(number(node, "node")?)).await

@@ -69,10 +69,10 @@ impl DecisionService for Decisions {
         let (_, extensions, request) = request.into_parts();
         let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
         let status = decision::Status::try_from(request.status).map_err(|_| {
-            refusal::invalid("status", request.status, "is no status of a decision; leave it out for all")
+            refusal::invalid("status", request.status, "is not a decision status; omit it to list all")
         })?;
         if request.flag.len() > 128 {
-            return Err(refusal::invalid("flag", &request.flag, "is no flag's key"));
+            return Err(refusal::invalid("flag", &request.flag, "is not a valid flag key"));
         }
         let scope = ["decisions", environment, &request.flag, status.as_str_name()];
         let page = Page::of(request.page_size, &request.page_token, &scope)?;

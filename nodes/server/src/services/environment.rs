@@ -130,7 +130,8 @@ impl EnvironmentService for Environments {
             Err(bytes) => Err(refusal::coded(
                 ErrorCode::LimitReached,
                 format!(
-                    "the flags have {bytes} bytes, an export at most {EXPORT_BYTES_MAX}; read them page by page"
+                    "the flags have {bytes} bytes and the export limit is {EXPORT_BYTES_MAX}; read them \
+                     page by page"
                 ),
             )),
         }
@@ -155,8 +156,8 @@ fn imported(
 ) -> ImportFlagsResponse {
     let told = done.imported.clone().unwrap_or_default();
     for id in &told.kept {
-        let message = "not in the document, and kept: a trip, an experiment or a flag that rests on it holds it; resume, stop \
-                       or change that, then prune";
+        let message = "not in the document, but kept because it is tripped or used by an experiment or another flag; \
+         resolve that, then prune";
         warnings.push(ImportWarning { path: format!("flags.{id}"), message: message.to_owned() });
     }
     let (named, changed) =
@@ -327,8 +328,8 @@ fn taken_in(
             continue;
         }
         if again == Some(&flagd::Again::OtherWeights) {
-            let message = "its weights are those of a running experiment, which moves them itself: the flag stays as it is; \
-                           `experiment set-allocation` gives others";
+            let message = "unchanged, because a running experiment controls its weights; use `experiment set-allocation` \
+             to change them";
             warnings.push(ImportWarning { path, message: message.to_owned() });
         }
         let given = std::mem::replace(flag, held);
@@ -379,13 +380,12 @@ fn warning_of(left_out: LeftOut) -> ImportWarning {
 fn goes(given: &Flag, held: &Flag, environment: &Environment, path: &str) -> Vec<ImportWarning> {
     let mut warnings = Vec::new();
     if !held.prerequisites.is_empty() || !held.forced.is_empty() {
-        let message =
-            "its prerequisites and forced units go; the document's targeting stands instead of them";
+        let message = "its prerequisites and user overrides are replaced by the document's targeting";
         warnings.push(ImportWarning { path: path.to_owned(), message: message.to_owned() });
     }
     if held.allocation.is_some() && flagd::always_decides(&given.targeting, environment) {
-        let message = "decides for everybody, so that no unit enters the running experiment any more; stop that, or let \
-                       targeting result in null for those whom it is to have";
+        let message = "matches all users, so none can enter the running experiment; stop it, or return null from \
+         targeting for the users to enroll";
         warnings.push(ImportWarning { path: format!("{path}.targeting"), message: message.to_owned() });
     }
     warnings
@@ -422,7 +422,11 @@ fn check_metadata(environment: &Environment, field: &str) -> Result<(), Status> 
             _ => continue,
         };
         let field = format!("{field}.{}", refusal::clip(key));
-        return Err(refusal::invalid(&field, kind, "is no metadata; a string, a number or a boolean is"));
+        return Err(refusal::invalid(
+            &field,
+            kind,
+            "is not valid metadata; use a string, a number or a boolean",
+        ));
     }
     Ok(())
 }
@@ -432,11 +436,11 @@ fn check_evaluators(environment: &Environment) -> Result<(), Status> {
         let field = format!("environment.evaluators.{}", refusal::clip(name));
         let wraps = |rule: &serde_json::Value| rule.get(EVALUATORS).is_some();
         if name == EVALUATORS || serde_json::from_str(rule).is_ok_and(|rule| wraps(&rule)) {
-            let way_out = "is how a flagd document wraps shared rules; give those in it, each by its name";
+            let way_out = "is flagd's wrapper for shared rules; pass the rules inside it, keyed by name";
             return Err(refusal::invalid(&field, EVALUATORS, way_out));
         }
         if name.is_empty() {
-            return Err(refusal::invalid(&field, "", "a shared rule needs a name, by which $ref finds it"));
+            return Err(refusal::invalid(&field, "", "a shared rule needs a name for $ref to refer to"));
         }
         if let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(rule) {
             let way_out = format!("is not JSON ({error}); a shared rule is JsonLogic as JSON text");

@@ -76,7 +76,8 @@ fn bounded(context: Option<&Struct>) -> Result<(), Status> {
             "context",
             bytes,
             format!(
-                "bytes encoded, over the bound of {MAX_CONTEXT_BYTES}: send the attributes that rules look at"
+                "bytes encoded, over the limit of {MAX_CONTEXT_BYTES}: send only the attributes that rules \
+                 use"
             ),
         ));
     }
@@ -88,7 +89,7 @@ fn message(error: EvaluationError, flag: &str, environment: &str) -> String {
         EvaluationError::FlagNotFound => {
             format!("flag '{}' is not known in environment '{}'", echo(flag), clip(environment))
         }
-        EvaluationError::TypeMismatch => format!("flag '{}' has another type than was expected", echo(flag)),
+        EvaluationError::TypeMismatch => format!("flag '{}' does not have the requested type", echo(flag)),
         EvaluationError::ParseError => {
             format!(
                 "flag '{}' cannot be evaluated: its targeting cannot be read, or takes too many steps",
@@ -97,15 +98,15 @@ fn message(error: EvaluationError, flag: &str, environment: &str) -> String {
         }
         EvaluationError::NotReady => {
             format!(
-                "flag '{}' asks who is on a segment's list, which this node cannot read without the cluster's unit key; ask another node, or \
-                 'featureops doctor'",
+                "flag '{}' uses a segment list, which this node cannot read without the cluster's unit \
+                 key; try another node, or run 'featureops doctor'",
                 echo(flag)
             )
         }
         EvaluationError::General | EvaluationError::Unspecified => {
             format!(
-                "flag '{}' cannot be evaluated: its targeting chose what is no variant of it, or its definition does not compile; \
-                 'featureops flag explain' says which",
+                "flag '{}' cannot be evaluated: its targeting returned an unknown variant, or its \
+                 definition does not compile; 'featureops flag explain' says which",
                 echo(flag)
             )
         }
@@ -136,7 +137,7 @@ impl Evaluations {
             refusal::invalid(
                 "expected_type",
                 request.expected_type,
-                "is no value type; send BOOLEAN, STRING, NUMBER, OBJECT, or nothing for any",
+                "is not a value type; send BOOLEAN, STRING, NUMBER, OBJECT, or nothing for any",
             )
         })?;
         let attributes =

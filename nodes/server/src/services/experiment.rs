@@ -94,7 +94,7 @@ impl ExperimentService for Experiments {
             return Err(refusal::invalid(
                 "experiment.policy",
                 policy,
-                "is no policy; send THOMPSON, FIXED or RAMP",
+                "is not a valid policy; send THOMPSON, FIXED or RAMP",
             ));
         }
         crate::bandits::prepare(&self.0, &environment, &mut experiment).await?;
@@ -119,7 +119,7 @@ impl ExperimentService for Experiments {
             return Err(refusal::invalid(
                 "autonomy",
                 level,
-                "is no autonomy level; send A0_OFF to A5_AUTOPILOT",
+                "is not an autonomy level; send A0_OFF to A5_AUTOPILOT",
             ));
         }
         let command = entry::Command::StartExperiment(log::StartExperiment {

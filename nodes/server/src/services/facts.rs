@@ -150,7 +150,7 @@ impl FactService for Facts {
     ) -> Result<Response<StreamFactsResponse>, Status> {
         let account = request.extensions().get::<Arc<Account>>().cloned();
         let account =
-            account.ok_or_else(|| Status::internal("a stream of facts came without its account"))?;
+            account.ok_or_else(|| Status::internal("an event stream has no memory budget attached"))?;
         let grant = granted(request.extensions()).cloned();
         let mut batches = request.into_inner();
         let mut total = Total::default();

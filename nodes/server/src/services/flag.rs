@@ -87,11 +87,7 @@ impl FlagService for Flags {
         let (from, request) = sent(request);
         name(&request.name, Collection::Flags, "name")?;
         if request.to_version == 0 {
-            return Err(refusal::invalid(
-                "to_version",
-                0,
-                "is no version; list the flag's versions and take one",
-            ));
+            return Err(refusal::invalid("to_version", 0, "is not a version; see 'featureops flag history'"));
         }
         settled(|| self.revert(&from, request.clone())).await
     }

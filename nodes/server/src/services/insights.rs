@@ -128,8 +128,9 @@ impl Insights for Analyses {
         let place = if request.watch {
             let place = Arc::clone(&self.watches).try_acquire_owned();
             Some(place.map_err(|_| {
-                let what =
-                    format!("{WATCHES_MAX} analyses are watched on this node; ask once, without watch");
+                let what = format!(
+                    "this node is at its limit of {WATCHES_MAX} watched analyses; retry without watch"
+                );
                 refusal::too_many(what, WATCH_INTERVAL)
             })?)
         } else {

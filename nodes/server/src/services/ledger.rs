@@ -40,7 +40,7 @@ impl LedgerService for Ledgers {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         let Ok(resolution) = Resolution::try_from(request.resolution) else {
-            let way_out = "is no resolution; send MINUTES or HOURS";
+            let way_out = "is not a valid resolution; send MINUTES or HOURS";
             return Err(refusal::invalid("resolution", request.resolution, way_out));
         };
         let hours = resolution == Resolution::Hours;
@@ -78,7 +78,7 @@ impl LedgerService for Ledgers {
         let view = view.ok_or_else(|| refusal::not_found("name", &request.name))?;
         if view.dimensions.is_empty() {
             let way_out =
-                "declares no dimensions, so it has no sample; name some when an experiment is created";
+                "declares no dimensions, so it has no sample; set them when an experiment is created";
             return Err(refusal::invalid("name", &request.name, way_out));
         }
         let scales: Vec<u32> = view.slots.iter().map(|(_, scale)| *scale).collect();
@@ -133,11 +133,11 @@ fn chosen<'v>(view: &'v SeriesView, asked: &str, hours: bool) -> Result<&'v Metr
     };
     let Some(metric) = view.metrics.iter().find(wanted) else {
         let keys: Vec<&str> = view.metrics.iter().map(|input| input.metric.as_str()).collect();
-        let way_out = format!("is no metric of the experiment; it has {}", keys.join(", "));
+        let way_out = format!("is not a metric of the experiment; it has {}", keys.join(", "));
         return Err(refusal::invalid("metric", asked, way_out));
     };
     if hours && !matches!(metric.role(), Role::Primary | Role::Guardrail) {
-        let way_out = "is secondary: its hours are not kept; ask for minutes";
+        let way_out = "is a secondary metric and has no hourly data; request minutes";
         return Err(refusal::invalid("metric", asked, way_out));
     }
     Ok(metric)
@@ -183,18 +183,18 @@ fn group_of(group: Group, scales: &[u32]) -> SampleGroup {
 /// What went, and what stays until when.
 fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitResponse {
     let mut stays_until = vec![
-        "folded sums, sealed series, counters of events and recorded decisions stay: no unit can be read from them"
+        "merged sums, time series, event counters and recorded decisions remain; they do not identify units"
             .to_owned(),
-        "what the log says of the unit stays until it is purged up to here, and snapshots until the next one replaces \
-         them: featureops doctor says when that is so on a node"
+        "the unit's data remains in the log until it is purged, and in snapshots until the next one; \
+         featureops doctor shows each node's progress"
             .to_owned(),
-        "backups and exports that you made stay until you expire them".to_owned(),
+        "existing backups and exports remain until you delete them".to_owned(),
     ];
     let forcing = state.flags_that_force(unit, NAMED_MAX);
     if !forcing.is_empty() {
         stays_until.push(format!(
-            "flags that force the unit name it in clear, until you unforce it, and their history keeps it for 100 \
-             versions: {}",
+            "these flags store the unit's key in plain text as an override until you unforce it, and in \
+             their history for 100 versions: {}",
             forcing.join(", ")
         ));
     }

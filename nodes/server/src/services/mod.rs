@@ -127,7 +127,7 @@ impl<T: Unpin> Stream for UntilDrain<T> {
 pub fn person<T>(host: &Host, from: &Request<T>) -> Result<Principal, Status> {
     let principal = host.principal_of(granted(from.extensions()), from.metadata())?;
     if principal.kind() == principal::Kind::Agent {
-        let message = "an agent does not change the cluster, nor copy it; act as human:<id>";
+        let message = "agents cannot change or back up the cluster; act as human:<id>";
         return Err(refusal::coded(ErrorCode::NotPermitted, message));
     }
     Ok(principal)
@@ -186,7 +186,7 @@ pub fn text(words: &str, field: &str) -> Result<String, Status> {
         return Err(refusal::invalid(
             field,
             words,
-            format!("has {} bytes; say it in at most {TEXT_BYTES_MAX}", words.len()),
+            format!("has {} bytes; the limit is {TEXT_BYTES_MAX}", words.len()),
         ));
     }
     Ok(words.to_owned())

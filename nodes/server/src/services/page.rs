@@ -48,7 +48,7 @@ impl Page {
             refusal::invalid(
                 "page_token",
                 token,
-                "is not a token of this list; take next_page_token as it was given",
+                "is not a page token for this list; pass next_page_token unchanged",
             )
         };
         if token.len() > TOKEN_CHARACTERS_MAX {
@@ -73,7 +73,7 @@ impl Page {
         }
         self.after
             .parse()
-            .map_err(|_| refusal::invalid("page_token", &self.after, "does not name a place in this list"))
+            .map_err(|_| refusal::invalid("page_token", &self.after, "is not a valid position in this list"))
     }
 
     /// Reads the page and makes the token of the next one. `read` gives so many entries after a key, or fewer at the end.

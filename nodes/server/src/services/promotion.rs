@@ -46,7 +46,7 @@ pub async fn promote(
         return Err(refusal::invalid(
             "to",
             &request.to,
-            "is where the flags come from; name another environment",
+            "is the source environment; choose a different target",
         ));
     }
     if request.flags.len() > NAMED_MAX {
@@ -54,7 +54,7 @@ pub async fn promote(
         return Err(refusal::invalid("flags", request.flags.len(), way_out));
     }
     if request.prune && !request.flags.is_empty() {
-        let way_out = "takes all flags: leave `flags` empty, or archive what is to go by name";
+        let way_out = "applies to all flags: leave `flags` empty, or archive flags individually";
         return Err(refusal::invalid("prune", "true", way_out));
     }
     let (replica, named) = (host.replica.clone(), request.flags.clone());
@@ -70,7 +70,8 @@ pub async fn promote(
     let bytes = command.encoded_len();
     if bytes > MAX_IMPORT_BYTES {
         let way_out = format!(
-            "of flags are more than one change takes ({MAX_IMPORT_BYTES}); promote them in parts, by name and without prune"
+            "of flags exceed the size limit of one change ({MAX_IMPORT_BYTES}); promote them in parts, by \
+             name and without prune"
         );
         return Err(refusal::invalid("flags", format!("{bytes} bytes"), way_out));
     }
@@ -127,7 +128,8 @@ fn plan(state: &State, from: &str, to: &str, named: &[String]) -> Result<Promoti
         };
         if let Some((path, value, message)) = fault {
             let way_out = format!(
-                "does not compile in {} ({message}); set there what the flag shares with others, or change the flag first",
+                "does not compile in {} ({message}); create its shared rules there, or change the flag \
+                 first",
                 environment.name
             );
             return Err(refusal::invalid(&format!("flags.{id}.{path}"), &value, way_out));

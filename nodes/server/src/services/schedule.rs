@@ -181,7 +181,7 @@ fn write(
         }
         Ok(_) => Ok(()),
         Err(violation) => {
-            Err(Status::internal(format!("the change would stop the fold: {}", violation.detail)))
+            Err(Status::internal(format!("the change would stop the state machine: {}", violation.detail)))
         }
     }
 }

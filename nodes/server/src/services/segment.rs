@@ -143,7 +143,7 @@ fn bounded(context: &Struct) -> Result<(), Status> {
         return Ok(());
     }
     let way_out = format!(
-        "bytes encoded, over the bound of {MAX_CONTEXT_BYTES}: send the attributes that clauses look at"
+        "bytes encoded, over the limit of {MAX_CONTEXT_BYTES}: send only the attributes that clauses use"
     );
     Err(refusal::invalid("context", bytes, way_out))
 }
@@ -166,11 +166,11 @@ pub fn definition(segment: Segment) -> Segment {
 fn hashed(key: &UnitKey, request: &UpdateSegmentUnitsRequest) -> Result<log::UpdateSegmentUnits, Status> {
     let count = request.add.len() + request.remove.len();
     if count == 0 {
-        return Err(refusal::invalid("add", "", "names no unit, and neither does remove; name one at least"));
+        return Err(refusal::invalid("add", "", "is empty, and so is remove; give at least one unit"));
     }
     if count > MAX_SEGMENT_UNITS_CHANGED {
         let way_out =
-            format!("units, at most {MAX_SEGMENT_UNITS_CHANGED} at once: send the others after them");
+            format!("units, at most {MAX_SEGMENT_UNITS_CHANGED} at once: send the rest in another request");
         return Err(refusal::invalid("add", count, way_out));
     }
     let hashes = |field: &str, units: &[String]| {
@@ -187,7 +187,7 @@ fn hashed(key: &UnitKey, request: &UpdateSegmentUnitsRequest) -> Result<log::Upd
     let added: BTreeSet<u64> = add.iter().copied().collect();
     if let Some(at) = remove.iter().position(|hash| added.contains(hash)) {
         let field = format!("remove[{at}]");
-        return Err(refusal::invalid(&field, "", "is to be added too: name a unit once"));
+        return Err(refusal::invalid(&field, "", "cannot be both added and removed"));
     }
     Ok(log::UpdateSegmentUnits { name: request.name.clone(), unit_key_id: key.id(), add, remove })
 }

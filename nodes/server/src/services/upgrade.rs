@@ -77,11 +77,10 @@ pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> Upg
     for member in members.iter().filter(|member| member.fault.is_some()) {
         let why = member.fault.as_deref().unwrap_or_default();
         let way_out = match is_led {
-            true => format!("start it, or remove it for good (featureops cluster remove {})", member.node),
-            false => "start it, or mend the network between: without a majority nothing else can be done"
-                .to_owned(),
+            true => format!("start it, or remove it permanently (featureops cluster remove {})", member.node),
+            false => "start it, or fix the network; nothing else is possible without a majority".to_owned(),
         };
-        steps.push(format!("node {} is not heard ({why}): {way_out}", member.node));
+        steps.push(format!("node {} is unreachable ({why}): {way_out}", member.node));
     }
     let next_leader = heard().find(|member| member.voter && !member.leads).map(|member| member.node);
     // Whoever is stopped while there is no majority is missed by it, too.
@@ -89,12 +88,14 @@ pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> Upg
     for member in heard().filter(behind) {
         let node = member.node;
         let hand_over = match next_leader.filter(|_| member.leads) {
-            Some(next) => format!("let node {next} lead (featureops cluster transfer-leader {next}); then "),
+            Some(next) => {
+                format!("make node {next} the leader (featureops cluster transfer-leader {next}); then ")
+            }
             None => String::new(),
         };
         steps.push(format!(
-            "{hand_over}stop node {node} ({}, release {}, knows level {}), start release {} on its data folder, and wait until \
-             'featureops cluster members' shows it caught up",
+            "{hand_over}stop node {node} ({}, release {}, supports level {}), start release {} on its data \
+             folder, and wait until 'featureops cluster members' shows it caught up",
             role_of(member).as_str_name().to_lowercase(),
             if member.release.is_empty() { "unknown" } else { &member.release },
             member.feature_level_max,
@@ -106,7 +107,8 @@ pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> Upg
         heard().map(|member| member.feature_level_max).min().filter(|_| is_heard).unwrap_or_default();
     if steps.is_empty() && all_know > feature_level {
         steps.push(format!(
-            "featureops upgrade raise --to {all_know}: there is no way back, releases that know less are kept out from then on"
+            "featureops upgrade raise --to {all_know}: this cannot be undone, and releases without this \
+             level can no longer join"
         ));
     }
     UpgradePlan {
@@ -127,7 +129,7 @@ pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> Upg
             .iter()
             .map(|(feature_level, brings)| FeatureLevel {
                 feature_level: *feature_level,
-                brings: (*brings).to_owned(),
+                brings: featureops_text::stored::display(brings),
             })
             .collect(),
     }
@@ -137,7 +139,8 @@ pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> Upg
 fn check(level: u32, members: &[Surveyed]) -> Result<(), Status> {
     if let Some(silent) = members.iter().find(|member| member.fault.is_some()) {
         return Err(refusal::not_now(format!(
-            "node {} is not heard ({}), so nobody knows whether it knows level {level}: start it, or remove it",
+            "node {} is unreachable ({}), so its support for level {level} is unknown: start it, or remove \
+             it",
             silent.node,
             silent.fault.as_deref().unwrap_or_default()
         )));
@@ -147,7 +150,7 @@ fn check(level: u32, members: &[Surveyed]) -> Result<(), Status> {
         .filter(|member| member.feature_level_max < level)
         .map(|member| {
             format!(
-                "node {} (release {}) knows up to {}",
+                "node {} (release {}) supports up to {}",
                 member.node, member.release, member.feature_level_max
             )
         })
@@ -156,7 +159,7 @@ fn check(level: u32, members: &[Surveyed]) -> Result<(), Status> {
         return Ok(());
     }
     Err(refusal::not_now(format!(
-        "not every member knows feature level {level}: {}; upgrade them first (featureops upgrade plan)",
+        "not every member supports feature level {level}: {}; upgrade them first (featureops upgrade plan)",
         behind.join(", ")
     )))
 }
@@ -170,7 +173,7 @@ impl UpgradeService for Upgrades {
         let health = self.0.replica.health();
         if let Some(why) = health.excluded.or(health.joins.filter(|_| health.cluster == 0)) {
             return Err(refusal::not_now(format!(
-                "this node belongs to no cluster that it could speak for; ask another one: {why}"
+                "this node is not an active cluster member; try another one: {why}"
             )));
         }
         let members = self.0.replica.member().survey().await;
@@ -186,7 +189,11 @@ impl UpgradeService for Upgrades {
         let (from, request) = sent(request);
         let level = request.feature_level;
         if level == 0 {
-            return Err(refusal::invalid("feature_level", level, "is no level; they begin at 1"));
+            return Err(refusal::invalid(
+                "feature_level",
+                level,
+                "is not a feature level; levels start at 1",
+            ));
         }
         self.0.accepts_writes()?;
         let members = self.0.replica.member().survey().await;
@@ -265,11 +272,12 @@ mod tests {
         assert_eq!(planned.steps.len(), 3, "{:#?}", planned.steps);
         assert!(
             planned.steps[0]
-                .starts_with("stop node 4 (learner, release 0.1, knows level 1), start release 0.2")
+                .starts_with("stop node 4 (learner, release 0.1, supports level 1), start release 0.2")
         );
         assert!(planned.steps[1].starts_with("stop node 2"));
         assert!(
-            planned.steps[2].starts_with("let node 2 lead") && planned.steps[2].contains("then stop node 1")
+            planned.steps[2].starts_with("make node 2 the leader")
+                && planned.steps[2].contains("then stop node 1")
         );
         let refused = check(2, &members).unwrap_err();
         for node in ["node 1 ", "node 2 ", "node 4 "] {
@@ -290,17 +298,17 @@ mod tests {
         silent[1].fault = Some("no answer".into());
         let planned = plan(1, silent.clone(), true);
         assert!(
-            planned.feature_level_max == 0 && planned.steps[0].contains("node 2 is not heard (no answer)")
+            planned.feature_level_max == 0 && planned.steps[0].contains("node 2 is unreachable (no answer)")
         );
         assert!(planned.steps[0].contains("cluster remove 2"), "{:#?}", planned.steps);
-        assert!(check(2, &silent).unwrap_err().message().contains("node 2 is not heard"));
+        assert!(check(2, &silent).unwrap_err().message().contains("node 2 is unreachable"));
 
         // One of three voters is left, with a release that is behind: nobody is told to remove or to stop anything.
         silent[0].release = "0.1".into();
         silent[2].fault = Some("no answer".into());
         let steps = plan(1, silent, false).steps;
         assert!(
-            steps.len() == 2 && steps.iter().all(|step| step.contains(": start it, or mend the network")),
+            steps.len() == 2 && steps.iter().all(|step| step.contains(": start it, or fix the network")),
             "{steps:#?}"
         );
     }

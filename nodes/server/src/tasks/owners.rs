@@ -126,7 +126,7 @@ impl Owners {
                 if *owner == node && (lives || claimed.contains(experiment)) {
                     mine.insert(*experiment);
                     if let Err(full) = self.actors.assigned(*experiment, *epoch) {
-                        tracing::warn!(experiment, error = %full, "owner not started");
+                        tracing::warn!(experiment, error = %full, "experiment actor did not start");
                     }
                 }
             }
@@ -185,12 +185,16 @@ async fn claim(replica: &Replica, health: &Health, running: &[Owned], claimed: &
     match replica.propose(entry.encode_to_vec()).await {
         Ok((_, reply)) => match reply.result {
             Some(reply::Result::Refusal(refusal)) => {
-                tracing::warn!(code = refusal.code, message = refusal.message, "owners were not assigned");
+                tracing::warn!(
+                    code = refusal.code,
+                    message = refusal.message,
+                    "experiment actors were not assigned"
+                );
             }
             _ => claimed.extend(wanted),
         },
         // Looked at again in a second; assigning twice only raises the epoch.
-        Err(failure) => tracing::debug!(?failure, "owners were not assigned yet"),
+        Err(failure) => tracing::debug!(?failure, "experiment actors were not assigned yet"),
     }
 }
 

@@ -127,13 +127,9 @@ impl Leader {
         let changes = self.watch.look(now_ms, &noted.members, &noted.marks, &heard);
         if !changes.is_empty() {
             for mark in &changes {
-                tracing::info!(
-                    node = mark.node,
-                    mark = mark.mark().as_str_name(),
-                    "a member's standing changes"
-                );
+                tracing::info!(node = mark.node, mark = mark.mark().as_str_name(), "member status changed");
             }
-            self.propose(marks(changes, &caller::system(PRINCIPAL)), "marks were not noted").await;
+            self.propose(marks(changes, &caller::system(PRINCIPAL)), "could not record member status").await;
             self.planned_ms = None;
         }
         let due = self.planned_ms.is_none_or(|planned| now_ms.saturating_sub(planned) >= PLAN_MS);
@@ -167,7 +163,7 @@ impl Leader {
             self.planned_ms = None;
         }
         for entry in assignments(&moved, &caller::system(PRINCIPAL)) {
-            self.propose(entry, "owners were not assigned").await;
+            self.propose(entry, "experiment actors were not assigned").await;
         }
     }
 
@@ -188,7 +184,7 @@ impl Leader {
         if let (Some(next), false) = (next, waits) {
             self.handed_over_ms = Some(now_ms);
             if let Err(error) = self.replica.member().change(&Change::Transfer(next)).await {
-                tracing::warn!(to = next, error = %error, "a leader that drains did not hand over yet");
+                tracing::warn!(to = next, error = %error, "the draining leader has not transferred leadership yet");
             }
         }
     }
@@ -246,7 +242,7 @@ pub async fn leave(replica: &Replica) {
     let said = marks(vec![left], &caller::system(PRINCIPAL));
     let gone = async {
         if let Err(failure) = replica.propose(said.encode_to_vec()).await {
-            tracing::info!(?failure, "ending without a word to the others");
+            tracing::info!(?failure, "shutting down without notifying peers");
             return;
         }
         let owns = |owned: &Owned| owned.node == node;
@@ -255,6 +251,8 @@ pub async fn leave(replica: &Replica) {
         }
     };
     if tokio::time::timeout_at(until, gone).await.is_err() {
-        tracing::info!("ending before all owners are elsewhere; the leader places them");
+        tracing::info!(
+            "shutting down before all experiment actors have moved; the leader will reassign them"
+        );
     }
 }

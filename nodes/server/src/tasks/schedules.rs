@@ -81,7 +81,7 @@ fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
     let (held, environment) = replica.read(|state| {
         (state.flag(parsed.environment, &schedule.flag), state.environment(parsed.environment))
     });
-    let Some(held) = held else { return failed(format!("flag {} is gone", schedule.flag)) };
+    let Some(held) = held else { return failed(format!("flag {} no longer exists", schedule.flag)) };
     let etag = held.etag.clone();
     let environment_etag = environment.etag.clone();
     // Also a failure rests on the flag and the environment as they stand.

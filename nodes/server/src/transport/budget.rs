@@ -41,10 +41,10 @@ impl From<Full> for tonic::Status {
     fn from(full: Full) -> Self {
         let (whose, max) = match full {
             Full::All(max) => ("requests", max),
-            Full::Bulk(max) => ("facts and imports", max),
+            Full::Bulk(max) => ("events and imports", max),
             Full::Connection(max) => ("one connection's requests", max),
         };
-        Failure::Overloaded(format!("bytes of {whose} in flight are at their bound of {max}")).into()
+        Failure::Overloaded(format!("bytes of {whose} in flight are at their limit of {max}")).into()
     }
 }
 
@@ -414,6 +414,6 @@ mod tests {
         third.grow(50).unwrap();
         assert_eq!(budget.held(), 75);
         let status = tonic::Status::from(Full::Bulk(75));
-        assert!(status.message().contains("facts and imports in flight are at their bound of 75"));
+        assert!(status.message().contains("events and imports in flight are at their limit of 75"));
     }
 }

@@ -309,7 +309,8 @@ async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {
     }
     (
         StatusCode::NOT_FOUND,
-        "not found; there are /livez, /readyz?verbose, /metrics, /openapi.json, /v1/alarms, /ofrep/v1 and gRPC\n",
+        "not found; available: /livez, /readyz?verbose, /metrics, /openapi.json, /v1/alarms, /ofrep/v1 and \
+         gRPC\n",
     )
         .into_response()
 }
@@ -323,7 +324,7 @@ async fn readyz(State(host): State<Arc<Host>>, uri: Uri) -> Response {
         if verbose && check.ok {
             text.push_str(&format!("[+] {}: {}\n", check.name, check.detail));
         } else if !check.ok && (verbose || !health.ready) {
-            text.push_str(&format!("[-] {}: {}\n    way out: {}\n", check.name, check.detail, check.remedy));
+            text.push_str(&format!("[-] {}: {}\n    fix: {}\n", check.name, check.detail, check.remedy));
         }
     }
     text.push_str(if health.ready { "ready\n" } else { "not ready\n" });

@@ -111,7 +111,7 @@ impl<B> Drop for Metered<B> {
 
 fn late(patience: Duration) -> Status {
     Status::deadline_exceeded(format!(
-        "a message was half sent for {} ms: send it whole, and then the next",
+        "a message was still incomplete after {} ms; send each message without pausing",
         patience.as_millis()
     ))
 }
@@ -210,7 +210,7 @@ mod tests {
         let (first, second) = (Account::open(&connection, false), Account::open(&connection, false));
         assert_eq!(read(meter(Body::from(vec![0; 80]), &first, Form::Whole)).await.unwrap(), 80);
         let refused = read(meter(Body::from(vec![0; 30]), &second, Form::Whole)).await.unwrap_err();
-        assert!(refused.to_string().contains("at their bound of 100"), "{refused}");
+        assert!(refused.to_string().contains("at their limit of 100"), "{refused}");
         assert_eq!(budget.held(), 80);
         first.let_go();
         assert_eq!(budget.held(), 0);
@@ -255,7 +255,7 @@ mod tests {
             let began = Instant::now();
             let metered = meter(paced(parts, Duration::from_secs(pause)), &account, form);
             let refused = read(metered).await.unwrap_err().to_string();
-            assert!(refused.contains("half sent for 30000 ms"), "{refused}");
+            assert!(refused.contains("incomplete after 30000 ms"), "{refused}");
             assert!(began.elapsed() <= PATIENCE + Duration::from_secs(pause * pauses + 1));
         }
     }

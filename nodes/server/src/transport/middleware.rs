@@ -508,7 +508,7 @@ fn plain_evaluation<B>(request: &Request<B>) -> Option<Plain> {
 }
 
 fn only_post() -> Response<Body> {
-    let message = "a method of gRPC is asked by POST".to_owned();
+    let message = "gRPC methods require POST".to_owned();
     let mut response = refused(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED".to_owned(), message);
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
     response.map(Body::new)
@@ -531,7 +531,8 @@ fn is_web_text(headers: &HeaderMap) -> bool {
 
 /// A caller that would stream in base64, which gRPC-web does not know.
 fn one_message_in_text(headers: &HeaderMap) -> Response<Body> {
-    let message = "grpc-web-text cannot stream to the node: send application/grpc-web+proto or gRPC, or one message a call";
+    let message = "grpc-web-text cannot stream to the node: send application/grpc-web+proto or gRPC, or one message \
+     per call";
     let mut response = Status::unimplemented(message).into_http();
     if let Some(kind) = headers.get(header::CONTENT_TYPE) {
         response.headers_mut().insert(header::CONTENT_TYPE, kind.clone());

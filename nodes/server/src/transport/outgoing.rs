@@ -113,8 +113,7 @@ impl hyper::body::Body for Outgoing {
             return Poll::Ready(None);
         }
         if this.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready()) {
-            let message =
-                "the deadline of the call has passed: open the stream again, with a later one or none";
+            let message = "the call's deadline has passed; reopen the stream with a later deadline or none";
             return Poll::Ready(Some(this.end(Status::deadline_exceeded(message))));
         }
         if let Some(Poll::Ready(status)) = this.lasts.as_mut().map(|lasts| lasts.as_mut().poll(cx)) {
@@ -259,7 +258,7 @@ impl<F: Future<Output = ()>> Future for Watched<F> {
                         continue;
                     }
                     if *this.moves == this.account.moves() {
-                        tracing::debug!("an answer that nobody took was dropped");
+                        tracing::debug!("dropped a response that the client did not read");
                         // The stream ends with its task: the peer gets a reset.
                         return Poll::Ready(());
                     }

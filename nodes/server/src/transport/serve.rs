@@ -94,7 +94,7 @@ pub async fn serve(
                 });
             }
             Err(error) => {
-                tracing::warn!(error = %error, "a connection was not taken");
+                tracing::warn!(error = %error, "could not accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -103,7 +103,7 @@ pub async fn serve(
     drop(listener);
     let finished = async { while connections.join_next().await.is_some() {} };
     if timeout(patience, finished).await.is_err() {
-        tracing::warn!("requests in flight were cut off: they outlasted the drain");
+        tracing::warn!("in-flight requests were cancelled at the drain timeout");
     }
 }
 
@@ -137,7 +137,9 @@ async fn connection(
     let greeted = greeted(stream, &front, &mut leaving.drain).await;
     match greeted {
         Some((stream, names)) => spoken(limits, stream, front.certified(&names), leaving).await,
-        None => tracing::debug!("a connection was not greeted: no TLS, or no certificate that is asked for"),
+        None => tracing::debug!(
+            "TLS handshake failed: the client sent plain text or lacks a required certificate"
+        ),
     }
     observation.connections.fetch_sub(1, Ordering::Relaxed);
 }
@@ -192,7 +194,7 @@ async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: L
     };
     tokio::select! {
         outcome = served.as_mut() => note(outcome),
-        () = stuck => tracing::debug!("a connection left an answer lying and was closed"),
+        () = stuck => tracing::debug!("closed a connection that was not reading responses"),
         () = leaves => {
             // As below, and not for longer than any request may take: streams end by themselves. A backup goes on, as long as
             // somebody takes it.
@@ -204,7 +206,7 @@ async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: L
                 && !held.tick()
             {}
         }
-        () = silence => tracing::debug!("a connection said too little and was closed"),
+        () = silence => tracing::debug!("closed an idle or slow connection"),
         () = drained(&mut drain) => {
             if spoke.load(Ordering::Relaxed) {
                 // HTTP/2 hears GOAWAY, HTTP/1.1 a close after its answer; what is in flight finishes.

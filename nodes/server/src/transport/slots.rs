@@ -93,8 +93,8 @@ impl Places {
             self.said = Some(Instant::now());
             tracing::warn!(
                 connections = self.bound,
-                "all places for connections are taken, and more clients come: they get an answer or two and no streams, or wait; raise \
-                 limits.connections, or add a node"
+                "connection limit reached: new clients wait or get short-lived connections without \
+                 streams; raise limits.connections, or add a node"
             );
         }
     }

@@ -85,7 +85,7 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
 pub fn roots(pem: &[u8]) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(pem)? {
-        roots.add(certificate).map_err(|error| format!("holds no authority: {error}"))?;
+        roots.add(certificate).map_err(|error| format!("holds no CA certificate: {error}"))?;
     }
     Ok(roots)
 }
@@ -113,7 +113,7 @@ pub fn server_config(
     };
     let mut config = builder
         .with_single_cert(identity.chain.clone(), identity.key.clone_key())
-        .map_err(|error| format!("certificate and key do not fit together: {error}"))?;
+        .map_err(|error| format!("certificate and key do not match: {error}"))?;
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(config)
 }
@@ -132,7 +132,7 @@ pub fn client_config(roots: RootCertStore, identity: Option<&Identity>) -> Resul
         None => Ok(builder.with_no_client_auth()),
         Some(identity) => builder
             .with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())
-            .map_err(|error| format!("certificate and key do not fit together: {error}")),
+            .map_err(|error| format!("certificate and key do not match: {error}")),
     }
 }
 
@@ -171,9 +171,9 @@ impl Tls {
         let (cert, key) = match (&files.cert, &files.key) {
             (Some(cert), Some(key)) => (cert.clone(), key.clone()),
             (None, None) if files.client_ca.is_none() => return Ok(None),
-            (None, None) => return Err("tls.client_ca: needs tls.cert and tls.key beside it".to_owned()),
-            (None, Some(_)) => return Err("tls.key: needs tls.cert beside it".to_owned()),
-            (Some(_), None) => return Err("tls.cert: needs tls.key beside it".to_owned()),
+            (None, None) => return Err("tls.client_ca: needs tls.cert and tls.key".to_owned()),
+            (None, Some(_)) => return Err("tls.key: needs tls.cert".to_owned()),
+            (Some(_), None) => return Err("tls.cert: needs tls.key".to_owned()),
         };
         let client_ca = files.client_ca.clone();
         let loaded = ArcSwap::from_pointee(load(read(&cert, &key, client_ca.as_deref())?)?);
@@ -228,7 +228,7 @@ impl Tls {
         };
         let mut said = self.fault.lock();
         if let Some(fault) = fault.as_ref().filter(|fault| said.as_ref() != Some(fault)) {
-            tracing::error!(fault = %fault, "the certificates as they are now are not used; those before them stay");
+            tracing::error!(fault = %fault, "the new certificates were rejected; keeping the previous ones");
         }
         *said = fault;
     }
@@ -253,7 +253,7 @@ pub(crate) fn outlasts(
     let has_ended = |ms: Option<i64>| ms.is_some_and(|ms| ms <= now_ms);
     match new_ms.filter(|_| has_ended(new_ms) && !has_ended(used_ms)) {
         Some(ended_ms) => Err(format!(
-            "{setting}: the certificate that lies there now ended {} hours ago",
+            "{setting}: the new certificate expired {} hours ago",
             now_ms.saturating_sub(ended_ms) / 3_600_000
         )),
         None => Ok(()),

@@ -196,5 +196,5 @@ async fn a_node_without_the_clusters_unit_key_evaluates_and_refuses_facts() {
     assert_eq!(refused.code(), tonic::Code::Unavailable, "clients keep their facts");
     assert!(refused.message().contains("copy unit.key"), "{}", refused.message());
     let (status, text) = world.get("/readyz?verbose").await;
-    assert!(status == 200 && text.contains("[-] unit key: facts are refused"), "{text}");
+    assert!(status == 200 && text.contains("[-] unit key: events are rejected"), "{text}");
 }

@@ -155,7 +155,7 @@ async fn experiments_of_a_layer_share_nobody_and_a_share_grows_without_losing_an
 
     let full = world.experiments().set_layer_share(share("button", 5_001)).await.unwrap_err();
     assert_eq!(full.code(), Code::ResourceExhausted, "{full:?}");
-    assert!(full.message().contains("1000 of 10000 free"), "{}", full.message());
+    assert!(full.message().contains("only 10% free"), "{}", full.message());
     let get = || GetLayerRequest { name: "environments/test/layers/page".to_owned() };
     let held = layers(&world).get_layer(get()).await.unwrap().into_inner();
     assert_eq!((held.free_basis_points, held.occupants.len()), (1_000, 2));

@@ -76,7 +76,7 @@ async fn an_erased_unit_is_gone_and_its_next_evaluation_is_an_exposure_again() {
     assert!(!format!("{told:?}").contains("ada"), "{told:?}");
     let health = world.administration().get_node_health(GetNodeHealthRequest {}).await.unwrap().into_inner();
     let check = |name: &str| health.checks.iter().find(|check| check.name == name).unwrap().clone();
-    assert!(check("erasures").ok && check("erasures").detail.contains("the log holds what came before"));
+    assert!(check("erasures").ok && check("erasures").detail.contains("still in the log"));
     assert!(check("ledger").ok && check("ledger").detail.starts_with("2 of "), "{:?}", check("ledger"));
 }
 

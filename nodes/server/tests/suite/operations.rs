@@ -93,12 +93,12 @@ async fn a_backup_is_noted_once_and_the_doctor_knows_of_it() {
         assert!(check.ok, "{check:?}");
         check.detail.clone()
     };
-    assert!(detail("backup").await.contains("none was noted"));
-    assert!(detail("disk sync").await.contains("durable after"));
+    assert!(detail("backup").await.contains("none recorded"));
+    assert!(detail("disk sync").await.contains("log sync takes"));
     assert!(detail("stored snapshot").await.contains("entries"));
     assert_eq!(detail("feature level").await, FEATURE_LEVEL.to_string());
     client.record_backup(request(true, vec![1; 32])).await.unwrap();
-    assert!(detail("backup").await.contains("none was noted"), "a rehearsal changes nothing");
+    assert!(detail("backup").await.contains("none recorded"), "a rehearsal changes nothing");
     let noted = client.record_backup(request(false, vec![1; 32])).await.unwrap().into_inner();
     assert!(noted.record_time.is_some() && noted.recorded_by.is_some());
     client.record_backup(request(false, vec![1; 32])).await.unwrap();
@@ -186,7 +186,7 @@ async fn a_start_that_lets_nobody_in_founds_nothing() {
         config.plain_text = true;
     };
     let said = world::start_set(&folder, beyond).await.map(drop).unwrap_err().to_string();
-    assert!(said.contains("beyond loopback a node needs tokens") && said.contains("--join"), "{said}");
+    assert!(said.contains("a non-loopback address requires a token") && said.contains("--join"), "{said}");
     // The same folder is still as good as empty: it founds a cluster where it may, or could join one.
     let node = world::start(&folder).await.unwrap();
     let host = world::channel(node.local_addr()).await;

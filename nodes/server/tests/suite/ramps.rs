@@ -115,7 +115,7 @@ async fn it_climbs_asks_and_is_promoted() {
     let waiting = status(&world).await;
     assert_eq!(waiting.arms[1].weight_basis_points, 1_000);
     let waits = waiting.ramp.unwrap().waits_for;
-    assert!(waits.iter().any(|wait| wait.contains("0 exposed units of 1")), "{waits:?}");
+    assert!(waits.iter().any(|wait| wait.contains("0 exposed units; this step requires 1")), "{waits:?}");
 
     expose(&world, 1, 0..10).await;
     let second = reaches(&world, 2_500).await;
@@ -136,7 +136,7 @@ async fn it_climbs_asks_and_is_promoted() {
         (decision::Action::Reallocate, &[5_000, 5_000][..])
     );
     let ramp = status(&world).await.ramp.unwrap();
-    assert_eq!((ramp.step, ramp.waits_for), (2, vec!["a person's approval".to_owned()]));
+    assert_eq!((ramp.step, ramp.waits_for), (2, vec!["human approval".to_owned()]));
     approve(&world, &asked.name).await;
     reaches(&world, 5_000).await;
 

@@ -173,7 +173,11 @@ async fn an_export_that_is_imported_again_changes_no_flag() {
     let paths: Vec<&str> = done.warnings.iter().map(|warning| warning.path.as_str()).collect();
     let held = ["held", "held-layer", "held-resting", "held-rules", "held-targeting"];
     assert_eq!(paths, held.map(|id| format!("flags.{id}")));
-    assert!(done.warnings[0].message.contains("the flag stays as it is"), "{:?}", done.warnings[0]);
+    assert!(
+        done.warnings[0].message.contains("a running experiment controls its weights"),
+        "{:?}",
+        done.warnings[0]
+    );
     for before in before {
         let after = world.flags().get_flag(GetFlagRequest { name: before.name.clone() }).await.unwrap();
         assert_eq!((after.into_inner().etag, &before.etag), (before.etag.clone(), &before.etag));
@@ -194,7 +198,7 @@ async fn an_import_in_front_of_an_allocation_says_so() {
     assert_eq!(done.changed, ["held", "held-rules", "plain"]);
     let [warning] = done.warnings.as_slice() else { panic!("{:?}", done.warnings) };
     assert_eq!(warning.path, "flags.held.targeting");
-    assert!(warning.message.contains("no unit enters the running experiment"), "{}", warning.message);
+    assert!(warning.message.contains("none can enter the running experiment"), "{}", warning.message);
     let answer = world.evaluation().evaluate(evaluate("held-rules", "user-1")).await.unwrap().into_inner();
     assert!(!answer.receipt.is_empty(), "null leaves the unit to the experiment");
 }

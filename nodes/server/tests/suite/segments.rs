@@ -107,7 +107,7 @@ async fn a_segment_is_served_from_its_write_on_and_after_a_restart() {
     let delete = |id: &str| DeleteSegmentRequest { name: name(id), ..DeleteSegmentRequest::default() };
     let kept = client.delete_segment(delete("beta")).await.unwrap_err();
     assert_eq!(kept.code(), Code::FailedPrecondition);
-    assert!(kept.message().contains("flag checkout asks about it"), "{}", kept.message());
+    assert!(kept.message().contains("flag checkout uses it"), "{}", kept.message());
 
     let world = world.restart().await;
     assert_eq!((served(&world, "bob").await.0, served(&world, "eve").await.0), ("off".into(), "on".into()));
@@ -169,9 +169,9 @@ async fn why_a_unit_is_in_it_and_what_clients_on_their_own_see() {
         let answer = client.test_segment(request).await.unwrap().into_inner();
         (answer.contained, answer.steps.last().unwrap().finding.clone())
     };
-    assert_eq!(ask(&[("targetingKey", "ada")]).await, (true, "in it: the unit is on its list".into()));
-    assert_eq!(ask(&[("country", "DE")]).await, (true, "in it: clause 0 holds".into()));
-    assert!(ask(&[("targetingKey", "bob")]).await.1.contains("its list of 1 is without the unit"));
+    assert_eq!(ask(&[("targetingKey", "ada")]).await, (true, "member: the unit is on the list".into()));
+    assert_eq!(ask(&[("country", "DE")]).await, (true, "member: clause 0 matches".into()));
+    assert!(ask(&[("targetingKey", "bob")]).await.1.contains("not on the list of 1"));
     let explain = ExplainRequest {
         environment: "test".into(),
         flag: "checkout".into(),

@@ -11,11 +11,11 @@ impl Parser<'_> {
         const FORM: &str = "ramp on from 1% at \"2026-12-01T08:00:00Z\" to 100% at \"2026-12-08T08:00:00Z\"";
         let variant = self.variant()?;
         if !self.keyword("from") {
-            return Err(self.error(format!("expected 'from' and when it begins, as {FORM}")));
+            return Err(self.error(format!("expected 'from' and when it begins, e.g. {FORM}")));
         }
         let (start_basis_points, start_time) = self.share_at()?;
         if !self.keyword("to") {
-            return Err(self.error(format!("expected 'to' and when it ends, as {FORM}")));
+            return Err(self.error(format!("expected 'to' and when it ends, e.g. {FORM}")));
         }
         let (end_basis_points, end_time) = self.share_at()?;
         let otherwise = if self.keyword("else") { self.variant()? } else { String::new() };
@@ -40,11 +40,11 @@ impl Parser<'_> {
         let time = match placed.token {
             Token::Text(text) => parse_moment(&text),
             Token::Number(number) => parse_moment(&number.to_string()),
-            _ => Err("expected a time in quotes, as \"2026-12-01T08:00:00Z\", or unix seconds".to_owned()),
+            _ => Err("expected a time in quotes, e.g. \"2026-12-01T08:00:00Z\", or unix seconds".to_owned()),
         };
         match time {
             Ok(time) if time.nanos == 0 => Ok((share, time)),
-            Ok(_) => Err(self.error_at(placed.at, "a ramp's times are whole seconds")),
+            Ok(_) => Err(self.error_at(placed.at, "a ramp's times must be whole seconds")),
             Err(message) => Err(self.error_at(placed.at, message)),
         }
     }

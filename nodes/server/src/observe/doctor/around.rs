@@ -41,9 +41,7 @@ pub fn findings(host: &Host, health: &Health, log_time_ms: i64, members: &[Surve
 fn sync_finding(sync_ms: Option<(u64, u64)>) -> Finding {
     let detail = sync_ms.map_or_else(
         || "nothing was written yet".to_owned(),
-        |(median, longest)| {
-            format!("the log is durable after {median} ms in the middle, {longest} ms at the longest")
-        },
+        |(median, longest)| format!("log sync takes {median} ms (median), {longest} ms at most"),
     );
     let slow = sync_ms.is_some_and(|(median, longest)| median > SYNC_MS_MAX || longest > SYNC_LONGEST_MS_MAX);
     Finding::new(
@@ -51,7 +49,8 @@ fn sync_finding(sync_ms: Option<(u64, u64)>) -> Finding {
         false,
         slow.then(|| detail.clone()),
         detail,
-        "every write waits for it: give the data folder a disk of its own, with fast syncs, or fewer neighbours on this one",
+        "every write waits for a disk sync; move the data folder to a fast dedicated disk, or reduce other \
+         load on this one",
     )
 }
 
@@ -68,7 +67,8 @@ fn stored_finding(health: &Health, every_entries: u64) -> Finding {
         false,
         old.then(|| detail.clone()),
         detail,
-        "the log grows and a start takes longer: see 'disk' and 'log', and the process log for why none is stored",
+        "without snapshots the log grows and startup slows; see 'disk', 'log' and the process log for the \
+         cause",
     )
 }
 
@@ -84,8 +84,8 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
                 backup.position, backup.bytes
             )
         }
-        _ if level < 2 => "not noted below feature level 2 (featureops upgrade plan)".to_owned(),
-        _ => "none was noted (featureops backup create FOLDER)".to_owned(),
+        _ if level < 2 => "not recorded below feature level 2 (featureops upgrade plan)".to_owned(),
+        _ => "none recorded (featureops backup create FOLDER)".to_owned(),
     };
     let old = age_days.is_some_and(|days| days >= BACKUP_DAYS_MAX);
     Finding::new(
@@ -93,13 +93,13 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
         false,
         old.then(|| detail.clone()),
         detail,
-        "take one: featureops backup create FOLDER; and look why the one that takes them regularly does not",
+        "run featureops backup create FOLDER, and check your scheduled backup job",
     )
 }
 
 fn level_finding(level: u32, level_max: u32) -> Finding {
     let detail = match level_max > level {
-        true => format!("{level}; this build knows {level_max} (featureops upgrade plan)"),
+        true => format!("{level}; this build supports {level_max} (featureops upgrade plan)"),
         false => level.to_string(),
     };
     Finding::new("feature level", false, None, detail, "")
@@ -118,8 +118,8 @@ fn reach_finding(members: &[Surveyed]) -> Finding {
         false,
         (!silent.is_empty()).then(|| silent.join("; ")),
         format!("all {} members answer this node, the slowest within {slowest} ms", members.len()),
-        "do what an answer says; start what is down; see that the address each node advertises leads to its peer port from here, \
-         through firewalls too",
+        "fix the reported errors, start any stopped nodes, and check that each advertised peer address is \
+         reachable from this node",
     )
 }
 
@@ -138,7 +138,7 @@ fn pace_finding(own: u64, members: &[Surveyed]) -> Finding {
             other.node, other.heartbeat_ms
         )),
         (None, Some(slow)) => Some(format!(
-            "node {} answers after {} ms, and a heartbeat is lost after {heartbeat_ms} ms",
+            "node {} answers after {} ms, but a heartbeat times out after {heartbeat_ms} ms",
             slow.node, slow.answer_ms
         )),
         (None, None) => None,
@@ -151,8 +151,8 @@ fn pace_finding(own: u64, members: &[Surveyed]) -> Finding {
             0 => format!("every {heartbeat_ms} ms; no other member answers"),
             _ => format!("every {heartbeat_ms} ms, answered in time by {others} others"),
         },
-        "set peer_round_trip_ms to the longest usual time to another node and back, the same on all nodes, and restart them one by \
-         one; if links are fast, a node is short of processor time",
+        "set peer_round_trip_ms on all nodes to the highest normal round-trip time, and restart them one \
+         by one; if the network is fast, a node is short of CPU",
     )
 }
 
@@ -180,7 +180,7 @@ fn clock_finding(members: &[Surveyed]) -> Finding {
             0 | 1 => "no other member answers".to_owned(),
             _ => format!("within {most} ms of this one's"),
         },
-        "mend the clocks (NTP): log time follows what most of them say, and never goes back",
+        "synchronize the clocks (NTP); cluster time follows the majority and never goes backwards",
     )
 }
 
@@ -209,10 +209,12 @@ fn lag_finding(health: &Health) -> Finding {
         match health.leads {
             true => format!("no member is more than {most} entries behind"),
             false => {
-                format!("{own} entries are here and not applied; how far others are only the leader knows")
+                format!(
+                    "{own} local entries are not yet applied; only the leader knows the other members' lag"
+                )
             }
         },
-        "a member that just joined or was away catches up by itself; one that does not is short of disk, network or processor",
+        "a new or restarted member catches up automatically; otherwise check its disk, network and CPU",
     )
 }
 

@@ -16,17 +16,17 @@ pub fn between_nodes(tls: &PeerTls, advertised: &str, now_ms: i64) -> Finding {
     let all: Vec<(String, Option<i64>)> = std::iter::once(own).chain(shown).collect();
     let told = |(whose, end_ms): &(String, Option<i64>)| match end_ms {
         Some(end_ms) => format!("{whose} {}", ends_text(*end_ms, now_ms).1),
-        None => format!("when {whose} ends cannot be read"),
+        None => format!("cannot read when {whose} expires"),
     };
     let is_soon = |(_, end_ms): &&(String, Option<i64>)| {
         end_ms.is_some_and(|end_ms| ends_text(end_ms, now_ms).0 < DAYS_MIN)
     };
     let soon: Vec<String> = all.iter().filter(is_soon).map(told).collect();
-    let unused = tls.fault().map(|why| format!("the files are not used, those before them are: {why}"));
+    let unused = tls
+        .fault()
+        .map(|why| format!("the new files were rejected and the previous ones remain in use: {why}"));
     let misnamed = tls.lacks_name(advertised).map(|host| {
-        format!(
-            "this node's is not for '{host}', where the others dial it: they hang up, the leader among them"
-        )
+        format!("this node's is not valid for '{host}', its advertised host, so peers reject it")
     });
     let faults: Vec<String> = unused.into_iter().chain(misnamed).chain(soon).collect();
     Finding::new(
@@ -34,8 +34,8 @@ pub fn between_nodes(tls: &PeerTls, advertised: &str, now_ms: i64) -> Finding {
         false,
         (!faults.is_empty()).then(|| faults.join("; ")),
         all.iter().map(told).collect::<Vec<_>>().join("; "),
-        "put new files in the place of peer_tls.cert and peer_tls.key of that node, with the host where it is dialed (advertise, else \
-         peer_listen) in subjectAltName: it takes them within seconds, or on SIGHUP",
+        "replace that node's peer_tls.cert and peer_tls.key, with its advertised host (advertise, or else \
+         peer_listen) in subjectAltName; they are reloaded within seconds, or on SIGHUP",
     )
 }
 
@@ -46,8 +46,8 @@ fn ends_text(end_ms: i64, now_ms: i64) -> (i64, String) {
     (
         days,
         match days < 0 {
-            true => format!("ended {text}, {} days ago", now_ms.saturating_sub(end_ms) / DAY_MS),
-            false => format!("ends {text}, in {days} days"),
+            true => format!("expired {text}, {} days ago", now_ms.saturating_sub(end_ms) / DAY_MS),
+            false => format!("expires {text}, in {days} days"),
         },
     )
 }
@@ -55,14 +55,16 @@ fn ends_text(end_ms: i64, now_ms: i64) -> (i64, String) {
 /// When the listeners' certificate ends.
 pub fn of_listeners(tls: &Tls, now_ms: i64) -> Finding {
     let ends = tls.expires_ms().map(|end_ms| ends_text(end_ms, now_ms));
-    let fault = tls.fault().map(|why| format!("the files are not used, those before them are: {why}"));
+    let fault = tls
+        .fault()
+        .map(|why| format!("the new files were rejected and the previous ones remain in use: {why}"));
     let soon = ends.as_ref().filter(|(days, _)| *days < DAYS_MIN).map(|(_, text)| text.clone());
-    let detail = ends.map_or_else(|| "in use; when it ends cannot be read".to_owned(), |(_, text)| text);
+    let detail = ends.map_or_else(|| "in use; its expiry date cannot be read".to_owned(), |(_, text)| text);
     Finding::new(
         "certificate",
         false,
         fault.or(soon),
         detail,
-        "put new files in the place of tls.cert and tls.key: the node takes them within seconds, or on SIGHUP",
+        "replace tls.cert and tls.key; they are reloaded within seconds, or on SIGHUP",
     )
 }

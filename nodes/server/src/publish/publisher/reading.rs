@@ -22,7 +22,7 @@ impl Publisher {
         };
         let mut compiled = compiled.unwrap_or_else(|error| {
             self.not_compiled.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(flag = flag.name, error = %error, "committed flag does not compile; it answers GENERAL");
+            tracing::warn!(flag = flag.name, error = %error, "committed flag does not compile; it evaluates to GENERAL");
             CompiledFlag::unusable(name.environment, name.id, flag.flag_version)
         });
         let shared = registry.shared(name.environment);

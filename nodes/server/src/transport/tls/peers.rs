@@ -88,7 +88,7 @@ impl PeerTls {
                 let missing: Vec<&str> =
                     named.iter().filter(|(_, file)| file.is_none()).map(|(name, _)| *name).collect();
                 return Err(format!(
-                    "{}: missing; peer_tls.cert, peer_tls.key and peer_tls.ca go together",
+                    "{}: missing; peer_tls.cert, peer_tls.key and peer_tls.ca must be set together",
                     missing.join(", ")
                 ));
             }
@@ -136,7 +136,7 @@ impl PeerTls {
             }) {
                 Ok(loaded) => {
                     self.loaded.store(Arc::new(loaded));
-                    tracing::info!("new certificates between nodes are in use, for connections from now on");
+                    tracing::info!("new peer certificates are in use for new connections");
                     None
                 }
                 Err(fault) => Some(fault),
@@ -144,7 +144,7 @@ impl PeerTls {
         };
         let mut said = self.fault.lock();
         if let Some(fault) = fault.as_ref().filter(|fault| said.as_ref() != Some(fault)) {
-            tracing::error!(fault = %fault, "the certificates between nodes as they are now are not used; those before them stay");
+            tracing::error!(fault = %fault, "the new peer certificates were rejected; keeping the previous ones");
         }
         *said = fault;
     }
@@ -263,7 +263,7 @@ impl Listener for SecuredListener {
                     Some(greeted) = greetings.join_next() => match greeted {
                         Ok((from, Ok(stream))) => return Ok((stream, from)),
                         Ok((from, Err(error))) => self.refused(from, &error),
-                        Err(error) => tracing::error!(error = %error, "a greeting crashed"),
+                        Err(error) => tracing::error!(error = %error, "a TLS handshake panicked"),
                     },
                     accepted = self.inner.accept(), if has_room => {
                         let (stream, from) = accepted?;
@@ -290,7 +290,7 @@ impl Listener for SecuredListener {
 
 fn too_many() -> io::Error {
     io::Error::other(format!(
-        "{GREETINGS_OF_ONE_MAX} connections from there have not finished their greeting"
+        "{GREETINGS_OF_ONE_MAX} connections from that address have not finished their handshake"
     ))
 }
 
@@ -326,7 +326,7 @@ impl Transport for Secured {
             let name = ServerName::try_from(host.to_owned()).map_err(|_| {
                 io::Error::new(
                     io::ErrorKind::InvalidInput,
-                    format!("'{host}' is no name that a certificate could be of"),
+                    format!("'{host}' is not a valid TLS server name"),
                 )
             })?;
             let config = Arc::clone(&self.tls.loaded.load().client);
@@ -335,7 +335,7 @@ impl Transport for Secured {
                 let mut stream = TlsConnector::from(config).connect(name, stream).await?;
                 match stream.read_u8().await? {
                     TAKEN => Ok(stream),
-                    other => Err(io::Error::other(format!("the listener said {other} for a greeting"))),
+                    other => Err(io::Error::other(format!("unexpected handshake response {other}"))),
                 }
             };
             let stream = greeting.await.map_err(|error| refused_by_connector(&address, &error))?;
@@ -364,20 +364,29 @@ fn tls_error(error: &io::Error) -> Option<&Error> {
 fn refused_by_listener(error: &io::Error) -> String {
     match tls_error(error) {
         Some(Error::NoCertificatesPresented) => {
-            "it showed no certificate: nodes show one of peer_tls.ca (--peer-tls-cert, --peer-tls-key)".to_owned()
+            "it presented no certificate; nodes need one signed by peer_tls.ca (--peer-tls-cert, \
+             --peer-tls-key)"
+                .to_owned()
         }
         Some(Error::InvalidCertificate(why)) => format!("its certificate {}", certificate_text(why)),
         Some(Error::InvalidMessage(_)) => {
-            "it speaks no TLS: give every node --peer-tls-cert, --peer-tls-key and --peer-tls-ca".to_owned()
+            "it does not use TLS: give every node --peer-tls-cert, --peer-tls-key and --peer-tls-ca"
+                .to_owned()
         }
         Some(Error::NoApplicationProtocol) => {
-            "it speaks TLS, and is no node: this port is for the nodes of a cluster; clients use the other one".to_owned()
+            "it uses TLS but is not a node: this port is for the nodes of a cluster; clients use the other \
+             one"
+            .to_owned()
         }
-        Some(Error::AlertReceived(alert)) => format!("it did not take this node's certificate: {}", alert_text(*alert)),
+        Some(Error::AlertReceived(alert)) => {
+            format!("it rejected this node's certificate: {}", alert_text(*alert))
+        }
         _ if error.kind() == io::ErrorKind::TimedOut => {
-            format!("it said no greeting within {} s", GREETING_MAX.as_secs())
+            format!("the handshake timed out after {} s", GREETING_MAX.as_secs())
         }
-        _ if error.kind() == io::ErrorKind::UnexpectedEof => "it hung up before the greeting was done".to_owned(),
+        _ if error.kind() == io::ErrorKind::UnexpectedEof => {
+            "it disconnected during the handshake".to_owned()
+        }
         _ => error.to_string(),
     }
 }
@@ -386,20 +395,21 @@ fn refused_by_listener(error: &io::Error) -> String {
 fn refused_by_connector(address: &str, error: &io::Error) -> io::Error {
     let why = match tls_error(error) {
         Some(Error::InvalidCertificate(why)) => {
-            format!("the certificate shown at {address} {}", certificate_text(why))
+            format!("the certificate presented by {address} {}", certificate_text(why))
         }
         Some(Error::AlertReceived(alert)) => {
-            format!("{address} does not take this node's certificate: {}", alert_text(*alert))
+            format!("{address} rejected this node's certificate: {}", alert_text(*alert))
         }
         Some(Error::InvalidMessage(_)) => {
             format!(
-                "{address} speaks no TLS: give every node --peer-tls-cert, --peer-tls-key and --peer-tls-ca"
+                "{address} does not use TLS: give every node --peer-tls-cert, --peer-tls-key and \
+                 --peer-tls-ca"
             )
         }
         _ if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) => {
-            format!("{address} hung up in the greeting: it speaks no TLS, or is no node's port for its peers")
+            format!("{address} disconnected during the handshake: it does not use TLS, or is not a peer port")
         }
-        _ => format!("no TLS with {address}: {error}"),
+        _ => format!("TLS with {address} failed: {error}"),
     };
     io::Error::new(error.kind(), why)
 }
@@ -407,34 +417,33 @@ fn refused_by_connector(address: &str, error: &io::Error) -> io::Error {
 fn certificate_text(why: &CertificateError) -> String {
     match why {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "has expired: put a new one in its place".to_owned()
+            "has expired; replace it".to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet: see the clocks of both machines".to_owned()
+            "is not valid yet: check the clocks of both machines".to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is of another authority than peer_tls.ca".to_owned()
+            "is not signed by peer_tls.ca".to_owned()
         }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            "is not of the name that was dialed: put the host by which the node is advertised into its subjectAltName"
-                .to_owned()
+            "does not match the host name; add the node's advertised host to its subjectAltName".to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not for this: between nodes it is for serverAuth and clientAuth".to_owned()
+            "has the wrong key usage; peers need serverAuth and clientAuth".to_owned()
         }
-        other => format!("is not taken: {other}"),
+        other => format!("was rejected: {other}"),
     }
 }
 
 fn alert_text(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::CertificateExpired => "it has expired".to_owned(),
-        AlertDescription::UnknownCA => "it is of another authority than that of the node there".to_owned(),
-        AlertDescription::CertificateRequired => "none was shown".to_owned(),
+        AlertDescription::UnknownCA => "it is not signed by that node's CA".to_owned(),
+        AlertDescription::CertificateRequired => "none was presented".to_owned(),
         AlertDescription::BadCertificate | AlertDescription::UnsupportedCertificate => {
-            "it is not of the name that was dialed, or not for serverAuth and clientAuth".to_owned()
+            "it does not match the host name, or lacks serverAuth and clientAuth".to_owned()
         }
-        AlertDescription::NoApplicationProtocol => "that port is no node's port for its peers".to_owned(),
+        AlertDescription::NoApplicationProtocol => "that port is not a peer port".to_owned(),
         other => format!("{other:?}"),
     }
 }
