@@ -74,7 +74,7 @@ pub struct Full;
 
 impl std::fmt::Display for Full {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "this node runs {OWNERS_MAX} owners already")
+        write!(f, "this node is at its limit of {OWNERS_MAX} experiment actors")
     }
 }
 
@@ -218,7 +218,7 @@ impl Directory {
             && self.reconcile.raise()
             && supervisor.cast(SupervisorMessage::Reconcile).is_err()
         {
-            tracing::warn!("owner supervisor is gone: assignments are not followed");
+            tracing::warn!("the actor supervisor has stopped; assignments are ignored");
         }
     }
 

@@ -112,7 +112,7 @@ impl Owners {
 async fn stop(supervisor: &ActorRef<SupervisorMessage>) {
     let reason = Some("node stops".to_owned());
     if supervisor.stop_and_wait(reason, Some(STOP_TIMEOUT)).await.is_err() {
-        tracing::warn!("owners did not stop in time: killed");
+        tracing::warn!("experiment actors did not stop in time: killed");
         supervisor.kill();
     }
 }

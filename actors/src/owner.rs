@@ -119,7 +119,7 @@ impl OwnerState {
         myself: &ActorRef<OwnerMessage>,
         event: Event,
     ) -> Result<(), ActorProcessingErr> {
-        let mut mind = self.mind.take().ok_or("the mind was lost in an earlier step")?;
+        let mut mind = self.mind.take().ok_or("the decision state was lost in an earlier step")?;
         let now_ms = self.ports.clock.now_ms();
         let mut chance = chance_of(self.seed, self.epoch, self.last_sequence.saturating_add(1));
         let (sender, thought) = oneshot::channel();
@@ -135,8 +135,8 @@ impl OwnerState {
         self.ports.compute.run(work).await;
         let (mind, actions) = match thought.await {
             Ok(Ok(thought)) => thought,
-            Ok(Err(panic)) => return Err(format!("the mind panicked: {panic}").into()),
-            Err(_) => return Err("the step was not run to its end".into()),
+            Ok(Err(panic)) => return Err(format!("the decision logic panicked: {panic}").into()),
+            Err(_) => return Err("the step did not finish".into()),
         };
         self.mind = Some(mind);
         for action in actions {

@@ -179,7 +179,7 @@ impl SupervisorState {
         self.experiments.remove(&actor.get_id());
         // Waited for: two owners of one experiment in one node would only fence each other off.
         if actor.stop_and_wait(Some(MOVED.to_owned()), Some(STOP_TIMEOUT)).await.is_err() {
-            tracing::warn!(experiment, "owner did not stop in time: killed");
+            tracing::warn!(experiment, "experiment actor did not stop in time: killed");
             actor.kill();
         }
     }
@@ -229,11 +229,21 @@ impl SupervisorState {
         }
         let reason = reason.to_owned();
         if child.recent.len() >= self.restarts.crashes_max {
-            tracing::error!(experiment = wanted.experiment, crashes = child.crashes, reason, "owner held");
+            tracing::error!(
+                experiment = wanted.experiment,
+                crashes = child.crashes,
+                reason,
+                "experiment actor suspended"
+            );
             self.directory.note(wanted, Standing::Held { reason }, child.crashes, None);
             return;
         }
-        tracing::warn!(experiment = wanted.experiment, crashes = child.crashes, reason, "owner crashed");
+        tracing::warn!(
+            experiment = wanted.experiment,
+            crashes = child.crashes,
+            reason,
+            "experiment actor crashed"
+        );
         let doublings = u32::try_from(child.recent.len().saturating_sub(1)).unwrap_or(u32::MAX).min(16);
         let pause = self.restarts.pause_first.saturating_mul(1_u32 << doublings).min(self.restarts.pause_max);
         self.directory.note(wanted, Standing::Restarting { reason }, child.crashes, None);

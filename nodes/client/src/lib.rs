@@ -363,6 +363,7 @@ impl Facts {
 /// Chance for one life.
 fn chance() -> Result<u64, String> {
     let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).map_err(|error| format!("no chance for the producer's name: {error}"))?;
+    getrandom::fill(&mut bytes)
+        .map_err(|error| format!("no entropy to generate the producer's name: {error}"))?;
     Ok(u64::from_le_bytes(bytes))
 }

@@ -114,7 +114,8 @@ fn effects(page: &mut Page, lines: &[&Line<'_>]) {
         heads.push("SEGMENT");
     }
     let (p, adjusted) = if belief { ("CHANCE TO WIN", "RISK") } else { ("P", "P (BH)") };
-    heads.extend(["CONTROL", "TREATMENT", "LIFT", "INTERVAL", p]);
+    let interval = if belief { "CREDIBLE INTERVAL" } else { "CONFIDENCE INTERVAL" };
+    heads.extend(["CONTROL", "TREATMENT", "LIFT", interval, p]);
     heads.push(adjusted);
     page.table(&heads, lines.iter().map(|line| row(line, segmented)).collect(), "none");
 }

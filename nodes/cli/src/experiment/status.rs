@@ -136,7 +136,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     let further = |finding: &&v1::HygieneFinding| !status.blocked.contains(&finding.text);
     let hygiene: Vec<&v1::HygieneFinding> = status.hygiene.iter().filter(further).collect();
     if !hygiene.is_empty() {
-        page.heading("Hygiene");
+        page.heading("Data quality");
         for finding in hygiene {
             let tone = if finding.blocks { Tone::Bad } else { Tone::Warn };
             page.line(tone, format!("- {}", finding.text));
