@@ -117,7 +117,7 @@ fn a_promotion_is_confirmed_replayable_and_revertible() {
         trial.decisions().for_each(|made| assert_eq!(&replay(made).unwrap(), made));
         resolve(&mut trial, Action::Promote, Resolution::Revert);
         assert_eq!(default(&trial), "off");
-        assert_eq!(trial.driver.state.experiment("production", "e").unwrap().shipped_variant, "");
+        assert_eq!(trial.experiment().shipped_variant, "");
     }
 }
 
