@@ -226,7 +226,7 @@ fn plain(table: &Table, cells: &[Cell], mean: f64) -> Adjusted {
 }
 
 /// Each arm over all strata.
-fn arm_totals(table: &Table) -> Vec<Cell> {
+pub(crate) fn arm_totals(table: &Table) -> Vec<Cell> {
     let mut totals = vec![Cell::default(); table.arms];
     for cells in &table.strata {
         for (total, cell) in totals.iter_mut().zip(cells) {

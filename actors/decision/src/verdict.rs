@@ -82,6 +82,8 @@ pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
         .first()
         .map(|block| block.text())
         .or_else(|| edited.then(|| "an arm's value was changed after the start".to_owned()));
+    let searching = crate::policy::engine::configuration(inputs)
+        .is_some_and(|(settings, state)| !crate::policy::search::is_finished(settings, state));
     let mut found = Assessment {
         arms: Vec::new(),
         harms: harm::findings(inputs)?,
@@ -116,6 +118,8 @@ pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
             (Verdict::Kill, format!("{name} is worse: {means}."))
         } else if let Some(harm) = harm {
             (Verdict::KeepRunning, format!("{name} may harm a guardrail and gains no traffic: {}", harm.text))
+        } else if better >= found.ln_threshold && searching {
+            (Verdict::KeepRunning, format!("{means}, but the search has more values to try."))
         } else if better >= found.ln_threshold && leads && (tied || found.p_best(arm) >= P_BEST_MIN) {
             (Verdict::Ship, format!("{name} is better: {means}."))
         } else if better >= found.ln_threshold {

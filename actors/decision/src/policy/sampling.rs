@@ -5,8 +5,9 @@ use featureops_proto::v1;
 use super::engine::{Evidence, Hold, Policy, Proposal, direction};
 use super::thompson::{self, SHARPNESS};
 use crate::best::{Posterior, probability_best};
+use crate::contrast::arm_totals;
 use crate::error::InputError;
-use crate::moments::{Scope, Table, metric_of, table};
+use crate::moments::{Cell, Scope, Table, metric_of, table};
 
 /// Keeps every arm in every cohort, which comparisons within cohorts need.
 pub(super) const EXPLORATION: f64 = 0.01;
@@ -16,7 +17,7 @@ const DECLINE_USERS_MIN: f64 = 200.0;
 /// Prior odds that such a decline has left the ranking as it was.
 const SAME_RANKING_ODDS: f64 = 0.3;
 /// The power of P(best) when only reward matters.
-const REWARD_SHARPNESS: f64 = 1.4;
+const REWARD_SHARPNESS: f64 = 1.5;
 
 /// Probability matching that explores again when an arm's own rate falls.
 pub(super) struct Thompson;
@@ -27,17 +28,11 @@ impl Policy for Thompson {
     }
 
     fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
-        let mut p_best = warm_p_best(evidence)?;
-        let needs_evidence = evidence.beliefs()?.needs_evidence;
-        if !needs_evidence && let Some(recent) = p_best_since_decline(evidence.inputs)? {
-            // A decline may be a quiet hour for all arms. The Bayes factor for that is how well the two rankings agree.
-            let agreement: f64 = p_best.iter().zip(&recent).map(|(all, recent)| all * recent).sum();
-            let changed = 1.0 / (1.0 + SAME_RANKING_ODDS * agreement * recent.len() as f64);
-            for (all, recent) in p_best.iter_mut().zip(recent) {
-                *all += changed * (recent - *all);
-            }
-        }
-        let sharpness = if needs_evidence { SHARPNESS } else { REWARD_SHARPNESS };
+        let (p_best, sharpness) = if evidence.beliefs()?.needs_evidence {
+            (warm_p_best(evidence)?, SHARPNESS)
+        } else {
+            (p_best_for_reward(evidence)?, REWARD_SHARPNESS)
+        };
         let shares: Vec<f64> = p_best.iter().map(|p| libm::pow(*p, sharpness)).collect();
         Ok(evidence.explore(&shares, EXPLORATION, "probability of being best changed"))
     }
@@ -100,13 +95,29 @@ pub(super) fn warm_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>,
     Ok(posteriors)
 }
 
-fn p_best_since_decline(inputs: &v1::DecisionInputs) -> Result<Option<Vec<f64>>, InputError> {
-    let metric = metric_of(inputs, v1::Role::Primary)?;
-    let mut table = table(inputs, metric, Scope::Learner)?;
-    let Some(first) = decline(&table, direction(inputs)) else { return Ok(None) };
-    table.strata.drain(..first);
-    let posteriors = thompson::posteriors(&table, inputs.learner.as_ref())?;
-    Ok(posteriors.and_then(|posteriors| probability_best(&posteriors, metric.lower_is_better)))
+/// P(best) for a conversion rate when no promotion is waiting for evidence.
+fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
+    let (inputs, sign) = (evidence.inputs, direction(evidence.inputs));
+    let table = table(inputs, metric_of(inputs, v1::Role::Primary)?, Scope::Learner)?;
+    let p_best_of = |strata: Vec<Vec<Cell>>| {
+        let posteriors = thompson::posteriors(&Table { strata, ..table }, inputs.learner.as_ref()).ok()??;
+        probability_best(&posteriors, sign < 0.0)
+    };
+    let mut p_best = warm_p_best(evidence)?;
+    let Some(first) = decline(&table, sign) else {
+        // Within cohorts, a lucky leader's later users cannot correct its early lead. While no rate moves, pooling can.
+        let pools = evidence.settings.priors.is_empty() && decline(&table, -sign).is_none();
+        return Ok(if pools { p_best_of(vec![arm_totals(&table)]).unwrap_or(p_best) } else { p_best });
+    };
+    if let Some(recent) = p_best_of(table.strata.iter().skip(first).cloned().collect()) {
+        // A decline may be a quiet hour for all arms. The Bayes factor for that is how well the two rankings agree.
+        let agreement: f64 = p_best.iter().zip(&recent).map(|(all, recent)| all * recent).sum();
+        let changed = 1.0 / (1.0 + SAME_RANKING_ODDS * agreement * recent.len() as f64);
+        for (all, recent) in p_best.iter_mut().zip(recent) {
+            *all += changed * (recent - *all);
+        }
+    }
+    Ok(p_best)
 }
 
 /// The first cohort after the clearest decline in any arm's conversion rate.

@@ -34,6 +34,12 @@ pub(super) fn headline(decision: &v1::Decision) -> String {
         Action::Reallocate if decision.policy == featureops_decision::policy::promotion::POLICY => {
             decision.reason.clone()
         }
+        // These change a model or the values on trial, which the weights do not show.
+        Action::Reallocate
+            if matches!(decision.policy.split_once('/'), Some(("gp" | "tree" | "linucb", _))) =>
+        {
+            decision.reason.clone()
+        }
         Action::Reallocate | Action::Unspecified => {
             let moves: Vec<String> = arm_names(decision)
                 .iter()

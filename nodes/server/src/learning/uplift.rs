@@ -37,7 +37,7 @@ impl Plan {
     pub fn new(state: &State, environment: &str, id: &str, options: &UpliftOptions) -> Result<Self, Status> {
         let view = state.experiment_view(environment, id).ok_or_else(|| refusal::not_found("name", id))?;
         let experiment = view.experiment;
-        if state.sampled_units(environment, id).next().is_none() {
+        if experiment.dimensions.is_empty() || state.sampled_units(environment, id).next().is_none() {
             let message = match (experiment.dimensions.is_empty(), experiment.end_time) {
                 (true, _) => {
                     "the experiment declares no dimensions to learn from; create it with --dimension"
@@ -70,6 +70,12 @@ impl Plan {
         let arm = 1 + arm.ok_or_else(|| {
             refusal::invalid("options.variant", &options.variant, "is not a treatment arm of the experiment")
         })?;
+        if options.variant == featureops_proto::PERSONALIZED_ARM
+            && experiment.bandit.as_ref().is_some_and(featureops_proto::v1::BanditSettings::is_contextual)
+        {
+            let message = "is served by a model, so no rule can target it; choose a variant of the flag";
+            return Err(refusal::invalid("options.variant", &options.variant, message));
+        }
         let key = if options.metric.is_empty() { &experiment.primary_metric } else { &options.metric };
         let metric = view
             .metrics
