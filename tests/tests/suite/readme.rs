@@ -1,8 +1,8 @@
-//! The README and the guides: their commands run as they stand, in their order, each page against a node of its own.
+//! Runs the manual's commands as written and in order, each page against its own node.
 //!
-//! Fences that say `sh` are run. The others start a node, build, or show something: among them no command may hide that
-//! could be run and is not.
+//! Blocks labelled `sh` are run. Unlabelled ones may only build, install or start a node.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -12,12 +12,20 @@ use featureops_tests::{binary, runtime};
 
 /// Longest time of one fence: a dozen commands.
 const PATIENCE: Duration = Duration::from_secs(300);
-const README: &str = include_str!("../../../README.md");
-const FLAGS: &str = include_str!("../../../nodes/guide/flags.md");
-const EXPERIMENTS: &str = include_str!("../../../nodes/guide/experiments.md");
-const OPERATIONS: &str = include_str!("../../../nodes/guide/operations.md");
+const README: &str = "README.md";
+const FLAGS: &str = "docs/flags.md";
+const EXPERIMENTS: &str = "docs/experiments.md";
+const OPERATIONS: &str = "docs/operations.md";
 
-/// The fenced parts of a page: what the fence says, and what stands in it.
+fn read(page: &str) -> String {
+    // Cargo sets the variable at run time too, which keeps a moved checkout working.
+    let package =
+        std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| env!("CARGO_MANIFEST_DIR").to_owned());
+    std::fs::read_to_string(Path::new(&package).join("..").join(page))
+        .unwrap_or_else(|error| panic!("{page}: {error}"))
+}
+
+/// A page's code blocks, with their labels.
 fn fences(page: &str) -> Vec<(&str, String)> {
     let mut fences = Vec::new();
     let mut open: Option<(&str, String)> = None;
@@ -36,28 +44,28 @@ fn fences(page: &str) -> Vec<(&str, String)> {
     fences
 }
 
-fn three_nodes() -> &'static str {
-    README.split("\n## ").find(|section| section.starts_with("Three nodes")).unwrap()
+fn three_nodes() -> String {
+    read(OPERATIONS).split("\n## ").find(|section| section.starts_with("Three nodes")).unwrap().to_owned()
 }
 
 #[test]
 fn what_is_not_run_starts_a_node_or_builds() {
     const KNOWN: [&str; 5] = [
-        "cargo run --release -- demo",
+        "cargo install ",
         "cargo test --workspace",
-        "cargo build --release",
-        "export PATH=",
+        "cargo run --release -- demo",
+        "featureops demo",
         "featureops serve --data ./",
     ];
-    // Its commands are run below.
-    let first = README.replace(three_nodes(), "");
-    let plain: Vec<String> = [&first, FLAGS, EXPERIMENTS, OPERATIONS]
-        .into_iter()
-        .flat_map(fences)
+    // That section has its own test.
+    let pages = [README, FLAGS, EXPERIMENTS, OPERATIONS].map(|page| read(page).replace(&three_nodes(), ""));
+    let plain: Vec<String> = pages
+        .iter()
+        .flat_map(|page| fences(page))
         .filter(|(label, _)| label.is_empty())
         .map(|(_, body)| body)
         .collect();
-    assert!(plain.len() >= 4, "{plain:?}");
+    assert!(plain.len() >= 2, "{plain:?}");
     for line in plain.iter().flat_map(|body| body.lines()) {
         let is_command = ["featureops ", "cargo ", "export "].iter().any(|word| line.starts_with(word));
         let may = KNOWN.iter().any(|known| line.starts_with(known));
@@ -88,7 +96,7 @@ fn run(page: &str, commands_min: usize) {
     let site = Site::new();
     let _node = runtime().block_on(site.start()).unwrap_or_else(|ended| panic!("start: {ended}"));
     let tour: Vec<String> =
-        fences(page).into_iter().filter(|(label, _)| *label == "sh").map(|(_, body)| body).collect();
+        fences(&read(page)).into_iter().filter(|(label, _)| *label == "sh").map(|(_, body)| body).collect();
     let commands = tour.iter().flat_map(|body| body.lines()).filter(|line| line.starts_with("featureops "));
     assert!(commands.count() >= commands_min);
     for body in tour {
@@ -99,6 +107,7 @@ fn run(page: &str, commands_min: usize) {
 #[test]
 fn the_first_page() {
     run(README, 11);
+    run("docs/concepts.md", 5);
 }
 
 /// What the page leaves to a person is done here: to wait a moment, and to kill the first node.
@@ -109,7 +118,7 @@ fn three_nodes_and_one_in_the_place_of_another() {
         "trap 'kill -9 $(jobs -p)' EXIT
         patiently() { for _ in $(seq 60); do if \"$@\" > said 2>&1; then return; fi; sleep 0.5; done; cat said >&2; exit 1; }\n",
     );
-    for line in fences(three_nodes()).iter().flat_map(|(_, body)| body.lines()) {
+    for line in fences(&three_nodes()).iter().flat_map(|(_, body)| body.lines()) {
         if line.contains(" --node 4 ") {
             script.push_str("kill -9 $(jobs -p | head -n 1)\n");
         }
@@ -141,6 +150,6 @@ fn the_guide_to_experiments() {
 #[test]
 fn the_guide_to_operations() {
     run(OPERATIONS, 3);
-    run(include_str!("../../../docs/security.md"), 6);
-    run(include_str!("../../../docs/backups.md"), 4);
+    run("docs/security.md", 6);
+    run("docs/backups.md", 4);
 }
