@@ -9,6 +9,7 @@ use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel, ExperimentStatus};
 use featureops_state::learning::{DAY_MS, HOUR_MS};
+use featureops_text::stored::display;
 use tokio::time::Instant;
 
 use super::shop::{self, BEST, BUTTONS};
@@ -105,9 +106,9 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
     let request = v1::ListDecisionsRequest { parent: PARENT.to_owned(), page_size: 1, ..Default::default() };
     for decision in reply(DecisionServiceClient::new(tour.channel()).list_decisions(request).await)?.decisions
     {
-        tour.screen.say(&format!("\nLast decision: {}", decision.reason));
+        tour.screen.say(&format!("\nLast decision: {}", display(&decision.reason)));
         for sentence in &decision.narrative {
-            tour.screen.say(&format!("  {}", sentence.text));
+            tour.screen.say(&format!("  {}", display(&sentence.text)));
         }
     }
     let shipped = traffic.all_get(BUTTONS.get(BEST).map_or("", |button| button.variant)).await?;
