@@ -56,14 +56,17 @@ pub fn digest<'a>(
 }
 
 fn count(digest: &mut DecisionDigest, decision: &Decision) {
-    let (action, status) = (decision.action().as_str_name().to_lowercase(), decision.status());
+    // A guardrail's hold, step-down or removal is stored as a reallocation, but is not routine.
+    let guard = decision.guard.as_ref().filter(|_| decision.action() == Action::Reallocate);
+    let action = guard.map_or(decision.action().as_str_name(), |guard| guard.action().as_str_name());
+    let (action, status) = (action.trim_start_matches("GUARD_ACTION_").to_lowercase(), decision.status());
     match status {
         Status::Applied => *digest.applied.entry(action.clone()).or_default() += 1,
         Status::Reverted => digest.reverted += 1,
         Status::Rejected => digest.rejected += 1,
         _ => return,
     }
-    if (decision.action() != Action::Reallocate || status == Status::Reverted)
+    if (decision.action() != Action::Reallocate || guard.is_some() || status == Status::Reverted)
         && digest.highlights.len() < MAX_ENTRIES
     {
         digest.highlights.push(DigestEntry {
@@ -99,4 +102,27 @@ pub fn achievement(campaign: &Campaign) -> String {
         percent(lift.upper),
         predicted.unwrap_or_default()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::{GuardAction, GuardDecision};
+
+    use super::*;
+
+    #[test]
+    fn a_step_down_is_listed_and_a_bandits_reallocation_is_only_counted() {
+        let step_down = GuardDecision { action: GuardAction::StepDown.into(), ..GuardDecision::default() };
+        let decisions =
+            [(Some(step_down), 3_000), (None, 2_000), (None, 1_000)].map(|(guard, time_ms)| Decision {
+                action: Action::Reallocate.into(),
+                status: Status::Applied.into(),
+                time: Some(timestamp(time_ms)),
+                guard,
+                ..Decision::default()
+            });
+        let digest = digest(decisions.iter(), Vec::new(), 2_000, 4_000);
+        assert_eq!((digest.applied["step_down"], digest.applied["reallocate"]), (1, 1));
+        assert_eq!((digest.highlights.len(), digest.highlights[0].action.as_str()), (1, "step_down"));
+    }
 }

@@ -8,7 +8,7 @@ use featureops_proto::log::Entry;
 use featureops_proto::log::change_campaign::{Change, Empty, Review};
 use featureops_proto::v1::{
     Campaign, ChangeCampaignRequest, CreateCampaignRequest, DecisionDigest, GetCampaignRequest,
-    GetDecisionDigestRequest, ListCampaignsRequest, ListCampaignsResponse, ReviewCampaignRequest,
+    GetDecisionDigestRequest, ListCampaignsRequest, ListCampaignsResponse, ReviewCampaignRequest, ValueType,
 };
 use featureops_state::learning::DAY_MS;
 use featureops_state::store::parse_record_name;
@@ -70,8 +70,13 @@ impl CampaignService for Campaigns {
         Entry::decode(entry.as_slice())
             .map_err(|_| refusal::invalid("campaign", "", "has values that are nested too deeply"))?;
         if !campaign.no_generation
-            && self.0.replica.read(|state| state.flag(environment, &campaign.flag)).is_some()
+            && let Some(flag) = self.0.replica.read(|state| state.flag(environment, &campaign.flag))
         {
+            if flag.r#type() == ValueType::Boolean {
+                let hint =
+                    "is a boolean flag, so no variants can be generated; use 'experiment create' for it";
+                return Err(refusal::invalid("flag", &campaign.flag, hint));
+            }
             // Reports a brief that cannot be used now, rather than in a later round.
             generate(&self.0, environment, &campaign, 3, true).await?;
         }
