@@ -112,6 +112,9 @@ fn a_step_takes_effect_once_and_not_after_a_persons_command() {
     done(site.0.command_as(system(), propose.clone()));
     assert_eq!(refusal(site.0.command_as(system(), propose)).code, "FENCED");
 
+    assert_eq!(refusal(site.0.command_as(system(), change(START, ""))).code, "FENCED");
+    assert_eq!(site.0.refused(change(Change::Pause(String::new()), "r1")), "ETAG_MISMATCH");
+
     let start = change(START, &site.campaign().etag);
     site.0.done(change(Change::Pause(String::new()), ""));
     assert_eq!(refusal(site.0.command_as(system(), start)).code, "FENCED");

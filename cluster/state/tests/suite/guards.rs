@@ -136,6 +136,23 @@ fn an_old_owner_a_repeat_and_a_larger_share_are_rejected() {
 }
 
 #[test]
+fn each_part_of_the_stamp_is_checked_by_itself() {
+    let mut driver = at_25_percent();
+    let (stamp, decision) = proposal(&driver, GuardAction::StepDown, 1_000);
+    for (wrong, code) in [
+        (log::OwnerStamp { epoch: stamp.epoch + 1, ..stamp }, "FENCED"),
+        (log::OwnerStamp { sequence: stamp.sequence - 1, ..stamp }, "STALE_DECISION"),
+        (
+            log::OwnerStamp { expected_flag_version: stamp.expected_flag_version - 1, ..stamp },
+            "STALE_DECISION",
+        ),
+    ] {
+        assert_eq!(refusal(driver.submit(wrong, decision.clone())).code, code);
+    }
+    assert!(done(driver.submit(stamp, decision)).took_effect);
+}
+
+#[test]
 fn below_a3_nothing_changes_until_a_person_approves() {
     let mut driver = at_25_percent();
     let mut at = |level: AutonomyLevel| {

@@ -13,6 +13,7 @@
 mod arbitrary_bytes;
 mod attribution;
 mod bad_input;
+mod boundaries;
 mod budgets;
 mod campaigns;
 mod connectors;
