@@ -87,7 +87,10 @@ pub fn explanations(tokens: &mut Vec<Token>) -> Vec<Token> {
             && !content.has("request");
         let is_reason = (marker.is_some() && (!reason.has("run_on") || content.has("symptom")))
             || is_background
-            || (clause.len() < tokens.len() && reason.has("symptom"));
+            || (clause.len() < tokens.len()
+                && reason.has("symptom")
+                && !reason.has("not_a_report")
+                && !tokens.has("retraction"));
         take(&mut content, "opening");
         remove(&mut content, "harmless");
         // An audience that the request itself names adds nothing.
@@ -190,6 +193,12 @@ pub fn timing(tokens: &mut Vec<Token>, intent: &mut Intent, now: i64) -> Result<
 
 pub fn shares(tokens: &mut Vec<Token>, intent: &mut Intent, pace: &mut Pace) -> Result<(), String> {
     let is_relative = tokens.has("relative_change");
+    if let Some(range) = tokens.locate("start_before_flag", 0).filter(|_| pace.is_gradual)
+        && let Some(at) = tokens.iter().position(|token| token.flag().is_some())
+    {
+        let flag = tokens.remove(at);
+        tokens.insert(range.start, flag);
+    }
     if let Some(list) = take(tokens, "share_list").or_else(|| take(tokens, "share_range")) {
         let is_range = list.has("share_range")
             || (pace.is_gradual && list.has_word("to") && !list.has_word("then") && !list.has_word("and"));

@@ -54,8 +54,14 @@ pub fn read(tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<bool, String
             return Ok(false);
         }
         tokens.drain(range);
-        take(&mut head, "before_name");
+        let prefix = take(&mut head, "before_name").unwrap_or_default();
         described = take_name(&mut head, 0);
+        // In "a new checkout upsell flag", "new" is an adjective even if the flag `new-checkout` exists.
+        if let Some([first, _, ..]) = described.as_deref_mut()
+            && let Some(rest) = first.raw.strip_prefix("new ").filter(|_| prefix.has_word("a"))
+        {
+            first.raw = rest.to_owned();
+        }
         // What else stands before "flag", such as an audience, must be understood like the rest.
         remove(&mut head, "after_name");
         tokens.append(&mut head);

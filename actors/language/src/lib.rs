@@ -88,7 +88,9 @@ impl Parser {
         let mut tokens = self.tokens(text)?;
         let has_question_mark = text.matches(['?', '？']).count() > usize::from(tokens.has("polite_request"));
         remove(&mut tokens, "courtesy");
-        take(&mut tokens, "opening");
+        if !tokens.is("help") {
+            take(&mut tokens, "opening");
+        }
         if !has_question_mark {
             take(&mut tokens, "suggestion");
         }

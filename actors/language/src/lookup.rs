@@ -56,11 +56,17 @@ impl Parser {
                 let is_short_for = |known: &str| {
                     matches!(word, "rec" | "nav" | "notif" | "auth" | "dash") && known.starts_with(word)
                 };
+                // Normalizing takes the last letter of "expres" for a plural ending.
+                let unstemmed = format!("{word}s");
                 let initial: String = word.chars().take(1).collect();
                 self.flag_words
                     .range(initial.clone()..)
                     .take_while(|(known, _)| known.starts_with(&initial))
-                    .filter(|(known, _)| is_typo(word, known) || is_short_for(known))
+                    .filter(|(known, _)| {
+                        is_typo(word, known)
+                            || known.strip_suffix('s') == Some(unstemmed.as_str())
+                            || is_short_for(known)
+                    })
                     .flat_map(|(_, uses)| uses)
                     .collect()
             }

@@ -26,6 +26,19 @@ fn the_development_corpus_is_parsed_as_labelled() {
 }
 
 #[test]
+fn the_independent_sets_give_no_wrong_change_and_at_most_one_miss() {
+    for lines in
+        [include_str!("../corpus/independent-1.jsonl"), include_str!("../corpus/independent-2.jsonl")]
+    {
+        let score = corpus::score(&parser(), &corpus::read(lines).unwrap());
+        assert!(
+            score.right >= 300 && score.missed.len() <= 1 && score.wrong_changes.is_empty(),
+            "{score:#?}"
+        );
+    }
+}
+
+#[test]
 fn the_scorer_tells_a_wrong_change_from_a_miss() {
     let lines = r#"{"text": "set dark-mode to 5%", "action": "enable", "flag": "dark-mode", "percent": 50}
         {"text": "kill dark-mode", "action": "no_change"}

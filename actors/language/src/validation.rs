@@ -41,7 +41,10 @@ pub fn validate(mut intent: Intent, catalog: &Catalog) -> Result<Intent, String>
     if !action.is_change() {
         return Ok(intent);
     }
-    if action == Action::Enable && intent.percent == Some(0.0) && intent.variant.is_none() {
+    if matches!(action, Action::Enable | Action::Disable)
+        && intent.percent == Some(0.0)
+        && intent.variant.is_none()
+    {
         return validate(Intent { action: Action::Disable, percent: None, only: false, ..intent }, catalog);
     }
     let variants = known.map_or(&intent.variants, |flag| &flag.variants);

@@ -134,7 +134,7 @@ pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> V
     groups.sort_by(|a, b| pooled(b).lower.total_cmp(&pooled(a).lower));
     let record = |group: &MemoryGroup| {
         format!(
-            "{} of {} related variants of this kind won, with a mean improvement of {:+.1}%",
+            "{} of {} related variants of this kind won, with a mean of {:+.1}% before shrinkage",
             group.wins,
             group.variants,
             pooled(group).estimate * 100.0
