@@ -9,7 +9,7 @@ const EXAMPLES: [&str; 3] =
 
 pub fn show(cx: &Context) -> Page {
     let form = cx.post(html! {
-        (cx.field("text", "Question or change").example("Ask about your flags, or describe a change").required())
+        (cx.field("text", "Question or change").example("Ask, or describe a change").required())
         div.actions {
             (submit("ask", "Ask", "primary"))
             @for example in EXAMPLES { a.tag href=(cx.url_with("ask", &[("text", example)])) { (example) } }

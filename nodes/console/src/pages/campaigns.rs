@@ -26,7 +26,7 @@ pub fn overview(cx: &Context, campaigns: &[v1::Campaign]) -> Markup {
     let rows = campaigns.iter().map(|campaign| {
         let lift = bounds(campaign.scorecard.as_ref().and_then(|scores| scores.holdout_lift));
         row![
-            ui::titled(cx.link("campaigns", &campaign.name), &campaign.status),
+            ui::titled(cx.link("campaigns", &campaign.name), text::sentence(&campaign.status)),
             status(campaign),
             ui::chip(&campaign.champion),
             text::estimate(lift, text::lift)
@@ -94,7 +94,7 @@ fn proposal(cx: &Context, etag: &str, round: &v1::CampaignRound) -> Markup {
         &format!("Round {} needs approval", round.number),
         cx.post(html! { fieldset.stack disabled[!cx.may(Role::Approve)] {
             (hidden("etag", etag))
-            p.muted { (round.opportunity) }
+            p.muted { (text::sentence(&round.opportunity)) }
             (table(&["What users would see", "Reject"], rows, ""))
             div.actions { (submit("review", "Approve all but the rejected", "primary")) }
         } }),

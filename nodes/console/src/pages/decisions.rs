@@ -128,10 +128,35 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
             }
         })) }
         @if let Some(guard) = &decision.guard { (card("Guardrails", guardrails::readings(cx, &guard.findings))) (guardrails::evidence_chart(guard)) }
-        @if !decision.statistics.is_empty() { (card("Evidence", html! { (numbers("Statistic", &decision.statistics)) (numbers("Threshold", &decision.thresholds)) })) }
+        @if !decision.statistics.is_empty() { (card("Evidence", html! {
+            (variant_statistics(decision))
+            details { summary { "All recorded numbers" } (numbers("Statistic", &decision.statistics)) (numbers("Threshold", &decision.thresholds)) }
+        })) }
         @if !decision.bounds.is_empty() { (card("Limits that applied", ui::bullets(&decision.bounds.iter().map(|bound| featureops_text::stored::display(bound)).collect::<Vec<_>>()))) }
         @if !decision.alternatives.is_empty() { (card("Alternatives considered", ui::bullets(decision.alternatives.iter().map(|other| &other.reason)))) }
     }
+}
+
+/// The main statistics, which are recorded as `NAME.VARIANT`, with one row per variant.
+fn variant_statistics(decision: &v1::Decision) -> Markup {
+    let rows = variants(decision).into_iter().enumerate().filter_map(|(index, variant)| {
+        let value = |statistic: &str| {
+            let name = format!("{statistic}.{variant}");
+            let number = decision.statistics.iter().find(|number| number.name == name);
+            number.and_then(|number| number.value.parse::<f64>().ok()).unwrap_or(f64::NAN)
+        };
+        let (users, mean, best) = (value("units"), value("mean"), value("p_best"));
+        (users.is_finite() || mean.is_finite()).then(|| {
+            row![
+                chart::swatch(index, &variant),
+                text::number(users),
+                text::number(mean),
+                text::estimate(["lower", "difference", "upper"].map(value), text::number),
+                chart::meter(best, &text::probability(best))
+            ]
+        })
+    });
+    table(&["Variant", "#Users", "#Mean", "#Difference from control", "Chance of being best"], rows, "")
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {

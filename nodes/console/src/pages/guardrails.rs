@@ -103,14 +103,16 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
 
 pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
     let rows = readings.iter().map(|reading| {
+        let is_rate = reading.rule.as_ref().is_some_and(|rule| rule.statistic == "rate");
+        let format = if is_rate { text::percent } else { text::number };
         row![
             reading.rule.as_ref().map(rule_name).unwrap_or_default(),
             if reading.variant.is_empty() { "All traffic" } else { &reading.variant },
-            text::number(reading.value),
-            text::number(reading.expected),
+            format(reading.value),
+            format(reading.expected),
             text::lift((reading.value - reading.expected) / reading.expected.abs()),
             match reading.onset_time {
-                Some(_) => ui::titled(ui::state("harm"), cx.time(reading.onset_time)),
+                Some(_) => html! { (ui::state("harm")) " " (cx.time(reading.onset_time)) },
                 None => ui::badge(Tone::Neutral, "No harm found"),
             },
         ]

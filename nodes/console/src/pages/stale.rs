@@ -28,7 +28,10 @@ pub async fn list(cx: &Context) -> Result<Page> {
     let total = |category: &str| text::count(report.totals.get(category).copied().unwrap_or_default().into());
     let rows = report.flags.iter().map(|flag| {
         row![
-            ui::titled(cx.link("stale", &flag.flag), flag.reasons.first().map_or("", String::as_str)),
+            ui::titled(
+                cx.link("stale", &flag.flag),
+                ui::prose(flag.reasons.first().map_or("", String::as_str))
+            ),
             ui::state(flag.category().as_str_name()),
             chart::meter(flag.probability, &text::probability(flag.probability)),
             flag.owner,
@@ -62,7 +65,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let factors = flag.factors.iter().map(|factor| {
         let weight = factor.contribution;
         row![
-            text::sentence(&factor.description),
+            ui::prose(&text::sentence(&factor.description)),
             chart::interval([0.0, weight, weight], scale, Tone::Info),
             format!("{weight:+.2}")
         ]

@@ -124,8 +124,16 @@ pub fn fact(label: &str, value: impl Render) -> Markup {
     html! { @if !value.0.is_empty() { div { dt { (label) } dd { (value) } } } }
 }
 
+/// A message from the API, with its `quoted` parts set as code.
+pub fn prose(text: &str) -> Markup {
+    if text.matches('`').count() % 2 == 1 {
+        return html! { (text) };
+    }
+    html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { (chip(part)) } @else { (part) } } }
+}
+
 pub fn bullets<'a>(lines: impl IntoIterator<Item = &'a String>) -> Markup {
-    html! { ul.bullets { @for line in lines { li { (line) } } } }
+    html! { ul.bullets { @for line in lines { li { (prose(line)) } } } }
 }
 
 /// Lines that start with `+`, `-` or a space.

@@ -3,6 +3,14 @@
 use crate::pages::prelude::*;
 
 pub fn show(experiment: &v1::Experiment, status: &v1::PolicyStatus) -> Markup {
+    if status.notes.is_empty()
+        && status.rules.is_empty()
+        && status.lifts.is_empty()
+        && status.estimates.is_empty()
+        && status.trials.is_empty()
+    {
+        return html! {};
+    }
     let scale = chart::scale(status.lifts.iter().flat_map(|lift| bounds(lift.difference)));
     let lifts = status.lifts.iter().map(|lift| {
         let (tone, reading) =

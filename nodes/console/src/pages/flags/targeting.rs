@@ -149,7 +149,8 @@ fn about(cx: &Context, flag: &v1::Flag) -> Markup {
             (fact("Owner", &flag.owner))
             (fact("Tags", html! { @for tag in &flag.tags { span.tag { (tag) } " " } }))
             (fact("Purpose", text::label(flag.purpose().as_str_name())))
-            (fact("Version", html! { (flag.flag_version) ", " (cx.time(flag.update_time)) }))
+            (fact("Version", flag.flag_version))
+            (fact("Updated", cx.time(flag.update_time)))
         } },
     )
 }
