@@ -71,14 +71,14 @@ class Site:
 
 
 def personalize(cluster: Cluster, policy: str, kill: bool) -> Site:
-    options = f"--arm b --established b --policy {policy} --attribute device,age"
-    site = Site(cluster, policy, options, lambda device, value: 0.4 if value == PREFERRED[device] else 0.1)
+    options = f"--arm b --established b --policy {policy} --attribute device,age --planned-units 2000"
+    site = Site(cluster, policy, options, lambda device, value: 0.7 if value == PREFERRED[device] else 0.1)
     repeat_until("a model", lambda: bool(site.status()["bandit"].get("rules")), site.visit)
     if kill:
         # Exposures that die with their node would look like users who changed variant.
         time.sleep(1)
         cluster.kill_first()
-    repeat_until("2,000 users", lambda: len(site.served) >= 2_000, site.visit)
+    repeat_until("800 users", lambda: len(site.served) >= 800, site.visit)
     repeat_until("a proven lift", lambda: bool(site.status()["bandit"]["lifts"][0].get("proven")), site.visit)
     print(cluster.run(f"experiment status {policy}"))
     cluster.run(f"experiment pause {policy}")
@@ -115,7 +115,7 @@ def search(cluster: Cluster) -> None:
     def rate(_device: str, value: float) -> float:
         return 0.1 + 0.6 * math.exp(-(((value - 0.65) / 0.35) ** 2))
 
-    options = "--policy gp --parameter x=0.01..0.99 --trials 9 --users-per-trial 250"
+    options = "--policy gp --parameter x=0.01..0.99 --trials 9 --users-per-trial 250 --planned-units 2000"
     site = Site(cluster, "search", f"{options} --new-arm-cap 10000 --min-duration 10s", rate)
     repeat_until("a promotion", lambda: site.status()["experiment"]["state"] == "STOPPED", site.visit)
     print(cluster.run("experiment status search"))

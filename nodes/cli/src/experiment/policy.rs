@@ -132,6 +132,12 @@ pub fn is_search(experiment: &v1::Experiment) -> bool {
     experiment.bandit.as_ref().is_some_and(v1::BanditSettings::is_search)
 }
 
+/// How many of the leading arms have a value. A search's later trials have none yet.
+pub fn arms_in_use(status: &v1::ExperimentStatus) -> usize {
+    let search = status.bandit.as_ref().filter(|_| status.experiment.as_ref().is_some_and(is_search));
+    search.map_or(usize::MAX, |policy| 1 + policy.trials.len())
+}
+
 /// The policy as `--policy` names it, with its attributes, parameters or priors.
 pub fn text(experiment: &v1::Experiment) -> String {
     let Some(settings) = &experiment.bandit else {

@@ -184,7 +184,7 @@ fn verdicts(page: &mut Page, status: &v1::ExperimentStatus) {
         return;
     }
     page.heading("Verdict");
-    for arm in &status.decisions {
+    for arm in status.decisions.iter().take(super::policy::arms_in_use(status) - 1) {
         let tone = match arm.verdict.as_str() {
             "ship" => Tone::Good,
             "kill" | "blocked" => Tone::Bad,
@@ -208,6 +208,7 @@ fn arms(page: &mut Page, status: &v1::ExperimentStatus) {
     let rows = status
         .arms
         .iter()
+        .take(super::policy::arms_in_use(status))
         .map(|arm| {
             let mut row = vec![
                 Cell::new(&arm.variant),
