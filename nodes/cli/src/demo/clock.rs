@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use featureops_cluster::environment::{Clock, SystemClock};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Wall time and monotonic time skip together, so the node sees time pass and no clock jump.
 pub struct PastClock {
@@ -33,6 +34,11 @@ impl Clock for PastClock {
     }
 
     fn monotonic_ms(&self) -> u64 {
+        // Disk syncs are timed on single-threaded runtimes. A skip during one must not be reported as a slow disk.
+        if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::CurrentThread)
+        {
+            return self.system.monotonic_ms();
+        }
         self.system.monotonic_ms() + self.start_ago_ms.abs_diff(self.ago_ms.load(Ordering::SeqCst))
     }
 }

@@ -96,7 +96,12 @@ pub async fn create_history(tour: &Tour, until: i64) -> Result<(), Failure> {
     for older in &FLAGS {
         tour.skip_to(older.used.end * DAY_MS).await?;
         let flag = shop::flag(older.key, older.owner, older.description, older.rules)?;
-        shop::set_flag(tour, v1::Flag { purpose: older.purpose as i32, ..flag }).await?;
+        let flag = v1::Flag { purpose: older.purpose as i32, ..flag };
+        // A release starts switched off and is then rolled out.
+        if !flag.rules.is_empty() {
+            shop::set_flag(tour, v1::Flag { rules: Vec::new(), ..flag.clone() }).await?;
+        }
+        shop::set_flag(tour, flag).await?;
     }
     tour.skip_to(until * DAY_MS).await?;
     add_usage(tour, until..HISTORY_DAYS).await
