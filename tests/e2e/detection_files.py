@@ -105,7 +105,7 @@ class DetectionFiles(unittest.TestCase):
             for platform in ("ios", "android", "web")
             for region in ("NA", "EU", "APAC", "LATAM")
         ]
-        self.write("a.csv", "platform,region,orders,forecast", rows)
+        self.write("a.csv", "platform,region,orders,forecast", [*rows, ("Total", "", 10_200, 12_000)])
         command = "localize a.csv --actual orders --expected forecast --dimensions platform,region"
         self.assertEqual([segment["where"] for segment in self.result(command)["segments"]], [{"region": "NA"}])
         self.assertIn("did you mean 'region'", self.call(command + "s", 2))

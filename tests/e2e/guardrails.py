@@ -4,6 +4,7 @@ python tests/e2e/guardrails.py target/debug/featureops [SCENARIO ...]
 """
 
 import http.client
+import itertools
 import json
 import os
 import random
@@ -228,8 +229,57 @@ def without_control(cluster: Cluster) -> None:
     assert not cluster.read("guardrail list").get("guards")
 
 
+def telemetry(cluster: Cluster) -> None:
+    """Cumulative OTLP metrics, sent to any node, roll back by a ratio, a quantile and a prefix, but not by a shock."""
+    rules = {"ratio": "errors:per=requests", "tail": "db.duration:p99", "prefix": "db.*", "healthy": "db.*"}
+    for flag, rule in rules.items():
+        set_split(cluster, flag, 2_500)
+        cluster.run(f"guardrail set {flag} --metric {rule}")
+    start = str(time.time_ns())
+    totals: dict[tuple[str, ...], list[int]] = {}
+
+    def export(version: str) -> None:
+        """From version 2 on, everyone is slower, and iOS users of the three faulty flags far more so."""
+        points: dict[str, list[Event]] = {"requests": [], "errors": [], "db.duration": []}
+        for flag, variant, platform in itertools.product(rules, ("on", "off"), ("ios", "android", "web")):
+            is_hit = flag != "healthy" and (variant, platform) == ("on", "ios")
+            rate = 0.002 if version == "1" else 0.2 if is_hit else 0.004
+            counts = totals.setdefault((flag, variant, platform, version), [0, 0])
+            for _ in range(300 if variant == "on" else 900):
+                counts[RNG.random() < rate] += 1
+            labels = {f"feature_flag.{flag}": variant, "platform": platform, "service.version": version}
+            attributes = [{"key": key, "value": {"stringValue": value}} for key, value in labels.items()]
+            point: Event = {"attributes": attributes, "startTimeUnixNano": start, "timeUnixNano": str(time.time_ns())}
+            fast, slow = counts
+            points["requests"].append(point | {"asInt": fast + slow})
+            points["errors"].append(point | {"asInt": slow})
+            buckets = {"explicitBounds": [100, 500, 1_000], "bucketCounts": [fast, 0, slow, 0]}
+            points["db.duration"].append(point | buckets | {"count": fast + slow, "sum": 50 * fast + 750 * slow})
+        metrics = []
+        for name, own in points.items():
+            data: Event = {"aggregationTemporality": 2, "dataPoints": own}
+            kind = {"histogram": data} if name == "db.duration" else {"sum": data | {"isMonotonic": True}}
+            metrics.append({"name": name, **kind})
+        reply = post(cluster, "/v1/metrics", {"resourceMetrics": [{"scopeMetrics": [{"metrics": metrics}]}]})
+        assert not reply, reply
+        time.sleep(0.6)
+
+    def rolled_back() -> dict[str, Event]:
+        return {one["flag"]: one for one in incidents(cluster) if "GUARD_ACTION_ROLLBACK" in str(one.get("actions"))}
+
+    for _ in range(8):
+        export("1")
+    repeat_until("three rollbacks", lambda: len(rolled_back()) >= 3, lambda: export("2"))
+    assert not decisions(cluster, "healthy")
+    for flag, incident in rolled_back().items():
+        print(incident["summary"])
+        assert [segment["attributes"].get("platform") for segment in incident["segments"]] == ["ios"], incident
+        assert "deploy" in [event["kind"] for event in incident["related"]], incident
+        assert_replays(cluster, flag)
+
+
 def main(binary: str, names: list[str]) -> None:
-    scenarios = {scenario.__name__: scenario for scenario in (experiments, rollback, without_control)}
+    scenarios = {scenario.__name__: scenario for scenario in (experiments, rollback, without_control, telemetry)}
     for name in names or scenarios:
         with ExitStack() as stack:
             cluster = Cluster(binary, stack)

@@ -160,7 +160,7 @@ impl Frame {
         Ok(())
     }
 
-    fn find(&self, name: &str) -> Option<&Column> {
+    pub fn find(&self, name: &str) -> Option<&Column> {
         let exact = self.columns.iter().find(|column| column.name == name);
         exact.or_else(|| self.columns.iter().find(|column| same_name(&column.name, name)))
     }

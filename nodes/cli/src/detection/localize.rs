@@ -35,6 +35,11 @@ pub struct LocalizeArgs {
     files: FileArgs,
 }
 
+/// A spreadsheet's sum row is not a leaf.
+fn is_total(label: &str) -> bool {
+    ["total", "subtotal", "grand total"].iter().any(|word| label.eq_ignore_ascii_case(word))
+}
+
 fn read(args: &LocalizeArgs) -> Result<Vec<Leaf>, String> {
     let names: Vec<&str> =
         args.dimensions.iter().chain([&args.actual, &args.expected]).map(String::as_str).collect();
@@ -56,6 +61,9 @@ fn read(args: &LocalizeArgs) -> Result<Vec<Leaf>, String> {
         }
         Ok(())
     })?;
+    let leaves = totals.len();
+    totals.retain(|values, _| !values.iter().any(|value| is_total(value)));
+    note_count("rows skipped as totals", leaves - totals.len());
     if totals.is_empty() {
         return Err("has no row with both an actual and an expected value".to_owned());
     }

@@ -69,7 +69,11 @@ pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
     let mut pairs = BTreeMap::<&str, Vec<&Column>>::new();
     for (frame, path) in [(&normal, &args.normal), (&anomalous, &args.anomalous)] {
         for column in frame.numeric().map_err(in_file(path))? {
-            pairs.entry(&column.name).or_default().push(column);
+            // The files may spell a name in different letter case.
+            let known = normal
+                .find(&column.name)
+                .filter(|known| frame.find(&known.name).is_some_and(|own| own.name == column.name));
+            pairs.entry(&known.unwrap_or(column).name).or_default().push(column);
         }
     }
     pairs.retain(|name, _| name.contains(args.matching.as_deref().unwrap_or_default()));

@@ -246,7 +246,8 @@ pub fn assess(
     host.replica.read(|state| {
         let start_ms = request.start_time.map_or(state.log_time_ms(), |start| millis(Some(start)));
         inputs.change = change(state, environment, [current, &next], &experiments, start_ms);
-        inputs.change.guardrails = request.guardrails.len() as u32;
+        let guarded = state.guard_plan(environment, key_of(current)).map_or(0, |plan| plan.rules.len());
+        inputs.change.guardrails = request.guardrails.len().max(guarded) as u32;
         inputs.hourly_traffic = read::hourly_traffic(state, environment);
     });
     let mut assessed = impact::assess(&model, &inputs)
