@@ -41,10 +41,10 @@ pub async fn run(session: &Session, args: CheckArgs) -> Result<(), Failure> {
 
 fn describe(page: &mut Page, check: &v1::ExperimentCheck) {
     let rows = check.points.iter().map(|point| {
-        let (word, tone) = if point.open { ("look", Tone::Warn) } else { ("fine", Tone::Good) };
+        let (word, tone) = if point.open { ("warn", Tone::Warn) } else { ("ok", Tone::Good) };
         vec![Cell::new(word).tone(tone), Cell::new(&point.id), Cell::new(&point.text)]
     });
-    page.table(&["", "POINT", "FINDING"], rows.collect(), "nothing to check");
+    page.table(&["", "CHECK", "FINDING"], rows.collect(), "nothing to check");
     if !check.guardrails.is_empty() {
         let metrics = check.guardrails.join(", ");
         page.line(Tone::Plain, format!("guardrails used by other experiments: {metrics}"));

@@ -6,7 +6,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let page = cx.read(v1::ListAuditRequest { page_size: PAGE_SIZE, page_token: cx.page_token() }).await?;
     let rows = page.records.iter().map(|record| {
         let action = html! { (ui::chip(&record.action)) @if !record.refused.is_empty() { " " (ui::badge(Tone::Bad, &format!("Rejected: {}", text::label(&record.refused)))) } };
-        row![ui::titled(resource(record), &record.detail), action, text::author(record.principal.as_ref()), cx.time(record.time), record.number]
+        row![ui::titled(resource(record), featureops_text::stored::detail(&record.detail)), action, text::author(record.principal.as_ref()), cx.time(record.time), record.number]
     });
     let content = html! { (card("", table(&["Resource", "Action", "By", "Time", "#Number"], rows, "Nothing is recorded yet."))) (cx.pager(&page.next_page_token)) };
     Ok(Page::new("Audit log", content)

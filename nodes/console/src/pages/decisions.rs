@@ -133,7 +133,7 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
             details { summary { "All recorded numbers" } (numbers("Statistic", &decision.statistics)) (numbers("Threshold", &decision.thresholds)) }
         })) }
         @if !decision.bounds.is_empty() { (card("Limits that applied", ui::bullets(&decision.bounds.iter().map(|bound| featureops_text::stored::display(bound)).collect::<Vec<_>>()))) }
-        @if !decision.alternatives.is_empty() { (card("Alternatives considered", ui::bullets(decision.alternatives.iter().map(|other| &other.reason)))) }
+        @if !decision.alternatives.is_empty() { (card("Alternatives considered", ui::bullets(&decision.alternatives.iter().map(|other| featureops_text::stored::display(&other.reason)).collect::<Vec<_>>()))) }
     }
 }
 
