@@ -124,6 +124,7 @@ fn read(args: &ImportArgs, source: &str) -> Result<Vec<MemoryEntry>, Failure> {
         Ok(Ok(()))
     })?;
     report.check(&args.file, args.skip_malformed)?;
+    super::meta::warn_about_total(entries.last().map_or("", |entry| entry.id.as_str()));
     let large = entries.iter().flat_map(|entry| &entry.effects).filter(|effect| effect.lift > 1.0).count();
     if 2 * large as u64 > report.rows {
         progress(

@@ -33,12 +33,21 @@ pub struct MetaArgs {
     table: TableArgs,
 }
 
+/// Warns if the last row's label suggests that it summarizes the other rows.
+pub(super) fn warn_about_total(label: &str) {
+    if ["total", "grand total", "overall", "pooled", "average"].contains(&label.to_lowercase().as_str()) {
+        progress(&format!(
+            "warning: the last row, '{label}', counts as an experiment; remove it if it is a summary"
+        ));
+    }
+}
+
 /// One element per row: `None` if a value is missing.
 fn read(args: &MetaArgs) -> Result<Vec<Option<Study>>, String> {
     let expected = vec![args.effect.clone(), args.se.clone()];
-    let mut table =
-        Table::open(&args.file, &Options { expected, only_expected: true, ..args.table.options() })?;
+    let mut table = Table::open(&args.file, &Options { expected, ..args.table.options() })?;
     let (effect, error, mut studies) = (table.column(&args.effect)?, table.column(&args.se)?, Vec::new());
+    let mut label = String::new();
     while let Some(row) = table.next_row()? {
         let number = |column| row.number(column).map_err(|message| row.error(&message));
         let study = number(effect)?
@@ -50,8 +59,10 @@ fn read(args: &MetaArgs) -> Result<Vec<Option<Study>>, String> {
         if studies.len() == MAX_STUDIES {
             return Err(format!("has more than {MAX_STUDIES} rows; give one row per experiment"));
         }
+        row.text(0).filter(|_| study.is_some()).unwrap_or_default().clone_into(&mut label);
         studies.push(study);
     }
+    warn_about_total(&label);
     print_notes(&table);
     Ok(studies)
 }

@@ -179,7 +179,7 @@ fn matches(caller: &Caller, flag: &Flag, intent: &Intent) -> bool {
 fn report(caller: &Caller, intent: &Intent, flags: &[Flag]) -> AskResponse {
     let mut filters: Vec<String> = Vec::new();
     filters.extend((!intent.query.is_empty()).then(|| format!("matching \"{}\"", intent.query)));
-    filters.extend(intent.state.map(|state| format!("state {state:?}").to_lowercase()));
+    filters.extend(intent.state.map(|state| format!("in the {state:?} state").to_lowercase()));
     filters.extend(intent.audience.iter().map(|condition| format!("for {}", condition.values.join(" or "))));
     for (label, name) in
         [("owned by", &intent.owner), ("changed by", &intent.author), ("tagged", &intent.tag)]
