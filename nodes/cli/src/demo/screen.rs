@@ -44,19 +44,13 @@ impl Screen {
 }
 
 fn bars(status: &ExperimentStatus, day: u32) -> String {
-    let mut text =
-        format!("  day {day:<4} share of new users                     P(best)   users   bought\n");
+    let mut text = format!("  day {day:<4} share of new users                     P(best)   users\n");
     for arm in &status.arms {
         let filled = arm.weight_basis_points as usize * BAR / 10_000;
         let bar: String = "█".repeat(filled) + &"·".repeat(BAR - filled);
         let best = arm.probability_best.map_or("-".to_owned(), |p| format!("{:.1}%", p * 100.0));
-        let rate = arm.metrics.first().map_or(0.0, |m| m.mean * 100.0);
         let weight = f64::from(arm.weight_basis_points) / 100.0;
-        let _ = writeln!(
-            text,
-            "  {:<8} {bar} {weight:5.1}%  {best:>7} {:>7} {rate:7.1}%",
-            arm.variant, arm.units
-        );
+        let _ = writeln!(text, "  {:<8} {bar} {weight:5.1}%  {best:>7} {:>7}", arm.variant, arm.units);
     }
     let users: Vec<u64> = status.arms.iter().map(|arm| arm.units).collect();
     let (ours, equal) = (regret(&users), regret_of_equal_split(&users));
