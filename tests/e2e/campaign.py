@@ -8,6 +8,8 @@ The leader of the three nodes is killed during the second one. Afterwards a pers
 import itertools
 import random
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import Any
 
@@ -17,7 +19,7 @@ from openfeature.contrib.provider.ofrep import OFREPProvider
 from openfeature.evaluation_context import EvaluationContext
 
 # Conversion rates of the original and of each improvement.
-RATES = [0.04, 0.16, 0.4, 0.8]
+RATES = [0.04, 0.25, 0.6, 0.95]
 REGULARS = 5_000
 
 
@@ -29,10 +31,19 @@ class Shop:
         self.activity = list(itertools.accumulate(self.rng.lognormvariate(0, 1.3) for _ in range(REGULARS)))
         self.rates = {"original": RATES[0]}
         for node, (address, _) in cluster.nodes.items():
-            api.set_provider(OFREPProvider(f"http://{address}"), str(node))
+            api.set_provider(OFREPProvider(f"http://{address}", timeout=60), str(node))
+
+    def get(self, kind: str) -> Any:
+        path = f"/featureops.v1.{kind}Service/Get{kind}"
+        for _ in range(60):
+            status, body = self.cluster.post(path, {"name": f"environments/production/{kind.lower()}s/cta"})
+            if status == 200:
+                return body
+            time.sleep(0.5)
+        raise RuntimeError(body)
 
     def status(self) -> Any:
-        campaign = self.cluster.read("campaign status cta")
+        campaign = self.get("Campaign")
         assert campaign["state"] == "ACTIVE", campaign["status"]
         for round_ in campaign.get("rounds", []):
             assert 3 <= len(round_["variants"]) <= 5, round_
@@ -47,14 +58,16 @@ class Shop:
         return [round_["winner"] for round_ in self.status().get("rounds", []) if "winner" in round_]
 
     def serve(self, user: str) -> str:
-        client = api.get_client(str(self.rng.choice(list(self.cluster.nodes))))
+        client = api.get_client(str(random.choice(list(self.cluster.nodes))))
         return str(client.get_string_details("cta", "", EvaluationContext(user)).variant)
 
     def visit(self) -> None:
         outcomes = []
-        for regular in self.rng.choices(range(REGULARS), cum_weights=self.activity, k=300):
-            user = f"user-{regular if self.rng.random() < 0.5 else self.rng.getrandbits(64)}"
-            variant = self.serve(user)
+        regulars = self.rng.choices(range(REGULARS), cum_weights=self.activity, k=300)
+        users = [f"user-{regular if self.rng.random() < 0.5 else self.rng.getrandbits(64)}" for regular in regulars]
+        with ThreadPoolExecutor(24) as pool:
+            variants = list(pool.map(self.serve, users))
+        for user, variant in zip(users, variants, strict=True):
             if variant not in self.rates:
                 self.status()
             rates = {"purchase": self.rates[variant], "error": 0.01}
@@ -62,7 +75,7 @@ class Shop:
         self.batches += 1
         batch = {"environment": "production", "producer": "shop", "sequence": self.batches, "outcomes": outcomes}
         wait_for("a leader", lambda: self.cluster.post("/featureops.v1.FactService/ReportOutcomes", batch)[0] == 200)
-        if allocation := self.cluster.read("flag get cta").get("allocation"):
+        if allocation := self.get("Flag").get("allocation"):
             arms = list(zip(allocation["variants"], allocation["weightsBasisPoints"], strict=True))[1:]
             assert sum(weight for variant, weight in arms if variant != "original") <= 2_000, arms
 
@@ -73,11 +86,14 @@ def main() -> None:
         cluster.run("metric set purchase --kind proportion --direction higher")
         cluster.run("metric set error --kind proportion --direction lower")
         cluster.run("flag set cta --type string --variant original=Buy --default original --safe original")
+        # A round lasts four minimum durations at most, so a slow machine needs a longer one.
+        shop, start = Shop(cluster), time.monotonic()
+        shop.visit()
+        seconds = max(15, round(8 * (time.monotonic() - start)))
         cluster.run(
             "campaign create cta --primary-metric purchase --guardrail error --element 'checkout button' "
-            "--claim 'Free returns' --claim 'Ships today' --variants 3 --min-duration 40s --no-approval"
+            f"--claim 'Free returns' --claim 'Ships today' --variants 3 --min-duration {seconds}s --no-approval"
         )
-        shop = Shop(cluster)
         wait_for("the first improvement", shop.winners, shop.visit, 400)
         wait_for("the next round", lambda: "outcome" not in shop.status()["rounds"][-1], shop.visit)
         cluster.kill_leader()
