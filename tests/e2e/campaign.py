@@ -46,7 +46,7 @@ class Shop:
         campaign = self.get("Campaign")
         assert campaign["state"] == "ACTIVE", campaign["status"]
         for round_ in campaign.get("rounds", []):
-            assert 3 <= len(round_["variants"]) <= 5, round_
+            assert len(round_["variants"]) == (1 if "promising" in round_["opportunity"] else 3), round_
             control = self.rates[round_["control"]]
             *others, last = (variant["variant"] for variant in round_["variants"])
             self.rates.setdefault(last, next((rate for rate in RATES if rate > control), 0.7 * control))
@@ -55,7 +55,7 @@ class Shop:
         return campaign
 
     def winners(self) -> list[str]:
-        return [round_["winner"] for round_ in self.status().get("rounds", []) if "winner" in round_]
+        return [round_["winner"] for round_ in self.status().get("rounds", []) if round_["winner"]]
 
     def serve(self, user: str) -> str:
         client = api.get_client(str(random.choice(list(self.cluster.nodes))))
@@ -95,7 +95,7 @@ def main() -> None:
             f"--claim 'Free returns' --claim 'Ships today' --variants 3 --min-duration {seconds}s --no-approval"
         )
         wait_for("the first improvement", shop.winners, shop.visit, 400)
-        wait_for("the next round", lambda: "outcome" not in shop.status()["rounds"][-1], shop.visit)
+        wait_for("the next round", lambda: shop.status()["rounds"][-1]["outcome"] == "RUNNING", shop.visit)
         cluster.kill_leader()
         wait_for("three improvements", lambda: len(shop.winners()) == 3, shop.visit, 800)
         winners = shop.winners()

@@ -8,6 +8,9 @@
 //!
 //! The experiment's owner runs the round. The campaign chooses what to test and gives up on unpromising rounds early.
 //! Giving up never causes a false promotion in that round.
+//!
+//! Frequent users enroll in the first days and keep their variant, so the bandit can give a late leader few of them.
+//! A leader that is not yet clear therefore gets a runoff: a new round in which it has the whole cap from the start.
 
 pub mod digest;
 pub mod holdout;
@@ -29,7 +32,9 @@ use crate::verdict::assess;
 /// A round runs for at least and at most these multiples of the minimum duration.
 const SHORTEST_ROUND: f64 = 2.0 / 7.0;
 const LONGEST_ROUND: f64 = 4.0;
-/// After this many rounds in a row without a winner, the campaign rests for one minimum duration.
+/// With this lead in standard errors, a round is expected to reach a verdict.
+const CLEAR_LEAD: f64 = 3.0;
+/// After this many rounds in a row without a promising variant, the campaign rests for one minimum duration.
 const ROUNDS_BEFORE_REST: usize = 10;
 
 /// What a step depends on.
@@ -96,8 +101,9 @@ pub fn next(situation: &Situation) -> Step {
 }
 
 /// The lead in standard errors that keeps a round alive. A real effect's lead grows with the square root of time.
-fn futility_bound(age: f64) -> f64 {
-    (0.5 + 1.5 * libm::sqrt(age)).min(3.0)
+fn futility_bound(inputs: &DecisionInputs, age: f64) -> f64 {
+    let variants = inputs.arms.iter().skip(1).filter(|arm| !arm.established).count();
+    if variants > 1 { CLEAR_LEAD } else { (1.5 * libm::sqrt(age)).min(CLEAR_LEAD) }
 }
 
 fn review_round(inputs: &DecisionInputs, age: f64) -> Step {
@@ -119,7 +125,7 @@ fn review_round(inputs: &DecisionInputs, age: f64) -> Step {
         Step::Wait(blocked.reason.clone())
     } else if let Some(confirmation) = optimizer.confirmation {
         Step::Wait(format!("confirming {} at fixed weights", confirmation.variant))
-    } else if !has_winner && age >= SHORTEST_ROUND && results::lead(lift) < futility_bound(age) {
+    } else if !has_winner && age >= SHORTEST_ROUND && results::lead(lift) < futility_bound(inputs, age) {
         Step::EndRound(results)
     } else {
         Step::Wait(format!(
@@ -132,10 +138,14 @@ fn review_round(inputs: &DecisionInputs, age: f64) -> Step {
 fn find_opportunity(campaign: &Campaign, now_ms: i64) -> Step {
     let propose = |reason: &str| Step::Propose(Plan::new(campaign, reason, now_ms));
     let Some(last) = campaign.rounds.last() else { return propose("the flag has not been optimized yet") };
-    let fruitless =
-        campaign.rounds.iter().rev().take_while(|round| round.outcome() == Outcome::NoWinner).count();
+    let is_fruitless = |round: &&CampaignRound| {
+        round.outcome() == Outcome::NoWinner && selection::promising(campaign, round).is_none()
+    };
+    let fruitless = campaign.rounds.iter().rev().take_while(is_fruitless).count();
     if last.outcome() == Outcome::Shipped {
         propose("a new champion can be varied further")
+    } else if selection::promising(campaign, last).is_some() {
+        propose("the last round's leader is promising")
     } else if results::lift_has_faded(campaign) {
         propose("the champion's lift over the holdout has faded")
     } else if selection::untested_ideas(campaign).next().is_some() {

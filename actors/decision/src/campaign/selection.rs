@@ -1,4 +1,4 @@
-//! Chooses a round's variants: a promising one from the last round, the user's ideas, generated ones, then retired ones.
+//! Chooses a round's variants: the last round's promising leader alone, or the user's ideas, generated ones, then retired ones.
 
 use featureops_proto::v1::campaign_round::Outcome;
 use featureops_proto::v1::{Campaign, CampaignLift, CampaignRound, CampaignVariant};
@@ -6,8 +6,10 @@ use featureops_proto::v1::{Campaign, CampaignLift, CampaignRound, CampaignVarian
 use super::results::lead;
 use super::{age, end_ms};
 
-/// The lead in standard errors that earns an undecided variant another round.
-const PROMISING_LEAD: f64 = 1.5;
+/// The lead in standard errors that earns an undecided variant a runoff.
+const PROMISING_LEAD: f64 = 1.0;
+/// The same for a variant that has already had a round to itself.
+const REPEAT_LEAD: f64 = 2.0;
 /// A retired variant may be tried again after this many minimum durations, because users change.
 const RETIREMENT: f64 = 12.0;
 
@@ -33,11 +35,12 @@ fn lift_in<'a>(round: &'a CampaignRound, variant: &CampaignVariant) -> Option<&'
     round.results.as_ref()?.lifts.get(&variant.variant)
 }
 
-fn promising(campaign: &Campaign) -> Option<&CampaignVariant> {
-    let round = campaign.rounds.last().filter(|round| round.outcome() == Outcome::NoWinner)?;
+pub(super) fn promising<'a>(campaign: &Campaign, round: &'a CampaignRound) -> Option<&'a CampaignVariant> {
+    let needed = if round.variants.len() > 1 { PROMISING_LEAD } else { REPEAT_LEAD };
     let leads = round.variants.iter().filter_map(|variant| Some((variant, lead(lift_in(round, variant)?))));
     let (variant, best) = leads.max_by(|a, b| a.1.total_cmp(&b.1))?;
-    (best >= PROMISING_LEAD).then_some(variant)
+    (round.outcome() == Outcome::NoWinner && best >= needed && is_allowed(campaign, variant))
+        .then_some(variant)
 }
 
 /// Variants whose last test is long ago and did not show them to be worse, best first.
@@ -63,10 +66,10 @@ fn retired(campaign: &Campaign, now_ms: i64) -> Vec<CampaignVariant> {
 
 impl Plan {
     pub(super) fn new(campaign: &Campaign, opportunity: &str, now_ms: i64) -> Self {
-        let repeated = promising(campaign).filter(|variant| is_allowed(campaign, variant));
+        let repeated = campaign.rounds.last().and_then(|last| promising(campaign, last));
         Self {
             opportunity: opportunity.to_owned(),
-            size: campaign.variants_per_round as usize,
+            size: if repeated.is_some() { 1 } else { campaign.variants_per_round as usize },
             preferred: repeated.into_iter().chain(untested_ideas(campaign)).cloned().collect(),
             retired: retired(campaign, now_ms),
         }

@@ -76,9 +76,26 @@ fn a_variant_is_repeated_if_promising_retried_later_if_undecided_and_never_if_wo
         Step::Propose(plan) => plan.complete(Vec::new()).is_some(),
         other => panic!("{other:?}"),
     };
-    assert!(is_proposed(440, 0));
+    assert!(is_proposed(450, 0) && !is_proposed(440, 0));
     assert!(!is_proposed(400, 83) && is_proposed(400, 84));
     assert!(!is_proposed(250, 84));
+}
+
+#[test]
+fn an_unclear_leader_among_several_variants_gets_a_runoff() {
+    let ends = |converted| {
+        let mut several = with_conversions(converted);
+        several.arms[2].established = false;
+        several.optimizer.as_mut().unwrap().holdout = false;
+        matches!(review_round(&several, 0.5), Step::EndRound(_))
+    };
+    assert!(ends(430) && !ends(480));
+
+    let mut situation = after_rounds(1, 430, 0);
+    situation.campaign.rounds[0].variants.push(v1::CampaignVariant::default());
+    let Step::Propose(plan) = next(&situation) else { panic!("no proposal") };
+    assert_eq!(plan.vacancies(), 0);
+    assert_eq!(plan.complete(Vec::new()).unwrap().variants[0].variant, "new");
 }
 
 #[test]
