@@ -8,7 +8,9 @@ export const DESKTOP = { width: 1440, height: 900 };
 export const PHONE = { width: 390, height: 844 };
 
 export function launch(): Promise<Browser> {
-  return chromium.launch({ executablePath: process.env.CHROMIUM ?? execSync("command -v chromium").toString().trim() });
+  // The headless shell is much faster than the full browser.
+  const find = "command -v chromium-headless-shell || command -v chromium";
+  return chromium.launch({ executablePath: process.env.CHROMIUM ?? execSync(find).toString().trim() });
 }
 
 export class Tab {
