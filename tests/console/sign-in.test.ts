@@ -80,7 +80,7 @@ test("a viewer signs in, changes nothing, and is signed out by revocation", asyn
   for (const action of ["trip", "archive"]) {
     const response = await tab.page.request.post(tab.page.url(), { form: { csrf, action, reason: "test" } });
     assert.equal(response.status(), 403);
-    assert.match(await response.text(), /has no role for this/);
+    assert.match(await response.text(), /lacks the required role/);
   }
   assert.equal(await node.variant("checkout"), "on");
   assert.equal(await tab.go("experiments?env=staging"), 403);

@@ -11,6 +11,7 @@ pub fn show(cx: &Context) -> Page {
         div.fields {
             (cx.field("metric", "Metric").example("Best match"))
             (cx.field("baseline", "Conversion rate today (%)").kind("number").example("From past experiments"))
+            (cx.field("lift", "Smallest lift to detect (%)").kind("number").example("A typical past win"))
             (cx.field("daily_users", "New users per day").kind("number").example("From past experiments"))
         }
         div.actions { (submit("design", "Propose experiments", "primary")) }
@@ -30,6 +31,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         goal: cx.form.text("goal"),
         metric: cx.form.text("metric"),
         baseline: cx.form.number("baseline")?.unwrap_or_default() / 100.0,
+        minimum_effect: cx.form.number("lift")?.unwrap_or_default() / 100.0,
         daily_users: cx.form.number("daily_users")?.unwrap_or_default(),
         ..Default::default()
     };

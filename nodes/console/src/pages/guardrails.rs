@@ -104,7 +104,9 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
 pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
     let rows = readings.iter().map(|reading| {
         let is_rate = reading.rule.as_ref().is_some_and(|rule| rule.statistic == "rate");
-        let format = if is_rate { text::percent } else { text::number };
+        // Without a count of attempts, a rate is not a share and may exceed 1.
+        let format =
+            if is_rate && reading.value.max(reading.expected) <= 1.0 { text::percent } else { text::number };
         row![
             reading.rule.as_ref().map(rule_name).unwrap_or_default(),
             if reading.variant.is_empty() { "All traffic" } else { &reading.variant },

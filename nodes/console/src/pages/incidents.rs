@@ -62,8 +62,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (ui::banner(if is_open { Tone::Bad } else { Tone::Neutral }, &title, &incident.summary))
         div.columns.with-aside {
             div.stack {
-                (root_cause(cx, &incident))
                 @if let Some(evidence) = &evidence { (guardrails::evidence_chart(evidence)) }
+                (root_cause(cx, &incident))
                 @if is_open && !incident.next_actions.is_empty() { (card("What to do next", ui::bullets(&incident.next_actions))) }
                 @if let Some(status) = &status { (guardrails::current(cx, status)) }
                 @if !incident.similar.is_empty() { (card("Similar incidents", table(&["Incident", "Flag", "Resolution", "#Similarity"], similar, ""))) }

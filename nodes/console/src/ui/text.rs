@@ -112,7 +112,12 @@ impl Context {
 
 /// A value above its interval.
 pub fn estimate([lower, value, upper]: [f64; 3], format: fn(f64) -> String) -> Markup {
-    html! { strong { (format(value)) } @if value.is_finite() { small { (format(lower)) " to " (format(upper)) } } }
+    html! {
+        strong { (format(value)) }
+        @if value.is_finite() { small {
+            @if lower.is_finite() || upper.is_finite() { (format(lower)) " to " (format(upper)) } @else { "No interval" }
+        } }
+    }
 }
 
 /// Shortens the ten-digit numbers that decision records keep for replay.

@@ -17,7 +17,7 @@ pub async fn show(
     let enrollment = enrollment(cx, experiment).await?;
     let arms = current.arms.iter().enumerate().map(|(index, arm)| {
         let best = html! { @if let Some(best) = arm.probability_best { (chart::meter(best, &text::probability(best))) } };
-        row![chart::swatch(index, &arm.variant), text::count(arm.units), text::share(arm.weight_basis_points), best]
+        row![chart::swatch(index, &arm.variant), text::count(arm.units), text::share(weight(experiment, &arm.variant, arm.weight_basis_points)), best]
     });
     let waiting = current
         .blocked
@@ -31,8 +31,9 @@ pub async fn show(
             (ui::banner(tone, "Data quality", ui::bullets(analysis.hygiene.iter().map(|finding| &finding.text))))
         }
         @if analysis.stale { p.banner.warning { "This node cannot reach the leader, so these results may be out of date." } }
-        (effects(experiment, analysis))
+        (effects(experiment, analysis, true))
         (over_time(experiment, current, &history))
+        @if analysis.results.iter().any(|result| result.metric != experiment.primary_metric) { (effects(experiment, analysis, false)) }
         @if let Some(status) = &current.bandit { (policy::show(experiment, status)) }
         div.columns {
             (card("Variants", html! {
@@ -43,6 +44,15 @@ pub async fn show(
             (enrollment)
         }
     })
+}
+
+/// In basis points. A shipped variant gets all traffic, whatever the last allocation was.
+fn weight(experiment: &v1::Experiment, variant: &str, allocated: u32) -> u32 {
+    match experiment.shipped_variant.as_str() {
+        "" => allocated,
+        shipped if shipped == variant => 10_000,
+        _ => 0,
+    }
 }
 
 fn verdict(cx: &Context, experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis) -> Markup {
@@ -61,7 +71,7 @@ fn verdict(cx: &Context, experiment: &v1::Experiment, analysis: &v1::ExperimentA
     let reasons = |arm: &v1::ArmDecision| ui::bullets(arm.narrative.iter().map(|sentence| &sentence.text));
     html! { section.banner.verdict.(tone) {
         h2 { (title) }
-        @for sentence in leading.iter().flat_map(|arm| &arm.narrative).take(2) { p { (sentence.text) } }
+        @for sentence in leading.iter().flat_map(|arm| &arm.narrative).take(2) { p { (sentence.text.trim_start_matches("Ship: ")) } }
         @if experiment.state() == State::Tripped { p { a href=(cx.url_of("flags", &experiment.flag)) { "See why, and resume the flag" } } }
         @if leading.is_some() { details {
             summary { "Reasoning for each variant" }
@@ -86,8 +96,11 @@ fn relative(result: &v1::EffectResult) -> [f64; 3] {
     defined.map_or([f64::NAN; 3], |effect| [effect.lower, effect.estimate, effect.upper])
 }
 
-fn effects(experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis) -> Markup {
-    let rows = analysis.results.iter().map(|result| {
+/// The results of the primary metric, or of all the others.
+fn effects(experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis, primary: bool) -> Markup {
+    let shown =
+        analysis.results.iter().filter(|result| (result.metric == experiment.primary_metric) == primary);
+    let rows = shown.map(|result| {
         let same_metric = analysis.results.iter().filter(|other| other.metric == result.metric);
         let scale = chart::scale(same_metric.flat_map(relative));
         let [lower, estimate, upper] = relative(result);
@@ -100,6 +113,8 @@ fn effects(experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis) -> Ma
             _ if result.non_inferior() => (Tone::Info, "Within limit"),
             _ => (Tone::Neutral, "Inconclusive"),
         };
+        let excludes_zero = lower > 0.0 || upper < 0.0;
+        let caveat = if excludes_zero && tone == Tone::Neutral { "Corrected for many tests" } else { "" };
         let role = match result.guardrail_margin {
             _ if result.metric == experiment.primary_metric => "Primary".to_owned(),
             Some(margin) => format!("Guardrail, {} limit", text::percent(margin)),
@@ -114,7 +129,7 @@ fn effects(experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis) -> Ma
             mean(result.treatment_mean),
             html! { div.figure.(tone) { (text::estimate([lower, estimate, upper], text::lift)) } },
             chart::interval([lower, estimate, upper], scale, tone),
-            ui::badge(tone, reading),
+            ui::titled(ui::badge(tone, reading), caveat),
         ]
     });
     let interval = format!("{} interval", text::percent(1.0 - analysis.alpha));
@@ -125,7 +140,11 @@ fn effects(experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis) -> Ma
             experiment.flag, experiment.primary_metric
         ),
     );
-    card("", table(&["Metric", "Variant", "#Control", "#Value", "#Change", &interval, "Result"], rows, empty))
+    let title = if primary { "" } else { "Guardrails and secondary metrics" };
+    card(
+        title,
+        table(&["Metric", "Variant", "#Control", "#Value", "#Change", &interval, "Result"], rows, empty),
+    )
 }
 
 fn over_time(
@@ -144,10 +163,9 @@ fn over_time(
             .points
             .iter()
             .filter_map(|point| Some((point.time?.seconds, share(*point.weights_basis_points.get(index)?))));
-        traffic.line(
-            &arm.variant,
-            weights.chain(start.into_iter().chain([last]).map(|time| (time, share(arm.weight_basis_points)))),
-        );
+        let first = start.map(|time| (time, share(arm.weight_basis_points)));
+        let latest = (last, share(weight(experiment, &arm.variant, arm.weight_basis_points)));
+        traffic.line(&arm.variant, weights.chain(first).chain([latest]));
         let chances = history
             .points
             .iter()
