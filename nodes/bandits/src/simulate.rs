@@ -78,7 +78,9 @@ impl Scenario {
         let mut rng = Chance::from_seed(Chance::from_seed(seed).bits());
         let (mut inputs, mut rates) = (self.inputs()?, self.rates.clone());
         let mut run = Run { users: vec![0; rates.len()], ..Run::default() };
+        let ms_per_user = HOURS as f64 * 3_600_000.0 / self.horizon as f64;
         for user in 1..=self.horizon {
+            inputs.log_time_ms = (user as f64 * ms_per_user) as i64;
             self.move_rates(&mut rates, user);
             let (bucket, mut end) = ((rng.bits() % u64::from(BUCKETS)) as u32, 0);
             let arm = inputs.weights.iter().position(|weight| {
@@ -200,5 +202,6 @@ fn start_cohort(inputs: &mut v1::DecisionInputs) {
     }
     let mut empty = v1::ArmMoments { slots: vec![v1::SlotMoments::default()], ..Default::default() };
     add(&mut empty, 0, 0);
-    cohorts.push(v1::Stratum { arms: vec![empty; inputs.arms.len()], ..Default::default() });
+    let start_minute = (inputs.log_time_ms / 60_000) as u32;
+    cohorts.push(v1::Stratum { start_minute, arms: vec![empty; inputs.arms.len()], ..Default::default() });
 }

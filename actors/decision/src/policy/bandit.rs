@@ -75,9 +75,11 @@ pub(super) fn largest(values: impl Iterator<Item = f64>) -> usize {
 fn reversal(earlier: &[Estimate], later: &[Estimate]) -> Option<f64> {
     let [old, new] = [earlier, later].map(|arms| largest(arms.iter().map(|arm| arm.mean)));
     let all @ [a, b, c, d] = [earlier.get(old)?, earlier.get(new)?, later.get(new)?, later.get(old)?];
-    let error = libm::sqrt(all.iter().map(|arm| arm.variance).sum());
+    // Outcomes that have not arrived yet shrink both means, and with them the gap to expect.
+    let scale = ((c.mean + d.mean) / (a.mean + b.mean)).clamp(0.0, 1.0);
+    let error = libm::sqrt(scale * scale * (a.variance + b.variance) + c.variance + d.variance);
     (old != new && all.iter().all(|arm| arm.users >= DRIFT_USERS_MIN))
-        .then(|| (a.mean - b.mean + c.mean - d.mean) / error)
+        .then(|| (scale * (a.mean - b.mean) + c.mean - d.mean) / error)
 }
 
 /// The first cohort after the best arm changed; 0 if it has not.

@@ -14,6 +14,8 @@ pub(super) const EXPLORATION: f64 = 0.01;
 /// Standard errors by which an arm must fall before the others are checked again.
 const DECLINE_Z: f64 = 2.8;
 const DECLINE_USERS_MIN: f64 = 200.0;
+/// A younger decline may only be outcomes that arrive in batches.
+const DECLINE_AGE_MS: i64 = 3_600_000;
 /// Prior odds that such a decline has left the ranking as it was.
 const SAME_RANKING_ODDS: f64 = 0.3;
 /// The power of P(best) when only reward matters.
@@ -109,7 +111,10 @@ fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
         let pools = evidence.settings.priors.is_empty() && decline(&table, -sign).is_none();
         return Ok(if pools { p_best_of(vec![arm_totals(&table)]).unwrap_or(p_best) } else { p_best });
     };
-    if let Some(recent) = p_best_of(table.strata.iter().skip(first).cloned().collect()) {
+    let since = table.strata.get(first..).unwrap_or_default();
+    if !awaits_outcomes(inputs, since)
+        && let Some(recent) = p_best_of(since.to_vec())
+    {
         // A decline may be a quiet hour for all arms. The Bayes factor for that is how well the two rankings agree.
         let agreement: f64 = p_best.iter().zip(&recent).map(|(all, recent)| all * recent).sum();
         let changed = 1.0 / (1.0 + SAME_RANKING_ODDS * agreement * recent.len() as f64);
@@ -118,6 +123,15 @@ fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
         }
     }
     Ok(p_best)
+}
+
+/// Whether late outcomes can explain a decline in these newest cohorts: it is young, or no later cohort has an event.
+fn awaits_outcomes(inputs: &v1::DecisionInputs, cohorts: &[Vec<Cell>]) -> bool {
+    let cutoff_ms = inputs.log_time_ms.saturating_sub(DECLINE_AGE_MS);
+    let young = inputs.strata.iter().filter(|cohort| i64::from(cohort.start_minute) * 60_000 > cutoff_ms);
+    let young_users: f64 = young.flat_map(|cohort| &cohort.arms).map(|cell| cell.units as f64).sum();
+    cohorts.iter().flatten().map(|cell| cell.units).sum::<f64>() <= young_users
+        || cohorts.iter().skip(1).flatten().all(|cell| cell.mean == 0.0)
 }
 
 /// The first cohort after the clearest decline in any arm's conversion rate.
@@ -142,7 +156,47 @@ fn decline(table: &Table, sign: f64) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::top_two;
+    use super::*;
+
+    fn cohort(start_minute: u32, cells: [(u64, i128); 3]) -> v1::Stratum {
+        let arms = cells.map(|(units, conversions)| {
+            let sum = Some(v1::Int128::new(conversions));
+            let slots = vec![v1::SlotMoments { sum, squares: sum, ..Default::default() }];
+            v1::ArmMoments { units, slots, ..Default::default() }
+        });
+        v1::Stratum { start_minute, arms: arms.to_vec(), ..Default::default() }
+    }
+
+    #[test]
+    fn outcomes_that_have_not_arrived_do_not_unseat_the_leader() {
+        // Almost none after ten minutes, and none after ten hours.
+        for (minute, pending) in [(990, [(40, 1), (800, 8), (40, 0)]), (400, [(40, 0), (800, 0), (40, 0)])] {
+            let mut strata = vec![cohort(0, [(300, 60), (2_000, 560), (300, 60)]); 3];
+            strata.extend([cohort(minute, pending), cohort(minute + 1, pending)]);
+            let inputs = v1::DecisionInputs {
+                arms: vec![v1::ArmInput::default(); 3],
+                weights: vec![500, 9_000, 500],
+                metrics: vec![v1::MetricInput {
+                    kind: v1::metric::Kind::Proportion.into(),
+                    role: v1::Role::Primary.into(),
+                    ..Default::default()
+                }],
+                policy: v1::experiment::Policy::Thompson.into(),
+                sample_ratio: Some(v1::SampleRatio::default()),
+                optimizer: Some(v1::OptimizerInputs {
+                    bandit: Some(v1::BanditSettings::default()),
+                    policy_state: Some(v1::PolicyState::default()),
+                    ..Default::default()
+                }),
+                log_time_ms: 1_000 * 60_000,
+                strata,
+                ..Default::default()
+            };
+            let assessment = crate::verdict::assess(&inputs).unwrap();
+            let shares = Thompson.propose(&Evidence::of(&inputs, &assessment).unwrap()).unwrap().shares;
+            assert!(assessment.p_best(1) > 0.95 && shares[1] > 0.95, "minute {minute}: {shares:?}");
+        }
+    }
 
     #[test]
     fn top_two_splits_between_the_leader_and_its_challengers() {

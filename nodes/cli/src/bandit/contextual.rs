@@ -79,6 +79,7 @@ fn read(args: &ContextualArgs) -> Result<(Schema, Vec<Example>, Vec<String>), St
     if classes.len() < 2 {
         return Err(format!("column '{}' has one class; a bandit needs at least two", args.label));
     }
+    input::note_stray_actions(&classes, &rows);
     Ok((Schema::of(&names, &rows), rows, classes))
 }
 

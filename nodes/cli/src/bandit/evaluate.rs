@@ -105,7 +105,8 @@ fn read(args: &EvaluateArgs) -> Result<Log, String> {
             MAX_PREDICTIONS / actions.len()
         ));
     }
-    let (examples, targets) = rows.into_iter().unzip();
+    let (examples, targets): (Vec<Example>, Vec<_>) = rows.into_iter().unzip();
+    input::note_stray_actions(&actions, &examples);
     Ok(Log { examples, targets, actions })
 }
 

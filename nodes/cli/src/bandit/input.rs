@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use featureops_bandits::Example;
 use featureops_datafile::values::is_missing_arm;
 use featureops_datafile::{Options, Row, Table};
 use prost_types::Value;
@@ -68,6 +69,14 @@ pub fn values(row: Row<'_>, columns: &[usize]) -> Vec<Value> {
         Some(number.map_or_else(|| Value::from(text), Value::from))
     };
     columns.iter().map(|column| value(*column).unwrap_or_default()).collect()
+}
+
+/// A stray spelling counts as an action of its own, so one with a single row gets a note.
+pub fn note_stray_actions(known: &[String], taken: &[Example]) {
+    let is_single = |action: usize| taken.iter().filter(|row| row.action == action).take(2).count() == 1;
+    for (_, name) in known.iter().enumerate().filter(|(action, _)| is_single(*action)).take(3) {
+        progress(&format!("note: only one row has the action {name:?}; check its spelling"));
+    }
 }
 
 /// The index of a cell's action in `known`, which grows as needed; `None` if the cell is empty.

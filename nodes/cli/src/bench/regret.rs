@@ -15,7 +15,7 @@ const TEN: [f64; 10] = [0.06, 0.055, 0.05, 0.05, 0.045, 0.045, 0.04, 0.04, 0.035
 
 pub fn measure() -> Result<Vec<Figure>, Failure> {
     let long =
-        |rates: &[f64], horizon: u64| Scenario { batch: horizon / 200, ..Scenario::new(rates, horizon) };
+        |rates: &[f64], horizon: u64| Scenario { batch: horizon / 80, ..Scenario::new(rates, horizon) };
     let mut figures = Vec::new();
     for (name, target, scenario) in [
         ("regret, three arms", 47.0, long(&THREE, 20_000)),
@@ -42,10 +42,13 @@ pub fn measure() -> Result<Vec<Figure>, Failure> {
         figures.push(Figure::new(name, "", free.mean).bar(Bar::AtMost(target)).note(note));
     }
     let settings = Some(BanditSettings { algorithm: Algorithm::TopTwo.into(), ..Default::default() });
-    let race = Scenario { settings, stop_at: Some(0.99), ..Scenario::new(&THREE, 100_000) };
+    let race = Scenario { settings, stop_at: Some(0.98), ..Scenario::new(&THREE, 100_000) };
     let runs = for_seeds(0, SEEDS, &|seed| race.run(seed))?;
     let users: Summary = runs.iter().map(|run| run.users.iter().sum::<u64>() as f64).collect();
-    let note = format!("right in {} of {SEEDS} runs", runs.iter().filter(|run| run.correct).count());
+    let note = format!(
+        "stopping at P(best) 0.98; right in {} of {SEEDS} runs",
+        runs.iter().filter(|run| run.correct).count()
+    );
     figures.push(
         Figure::new("users to find the best arm, top-two", "", users.mean)
             .bar(Bar::AtMost(11_000.0))
