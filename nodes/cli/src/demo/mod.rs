@@ -143,8 +143,11 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
     }
     tour.screen.say(&format!("\nThe tour took {:.0} s.", started.elapsed().as_secs_f64()));
     if args.keep {
+        Box::pin(shop::start_campaign(&tour)).await?;
         tour.screen.say(&format!(
-            "Open {url}/console/, or try in another terminal:\n  export FEATUREOPS_SERVER={url}\n  \
+            "Open {url}/console/ to resolve the incident, review a campaign's generated texts,\n\
+             or edit new-checkout and see its impact under Review changes.\n\
+             In another terminal:\n  export FEATUREOPS_SERVER={url}\n  \
              featureops experiment analyze buy-button\n  featureops decision list\n  \
              featureops ask 'Which flags are stale?'\nPress Ctrl-C to stop the node and delete its data."
         ));
