@@ -104,14 +104,14 @@ class Node:
     def wait_healthy(self, *names: str, healthy: bool = True) -> None:
         wait_for(lambda: [one for one in map(self.connector, names) if one.get("healthy", False) != healthy], [])
 
-    def start_experiment(self, policy: str = "--policy fixed") -> None:
+    def start_experiment(self, policy: str = "--policy fixed", rules: str = "", start: str = "") -> None:
         self.run("metric set revenue --kind mean --direction higher")
-        self.run("flag set checkout --type string --variant a=a --variant b=b --default a --safe a")
+        self.run(f"flag set checkout --type string --variant a=a --variant b=b --default a --safe a {rules}")
         self.run(
             "experiment create checkout --flag checkout --arm a --arm b --established b "
             f"--primary-metric revenue {policy}"
         )
-        self.run("experiment start checkout")
+        self.run(f"experiment start checkout {start}")
 
     def totals(self) -> list[tuple[str, int, float]]:
         """Users and revenue per arm."""

@@ -1,0 +1,122 @@
+"""Events from the SDKs and Kafka together with Redis attributes, guardrails, bandits and the export."""
+
+import json
+import time
+import unittest
+import uuid
+from collections import Counter
+from typing import Any
+
+import export
+from servers import EXPERIMENT, Kafka, Node, Redis, Sandbox, execute, wait_for
+
+USERS = 1_000
+
+
+def report(node: Node, **events: object) -> None:
+    node.call("TrackingService/ReportActivity", environment="production", batchId=uuid.uuid4().hex, **events)
+
+
+def fetch(node: Node, user: int) -> Any:
+    """Reads the only flag as the web provider does, and returns what that provider reports."""
+    context = {"targetingKey": str(user)}
+    [flag] = node.post("ofrep/v1/evaluate/flags", context=context)["flags"]
+    return {"flag": flag["key"], "variant": flag["variant"], "context": context | flag.get("metadata", {})}
+
+
+def status(node: Node) -> Any:
+    return node.call("ExperimentService/GetExperimentStatus", name=EXPERIMENT)
+
+
+class Tracking(unittest.TestCase):
+    def setUp(self) -> None:
+        """Odd users have the plan pro, which only Redis knows."""
+        self.sandbox = self.enterContext(Sandbox())
+        redis = Redis(self.sandbox)
+        commands = "".join(f"hset user:{user} plan {('free', 'pro')[user % 2]}\n" for user in range(USERS))
+        execute("redis-cli", "-p", redis.port, stdin=f"auth hunter2\n{commands}")
+        self.settings = export.SETTINGS | {"redis.url": redis.url, "redis.attributes": "plan", "redis.timeout_ms": 1_000}
+
+    def start(self, settings: dict[str, object]) -> Node:
+        node = Node(self.sandbox, self.settings | settings)
+        node.wait_healthy("warehouse", "redis")
+        return node
+
+    def test_guardrails_see_the_attributes_that_rules_read(self) -> None:
+        kafka = Kafka(self.sandbox, "events")
+        node = self.start({"kafka.brokers": kafka.address, "kafka.topics": "events", "context_values": "zone=eu"})
+        node.run("telemetry configure --period 1s")
+        for source in ("sdk", "kafka"):
+            node.run(f"metric set {source} --kind proportion --direction lower")
+        node.run(
+            "flag set checkout --type string --variant a=a --variant b=b --default a --safe a "
+            """--rule 'plan = "pro" and zone = "eu" -> split a=50%,b=50%'"""
+        )
+        node.run("guardrail set checkout --metric sdk --metric kafka --window 360")
+        treated = [user for user in range(200) if fetch(node, user)["variant"] == "b"]
+        self.assertGreater(len(treated), 25)
+        # Another node may have served these users, so start with an empty cache.
+        node.kill()
+        node.start()
+        node.wait_healthy("redis")
+
+        def guard() -> Any:
+            return node.call("GuardrailService/GetGuard", name="environments/production/guards/checkout")["status"]
+
+        report(node, outcomes=[{"metric": "sdk", "unit": str(user), "value": 0} for user in range(200)])
+        record = {"event": "kafka", "properties": {"zone": "eu", "value": 0}}
+        record["timestamp"] = node.call("ClockService/GetClock")["clusterTime"]
+        kafka.produce("events", 0, (json.dumps(record | {"userId": user}) for user in range(200)))
+        wait_for(lambda: [round(one["events"]) for one in guard()["readings"]], [len(treated)] * 2)
+
+        def harm() -> object:
+            report(node, outcomes=[{"metric": "sdk", "unit": str(n), "value": int(n in treated)} for n in range(200)])
+            time.sleep(0.5)
+            return guard()["state"]
+
+        wait_for(harm, "rolled_back")
+
+    def test_an_in_process_evaluation_is_judged_without_redis(self) -> None:
+        node = self.start({"context_values": "zone=eu"})
+        node.start_experiment("--dimension plan --dimension zone", """--rule 'plan = "pro" -> a'""")
+        report(node, evaluations=[{"flag": "checkout", "variant": "b", "context": {"targetingKey": "1"}}])
+        self.assertEqual(node.totals(), [("a", 0, 0), ("b", 1, 0)])
+        wait_for(lambda: export.select(self.sandbox, "attributes", "exposures"), [('{"plan":"pro","zone":"eu"}',)])
+
+    def test_a_browser_trains_a_contextual_bandit_and_logs_its_propensities(self) -> None:
+        node = self.start({})
+        node.start_experiment("--policy linucb --attribute plan", start="--autonomy A5")
+        reads = [fetch(node, user) for user in range(500)]
+        buyers = [user for user in range(480) if (reads[user]["variant"] == "ab"[user % 2]) != (user % 7 == 0)]
+        report(node, evaluations=reads[:480], outcomes=[{"metric": "revenue", "unit": str(user)} for user in buyers])
+        wait_for(lambda: bool(status(node)["bandit"].get("rules")))
+        # The first 20 were fetched before there was a model.
+        report(node, evaluations=reads[480:] + [fetch(node, user) for user in range(500, 600)])
+        wait_for(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(600,)])
+        columns = "log_position, log_index, variant, attributes, round(propensity, 2)"
+        rows = export.select(self.sandbox, columns, "exposures")
+        self.assertEqual({row[4] for row in rows[:500]}, {0.5})
+        for *_, variant, attributes, propensity in rows[500:]:
+            self.assertEqual(propensity, 0.95 if (variant == "b") == ("pro" in attributes) else 0.05)
+
+    def test_a_browser_advances_a_parameter_search(self) -> None:
+        node = self.start({})
+        node.run("metric set revenue --kind mean --direction higher")
+        node.run("flag set price --type number --variant a=0.5 --default a --safe a")
+        node.run(
+            "experiment create checkout --flag price --arm a --primary-metric revenue "
+            "--policy gp --parameter x=0..1 --trials 6 --users-per-trial 100 --new-arm-cap 10000"
+        )
+        node.run("experiment start checkout --autonomy A5")
+        wait_for(lambda: bool(status(node)["bandit"].get("trials")))
+        trials, reads = len(status(node)["bandit"]["trials"]), [fetch(node, user) for user in range(800)]
+        outcomes = [{"metric": "revenue", "unit": str(user), "value": user % 5} for user in range(750)]
+        report(node, evaluations=reads[:750], outcomes=outcomes)
+        wait_for(lambda: len(status(node)["bandit"]["trials"]) > trials)
+        report(node, evaluations=reads[750:])
+        served = Counter(read["variant"] for read in reads)
+        self.assertEqual({arm: users for arm, users, _ in node.totals() if users}, served)
+        wait_for(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(800,)])
+        logged = export.select(self.sandbox, "distinct variant, propensity", "exposures")
+        self.assertEqual([variant for variant, _ in logged], sorted(served))
+        self.assertAlmostEqual(sum(propensity for _, propensity in logged), 1)
