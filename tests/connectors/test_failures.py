@@ -66,6 +66,7 @@ class Failures(unittest.TestCase):
 
         node = nodes[0]
         wait_for(lambda: node.count("kafka-in", "records"), 82_000)
+        wait_for(lambda: "incident" in {json.loads(line)["type"] for line in kafka.consume("changes")})
         wait_for(lambda: [node.count(name, "lagRecords") for name in ("kafka-in", "kafka-out", "warehouse")], [0, 0, 0])
         self.assertEqual(node.totals(), one_order_each(41_000))
         self.assertEqual(export.documented_totals(self.sandbox), node.totals())

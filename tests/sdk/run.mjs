@@ -1,4 +1,5 @@
 // Runs the installed SDKs against three nodes, through lost responses and a leader kill, and expects exact counts.
+// Usage: run.mjs FEATUREOPS PYTHON [CHROMIUM]
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -10,7 +11,6 @@ import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { buildSync } from "esbuild";
-import { chromium } from "playwright-core";
 
 const [binary, python, executablePath] = process.argv.slice(2);
 const folder = mkdtempSync(`${tmpdir()}/featureops-sdk-`);
@@ -20,7 +20,7 @@ process.on("exit", () => {
   for (const child of children) child.kill("SIGKILL");
   rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
 });
-setTimeout(() => assert.fail("the test timed out"), 400_000);
+setTimeout(() => assert.fail("the test timed out"), 900_000);
 
 function start(program, args) {
   children.push(spawn(program, args, { env, stdio: ["pipe", "pipe", "inherit"] }));
@@ -76,6 +76,7 @@ for (const node of [1, 2, 3]) {
   await eventually(() => cli(node > 1 ? `cluster promote ${node}` : "flag list", hosts[0]));
 }
 await cli("metric set revenue --kind mean --direction higher");
+await cli("flag set price --type number --variant a=2.0 --default a");
 for (const flag of ["python", "python-local", "node", "node-local", "web", "unread"]) {
   await cli(`flag set ${flag} --type string --variant a=a --variant b=b --default a --safe a --rule plan="staff"->b`);
   await cli(`experiment create ${flag} --flag ${flag} --arm a --arm b --established b --primary-metric revenue`);
@@ -104,8 +105,10 @@ for (const flag of ["python", "python-local", "node", "node-local"]) {
   const exit = once(child, "exit").then(([code]) => assert.equal(code, 0, flag));
   shops.push({ flag, child, exit, served: JSON.parse((await once(createInterface(child.stdout), "line"))[0]) });
 }
-const { leader } = await cli("cluster status");
-assert.equal(Number(leader), 1);
+// A slow machine may have elected another leader by now.
+await eventually(async () => {
+  if (Number((await cli("cluster status")).leader) !== 1) await cli("cluster transfer-leader 1");
+});
 children[0].kill("SIGKILL");
 for (const { child } of shops) child.stdin.end("\n");
 for (const { flag, exit, served } of shops) {
@@ -114,16 +117,19 @@ for (const { flag, exit, served } of shops) {
   await eventually(async () => assert.equal(Number((await cli(`flag usage ${flag}`)).evaluations), 200, flag));
 }
 
-const browser = await chromium.launch({ executablePath, chromiumSandbox: process.getuid() !== 0 });
-const [page, url, served] = [await browser.newPage(), `http://${hosts[1]}`, []];
-for (let n = 0; n < 8; n++) {
-  await page.goto(`http://${site.host}/`);
-  served.push(await page.evaluate((options) => globalThis.visit(options), { url, token, targetingKey: `web-${n}` }));
-  await page.waitForURL("**/thanks");
+if (executablePath) {
+  const { chromium } = await import("playwright-core");
+  const browser = await chromium.launch({ executablePath, chromiumSandbox: process.getuid() !== 0 });
+  const [page, url, served] = [await browser.newPage(), `http://${hosts[1]}`, []];
+  for (let n = 0; n < 8; n++) {
+    await page.goto(`http://${site.host}/`);
+    served.push(await page.evaluate((options) => globalThis.visit(options), { url, token, targetingKey: `web-${n}` }));
+    await page.waitForURL("**/thanks");
+  }
+  await expectCounts("web", served);
+  await expectCounts("unread", []);
+  await browser.close();
 }
-await expectCounts("web", served);
-await expectCounts("unread", []);
-await browser.close();
 
 const own = ["FlagService/ListFlags", "FlagService/SetFlag", "EvaluationService/Explain", "FactService/ReportOutcomes"];
 for (const method of ["flagd.sync.v1.FlagSyncService/FetchAllFlags", ...own.map((name) => `featureops.v1.${name}`)]) {

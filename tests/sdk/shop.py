@@ -21,6 +21,7 @@ api.set_provider_and_wait(provider)
 client = api.get_client()
 users = [EvaluationContext(f"{flag}-{n}", {"plan": "staff" if n < 10 else "free"}) for n in range(100)]
 served = [client.get_string_value(flag, "none", user) for user in users + users]
+assert client.get_float_value("price", 0.5, EvaluationContext("ada", {"joined": datetime.now(UTC)})) == 2
 assert provider.flush(60)
 
 unreachable = FeatureOpsProvider(f"{url}/down", max_queue=5, timeout=0)

@@ -6,8 +6,10 @@ import math
 import os
 import weakref
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import date
 from decimal import Decimal
+from functools import partial
 from typing import TypeVar
 
 from openfeature.contrib.provider.ofrep import OFREPProvider
@@ -17,6 +19,7 @@ from openfeature.flag_evaluation import FlagResolutionDetails, FlagValueType
 from openfeature.hook import Hook
 from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
 from openfeature.track import TrackingEventDetails
+from requests import Response
 
 from .reporter import Reporter
 
@@ -31,9 +34,10 @@ _providers: "weakref.WeakSet[FeatureOpsProvider]" = weakref.WeakSet()
 def _after_fork() -> None:
     for provider in _providers:
         provider._reporter.reset()
-        if isinstance(provider._evaluator, OFREPProvider):
-            # A connection shared with the parent would mix up their responses.
-            provider._evaluator.session.close()
+        for evaluator in (provider._evaluator, provider._floats):
+            if isinstance(evaluator, OFREPProvider):
+                # A connection shared with the parent would mix up their responses.
+                evaluator.session.close()
 
 
 if hasattr(os, "register_at_fork"):
@@ -52,6 +56,16 @@ _encoder = json.JSONEncoder(allow_nan=False, ensure_ascii=False, default=_plain)
 def _encode(value: object) -> str:
     # The server would reject a whole batch for one lone surrogate.
     return _encoder.encode(value).encode(errors="replace").decode()
+
+
+def _reading_floats(provider: OFREPProvider) -> OFREPProvider:
+    """The server writes 1.0 as `1`, which the official provider would reject as the value of a float flag."""
+
+    def parse_floats(response: Response, **_options: object) -> None:
+        vars(response)["json"] = partial(json.loads, response.content, parse_int=float)
+
+    provider.session.hooks["response"].append(parse_floats)
+    return provider
 
 
 class FeatureOpsProvider(AbstractProvider):
@@ -77,7 +91,9 @@ class FeatureOpsProvider(AbstractProvider):
         headers = {"authorization": f"Bearer {token.strip()}"} if token else {}
         if environment:
             headers["flagd-selector"] = f"source={environment}"
-        self._evaluator = local or OFREPProvider(url, headers_factory=lambda: headers, timeout=timeout)
+        remote = partial(OFREPProvider, url, headers_factory=lambda: headers, timeout=timeout)
+        self._evaluator = local or remote()
+        self._floats = local or _reading_floats(remote())
         self._is_local = local is not None
         self._timeout = timeout
         self._reporter = Reporter(url, environment or "production", headers, max_queue)
@@ -138,6 +154,9 @@ class FeatureOpsProvider(AbstractProvider):
         default: T,
         context: EvaluationContext | None,
     ) -> FlagResolutionDetails[T]:
+        if context and not self._is_local:
+            # OpenFeature allows dates in a context, but the official provider cannot encode them.
+            context = replace(context, attributes=json.loads(_encode(dict(context.attributes))))
         variant = None
         try:
             details = resolve(flag, default, context)
@@ -187,7 +206,7 @@ class FeatureOpsProvider(AbstractProvider):
     def resolve_float_details(
         self, flag_key: str, default_value: float, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[float]:
-        return self._resolve(self._evaluator.resolve_float_details, flag_key, default_value, evaluation_context)
+        return self._resolve(self._floats.resolve_float_details, flag_key, default_value, evaluation_context)
 
     def resolve_object_details(
         self, flag_key: str, default_value: Object, evaluation_context: EvaluationContext | None = None
