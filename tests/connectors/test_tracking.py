@@ -108,15 +108,18 @@ class Tracking(unittest.TestCase):
             "--policy gp --parameter x=0..1 --trials 6 --users-per-trial 100 --new-arm-cap 10000"
         )
         node.run("experiment start checkout --autonomy A5")
+        # The first user gets control and starts the first round.
+        report(node, evaluations=[fetch(node, USERS)])
         wait_for(lambda: bool(status(node)["bandit"].get("trials")))
         trials, reads = len(status(node)["bandit"]["trials"]), [fetch(node, user) for user in range(800)]
         outcomes = [{"metric": "revenue", "unit": str(user), "value": user % 5} for user in range(750)]
         report(node, evaluations=reads[:750], outcomes=outcomes)
         wait_for(lambda: len(status(node)["bandit"]["trials"]) > trials)
         report(node, evaluations=reads[750:])
-        served = Counter(read["variant"] for read in reads)
+        served = Counter(read["variant"] for read in reads) + Counter("a")
         self.assertEqual({arm: users for arm, users, _ in node.totals() if users}, served)
-        wait_for(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(800,)])
+        wait_for(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(801,)])
         logged = export.select(self.sandbox, "distinct variant, propensity", "exposures")
+        logged.remove(("a", 1))
         self.assertEqual([variant for variant, _ in logged], sorted(served))
         self.assertAlmostEqual(sum(propensity for _, propensity in logged), 1)
