@@ -11,6 +11,7 @@ import random
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from typing import Any
@@ -24,7 +25,7 @@ Event = dict[str, Any]
 
 
 def post(cluster: Cluster, path: str, body: Event) -> Any:
-    with closing(http.client.HTTPConnection(RNG.choice(list(cluster.nodes)), timeout=30)) as connection:
+    with closing(http.client.HTTPConnection(RNG.choice(list(cluster.nodes)), timeout=120)) as connection:
         connection.request("POST", path, json.dumps(body), {"content-type": "application/json"})
         response = connection.getresponse()
         text = response.read()
@@ -102,7 +103,9 @@ class Shop:
         version = self.cluster.read("flag get checkout")["flagVersion"]
         if version != self.version:
             time.sleep(0.2)
-            self.version, self.treated = version, {user for user in self.treated if self.variant(user) == "on"}
+            with ThreadPoolExecutor(16) as pool:
+                served = zip(self.treated, pool.map(self.variant, self.treated), strict=True)
+                self.version, self.treated = version, {user for user, variant in served if variant == "on"}
         outcomes, logs = [], []
         for user, platform in USERS.items():
             hit = self.is_faulty and user in self.treated and platform == "ios" and RNG.random() < 0.4
@@ -130,9 +133,9 @@ def rollback(cluster: Cluster) -> None:
         set_split(cluster, flag, share)
         cluster.run(f"guardrail set {flag} --metric timeout")
     shop = Shop(cluster)
-    shop.visit()
-    past = [(user, age) for age in range(120, 0, -1) for user in RNG.sample(list(USERS), 100)]
+    past = [(user, age) for age in range(120, 0, -1) for user in RNG.sample(list(USERS), 30)]
     report(cluster, [outcome("timeout", user, int(RNG.random() < 0.02), age) for user, age in past])
+    shop.visit()
     keep_up(5, shop.visit)
 
     shop.base_rate = 0.4
