@@ -52,15 +52,10 @@ impl<'a> Evidence<'a> {
             serving: models::serving(state, Kind::Stale),
             hidden_clients: read::hidden_clients(state, environment),
             tracked_since_day: read::tracked_since_day(state),
-            owner_active_ms: BTreeMap::new(),
+            owner_active_ms: owner_activity(state, environment),
             code: v1::CodeScan::default(),
             oldest_scan: None,
         });
-        // An archive is the outcome that the model predicts, so it must not count as activity.
-        for flag in flags(replica, environment, "").filter(|flag| !flag.owner.is_empty() && !flag.archived) {
-            let active_ms = evidence.owner_active_ms.entry(flag.owner).or_default();
-            *active_ms = millis(flag.update_time).max(*active_ms);
-        }
         let next =
             |after: &str| replica.read(|state| state.stored_in::<v1::CodeScan>(environment, after).next());
         for scan in std::iter::successors(next(""), |last| next(&last.id)) {
@@ -259,6 +254,18 @@ impl<'a> Evidence<'a> {
         while report.encoded_len() > StaleReport::MAX_BYTES && report.flags.pop().is_some() {}
         Ok(report)
     }
+}
+
+fn owner_activity(state: &State, environment: &str) -> BTreeMap<String, i64> {
+    let mut latest: BTreeMap<&str, i64> = BTreeMap::new();
+    // An archive is the outcome that the model predicts, so it must not count as activity.
+    for record in state.environment_flags(environment).filter(|record| !record.archived) {
+        if let Some(flag) = record.definition.as_ref().filter(|flag| !flag.owner.is_empty()) {
+            let active_ms = latest.entry(flag.owner.as_str()).or_default();
+            *active_ms = record.update_ms.max(*active_ms);
+        }
+    }
+    latest.into_iter().map(|(owner, active_ms)| (owner.to_owned(), active_ms)).collect()
 }
 
 pub(super) fn action_of(action: cleanup_decision::Action) -> Action {
