@@ -371,16 +371,16 @@ NAME                     VALUE
 on.lift                   0.05
 on.lift.interval  [0.01, 0.09]
 
-Bounds that held
+Limits that applied
 - control floor 10 %
 
-Considered and not done
+Alternatives considered
 WEIGHTS      WHY NOT
 75 % / 25 %  keeps losing conversions
 
 What you can do
-revert it:    featureops decision revert 12 --note ...  (restores the allocation and the learner's record before it)
-doubt it:     featureops decision explain 12; featureops decision replay 12
+revert it:    featureops decision revert 12 --note ...  (restores the previous traffic split and policy state)
+check it:     featureops decision explain 12; featureops decision replay 12
 ";
         assert_eq!(page.into_text(), expected);
     }
