@@ -134,7 +134,7 @@ fn what_cannot_be_kept_is_refused_with_its_path() {
         (r#"{"flags": 3}"#, "flags 'a number': flags must be an object by key"),
         (r#"{"flags": {"a": 3}}"#, "flags.a 'a number': a flag must be an object"),
         (r#"{"flags": {"a b": {}}}"#, "flags.a b 'a b': a flag's key must have 1 to 128 letters"),
-        (r#"{"flags": {"a/b": {}}}"#, "flags.a/b 'a/b': a flag's key has"),
+        (r#"{"flags": {"a/b": {}}}"#, "flags.a/b 'a/b': a flag's key must have"),
         (r#"{"flags": {"": {}}}"#, "flags. '': a flag's key must have"),
         (
             &flag(r#""variants": {"a": 1}, "defaultVariant": "b""#),

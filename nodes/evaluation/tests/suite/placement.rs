@@ -81,7 +81,7 @@ fn an_explanation_names_the_slots() {
         evaluate(&snapshot(&flag(|_| {})), ENVIRONMENT, FLAG, &Context::new(context), 0).assignment.is_some()
     });
     let told = lines(&flag(|_| {}), &member.unwrap());
-    assert!(told[0].starts_with("layer page: slot ") && told[0].ends_with(" of 10,000 is the experiment's"));
+    assert!(told[0].starts_with("layer page: slot ") && told[0].ends_with(" of 10,000 is in the experiment"));
     assert!(told[1].ends_with("of which 500 are held out: not held out") && told[2].starts_with("bucket: "));
 
     let nobody = flag(|given| given.slots.clear());
