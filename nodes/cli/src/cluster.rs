@@ -436,7 +436,7 @@ fn members(page: &mut Page, cluster: &Cluster) {
         page.line(
             Tone::Faint,
             format!(
-                "node {} is a follower; for BEHIND, HEARD and most faults, query the leader, node {}",
+                "node {} is a follower; for BEHIND, HEARD and most faults, query node {}",
                 cluster.node, cluster.leader
             ),
         );

@@ -57,7 +57,7 @@ fn assert_opens_and_upgrades(site: &Site) {
     let mut changed = Vec::new();
     for (command, answer) in READS.lines().zip(ANSWERS.lines()) {
         let now = line.json(0, &command.split(' ').collect::<Vec<_>>());
-        // This step of `flag explain` is display text, not stored data, and has been reworded.
+        // This step of `segment test` is display text, not stored data, and has been reworded.
         let answer = answer.replace("in it: the unit is on its list", "member: the unit is on the list");
         changed.extend(differences(command, &serde_json::from_str(&answer).unwrap(), &now));
     }
