@@ -532,7 +532,7 @@ mod tests {
             let method = path.rsplit('/').next().unwrap();
             let reads = [
                 "Get", "List", "Watch", "Tail", "Verify", "Export", "Test", "Explain", "Replay", "Analyze",
-                "Check",
+                "Check", "Ask", "Search", "Find", "Design", "Generate",
             ];
             let evaluates = path.contains("valuation") || path.contains("sync");
             let is_read = evaluates || reads.iter().any(|read| method.starts_with(read));

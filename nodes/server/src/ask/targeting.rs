@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn rules_are_edited_in_place_and_exclusions_are_kept() {
         let parser = Parser::new(corpus::catalog().unwrap());
-        let (blocked, pro) = (r#"country = "FR" -> off"#, r#"plan = "pro" -> off=90%,on=10%"#);
+        let (blocked, pro) = (r#"country = "FR" -> off"#, r#"plan = "pro" -> split off=90%,on=10%"#);
         let rules = |texts: &[&str]| -> Vec<Rule> {
             texts.iter().map(|text| parse_rule(text, "r").unwrap()).collect()
         };
@@ -319,8 +319,12 @@ mod tests {
             ..Flag::default()
         };
         for (text, default, expected) in [
-            ("set dark-mode to 50%", "off", vec![blocked, r#"plan = "pro" -> off=50%,on=50%"#]),
-            ("enable dark-mode for 5% of all users", "off", vec![blocked, pro, "always -> on=5%,off=95%"]),
+            ("set dark-mode to 50%", "off", vec![blocked, r#"plan = "pro" -> split off=50%,on=50%"#]),
+            (
+                "enable dark-mode for 5% of all users",
+                "off",
+                vec![blocked, pro, "always -> split on=5%,off=95%"],
+            ),
             ("enable dark-mode on iOS", "off", vec![blocked, r#"platform = "ios" -> on"#, pro]),
             ("enable dark-mode only on iOS", "off", vec![blocked, r#"platform = "ios" -> on"#]),
             ("disable dark-mode on iOS", "off", vec![r#"platform = "ios" -> off"#, blocked, pro]),
