@@ -18,7 +18,6 @@ from typing import Any
 import grpc
 import prometheus_client
 from local_cluster import LocalCluster, free_address, spawn, wait_for
-from opentelemetry.logs import SeverityNumber
 from opentelemetry.exporter.otlp.proto.grpc.log_exporter import (
     OTLPLogExporter as GrpcLogs,
 )
@@ -38,6 +37,7 @@ from opentelemetry.exporter.otlp.proto.http.metric_exporter import (
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import (
     OTLPSpanExporter as HttpSpans,
 )
+from opentelemetry.logs import SeverityNumber
 from opentelemetry.sdk.logs import LoggerProvider
 from opentelemetry.sdk.logs.export import BatchLogRecordProcessor
 from opentelemetry.sdk.metrics import MeterProvider
