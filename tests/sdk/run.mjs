@@ -1,5 +1,5 @@
-// Runs the installed SDKs against three nodes, through lost responses and a leader kill, and expects exact counts.
-// Usage: run.mjs FEATUREOPS PYTHON [CHROMIUM]
+// Runs the installed SDKs through lost responses and, on three nodes, a leader kill, and expects exact counts.
+// Usage: run.mjs FEATUREOPS 1|3 PYTHON [CHROMIUM]
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -12,7 +12,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { buildSync } from "esbuild";
 
-const [binary, python, executablePath] = process.argv.slice(2);
+const [binary, size, python, executablePath] = process.argv.slice(2);
+const nodes = size === "3" ? [1, 2, 3] : [1];
 const folder = mkdtempSync(`${tmpdir()}/featureops-sdk-`);
 const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("FEATUREOPS_")));
 const children = [];
@@ -46,6 +47,7 @@ async function eventually(check) {
 
 const reserved = await Promise.all(Array.from({ length: 6 }, () => listen()));
 const hosts = reserved.map((server) => server.close().host);
+if (nodes.length === 1) hosts.fill(hosts[0], 1, 3);
 async function cli(line, host = hosts[1]) {
   const { stdout } = await promisify(execFile)(binary, `--server ${host} ${line} -o json`.split(" "), { env });
   return JSON.parse(stdout);
@@ -69,7 +71,7 @@ const site = await listen((request, response) =>
   response.end(request.url === "/page.js" ? bundle : '<!doctype html><script src="/page.js"></script>'),
 );
 
-for (const node of [1, 2, 3]) {
+for (const node of nodes) {
   const join = node > 1 ? ` --join ${hosts[3]}` : "";
   const line = `serve --data ${folder}/${node} --node ${node} --listen ${hosts[node - 1]} --peer-listen ${hosts[node + 2]}`;
   start(binary, `${line}${join} --set log_filter=error --cors-origin http://${site.host}`.split(" "));
@@ -105,11 +107,13 @@ for (const flag of ["python", "python-local", "node", "node-local"]) {
   const exit = once(child, "exit").then(([code]) => assert.equal(code, 0, flag));
   shops.push({ flag, child, exit, served: JSON.parse((await once(createInterface(child.stdout), "line"))[0]) });
 }
-// A slow machine may have elected another leader by now.
-await eventually(async () => {
-  if (Number((await cli("cluster status")).leader) !== 1) await cli("cluster transfer-leader 1");
-});
-children[0].kill("SIGKILL");
+if (nodes.length > 1) {
+  // A slow machine may have elected another leader by now.
+  await eventually(async () => {
+    if (Number((await cli("cluster status")).leader) !== 1) await cli("cluster transfer-leader 1");
+  });
+  children[0].kill("SIGKILL");
+}
 for (const { child } of shops) child.stdin.end("\n");
 for (const { flag, exit, served } of shops) {
   await exit;
@@ -134,6 +138,6 @@ if (executablePath) {
 const own = ["FlagService/ListFlags", "FlagService/SetFlag", "EvaluationService/Explain", "FactService/ReportOutcomes"];
 for (const method of ["flagd.sync.v1.FlagSyncService/FetchAllFlags", ...own.map((name) => `featureops.v1.${name}`)]) {
   const headers = { "content-type": "application/json", authorization: `Bearer ${token}` };
-  assert.equal((await fetch(`${url}/${method}`, { method: "POST", headers, body: "{}" })).status, 403, method);
+  assert.equal((await fetch(`http://${hosts[1]}/${method}`, { method: "POST", headers, body: "{}" })).status, 403, method);
 }
 process.exit(0);
