@@ -12,7 +12,7 @@ pub const HORIZON: u32 = 15;
 
 pub type Features = [f64; 9];
 
-pub const WEIGHTS: Features = [2.529, 0.543, 0.046, -0.393, 0.604, 3.726, 0.275, -1.586, -2.706];
+pub const WEIGHTS: Features = [1.929, 0.547, 0.059, -0.330, 0.902, 3.799, 0.281, -1.660, -2.661];
 
 /// `progress` is the largest e-value as a share of the rollback threshold. `projected` is the largest forecast
 /// excess over the margin and `drift` the steepest slope, both in standard errors. `noise` is the variance between the arms

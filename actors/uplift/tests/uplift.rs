@@ -45,7 +45,7 @@ fn synthetic_effects_are_recovered() {
     for (mode, target) in [(Mode::Confounded, 0.17), (Mode::Randomized, 0.28)] {
         let seeds = count(1, 10);
         let error = |seed| {
-            let (data, effects) = generate(mode, count(2_500, 5_000), seed);
+            let (data, effects) = generate(mode, 5_000, seed);
             let found = run(&data);
             let warns = found.report.notes.iter().any(|note| note.contains("predict the arm"));
             assert_eq!(warns, mode == Mode::Confounded);

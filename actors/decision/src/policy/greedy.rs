@@ -4,7 +4,7 @@ use featureops_proto::v1;
 
 use super::bandit::largest;
 use super::engine::{Evidence, Hold, Policy, Proposal, direction, users};
-use super::sampling::{EXPLORATION, warm_posteriors};
+use super::sampling::{EXPLORATION, steady_posteriors};
 use crate::moments::metric_of;
 
 const EPSILON: f64 = 0.1;
@@ -21,7 +21,7 @@ impl Policy for EpsilonGreedy {
     }
 
     fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
-        let (posteriors, sign) = (warm_posteriors(evidence)?, direction(evidence.inputs));
+        let (posteriors, sign) = (steady_posteriors(evidence)?, direction(evidence.inputs));
         let best = largest(posteriors.iter().map(|posterior| sign * posterior.mean()));
         let shares: Vec<f64> = (0..posteriors.len()).map(|arm| f64::from(arm == best)).collect();
         Ok(evidence.explore(&shares, EPSILON, "serve the arm with the best estimate"))
@@ -45,7 +45,7 @@ impl Policy for Ucb {
     }
 
     fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
-        let (inputs, posteriors) = (evidence.inputs, warm_posteriors(evidence)?);
+        let (inputs, posteriors) = (evidence.inputs, steady_posteriors(evidence)?);
         let proportion = metric_of(inputs, v1::Role::Primary)?.kind() == v1::metric::Kind::Proportion;
         let counts: Vec<f64> = (0..posteriors.len()).map(|arm| users(inputs, arm).max(1) as f64).collect();
         let total: f64 = counts.iter().sum();

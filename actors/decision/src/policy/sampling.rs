@@ -97,6 +97,21 @@ pub(super) fn warm_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>,
     Ok(posteriors)
 }
 
+/// The posteriors over all cohorts together while no conversion rate moves, and the warm ones otherwise.
+/// An index policy gives most cohorts to one arm, so estimates within cohorts would hardly improve.
+pub(super) fn steady_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>, Hold> {
+    let (inputs, warm) = (evidence.inputs, warm_posteriors(evidence)?);
+    if evidence.beliefs()?.needs_evidence || !evidence.settings.priors.is_empty() {
+        return Ok(warm);
+    }
+    let table = table(inputs, metric_of(inputs, v1::Role::Primary)?, Scope::Learner)?;
+    if [1.0, -1.0].into_iter().any(|sign| decline(&table, sign).is_some()) {
+        return Ok(warm);
+    }
+    let pooled = Table { strata: vec![arm_totals(&table)], ..table };
+    Ok(thompson::posteriors(&pooled, inputs.learner.as_ref())?.unwrap_or(warm))
+}
+
 /// P(best) for a conversion rate when no promotion is waiting for evidence.
 fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
     let (inputs, sign) = (evidence.inputs, direction(evidence.inputs));

@@ -32,6 +32,7 @@ fn branin_is_solved_in_thirty_evaluations() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_noisy_peak_is_found() {
     let rate = |x: f64| 0.05 + 0.15 * (-((x - 65.0) / 25.0).powi(2)).exp();
     let near = (0..8).filter(|seed| {

@@ -152,14 +152,19 @@ proptest! {
 /// Depth and length far beyond what the transport lets in.
 #[test]
 fn deep_and_long_inputs_are_answered() {
-    let mut deep = Value::from(1.0);
-    for level in 0..5_000 {
-        deep = if level % 2 == 0 { Value::from(vec![deep]) } else { generated::object([("account", deep)]) };
-    }
+    // Neither cloned nor dropped: both recurse in prost, and overflow the stack of an unoptimized build.
+    let deep = || {
+        let mut deep = Value::from(1.0);
+        for level in 0..5_000 {
+            deep =
+                if level % 2 == 0 { Value::from(vec![deep]) } else { generated::object([("account", deep)]) };
+        }
+        deep
+    };
     let long = "x".repeat(4 << 20);
     let attributes = Struct {
         fields: [
-            ("account".to_owned(), deep.clone()),
+            ("account".to_owned(), deep()),
             ("targetingKey".to_owned(), Value::from(long.as_str())),
             (long.clone(), Value::from(true)),
         ]
@@ -190,9 +195,10 @@ fn deep_and_long_inputs_are_answered() {
     let _ = evaluate(&snapshot, &long, &long, &Context::new(&attributes), 0);
 
     let refused =
-        Flag { variants: [("a".to_owned(), generated::object([("account", deep)]))].into(), ..flag };
+        Flag { variants: [("a".to_owned(), generated::object([("account", deep())]))].into(), ..flag };
     assert_eq!(
         check(&refused, &featureops_proto::v1::Environment::default()).unwrap_err().path,
         "variants[a]"
     );
+    std::mem::forget((attributes, refused));
 }

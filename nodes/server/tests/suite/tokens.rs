@@ -194,7 +194,7 @@ async fn roles_are_what_they_say() {
     for lesser in [&viewer, &app] {
         let status = set_as(lesser).await.unwrap_err();
         assert_eq!((status.code(), reason(&status).as_str()), (Code::PermissionDenied, "ROLE_MISSING"));
-        assert!(status.message().contains("takes edit"), "{}", status.message());
+        assert!(status.message().contains("needs edit"), "{}", status.message());
     }
     assert_eq!(list(&world, &app).await.unwrap_err().code(), Code::PermissionDenied);
     let ask = async |secret: &str| {
