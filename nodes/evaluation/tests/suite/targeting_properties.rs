@@ -330,4 +330,6 @@ fn a_hostile_context_costs_no_more_than_the_budget() {
     ] {
         let _ = apply(rule, &environment, "flag", &context, 0);
     }
+    // Dropping recurses in prost, and overflows the stack of an unoptimized build.
+    std::mem::forget(attributes);
 }
