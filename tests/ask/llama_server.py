@@ -21,7 +21,7 @@ def main(model: str) -> None:
         wait_for("llama-server", lambda: is_up(f"{url}/health"), 300)
         node.ask("create a flag called dark-mode")
         before = node.flags()
-        for text in ["bestow dark mode upon 10% of users", "nuke dark mode from orbit", "should we kill dark mode?"]:
+        for text in ["bestow dark mode on 10% of users", "nuke dark mode from orbit", "should we kill dark mode?"]:
             response = node.call("AskService/Ask", parent=PARENT, text=text)
             print(text, "=>", response["intent"], response["notes"])
             note = response["notes"][0]

@@ -8,7 +8,7 @@ from typing import Any
 
 from node import Node, http_server, serve
 
-REQUEST = "bestow dark mode upon 10% of users"
+REQUEST = "bestow dark mode on 10% of users"
 INTENT: dict[str, Any] = {
     "action": "enable",
     "flag": "dark-mode",

@@ -179,7 +179,6 @@ def rollback(cluster: Cluster) -> None:
 def experiments(cluster: Cluster) -> None:
     """More requests at equal latency do not trip. A slow tail does, as do errors after the attribution window."""
     cluster.run("metric set purchase --kind proportion --direction higher")
-    arms = {user: RNG.choice(("off", "on")) for user in USERS}
     for key, kind, option in (("busy", "mean", ""), ("tail", "mean", ":p99"), ("late", "proportion", ":rate")):
         cluster.run(f"metric set {key} --kind {kind} --direction lower --window {'1m' if key == 'late' else '1d'}")
         cluster.run(f"flag set {key} {BOOLEAN} --default off")
@@ -188,19 +187,29 @@ def experiments(cluster: Cluster) -> None:
             f"--primary-metric purchase --guardrail {key}{option}"
         )
         cluster.run(f"experiment start {key}")
+
+    def served(user: str) -> dict[str, str]:
+        answer = call(cluster, "EvaluationService/EvaluateAll", context={"targetingKey": user}, noExposure=True)
+        return {one["flag"]: one["variant"] for one in answer["evaluations"] if one["reason"] == "SPLIT"}
+
+    # After a step down, users are attributed by their bucket, so they must start in the arm that it gives them.
+    repeat_until("the start", lambda: all(len(served("probe")) == 3 for _ in range(30)), lambda: time.sleep(0.2))
+    with ThreadPoolExecutor(8) as pool:
+        arms = dict(zip(USERS, pool.map(served, USERS), strict=True))
+    for key in ("busy", "tail", "late"):
         exposures = [
-            {"experiment": key, "unit": user, "variant": arm, "eventTime": ago(3_600)} for user, arm in arms.items()
+            {"experiment": key, "unit": user, "variant": arm[key], "eventTime": ago(3_600)} for user, arm in arms.items()
         ]
         assert call(cluster, "FactService/ReportExposures", exposures=exposures)["counted"] == len(USERS)
 
     def visit() -> None:
         outcomes = []
         for user, arm in arms.items():
-            treated = arm == "on"
-            outcomes += [outcome("busy", user, RNG.uniform(80, 120)) for _ in range(2 if treated else 1)]
+            treated = arm["tail"] == "on"
+            outcomes += [outcome("busy", user, RNG.uniform(80, 120)) for _ in range(2 if arm["busy"] == "on" else 1)]
             is_slow = treated and RNG.random() < 0.05
             outcomes.append(outcome("tail", user, 500 if is_slow else RNG.uniform(80, 120) - 20 * treated))
-            outcomes += [outcome("late", user, 1)] * treated
+            outcomes += [outcome("late", user, 1)] * (arm["late"] == "on")
         report(cluster, outcomes)
         time.sleep(0.5)
 
@@ -287,7 +296,13 @@ def main(binary: str, names: list[str]) -> None:
         with ExitStack() as stack:
             cluster = Cluster(binary, stack)
             cluster.run("telemetry configure --period 1s")
-            scenarios[name](cluster)
+            try:
+                scenarios[name](cluster)
+            except (AssertionError, TimeoutError):
+                for guard in cluster.read("guardrail list").get("guards", []):
+                    print(cluster.run(f"guardrail get {guard['name'].rsplit('/', 1)[1]}"))
+                print(cluster.run("decision list"), cluster.run("incident list"))
+                raise
         print(f"{name}: passed")
 
 

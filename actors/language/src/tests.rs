@@ -137,7 +137,7 @@ fn names_follow_the_environment() {
 #[test]
 fn a_model_cannot_depart_from_the_sentence() {
     let parser = parser();
-    let text = "bestow dark mode upon 10% of premium users";
+    let text = "bestow dark mode on 10% of premium users";
     let reply = json!({"action": "enable", "flag": "dark-mode", "percent": 10, "hours": null, "query": "",
         "audience": [{"attribute": "plan", "values": ["premium"]}]});
     assert!(parser.parse(text).unwrap_err().is_wording);

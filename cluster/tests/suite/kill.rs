@@ -59,7 +59,11 @@ fn nothing_acknowledged_is_lost() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_str().unwrap().to_owned();
     let mut acknowledged: Vec<String> = Vec::new();
-    for round in 0..ROUNDS {
+    for round in 0..3 * ROUNDS {
+        // A slow machine gets more and longer rounds.
+        if round >= ROUNDS && acknowledged.len() > 100 {
+            break;
+        }
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--ignored", "--exact", "kill::victim", "--nocapture"])
             .env(FOLDER, &path)

@@ -328,7 +328,7 @@ fn a_hostile_context_costs_no_more_than_the_budget() {
         r#"{"merge": [{"var": "deep"}, {"var": "deep"}]}"#,
         r#"{"map": [{"var": "deep"}, {"cat": {"var": ""}}]}"#,
     ] {
-        let _ = apply(rule, &environment, "flag", &context, 0);
+        std::mem::forget(apply(rule, &environment, "flag", &context, 0));
     }
     // Dropping recurses in prost, and overflows the stack of an unoptimized build.
     std::mem::forget(attributes);
