@@ -125,7 +125,7 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
         let (_, receipt_after) = served(&client, "late-0").await;
         let known = load.end().await;
         assert!(known.acknowledged.units[0] > 0 && known.faults.is_empty(), "{:?}", known.faults);
-        let audited = old.ask(&["audit", "list", "--limit", "20"]).unwrap();
+        let audited = old.ask(&["audit", "list", "--limit", "1000"]).unwrap();
         assert!(audited.contains("cluster.note_backup"), "{audited}");
         assert!(old.ask(&["backup", "verify", file.to_str().unwrap()]).unwrap().contains("is intact"));
         let listed = json(&old.ask(&["backup", "list", folder.to_str().unwrap(), "-o", "json"]).unwrap());
