@@ -202,7 +202,16 @@ def experiments(cluster: Cluster) -> None:
         ]
         assert call(cluster, "FactService/ReportExposures", exposures=exposures)["counted"] == len(USERS)
 
+    seen = 0
+
     def visit() -> None:
+        nonlocal seen
+        if (made := len(decisions(cluster, "tail"))) > seen:
+            # Users whom a step down moves to control stop being slow.
+            seen = made
+            time.sleep(0.5)
+            for user in [user for user, arm in arms.items() if arm["tail"] == "on"]:
+                arms[user] |= served(user)
         outcomes = []
         for user, arm in arms.items():
             treated = arm["tail"] == "on"
