@@ -129,6 +129,8 @@ def main(binary: str) -> None:
     with ExitStack() as stack:
         cluster = Cluster(binary, stack)
         cluster.run("metric set purchase --kind proportion --direction higher")
+        # The version that the Python provider implements.
+        cluster.run("environment set --fractional 3")
         tree = personalize(cluster, "tree", kill=False)
         evaluate_in_process(tree)
         cluster.run(f"decision revert {tree.replay()[-1]}")
