@@ -179,7 +179,7 @@ fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is
         same_private(&first.data, &third.data, "peer.key");
         // Its certificate ends soon: it says so itself, and so do those that dial it.
         until("soon", || says(&first).contains(&format!("that of {address} expires"))).await;
-        assert!(says(&third).contains("this node's ends"), "{}", says(&third));
+        assert!(says(&third).contains("this node's expires"), "{}", says(&third));
 
         // New files in their place are taken on SIGHUP, without a restart.
         authority.sign("three", 200);
