@@ -13,7 +13,7 @@ use super::analyze::print_value;
 use super::failure::Failure;
 use super::memory;
 use super::page::{Cell, Page, Tone};
-use super::render::{count_text, number_text, part_text};
+use super::render::{count_text, number_text, parse_fraction, part_text};
 use super::session::Session;
 use super::settings::{GlobalArgs, Output, Settings};
 
@@ -49,8 +49,9 @@ pub enum DesignCommand {
 
 #[derive(Debug, Args)]
 pub struct EffectArgs {
-    /// Baseline conversion rate, such as 0.05.
+    /// Baseline conversion rate, such as 0.05 or 5%.
     #[arg(long, value_name = "SHARE", conflicts_with_all = ["mean", "sd"], required_unless_present = "mean")]
+    #[arg(value_parser = parse_fraction)]
     baseline: Option<f64>,
     /// Baseline mean.
     #[arg(long, value_name = "MEAN", requires = "sd", allow_hyphen_values = true)]
@@ -58,8 +59,8 @@ pub struct EffectArgs {
     /// Standard deviation per unit.
     #[arg(long, value_name = "SD", requires = "mean")]
     sd: Option<f64>,
-    /// Minimum detectable effect, as a relative lift.
-    #[arg(long, value_name = "LIFT", allow_hyphen_values = true)]
+    /// Minimum detectable effect, as a relative lift: 0.05 or 5%.
+    #[arg(long, value_name = "LIFT", allow_hyphen_values = true, value_parser = parse_fraction)]
     lift: f64,
     /// Two-sided significance level.
     #[arg(long, default_value_t = 0.05)]
@@ -80,7 +81,7 @@ pub struct SizeArgs {
     #[command(flatten)]
     effect: EffectArgs,
     /// Probability of detecting the effect.
-    #[arg(long, default_value_t = 0.8)]
+    #[arg(long, default_value_t = 0.8, value_parser = parse_fraction)]
     power: f64,
 }
 

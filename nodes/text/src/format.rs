@@ -66,6 +66,18 @@ pub fn basis_points_of_percent(percent: f64) -> f64 {
     if (scaled - scaled.round()).abs() < 1e-6 { scaled.round() } else { scaled }
 }
 
+/// Parses a fraction, written as `0.05` or `5%`.
+///
+/// # Errors
+/// The text is neither.
+pub fn parse_fraction(text: &str) -> Result<f64, String> {
+    let (number, divisor) = text.strip_suffix('%').map_or((text, 1.0), |percent| (percent, 100.0));
+    match number.trim().parse::<f64>() {
+        Ok(number) => Ok(number / divisor),
+        Err(_) => Err("expected a fraction or a percentage, e.g. 0.05 or 5%".to_owned()),
+    }
+}
+
 /// A relative change as a signed percentage: 0.0123 → `+1.23 %`; what rounds to nothing has no sign of less.
 #[must_use]
 pub fn percent_text(fraction: f64) -> String {
@@ -108,6 +120,16 @@ pub fn word_of(name: &str, prefix: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fraction_may_be_a_percentage() {
+        for text in ["0.05", ".05", "5%", "5 %"] {
+            assert_eq!(parse_fraction(text), Ok(0.05), "{text}");
+        }
+        for text in ["", "%", "5%%", "five"] {
+            assert!(parse_fraction(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn numbers_read_well() {

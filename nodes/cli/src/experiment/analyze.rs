@@ -10,7 +10,7 @@ use crate::analyze::show::table;
 use crate::analyze::{only_where_used, p_text, parse_prior};
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
-use crate::render::{count_text, digits, key_of, part_text, shell_word, word_of};
+use crate::render::{count_text, digits, key_of, parse_fraction, part_text, shell_word, word_of};
 use crate::session::Session;
 use featureops_api::rpc::insights_client::InsightsClient;
 use featureops_server::insights::message::{days_text, metrics_of, report_of};
@@ -48,8 +48,8 @@ pub struct AnalyzeArgs {
     /// Significance level; 0.05 gives 95% confidence intervals.
     #[arg(long, default_value_t = 0.05)]
     alpha: f64,
-    /// Minimum detectable effect, as a relative lift.
-    #[arg(long, value_name = "LIFT", default_value_t = 0.02)]
+    /// Minimum detectable effect, as a relative lift: 0.05 or 5%.
+    #[arg(long, value_name = "LIFT", default_value_t = 0.02, value_parser = parse_fraction)]
     mde: f64,
     /// Planned sample size of control and one treatment together [default: from the experiment].
     #[arg(long, value_name = "UNITS")]

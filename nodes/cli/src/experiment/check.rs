@@ -6,7 +6,7 @@ use featureops_proto::v1;
 
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
-use crate::render::{count_text, key_of};
+use crate::render::{count_text, key_of, parse_fraction};
 use crate::session::Session;
 use featureops_api::rpc::insights_client::InsightsClient;
 use featureops_server::insights::message::days_text;
@@ -19,8 +19,8 @@ use featureops_server::insights::message::days_text;
 The findings are advisory and do not prevent a start.")]
 pub struct CheckArgs {
     key: String,
-    /// Minimum detectable effect, as a relative lift.
-    #[arg(long, value_name = "LIFT", default_value_t = 0.02)]
+    /// Minimum detectable effect, as a relative lift: 0.05 or 5%.
+    #[arg(long, value_name = "LIFT", default_value_t = 0.02, value_parser = parse_fraction)]
     mde: f64,
 }
 
