@@ -340,19 +340,8 @@ fn describe(page: &mut Page, cluster: &Cluster) {
         leader => format!("node {leader}, term {}", cluster.term),
     };
     let name = if cluster.cluster.is_empty() { "none yet" } else { &cluster.cluster };
-    page.facts([
-        ("cluster", name.to_owned()),
-        ("answered by", format!("node {}", cluster.node)),
-        ("leader", leader),
-        (
-            "log",
-            format!(
-                "{} entries, {} applied",
-                count_text(cluster.last_index),
-                count_text(cluster.applied_index)
-            ),
-        ),
-    ]);
+    let log =
+        format!("{} entries, {} applied", count_text(cluster.last_index), count_text(cluster.applied_index));
     let mut owners = format!("{} running experiments", count_text(u64::from(cluster.experiments)));
     if cluster.unowned > 0 {
         owners.push_str(&format!(", {} without an owner", count_text(u64::from(cluster.unowned))));
@@ -361,7 +350,13 @@ fn describe(page: &mut Page, cluster: &Cluster) {
         let misplaced = count_text(u64::from(cluster.misplaced));
         owners.push_str(&format!(", {misplaced} being rebalanced"));
     }
-    page.facts([("owners", owners)]);
+    page.facts([
+        ("cluster", name.to_owned()),
+        ("answered by", format!("node {}", cluster.node)),
+        ("leader", leader),
+        ("log", log),
+        ("owners", owners),
+    ]);
     if !cluster.digest.is_empty() {
         let position = count_text(cluster.digest_position);
         page.line(Tone::Plain, format!("digest {} at {position}", cluster.digest));
@@ -429,14 +424,24 @@ fn members(page: &mut Page, cluster: &Cluster) {
         ]
     });
     let rows = rows.collect();
-    let heads =
-        ["NODE", "ROLE", "ADDRESS", "BEHIND", "HEARD", "CHANGED BY", "STANDING", "OWNERS", "WEIGHT", "FAULT"];
+    let heads = [
+        "NODE",
+        "ROLE",
+        "ADDRESS",
+        "BEHIND",
+        "LAST SEEN",
+        "CHANGED BY",
+        "STATUS",
+        "OWNERS",
+        "WEIGHT",
+        "FAULT",
+    ];
     page.table(&heads, rows, "the node is not in a cluster");
     if cluster.leader != 0 && cluster.leader != cluster.node && !cluster.members.is_empty() {
         page.line(
             Tone::Faint,
             format!(
-                "node {} is a follower; for BEHIND, HEARD and most faults, query node {}",
+                "node {} is a follower; for BEHIND, LAST SEEN and most faults, query node {}",
                 cluster.node, cluster.leader
             ),
         );

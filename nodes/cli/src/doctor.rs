@@ -29,7 +29,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
             ("position", health.position.clone()),
             ("cluster time", moment_text(health.log_time.as_ref())),
             ("flags", count_text(health.flags)),
-            ("running", format!("{} experiments", count_text(health.running_experiments))),
+            ("experiments", format!("{} running", count_text(health.running_experiments))),
             ("memory", format!("{} MiB", count_text(health.resident_bytes / 1_048_576))),
         ]);
         page.heading("Checks");

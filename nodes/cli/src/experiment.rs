@@ -418,7 +418,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
             ]
         })
         .collect();
-    page.table(&["ARM", "ROLE", "KNOWN"], rows, "no arms");
+    page.table(&["ARM", "ROLE", "STATUS"], rows, "no arms");
     ramp::steps(page, &experiment.ramp_steps);
     if !experiment.guardrails.is_empty() {
         page.heading("Guardrails");

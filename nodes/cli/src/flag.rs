@@ -251,6 +251,7 @@ fn state(flag: &v1::Flag) -> (&'static str, Tone) {
 /// One flag, for people.
 pub fn describe(page: &mut Page, flag: &v1::Flag) {
     let (state, tone) = state(flag);
+    let state = if state == "experiment" { "in an experiment" } else { state };
     page.line(tone, format!("{} is {state}", key_of(&flag.name)));
     let autonomy = flag.autonomy.map(|levels| super::autonomy::levels_text(&levels)).unwrap_or_default();
     let purpose = if flag.purpose == 0 { "" } else { flag.purpose().as_str_name() };
@@ -393,7 +394,7 @@ async fn explain(session: &Session, args: ExplainArgs) -> Result<(), Failure> {
                 _ => "the caller's code default".to_owned(),
             };
             let tone = if answer.error_message.is_empty() { Tone::Good } else { Tone::Bad };
-            page.line(tone, format!("{served}, because {}", word_of(answer.reason().as_str_name(), "")));
+            page.line(tone, format!("{served} (reason: {})", word_of(answer.reason().as_str_name(), "")));
             page.facts([
                 ("error", answer.error_message.clone()),
                 ("flag version", answer.flag_version.to_string()),

@@ -290,7 +290,7 @@ fn describe(page: &mut Page, guard: &v1::Guard) {
         .map(|rule| row(rule, "flag"))
         .chain(status.experiment_rules.iter().map(|rule| row(rule, "experiment")));
     page.heading("Guardrails");
-    page.table(&["METRIC", "LIMIT", "MAY", "SET ON"], rows.collect(), "");
+    page.table(&["METRIC", "LIMIT", "ACTION", "SET ON"], rows.collect(), "");
     readings(page, "Readings", &status.readings);
     for note in &status.notes {
         page.line(Tone::Warn, note);

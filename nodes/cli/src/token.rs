@@ -242,7 +242,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
                 ]
             })
             .collect();
-        let headings = ["TOKEN", "MAY", "ENDS", "LAST USED HERE", "KEY", "CREATED BY", "NOTE"];
+        let headings = ["TOKEN", "ACCESS", "EXPIRES", "LAST USED HERE", "KEY", "CREATED BY", "NOTE"];
         page.table(
             &headings,
             rows,

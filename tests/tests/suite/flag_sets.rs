@@ -268,7 +268,7 @@ fn flags_that_rest_on_another_and_units_that_are_forced() {
         );
         line.says(0, "set overrides", &["flag", "force", "checkout", "--unit", "qa-1", "--variant", "on"]);
         let steps = explain("country=FR");
-        assert!(steps.contains("on = true, because targeting match") && steps.contains("forced"), "{steps}");
+        assert!(steps.contains("on = true (reason: targeting match)") && steps.contains("forced"), "{steps}");
         assert_eq!(line.json(0, &["flag", "get", "checkout"])["forced"], json!({"qa-1": "on"}));
 
         // As a document both are targeting, and an import says what goes.
@@ -343,7 +343,7 @@ fn segments_with_clauses_and_a_list_from_a_file() {
             "clause 0 matches",
             &["segment", "test", "beta", "-a", "email=a@example.com", "-a", "plan=pro"],
         );
-        line.says(0, "on = true, because targeting match", &["flag", "explain", "f", "--unit", "u2"]);
+        line.says(0, "on = true (reason: targeting match)", &["flag", "explain", "f", "--unit", "u2"]);
         line.says(0, "in-segment(beta) -> on", &["flag", "get", "f"]);
         line.says(0, "6,000", &["segment", "list"]);
 

@@ -128,7 +128,6 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
     if analysis.stale {
         page.line(Tone::Warn, "the cluster has no leader: this node may be out of date");
     }
-    page.blank();
     table(page, &report_of(analysis, &metrics_of(analysis)));
     if let Some(search) = &analysis.segments {
         segments(page, search);

@@ -83,7 +83,7 @@ pub fn status(page: &mut Page, ramp: &v1::RampStatus) {
         ("next step", comes_next),
     ]);
     for wait in &ramp.waits_for {
-        page.line(Tone::Plain, format!("- waits: {wait}"));
+        page.line(Tone::Plain, format!("- {wait}"));
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
             assert!(text.contains(line), "{line}{text}");
         }
         assert!(
-            text.ends_with("- waits: the treatment has 812 exposed units of 1000 that the step asks for\n"),
+            text.ends_with("- the treatment has 812 exposed units of 1000 that the step asks for\n"),
             "{text}"
         );
     }

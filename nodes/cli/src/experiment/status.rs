@@ -8,7 +8,7 @@ use super::{ramp, series};
 use crate::experiment::state;
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
-use crate::render::{count_text, key_of, number_text, part_text, percent_text, share_text};
+use crate::render::{count_text, digits, key_of, part_text, percent_text, share_text};
 use crate::session::Session;
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_text::span::moment_text;
@@ -42,6 +42,10 @@ pub async fn fetch(session: &Session, key: &str) -> Result<v1::ExperimentStatus,
 /// Marked or crossed units above these shares block decisions, so they are shown as warnings.
 fn share_of(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
+}
+
+fn rounded(number: f64) -> String {
+    if number.is_finite() { digits(number, 4) } else { "-".to_owned() }
 }
 
 fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
@@ -79,7 +83,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
                     } else {
                         "matches the traffic split"
                     };
-                    format!("p = {}: {verdict}", number_text(p))
+                    format!("p = {}: {verdict}", digits(p, 2))
                 })
                 .unwrap_or_default(),
         ),
@@ -108,7 +112,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
             },
         ),
         ("lost", some(status.lost_units)),
-        ("strata", some(status.strata)),
+        ("cohorts", some(status.strata)),
         ("kept", if status.thinned_units == 0 { String::new() } else { kept(status) }),
         ("sums", if status.folded { "merged into hash clusters".to_owned() } else { String::new() }),
         ("ledger", ledger_text(status)),
@@ -130,6 +134,11 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
         "Automatic decisions are on hold"
     });
     for reason in &status.blocked {
+        // The API's released text names the state in capitals.
+        let reason = match reason.strip_prefix("the experiment is ") {
+            Some(state) => format!("the experiment is {}", state.to_lowercase()),
+            None => reason.clone(),
+        };
         page.line(Tone::Warn, format!("- {reason}"));
     }
     // What blocks an owner, too, has been said above.
@@ -216,7 +225,8 @@ fn arms(page: &mut Page, status: &v1::ExperimentStatus) {
                 Cell::number(count_text(arm.units)),
                 Cell::number(arm.probability_best.map_or_else(|| "-".to_owned(), |p| format!("{p:.3}"))),
             ];
-            row.extend(arm.metrics.iter().map(|totals| Cell::number(number_text(totals.mean))));
+            let mean = |mean: f64| if arm.units == 0 { "-".to_owned() } else { rounded(mean) };
+            row.extend(arm.metrics.iter().map(|totals| Cell::number(mean(totals.mean))));
             row
         })
         .collect();
@@ -240,15 +250,15 @@ fn contrasts(page: &mut Page, status: &v1::ExperimentStatus) {
                 Cell::new(&contrast.metric),
                 Cell::new(&contrast.role),
                 Cell::new(&contrast.variant),
-                Cell::number(number_text(contrast.difference)),
+                Cell::number(rounded(contrast.difference)),
                 Cell::number(contrast.relative.map_or_else(|| "-".to_owned(), percent_text)),
-                Cell::number(format!("[{}, {}]", number_text(contrast.lower), number_text(contrast.upper))),
+                Cell::number(format!("[{}, {}]", rounded(contrast.lower), rounded(contrast.upper))),
                 if clear {
-                    Cell::new("differs").tone(Tone::Strong)
+                    Cell::new("significant").tone(Tone::Strong)
                 } else if killed && contrast.role == "guardrail" {
                     Cell::new("see the verdict").tone(Tone::Faint)
                 } else {
-                    Cell::new("not known yet").tone(Tone::Faint)
+                    Cell::new("not significant").tone(Tone::Faint)
                 },
             ]
         })
@@ -261,14 +271,13 @@ fn contrasts(page: &mut Page, status: &v1::ExperimentStatus) {
 fn adjustments(page: &mut Page, status: &v1::ExperimentStatus) {
     let adjusted = status.contrasts.iter().filter_map(|c| Some((c, c.adjustment.as_ref()?)));
     let row = |(contrast, plain): (&v1::ContrastStatus, &v1::AdjustmentStatus)| {
-        let theta =
-            |effect: &v1::CovariateEffect| format!("{} {}", effect.attribute, number_text(effect.theta));
+        let theta = |effect: &v1::CovariateEffect| format!("{} {}", effect.attribute, rounded(effect.theta));
         let taken: Vec<String> = plain.covariates.iter().map(theta).collect();
         vec![
             Cell::new(&contrast.metric),
             Cell::new(&contrast.variant),
-            Cell::number(number_text(plain.difference)),
-            Cell::number(format!("[{}, {}]", number_text(plain.lower), number_text(plain.upper))),
+            Cell::number(rounded(plain.difference)),
+            Cell::number(format!("[{}, {}]", rounded(plain.lower), rounded(plain.upper))),
             Cell::new(if taken.is_empty() { "too little data".to_owned() } else { taken.join(", ") }),
             Cell::number(percent_text(-plain.variance_reduction)),
             Cell::new(&plain.decides),
@@ -336,7 +345,7 @@ gate_40     50 %  45,489    0.500  0.182
 
 Compared with control (anytime-valid confidence intervals)
 METRIC  ROLE     ARM      DIFFERENCE  RELATIVE            INTERVAL
-kept    primary  gate_40     -0.0082   -4.31 %  [-0.0161, -0.0003]  differs
+kept    primary  gate_40     -0.0082   -4.31 %  [-0.0161, -0.0003]  significant
 
 Automatic decisions are on hold
 - policy is fixed

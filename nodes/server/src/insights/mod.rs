@@ -214,8 +214,8 @@ fn partly_tested(inputs: &DecisionInputs) -> Option<Finding> {
     (tested < inputs.exposed_units / 10 * 9).then(|| Finding {
         id: "partly_tested",
         text: format!(
-            "the sample ratio check covers {} of {} units; the rest arrived within minutes of a weight \
-             change or are known only by a receipt",
+            "the sample ratio check covers {} of {} units; the rest arrived before the last resume or \
+             within minutes of a weight change, or are known only by a receipt",
             count_text(tested),
             count_text(inputs.exposed_units)
         ),

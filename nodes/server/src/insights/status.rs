@@ -137,7 +137,8 @@ fn blocked(view: &ExperimentView, assessment: Option<&Assessment>) -> Vec<String
     match view.reallocate {
         AutonomyLevel::A4Bounded | AutonomyLevel::A5Autopilot => {}
         level => {
-            reasons.push(format!("level {} does not increase traffic automatically", level.as_str_name()))
+            let code = level.as_str_name().split('_').next().unwrap_or_default();
+            reasons.push(format!("autonomy is {code}; traffic increases automatically only at A4 or A5"));
         }
     }
     if view.cool_down_until_ms > 0 {
