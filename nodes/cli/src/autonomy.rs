@@ -219,7 +219,9 @@ pub async fn run_freeze(session: &Session, command: FreezeCommand) -> Result<(),
                 }
             };
             if end.seconds <= start.seconds {
-                return Err(Failure::usage("the window ends before it begins"));
+                return Err(Failure::usage(
+                    "the freeze must end after it starts; check --from, --until and --for",
+                ));
             }
             now.freezes.push(v1::FreezeWindow { start: Some(start), end: Some(end), reason });
             let written = write(session, now, &request).await?;

@@ -631,7 +631,8 @@ fn weights(arms: &[&str], shares: &[String]) -> Result<Vec<u32>, Failure> {
     let sum: u32 = given.values().sum();
     if sum != 10_000 {
         return Err(Failure::usage(format!(
-            "shares must sum to 100% (10000 basis points); these sum to {sum}"
+            "shares must sum to 100% (10000 basis points); these sum to {}%",
+            f64::from(sum) / 100.0
         )));
     }
     Ok(arms.iter().filter_map(|arm| given.get(*arm).copied()).collect())
@@ -651,7 +652,7 @@ mod tests {
         assert_eq!(shares(&["on=12.34%", "off=87.66%"]).unwrap(), [8_766, 1_234]);
         for (texts, part) in [
             (vec!["on=25%"], "off is missing"),
-            (vec!["on=1", "off=2"], "sum to 3"),
+            (vec!["on=1", "off=2"], "sum to 0.03%"),
             (vec!["no=1", "off=2"], "did you mean 'on'?"),
             (vec!["on=x", "off=2"], "ARM=SHARE"),
             (vec!["on=1", "on=2"], "twice"),

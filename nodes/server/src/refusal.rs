@@ -130,7 +130,9 @@ pub fn not_now(why: impl Into<String>) -> Status {
 pub fn invalid(field: &str, value: impl ToString, way_out: impl ToString) -> Status {
     let (field, value) = (&shortened(field, FIELD_CHARACTERS), clip(&value.to_string()));
     let way_out = shortened(&way_out.to_string(), MESSAGE_CHARACTERS);
-    let description = if value.is_empty() { way_out } else { format!("'{value}' {way_out}") };
+    // Most hints continue the sentence that the value starts, but "no such variant" does not.
+    let colon = if way_out.starts_with("no such ") { ":" } else { "" };
+    let description = if value.is_empty() { way_out } else { format!("'{value}'{colon} {way_out}") };
     let mut details = ErrorDetails::with_bad_request_violation(field, description.clone());
     details.set_error_info(
         ErrorCode::InvalidArgument.as_str(),

@@ -455,7 +455,10 @@ impl Parser<'_> {
         if sum != 10_000 {
             return Err(self.error_at(
                 start,
-                format!("weights must sum to 100% (10000 basis points); these sum to {sum}"),
+                format!(
+                    "weights must sum to 100% (10000 basis points); these sum to {}%",
+                    sum as f64 / 100.0
+                ),
             ));
         }
         Ok(v1::rule::Serve::Split(v1::Split { variants, sticky, runs: Vec::new() }))
@@ -618,7 +621,7 @@ mod tests {
             ("a in \"x\" -> on", 5, "expected a list"),
             ("a in [] -> on", 6, "expected a value"),
             ("a in [1 2] -> on", 8, "',' or ']'"),
-            ("a = 1 -> split on=10,off=20", 15, "these sum to 30"),
+            ("a = 1 -> split on=10,off=20", 15, "these sum to 0.3%"),
             ("a = 1 -> split on=25.5,off=9974.5", 18, "whole number"),
             ("a = 1 -> split on,off=1", 17, "'=' and a weight"),
             ("a = 1 -> ramp on at 1 to 2", 17, "expected 'from'"),

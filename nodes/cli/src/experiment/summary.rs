@@ -5,7 +5,7 @@ use featureops_api::rpc::summary_service_client::SummaryServiceClient;
 use featureops_proto::v1;
 use featureops_text::span::moment_text;
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::listing::{MAX_LISTED, listed};
 use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, key_of, word_of};
@@ -40,7 +40,14 @@ async fn get(session: &Session, key: String) -> Result<(), Failure> {
     let call = |channel, request| async move {
         SummaryServiceClient::new(channel).get_experiment_summary(request).await
     };
-    let summary = session.client.read(v1::GetExperimentSummaryRequest { name }, call).await?;
+    let hint = |failure: Failure| {
+        if failure.exit == Exit::NotFound {
+            failure.note("a summary is written a few seconds after an experiment ends; until then, use `experiment analyze`")
+        } else {
+            failure
+        }
+    };
+    let summary = session.client.read(v1::GetExperimentSummaryRequest { name }, call).await.map_err(hint)?;
     session.show(&summary, |page| describe(page, &summary))
 }
 
