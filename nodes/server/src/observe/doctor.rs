@@ -17,6 +17,7 @@ use featureops_proto::v1::member::Mark;
 use featureops_proto::v1::{NodeHealth, node_health::Check};
 use featureops_proto::{ErrorCode, timestamp_if_set};
 use featureops_state::{LEAST_HISTORY, LedgerUsage, MAX_HISTORY, MAX_HISTORY_BYTES};
+use featureops_text::format::count_text;
 
 use crate::fronts::in_process;
 use crate::host::Host;
@@ -378,7 +379,7 @@ fn history_finding((flags, versions): (u64, u64)) -> Finding {
 
 /// How full the ledgers of experiments are.
 fn ledger_finding(usage: &LedgerUsage) -> Finding {
-    let (rows, most) = usage.rows;
+    let (rows, most) = (count_text(usage.rows.0), count_text(usage.rows.1));
     let held = format!("{rows} of {most} units across all experiments, {} MiB", usage.bytes >> 20);
     let near =
         usage.near.iter().map(|(name, held, what, most)| format!("{name} has {held} of {most} {what}"));
