@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::session::progress;
 
 /// Malformed rows that are listed; the rest are counted.
-const LISTED: usize = 10;
+pub const LISTED: usize = 10;
 
 #[derive(Debug, Default, Args)]
 pub struct TableArgs {

@@ -56,46 +56,16 @@ impl Batch {
     }
 }
 
-/// Cuts events into batches.
-#[must_use]
-pub fn batches(environment: &str, producer: &str, facts: Facts) -> Vec<Batch> {
-    let parts: Vec<Facts> = match facts {
-        Facts::Exposures(events) => chunks(events).into_iter().map(Facts::Exposures).collect(),
-        Facts::Outcomes(events) => chunks(events).into_iter().map(Facts::Outcomes).collect(),
-    };
-    parts
-        .into_iter()
-        .enumerate()
-        .map(|(index, events)| Batch::new(environment, producer, index, events, Vec::new()))
-        .collect()
-}
-
-fn chunks<T>(events: Vec<T>) -> Vec<Vec<T>> {
-    let mut events = events.into_iter();
-    let mut chunks = Vec::new();
-    loop {
-        let chunk: Vec<T> = events.by_ref().take(BATCH_EVENTS).collect();
-        if chunk.is_empty() {
-            return chunks;
-        }
-        chunks.push(chunk);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn names_follow_from_the_place_alone() {
-        let events = vec![v1::Outcome::default(); BATCH_EVENTS * (PRODUCER_BATCHES + 1) + 1];
-        let cut = batches("environments/p", "x", Facts::Outcomes(events));
-        let names: Vec<_> =
-            cut.iter().map(|b| (b.facts.producer.as_str(), b.facts.sequence, b.len())).collect();
-        assert_eq!(names[0], ("x:0", 1, 1_000));
-        assert_eq!(names[PRODUCER_BATCHES - 1], ("x:0", 4_000, 1_000));
-        assert_eq!(names[PRODUCER_BATCHES], ("x:1", 1, 1_000));
-        assert_eq!(names[PRODUCER_BATCHES + 1], ("x:1", 2, 1));
-        assert!(batches("e", "x", Facts::Exposures(Vec::new())).is_empty());
+        let name = |index| {
+            let batch = Batch::new("environments/p", "x", index, Facts::Outcomes(Vec::new()), Vec::new());
+            format!("{} {}", batch.facts.producer, batch.facts.sequence)
+        };
+        assert_eq!([0, 3_999, 4_000, 4_001].map(name), ["x:0 1", "x:0 4000", "x:1 1", "x:1 2"]);
     }
 }

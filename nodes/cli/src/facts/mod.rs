@@ -144,7 +144,7 @@ fn read<T: Message>(
     Ok(spool)
 }
 
-fn spool_failure(error: std::io::Error) -> Failure {
+pub fn spool_failure(error: impl std::fmt::Display) -> Failure {
     Failure::usage(format!("cannot keep the events in a temporary file: {error}"))
         .note("set TMPDIR to a writable folder with free space")
 }

@@ -7,6 +7,7 @@
 use featureops_proto::v1;
 
 use super::source::{Kind, Source};
+use super::units::Unit;
 use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, number_text};
 
@@ -14,57 +15,54 @@ use crate::render::{count_text, number_text};
 const TOLERANCE: f64 = 1e-6;
 
 /// One arm under one metric.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Cellwise {
-    pub units: u64,
-    pub mean: f64,
-    /// Of one unit.
-    pub variance: f64,
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct Moments {
+    units: u64,
+    sum: f64,
+    mean: f64,
+    /// The sum of squared deviations from the mean.
+    squares: f64,
 }
 
-/// Per outcome, per arm.
-pub type Analysis = Vec<Vec<Cellwise>>;
+impl Moments {
+    /// Welford's update. A plain sum of squares loses digits exactly where they are compared.
+    fn add(&mut self, value: f64) {
+        let deviation = value - self.mean;
+        self.units += 1;
+        self.sum += value;
+        self.mean = self.sum / self.units as f64;
+        self.squares += deviation * (value - self.mean);
+    }
 
-/// Computes every arm's numbers from the units.
-#[must_use]
-pub fn analyse(source: &Source) -> Analysis {
-    source
-        .outcomes
-        .iter()
-        .enumerate()
-        .map(|(place, outcome)| {
-            let mut values: Vec<Vec<f64>> = vec![Vec::new(); source.arms.len()];
-            for unit in &source.units {
-                let events = unit
-                    .events
-                    .iter()
-                    .filter(|(outcome, _, _)| *outcome == place)
-                    .map(|(_, value, _)| *value);
-                let value = match outcome.kind {
-                    Kind::Proportion => f64::from(u8::from(events.into_iter().any(|value| value != 0.0))),
-                    Kind::Mean => events.sum(),
-                };
-                if let Some(arm) = values.get_mut(unit.arm) {
-                    arm.push(value);
-                }
-            }
-            values.iter().map(|values| cell(values, outcome.kind)).collect()
-        })
-        .collect()
-}
-
-fn cell(values: &[f64], kind: Kind) -> Cellwise {
-    let n = values.len() as f64;
-    let mean = if values.is_empty() { 0.0 } else { values.iter().sum::<f64>() / n };
-    let variance = match kind {
-        Kind::Proportion => mean * (1.0 - mean),
-        // Two passes: the one-pass formula loses digits exactly where they are compared.
-        Kind::Mean if values.len() > 1 => {
-            values.iter().map(|v| (v - mean) * (v - mean)).sum::<f64>() / (n - 1.0)
+    fn variance_of_mean(&self, kind: Kind) -> f64 {
+        let units = self.units as f64;
+        match kind {
+            Kind::Proportion => self.mean * (1.0 - self.mean) / units,
+            Kind::Mean => self.squares / (units - 1.0).max(1.0) / units,
         }
-        Kind::Mean => 0.0,
-    };
-    Cellwise { units: values.len() as u64, mean, variance }
+    }
+}
+
+/// The file's numbers, by outcome and arm.
+#[derive(Debug)]
+pub struct Analysis(Vec<Vec<Moments>>);
+
+impl Analysis {
+    pub fn new(source: &Source) -> Self {
+        Self(vec![vec![Moments::default(); source.arms.len()]; source.outcomes.len()])
+    }
+
+    pub fn add(&mut self, source: &Source, unit: &Unit) {
+        let Some(arm) = source.arms.iter().position(|arm| *arm == unit.arm) else { return };
+        for ((arms, outcome), total) in self.0.iter_mut().zip(&source.outcomes).zip(&unit.totals) {
+            if let Some(moments) = arms.get_mut(arm) {
+                moments.add(match outcome.kind {
+                    Kind::Proportion => f64::from(u8::from(total.success)),
+                    Kind::Mean => total.sum,
+                });
+            }
+        }
+    }
 }
 
 /// A number of the node beside the file's.
@@ -101,7 +99,7 @@ impl Comparison {
         let mut pairs = Vec::new();
         for (place, arm) in source.arms.iter().enumerate() {
             let theirs = status.arms.iter().find(|theirs| &theirs.variant == arm);
-            for (outcome, cells) in source.outcomes.iter().zip(expected) {
+            for (outcome, cells) in source.outcomes.iter().zip(&expected.0) {
                 let Some(ours) = cells.get(place) else { continue };
                 let totals = theirs.and_then(|t| t.metrics.iter().find(|m| m.metric == outcome.metric));
                 let mut pair = |what, node: Option<f64>, file| {
@@ -122,7 +120,7 @@ impl Comparison {
                 }
             }
         }
-        for (outcome, cells) in source.outcomes.iter().zip(expected) {
+        for (outcome, cells) in source.outcomes.iter().zip(&expected.0) {
             let Some(control) = cells.first() else { continue };
             for (arm, ours) in source.arms.iter().zip(cells).skip(1) {
                 if ours.units == 0 || control.units == 0 {
@@ -130,7 +128,7 @@ impl Comparison {
                 }
                 let found = status.contrasts.iter().find(|c| &c.variant == arm && c.metric == outcome.metric);
                 let error =
-                    (ours.variance / ours.units as f64 + control.variance / control.units as f64).sqrt();
+                    (ours.variance_of_mean(outcome.kind) + control.variance_of_mean(outcome.kind)).sqrt();
                 // A mean's variance takes two units.
                 let spread = outcome.kind == Kind::Proportion || ours.units.min(control.units) > 1;
                 for (what, node, file, known) in [
@@ -148,8 +146,7 @@ impl Comparison {
                 }
             }
         }
-        let units = source.units.len() as u64;
-        Self { units, strata: status.strata, pairs }
+        Self { units: source.units, strata: status.strata, pairs }
     }
 
     #[must_use]
@@ -237,8 +234,11 @@ mod tests {
 
     const TEXT: &str = "user,arm,kept,spent\nu1,a,1,1\nu2,a,0,3\nu3,b,1,2\nu4,b,1,\nu4,b,0,6\nu5,b,0,1\n";
 
-    fn read() -> Source {
-        source(TEXT, &["--arm-column", "arm", "--outcome", "spent=spent"]).unwrap()
+    fn compare(status: &v1::ExperimentStatus) -> Comparison {
+        let (source, grouped) = source(TEXT, &["--arm-column", "arm", "--outcome", "spent=spent"]).unwrap();
+        let mut analysis = Analysis::new(&source);
+        grouped.units.for_each(|unit| analysis.add(&source, &unit.unwrap()));
+        Comparison::new(&source, &analysis, status)
     }
 
     fn status(second: f64) -> v1::ExperimentStatus {
@@ -272,8 +272,7 @@ mod tests {
 
     #[test]
     fn textbook_numbers_agree_with_hand_computed_ones() {
-        let source = read();
-        let comparison = Comparison::new(&source, &analyse(&source), &status(3.0));
+        let comparison = compare(&status(3.0));
         assert!(comparison.agrees(), "{:?}", comparison.differences());
         let mut page = Page::new(false);
         comparison.describe(&mut page);
@@ -282,14 +281,13 @@ mod tests {
 
     #[test]
     fn a_difference_above_the_tolerance_is_named() {
-        let source = read();
-        let comparison = Comparison::new(&source, &analyse(&source), &status(3.000_01));
+        let comparison = compare(&status(3.000_01));
         assert_eq!(comparison.differences(), ["spent b mean: node 3.00001, file 3"]);
         // What overflows agrees with nothing.
         let infinite = Pair { file: f64::INFINITY, ..comparison.pairs[0].clone() };
         assert!(!infinite.agrees());
         // A number the node does not give never agrees.
-        let comparison = Comparison::new(&source, &analyse(&source), &v1::ExperimentStatus::default());
+        let comparison = compare(&v1::ExperimentStatus::default());
         assert!(!comparison.agrees());
     }
 }

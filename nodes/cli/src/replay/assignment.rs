@@ -6,7 +6,7 @@
 use featureops_proto::v1;
 use tokio::task::JoinSet;
 
-use super::source::Source;
+use super::units::Unit;
 use crate::failure::{Exit, Failure};
 use crate::render::word_of;
 use crate::session::Session;
@@ -18,11 +18,11 @@ const WINDOW: usize = 64;
 pub async fn assign(
     session: &Session,
     experiment: &v1::Experiment,
-    source: &mut Source,
+    units: &mut [Unit],
 ) -> Result<(), Failure> {
     let mut flying: JoinSet<(usize, Result<v1::EvaluateResponse, Failure>)> = JoinSet::new();
-    let mut answers: Vec<(usize, usize, String)> = Vec::with_capacity(source.units.len());
-    let mut waiting = source.units.iter().enumerate();
+    let mut answers: Vec<(usize, String, String)> = Vec::with_capacity(units.len());
+    let mut waiting = units.iter().enumerate();
     loop {
         while flying.len() < WINDOW
             && let Some((place, unit)) = waiting.next()
@@ -51,7 +51,7 @@ pub async fn assign(
             landed.map_err(|error| Failure::internal(format!("a task ended early: {error}")))?;
         let answer = answer?;
         let variant = answer.variant.as_deref().unwrap_or_default();
-        let Some(arm) = source.arms.iter().position(|arm| arm == variant) else {
+        if experiment.arms.iter().all(|arm| arm.variant != variant) {
             return Err(Failure::new(
                 Exit::Refused,
                 format!(
@@ -61,11 +61,11 @@ pub async fn assign(
             )
             .note("a targeting rule may match before the experiment, or the flag is tripped or disabled")
             .note(format!("see: featureops flag explain {} --unit ...", experiment.flag)));
-        };
-        answers.push((place, arm, answer.receipt));
+        }
+        answers.push((place, variant.to_owned(), answer.receipt));
     }
     for (place, arm, receipt) in answers {
-        if let Some(unit) = source.units.get_mut(place) {
+        if let Some(unit) = units.get_mut(place) {
             unit.arm = arm;
             unit.receipt = receipt;
         }

@@ -11,8 +11,10 @@
 mod analysis;
 mod assignment;
 mod plan;
+mod sorter;
 pub mod source;
 mod target;
+mod units;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,17 +23,20 @@ use clap::Args;
 use featureops_analysis::input::Missing;
 use featureops_datafile::Table;
 use featureops_proto::v1;
+use prost::Message;
 
 use super::experiment::status;
-use super::facts::batch::{Facts, batches};
+use super::facts::batch::{BATCH_EVENTS, Batch, Facts};
 use super::facts::sender::{self, Summary};
 use super::failure::{Exit, Failure};
 use super::page::Tone;
 use super::session::{Session, progress};
 use super::table_args::{TableArgs, in_file};
-use analysis::Comparison;
+use analysis::{Analysis, Comparison};
 use plan::Plan;
+use sorter::Sorted;
 use source::Source;
+use units::{Grouped, Unit};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example, arms assigned by the file:
@@ -104,8 +109,8 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
         return Err(Failure::usage("--repeat must be a fraction from 0 to 1"));
     }
     let mut table = Table::open(&args.file, &source::options(&args)).map_err(in_file(&args.file))?;
-    let mut source = Source::read(&mut table, &args)?;
-    progress(&format!("{}: {} rows, {} units", args.file.display(), source.report.rows, source.units.len()));
+    let (mut source, grouped) = Source::read(&mut table, &args)?;
+    progress(&format!("{}: {} rows, {} units", args.file.display(), source.report.rows, source.units));
 
     let span = source.span_seconds();
     if args.time_column.is_some() && span > LATE_SECONDS_MAX {
@@ -139,29 +144,16 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
             "the baseline is '{control}'; with --create, the first --arm VALUE=VARIANT chooses another"
         ));
     }
-    if args.arm_column.is_none() {
-        assignment::assign(session, &experiment, &mut source).await?;
-    }
+    let (plan, expected) = prepare_events(session, &args, &experiment, &source, grouped).await?;
+    let (exposures, outcomes) = (plan.exposures.finish()?, plan.outcomes.finish()?);
 
     let producer = format!("replay-{:032x}", identity(&table, &args, &experiment));
-    let plan = Plan::new(&source, &args.experiment, args.shuffle, args.repeat);
     let mut summary = Summary::default();
     // Exposures first, and all of them answered: an outcome before its exposure never counts.
-    for facts in [Facts::Exposures(plan.exposures), Facts::Outcomes(plan.outcomes)] {
-        let producer = format!("{producer}:{}", facts.word());
-        let mut cut = batches(&session.parent(), &producer, facts);
-        if args.duplicate_batches {
-            // Neighbours in the window, so that both copies are in flight at once.
-            cut = cut.into_iter().flat_map(|batch| [batch.clone(), batch]).collect();
-        }
-        let total = cut.iter().map(|batch| batch.len() as u64).sum();
-        sender::send(session, cut.into_iter().map(Ok), total, &mut summary).await.map_err(|failure| {
-            failure.note("add --again, because part of the replay may have been recorded")
-        })?;
-    }
+    send(session, &args, &producer, exposures, Facts::Exposures, &mut summary).await?;
+    send(session, &args, &producer, outcomes, Facts::Outcomes, &mut summary).await?;
 
-    let expected = analysis::analyse(&source);
-    let status = settled(session, &args.experiment, source.units.len() as u64).await?;
+    let status = settled(session, &args.experiment, source.units).await?;
     let comparison = Comparison::new(&source, &expected, &status);
     let mut value = comparison.json();
     if let Some(fields) = value.as_object_mut() {
@@ -184,6 +176,52 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
         failure.notes.extend(summary.shown);
     }
     Err(failure)
+}
+
+/// Goes through the units once, to assign their arms if needed and to compute the file's own results.
+async fn prepare_events(
+    session: &Session,
+    args: &ReplayArgs,
+    experiment: &v1::Experiment,
+    source: &Source,
+    mut grouped: Grouped,
+) -> Result<(Plan, Analysis), Failure> {
+    let (mut plan, mut analysis) = (Plan::new(args), Analysis::new(source));
+    loop {
+        let mut units: Vec<Unit> = grouped.units.by_ref().take(BATCH_EVENTS).collect::<Result<_, _>>()?;
+        if units.is_empty() {
+            return Ok((plan, analysis));
+        }
+        if args.arm_column.is_none() {
+            assignment::assign(session, experiment, &mut units).await?;
+        }
+        for unit in &units {
+            analysis.add(source, unit);
+            plan.add(source, unit, &mut grouped.rows)?;
+        }
+    }
+}
+
+async fn send<T: Message + Default>(
+    session: &Session,
+    args: &ReplayArgs,
+    producer: &str,
+    mut events: Sorted<T>,
+    wrap: fn(Vec<T>) -> Facts,
+    summary: &mut Summary,
+) -> Result<(), Failure> {
+    let producer = format!("{producer}:{}", wrap(Vec::new()).word());
+    let (count, copies) = (events.total, 1 + usize::from(args.duplicate_batches));
+    let batches = (0..(count as usize).div_ceil(BATCH_EVENTS)).flat_map(|index| {
+        let events = events.by_ref().take(BATCH_EVENTS).collect::<Result<Vec<T>, _>>();
+        // The copies are neighbors in the window, so that both are in flight at once.
+        match events.map(|events| Batch::new(&session.parent(), &producer, index, wrap(events), Vec::new())) {
+            Ok(batch) => std::iter::repeat_n(batch, copies).map(Ok).collect(),
+            Err(failure) => vec![Err(failure)],
+        }
+    });
+    let sent = sender::send(session, batches, count * copies as u64, summary).await;
+    sent.map_err(|failure| failure.note("add --again, because part of the replay may have been recorded"))
 }
 
 /// The same replay has the same identity, and so the same batch names: repeated, it counts nothing.

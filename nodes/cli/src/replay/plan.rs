@@ -2,106 +2,146 @@
 
 use featureops_decision::chance::Chance;
 use featureops_proto::v1;
+use prost_types::Timestamp;
 
+use super::ReplayArgs;
+use super::sorter::Sorter;
 use super::source::{Kind, Source};
+use super::units::{Record, Unit};
+use crate::failure::Failure;
+use crate::render::key_of;
 
 /// Events to send; all exposures go before all outcomes.
-#[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
-    pub exposures: Vec<v1::Exposure>,
-    pub outcomes: Vec<v1::Outcome>,
+    pub exposures: Sorter<v1::Exposure>,
+    pub outcomes: Sorter<v1::Outcome>,
+    experiment: String,
+    repeat: f64,
+    repeats: Chance,
+    shuffle: Option<Chance>,
 }
 
 impl Plan {
-    #[must_use]
-    pub fn new(source: &Source, experiment: &str, shuffle: Option<u64>, repeat: f64) -> Self {
-        let mut chance = Chance::from_seed(shuffle.unwrap_or(0x5eed));
-        let mut plan = Self { exposures: Vec::new(), outcomes: Vec::new() };
-        let mut again = Self { exposures: Vec::new(), outcomes: Vec::new() };
-        for unit in &source.units {
-            let repeated = repeat > 0.0 && chance.unit() < repeat;
-            let exposure = v1::Exposure {
-                experiment: experiment.rsplit('/').next().unwrap_or(experiment).to_owned(),
-                unit: unit.key.clone(),
-                variant: source.arms.get(unit.arm).cloned().unwrap_or_default(),
-                event_time: unit.time,
-                receipt: unit.receipt.clone(),
-                ..v1::Exposure::default()
-            };
-            if repeated {
-                again.exposures.push(exposure.clone());
-            }
-            plan.exposures.push(exposure);
-            for (place, value, time) in &unit.events {
-                let Some(outcome) = source.outcomes.get(*place) else { continue };
+    pub fn new(args: &ReplayArgs) -> Self {
+        Self {
+            exposures: Sorter::new(),
+            outcomes: Sorter::new(),
+            experiment: key_of(&args.experiment).to_owned(),
+            repeat: args.repeat,
+            repeats: Chance::from_seed(args.shuffle.unwrap_or(0x5eed)),
+            shuffle: args.shuffle.map(|seed| Chance::from_seed(!seed)),
+        }
+    }
+
+    /// Sorting by a random key is a shuffle. Without one, the copies follow all the originals.
+    fn order(&mut self, copy: u64) -> [u8; 8] {
+        self.shuffle.as_mut().map_or(copy, Chance::bits).to_be_bytes()
+    }
+
+    /// Adds a unit's events, taking its rows from the front of `rows`.
+    pub fn add(
+        &mut self,
+        source: &Source,
+        unit: &Unit,
+        rows: impl Iterator<Item = Result<Record, Failure>>,
+    ) -> Result<(), Failure> {
+        let repeated = self.repeat > 0.0 && self.repeats.unit() < self.repeat;
+        let shifted =
+            |time: Timestamp| Timestamp { seconds: time.seconds.saturating_add(source.shift), ..time };
+        let exposure = v1::Exposure {
+            experiment: self.experiment.clone(),
+            unit: unit.key.clone(),
+            variant: unit.arm.clone(),
+            event_time: unit.time.map(shifted),
+            receipt: unit.receipt.clone(),
+            ..v1::Exposure::default()
+        };
+        for copy in 0..=u64::from(repeated) {
+            let order = self.order(copy);
+            self.exposures.push(&order, &exposure)?;
+        }
+        for row in rows.take(unit.rows as usize) {
+            let row = row?;
+            for (outcome, value) in source.outcomes.iter().zip(row.values).filter(|(_, v)| !v.is_nan()) {
                 let event = v1::Outcome {
                     metric: outcome.metric.clone(),
                     unit: unit.key.clone(),
-                    value: Some(*value),
-                    event_time: *time,
+                    value: Some(value),
+                    event_time: row.time.map(shifted),
                     receipt: unit.receipt.clone(),
                     ..v1::Outcome::default()
                 };
-                // A success is one however often it is told; a purchase told twice is two.
-                if repeated && outcome.kind == Kind::Proportion {
-                    again.outcomes.push(event.clone());
+                // A repeated success counts once, but a repeated purchase would count twice.
+                for copy in 0..=u64::from(repeated && outcome.kind == Kind::Proportion) {
+                    let order = self.order(copy);
+                    self.outcomes.push(&order, &event)?;
                 }
-                plan.outcomes.push(event);
             }
         }
-        plan.exposures.append(&mut again.exposures);
-        plan.outcomes.append(&mut again.outcomes);
-        if shuffle.is_some() {
-            shuffle_by(&mut chance, &mut plan.exposures);
-            shuffle_by(&mut chance, &mut plan.outcomes);
-        }
-        plan
-    }
-}
-
-/// Fisher and Yates.
-fn shuffle_by<T>(chance: &mut Chance, items: &mut [T]) {
-    for last in (1..items.len()).rev() {
-        // The bias of a remainder is below 2^-40 at any length held in memory.
-        let pick = (chance.bits() % (last as u64 + 1)) as usize;
-        items.swap(last, pick);
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::tests::source;
+    use super::super::source::tests::{args, source};
     use super::*;
 
-    const TEXT: &str = "user,arm,kept,spent\nu1,a,TRUE,1.5\nu2,b,FALSE,2\nu3,a,1,\n";
-    const ARGS: [&str; 4] = ["--arm-column", "arm", "--outcome", "spent=spent"];
+    const TEXT: &str = "user,arm,kept,spent\nu9,a,TRUE,1.5\nu2,b,FALSE,2\nu3,a,1,\nu9,a,,4\n";
+
+    fn events(text: &str, extra: &[&str]) -> (Vec<v1::Exposure>, Vec<v1::Outcome>) {
+        let extra = [&["--arm-column", "arm", "--outcome", "spent=spent"], extra].concat();
+        let (mut source, mut grouped) = source(text, &extra).unwrap();
+        source.shift_to(1_000);
+        let mut plan = Plan::new(&args(&extra));
+        for unit in grouped.units {
+            plan.add(&source, &unit.unwrap(), &mut grouped.rows).unwrap();
+        }
+        let exposures = plan.exposures.finish().unwrap().map(Result::unwrap).collect();
+        (exposures, plan.outcomes.finish().unwrap().map(Result::unwrap).collect())
+    }
+
+    fn units(exposures: &[v1::Exposure]) -> Vec<&str> {
+        exposures.iter().map(|exposure| exposure.unit.as_str()).collect()
+    }
 
     #[test]
     fn everything_is_sent_once_in_order() {
-        let plan = Plan::new(&source(TEXT, &ARGS).unwrap(), "gate", None, 0.0);
-        assert_eq!(plan.exposures.iter().map(|e| e.unit.as_str()).collect::<Vec<_>>(), ["u1", "u2", "u3"]);
-        assert_eq!(plan.outcomes.len(), 5);
+        let (exposures, outcomes) = events(TEXT, &[]);
+        assert_eq!(units(&exposures), ["u9", "u2", "u3"]);
+        let sent: Vec<_> =
+            outcomes.iter().map(|o| format!("{} {} {}", o.unit, o.metric, o.value())).collect();
+        assert_eq!(sent, ["u9 kept 1", "u9 spent 1.5", "u9 spent 4", "u2 kept 0", "u2 spent 2", "u3 kept 1"]);
     }
 
     #[test]
     fn repeats_add_exposures_and_successes_but_never_values() {
-        let plan = Plan::new(&source(TEXT, &ARGS).unwrap(), "gate", None, 1.0);
-        assert_eq!(plan.exposures.len(), 6);
-        assert_eq!(plan.outcomes.iter().filter(|o| o.metric == "kept").count(), 6);
-        assert_eq!(plan.outcomes.iter().filter(|o| o.metric == "spent").count(), 2);
+        let (exposures, outcomes) = events(TEXT, &["--repeat", "1"]);
+        assert_eq!(units(&exposures), ["u9", "u2", "u3", "u9", "u2", "u3"]);
+        assert_eq!(outcomes.iter().filter(|o| o.metric == "kept").count(), 6);
+        assert_eq!(outcomes.iter().filter(|o| o.metric == "spent").count(), 3);
     }
 
     #[test]
     fn a_seed_is_an_order_and_loses_nothing() {
-        let source = source(TEXT, &ARGS).unwrap();
-        let (one, same, other) = (
-            Plan::new(&source, "gate", Some(1), 0.5),
-            Plan::new(&source, "gate", Some(1), 0.5),
-            Plan::new(&source, "gate", Some(3), 0.0),
-        );
-        assert_eq!(one, same);
-        let mut units: Vec<_> = other.exposures.iter().map(|e| e.unit.clone()).collect();
-        units.sort();
-        assert_eq!(units, ["u1", "u2", "u3"]);
+        let rows: String = (10..99).map(|unit| format!("u{unit},arm{},1,2\n", unit % 2)).collect();
+        let text = format!("user,arm,kept,spent\n{rows}");
+        let (mut shuffled, plain) = (events(&text, &["--shuffle", "1"]), events(&text, &[]));
+        assert_eq!(shuffled, events(&text, &["--shuffle", "1"]));
+        assert_ne!(shuffled.0, plain.0);
+        shuffled.0.sort_by_key(|exposure| exposure.unit.clone());
+        shuffled.1.sort_by_key(|outcome| (outcome.unit.clone(), outcome.metric.clone()));
+        assert_eq!(shuffled, plain);
+    }
+
+    #[test]
+    fn times_move_together_and_the_earliest_row_is_the_exposure() {
+        let text = "user,arm,kept,spent,at\nu1,a,1,,1970-01-01T00:00:50.9Z\nu2,b,0,1,400\n\
+                    u1,a,1,,1970-01-01T00:00:50.1Z\n";
+        let (exposures, outcomes) = events(text, &["--time-column", "at"]);
+        let times: Vec<_> =
+            exposures.iter().filter_map(|e| e.event_time).map(|t| (t.seconds, t.nanos)).collect();
+        assert_eq!(times, [(650, 100_000_000), (1_000, 0)]);
+        assert_eq!(outcomes[0].event_time, Some(Timestamp { seconds: 650, nanos: 900_000_000 }));
     }
 }

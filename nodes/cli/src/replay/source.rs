@@ -1,4 +1,4 @@
-//! The file as units: their arm, their outcomes, their time.
+//! Validates the file's rows, and finds its arms and the kind of each outcome.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,12 @@ use featureops_analysis::input::Missing;
 use featureops_datafile::values::is_missing_arm;
 use featureops_datafile::{Options, Row, Table};
 use featureops_proto::v1;
-use prost_types::Timestamp;
 
 use super::ReplayArgs;
+use super::sorter::Sorter;
+use super::units::{self, Counts, Grouped, Record};
 use crate::failure::Failure;
-use crate::table_args::{RowReport, in_file};
+use crate::table_args::{LISTED, RowReport, in_file};
 use featureops_text::nearest::suggestion;
 
 /// Arms of an experiment, as the server bounds them.
@@ -57,29 +58,20 @@ pub struct Outcome {
     pub kind: Kind,
 }
 
-/// One unit.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Unit {
-    pub key: String,
-    /// Index into [`Source::arms`].
-    pub arm: usize,
-    pub time: Option<Timestamp>,
-    /// Rows' outcomes: (index into [`Source::outcomes`], value, time).
-    pub events: Vec<(usize, f64, Option<Timestamp>)>,
-    pub receipt: String,
-}
-
-/// A file, read.
-#[derive(Debug, Clone)]
+/// What is known about the file as a whole.
+#[derive(Debug, Clone, Default)]
 pub struct Source {
     /// Variants; the first is control. Empty until the node assigns.
     pub arms: Vec<String>,
     pub outcomes: Vec<Outcome>,
-    /// In the order of the file.
-    pub units: Vec<Unit>,
+    pub units: u64,
     pub report: RowReport,
     /// How missing values were treated.
     pub notes: Vec<String>,
+    /// The first and last time, in Unix seconds.
+    times: Option<(i64, i64)>,
+    /// Seconds to add to every time.
+    pub shift: i64,
 }
 
 impl Source {
@@ -87,7 +79,7 @@ impl Source {
     ///
     /// # Errors
     /// A missing column, or malformed rows that may not be skipped, with their lines.
-    pub fn read(table: &mut Table, args: &ReplayArgs) -> Result<Self, Failure> {
+    pub fn read(table: &mut Table, args: &ReplayArgs) -> Result<(Self, Grouped), Failure> {
         let index = |name: &str| table.column(name).map_err(in_file(&args.file));
         let mut columns = Columns {
             unit: index(&args.unit_column)?,
@@ -116,49 +108,49 @@ impl Source {
                 arms.push(variant.to_owned());
             }
         }
-        let mut source =
-            Self { arms, outcomes, units: Vec::new(), report: RowReport::default(), notes: Vec::new() };
-        let mut places: BTreeMap<String, usize> = BTreeMap::new();
-        source.report = RowReport::read(table, &args.file, |row| {
-            Ok(source.take(row, &columns, args, &mapping, &mut places))
+        let mut source = Self { arms, outcomes, ..Self::default() };
+        let (mut records, mut index) = (Sorter::new(), 0);
+        let mut report = RowReport::read(table, &args.file, |row| {
+            index += 1;
+            match source.record(row, index, &columns, args, &mapping) {
+                Ok(record) => records.push(record.key.as_bytes(), &record).map(Ok),
+                Err(message) => Ok(Err(message)),
+            }
         })?;
-        source.report.check(&args.file, args.skip_malformed)?;
-        source.detect_proportions();
-        source.handle_missing(args.missing)?;
+        let (grouped, counts) = units::group(records.finish()?, args.missing == Some(Missing::Zero))?;
+        report.malformed += counts.conflicts;
+        report.errors.extend(counts.errors.values().cloned());
+        report.errors.truncate(LISTED);
+        report.check(&args.file, args.skip_malformed)?;
+        (source.report, source.units, source.times) = (report, grouped.units.total, counts.times);
+        // A column whose values are all 0 or 1 is a proportion.
+        for (outcome, found) in source.outcomes.iter_mut().zip(&counts.outcomes) {
+            if found.gaps < source.units && !found.has_amounts {
+                outcome.kind = Kind::Proportion;
+            }
+        }
+        source.handle_missing(&counts, args.missing)?;
         if mapping.is_empty() {
             source.put_control_first();
         }
-        if source.units.is_empty() {
+        if source.units == 0 {
             return Err(Failure::usage(format!("{}: no rows to replay", args.file.display())));
         }
         if args.arm_column.is_some() && source.arms.len() < 2 {
             return Err(Failure::usage("the arm column has fewer than two arms"));
         }
-        Ok(source)
-    }
-
-    /// A column whose values are all 0 or 1 is a proportion.
-    fn detect_proportions(&mut self) {
-        for (index, outcome) in self.outcomes.iter_mut().enumerate() {
-            let mut events =
-                self.units.iter().flat_map(|unit| &unit.events).filter(|event| event.0 == index).peekable();
-            if events.peek().is_some() && events.all(|(_, value, _)| *value == 0.0 || *value == 1.0) {
-                outcome.kind = Kind::Proportion;
-            }
-        }
+        Ok((source, grouped))
     }
 
     /// A server counts every exposed unit in every metric, so a unit can only be left out of all metrics at once.
-    fn handle_missing(&mut self, missing: Option<Missing>) -> Result<(), Failure> {
-        let empty = self.units.iter().filter(|unit| unit.events.is_empty()).count();
-        if missing != Some(Missing::Zero) && empty > 0 {
-            self.units.retain(|unit| !unit.events.is_empty());
+    fn handle_missing(&mut self, counts: &Counts, missing: Option<Missing>) -> Result<(), Failure> {
+        let empty = counts.left_out;
+        if empty > 0 {
             self.notes
                 .push(format!("units without a value, left out: {empty} (--missing zero counts them as 0)"));
         }
-        for (index, Outcome { metric, .. }) in self.outcomes.iter().enumerate() {
-            let gaps =
-                self.units.iter().filter(|unit| unit.events.iter().all(|event| event.0 != index)).count();
+        for (Outcome { metric, .. }, found) in self.outcomes.iter().zip(&counts.outcomes) {
+            let gaps = found.gaps;
             let advice = "they have other outcomes, so to leave them out, replay this metric alone";
             match missing {
                 _ if gaps == 0 => {}
@@ -186,59 +178,39 @@ impl Source {
         let ranked = self.arms.iter().enumerate().filter_map(|(index, arm)| Some((rank(arm)?, index)));
         let Some((_, control)) = ranked.min() else { return };
         self.arms.get_mut(..=control).unwrap_or_default().rotate_right(1);
-        for unit in self.units.iter_mut().filter(|unit| unit.arm <= control) {
-            unit.arm = (unit.arm + 1) % (control + 1);
-        }
     }
 
-    fn take(
+    fn record(
         &mut self,
         row: Row<'_>,
+        index: u64,
         columns: &Columns,
         args: &ReplayArgs,
         mapping: &BTreeMap<String, String>,
-        places: &mut BTreeMap<String, usize>,
-    ) -> Result<(), String> {
+    ) -> Result<Record, String> {
         let key = row.text(columns.unit).filter(|_| !row.is_nested(columns.unit));
         let key = key.ok_or_else(|| format!("{} is empty or missing", args.unit_column))?.to_owned();
         let time = columns.time.map_or(Ok(None), |column| row.time(column))?;
-        let mut events = Vec::with_capacity(self.outcomes.len());
-        for (outcome, column) in columns.outcomes.iter().enumerate() {
-            events.extend(row.number(*column)?.map(|value| (outcome, value, time)));
-        }
+        let values = columns.outcomes.iter().map(|column| Ok(row.number(*column)?.unwrap_or(f64::NAN)));
+        let values = values.collect::<Result<_, String>>()?;
         let arm = match columns.arm.map(|column| row.raw(column).trim()).zip(args.arm_column.as_ref()) {
             Some((value, name)) if is_missing_arm(value) && !mapping.contains_key(value) => {
                 return Err(format!("{name} is empty or missing"));
             }
             Some((value, _)) => self.arm(value, mapping)?,
-            None => 0,
+            None => String::new(),
         };
-        match places.get(&key).and_then(|place| self.units.get_mut(*place)) {
-            Some(unit) if unit.arm != arm => Err(format!("unit {key} is in another arm than before")),
-            Some(unit) => {
-                // The exposure is the unit's earliest row.
-                if seconds(time.as_ref()) < seconds(unit.time.as_ref()) {
-                    unit.time = time;
-                }
-                unit.events.extend(events);
-                Ok(())
-            }
-            None => {
-                places.insert(key.clone(), self.units.len());
-                self.units.push(Unit { key, arm, time, events, receipt: String::new() });
-                Ok(())
-            }
-        }
+        Ok(Record { key, arm, time, values, index, position: row.error("") })
     }
 
-    fn arm(&mut self, value: &str, mapping: &BTreeMap<String, String>) -> Result<usize, String> {
+    fn arm(&mut self, value: &str, mapping: &BTreeMap<String, String>) -> Result<String, String> {
         let variant = match mapping.get(value) {
             Some(variant) => variant.as_str(),
             None if mapping.is_empty() => value,
             None => return Err(format!("arm '{value}' is not mapped; add --arm {value}=VARIANT")),
         };
-        if let Some(place) = self.arms.iter().position(|arm| arm == variant) {
-            return Ok(place);
+        if self.arms.iter().any(|arm| arm == variant) {
+            return Ok(variant.to_owned());
         }
         if self.arms.len() >= MAX_ARMS {
             return Err(format!(
@@ -247,7 +219,7 @@ impl Source {
             ));
         }
         self.arms.push(variant.to_owned());
-        Ok(self.arms.len() - 1)
+        Ok(variant.to_owned())
     }
 
     /// Puts the arms into the experiment's order, control first.
@@ -256,19 +228,12 @@ impl Source {
     /// When the file has an arm the experiment has not.
     pub fn match_arms(&mut self, experiment: &v1::Experiment) -> Result<(), Failure> {
         let theirs: Vec<&str> = experiment.arms.iter().map(|arm| arm.variant.as_str()).collect();
-        let mut places = Vec::with_capacity(self.arms.len());
-        for arm in &self.arms {
-            let Some(place) = theirs.iter().position(|their| their == arm) else {
-                return Err(Failure::usage(format!(
-                    "the experiment has no arm '{arm}'; {}",
-                    suggestion(arm, &theirs)
-                ))
-                .note("map the file's value with --arm VALUE=VARIANT"));
-            };
-            places.push(place);
-        }
-        for unit in &mut self.units {
-            unit.arm = places.get(unit.arm).copied().unwrap_or(unit.arm);
+        if let Some(arm) = self.arms.iter().find(|arm| !theirs.contains(&arm.as_str())) {
+            return Err(Failure::usage(format!(
+                "the experiment has no arm '{arm}'; {}",
+                suggestion(arm, &theirs)
+            ))
+            .note("map the file's value with --arm VALUE=VARIANT"));
         }
         self.arms = theirs.into_iter().map(ToOwned::to_owned).collect();
         Ok(())
@@ -277,30 +242,13 @@ impl Source {
     /// From the first time to the last, in seconds; 0 without times.
     #[must_use]
     pub fn span_seconds(&self) -> i64 {
-        let times = || self.units.iter().flat_map(|u| u.events.iter().map(|e| e.2).chain([u.time])).flatten();
-        let (first, last) = (times().map(|time| time.seconds).min(), times().map(|time| time.seconds).max());
-        first.zip(last).map_or(0, |(first, last)| last.saturating_sub(first))
+        self.times.map_or(0, |(first, last)| last.saturating_sub(first))
     }
 
     /// Moves all times so that the latest is `now` (unix seconds).
     pub fn shift_to(&mut self, now: i64) {
-        let latest = self.units.iter().flat_map(|u| u.events.iter().map(|e| e.2).chain([u.time])).flatten();
-        let Some(latest) = latest.map(|time| time.seconds).max() else { return };
-        let by = now.saturating_sub(latest);
-        let shift = |time: &mut Option<Timestamp>| {
-            if let Some(time) = time {
-                time.seconds = time.seconds.saturating_add(by);
-            }
-        };
-        for unit in &mut self.units {
-            shift(&mut unit.time);
-            unit.events.iter_mut().for_each(|(_, _, time)| shift(time));
-        }
+        self.shift = self.times.map_or(0, |(_, last)| now.saturating_sub(last));
     }
-}
-
-fn seconds(time: Option<&Timestamp>) -> i64 {
-    time.map_or(i64::MAX, |time| time.seconds)
 }
 
 #[cfg(test)]
@@ -329,29 +277,33 @@ pub mod tests {
         Harness::try_parse_from(base.iter().chain(extra)).unwrap_or_else(|error| panic!("{error}")).args
     }
 
-    pub fn source(text: &str, extra: &[&str]) -> Result<Source, Failure> {
+    pub fn source(text: &str, extra: &[&str]) -> Result<(Source, Grouped), Failure> {
         let args = args(extra);
         Source::read(&mut Table::from_bytes(text, &options(&args)).unwrap(), &args)
+    }
+
+    fn arms(grouped: Grouped) -> Vec<String> {
+        grouped.units.map(|unit| unit.unwrap().arm).collect()
     }
 
     #[test]
     fn rows_of_a_unit_belong_together() {
         let text = "user,arm,kept,spent\nu1,a,TRUE,1.5\nu2,b,FALSE,\nu1,a,FALSE,2\n";
-        let source = source(text, &["--arm-column", "arm", "--outcome", "spent=spent"]).unwrap();
+        let (source, grouped) = source(text, &["--arm-column", "arm", "--outcome", "spent=spent"]).unwrap();
         assert_eq!(source.arms, ["a", "b"]);
         assert_eq!(
             source.outcomes.iter().map(|o| o.kind).collect::<Vec<_>>(),
             [Kind::Proportion, Kind::Mean]
         );
-        assert_eq!(source.units.len(), 2);
-        assert_eq!(source.units[0].events.len(), 4);
-        assert_eq!(source.units[1].events.len(), 1);
+        let totals = |unit: units::Unit| (unit.rows, unit.totals[0].success, unit.totals[1].sum);
+        let units: Vec<_> = grouped.units.map(Result::unwrap).map(totals).collect();
+        assert_eq!(units, [(2, true, 3.5), (1, false, 0.0)]);
     }
 
     #[test]
     fn malformed_rows_are_reported_with_their_lines() {
         let text = "user,arm,kept\nu1,a,TRUE\n,b,TRUE\nu3,b,perhaps\nu4,,TRUE\nu1,b,TRUE\nu5,b,no\n";
-        let failure = source(text, &["--arm-column", "arm"]).unwrap_err();
+        let failure = source(text, &["--arm-column", "arm"]).err().unwrap();
         let shown = failure.render();
         for part in [
             "4 of 6 rows",
@@ -362,56 +314,45 @@ pub mod tests {
         ] {
             assert!(shown.contains(part), "{shown}");
         }
-        let kept = source(text, &["--arm-column", "arm", "--skip-malformed"]).unwrap();
-        assert_eq!((kept.units.len(), kept.report.malformed), (2, 4));
+        let (kept, _) = source(text, &["--arm-column", "arm", "--skip-malformed"]).unwrap();
+        assert_eq!((kept.units, kept.report.malformed), (2, 4));
     }
 
     #[test]
     fn arms_are_mapped_and_put_in_the_experiments_order() {
         let text = "user,arm,kept\nu1,gate_40,1\nu2,gate_30,0\n";
-        let mut read =
+        let (mut read, grouped) =
             source(text, &["--arm-column", "arm", "--arm", "gate_40=later", "--arm", "gate_30=control"])
                 .unwrap();
-        let arms = ["control", "later"].map(|v| v1::Arm { variant: v.into(), established: true }).to_vec();
-        let experiment = v1::Experiment { arms, ..v1::Experiment::default() };
+        let theirs = ["control", "later"].map(|v| v1::Arm { variant: v.into(), established: true }).to_vec();
+        let experiment = v1::Experiment { arms: theirs, ..v1::Experiment::default() };
         read.match_arms(&experiment).unwrap();
         assert_eq!(read.arms, ["control", "later"]);
-        assert_eq!(read.units.iter().map(|unit| unit.arm).collect::<Vec<_>>(), [1, 0]);
-        let failure = source(text, &["--arm-column", "arm", "--arm", "gate_40=later"]).unwrap_err();
+        assert_eq!(arms(grouped), ["later", "control"]);
+        let failure = source(text, &["--arm-column", "arm", "--arm", "gate_40=later"]).err().unwrap();
         assert!(failure.render().contains("arm 'gate_30' is not mapped"), "{}", failure.render());
-        let failure = source(text, &["--arm-column", "amr"]).unwrap_err();
+        let failure = source(text, &["--arm-column", "amr"]).err().unwrap();
         assert!(failure.message.contains("did you mean 'arm'?"), "{}", failure.message);
     }
 
     #[test]
     fn the_control_arm_is_recognized_by_name() {
         for control in ["control", "Control_Group", "A"] {
-            let read =
+            let (read, grouped) =
                 source(&format!("user;arm;kept\nu1;B;1\nu2;{control};0\nu3;C;1\n"), &["--arm-column", "arm"])
                     .unwrap();
             assert_eq!(read.arms, [control, "B", "C"]);
-            assert_eq!(read.units.iter().map(|unit| unit.arm).collect::<Vec<_>>(), [1, 0, 2]);
+            assert_eq!(arms(grouped), ["B", control, "C"]);
         }
     }
 
     #[test]
     fn missing_values_are_skipped_or_counted_as_zero() {
         let text = "user,kept,spent\nu1,1,2\nu2,NA,3\nu3,,\n";
-        let skipped = source(text, &[]).unwrap();
-        assert!(skipped.units.len() == 1 && skipped.notes[0].contains("left out: 2"));
-        let zero = source(text, &["--missing", "zero"]).unwrap();
-        assert!(zero.units.len() == 3 && zero.notes[0].contains("counted as 0: 2"));
+        let (skipped, _) = source(text, &[]).unwrap();
+        assert!(skipped.units == 1 && skipped.notes[0].contains("left out: 2"));
+        let (zero, _) = source(text, &["--missing", "zero"]).unwrap();
+        assert!(zero.units == 3 && zero.notes[0].contains("counted as 0: 2"));
         assert!(source(text, &["--missing", "skip", "--outcome", "spent=spent"]).is_err());
-    }
-
-    #[test]
-    fn times_move_together() {
-        let text = "user,arm,kept,at\nu1,a,1,100\nu2,b,0,400\nu1,a,1,50\n";
-        let mut read = source(text, &["--arm-column", "arm", "--time-column", "at"]).unwrap();
-        let span = read.span_seconds();
-        read.shift_to(1_000);
-        assert_eq!(read.span_seconds(), span);
-        let times: Vec<_> = read.units.iter().map(|unit| unit.time.unwrap().seconds).collect();
-        assert_eq!(times, [650, 1_000]);
     }
 }

@@ -129,7 +129,7 @@ async fn create(session: &Session, args: &ReplayArgs, source: &Source) -> Result
         // What the file assigned is history: there is nothing to learn to allocate.
         policy: v1::experiment::Policy::Fixed.into(),
         hypothesis: format!("replay of {}", file_name(args)),
-        planned_units: source.units.len() as u64,
+        planned_units: source.units,
         ..v1::Experiment::default()
     };
     let created = experiment::create(session, new_request_id()?, experiment, false).await?;
