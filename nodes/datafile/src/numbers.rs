@@ -9,7 +9,7 @@ use crate::batch::{Column, Kind};
 use crate::values::{boolean, is_missing};
 
 const CURRENCIES: [char; 5] = ['$', '€', '£', '¥', '₹'];
-const AMBIGUOUS: &str = "is ambiguous: it may contain a thousands separator; use --decimal-point if numbers \
+pub const AMBIGUOUS: &str = "is ambiguous: it may contain a thousands separator; use --decimal-point if numbers \
     are written like 1,234.5 or --decimal-comma if like 1.234,5";
 
 /// How one column writes its numbers.

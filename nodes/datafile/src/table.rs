@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::batch::{Batch, Column, Kind};
 use crate::formats::{self, Sink};
-use crate::numbers::NumberFormat;
+use crate::numbers::{AMBIGUOUS, NumberFormat};
 use crate::options::{Options, same_name};
 use crate::values::{self, excerpt};
 
@@ -225,6 +225,12 @@ impl<'a> Row<'a> {
             Ok(_) => Err(self.invalid(column, "is infinite; remove the row or write a finite number")),
             Err(reason) => Err(self.invalid(column, reason)),
         }
+    }
+
+    /// Whether the cell is a number whose decimal mark is unknown. It must not be mistaken for a category.
+    pub fn is_ambiguous(&self, column: usize) -> bool {
+        let parsed = self.cells(column).zip(self.table.formats.get(column));
+        parsed.is_some_and(|(cells, format)| format.parse(cells, self.index) == Err(AMBIGUOUS))
     }
 
     pub fn boolean(&self, column: usize) -> Result<Option<bool>, String> {

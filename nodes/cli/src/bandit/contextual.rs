@@ -69,12 +69,8 @@ fn read(args: &ContextualArgs) -> Result<(Schema, Vec<Example>, Vec<String>), St
     let names: Vec<String> = columns.iter().filter_map(|at| table.columns().get(*at).cloned()).collect();
     let mut classes = Vec::new();
     let rows = input::rows(&mut table, columns.len(), "a label", |row| {
-        let action = input::action(&mut classes, row.raw(label))?;
-        Ok(action.map(|action| Example {
-            values: input::values(row, &columns),
-            action,
-            ..Example::default()
-        }))
+        let Some(action) = input::action(&mut classes, row.raw(label))? else { return Ok(None) };
+        Ok(Some(Example { values: input::values(row, &columns)?, action, ..Example::default() }))
     })?;
     if classes.len() < 2 {
         return Err(format!("column '{}' has one class; a bandit needs at least two", args.label));

@@ -95,7 +95,7 @@ fn read(args: &EvaluateArgs) -> Result<Log, String> {
             .filter(|p| (0.0..=1.0).contains(p))
             .ok_or("the target's propensity must be 0 to 1")?;
         let example =
-            Example { values: input::values(row, &features), action, propensity, reward, baseline: 0.0 };
+            Example { values: input::values(row, &features)?, action, propensity, reward, baseline: 0.0 };
         Ok(Some((example, (wanted, probability))))
     })?;
     if rows.len() * actions.len() > MAX_PREDICTIONS {

@@ -61,14 +61,19 @@ pub fn rows<T>(
 }
 
 /// Numbers stay numbers. Anything else is a category, including letters such as `t` and `y` that could be booleans.
-pub fn values(row: Row<'_>, columns: &[usize]) -> Vec<Value> {
+pub fn values(row: Row<'_>, columns: &[usize]) -> Result<Vec<Value>, String> {
     let value = |column: usize| {
-        let text = Some(row.raw(column)).filter(|text| !is_missing_arm(text))?;
-        let number =
-            text.bytes().any(|byte| byte.is_ascii_digit()).then(|| row.number(column).ok()?).flatten();
-        Some(number.map_or_else(|| Value::from(text), Value::from))
+        let text = row.raw(column);
+        if is_missing_arm(text) {
+            return Ok(Value::default());
+        }
+        match text.bytes().any(|byte| byte.is_ascii_digit()).then(|| row.number(column)) {
+            Some(Ok(Some(number))) => Ok(Value::from(number)),
+            Some(Err(message)) if row.is_ambiguous(column) => Err(message),
+            _ => Ok(Value::from(text)),
+        }
     };
-    columns.iter().map(|column| value(*column).unwrap_or_default()).collect()
+    columns.iter().map(|column| value(*column)).collect()
 }
 
 /// A stray spelling counts as an action of its own, so one with a single row gets a note.
@@ -90,4 +95,17 @@ pub fn action(known: &mut Vec<String>, text: &str) -> Result<Option<usize>, Stri
     }
     known.push(text.to_owned());
     Ok(Some(known.len() - 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ambiguous_number_is_not_a_category() {
+        let mut table = Table::from_bytes("os;rent\nios17;1.250\nweb;980\n", &Options::default()).unwrap();
+        let row = table.next_row().unwrap().unwrap();
+        assert_eq!(values(row, &[0]), Ok(vec![Value::from("ios17")]));
+        assert!(values(row, &[1]).unwrap_err().contains("--decimal-comma"));
+    }
 }

@@ -54,7 +54,7 @@ fn are_distant(normal: &Frame, anomalous: &Frame) -> bool {
         return false;
     };
     let gap = (start.value - last.value).max(first.value - end.value);
-    first.value >= MIN_UNIX_TIME && gap > 7.0 * 86_400.0
+    first.value.min(start.value) >= MIN_UNIX_TIME && gap > 7.0 * 86_400.0
 }
 
 pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
@@ -97,6 +97,8 @@ pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
             "no metric belongs to a service of --graph; name the columns like SERVICE_latency",
         ));
     }
+    let unmeasured = services.iter().filter(|name| ranking.iter().all(|cause| cause.service != **name));
+    note_count("services of --graph that no ranked metric's name starts with", unmeasured.count());
     for cause in &ranking {
         pairs.remove(cause.metric.as_str());
     }
@@ -120,4 +122,22 @@ pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
         });
         page.table(&["METRIC", "SCORE", "SHIFT", "SINCE"], rows.collect(), "");
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::frame::Time;
+    use super::*;
+
+    #[test]
+    fn row_numbers_are_not_distant_from_dates() {
+        let frame = |start: f64| {
+            let mut frame = Frame::default();
+            frame.times =
+                [start, start + 1.0].map(|value| Time { value, label: String::new(), row: 0 }).into();
+            frame
+        };
+        assert!(are_distant(&frame(1.7e9), &frame(1.8e9)));
+        assert!(!are_distant(&frame(1.7e9), &frame(0.0)));
+    }
 }

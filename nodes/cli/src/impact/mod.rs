@@ -131,6 +131,13 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
         all.tested += batch.tested;
         all.changed.extend(batch.changed);
     }
+    if let Some(user) = users.first().filter(|_| assessed.users.iter().all(|all| all.changed.is_empty())) {
+        let names: Vec<&str> = user.fields.keys().map(String::as_str).take(MAX_ROWS).collect();
+        crate::session::progress(&format!(
+            "note: no listed user changes; rules match attribute names exactly, and the first user has {}",
+            names.join(", ")
+        ));
+    }
     session.show(&assessed, |page| {
         describe_reach(page, &assessed);
         describe_advice(page, &assessed);

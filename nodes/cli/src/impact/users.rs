@@ -73,6 +73,11 @@ fn infer_type(row: Row<'_>, column: usize) -> Result<Value, String> {
     if digits.len() < text.len() && digits.parse::<i128>().is_ok() {
         return Ok(row.number(column)?.map_or(Value::Null, Value::from));
     }
+    // Digits grouped by plain spaces alone could be a phone number.
+    let grouped = text.contains(['\u{a0}', '\u{202f}']) || (text.contains(' ') && digits.len() < text.len());
+    if grouped && let Ok(Some(number)) = row.number(column) {
+        return Ok(Value::from(number));
+    }
     let boolean = text.to_ascii_lowercase().parse::<bool>().map(Value::Bool);
     Ok(boolean.or_else(|_| serde_json::from_str::<Value>(text)).unwrap_or_else(|_| Value::from(text)))
 }
@@ -102,6 +107,13 @@ mod tests {
             parse("id;spend;country;zip;version\na;2,50;NO;007;1.2.3\n").unwrap(),
             parse(json).unwrap()
         );
+    }
+
+    #[test]
+    fn spaces_group_amounts_but_not_phone_numbers() {
+        let json = r#"{"id": "a", "rent": 1250.5, "debt": 12000, "phone": "555 010", "name": "J. Doe"}"#;
+        let csv = "id;rent;debt;phone;name\na;1 250,50;12\u{a0}000;555 010;J. Doe\n";
+        assert_eq!(parse(csv).unwrap(), parse(json).unwrap());
     }
 
     #[test]

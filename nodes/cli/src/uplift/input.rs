@@ -36,16 +36,21 @@ impl Cells {
         self.codes.push(code);
     }
 
-    fn push(&mut self, row: Row<'_>, column: usize) {
+    fn push(&mut self, row: Row<'_>, column: usize) -> Result<(), String> {
         self.push_text(row.text(column).unwrap_or_default());
-        let number = row.number(column).unwrap_or_else(|message| {
-            if self.not_numbers == 0 {
-                self.first_error = row.error(&message);
+        let number = match row.number(column) {
+            Ok(number) => number,
+            Err(message) if row.is_ambiguous(column) => return Err(row.error(&message)),
+            Err(message) => {
+                if self.not_numbers == 0 {
+                    self.first_error = row.error(&message);
+                }
+                self.not_numbers += 1;
+                None
             }
-            self.not_numbers += 1;
-            None
-        });
+        };
         self.numbers.push(number.unwrap_or(f64::NAN));
+        Ok(())
     }
 
     fn is_row_number(&self) -> bool {
@@ -153,7 +158,7 @@ pub fn read(args: &UpliftArgs) -> Result<(Data, Options), String> {
     while let Some(row) = table.next_row()? {
         arms.push_text(arm_name(row.raw(treatment)));
         data.outcomes.push(row.number(outcome).map_err(|message| row.error(&message))?.unwrap_or(f64::NAN));
-        columns.iter_mut().for_each(|(column, cells)| cells.push(row, *column));
+        columns.iter_mut().try_for_each(|(column, cells)| cells.push(row, *column))?;
         if arms.levels.len() > MAX_ARMS {
             return Err(format!(
                 "column '{}' has more than {MAX_ARMS} values; --treatment must name the arms",
@@ -203,6 +208,14 @@ pub fn read(args: &UpliftArgs) -> Result<(Data, Options), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ambiguous_number_is_not_a_category() {
+        let mut table = Table::from_bytes("plan;rent\npro;1.250\nfree;980\n", &Default::default()).unwrap();
+        let row = table.next_row().unwrap().unwrap();
+        assert_eq!(Cells::default().push(row, 0), Ok(()));
+        assert!(Cells::default().push(row, 1).unwrap_err().contains("--decimal-comma"));
+    }
 
     #[test]
     fn arms_are_recognized_or_asked_for() {
