@@ -178,7 +178,7 @@ impl Builder {
 
     /// Compares an attribute that holds a date or an RFC 3339 time. The dialect has no dates, but UTC times sort as text.
     pub fn compare_time(&mut self, subject: &Value, operator: &str, time: Timestamp) -> Result<Value> {
-        self.note("times are compared to the second, and as UTC if they have no offset");
+        self.note("times are compared to the second; a date or a time without an offset is accepted as UTC");
         let relation = relation(operator)?;
         let padded = json!({"substr": [{"cat": [subject, "T00:00:00"]}, 0, 19]});
         let is_date = json!({"===": [{"substr": [padded, 10, 1]}, "T"]});
@@ -187,6 +187,18 @@ impl Builder {
         let with_offset = json!({relation: [seconds_after(subject, time), 0]});
         let test = json!({"if": [{"in": [marks, ["+:", "-:"]]}, with_offset, {relation: [padded, limit]}]});
         Ok(all([is_text(subject), is_date, test]))
+    }
+
+    /// Compares a version. Every vendor accepts other irregular versions than `sem_ver` does.
+    pub fn compare_version(&mut self, subject: &Value, operator: &str, target: &str) -> Result<Value> {
+        let core = target.split(['-', '+']).next().unwrap_or_default();
+        let is_number = |part: &str| part.parse::<u64>().is_ok_and(|number| number.to_string() == part);
+        let shortest = if core == target { 1 } else { 3 };
+        if !core.split('.').all(is_number) || !(shortest..=3).contains(&core.split('.').count()) {
+            return Err(format!("'{target}' is not a semantic version; write it like 1.2.0 or 1.2.0-rc.1"));
+        }
+        self.note("attributes such as v1.2.3 and 1.2 count as versions, but 1.2-rc and 1.2.3.4 never match");
+        Ok(json!({"sem_ver": [subject, relation(operator)?.replace("==", "="), target]}))
     }
 
     pub fn finish(self, vendor: Vendor) -> FlagFile {

@@ -134,18 +134,21 @@ fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
     // Flipt's context holds only text, and an empty value matches no comparison.
     let text = logic::as_text(&json!({"var": [name, ""]}));
     let filled = json!({"!==": [text, ""]});
+    // Text that is not a number fails every numeric test, including the negative ones.
+    let amount = json!({"*": [text, 1]});
+    let comparable = if kind == "NUMBER" { json!({"<=": [text, amount]}) } else { true.into() };
     let (operator, value) = (plain(given.at("operator")), given.at("value"));
     let test = match (kind, operator.as_str()) {
         (_, "empty" | "notpresent") => return Ok(logic::not(filled)),
         (_, "notempty" | "present") => return Ok(filled),
         (_, "isoneof" | "isnotoneof") => {
             let Value::Array(values) = embedded(value)? else { return Err(format!("{value} is not a list")) };
-            let subject = if kind == "NUMBER" { json!({"*": [text, 1]}) } else { text };
+            let subject = if kind == "NUMBER" { amount } else { text };
             negate_if(operator == "isnotoneof", one_of(&subject, &values))
         }
         ("BOOLEAN", "true") => json!({"in": [text, ["true", "True", "TRUE", "t", "T", "1"]]}),
         ("BOOLEAN", "false") => json!({"in": [text, ["false", "False", "FALSE", "f", "F", "0"]]}),
-        ("NUMBER", _) => json!({relation(&operator)?: [var(name), number(value)?]}),
+        ("NUMBER", _) => json!({relation(&operator)?: [amount, number(value)?]}),
         ("DATETIME", _) => out.compare_time(&var(name), &operator, timestamp(value)?)?,
         (_, "eq" | "neq") => negate_if(operator == "neq", json!({"===": [text, plain(value)]})),
         (_, "prefix") => json!({"starts_with": [text, plain(value)]}),
@@ -155,5 +158,5 @@ fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
         }
         _ => return Err(logic::unsupported(&operator)),
     };
-    Ok(all([filled, test]))
+    Ok(all([filled, comparable, test]))
 }

@@ -94,7 +94,7 @@ impl Export<'_> {
                     tests.push(met);
                 }
             }
-            tests.push(self.condition(rule.at("condition"), &|name| Ok(attribute(name)))?);
+            tests.push(self.condition(rule.at("condition"), &|name| Ok(attribute(name)), out)?);
             for (share, result) in results(key, rule, &mut flag, out)? {
                 branches.push((all([all(tests.clone()), share]), result));
             }
@@ -114,32 +114,33 @@ impl Export<'_> {
                 flag.variants.into_iter().map(|(name, value)| (json!({"===": [flag.rule, name]}), value));
             Ok(first_match(values, Value::Null))
         })?;
-        self.condition(parent.at("condition"), &|name| match name {
+        let lookup = |name: &str| match name {
             "value" => Ok(value.clone()),
             _ => Err(format!("a prerequisite on '{name}' has no equivalent")),
-        })
+        };
+        self.condition(parent.at("condition"), &lookup, out)
     }
 
-    fn condition(&self, condition: &Value, lookup: Lookup<'_>) -> Result<Value> {
+    fn condition(&self, condition: &Value, lookup: Lookup<'_>, out: &mut Builder) -> Result<Value> {
         if !condition.is_object() && !condition.is_null() {
             return Err("a condition must be an object".to_owned());
         }
         let tests = entries(condition).map(|(key, given)| {
-            let parts = || each(condition.list(key)?, |part| self.condition(part, lookup));
+            let mut parts = || each(condition.list(key)?, |part| self.condition(part, lookup, out));
             match key {
                 "$and" => parts().map(all),
                 "$or" | "$nor" => {
                     parts().map(|parts| negate_if(key == "$nor", any([parts.is_empty().into(), any(parts)])))
                 }
-                "$not" => self.condition(given, lookup).map(not),
+                "$not" => self.condition(given, lookup, out).map(not),
                 _ if key.starts_with('$') => Err(logic::unsupported(key)),
-                _ => self.test(&lookup(key)?, given),
+                _ => self.test(&lookup(key)?, given, out),
             }
         });
         tests.collect::<Result<Vec<_>>>().map(all)
     }
 
-    fn test(&self, subject: &Value, expected: &Value) -> Result<Value> {
+    fn test(&self, subject: &Value, expected: &Value, out: &mut Builder) -> Result<Value> {
         // The JavaScript SDK converts the attribute to the type of the expected value.
         match expected {
             Value::String(_) => {
@@ -150,14 +151,14 @@ impl Export<'_> {
             Value::Null => Ok(not(present(subject))),
             _ if has_operators(expected) => {
                 let tests =
-                    entries(expected).map(|(operator, value)| self.operator(subject, operator, value));
+                    entries(expected).map(|(operator, value)| self.operator(subject, operator, value, out));
                 tests.collect::<Result<Vec<_>>>().map(all)
             }
             _ => Err("comparing objects or lists has no equivalent".to_owned()),
         }
     }
 
-    fn operator(&self, subject: &Value, operator: &str, value: &Value) -> Result<Value> {
+    fn operator(&self, subject: &Value, operator: &str, value: &Value, out: &mut Builder) -> Result<Value> {
         let item = var("");
         let among = |values: &[Value]| logic::any_item(subject, one_of(&item, values));
         Ok(match (operator, value) {
@@ -171,11 +172,15 @@ impl Export<'_> {
                 negate_if(operator == "$notInGroup", among(members))
             }
             ("$all", Value::Array(values)) => {
-                all(each(values, |value| Ok(json!({"some": [subject, self.test(&item, value)?]})))?)
+                all(each(values, |value| Ok(json!({"some": [subject, self.test(&item, value, out)?]})))?)
             }
-            ("$elemMatch", _) if has_operators(value) => json!({"some": [subject, self.test(&item, value)?]}),
-            ("$elemMatch", _) => json!({"some": [subject, self.condition(value, &|name| Ok(var(name)))?]}),
-            ("$not", _) => not(self.test(subject, value)?),
+            ("$elemMatch", _) if has_operators(value) => {
+                json!({"some": [subject, self.test(&item, value, out)?]})
+            }
+            ("$elemMatch", _) => {
+                json!({"some": [subject, self.condition(value, &|name| Ok(var(name)), out)?]})
+            }
+            ("$not", _) => not(self.test(subject, value, out)?),
             ("$exists", Value::Bool(exists)) => negate_if(!exists, present(subject)),
             ("$regex", Value::String(pattern)) => logic::regex(subject, pattern)?,
             (_, Value::Array(_) | Value::Object(_)) => return Err(logic::unsupported(operator)),
@@ -184,10 +189,12 @@ impl Export<'_> {
                 json!({logic::relation(operator.trim_start_matches('$'))?: [subject, value]})
             }
             ("$veq" | "$vne" | "$vlt" | "$vlte" | "$vgt" | "$vgte", _) => {
-                if plain(value).split(['-', '+']).next().is_some_and(|core| core.split('.').count() > 3) {
-                    return Err(format!("{value} is not a semantic version"));
-                }
-                logic::version(&json!({"or": [subject, "0"]}), operator.trim_start_matches("$v"), value)?
+                let (subject, target) = (json!({"or": [subject, "0"]}), plain(value));
+                out.compare_version(
+                    &subject,
+                    operator.trim_start_matches("$v"),
+                    target.trim_start_matches('v'),
+                )?
             }
             _ => return Err(logic::unsupported(operator)),
         })
@@ -220,6 +227,9 @@ fn results(key: &str, rule: &Value, flag: &mut Flag, out: &mut Builder) -> Resul
     let variations = rule.list("variations")?;
     if rule.get("force").is_none() && variations.is_empty() && !rule.has("parentConditions") {
         return Err("a rule has neither 'force' nor 'variations'".to_owned());
+    }
+    if rule.has("hashVersion") && !matches!(rule.at("hashVersion").as_u64(), Some(1 | 2)) {
+        return Err(format!("hash version {} is not known", rule.at("hashVersion")));
     }
     if !variations.is_empty() {
         out.note("its experiment becomes a fixed split; metrics and results are not imported");

@@ -189,11 +189,14 @@ fn matches(operator: &str, values: &[Value], out: &mut Builder) -> Result<Value>
             ]))
         };
         Ok(match (operator, operator.strip_prefix("semVer")) {
-            (_, Some(name)) => textual(logic::version(&item, name, value)?),
+            (_, Some(name)) => textual(out.compare_version(&item, name, &plain(value))?),
             ("startsWith", _) => json!({"starts_with": [item, value]}),
             ("endsWith", _) => json!({"ends_with": [item, value]}),
             ("contains", _) => textual(json!({"in": [value, item]})),
             ("matches", _) => textual(logic::regex(&item, &plain(value))?),
+            ("before" | "after", _) if value.as_str().is_some_and(|text| !text.contains(':')) => {
+                return Err(format!("{value} is not an RFC 3339 time, so LaunchDarkly never matches it"));
+            }
             ("before" | "after", _) => {
                 let time = timestamp(value)?;
                 any([out.compare_time(&item, operator, time)?, numeric(&time.as_millisecond().into())?])
@@ -213,7 +216,7 @@ fn attribute(kind: &str, name: &str, out: &mut Builder) -> Result<Value> {
         return Err(format!("attribute '{name}' or its context kind has a dot in its name"));
     }
     let path = match name.strip_prefix('/') {
-        Some(pointer) if !kind.is_empty() => pointer.replace('/', ".").replace("~1", "/").replace("~0", "~"),
+        Some(pointer) if !kind.is_empty() => path_of(pointer, out)?,
         _ if name.is_empty() => "key".to_owned(),
         _ => name.to_owned(),
     };
@@ -226,6 +229,18 @@ fn attribute(kind: &str, name: &str, out: &mut Builder) -> Result<Value> {
         format!("{kind}.{path}")
     };
     Ok(if path == "anonymous" { json!({"var": [full, false]}) } else { var(&full) })
+}
+
+/// An attribute reference, without its leading slash, as a dotted path.
+fn path_of(pointer: &str, out: &mut Builder) -> Result<String> {
+    let bad_escape = pointer.split('~').skip(1).any(|rest| !rest.starts_with(['0', '1']));
+    if bad_escape || pointer.split('/').any(str::is_empty) {
+        return Err(format!("'/{pointer}' is not a valid attribute reference"));
+    }
+    if pointer.split('/').skip(1).any(|part| part.parse::<usize>().is_ok()) {
+        out.note(format!("'/{pointer}' also selects an item of a list, which it does not in LaunchDarkly"));
+    }
+    Ok(pointer.replace('/', ".").replace("~1", "/").replace("~0", "~"))
 }
 
 fn listed(target: &Value, out: &mut Builder) -> Result<Value> {

@@ -100,10 +100,6 @@ pub(crate) fn unsupported(operator: &str) -> String {
     format!("operator '{operator}' has no equivalent")
 }
 
-pub(crate) fn version(subject: &Value, name: &str, target: &Value) -> Result<Value> {
-    Ok(json!({"sem_ver": [subject, relation(name)?.replace("==", "="), target]}))
-}
-
 /// A case-insensitive prefix or suffix. The dialect cannot change case, so each character is compared.
 pub(crate) fn affix_ignoring_case(subject: &Value, affix: &str, suffix: bool) -> Value {
     let start = if suffix { -(affix.chars().count() as i64) } else { 0 };

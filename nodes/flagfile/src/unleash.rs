@@ -14,9 +14,17 @@ pub(crate) fn detect(root: &Value) -> bool {
         && !root.has("flags")
         && entries(root.at("features")).all(|(_, f)| f.has("name"))
         || root.is_array() && entries(root).any(|(_, feature)| feature.has("strategies"))
+        || is_delta(root)
+}
+
+fn is_delta(root: &Value) -> bool {
+    entries(root.at("events")).any(|(_, event)| event.has("eventId"))
 }
 
 pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> Result<()> {
+    if is_delta(root) {
+        return Err("is a list of changes from the delta API; export /api/client/features".to_owned());
+    }
     let sources = root.as_array().map_or_else(|| root.list("features"), |list| Ok(list.as_slice()))?;
     let nested =
         sources.iter().flat_map(|source| entries(source.at("environments"))).map(|(_, e)| e.text("name"));
@@ -192,11 +200,12 @@ impl Export<'_> {
         };
         let mut rollout = |sticky: &str, percent: &str| -> Result<Value> {
             let by = stickiness(sticky, out);
-            let known = if matches!(sticky, "" | "default" | "random") { true.into() } else { present(&by) };
-            Ok(all([
-                known,
-                out.in_range(group(parameters, key), &by, 0.0, parameters.number(percent)? / 100.0),
-            ]))
+            let share = out.in_range(group(parameters, key), &by, 0.0, parameters.number(percent)? / 100.0);
+            let falls_back_to_random = matches!(sticky, "" | "default" | "random");
+            if falls_back_to_random && share.is_object() {
+                out.note("callers without a user or session ID are left out, not picked at random");
+            }
+            Ok(all([if falls_back_to_random { true.into() } else { present(&by) }, share]))
         };
         let name =
             ["strategyName", "strategy", "name"].into_iter().find_map(|field| strategy.at(field).as_str());
@@ -286,7 +295,7 @@ fn constraint(given: &Value, out: &mut Builder) -> Result<Value> {
             _ => Err(logic::unsupported(operator)),
         })?),
         ("NUM", kind) => all([present(&subject), json!({relation(kind)?: [subject, number(value)?]})]),
-        ("SEMVER", kind) => logic::version(&subject, kind, value)?,
+        ("SEMVER", kind) => out.compare_version(&subject, kind, &plain(value))?,
         ("DATE", kind) => {
             let time = timestamp(value)?;
             let now = json!({relation(kind)?: [var("$flagd.timestamp"), time.as_millisecond() / 1_000]});

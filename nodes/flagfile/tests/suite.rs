@@ -204,3 +204,58 @@ segments:
     }
     assert_eq!(flags.ask("tier.attachment", "rank: 1"), json!({"badge": "star"}));
 }
+
+/// A boolean flag `f` with one condition, in each vendor's format.
+fn with_condition(vendor: &str, condition: &str) -> String {
+    match vendor {
+        "launchdarkly" => format!(
+            "flags: {{f: {{on: true, variations: [true, false], fallthrough: {{variation: 1}}, \
+             rules: [{{variation: 0, clauses: [{{contextKind: user, {condition}}}]}}]}}}}"
+        ),
+        "unleash" => format!("features: [{{name: f, enabled: true, strategies: [{{{condition}}}]}}]"),
+        "growthbook" => {
+            format!("features: {{f: {{defaultValue: false, rules: [{{force: true, {condition}}}]}}}}")
+        }
+        _ => format!(
+            "flags: [{{key: f, type: BOOLEAN_FLAG_TYPE, rollouts: [{{segment: {{key: s, value: true}}}}]}}]\n\
+             segments: [{{key: s, constraints: [{{{condition}}}]}}]"
+        ),
+    }
+}
+
+#[test]
+fn rules_that_would_answer_differently_are_skipped_or_noted() {
+    let semver = |value| {
+        format!("name: default, constraints: [{{contextName: app, operator: SEMVER_GT, value: {value}}}]")
+    };
+    for (vendor, condition, skipped, part) in [
+        ("launchdarkly", "attribute: /home//zip, op: in, values: [1]", true, "attribute reference"),
+        ("launchdarkly", "attribute: /home~zip, op: in, values: [1]", true, "attribute reference"),
+        ("launchdarkly", "attribute: /phones/0, op: in, values: [1]", false, "item of a list"),
+        ("launchdarkly", "attribute: joined, op: after, values: [2024-05-01]", true, "RFC 3339"),
+        ("launchdarkly", "attribute: app, op: semVerEqual, values: [4.1-beta]", true, "semantic version"),
+        ("launchdarkly", "attribute: app, op: semVerEqual, values: ['4.1']", false, "count as versions"),
+        ("unleash", &semver("v4.1.0"), true, "semantic version"),
+        ("unleash", &semver("4.1.0-beta.2"), false, "count as versions"),
+        ("unleash", "name: flexibleRollout, parameters: {rollout: '40'}", false, "without a user or session"),
+        ("growthbook", "condition: {app: {$vgt: 4.1.0.7}}", true, "semantic version"),
+        ("growthbook", "condition: {app: {$vgt: v4.1.0}}", false, "count as versions"),
+        ("growthbook", "coverage: 1, hashVersion: 3", true, "hash version 3"),
+    ] {
+        let file = read(&with_condition(vendor, condition), None).unwrap();
+        let notes = if skipped { &file.skipped } else { &file.notes };
+        assert!(notes.iter().any(|note| note.message.contains(part)), "{condition}: {file:?}");
+    }
+    let error = read("events: [{eventId: 4, type: feature-removed, featureName: f}]", None).unwrap_err();
+    assert!(error.starts_with("Unleash export: is a list of changes"), "{error}");
+}
+
+#[test]
+fn flipt_numeric_tests_need_a_number() {
+    for test in ["operator: neq, value: '3'", "operator: isnotoneof, value: '[3, 4]'"] {
+        let condition = format!("type: NUMBER_COMPARISON_TYPE, property: seats, {test}");
+        let flags = Flags::of(&with_condition("flipt", &condition), None);
+        let answers = ["seats: '5'", "seats: 0", "seats: 3", "seats: many", "seats: true", ""];
+        assert_eq!(answers.map(|context| flags.ask("f", context)), [true, true, false, false, false, false]);
+    }
+}

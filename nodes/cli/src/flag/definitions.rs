@@ -89,7 +89,7 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
         _ => false,
     };
     if is_document {
-        for note in &file.skipped {
+        for note in file.skipped.iter().chain(&file.notes) {
             progress(&format!("warning: {}: {}", note.path, note.message));
         }
         let text = file.document.to_string();
