@@ -90,6 +90,8 @@ impl Pair {
 pub struct Comparison {
     units: u64,
     strata: u64,
+    /// Whether the node estimates the variances of means from groups of units.
+    compacted: bool,
     pairs: Vec<Pair>,
 }
 
@@ -129,8 +131,9 @@ impl Comparison {
                 let found = status.contrasts.iter().find(|c| &c.variant == arm && c.metric == outcome.metric);
                 let error =
                     (ours.variance_of_mean(outcome.kind) + control.variance_of_mean(outcome.kind)).sqrt();
-                // A mean's variance takes two units.
-                let spread = outcome.kind == Kind::Proportion || ours.units.min(control.units) > 1;
+                // A mean's variance takes two units, and is only an estimate once the node has compacted the sums.
+                let spread =
+                    outcome.kind == Kind::Proportion || (ours.units.min(control.units) > 1 && !status.folded);
                 for (what, node, file, known) in [
                     ("difference", found.map(|c| c.difference), ours.mean - control.mean, true),
                     ("standard error", found.map(|c| c.standard_error), error, spread),
@@ -146,7 +149,7 @@ impl Comparison {
                 }
             }
         }
-        Self { units: source.units, strata: status.strata, pairs }
+        Self { units: source.units, strata: status.strata, compacted: status.folded, pairs }
     }
 
     #[must_use]
@@ -204,6 +207,11 @@ impl Comparison {
                     self.strata
                 ),
             );
+        }
+        if self.compacted {
+            let text = "the node compacted its per-user sums to stay within its memory budget, so its standard \
+                        errors of means are estimates";
+            page.line(Tone::Plain, text);
         }
         if self.agrees() {
             page.line(Tone::Good, format!("agrees: {} units, to 1e-6", count_text(self.units)));
@@ -277,6 +285,17 @@ mod tests {
         let mut page = Page::new(false);
         comparison.describe(&mut page);
         assert!(page.into_text().ends_with("agrees: 5 units, to 1e-6\n"));
+    }
+
+    #[test]
+    fn standard_errors_of_compacted_sums_are_not_compared() {
+        let mut status = status(3.0);
+        status.contrasts[1].standard_error *= 1.02;
+        assert!(!compare(&status).agrees());
+        status.folded = true;
+        assert!(compare(&status).agrees());
+        status.contrasts[1].difference *= 1.02;
+        assert!(!compare(&status).agrees());
     }
 
     #[test]

@@ -23,7 +23,6 @@ use clap::Args;
 use featureops_analysis::input::Missing;
 use featureops_datafile::Table;
 use featureops_proto::v1;
-use prost::Message;
 
 use super::experiment::status;
 use super::facts::batch::{BATCH_EVENTS, Batch, Facts};
@@ -33,7 +32,7 @@ use super::page::Tone;
 use super::session::{Session, progress};
 use super::table_args::{TableArgs, in_file};
 use analysis::{Analysis, Comparison};
-use plan::Plan;
+use plan::{Event, Plan};
 use sorter::Sorted;
 use source::Source;
 use units::{Grouped, Unit};
@@ -145,13 +144,14 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
         ));
     }
     let (plan, expected) = prepare_events(session, &args, &experiment, &source, grouped).await?;
-    let (exposures, outcomes) = (plan.exposures.finish()?, plan.outcomes.finish()?);
+    let mut events = plan.events.finish()?;
 
     let producer = format!("replay-{:032x}", identity(&table, &args, &experiment));
     let mut summary = Summary::default();
     // Exposures first, and all of them answered: an outcome before its exposure never counts.
-    send(session, &args, &producer, exposures, Facts::Exposures, &mut summary).await?;
-    send(session, &args, &producer, outcomes, Facts::Outcomes, &mut summary).await?;
+    let outcomes = events.total - plan.exposures;
+    send(session, &args, &producer, &mut events, plan.exposures, exposures_of, &mut summary).await?;
+    send(session, &args, &producer, &mut events, outcomes, outcomes_of, &mut summary).await?;
 
     let status = settled(session, &args.experiment, source.units).await?;
     let comparison = Comparison::new(&source, &expected, &status);
@@ -171,6 +171,10 @@ pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
     }
     let mut failure = Failure::new(Exit::Refused, "the node's numbers differ from the file's");
     failure.notes = comparison.differences();
+    if status.thinned_units > 0 {
+        failure = failure
+            .note("the node dropped units to stay within its memory budget; see: featureops budget get");
+    }
     if summary.refused() > 0 {
         failure = failure.note(format!("{} events were not counted", summary.refused()));
         failure.notes.extend(summary.shown);
@@ -202,18 +206,28 @@ async fn prepare_events(
     }
 }
 
-async fn send<T: Message + Default>(
+fn exposures_of(events: Vec<Event>) -> Facts {
+    Facts::Exposures(events.into_iter().filter_map(|event| event.exposure).collect())
+}
+
+fn outcomes_of(events: Vec<Event>) -> Facts {
+    Facts::Outcomes(events.into_iter().filter_map(|event| event.outcome).collect())
+}
+
+/// Sends the next `count` events.
+async fn send(
     session: &Session,
     args: &ReplayArgs,
     producer: &str,
-    mut events: Sorted<T>,
-    wrap: fn(Vec<T>) -> Facts,
+    events: &mut Sorted<Event>,
+    count: u64,
+    wrap: fn(Vec<Event>) -> Facts,
     summary: &mut Summary,
 ) -> Result<(), Failure> {
     let producer = format!("{producer}:{}", wrap(Vec::new()).word());
-    let (count, copies) = (events.total, 1 + usize::from(args.duplicate_batches));
+    let (mut events, copies) = (events.take(count as usize), 1 + usize::from(args.duplicate_batches));
     let batches = (0..(count as usize).div_ceil(BATCH_EVENTS)).flat_map(|index| {
-        let events = events.by_ref().take(BATCH_EVENTS).collect::<Result<Vec<T>, _>>();
+        let events = events.by_ref().take(BATCH_EVENTS).collect::<Result<Vec<_>, _>>();
         // The copies are neighbors in the window, so that both are in flight at once.
         match events.map(|events| Batch::new(&session.parent(), &producer, index, wrap(events), Vec::new())) {
             Ok(batch) => std::iter::repeat_n(batch, copies).map(Ok).collect(),

@@ -2,6 +2,7 @@
 
 use featureops_decision::chance::Chance;
 use featureops_proto::v1;
+use prost::Message;
 use prost_types::Timestamp;
 
 use super::ReplayArgs;
@@ -11,10 +12,20 @@ use super::units::{Record, Unit};
 use crate::failure::Failure;
 use crate::render::key_of;
 
+/// An exposure or an outcome.
+#[derive(Clone, PartialEq, Message)]
+pub struct Event {
+    #[prost(message, optional, tag = "1")]
+    pub exposure: Option<v1::Exposure>,
+    #[prost(message, optional, tag = "2")]
+    pub outcome: Option<v1::Outcome>,
+}
+
 /// Events to send; all exposures go before all outcomes.
 pub struct Plan {
-    pub exposures: Sorter<v1::Exposure>,
-    pub outcomes: Sorter<v1::Outcome>,
+    pub events: Sorter<Event>,
+    /// How many of the events are exposures.
+    pub exposures: u64,
     experiment: String,
     repeat: f64,
     repeats: Chance,
@@ -24,8 +35,8 @@ pub struct Plan {
 impl Plan {
     pub fn new(args: &ReplayArgs) -> Self {
         Self {
-            exposures: Sorter::new(),
-            outcomes: Sorter::new(),
+            events: Sorter::new(),
+            exposures: 0,
             experiment: key_of(&args.experiment).to_owned(),
             repeat: args.repeat,
             repeats: Chance::from_seed(args.shuffle.unwrap_or(0x5eed)),
@@ -34,8 +45,13 @@ impl Plan {
     }
 
     /// Sorting by a random key is a shuffle. Without one, the copies follow all the originals.
-    fn order(&mut self, copy: u64) -> [u8; 8] {
-        self.shuffle.as_mut().map_or(copy, Chance::bits).to_be_bytes()
+    fn push(&mut self, event: &Event, repeated: bool) -> Result<(), Failure> {
+        for copy in 0..=u64::from(repeated) {
+            let order = self.shuffle.as_mut().map_or(copy, Chance::bits).to_be_bytes();
+            self.exposures += u64::from(event.exposure.is_some());
+            self.events.push(&[&[u8::from(event.outcome.is_some())], order.as_slice()].concat(), event)?;
+        }
+        Ok(())
     }
 
     /// Adds a unit's events, taking its rows from the front of `rows`.
@@ -56,10 +72,7 @@ impl Plan {
             receipt: unit.receipt.clone(),
             ..v1::Exposure::default()
         };
-        for copy in 0..=u64::from(repeated) {
-            let order = self.order(copy);
-            self.exposures.push(&order, &exposure)?;
-        }
+        self.push(&Event { exposure: Some(exposure), outcome: None }, repeated)?;
         for row in rows.take(unit.rows as usize) {
             let row = row?;
             for (outcome, value) in source.outcomes.iter().zip(row.values).filter(|(_, v)| !v.is_nan()) {
@@ -72,10 +85,8 @@ impl Plan {
                     ..v1::Outcome::default()
                 };
                 // A repeated success counts once, but a repeated purchase would count twice.
-                for copy in 0..=u64::from(repeated && outcome.kind == Kind::Proportion) {
-                    let order = self.order(copy);
-                    self.outcomes.push(&order, &event)?;
-                }
+                let repeated = repeated && outcome.kind == Kind::Proportion;
+                self.push(&Event { exposure: None, outcome: Some(event) }, repeated)?;
             }
         }
         Ok(())
@@ -97,8 +108,9 @@ mod tests {
         for unit in grouped.units {
             plan.add(&source, &unit.unwrap(), &mut grouped.rows).unwrap();
         }
-        let exposures = plan.exposures.finish().unwrap().map(Result::unwrap).collect();
-        (exposures, plan.outcomes.finish().unwrap().map(Result::unwrap).collect())
+        let mut events = plan.events.finish().unwrap().map(Result::unwrap);
+        let exposures = events.by_ref().take(plan.exposures as usize).map(|e| e.exposure.unwrap()).collect();
+        (exposures, events.map(|event| event.outcome.unwrap()).collect())
     }
 
     fn units(exposures: &[v1::Exposure]) -> Vec<&str> {

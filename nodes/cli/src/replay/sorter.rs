@@ -16,7 +16,7 @@ use crate::failure::Failure;
 const RUN_BYTES: usize = 10 << 20;
 /// Smaller runs never touch the disk.
 const SMALL_RUN_BYTES: usize = 1 << 20;
-/// Open files per sorter. Four sorters stay below the common limit of 256.
+/// Open files per sorter. Three sorters stay below the common limit of 256.
 const MAX_RUNS: usize = 48;
 
 /// Records with equal keys keep the order in which they were added.
