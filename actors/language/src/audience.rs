@@ -18,6 +18,15 @@ pub fn read(tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<Vec<Token>, 
             phrase.text()
         )
     })?;
+    let names_team = phrase.iter().zip(phrase.iter().skip(1)).any(|(token, next)| {
+        next.is("team") && token.condition().is_some_and(|condition| condition.attribute != SEGMENT)
+    });
+    if names_team || (conditions.is_empty() && !phrase.is("all_users")) {
+        return Err(format!(
+            "Who is meant by \"{}\"? Name a segment or an attribute, or say \"everyone\".",
+            phrase.text()
+        ));
+    }
     intent.everyone |= conditions.is_empty() && !phrase.is_empty();
     (intent.audience, intent.any) = (conditions, any);
     Ok(phrase)
@@ -27,7 +36,10 @@ pub fn read(tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<Vec<Token>, 
 fn combine(phrase: &[Token]) -> Option<(Vec<Condition>, bool)> {
     let mut conditions: Vec<Condition> = Vec::new();
     let (mut any, mut in_exception, mut in_relative_clause, mut joined_groups) = (false, false, false, false);
+    let mut end = 0;
     for chunk in phrase.split_inclusive(|token| token.condition().is_some()) {
+        end += chunk.len();
+        let (before, after) = phrase.split_at_checked(end)?;
         let (token, gap) = chunk.split_last()?;
         let Some(mut condition) = token.condition().cloned() else { break };
         let is_narrowing = gap.has_word("only") || gap.has_word("just");
@@ -38,13 +50,14 @@ fn combine(phrase: &[Token]) -> Option<(Vec<Condition>, bool)> {
             && gap.has("outside")
             && !(gap.has_word("not") && (gap.has_word("but") || !gap.has("except")));
         if is_double_negative
+            || gap.has("two_negations")
             || (negates && (condition.operator != Operator::In || (in_exception && !is_joined)))
         {
             return None;
         }
         in_relative_clause |= gap.has("relative") || token.raw.contains(['=', '<', '>']);
         match conditions.last_mut() {
-            None if is_joined => return None,
+            None if is_joined || (gap.has("everyone_and_more") && !negates && !is_narrowing) => return None,
             Some(last)
                 if last.attribute == condition.attribute && !negates && (is_joined || gap.has_word(",")) =>
             {
@@ -60,13 +73,17 @@ fn combine(phrase: &[Token]) -> Option<(Vec<Condition>, bool)> {
                 {
                     return None;
                 }
-                joined_groups |= gap.has("people");
+                // In "premium users in Canada and German users", the Germans need not be premium.
+                let has_own_noun =
+                    after.first().is_some_and(|next| next.is("people")) && before.has("placed_people");
+                joined_groups |= gap.has("people") || gap.has_word("all") || has_own_noun;
                 last.values.append(&mut condition.values);
                 continue;
             }
             Some(last) if *last == condition && !negates => continue,
             // "except free users in Germany" excludes a combination, which one rule cannot express.
             Some(_) if in_exception && (!is_joined || condition.operator != Operator::In) => return None,
+            Some(_) if gap.has("and_place") && !in_relative_clause && !in_exception => return None,
             Some(_) if is_joined && !in_exception && !excepts => {
                 any |= gap.has_word("or") || !(in_relative_clause || gap.has_word("not"))
             }

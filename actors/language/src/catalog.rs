@@ -23,7 +23,7 @@ const SYNONYMS: [&str; 4] = [
     "production prod",
 ];
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KnownFlag {
     pub description: String,

@@ -3,10 +3,9 @@
 use crate::catalog::normalize;
 use crate::grammar::{Match, remove, take};
 use crate::lookup::runs;
+use crate::reasons::Reasons;
 use crate::token::{Kind, Token, merge};
 use crate::{Action, Intent, Parser, audience, clauses, creation};
-
-const MAX_IMPLIED_NAME_WORDS: usize = 3;
 
 pub fn not_understood(tokens: &[Token]) -> String {
     format!("I did not understand \"{}\". Rephrase that part, or say \"help\" for examples.", tokens.text())
@@ -18,10 +17,16 @@ impl Parser {
         let mut intent = Intent::default();
         remove(tokens, "with_runbook");
         let is_for_speaker = remove(tokens, "for_speaker");
-        intent.notify = take(tokens, "notify").map(|clause| clause.text());
+        if let Some(range) = tokens.locate("misleading_as_written", 0) {
+            return Err(not_understood(tokens.get(range).unwrap_or_default()));
+        }
+        intent.notify =
+            take(tokens, "notify").map(|clause| clause.text().trim_start_matches([',', '.', ' ']).to_owned());
         let mut is_new = creation::read(tokens, &mut intent)?;
+        let has_proviso = tokens.has_word("unless");
         clauses::guardrails(self, tokens, &mut intent)?;
-        let explanation = clauses::explanations(tokens);
+        let reasons = Reasons::take(tokens);
+        let explanation = &reasons.tokens;
         if !explanation.is_empty() {
             intent.notes.push(format!(
                 "Read \"{}\" as a comment.",
@@ -42,11 +47,13 @@ impl Parser {
             }
             pace
         };
-        let says_only = tokens.has("only") && !tokens.has("only_share");
+        let says_only = (tokens.has("only") && !tokens.has("only_share")) || tokens.has("just_audience");
         remove(tokens, "nobody_else");
         let audience = audience::read(tokens, &mut intent)?;
-        remove(tokens, "only");
-        clauses::shares(tokens, &mut intent, &mut pace)?;
+        let may_be_relative = clauses::shares(tokens, &mut intent, &mut pace)?;
+        if !intent.audience.is_empty() || intent.percent.is_some() {
+            remove(tokens, "only");
+        }
         let is_full = intent.percent.is_none_or(|percent| percent == 100.0) && remove(tokens, "fully");
         let mut is_destination = false;
         let is_vague = !tokens.has("names_a_flag") && !explanation.has("names_a_flag");
@@ -56,11 +63,15 @@ impl Parser {
                 tokens.remove(range.start);
             }
             let may_be_new = pace.is_gradual || tokens.has("ramp");
-            is_destination = self.read_flag(tokens, &explanation, may_be_new, &mut intent)?;
+            is_destination = self.read_flag(tokens, explanation, may_be_new, &mut intent)?;
         }
+        let later_verbs = later_verbs(tokens, is_new);
         remove(tokens, "filler");
         if !intent.audience.is_empty() || intent.percent.is_some() {
             remove(tokens, "at_first");
+        }
+        if may_be_relative && !is_new && tokens.is("adjust") && !tokens.is("absolute_verb") {
+            return Err("What should the share be afterwards? Say, for example, \"to 30%\".".to_owned());
         }
         let restricts = tokens.has("restrict");
         intent.everyone |= intent.audience.is_empty() && (is_full || tokens.is("finish"));
@@ -80,11 +91,33 @@ impl Parser {
             return Err(format!("Do you mean \"archive {}\"?", intent.flag));
         }
         let gives = matches!(intent.action, Action::Enable | Action::Rollout);
+        if has_proviso && !gives && !is_new {
+            return Err("I did not understand \"unless\" here. Say \"roll back if ...\".".to_owned());
+        }
+        let continuation = match intent.action {
+            Action::Kill => "kill",
+            Action::Pause => "second_pause",
+            Action::Archive => "archive",
+            Action::Guard => "guard",
+            _ => "second_verb",
+        };
+        if let Some(verbs) = later_verbs.iter().find(|verbs| !verbs.is(continuation)) {
+            return Err(not_understood(verbs));
+        }
         // "Roll back to X" does not roll back X, and "expand from staff" does not target staff.
         let removes_destination = is_destination
             && matches!(intent.action, Action::Kill | Action::Archive | Action::Disable | Action::Revert);
         if (removes_destination && !tokens.has("takes_to")) || (gives && audience.has("source_audience")) {
             return Err("Which flag should be turned on or off, and for whom?".to_owned());
+        }
+        // "Restrict it for free users" takes it from them; "restrict it to free users" is the opposite.
+        if gives
+            && !intent.audience.is_empty()
+            && intent.percent.is_none()
+            && !audience.has_word("to")
+            && tokens.has("needs_to")
+        {
+            return Err("Should that audience keep the flag or lose it? Say \"restrict it to\" or \"disable it for\".".to_owned());
         }
         let is_unscoped = audience.is_empty() && intent.percent.is_none();
         let switches = matches!(intent.action, Action::Enable | Action::Disable);
@@ -95,6 +128,12 @@ impl Parser {
             return Err("When should that happen?".to_owned());
         }
         intent.only = gives && !is_new && !intent.audience.is_empty() && (says_only || restricts);
+        if !reasons.support(&intent) {
+            return Err(format!(
+                "\"{}\" seems to contradict the request. Repeat the request alone.",
+                explanation.text()
+            ));
+        }
         Ok(intent)
     }
 
@@ -200,7 +239,7 @@ impl Parser {
         let subject = explanation
             .iter()
             .skip_while(|token| token.is("the"))
-            .take_while(|token| token.is_name() && !token.is("symptom") && !token.is("linking_verb"));
+            .take_while(|token| token.is_name() && !token.is("failing") && !token.is("be"));
         self.find_flag(&subject.cloned().collect::<Vec<_>>().text()).ok()
     }
 
@@ -211,31 +250,24 @@ impl Parser {
         });
         let is_adjective = name.first()?.word == "new" && (name.len() > 2 || before.has_word("a"));
         let name = name.get(usize::from(is_adjective)..)?;
-        let is_plain = |token: &Token| {
-            !matches!(token.kind, Kind::Flag(_) | Kind::Metric(_)) && !token.word.ends_with("lly")
-        };
+        let is_plain = |token: &Token| !matches!(token.kind, Kind::Flag(_) | Kind::Metric(_));
         let key = creation::key(name);
         let resembles =
             self.similar_flags(&key).iter().any(|known| strsim::normalized_levenshtein(known, &key) > 0.7);
         let is_placed = before.has("before_new_name")
             || (next.is_some_and(|next| next.word == "rollout")
                 && before.last().is_none_or(|token| token.is("the")));
-        (is_placed
-            && !is_cut_short
-            && !resembles
-            && name.len() <= MAX_IMPLIED_NAME_WORDS
-            && name.iter().all(is_plain))
-        .then_some(key)
+        let is_name = creation::is_name(name, before.has("ends_with_label")) && name.iter().all(is_plain);
+        (is_placed && is_name && !is_cut_short && !resembles).then_some(key)
     }
 
     /// Decides the action from the verbs that remain.
     fn action(&self, verbs: &[Token], intent: &Intent, implies_verb: bool) -> Result<Action, String> {
         if intent.percent.is_some() || intent.variant.is_some() {
-            let is_negative =
-                intent.variant.is_some() && intent.percent.is_none() && verbs.has("withdrawing");
+            let rule = if intent.percent.is_some() { "adjust" } else { "choose" };
             return match intent.percent {
                 Some(0.0) if verbs.is("disable") => Ok(Action::Disable),
-                _ if !is_negative && (verbs.is("adjust") || verbs.is("re_enable")) => Ok(Action::Enable),
+                _ if verbs.is(rule) || verbs.is("re_enable") => Ok(Action::Enable),
                 _ if verbs.is("disable") || verbs.is("kill") => {
                     Err("Who should still get the flag? Say, for example, \"set it to 90%\".".to_owned())
                 }
@@ -287,6 +319,20 @@ impl Parser {
             }
         }
     }
+}
+
+/// The verbs of each clause after the first that has any, such as "go back" in "set it to 50% and go back".
+fn later_verbs(tokens: &[Token], is_new: bool) -> Vec<Vec<Token>> {
+    let clauses = tokens.split(|token| token.word == "," || token.word == "and").map(|clause| {
+        let mut verbs = clause.to_vec();
+        remove(&mut verbs, "filler");
+        remove(&mut verbs, "at_first");
+        verbs
+    });
+    clauses
+        .filter(|verbs| !verbs.is_empty())
+        .skip(usize::from(is_new || !tokens.has("leading_and")))
+        .collect()
 }
 
 fn new_flag_action(verbs: &[Token], intent: &mut Intent, is_gradual: bool) -> Result<Action, String> {

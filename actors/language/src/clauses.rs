@@ -1,4 +1,4 @@
-//! Reads the optional clauses of a change: guardrails, explanations, start time, pace and shares.
+//! Reads the optional clauses of a change: guardrails, start time, pace and shares.
 
 use crate::grammar::{Match, remove, take};
 use crate::intent::MAX_STAGES;
@@ -67,47 +67,6 @@ pub fn guardrails(parser: &Parser, tokens: &mut Vec<Token>, intent: &mut Intent)
     Ok(())
 }
 
-/// Removes clauses such as "it is breaking checkout", and returns them.
-pub fn explanations(tokens: &mut Vec<Token>) -> Vec<Token> {
-    if let Some(so) = tokens.locate("consequence", 0).and_then(|range| tokens.get_mut(range.start)) {
-        ",".clone_into(&mut so.word);
-    }
-    let mut removed = Vec::new();
-    let mut kept: Vec<Token> = Vec::new();
-    for clause in tokens.split_inclusive(|token| token.word == ",") {
-        let marker = clause.locate("because", 0);
-        let (request, reason) = clause.split_at(marker.as_ref().map_or(0, |marker| marker.start));
-        let mut content =
-            reason.get(marker.as_ref().map_or(0, |marker| marker.len())..).unwrap_or_default().to_vec();
-        // Background that precedes the request may be any statement, unless a colon makes the request a quotation.
-        // So may what follows a request that has no audience or share to qualify.
-        let is_background = (kept.has("explained_verb")
-            || (kept.is_empty() && clause.last().is_some_and(|token| token.word == "," && token.raw != ":")))
-            && content.has("statement")
-            && !content.has("request");
-        let is_reason = (marker.is_some() && (!reason.has("run_on") || content.has("symptom")))
-            || is_background
-            || (clause.len() < tokens.len()
-                && reason.has("symptom")
-                && !reason.has("not_a_report")
-                && !tokens.has("retraction"));
-        take(&mut content, "opening");
-        remove(&mut content, "harmless");
-        // An audience that the request itself names adds nothing.
-        let count =
-            |all: &[Token], token: &Token| all.iter().filter(|other| other.kind == token.kind).count();
-        content.retain(|token| token.condition().is_none() || count(tokens, token) == count(reason, token));
-        if is_reason && !content.has("qualifier") {
-            kept.extend_from_slice(request);
-            removed.extend_from_slice(reason);
-        } else {
-            kept.extend_from_slice(clause);
-        }
-    }
-    *tokens = kept;
-    removed
-}
-
 #[derive(Default)]
 pub struct Pace {
     pub is_gradual: bool,
@@ -142,7 +101,8 @@ pub fn timing(tokens: &mut Vec<Token>, intent: &mut Intent, now: i64) -> Result<
         return Err(format!("How many {}?", vague.raw));
     }
     let mut pace = Pace::default();
-    intent.hours = take(tokens, "over_duration").and_then(|clause| hours(&clause));
+    let span = take(tokens, "over_duration").unwrap_or_default();
+    intent.hours = hours(&span);
     if let Some(clause) = take(tokens, "increment") {
         (pace.increment, pace.interval) = (clause.numbers().pop(), hours(&clause));
     }
@@ -161,6 +121,13 @@ pub fn timing(tokens: &mut Vec<Token>, intent: &mut Intent, now: i64) -> Result<
         intent.hours = intent.hours.or_else(|| hours(&take(tokens, "loose_duration")?));
     }
     let is_ramp = pace.is_gradual || tokens.has_word("ramp");
+    let spreads = span.has("spreading") && (tokens.has("growing_verb") || tokens.has("share_list"));
+    if !span.is_empty() && !is_ramp && !spreads {
+        return Err(format!(
+            "Is \"{}\" a time limit, which I cannot set? Otherwise say \"gradually\".",
+            span.text()
+        ));
+    }
     let deadline = if is_ramp && intent.hours.is_none() { take(tokens, "deadline") } else { None };
     if let Some(range) = tokens.locate("start_time", 0) {
         // In "turn it on tomorrow", "on" belongs to the verb.
@@ -179,6 +146,12 @@ pub fn timing(tokens: &mut Vec<Token>, intent: &mut Intent, now: i64) -> Result<
                 clause.text()
             ));
         }
+        if clause.is("in_duration") && tokens.has("rolling") {
+            return Err(format!(
+                "Is \"{}\" the start or the length? Say \"starting in\" or \"over\".",
+                clause.text()
+            ));
+        }
         intent.start = if is_now { None } else { Some(time(&clause)?) };
     }
     if let Some(clause) = deadline {
@@ -191,8 +164,12 @@ pub fn timing(tokens: &mut Vec<Token>, intent: &mut Intent, now: i64) -> Result<
     Ok(pace)
 }
 
-pub fn shares(tokens: &mut Vec<Token>, intent: &mut Intent, pace: &mut Pace) -> Result<(), String> {
-    let is_relative = tokens.has("relative_change");
+/// Returns whether only the verb can tell that the share is not a difference, because it lacks "to" or "at".
+pub fn shares(tokens: &mut Vec<Token>, intent: &mut Intent, pace: &mut Pace) -> Result<bool, String> {
+    let takes_numbers = pace.is_gradual || tokens.has("numeric_verb");
+    let has_unit = |clause: &[Token]| clause.iter().any(|token| token.is_in_class("PERCENT"));
+    let unitless = |clause: &[Token]| format!("Is \"{}\" a percentage? Write it with %.", clause.text());
+    let mut may_be_relative = false;
     if let Some(range) = tokens.locate("start_before_flag", 0).filter(|_| pace.is_gradual)
         && let Some(at) = tokens.iter().position(|token| token.flag().is_some())
     {
@@ -200,9 +177,18 @@ pub fn shares(tokens: &mut Vec<Token>, intent: &mut Intent, pace: &mut Pace) -> 
         tokens.insert(range.start, flag);
     }
     if let Some(list) = take(tokens, "share_list").or_else(|| take(tokens, "share_range")) {
+        // "From 9 to 5" may be office hours, and "3/4/26" a date.
+        let numbers = list.numbers();
+        let is_round = numbers.iter().all(|number| number % 5.0 == 0.0 || *number == 1.0);
+        if !has_unit(&list)
+            && numbers.last() != Some(&100.0)
+            && !(takes_numbers && is_round && !list.has_word("slash"))
+        {
+            return Err(unitless(&list));
+        }
         let is_range = list.has("share_range")
             || (pace.is_gradual && list.has_word("to") && !list.has_word("then") && !list.has_word("and"));
-        match list.numbers().as_slice() {
+        match numbers.as_slice() {
             [from, to] if is_range => {
                 (intent.first_percent, intent.percent) = (pace.is_gradual.then_some(*from), Some(*to))
             }
@@ -221,13 +207,11 @@ pub fn shares(tokens: &mut Vec<Token>, intent: &mut Intent, pace: &mut Pace) -> 
         && let Some(clause) = take(tokens, "share").or_else(|| take(tokens, "bare_share"))
     {
         intent.percent = clause.numbers().pop();
-        if tokens.has_word("by")
-            || (is_relative && !clause.has_word("to") && !tokens.has_word("so") && !pace.is_gradual)
+        may_be_relative = !pace.is_gradual && !["to", "at", "="].iter().any(|word| clause.has_word(word));
+        if !has_unit(&clause)
+            && intent.percent.is_some_and(|share| share != 0.0 && (!takes_numbers || share <= 1.0))
         {
-            return Err("What should the share be afterwards? Say, for example, \"to 30%\".".to_owned());
-        }
-        if clause.has("bare_share") && intent.percent.is_some_and(|share| share > 0.0 && share <= 1.0) {
-            return Err(format!("Is \"{}\" a percentage? Write it with %.", clause.text()));
+            return Err(unitless(&clause));
         }
         if pace.is_gradual
             && intent.first_percent.is_none()
@@ -237,7 +221,8 @@ pub fn shares(tokens: &mut Vec<Token>, intent: &mut Intent, pace: &mut Pace) -> 
         }
     }
     intent.first_percent = intent.first_percent.filter(|first| *first != 0.0);
-    stages(intent, pace)
+    stages(intent, pace)?;
+    Ok(may_be_relative)
 }
 
 /// Derives the stages from an increment, and the duration from an interval.

@@ -76,6 +76,8 @@ fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
     let hour = match hour {
         1..=12 if clock.has_word("am") => hour % 12 + if is_late { 24 } else { 0 },
         1..=12 if clock.has_word("pm") || is_late => hour % 12 + 12,
+        // "5:30" may be in the afternoon; "05:30" is not.
+        1..=7 if !first.word.starts_with('0') && !clock.has_word("morning") => return None,
         0..24 => hour,
         _ => return None,
     };
@@ -101,10 +103,17 @@ pub fn future(found: &[Token], now: i64) -> Option<i64> {
             .filter(|day| weekday.is_none_or(|weekday| monday(*day) + weekday * DAY == *day))?
     } else if let Some(weekday) = weekday {
         let day = monday(now) + weekday * DAY;
+        if day == today && tokens.has_word("this") {
+            return None;
+        }
         if day > today { day } else { day + WEEK }
     } else if tokens.has_word("tomorrow") || tokens.has_word("tmrw") {
         today + if tokens.has_word("after") { 2 * DAY } else { DAY }
     } else if tokens.has_word("next") {
+        // "Next week" alone names no day.
+        if !tokens.has("first_day") {
+            return None;
+        }
         if tokens.has_word("week") { monday(now) + WEEK } else { next_month(now)? }
     } else if tokens.iter().any(|token| token.hours().is_some()) {
         return Some(now + length(&tokens)?);

@@ -12,11 +12,12 @@ use std::sync::LazyLock;
 
 use crate::token::Token;
 
-/// Every position must fit in a `u128`.
-pub const MAX_TOKENS: usize = 120;
-const SOURCES: [&str; 3] = [
+/// Bounds the time of a parse. Every position must fit in a `u128`.
+pub const MAX_TOKENS: usize = 64;
+const SOURCES: [&str; 4] = [
     include_str!("../grammar/words.txt"),
     include_str!("../grammar/changes.txt"),
+    include_str!("../grammar/reasons.txt"),
     include_str!("../grammar/questions.txt"),
 ];
 
@@ -55,7 +56,9 @@ pub static RESERVED: LazyLock<BTreeSet<&str>> =
     LazyLock::new(|| &words_of(["reserved"]) - &words_of(["unreserved"]));
 pub static CLOSED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["closed"]));
 pub static SPELLING: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["spelling"]));
-pub static VOCABULARY: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(RULES.keys().copied()));
+/// The words of all rules but those for first names.
+pub static VOCABULARY: LazyLock<BTreeSet<&str>> =
+    LazyLock::new(|| words_of(RULES.keys().copied().filter(|name| *name != "first_name")));
 
 fn group(symbols: &mut std::vec::IntoIter<&'static str>, close: Option<&str>) -> Pattern {
     let (mut alternatives, mut sequence) = (Vec::new(), Vec::new());

@@ -13,16 +13,18 @@ mod lookup;
 pub mod model;
 mod numbers;
 mod questions;
+mod reasons;
 mod tagging;
 #[cfg(test)]
 mod tests;
 mod token;
 mod validation;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 pub use catalog::{Catalog, KnownFlag, words};
-use grammar::{Match, remove, take};
+use grammar::{CLOSED, Match, remove, take};
 pub use intent::{Action, Condition, FlagState, Guardrail, Intent, Operator, SEGMENT, USER};
 pub use lookup::is_typo;
 use token::{Kind, Token};
@@ -38,30 +40,65 @@ pub struct Clarification {
     pub is_wording: bool,
 }
 
+/// For each word, the positions in `keys` of the flags that use it, and whether it is in the key or only the description.
+type FlagWords = BTreeMap<String, Vec<(usize, bool)>>;
+
 pub struct Parser {
     catalog: Catalog,
-    phrases: catalog::Phrases,
-    keys: Vec<String>,
-    /// For each word, the positions in `keys` of the flags that use it, and whether it is in the key or only the description.
-    flag_words: BTreeMap<String, Vec<(usize, bool)>>,
+    phrases: Arc<catalog::Phrases>,
+    keys: Arc<[String]>,
+    flag_words: Arc<FlagWords>,
+    /// The words of flags and audiences that a typo may stand for, by length.
+    spellings: Arc<BTreeSet<(usize, String)>>,
+}
+
+fn index_words(catalog: &Catalog) -> FlagWords {
+    let mut index = FlagWords::new();
+    let is_name = |word: &String| !CLOSED.contains(word.as_str()) || Token::new(word).is("in_description");
+    for (at, (key, flag)) in catalog.flags.iter().enumerate() {
+        let described = words(&flag.description).into_iter().take_while(is_name).take(MAX_DESCRIPTION_WORDS);
+        let in_key = words(key).into_iter().map(|word| (word, true));
+        for (word, in_key) in in_key.chain(described.map(|word| (word, false))) {
+            let uses = index.entry(word).or_default();
+            if uses.last().is_none_or(|(last, _)| *last != at) {
+                uses.push((at, in_key));
+            }
+        }
+    }
+    index
 }
 
 impl Parser {
     pub fn new(catalog: Catalog) -> Self {
-        let mut flag_words: BTreeMap<String, Vec<(usize, bool)>> = BTreeMap::new();
-        for (at, (key, flag)) in catalog.flags.iter().enumerate() {
-            for (text, in_key) in [(key, true), (&flag.description, false)] {
-                for word in words(text).into_iter().take(MAX_DESCRIPTION_WORDS) {
-                    flag_words.entry(word).or_default().push((at, in_key));
-                }
-            }
+        let (keys, flag_words) = (catalog.flags.keys().cloned().collect(), Arc::new(index_words(&catalog)));
+        Self::with_flag_index(catalog, keys, flag_words)
+    }
+
+    fn with_flag_index(catalog: Catalog, keys: Arc<[String]>, flag_words: Arc<FlagWords>) -> Self {
+        let phrases = catalog.phrases();
+        let audiences =
+            phrases.iter().filter(|(_, kinds)| kinds.iter().any(|kind| matches!(kind, Kind::Condition(_))));
+        let spellings = (flag_words.keys().chain(audiences.map(|(phrase, _)| phrase)))
+            .filter(|word| word.chars().all(char::is_alphabetic))
+            .map(|word| (word.len(), word.clone()))
+            .collect();
+        Self { catalog, phrases: Arc::new(phrases), keys, flag_words, spellings: Arc::new(spellings) }
+    }
+
+    /// Equal to `Parser::new(catalog)`, but shares the indexes whose names have not changed.
+    pub fn with_catalog(&self, catalog: Catalog) -> Self {
+        let old = &self.catalog;
+        if old.flags != catalog.flags {
+            return Self::new(catalog);
         }
-        Self {
-            phrases: catalog.phrases(),
-            keys: catalog.flags.keys().cloned().collect(),
-            flag_words,
-            catalog,
+        let (keys, flag_words) = (Arc::clone(&self.keys), Arc::clone(&self.flag_words));
+        if (&old.environment, &old.segments, &old.metrics, &old.attributes)
+            != (&catalog.environment, &catalog.segments, &catalog.metrics, &catalog.attributes)
+        {
+            return Self::with_flag_index(catalog, keys, flag_words);
         }
+        let (phrases, spellings) = (Arc::clone(&self.phrases), Arc::clone(&self.spellings));
+        Self { catalog, phrases, keys, flag_words, spellings }
     }
 
     pub fn catalog(&self) -> &Catalog {
@@ -87,12 +124,12 @@ impl Parser {
         }
         let mut tokens = self.tokens(text)?;
         let has_question_mark = text.matches(['?', '？']).count() > usize::from(tokens.has("polite_request"));
+        if tokens.has("removal") && !has_question_mark {
+            return Err("Should the flag be turned off or archived?".to_owned());
+        }
         remove(&mut tokens, "courtesy");
         if !tokens.is("help") {
             take(&mut tokens, "opening");
-        }
-        if !has_question_mark {
-            take(&mut tokens, "suggestion");
         }
         while let Some(clause) = take(&mut tokens, "environment") {
             for token in clause {

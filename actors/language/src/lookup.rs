@@ -1,5 +1,6 @@
 //! Resolves partial and misspelled names of flags and metrics.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -25,14 +26,29 @@ const INVERTING: [&str; 14] = [
     "stop",
 ];
 const MAX_SUGGESTIONS: usize = 5;
+const MAX_COMPARED_CHARS: usize = 48;
 
 /// One edit apart. Short words and words with digits must be exact, because `v2` is not `v3`.
 pub fn is_typo(a: &str, b: &str) -> bool {
     a.len().max(b.len()) >= 4
         && a.len().abs_diff(b.len()) <= 1
         && a.bytes().next() == b.bytes().next()
+        // One edit cannot change both the second letter and the last, which spares most comparisons.
+        && (a.as_bytes().get(1) == b.as_bytes().get(1) || a.bytes().next_back() == b.bytes().next_back() || !a.is_ascii())
         && a.chars().chain(b.chars()).all(char::is_alphabetic)
         && strsim::osa_distance(a, b) == 1
+}
+
+/// A typo that is unlikely to be another word: letters swapped, one missing or doubled, or any edit inside a long word.
+/// This keeps "chart" from meaning "chat", and "Indiana" from meaning "Indian".
+pub fn is_slip(typed: &str, known: &str) -> bool {
+    let letters = |word: &str| word.chars().collect::<BTreeSet<char>>();
+    is_typo(typed, known)
+        && (typed.len() < known.len()
+            || (typed.len() >= 7 && typed.chars().last() == known.chars().last())
+            || (letters(typed) == letters(known)
+                && (typed.len() == known.len()
+                    || typed.chars().zip(typed.chars().skip(1)).any(|(a, b)| a == b))))
 }
 
 /// The runs of accepted tokens that were neighbours in the sentence.
@@ -48,30 +64,61 @@ pub fn runs(tokens: &[Token], accepts: impl Fn(&Token) -> bool) -> Vec<Range<usi
 }
 
 impl Parser {
-    /// The flags with this word in their key or, if allowed, their description.
-    fn flags_with(&self, word: &str, in_description: bool) -> BTreeSet<usize> {
-        let uses: Vec<&(usize, bool)> = match self.flag_words.get(word) {
-            Some(uses) => uses.iter().collect(),
-            None => {
-                let is_short_for = |known: &str| {
-                    matches!(word, "rec" | "nav" | "notif" | "auth" | "dash") && known.starts_with(word)
-                };
-                // Normalizing takes the last letter of "expres" for a plural ending.
-                let unstemmed = format!("{word}s");
-                let initial: String = word.chars().take(1).collect();
-                self.flag_words
-                    .range(initial.clone()..)
-                    .take_while(|(known, _)| known.starts_with(&initial))
-                    .filter(|(known, _)| {
-                        is_typo(word, known)
-                            || known.strip_suffix('s') == Some(unstemmed.as_str())
-                            || is_short_for(known)
-                    })
-                    .flat_map(|(_, uses)| uses)
-                    .collect()
+    /// The known words of which this one may be a misspelling.
+    pub(crate) fn corrections<'a>(&'a self, word: &'a str) -> impl Iterator<Item = &'a String> {
+        let initial: String = word.chars().take(1).collect();
+        (word.len().saturating_sub(1)..=word.len() + 1)
+            .flat_map(move |length| {
+                self.spellings.range((length, initial.clone())..(length, format!("{initial}{}", char::MAX)))
+            })
+            .map(|(_, known)| known)
+            .filter(move |known| is_slip(word, known))
+    }
+
+    /// The flags with this word in ascending order, and whether it is in their key or only their description.
+    fn flags_with(&self, word: &str) -> Cow<'_, [(usize, bool)]> {
+        if let Some(uses) = self.flag_words.get(word) {
+            return uses.as_slice().into();
+        }
+        let is_short = matches!(word, "rec" | "nav" | "notif" | "auth" | "dash");
+        let longer = self
+            .flag_words
+            .range(word.to_owned()..)
+            .take_while(|(known, _)| is_short && known.starts_with(word));
+        // Normalizing takes the last letter of "expres" for a plural ending.
+        let unstemmed = format!("{word}ss");
+        let known = self.corrections(word).chain([&unstemmed]).filter_map(|known| self.flag_words.get(known));
+        let mut lists: Vec<&[(usize, bool)]> =
+            known.chain(longer.map(|(_, uses)| uses)).map(Vec::as_slice).collect();
+        if lists.len() < 2 {
+            return lists.pop().unwrap_or_default().into();
+        }
+        let mut uses = lists.concat();
+        uses.sort_by_key(|(flag, in_key)| (*flag, !in_key));
+        uses.dedup_by_key(|(flag, _)| *flag);
+        uses.into()
+    }
+
+    /// The first few keys of flags that have all the words.
+    fn flags_with_all(&self, words: &[String], in_description: bool) -> Vec<&String> {
+        let mut lists = Vec::new();
+        for uses in words.iter().map(|word| self.flags_with(word)) {
+            if uses.is_empty() {
+                return Vec::new();
             }
+            lists.push(uses);
+        }
+        lists.sort_by_key(|uses| uses.len());
+        let Some((shortest, others)) = lists.split_first() else { return Vec::new() };
+        let counts = |(_, in_key): &&(usize, bool)| *in_key || in_description;
+        let is_in_others = |flag: &usize| {
+            others.iter().all(|uses| {
+                uses.binary_search_by_key(flag, |(other, _)| *other)
+                    .is_ok_and(|at| uses.get(at).filter(counts).is_some())
+            })
         };
-        uses.into_iter().filter(|(_, in_key)| *in_key || in_description).map(|(flag, _)| *flag).collect()
+        let found = shortest.iter().filter(counts).map(|(flag, _)| *flag).filter(is_in_others);
+        found.filter_map(|at| self.keys.get(at)).take(MAX_SUGGESTIONS).collect()
     }
 
     /// The one flag that a phrase refers to, or else the candidates.
@@ -89,26 +136,33 @@ impl Parser {
             return Err(Vec::new());
         }
         let is_prose = phrase.contains(' ');
-        for (wanted, in_description) in [
+        let attempts = [
             (&all, false),
             (&renamed, false),
             (&with_new, false),
             (&all, is_prose),
             (&specific, false),
             (&specific, is_prose && specific.len() > 1),
-        ] {
-            let sets = wanted.iter().map(|word| self.flags_with(word, in_description));
-            let found = sets.reduce(|a, b| &a & &b).unwrap_or_default();
+        ];
+        for (at, &(wanted, in_description)) in attempts.iter().enumerate() {
+            if attempts.iter().take(at).any(|earlier| *earlier == (wanted, in_description)) {
+                continue;
+            }
             let keys: Vec<&String> = match self.phrases.get(&normalize(&wanted.concat())).map(Vec::as_slice) {
                 Some([Kind::Flag(key)]) => vec![key],
-                _ => found.iter().filter_map(|at| self.keys.get(*at)).take(MAX_SUGGESTIONS).collect(),
+                _ => self.flags_with_all(wanted, in_description),
             };
             let is_faithful = |key: &str| {
                 let parts = words(key);
                 let is_said = |part: &String| {
-                    all.iter().chain(&renamed).any(|word| word == part || is_typo(word, part))
+                    all.iter().chain(&renamed).any(|word| word == part || is_slip(word, part))
                 };
-                parts.iter().all(|part| !INVERTING.contains(&part.as_str()) || is_said(part))
+                // "The shipping page" is not `free-shipping-banner`.
+                let noun = parts.iter().rfind(|part| !part.contains(char::is_numeric));
+                let is_other_thing =
+                    all.iter().any(|word| !wanted.contains(word) && Token::new(word).is("component"));
+                (!is_other_thing || noun.is_none_or(is_said))
+                    && parts.iter().all(|part| !INVERTING.contains(&part.as_str()) || is_said(part))
                     && (!says_old || parts.iter().any(|part| part == "old" || part == "legacy"))
             };
             match keys.as_slice() {
@@ -123,10 +177,12 @@ impl Parser {
     /// Flags that share a word with the phrase, most similar first.
     pub(crate) fn similar_flags(&self, phrase: &str) -> Vec<String> {
         let specific = words(phrase).into_iter().filter(|word| !Token::new(word).is("generic"));
-        let found: BTreeSet<usize> =
-            specific.flat_map(|word| self.flags_with(&word, false)).take(100).collect();
+        let uses: Vec<_> = specific.map(|word| self.flags_with(&word)).collect();
+        let in_keys = uses.iter().flat_map(|uses| uses.iter()).filter(|(_, in_key)| *in_key);
+        let found: BTreeSet<usize> = in_keys.map(|(flag, _)| *flag).take(100).collect();
         let mut keys: Vec<String> = found.iter().filter_map(|at| self.keys.get(*at)).cloned().collect();
-        keys.sort_by_cached_key(|key| strsim::levenshtein(key, phrase));
+        let start: String = phrase.chars().take(MAX_COMPARED_CHARS).collect();
+        keys.sort_by_cached_key(|key| strsim::levenshtein(key, &start));
         keys.truncate(MAX_SUGGESTIONS);
         keys
     }

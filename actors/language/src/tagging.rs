@@ -4,14 +4,15 @@ use isocountry::CountryCode;
 
 use crate::catalog::{normalize, words};
 use crate::grammar::{CLOSED, MAX_TOKENS, Match, RESERVED, SPELLING, VOCABULARY};
-use crate::lookup::is_typo;
+use crate::lookup::is_slip;
 use crate::token::{self, Kind, Token, merge, tag};
 use crate::{Condition, Operator, Parser, SEGMENT, USER, numbers};
 
 const MAX_PHRASE_WORDS: usize = 7;
 const MAX_LOOSE_WORDS: usize = 4;
-/// Country codes that usually mean something else in an engineer's sentence.
-const ABBREVIATIONS: &str = "QA GA AI ML PR HR TV ID PT ET MT NA CI CD LA SA IO CX BI";
+/// Country codes that count although the environment has not used them. Many others are abbreviations too, such as PM and QA.
+const PLAIN_CODES: &str =
+    "US GB DE FR JP BR CA AU NZ MX ES NL CN KR CH PL SG ZA DK FI IE RU UA SE AR CZ TW HK AE TR";
 
 impl Parser {
     pub(crate) fn tokens(&self, text: &str) -> Result<Vec<Token>, String> {
@@ -40,7 +41,8 @@ impl Parser {
                 ..Condition::new("email", &format!("@{}", domain.word.trim_start_matches('@')))
             }))
         });
-        tag(&mut tokens, "user", |found| self.users(found));
+        let is_question = tokens.has("asks_about_user");
+        tag(&mut tokens, "user", |found| self.users(found, is_question));
         tag(&mut tokens, "comparison", comparison);
         self.tag_loose_flags(&mut tokens);
         Ok(tokens)
@@ -91,8 +93,15 @@ impl Parser {
             // With a flag `enable-search`, the first word of "enable search" is still the verb.
             let is_verb = first.is("command") && (before.is_empty() || before.is("opening"));
             // "to go" is not Togo.
-let is_country = |kind: &Kind| matches!(kind, Kind::Condition(condition) if condition.attribute == self.catalog.country_attribute());
-if is_verb || ((length == 1 || meanings.iter().any(is_country)) && CLOSED.contains(first.word.as_str()) && first.raw != "US") {
+            let is_country = meanings.iter().any(|kind| {
+                matches!(kind, Kind::Condition(condition) if condition.attribute == self.catalog.country_attribute())
+            });
+            let is_closed = (length == 1 || is_country) && CLOSED.contains(first.word.as_str()) && first.raw != "US";
+            let is_other_name = is_country && phrase.is("not_only_a_country") && !before.has("ends_with_country");
+            let is_language = phrase.is("language")
+                && before.last().is_some_and(|token| token.word == "in")
+                && !after.first().is_some_and(|next| next.is("audience_noun"));
+            if is_verb || is_closed || is_other_name || is_language {
                 return None;
             }
             let follows_flag = before.iter().any(|token| token.flag().is_some());
@@ -121,10 +130,10 @@ if is_verb || ((length == 1 || meanings.iter().any(is_country)) && CLOSED.contai
             condition.values.iter().all(|value| self.catalog.has_value(&condition.attribute, value));
         let is_country = if code == "US" {
             is_uppercase || is_placed || token.raw.contains('.')
-        } else if VOCABULARY.contains(token.word.as_str()) || ABBREVIATIONS.contains(&code) {
-            is_uppercase && is_placed && is_known && tokens.text().contains(char::is_lowercase)
-        } else {
+        } else if PLAIN_CODES.contains(&code) {
             is_uppercase || (is_placed && is_known)
+        } else {
+            is_uppercase && is_placed && is_known && tokens.text().contains(char::is_lowercase)
         };
         is_country.then_some(Kind::Condition(condition))
     }
@@ -132,6 +141,7 @@ if is_verb || ((length == 1 || meanings.iter().any(is_country)) && CLOSED.contai
     fn correct_spelling(&self, token: &mut Token) {
         let stem = normalize(&token.word);
         if token.kind != Kind::Word
+            || self.phrases.contains_key(&stem)
             || VOCABULARY.contains(token.word.as_str())
             || self.flag_words.contains_key(&stem)
         {
@@ -139,16 +149,13 @@ if is_verb || ((length == 1 || meanings.iter().any(is_country)) && CLOSED.contai
         }
         // "enables" and "resumed" are statements, not misspelled commands.
         let is_misspelled = |word: &str| {
-            is_typo(&token.word, word) && !matches!(token.word.strip_prefix(word), Some("s" | "d" | "r"))
+            is_slip(&token.word, word) && !matches!(token.word.strip_prefix(word), Some("s" | "d" | "r"))
         };
         if let Some(word) = SPELLING.iter().find(|word| is_misspelled(word)) {
             token.word = (*word).to_owned();
         } else if stem.len() >= 6 {
-            let initial: String = stem.chars().take(1).collect();
-            let near =
-                self.phrases.range(initial.clone()..).take_while(|(phrase, _)| phrase.starts_with(&initial));
             let mut meanings: Vec<&Kind> =
-                near.filter(|(phrase, _)| is_typo(&stem, phrase)).flat_map(|(_, kinds)| kinds).collect();
+                self.corrections(&stem).filter_map(|phrase| self.phrases.get(phrase)).flatten().collect();
             meanings.dedup();
             if let [kind @ Kind::Condition(_)] = meanings.as_slice() {
                 token.kind = (*kind).clone();
@@ -156,15 +163,15 @@ if is_verb || ((length == 1 || meanings.iter().any(is_country)) && CLOSED.contai
         }
     }
 
-    fn users(&self, found: &[Token]) -> Option<Kind> {
+    fn users(&self, found: &[Token], is_question: bool) -> Option<Kind> {
         let last = found.last()?;
         let is_ordinary_word =
             VOCABULARY.contains(last.word.as_str()) || self.flag_words.contains_key(&normalize(&last.word));
+        let is_id = last.is("first_name") || found.has_word("id") || found.has_word("=");
+        let may_be_id =
+            is_question && !is_ordinary_word && found.has_word("user") && !last.word.ends_with("ers");
         // "customer success" and "account managers" are not individuals.
-        if last.kind == Kind::Word
-            && last.word.chars().all(char::is_alphabetic)
-            && (is_ordinary_word || !found.has_word("user") || last.word.ends_with("ers"))
-        {
+        if last.kind == Kind::Word && last.word.chars().all(char::is_alphabetic) && !is_id && !may_be_id {
             return None;
         }
         let ids = found

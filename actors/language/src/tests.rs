@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{Action, Catalog, Condition, KnownFlag, Parser, corpus};
+use crate::{Action, Catalog, Condition, Intent, KnownFlag, Parser, corpus};
 
 fn parser() -> Parser {
     Parser::new(corpus::catalog().unwrap())
@@ -47,29 +47,80 @@ fn the_scorer_tells_a_wrong_change_from_a_miss() {
     assert_eq!((score.right, score.missed.len(), score.wrong_changes.len()), (0, 1, 2));
 }
 
+/// Qualifiers that no plan can express. Each is tried after a request and as a clause before it.
+const QUALIFIERS: &str = "unless legal objects|once the fix is deployed|if it is still slow|provided QA agrees|supposing errors spike|\
+    the moment it breaks|next time it crashes|whenever payments are failing|subject to approval|pending review|as soon as tests are green|\
+    except admins|skipping broken accounts|other than the big tenants|save for partners|whichever regions are failing|admins aside|\
+    for left-handed users|tablets especially|in the sandbox|overseas|the broken half|it is approved for canary|the weekend is fine|\
+    until Friday|for two hours|today only|on weekends|at night|during the sale|through the holidays|from 9 to 5|for a week or so|briefly|\
+    but not yet|not really|or not|never mind|scratch that|just kidding|on second thought no|cancel that|that is wrong|my mistake|\
+    or maybe later|is that wise|should we|my manager said|in theory|and order pizza|then undo it|and go back down";
+const UNKNOWN_WORDS: [&str; 8] = ["zorp", "admins", "overseas", "hardly", "not", "never", "unless", "maybe"];
+const PREFIXES: [&str; 7] = ["don't", "never", "should we", "no need to", "we might", "remind me to", "why"];
+
 #[test]
-fn a_negation_question_or_unknown_clause_stops_any_change() {
-    let frames = [
-        "don't {}",
-        "should we {}?",
-        "{} unless legal objects",
-        "{} for left-handed users",
-        "{}, but not yet",
-        "{} on weekends",
-        "my manager said {}",
-        "{}, once the fix is deployed",
-        "{} and order pizza",
-        "{}. Actually, never mind",
-        "{}, skipping broken accounts",
-    ];
+fn a_qualifier_or_an_unknown_word_is_never_dropped_from_a_change() {
     let parser = parser();
-    let cases = corpus::read(corpus::DEVELOPMENT).unwrap();
-    let requests = cases.iter().filter(|case| changes(&parser, &case.text));
-    let framed = requests.enumerate().flat_map(|(at, case)| {
-        frames.iter().skip(at % frames.len()).take(1).map(|frame| frame.replace("{}", &case.text))
-    });
-    let accepted: Vec<String> = framed.filter(|text| changes(&parser, text)).collect();
-    assert!(accepted.is_empty(), "{accepted:#?}");
+    let change = |text: &str| {
+        let intent = parser.parse(text).ok().filter(|intent| intent.action.is_change())?;
+        Some(Intent { notes: Vec::new(), ..intent })
+    };
+    let setting = |name, default| std::env::var(name).map_or(default, |value| value.parse().unwrap());
+    let seed: u64 = setting("LANGUAGE_SEED", 1);
+    let mut state = seed;
+    let mut below = |bound: usize| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) as usize % bound
+    };
+    let qualifiers: Vec<&str> = QUALIFIERS.split('|').collect();
+    let mut failures = Vec::new();
+    for case in corpus::read(corpus::DEVELOPMENT).unwrap() {
+        let Some(original) = change(&case.text) else { continue };
+        let text = case.text.trim_end_matches(['.', '!']);
+        for _ in 0..setting("LANGUAGE_ROUNDS", 2) {
+            let qualifier = qualifiers[below(qualifiers.len())];
+            let joint = [" ", ", ", ". "][below(3)];
+            let mut words: Vec<&str> = text.split(' ').collect();
+            // A word after a list of variants is one more variant.
+            let is_insertion = below(3) == 0 || !original.variants.is_empty();
+            let altered = match below(6) {
+                _ if is_insertion => {
+                    words.insert(below(words.len() + 1), UNKNOWN_WORDS[below(UNKNOWN_WORDS.len())]);
+                    words.join(" ")
+                }
+                0 => format!("{} {text}", PREFIXES[below(PREFIXES.len())]),
+                1 if !qualifier.starts_with("and ") => format!("{qualifier}, {text}"),
+                _ => format!("{text}{joint}{qualifier}"),
+            };
+            // "But not" means the same as "but".
+            if is_insertion && altered.contains("but not") {
+                continue;
+            }
+            // An inserted word may become part of a name or negate an audience, which is a different change.
+            if let Some(result) = change(&altered).filter(|result| !is_insertion || *result == original) {
+                failures.push(format!("{altered} => {}", result.to_json()));
+            }
+        }
+    }
+    assert!(failures.is_empty(), "replay with LANGUAGE_SEED={seed}:\n{}", failures.join("\n"));
+}
+
+#[test]
+fn a_parser_with_another_catalog_equals_a_new_one() {
+    let edits: [fn(&mut Catalog); 4] = [
+        |catalog| catalog.now += 86_400,
+        |catalog| drop(catalog.flags.remove("dark-mode")),
+        |catalog| catalog.segments.clear(),
+        |catalog| catalog.attributes.clear(),
+    ];
+    let text = "enable the dark theme for staff in Germany tomorrow";
+    for edit in edits {
+        let mut catalog = corpus::catalog().unwrap();
+        edit(&mut catalog);
+        let result = parser().with_catalog(catalog.clone()).parse(text);
+        assert_eq!(result, Parser::new(catalog).parse(text));
+        assert_ne!(result, parser().parse(text));
+    }
 }
 
 #[test]
