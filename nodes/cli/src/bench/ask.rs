@@ -46,6 +46,6 @@ pub fn measure(file: Option<&Path>) -> Result<Vec<Figure>, Failure> {
         Figure::new("wrong changes", "", score.wrong_changes.len() as f64).bar(Bar::AtMost(0.0)),
         Figure::new("slowest sentence", "ms", times.iter().copied().fold(0.0, f64::max))
             .bar(Bar::AtMost(5.0))
-            .note(format!("{FLAGS} flags; median {:.2} ms; indexing the names takes another {indexing:.1} ms per request", median(&times))),
+            .note(format!("{FLAGS} flags; median {:.2} ms; indexing the names takes another {indexing:.1} ms after they change", median(&times))),
     ])
 }

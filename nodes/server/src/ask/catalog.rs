@@ -1,11 +1,13 @@
 //! Collects the names that the parser may match, and turns its conditions into the API's.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use featureops_language::{self as language, Catalog, KnownFlag, Parser, SEGMENT, USER};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, ValueType};
 use featureops_text::format::{key_of, value_text};
+use parking_lot::Mutex;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 
@@ -15,6 +17,10 @@ const MAX_ATTRIBUTES: usize = 256;
 const MAX_VALUES: usize = 256;
 const MAX_TEXT_CHARS: usize = 200;
 const SAMPLED_USERS: usize = 1_000;
+const MAX_RECENT_PARSERS: usize = 8;
+
+/// The latest parser of each environment. Its indexes are reused only for equal names, so it never affects an answer.
+static RECENT: Mutex<BTreeMap<String, Arc<Parser>>> = Mutex::new(BTreeMap::new());
 
 /// The typed values of each attribute, by their text.
 #[derive(Default)]
@@ -90,7 +96,22 @@ impl Values {
     }
 }
 
-pub fn load(caller: &Caller) -> (Parser, Values) {
+fn parser_for(catalog: Catalog) -> Arc<Parser> {
+    let environment = catalog.environment.clone();
+    let previous = RECENT.lock().get(&environment).cloned();
+    let parser = Arc::new(match &previous {
+        Some(previous) => previous.with_catalog(catalog),
+        None => Parser::new(catalog),
+    });
+    let mut recent = RECENT.lock();
+    if previous.is_none() && recent.len() >= MAX_RECENT_PARSERS {
+        recent.pop_last();
+    }
+    recent.insert(environment, Arc::clone(&parser));
+    parser
+}
+
+pub fn load(caller: &Caller) -> (Arc<Parser>, Values) {
     let (host, environment) = (&caller.host, &caller.environment);
     let flags = caller.flags(false);
     let (segments, metrics) = host.replica.read(|state| {
@@ -131,5 +152,5 @@ pub fn load(caller: &Caller) -> (Parser, Values) {
             .map(|(name, known)| (name.clone(), known.keys().cloned().collect()))
             .collect(),
     };
-    (Parser::new(catalog), values)
+    (parser_for(catalog), values)
 }
