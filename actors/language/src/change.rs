@@ -286,7 +286,7 @@ impl Parser {
             ("finish", true, Action::Enable),
             ("ramp", true, Action::Rollout),
             ("grant", has_audience, Action::Enable),
-            ("grant", is_guarded, Action::Rollout),
+            ("grant", is_guarded && verbs.has("releasing"), Action::Rollout),
             ("restrict", is_targeted, Action::Enable),
             ("implied_grant", has_audience && implies_verb, Action::Enable),
             ("widen", intent.everyone, Action::Enable),

@@ -19,7 +19,9 @@ pub fn guardrails(parser: &Parser, tokens: &mut Vec<Token>, intent: &mut Intent)
             .collect();
         let clause: Vec<Token> = tokens.splice(range, flags).collect();
         let metrics = runs(&clause, |token| token.is_in_class("METRIC_WORD"));
-        intent.default_guardrails |= metrics.is_empty();
+        // In "watch revenue and roll back if it drops", "it" is the metric.
+        let refers_back = !intent.guardrails.is_empty() && clause.has("if_it");
+        intent.default_guardrails |= metrics.is_empty() && !refers_back;
         let mut limits = 0;
         for (at, range) in metrics.iter().enumerate() {
             let metric = parser.find_metric(&clause.get(range.clone()).unwrap_or_default().text())?;
