@@ -122,7 +122,7 @@ pub fn timing(tokens: &mut Vec<Token>, intent: &mut Intent, now: i64) -> Result<
     if pace.is_gradual && !tokens.has_word("starting") && !tokens.has_word("start") {
         intent.hours = intent.hours.or_else(|| hours(&take(tokens, "loose_duration")?));
     }
-    let is_ramp = pace.is_gradual || tokens.has_word("ramp");
+    let is_ramp = pace.is_gradual || tokens.has("ramp_word");
     let spreads = span.has("spreading") && (tokens.has("growing_verb") || tokens.has("share_list"));
     if !span.is_empty() && !is_ramp && !spreads {
         return Err(format!(
@@ -136,7 +136,7 @@ pub fn timing(tokens: &mut Vec<Token>, intent: &mut Intent, now: i64) -> Result<
         let is_particle = tokens.get(range.start).is_some_and(|token| token.word == "on")
             && tokens.iter().filter(|token| matches!(token.word.as_str(), "on" | "off" | "live")).count()
                 == 1
-            && tokens.has("switch");
+            && tokens.get(..range.start).is_some_and(|before| before.has("switch"));
         let clause: Vec<Token> = tokens.drain(range.start + usize::from(is_particle)..range.end).collect();
         let is_now = clause.has_word("today")
             && !clause.has_word("for")
@@ -200,7 +200,7 @@ pub fn shares(tokens: &mut Vec<Token>, intent: &mut Intent, pace: &mut Pace) -> 
             stages => (intent.stages, pace.is_gradual) = (stages.to_vec(), true),
         }
     }
-    if pace.is_gradual || tokens.has_word("ramp") || tokens.numbers().len() > 1 {
+    if pace.is_gradual || tokens.has("ramp_word") || tokens.numbers().len() > 1 {
         pace.is_gradual |= tokens.has("first_share") && !tokens.has_word("from");
         intent.first_percent =
             intent.first_percent.or_else(|| number(tokens, "first_share").filter(|_| pace.is_gradual));

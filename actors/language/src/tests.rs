@@ -32,6 +32,7 @@ fn the_independent_sets_give_no_wrong_change_and_few_misses() {
         (include_str!("../corpus/independent-2.jsonl"), 300),
         (include_str!("../corpus/independent-3.jsonl"), 309),
         (include_str!("../corpus/independent-4.jsonl"), 307),
+        (include_str!("../corpus/independent-5.jsonl"), 302),
     ] {
         let score = corpus::score(&parser(), &corpus::read(lines).unwrap());
         assert!(score.right >= right && score.wrong_changes.is_empty(), "{score:#?}");
