@@ -218,6 +218,7 @@ impl State {
             confirmation_ms,
             confirmation: optimizer.confirmation.clone(),
             recent_harm: frozen.recent_harm.clone(),
+            delayed_outcomes: frozen.delayed_outcomes,
             arms_edited: optimizer.arms_edited,
             holdout: optimizer.holdout,
             tripped_variant: optimizer.tripped_variant.clone(),

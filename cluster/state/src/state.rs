@@ -72,6 +72,8 @@ pub struct Frozen {
     pub thinned: u64,
     /// Users hit by recent guardrail events.
     pub recent_harm: Vec<featureops_proto::v1::HarmCount>,
+    /// Young cohorts of the primary metric are still converting.
+    pub delayed_outcomes: bool,
 }
 
 /// The replicated state.

@@ -192,6 +192,7 @@ impl State {
             strata: std::sync::Arc::clone(&ledger.strata),
             marked: ledger.marks.settled(),
             recent_harm: ledger.monitor.counts(),
+            delayed_outcomes: ledger.has_delayed_outcomes(&record.metrics, self.clock.minute()),
             crossed: ledger.crossed + ledger.switched,
             lost: ledger.lost,
             rows: ledger.rows,

@@ -29,7 +29,7 @@ const LEADER_ALPHA: f64 = 0.05;
 pub(super) const MOVE_MIN_BASIS_POINTS: u32 = 200;
 /// Shares of the newest users that are tested against the rest for drift.
 const WINDOWS: [f64; 6] = [0.75, 0.5, 0.35, 0.25, 0.125, 0.0625];
-const DRIFT_Z: f64 = 2.5;
+const DRIFT_Z: f64 = 2.0;
 const DRIFT_USERS_MIN: f64 = 30.0;
 /// A minute has room for 32 cohorts. From this many on, reallocations slow down.
 const FAST_COHORTS: u32 = 12;
@@ -44,8 +44,9 @@ pub struct Beliefs {
     pub leader: usize,
     pub(super) posteriors: Vec<Posterior>,
     pub(super) exploration: f64,
-    /// The metric may have a heavy tail, or a promotion is automatic.
-    pub(super) needs_evidence: bool,
+    /// Only comparisons within cohorts can be trusted, and they need `exploration`: the metric may have a heavy tail,
+    /// a promotion is automatic, or outcomes are delayed.
+    pub(super) cautious: bool,
     /// Cohorts dropped because the best arm changed.
     dropped: usize,
 }
@@ -155,7 +156,8 @@ pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputErro
     let ships = inputs.optimizer.as_ref().is_some_and(|optimizer| optimizer.auto_promote);
     let needs_evidence = ships || metric.kind() != v1::metric::Kind::Proportion;
     let exploration = if proven || !needs_evidence { EXPLORATION_PROVEN } else { EXPLORATION_UNPROVEN };
-    Ok(Some(Beliefs { p_best, leader, posteriors, exploration, needs_evidence, dropped }))
+    let cautious = needs_evidence || inputs.optimizer.as_ref().is_some_and(|own| own.delayed_outcomes);
+    Ok(Some(Beliefs { p_best, leader, posteriors, exploration, cautious, dropped }))
 }
 
 /// The weights that the policy wants; `None` without data.

@@ -148,9 +148,9 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Mixes shares with an equal split, which is larger while a promotion or a heavy-tailed metric needs evidence.
+    /// Mixes shares with an equal split, which is larger while the beliefs are cautious.
     pub(super) fn explore(&self, shares: &[f64], default: f64, reason: &str) -> Proposal {
-        let needed = self.assessment.beliefs.as_ref().filter(|beliefs| beliefs.needs_evidence);
+        let needed = self.assessment.beliefs.as_ref().filter(|beliefs| beliefs.cautious);
         let spread = self.exploration(needed.map_or(default, |beliefs| beliefs.exploration));
         let (sum, even) = (shares.iter().sum::<f64>(), spread / shares.len() as f64);
         let shares = shares.iter().map(|share| (1.0 - spread) * share / sum + even).collect();
@@ -199,7 +199,7 @@ impl<'a> Evidence<'a> {
             self.policy().propose(&next)?
         };
         let weights = bandit::bounded(self.inputs, self.assessment, &proposal.shares)?;
-        let steady = self.beliefs().is_ok_and(|beliefs| beliefs.needs_evidence);
+        let steady = self.beliefs().is_ok_and(|beliefs| beliefs.cautious);
         let smallest = if steady { bandit::MOVE_MIN_BASIS_POINTS } else { MOVE_MIN_BASIS_POINTS };
         if !next.fitted && moved(&self.inputs.weights, &weights) < smallest {
             return Ok(None);

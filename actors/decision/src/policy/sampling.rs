@@ -30,7 +30,7 @@ impl Policy for Thompson {
     }
 
     fn propose(&self, evidence: &Evidence<'_>) -> Result<Proposal, Hold> {
-        let (p_best, sharpness) = if evidence.beliefs()?.needs_evidence {
+        let (p_best, sharpness) = if evidence.beliefs()?.cautious {
             (warm_p_best(evidence)?, SHARPNESS)
         } else {
             (p_best_for_reward(evidence)?, REWARD_SHARPNESS)
@@ -101,7 +101,7 @@ pub(super) fn warm_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>,
 /// An index policy gives most cohorts to one arm, so estimates within cohorts would hardly improve.
 pub(super) fn steady_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>, Hold> {
     let (inputs, warm) = (evidence.inputs, warm_posteriors(evidence)?);
-    if evidence.beliefs()?.needs_evidence || !evidence.settings.priors.is_empty() {
+    if evidence.beliefs()?.cautious || !evidence.settings.priors.is_empty() {
         return Ok(warm);
     }
     let table = table(inputs, metric_of(inputs, v1::Role::Primary)?, Scope::Learner)?;
@@ -112,7 +112,7 @@ pub(super) fn steady_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior
     Ok(thompson::posteriors(&pooled, inputs.learner.as_ref())?.unwrap_or(warm))
 }
 
-/// P(best) for a conversion rate when no promotion is waiting for evidence.
+/// P(best) for a rate of prompt conversions, when no promotion is waiting for evidence.
 fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
     let (inputs, sign) = (evidence.inputs, direction(evidence.inputs));
     let table = table(inputs, metric_of(inputs, v1::Role::Primary)?, Scope::Learner)?;

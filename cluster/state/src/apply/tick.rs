@@ -99,8 +99,10 @@ impl State {
                 continue;
             }
             ledger.dirty = again;
-            let sample_ratio =
-                self.experiments.get(&number).and_then(|record| crate::shares::sample_ratio(record));
+            let record = self.experiments.get(&number);
+            let sample_ratio = record.and_then(|record| crate::shares::sample_ratio(record));
+            let delayed_outcomes = record
+                .is_some_and(|record| ledger.has_delayed_outcomes(&record.metrics, self.clock.minute()));
             let freezes: &mut VecDeque<Frozen> = self.frozen.entry(number).or_default();
             if freezes.len() >= FREEZES {
                 freezes.pop_front();
@@ -112,6 +114,7 @@ impl State {
                 marked: ledger.marks.settled(),
                 crossed: ledger.crossed + ledger.switched,
                 recent_harm: ledger.monitor.counts(),
+                delayed_outcomes,
                 lost: ledger.lost,
                 rows: ledger.rows,
                 sample_ratio,

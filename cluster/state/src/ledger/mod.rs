@@ -14,6 +14,7 @@
 mod adding;
 mod clusters;
 mod covariates;
+mod delay;
 mod entries;
 mod erase;
 mod fold;

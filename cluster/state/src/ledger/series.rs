@@ -286,6 +286,16 @@ impl Series {
         })
     }
 
+    /// Each kept hour's first unix minute, and the slot's conversions and late events that arrived in it. Newest first.
+    pub(super) fn conversions(&self, slot: usize) -> impl Iterator<Item = (u32, u64)> {
+        let track = &self.hours;
+        let periods = std::iter::once(&track.open).chain(track.sealed.iter().rev().map(AsRef::as_ref));
+        periods.filter_map(move |period| {
+            let cells = period.cells.iter().skip((*track.columns.get(slot)?)?).step_by(track.per_arm);
+            Some((period.start, cells.map(|cell| cell.converted.saturating_add(cell.late)).sum()))
+        })
+    }
+
     /// Bytes held.
     pub fn bytes(&self) -> usize {
         if self.has_begun() { self.minutes.bytes() + self.hours.bytes() } else { 0 }

@@ -166,6 +166,7 @@ fn frozen_record(frozen: &Frozen) -> FrozenRecord {
         kept_parts: kept_parts(frozen.kept),
         thinned: frozen.thinned,
         recent_harm: frozen.recent_harm.clone(),
+        delayed_outcomes: frozen.delayed_outcomes,
     }
 }
 
@@ -183,6 +184,7 @@ fn frozen_of(record: &FrozenRecord, shape: &Shape) -> Option<Frozen> {
         kept: kept_of(record.kept_parts)?,
         thinned: record.thinned,
         recent_harm: record.recent_harm.clone(),
+        delayed_outcomes: record.delayed_outcomes,
     })
 }
 

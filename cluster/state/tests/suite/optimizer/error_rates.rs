@@ -145,6 +145,15 @@ fn the_bandit_recovers_after_the_best_arm_swaps() {
 }
 
 #[test]
+fn young_cohorts_do_not_take_traffic_from_a_steady_winner() {
+    let setup = Setup { autonomy: AutonomyLevel::A4Bounded, hours_per_look: 6, ..Setup::default() };
+    at_most(5, "steady winner: under 80% on it", setup, |mut trial| {
+        trial.run_until(10, [converts(0.1), converts(0.15)]);
+        trial.view().weights[1] < 8_000
+    });
+}
+
+#[test]
 fn heavy_tailed_revenue_does_not_lock_in_the_worse_arm() {
     let setup = Setup { kind: Kind::Mean, autonomy: AutonomyLevel::A4Bounded, ..Setup::default() };
     let mut majorities = 0;

@@ -230,3 +230,19 @@ fn unexposed_users_do_not_displace_an_event_that_waits_for_its_exposure() {
     let view = trial.view();
     assert_eq!((view.arms[0].sums[0], view.verdicts["WAITING_FULL"]), (200, 70_200 - 65_536));
 }
+
+#[test]
+fn outcomes_count_as_delayed_only_when_they_lag_by_over_an_hour() {
+    for (lag_minutes, delayed) in [(0, false), (30, false), (120, true)] {
+        let (mut trial, mut rng) = (Trial::new(0, Setup::default()), Chance::from_seed(1));
+        let users: Vec<u64> = (0..72).map(|_| rng.bits()).collect();
+        for (at, user) in users.iter().enumerate() {
+            let converting = at.checked_sub(lag_minutes / 10).map(|earlier| outcome(PRIMARY, users[earlier]));
+            trial.send(vec![exposure(1, at as u32 % 2, *user)], converting.into_iter().collect());
+            trial.driver.tick(HOUR_MS / 6);
+        }
+        trial.fail_over();
+        let inputs = trial.driver.state.owner_view(1).unwrap().inputs;
+        assert_eq!(inputs.optimizer.unwrap().delayed_outcomes, delayed, "{lag_minutes} minutes");
+    }
+}

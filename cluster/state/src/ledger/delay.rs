@@ -1,0 +1,36 @@
+//! Whether conversions lag exposures, as they do when users return or outcomes are reported in batches.
+//!
+//! Conversions that arrived after a time, less those of users who enrolled after it, were pending at that time. By Little's
+//! law, pending conversions divided by the arrival rate is their mean delay.
+
+use featureops_proto::v1::metric::Kind;
+use featureops_proto::v1::{MetricInput, Role};
+
+use super::Ledger;
+use super::strata::HOUR_MINUTES;
+
+/// Fewer pending conversions may be stragglers.
+const MIN_PENDING: i128 = 5;
+
+impl Ledger {
+    /// Whether more than an hour's conversions of the primary metric were pending when some cohort started.
+    pub(crate) fn has_delayed_outcomes(&self, metrics: &[MetricInput], unix_minute: u32) -> bool {
+        let primary = metrics.iter().find(|m| m.role() == Role::Primary && m.kind() == Kind::Proportion);
+        let Some(slot) = primary.filter(|_| self.first_exposure).map(|metric| metric.slot as usize) else {
+            return false;
+        };
+        let mut hours = self.series.conversions(slot).peekable();
+        let (mut arrived, mut enrolled, mut pending, mut start) = (0, 0, 0, unix_minute);
+        for cohort in self.strata.all().iter().rev() {
+            start = self.base_minute.saturating_add(cohort.start);
+            while let Some((_, conversions)) = hours.next_if(|(hour, _)| *hour >= start) {
+                arrived += i128::from(conversions);
+            }
+            enrolled +=
+                cohort.cells.iter().filter_map(|cell| cell.slots.get(slot)).map(|s| s.0).sum::<i128>();
+            pending = pending.max(arrived - enrolled);
+        }
+        let minutes = i128::from(unix_minute.saturating_sub(start));
+        pending >= MIN_PENDING && pending * minutes > enrolled * i128::from(HOUR_MINUTES)
+    }
+}
