@@ -1,4 +1,4 @@
-//! One supervised actor per campaign, on the leader.
+//! One supervised actor per campaign, on the node that owns its flag.
 //!
 //! An actor reads the campaign, computes a step and proposes it with the etag that it read. It remembers nothing else, so
 //! after a crash or a failover its successor takes the same step, and a stale actor's step is rejected.
@@ -18,7 +18,9 @@ use tonic::{Code, Status};
 
 use super::{command, situation};
 use crate::host::Host;
+use crate::replication::freshness;
 use crate::store;
+use crate::tasks::placement::owns_flag;
 
 const TASK: &str = "campaign";
 const PLACEMENT_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,14 +42,12 @@ pub async fn run(host: Arc<Host>) {
     let mut actors = BTreeMap::new();
     loop {
         tokio::time::sleep(PLACEMENT_INTERVAL).await;
-        if !host.replica.health().leads {
-            actors.clear();
-            continue;
-        }
+        let owns = owns_flag(&host);
         let mut wanted: BTreeSet<(String, String)> = host.replica.read(|state| {
             let live = state
                 .all_stored::<Campaign>()
-                .filter(|stored| stored.value.state() != v1::campaign::State::Stopped);
+                .filter(|stored| stored.value.state() != v1::campaign::State::Stopped)
+                .filter(|stored| owns(&stored.environment, &stored.value.flag));
             live.map(|stored| (stored.environment, stored.id)).collect()
         });
         actors.retain(|key: &(String, String), _| wanted.remove(key));
@@ -176,6 +176,8 @@ impl Subject for Runner {
         if now_ms < self.pace.lock().next_look_ms || self.host.accepts_writes().is_err() {
             return None;
         }
+        // A follower that has fallen behind must not end or pause a round on old results.
+        Box::pin(freshness::publish(&self.host)).await.ok()?;
         let situation = self.host.replica.read(|state| situation(state, &self.environment, &self.id))?;
         let campaign = situation.campaign.clone();
         let interval_ms = (campaign.min_duration_seconds.unsigned_abs() * 10).min(MAX_LOOK_INTERVAL_MS);

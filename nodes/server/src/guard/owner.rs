@@ -9,9 +9,9 @@ use featureops_guard::policy::{self, HORIZON};
 use featureops_proto::log::{Entry, OwnerStamp, SubmitDecision, entry};
 use featureops_proto::v1::{AutonomyLevel, Decision, GuardBaseline, GuardOwner, GuardReading};
 use featureops_proto::{Collection, Name};
+use featureops_state::State;
 use featureops_state::guards::{GuardPlan, HISTORY};
 use featureops_state::store::{ABSENT, put_record};
-use featureops_state::{State, placement};
 use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
@@ -20,6 +20,7 @@ use super::{TASK, baselines, compute, incidents};
 use crate::access::caller;
 use crate::host::Host;
 use crate::store::{self, AggregateWriter};
+use crate::tasks::placement::owns_flag;
 
 /// What the owners of one node share.
 pub struct Owners {
@@ -157,14 +158,8 @@ impl Watch for Owners {
     type Cache = i64;
 
     fn flags(&self) -> BTreeSet<FlagKey> {
-        let health = self.host.replica.health();
-        let (mut flags, candidates) =
-            self.host.replica.read(|state| (state.guarded_flags(), state.candidates()));
-        flags.retain(|(environment, flag)| {
-            let hash = xxhash_rust::xxh3::xxh3_64(format!("{environment}/{flag}").as_bytes());
-            !self.host.is_draining()
-                && placement::owner_of(hash as u32, &candidates).or(health.leader) == Some(health.node)
-        });
+        let (mut flags, owns) = (self.host.replica.read(State::guarded_flags), owns_flag(&self.host));
+        flags.retain(|(environment, flag)| owns(environment, flag));
         flags
     }
 

@@ -30,6 +30,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use crate::access::caller;
+use crate::host::Host;
 use crate::replication::replica::Replica;
 use crate::tasks::owners::Bell;
 
@@ -59,6 +60,16 @@ pub fn assignments(moves: &[Move], principal: &Principal) -> Vec<Entry> {
         }
     };
     moves.chunks(MAX_ASSIGNMENTS).map(entry).collect()
+}
+
+/// Tells, by environment and key, whether this node now runs a flag's guardrails and its campaign.
+pub(crate) fn owns_flag(host: &Host) -> impl Fn(&str, &str) -> bool + use<> {
+    let (health, draining) = (host.replica.health(), host.is_draining());
+    let candidates = host.replica.read(State::candidates);
+    move |environment, flag| {
+        let hash = xxhash_rust::xxh3::xxh3_64(format!("{environment}/{flag}").as_bytes());
+        !draining && placement::owner_of(hash as u32, &candidates).or(health.leader) == Some(health.node)
+    }
 }
 
 /// What a leader knows from look to look.
