@@ -97,7 +97,7 @@ pub struct AnalyzeArgs {
     #[arg(long, default_value_t = 0.05)]
     alpha: f64,
     /// Minimum detectable effect, as a relative lift.
-    #[arg(long, value_name = "LIFT", default_value_t = 0.02)]
+    #[arg(long, value_name = "LIFT", default_value_t = 0.02, value_parser = crate::render::parse_fraction)]
     mde: f64,
     /// NAME or NAME=MARGIN: a metric that must not get worse by more than this relative margin [default: .01].
     #[arg(long, value_name = "METRIC")]

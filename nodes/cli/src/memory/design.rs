@@ -23,10 +23,10 @@ pub struct GoalArgs {
     #[arg(long)]
     metric: Option<String>,
     /// Minimum detectable relative improvement [default: the median past win, or 0.05].
-    #[arg(long)]
+    #[arg(long, value_parser = crate::render::parse_fraction)]
     lift: Option<f64>,
     /// The metric's current rate or mean [default: from the latest experiment].
-    #[arg(long)]
+    #[arg(long, value_parser = crate::render::parse_fraction)]
     baseline: Option<f64>,
     /// Standard deviation per user, for a metric that is not a proportion.
     #[arg(long, requires = "baseline")]
