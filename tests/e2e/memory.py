@@ -183,6 +183,25 @@ def check_history(node: Node) -> None:
     assert node.read("design goal improve checkout conversion --start 1")["state"] == "RUNNING"
 
 
+def check_warm_start(node: Node) -> None:
+    """On data that show no difference, only the bandit that knows the history favors the treatment."""
+    for key, option in (("cold", ""), ("warm", "--warm-start")):
+        node.run(f"flag set {key} --type boolean --variant off=false --variant on=true --default off --safe off")
+        node.run(f"experiment create {key} --flag {key} --arm off --arm on --established on --primary-metric purchase {option}")
+        node.run(f"experiment start {key} --autonomy A4")
+        exposures = [{"experiment": key, "unit": f"w{n}", "variant": ("off", "on")[n % 2]} for n in range(200)]
+        node.call("FactService/ReportExposures", {"environment": "shop", "exposures": exposures})
+    outcomes = [{"metric": "purchase", "unit": f"w{n}"} for n in range(40)]
+    node.call("FactService/ReportOutcomes", {"environment": "shop", "outcomes": outcomes})
+
+    def treated(key: str) -> int:
+        return int(node.read(f"experiment get {key}")["allocation"]["weightsBasisPoints"][1])
+
+    assert node.read("experiment get warm")["bandit"]["priors"][0]["lift"] > 0
+    wait_for("the prior to move traffic", lambda: treated("warm") > 5_500)
+    assert treated("cold") == 5_000
+
+
 def check_models(node: Node) -> None:
     model = ThreadingHTTPServer(("127.0.0.1", 0), Model)
     threading.Thread(target=model.serve_forever, daemon=True).start()
@@ -207,6 +226,7 @@ def main(binary: str) -> None:
             check_empty_cluster(node)
             check_experiment(node)
             check_history(node)
+            check_warm_start(node)
         check_models(node)
 
 
