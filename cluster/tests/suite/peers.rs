@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::net::{Machine, Net, address_of, entry, eventually, leader, member, promote, voters};
+use crate::net::{
+    Machine, Net, address_of, change_when_accepted, entry, eventually, leader, member, promote, voters,
+};
 use crate::toy::Toy;
 use featureops_cluster::{Change, ChangeError, Cluster, Fold, ProposeError};
 use featureops_proto::log::{Batch, ExposureFact};
@@ -163,7 +165,7 @@ async fn a_learner_far_behind_gets_the_snapshot_is_promoted_and_members_leave() 
     // The one that leads goes: another leads first.
     let old = leader(&[&first, &second, &third]).await;
     assert_eq!(old, 1);
-    second.change(&Change::Remove(1)).await.unwrap();
+    change_when_accepted(&second, &Change::Remove(1)).await;
     eventually("two members", || second.health().members.len() == 2).await;
     leader(&[&second, &third]).await;
     second.propose(entry("two")).await.unwrap();
@@ -376,6 +378,7 @@ async fn a_leader_whose_clock_runs_ahead_stamps_no_more_than_five_seconds_beyond
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/long"]
 async fn a_leader_whose_clock_is_behind_does_not_hold_the_others_time() {
     use featureops_cluster::environment::Clock;
     use std::sync::atomic::Ordering;

@@ -62,6 +62,7 @@ async fn without_a_majority_writes_and_reads_are_refused_soon_and_say_who_is_mis
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/long"]
 async fn a_short_election_refuses_nothing() {
     let net = Net::default();
     let (machines, mut clusters) = voters::<Toy>(&net, 3).await;
@@ -163,6 +164,7 @@ async fn a_change_of_the_voters_that_its_leader_did_not_live_to_finish_is_finish
 
 /// 200 ms one way between all nodes: at the default, elections never settle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/long"]
 async fn nodes_that_are_far_from_each_other_elect_and_write_when_they_are_told_the_round_trip() {
     let net = Net::default();
     net.slow_down(Duration::from_millis(200));

@@ -157,6 +157,7 @@ fn a_token_that_may_have_expired_can_still_evaluate_but_not_edit() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn three_nodes_wait_for_a_confirmation_sent_to_a_follower() {
     runtime().block_on(async {
         let (mut trio, mut mirrors) = (Several::default(), Vec::new());

@@ -212,6 +212,7 @@ fn a_cluster_grows_to_five_loses_leaders_and_a_disk_replaces_a_node_and_shrinks_
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_node_in_a_minority_evaluates_reads_with_a_word_of_warning_and_writes_nothing() {
     runtime().block_on(async {
         let mut trio = Several::start(3).await;
@@ -262,6 +263,7 @@ fn a_node_in_a_minority_evaluates_reads_with_a_word_of_warning_and_writes_nothin
 
 /// Whoever was killed right after a write, and starts without a majority, serves what that write made.
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_node_that_starts_in_a_minority_goes_back_behind_nothing_that_it_served() {
     runtime().block_on(async {
         let mut pair = Several::start(2).await;

@@ -336,6 +336,7 @@ async fn owners_run(several: &Several, experiments: u64) -> BTreeMap<u64, u32> {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn owners_that_move_while_they_decide_decide_once_and_on_all_that_was_told() {
     let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(1, 3)), count("FEATUREOPS_SEED", 1));
     let mut chance = Chance::new(seed);

@@ -213,6 +213,9 @@ fn a_network_is_cut_around_the_leader_around_a_follower_and_in_one_direction_onl
         world.trio.leader(Some(leader)).await;
         world.phase("the leader cut off").await;
         world.healed("the leader was cut off").await;
+        if !featureops_testkit::long() {
+            return world.settle().await;
+        }
 
         // Around a follower: nobody notices but who asks it.
         let leader = world.trio.leader(None).await;

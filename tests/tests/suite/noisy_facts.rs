@@ -363,6 +363,7 @@ fn what_is_held_is_what_single_units_did() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn what_is_held_after_the_fold_is_what_single_units_did() {
     let (units, seed) = (count("FEATUREOPS_UNITS", 12_000), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_UNITS={units} FEATUREOPS_SEED={seed}");

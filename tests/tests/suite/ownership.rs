@@ -197,6 +197,7 @@ async fn experiment(client: &Client, number: u64) {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn owners_spread_over_five_nodes_and_leave_a_killed_one_and_a_killed_leader() {
     let many = count("FEATUREOPS_EXPERIMENTS", tier(60, 1_000));
     runtime().block_on(async {
@@ -364,6 +365,7 @@ fn an_owner_on_a_follower_decides_and_one_that_was_held_still_decides_nothing_mo
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_drained_node_gives_up_owners_lead_and_streams_and_one_that_ends_says_so() {
     runtime().block_on(async {
         let mut three = Nodes::start(3).await;

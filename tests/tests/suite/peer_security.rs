@@ -79,6 +79,7 @@ fn logged(site: &Site) -> String {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn nodes_behind_certificates_join_by_a_token_and_hear_why_when_one_of_the_two_is_wrong() {
     if !has_openssl() {
         return;
@@ -362,6 +363,7 @@ fn a_node_that_stood_still_takes_no_token_that_was_revoked_meanwhile() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_token_ends_at_its_time_also_while_nobody_leads() {
     runtime().block_on(async {
         let trio = Several::start(3).await;
@@ -379,6 +381,7 @@ fn a_token_ends_at_its_time_also_while_nobody_leads() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn an_emptied_first_node_that_makes_a_cluster_of_its_own_is_not_ready_and_says_why() {
     runtime().block_on(async {
         let ports = [Site::another_port(), Site::another_port(), Site::another_port()];

@@ -85,6 +85,7 @@ fn a_log_that_is_never_synced_is_noticed_by_the_node() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_log_and_marks_that_are_never_synced_are_noticed_by_the_check() {
     let faults = runtime().block_on(faults_without(&["log", "marks"]));
     assert!(faults.iter().any(|fault| fault.starts_with("lost:")), "the check cannot fail: {faults:#?}");

@@ -159,6 +159,7 @@ async fn scheduled(several: &Several, id: &str, seconds: u64) {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_node_an_hour_off_follows_and_leads_and_log_time_stays_with_the_others() {
     runtime().block_on(async {
         let mut trio = Several::default();

@@ -111,6 +111,7 @@ fn a_node_without_flags_says_why_and_hears_a_late_question_out() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_members_number_taken_again_and_a_node_of_another_cluster_stay_out() {
     runtime().block_on(async {
         let trio = Several::start(3).await;
@@ -214,6 +215,7 @@ fn last_log(site: &Site) -> PathBuf {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_member_whose_log_was_cut_does_not_start_and_another_takes_its_place() {
     runtime().block_on(async {
         let mut trio = Several::start(3).await;
@@ -289,6 +291,7 @@ async fn garbler(listener: TcpListener, to: u16, changed: Arc<AtomicU64>) {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_snapshot_whose_bytes_change_on_the_way_is_taken_again_until_it_is_whole() {
     runtime().block_on(async {
         let mut trio = Several::start(1).await;

@@ -544,6 +544,7 @@ fn any_look(folded: bool, thompson_learns: bool, seed: u64) -> (bool, bool, bool
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn adjusted_evidence_holds_at_every_look() {
     let runs = featureops_testkit::count(60, 1_000);
     for (folded, learns) in [(false, true), (true, true), (false, false), (true, false)] {

@@ -182,7 +182,7 @@ fn answers(inputs: v1::DecisionInputs) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: featureops_testkit::count(500, 4_000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn every_question_has_an_answer(inputs in inputs()) {

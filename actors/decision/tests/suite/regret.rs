@@ -59,6 +59,7 @@ fn three_arms_in_batches_of_a_thousand() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn ten_arms() {
     assert!(report("ten arms", &TEN, 50_000, batch(), 100) <= 218.0);
 }

@@ -375,14 +375,19 @@ pub fn member(health: &Health, node: u64) -> Option<MemberHealth> {
 
 /// Promotes, as soon as the learner has caught up.
 pub async fn promote<F: Fold>(cluster: &Cluster<F>, node: u64) {
+    change_when_accepted(cluster, &Change::Promote(node)).await;
+}
+
+/// A change is refused until the leader has heard that the members it depends on are caught up.
+pub async fn change_when_accepted<F: Fold>(cluster: &Cluster<F>, change: &Change) {
     for _ in 0..500 {
-        match cluster.change(&Change::Promote(node)).await {
+        match cluster.change(change).await {
             Ok(_) => return,
             Err(ChangeError::Refused { .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("node {node} never caught up");
+    panic!("{change:?} was never accepted");
 }
 
 /// A cluster of so many voters, the first of them its founder.

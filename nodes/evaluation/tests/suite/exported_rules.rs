@@ -491,7 +491,7 @@ fn the_cases_are_not_all_alike() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 4_096, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: featureops_testkit::count(512, 4_096), ..ProptestConfig::default() })]
 
     /// Our own engine is one of those that must agree, by either generation of `fractional`.
     #[test]

@@ -443,7 +443,7 @@ prop_compose! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 2_048, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: featureops_testkit::count(512, 2_048), ..ProptestConfig::default() })]
 
     #[test]
     fn a_document_is_exported_as_it_was_imported(document in document()) {

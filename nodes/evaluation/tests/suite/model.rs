@@ -316,7 +316,7 @@ prop_compose! {
 const LOG_TIME_MS: i64 = 1_790_000_000_000;
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 8_192, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: featureops_testkit::count(512, 8_192), ..ProptestConfig::default() })]
 
     #[test]
     fn evaluation_agrees_with_the_naive_model_and_with_its_explanation(

@@ -146,7 +146,7 @@ fn explained_with_the_share_of_the_moment() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 4_096, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: featureops_testkit::count(512, 4_096), ..ProptestConfig::default() })]
 
     /// A unit that has the growing variant keeps it; so no unit ever changes twice.
     #[test]

@@ -175,7 +175,7 @@ fn family() -> impl Strategy<Value = Vec<Listed>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 4_096, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: featureops_testkit::count(512, 4_096), ..ProptestConfig::default() })]
 
     #[test]
     fn evaluation_agrees_with_the_naive_model_and_clients_but_for_lists(

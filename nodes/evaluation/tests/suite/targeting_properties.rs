@@ -203,7 +203,7 @@ fn naive_fractional(version: FractionalVersion, arguments: &[Json], unit: &Json)
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 4_096, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: featureops_testkit::count(512, 4_096), ..ProptestConfig::default() })]
 
     #[test]
     fn any_rule_is_answered_for_any_context(

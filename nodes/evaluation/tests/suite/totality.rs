@@ -82,7 +82,7 @@ fn any_allocation() -> impl Strategy<Value = v1::Allocation> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 2_048, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: featureops_testkit::count(512, 2_048), ..ProptestConfig::default() })]
 
     #[test]
     fn any_definition_is_compiled_or_refused(

@@ -155,6 +155,7 @@ async fn a_page_ends_at_a_mebibyte_and_the_walk_sees_all() {
 }
 
 #[tokio::test]
+#[ignore = "run by .ci/long"]
 async fn answers_that_nobody_takes_are_bounded_and_dropped() {
     let world = World::start_set(|config| {
         config.limits.request_bytes_in_flight = 16 << 20;

@@ -170,6 +170,7 @@ async fn a_drain_says_goodbye_and_who_comes_back_hears_what_it_may_have_missed()
 }
 
 #[tokio::test]
+#[ignore = "run by .ci/long"]
 async fn silence_is_broken_and_pings_are_answered() {
     let world = World::start().await;
     let address = world.node.local_addr();
