@@ -83,6 +83,12 @@ pub fn predict(regression: &ContextRegression, inputs: &[f32]) -> f32 {
 
 /// The standard error of the prediction, in standard deviations of the reward.
 fn uncertainty(regression: &ContextRegression, inputs: &[f32]) -> f32 {
+    variance_by_lane(regression, inputs).iter().sum::<f32>().max(0.0).sqrt()
+}
+
+// Inlined next to the final sum, the loop is only half vectorized.
+#[inline(never)]
+fn variance_by_lane(regression: &ContextRegression, inputs: &[f32]) -> [f32; LANES] {
     let mut rest = regression.covariance.as_chunks::<LANES>().0;
     let mut sums = [0.0_f32; LANES];
     for (at, factor) in inputs.iter().enumerate() {
@@ -101,7 +107,7 @@ fn uncertainty(regression: &ContextRegression, inputs: &[f32]) -> f32 {
             *sum += factor * dot;
         }
     }
-    sums.iter().sum::<f32>().max(0.0).sqrt()
+    sums
 }
 
 fn upper_bound(model: &ContextModel, regression: &ContextRegression, inputs: &[f32]) -> f32 {
