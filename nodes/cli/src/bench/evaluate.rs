@@ -92,7 +92,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
     };
     Ok(vec![
         Figure::beside("evaluate", "/s", &ours.rates, "bare gRPC echo", &echoes.rates)
-            .bar(Bar::Share(0.85))
+            .bar(Bar::Share(0.95))
             .note(format!(
                 "{CONNECTIONS} connections, {IN_FLIGHT} in flight, answers of {bytes} bytes; {}; echo {}; {}",
                 latency(&ours),
@@ -100,6 +100,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
                 cost(&ours, &echoes)
             )),
         Figure::beside("evaluate, every unit new", "/s", &new.rates, "bare gRPC echo", &echoes.rates)
+            .bar(Bar::Share(0.9))
             .note(format!("{written} of {shown} automatic exposures are in the log; {}", latency(&new))),
         Figure::beside(
             "evaluate stream",
@@ -108,6 +109,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Figure>, Failure> {
             "bare gRPC echo stream",
             &echoes_streamed.rates,
         )
+        .bar(Bar::Share(0.9))
         .note(format!(
             "{STREAMS} streams, a window of {WINDOW} each; {}",
             cost(&ours_streamed, &echoes_streamed)

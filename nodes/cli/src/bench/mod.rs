@@ -120,7 +120,7 @@ pub enum Measurement {
 
 #[derive(Debug, Args)]
 pub struct BenchArgs {
-    /// What to measure [default: everything but failover, replicated, owners, fleet, analyze and peeking].
+    /// What to measure [default: the quick measurements].
     #[arg(value_enum)]
     measurements: Vec<Measurement>,
     /// Seconds of load per comparison, excluding setup.

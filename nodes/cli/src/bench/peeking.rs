@@ -141,7 +141,7 @@ fn table_row(
     let broken = valid(&row.method) && (error > most || row.missed.is_some_and(|missed| missed > most));
     let far = apart.is_some_and(|apart| apart.abs() > NOISE);
     let (word, tone) = match (broken, far) {
-        (true, _) => ("SHORT", Tone::Bad),
+        (true, _) => ("missed", Tone::Bad),
         (_, true) => ("differs", Tone::Warn),
         _ if valid(&row.method) => ("ok", Tone::Good),
         _ => ("", Tone::Plain),

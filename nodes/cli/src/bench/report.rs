@@ -91,7 +91,7 @@ impl Figure {
     fn bar_text(&self) -> String {
         match self.bar {
             None => String::new(),
-            Some(Bar::Share(share)) => format!("≥ {:.0} % of it", share * 100.0),
+            Some(Bar::Share(share)) => format!("≥ {:.0} %", share * 100.0),
             Some(Bar::AtLeast(least)) => format!("≥ {}", amount(least)),
             Some(Bar::AtMost(most)) => format!("≤ {}", amount(most)),
         }
@@ -147,7 +147,7 @@ pub fn table(page: &mut Page, figures: &[Figure]) {
             let (verdict, tone) = match figure.reached() {
                 None => ("", Tone::Plain),
                 Some(true) => ("ok", Tone::Good),
-                Some(false) => ("SHORT", Tone::Bad),
+                Some(false) => ("missed", Tone::Bad),
             };
             vec![
                 Cell::new(figure.name),
@@ -164,7 +164,7 @@ pub fn table(page: &mut Page, figures: &[Figure]) {
         })
         .collect();
     page.blank();
-    let headings = ["FIGURE", "MEASURED", "UNIT", "LIMIT", "OF", "RATIO", "BAR", ""];
+    let headings = ["FIGURE", "MEASURED", "UNIT", "BASELINE", "", "RATIO", "TARGET", ""];
     page.table(&headings, rows, "nothing was measured");
     if figures.iter().any(|figure| !figure.note.is_empty()) {
         page.blank();
@@ -214,7 +214,7 @@ mod tests {
         let mut page = Page::new(false);
         table(&mut page, &[Figure::new("lag", "ms", 2_500.0).bar(Bar::AtMost(2_000.0)).note("of 10")]);
         let text = page.into_text();
-        assert!(text.contains("2,500") && text.contains("≤ 2,000") && text.contains("SHORT"), "{text}");
+        assert!(text.contains("2,500") && text.contains("≤ 2,000") && text.contains("missed"), "{text}");
         assert!(text.contains("lag: of 10"), "{text}");
     }
 }
