@@ -35,6 +35,7 @@ async fn third_follows(clusters: &[Cluster<Toy>]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/long"]
 async fn an_old_copy_of_a_folder_that_is_put_back_neither_votes_nor_acknowledges() {
     let net = Net::default();
     let (machines, mut clusters) = voters::<Toy>(&net, 3).await;

@@ -37,6 +37,7 @@ async fn lead<F: Fold>(by: &Cluster<F>, to: &Cluster<F>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/long"]
 async fn three_nodes_write_and_read_anywhere_and_a_restart_of_all_brings_everything_back() {
     let net = Net::default();
     let (machines, mut clusters) = voters::<Toy>(&net, 3).await;
@@ -403,6 +404,7 @@ async fn a_leader_whose_clock_is_behind_does_not_hold_the_others_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/long"]
 async fn a_snapshot_whose_stream_breaks_goes_on_where_it_stopped() {
     let net = Net::default();
     let machine = Machine::new(&net, 1);

@@ -153,6 +153,7 @@ async fn who_speaks_in_a_members_name_without_its_key_votes_writes_and_learns_no
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/long"]
 async fn a_member_that_lost_its_key_is_told_and_works_again_with_the_file_put_back() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 3).await;
@@ -185,6 +186,7 @@ async fn a_member_that_lost_its_key_is_told_and_works_again_with_the_file_put_ba
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by .ci/long"]
 async fn a_cluster_of_before_there_were_keys_goes_on_and_gets_one_when_all_are_there() {
     let net = Net::default();
     let machines: Vec<Machine> = (1..=3).map(|node| Machine::new(&net, node)).collect();

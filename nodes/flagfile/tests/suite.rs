@@ -229,7 +229,7 @@ fn rules_that_would_answer_differently_are_skipped_or_noted() {
         format!("name: default, constraints: [{{contextName: app, operator: SEMVER_GT, value: {value}}}]")
     };
     for (vendor, condition, skipped, part) in [
-        ("launchdarkly", "attribute: /home//zip, op: in, values: [1]", true, "attribute reference"),
+        ("launchdarkly", "attribute: /address//zip, op: in, values: [1]", true, "attribute reference"),
         ("launchdarkly", "attribute: /home~zip, op: in, values: [1]", true, "attribute reference"),
         ("launchdarkly", "attribute: /phones/0, op: in, values: [1]", false, "item of a list"),
         ("launchdarkly", "attribute: joined, op: after, values: [2024-05-01]", true, "RFC 3339"),

@@ -256,6 +256,7 @@ fn a_bound_on_the_length_of_files_is_a_full_disk() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn clocks_an_hour_off() {
     runtime().block_on(async {
         let mut site = Site::new();

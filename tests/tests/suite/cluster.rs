@@ -96,6 +96,7 @@ fn a_leader_is_killed_held_and_ended_and_nothing_acknowledged_is_lost_or_doubled
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_leader_that_is_killed_and_back_at_once_leaves_one_log() {
     let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(2, 12)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_ROUNDS={rounds} FEATUREOPS_SEED={seed}");

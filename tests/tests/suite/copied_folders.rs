@@ -62,6 +62,7 @@ async fn started_so_often(trio: &Several, node: u64, starts: u64) {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_folder_that_was_copied_or_put_back_and_a_removed_member_take_no_part_and_say_so() {
     runtime().block_on(async {
         let mut trio = Several::start(3).await;

@@ -49,6 +49,7 @@ const UNITS: u64 = 16;
 const BATCHES: u64 = 12;
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_batch_whose_answer_was_lost_is_told_to_another_node_and_counts_once() {
     let (rounds, seed) = (count("FEATUREOPS_ROUNDS", tier(2, 6)), count("FEATUREOPS_SEED", 1));
     println!("FEATUREOPS_ROUNDS={rounds} FEATUREOPS_SEED={seed}");

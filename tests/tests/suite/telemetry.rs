@@ -179,6 +179,7 @@ async fn hurry(client: &Client, round: u64) -> i64 {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_collector_that_is_away_or_hangs_is_not_felt() {
     runtime().block_on(async {
         // Bound and never asked: connections are taken by the kernel, and hear nothing.

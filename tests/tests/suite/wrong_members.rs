@@ -338,6 +338,7 @@ fn a_snapshot_whose_bytes_change_on_the_way_is_taken_again_until_it_is_whole() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_member_with_another_peer_key_is_named_and_no_other_voter_may_be_stopped() {
     runtime().block_on(async {
         let mut trio = Several::default();

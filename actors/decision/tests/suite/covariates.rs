@@ -249,12 +249,14 @@ fn intervals_cover_before_and_after_the_fold_while_the_allocation_learns() {
 
 /// A fold within the experiment's first hour leaves 64 clusters an arm.
 #[test]
+#[ignore = "run by .ci/long"]
 fn intervals_cover_with_one_stratum_of_clusters() {
     all_cover(coverage(World { strata: 1, units: 8_000, shift: 0.0, ..WORLD }, runs(2_000)));
 }
 
 /// A fifth of the covariates is missing, which says nothing of the unit: the rest still helps.
 #[test]
+#[ignore = "run by .ci/long"]
 fn intervals_cover_where_covariates_are_missing() {
     all_cover(coverage(World { missing: 0.2, ..WORLD }, runs(1_000)));
 }

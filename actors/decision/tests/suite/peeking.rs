@@ -48,6 +48,7 @@ fn error_at_any_look_with_heavy_tails() {
 
 /// Where the fixed test has 80 %: the sequence at least 49 %, O'Brien-Fleming at least 78 %; the sequence 88 % at twice the size.
 #[test]
+#[ignore = "run by .ci/long"]
 fn power_at_any_look() {
     let scenario = Scenario { looks: 20, step: 738, outcome: Outcome::Rates(0.1, 0.11), prior_sd: 0.1 };
     let row = run("power", scenario, 2_000);

@@ -99,6 +99,7 @@ fn all_cover(shares: &[f64]) {
 
 /// Without an effect, what does not cover 0 is a false finding: coverage is one less the type-I error.
 #[test]
+#[ignore = "run by .ci/long"]
 fn intervals_cover_and_errors_keep_their_level_while_the_allocation_learns() {
     for &shift in &[0.0, 0.1][..featureops_testkit::count(1, 2)] {
         all_cover(&coverage(World { strata: 12, units: 1_000, learns: true, shift }, runs(2_000)));

@@ -103,6 +103,7 @@ fn without_an_effect_hardly_any_experiment_has_a_finding() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn an_effect_that_everybody_has_is_no_segment() {
     let runs = runs(100);
     let mut most = 0.0_f64;
@@ -116,6 +117,7 @@ fn an_effect_that_everybody_has_is_no_segment() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn two_points_in_a_segment_are_found() {
     let mut worlds = vec![(0, 20_000, 0.32)];
     if is_long() {

@@ -262,6 +262,7 @@ fn harmless_arms_neither_trip_nor_win_two_arms() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn harmless_arms_neither_trip_nor_win_three_arms() {
     let (trips, winners, missed) = rates(World { arms: 3, ..AA }, runs());
     assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);
@@ -322,6 +323,7 @@ fn pooled_moments_fail_the_same_check() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn intervals_hold_at_every_look_around_a_real_effect() {
     let (_, _, missed) = rates(World { thompson: false, shift: 0.02, ..AA }, runs());
     assert!(missed <= 0.05);
