@@ -29,7 +29,9 @@ const LEADER_ALPHA: f64 = 0.05;
 pub(super) const MOVE_MIN_BASIS_POINTS: u32 = 200;
 /// Shares of the newest users that are tested against the rest for drift.
 const WINDOWS: [f64; 6] = [0.75, 0.5, 0.35, 0.25, 0.125, 0.0625];
-const DRIFT_Z: f64 = 2.0;
+const DRIFT_Z: f64 = 2.5;
+/// With delayed outcomes this test is the only one for drift, and young cohorts give it less to go on.
+const DRIFT_Z_DELAYED: f64 = 2.0;
 const DRIFT_USERS_MIN: f64 = 30.0;
 /// A minute has room for 32 cohorts. From this many on, reallocations slow down.
 const FAST_COHORTS: u32 = 12;
@@ -84,7 +86,7 @@ fn reversal(earlier: &[Estimate], later: &[Estimate]) -> Option<f64> {
 }
 
 /// The first cohort after the best arm changed; 0 if it has not.
-fn change_point(table: &Table, sign: f64) -> Result<usize, InputError> {
+fn change_point(table: &Table, sign: f64, delayed: bool) -> Result<usize, InputError> {
     let mut total = 0.0;
     let cumulative: Vec<f64> = table
         .strata
@@ -95,7 +97,7 @@ fn change_point(table: &Table, sign: f64) -> Result<usize, InputError> {
         })
         .collect();
     let of = |strata: &[Vec<Cell>]| estimates(&Table { strata: strata.to_vec(), ..*table }, sign);
-    let mut best = (DRIFT_Z, 0);
+    let mut best = (if delayed { DRIFT_Z_DELAYED } else { DRIFT_Z }, 0);
     for window in WINDOWS {
         let at = cumulative.partition_point(|users| *users <= (1.0 - window) * total);
         let (earlier, later) = table.strata.split_at(at);
@@ -125,7 +127,8 @@ pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputErro
     if table.strata.iter().flatten().all(|cell| cell.mean == 0.0) {
         return Ok(None);
     }
-    let dropped = change_point(&table, sign)?;
+    let delayed = inputs.optimizer.as_ref().is_some_and(|optimizer| optimizer.delayed_outcomes);
+    let dropped = change_point(&table, sign, delayed)?;
     table.strata.drain(..dropped);
     let Some(mut posteriors) = thompson::posteriors(&table, inputs.learner.as_ref())? else {
         return Ok(None);
@@ -156,7 +159,7 @@ pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputErro
     let ships = inputs.optimizer.as_ref().is_some_and(|optimizer| optimizer.auto_promote);
     let needs_evidence = ships || metric.kind() != v1::metric::Kind::Proportion;
     let exploration = if proven || !needs_evidence { EXPLORATION_PROVEN } else { EXPLORATION_UNPROVEN };
-    let cautious = needs_evidence || inputs.optimizer.as_ref().is_some_and(|own| own.delayed_outcomes);
+    let cautious = needs_evidence || delayed;
     Ok(Some(Beliefs { p_best, leader, posteriors, exploration, cautious, dropped }))
 }
 
