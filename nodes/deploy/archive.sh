@@ -21,7 +21,13 @@ install -s "$binary" "$top/bin/featureops"
 cp "$root"/nodes/deploy/systemd/*.{service,timer} "$top/lib/systemd/system"
 cp "$root/nodes/deploy/systemd/featureops.sysusers" "$top/lib/sysusers.d/featureops.conf"
 cp "$root/nodes/deploy/systemd/featureops.tmpfiles" "$top/lib/tmpfiles.d/featureops.conf"
-cp -R "$root"/{README.md,LICENSE,docs} "$top/share/doc/featureops"
+manual=$top/share/doc/featureops
+cp -R "$root"/{README.md,LICENSE,docs} "$manual"
+mkdir "$manual/nodes"
+cp -R "$root/nodes/deploy" "$manual/nodes"
+# Links to files that the archive lacks become plain text.
+find "$manual" -name '*.md' -execdir perl -0pi -e \
+  's{\[([^][]*)\]\(((?!\w+:)[^)#]+)[^)]*\)}{-e $2 ? $& : "$1 (in the source repository)"}ge' {} +
 
 tar --owner=0 --group=0 -czf "$target/dist/$name.tar.gz" -C "$stage" "$name"
 cd "$target/dist"
