@@ -1,12 +1,13 @@
 //! The codec of every generated service: prost's, with a limit on the memory that a decoded request takes.
+//!
+//! Messages are read from a slice and written to a vector, because prost makes a call per byte on tonic's own buffers.
 
 use std::marker::PhantomData;
 
-use prost::bytes::Buf as _;
+use prost::bytes::{Buf as _, BufMut as _};
 use prost::{Message, Name};
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder};
-use tonic_prost::{ProstDecoder, ProstEncoder};
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Smaller messages are not scanned, so that ordinary requests pay nothing.
 const UNCHECKED_BYTES_MAX: usize = 64 << 10;
@@ -17,29 +18,44 @@ pub struct BoundedCodec<T, U>(PhantomData<(T, U)>);
 impl<T: Message + 'static, U: Name + Default + 'static> Codec for BoundedCodec<T, U> {
     type Encode = T;
     type Decode = U;
-    type Encoder = ProstEncoder<T>;
+    type Encoder = MessageEncoder<T>;
     type Decoder = BoundedDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::default()
+        MessageEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        BoundedDecoder(ProstDecoder::default())
+        BoundedDecoder(PhantomData)
     }
 }
 
-pub struct BoundedDecoder<U>(ProstDecoder<U>);
+pub struct MessageEncoder<T>(PhantomData<T>);
+
+impl<T: Message> Encoder for MessageEncoder<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message.encode_to_vec());
+        Ok(())
+    }
+}
+
+pub struct BoundedDecoder<U>(PhantomData<U>);
 
 impl<U: Name + Default> Decoder for BoundedDecoder<U> {
     type Item = U;
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        if buffer.remaining() > UNCHECKED_BYTES_MAX {
-            // tonic buffers a message in one piece.
-            crate::wire::check_size(&U::full_name(), buffer.chunk())?;
+        // tonic buffers a message in one piece.
+        let bytes = buffer.chunk();
+        if bytes.len() > UNCHECKED_BYTES_MAX {
+            crate::wire::check_size(&U::full_name(), bytes)?;
         }
-        self.0.decode(buffer)
+        let message = U::decode(bytes).map_err(|error| Status::internal(error.to_string()))?;
+        buffer.advance(bytes.len());
+        Ok(Some(message))
     }
 }

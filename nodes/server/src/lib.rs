@@ -13,6 +13,7 @@ mod ask;
 pub mod backup;
 mod bandits;
 pub mod campaigns;
+mod concurrent;
 pub mod config;
 pub mod connectors;
 pub mod fronts;

@@ -1,24 +1,28 @@
 //! The limit of an evaluation: a gRPC server of the same messages that decides nothing and answers a constant.
 //!
-//! It is tonic as it comes: no layers, no limits, no deadline, no health. Requests are decoded and answers encoded as they
-//! are for a node, so what is left between the two is the node's own work.
+//! It is tonic as it comes: no layers, no limits, no deadline, no health. It decodes requests and encodes answers with
+//! tonic's default codec, so it cannot use the generated server, which has the node's codec.
 
+use std::convert::Infallible;
+use std::future::{Ready, ready};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
-use featureops_proto::v1::{
-    EvaluateAllRequest, EvaluateAllResponse, EvaluateRequest, EvaluateResponse, ExplainRequest,
-    ExplainResponse,
-};
+use featureops_proto::v1::{EvaluateRequest, EvaluateResponse};
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service, http};
+use tonic::server::{Grpc, NamedService, StreamingService, UnaryService};
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
+use tonic_prost::ProstCodec;
 
 use crate::failure::Failure;
-use featureops_api::rpc::evaluation_service_server::{EvaluationService, EvaluationServiceServer};
+use featureops_api::rpc::evaluation_service_server::SERVICE_NAME;
 use featureops_server::services::Streamed;
 
 /// A running echo, ended with this value.
@@ -30,7 +34,7 @@ pub struct Echo {
 impl Echo {
     /// Answers evaluations with `answer`.
     pub async fn of_evaluations(answer: EvaluateResponse) -> Result<Self, Failure> {
-        Self::start(Routes::new(EvaluationServiceServer::new(Constant(Arc::new(answer))))).await
+        Self::start(Routes::new(EchoService(Arc::new(answer)))).await
     }
 
     /// Serves on a free port of loopback.
@@ -59,37 +63,52 @@ impl Drop for Echo {
     }
 }
 
+#[derive(Clone)]
+struct EchoService(Arc<EvaluateResponse>);
+
+impl NamedService for EchoService {
+    const NAME: &'static str = SERVICE_NAME;
+}
+
+impl Service<http::Request<Body>> for EchoService {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let (constant, mut grpc) = (Constant(Arc::clone(&self.0)), Grpc::new(ProstCodec::default()));
+        if request.uri().path().ends_with("/EvaluateStream") {
+            Box::pin(async move { Ok(grpc.streaming(constant, request).await) })
+        } else {
+            Box::pin(async move { Ok(grpc.unary(constant, request).await) })
+        }
+    }
+}
+
 struct Constant(Arc<EvaluateResponse>);
 
-#[tonic::async_trait]
-impl EvaluationService for Constant {
-    async fn evaluate(
-        &self,
-        _request: Request<EvaluateRequest>,
-    ) -> Result<Response<EvaluateResponse>, Status> {
-        Ok(Response::new(EvaluateResponse::clone(&self.0)))
+impl UnaryService<EvaluateRequest> for Constant {
+    type Response = EvaluateResponse;
+    type Future = Ready<Result<Response<EvaluateResponse>, Status>>;
+
+    fn call(&mut self, _: Request<EvaluateRequest>) -> Self::Future {
+        ready(Ok(Response::new(EvaluateResponse::clone(&self.0))))
     }
+}
 
-    async fn evaluate_all(
-        &self,
-        _request: Request<EvaluateAllRequest>,
-    ) -> Result<Response<EvaluateAllResponse>, Status> {
-        Err(Status::unimplemented("the echo answers single evaluations"))
-    }
+impl StreamingService<EvaluateRequest> for Constant {
+    type Response = EvaluateResponse;
+    type ResponseStream = Streamed<EvaluateResponse>;
+    type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
 
-    type EvaluateStreamStream = Streamed<EvaluateResponse>;
-
-    async fn evaluate_stream(
-        &self,
-        request: Request<Streaming<EvaluateRequest>>,
-    ) -> Result<Response<Self::EvaluateStreamStream>, Status> {
+    fn call(&mut self, request: Request<Streaming<EvaluateRequest>>) -> Self::Future {
         let answer = Arc::clone(&self.0);
         let answers =
             request.into_inner().map(move |request| request.map(|_| EvaluateResponse::clone(&answer)));
-        Ok(Response::new(Box::pin(answers)))
-    }
-
-    async fn explain(&self, _request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
-        Err(Status::unimplemented("the echo answers single evaluations"))
+        ready(Ok(Response::new(Box::pin(answers))))
     }
 }

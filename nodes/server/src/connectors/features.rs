@@ -102,6 +102,10 @@ pub fn degraded<'c>(host: &Host, environment: &str, key: &str, context: &Context
         .then_some(status.as_str())
 }
 
+pub(crate) fn is_configured(host: &Host) -> bool {
+    host.connectors.features.is_some()
+}
+
 fn any_uses(
     published: &Published,
     flags: Flags<'_>,

@@ -1,7 +1,7 @@
 //! Implied exposures: an evaluation that shows an arm tells the log that the unit saw it, once.
 //!
 //! ```text
-//!   Evaluate ── imply() ──> known? pending? ── no ──> queue (bounded) ──> batches, <= 512 or 5 ms ──> log
+//!   Evaluate ── imply() ──> known? pending? ── no ──> queue (bounded) ──> batches, <= 512, 5-20 ms ─> log
 //!                 │                            full: lost, counted                     │
 //!                 '-- never waits                    known <── committed ──────────────┘
 //! ```
@@ -28,17 +28,23 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::concurrent::RecentHashes;
 use crate::limits::{EXPOSURE_BATCH_MAX, EXPOSURE_BATCHES_MAX};
 use crate::observe::observation::Observation;
 use crate::refusal::Failure;
 
-/// Longest wait of an exposure for others to share its batch.
+/// How long an exposure waits for others to share its batch, unless the node is busy.
 pub const BATCH_WAIT: Duration = Duration::from_millis(5);
+/// A batch that has reached this size waits longer, because a log entry costs far more than an evaluation.
+const BUSY_BATCH: usize = 64;
+const BUSY_BATCH_WAIT: Duration = Duration::from_millis(20);
+const GATHER_INTERVAL: Duration = Duration::from_millis(1);
 /// Pause before a batch is sent again; doubles up to the second.
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// Locks over the cache.
 const SHARDS: usize = 16;
+const REPEATS_PER_SHARD: usize = 2_048;
 
 /// A unit in an arm of an experiment's generation: what is recorded once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -76,37 +82,59 @@ impl Hasher for Uniform {
     }
 
     fn write_u128(&mut self, packed: u128) {
-        self.0 = (packed as u64) ^ ((packed >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.0 = fingerprint(packed);
     }
+}
+
+const fn fingerprint(packed: u128) -> u64 {
+    (packed as u64) ^ ((packed >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 type Set = HashSet<u128, BuildHasherDefault<Uniform>>;
 
-/// One shard: the younger half, the older half, and what waits. Two halves bound the memory and keep what is used.
+/// The younger half, the older half, and what waits. Two halves bound the memory and keep what is used.
 #[derive(Default)]
-struct Shard {
+struct Sets {
     young: Set,
     old: Set,
     pending: Set,
 }
 
+struct Shard {
+    /// Fingerprints of repeated entries of `young`, so that further repeats take no lock. Written only under the lock.
+    /// Two fingerprints are as unlikely to collide as two units' hashes.
+    repeated: RecentHashes,
+    sets: Mutex<Sets>,
+}
+
 impl Shard {
-    fn knows(&mut self, exposed: u128, half: usize) -> bool {
-        if self.young.contains(&exposed) || self.pending.contains(&exposed) {
-            return true;
-        }
-        let known = self.old.contains(&exposed);
-        if known {
-            self.enter(exposed, half);
-        }
-        known
+    fn new() -> Self {
+        Self { repeated: RecentHashes::new(REPEATS_PER_SHARD), sets: Mutex::default() }
     }
 
-    fn enter(&mut self, exposed: u128, half: usize) {
-        if self.young.len() >= half {
-            self.old = std::mem::take(&mut self.young);
+    /// Marks the exposure as pending, unless it is known or pending already.
+    fn claim(&self, exposed: u128, half: usize) -> bool {
+        if self.repeated.contains(fingerprint(exposed)) {
+            return false;
         }
-        self.young.insert(exposed);
+        let mut sets = self.sets.lock();
+        if sets.young.contains(&exposed) {
+            self.repeated.insert(fingerprint(exposed));
+            return false;
+        }
+        if sets.old.contains(&exposed) {
+            self.enter(&mut sets, exposed, half);
+            return false;
+        }
+        sets.pending.insert(exposed)
+    }
+
+    fn enter(&self, sets: &mut Sets, exposed: u128, half: usize) {
+        if sets.young.len() >= half {
+            sets.old = std::mem::take(&mut sets.young);
+            self.repeated.clear();
+        }
+        sets.young.insert(exposed);
     }
 }
 
@@ -138,7 +166,7 @@ pub trait FactLog: Send + Sync + 'static {
 
 /// The door for evaluations.
 pub struct Exposures {
-    shards: Vec<Mutex<Shard>>,
+    shards: Vec<Shard>,
     half: usize,
     queue: mpsc::Sender<Waiting>,
     waiting: AtomicUsize,
@@ -189,7 +217,7 @@ impl Exposures {
     ) -> (Arc<Self>, Sender) {
         let (sender, receiver) = mpsc::channel(queue_max.max(1));
         let exposures = Arc::new(Self {
-            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            shards: (0..SHARDS).map(|_| Shard::new()).collect(),
             half: (cache_max / SHARDS / 2).max(1),
             queue: sender,
             waiting: AtomicUsize::new(0),
@@ -211,14 +239,8 @@ impl Exposures {
 
     /// Says that the unit was shown the arm, and its values of the experiment's dimensions and covariates. Never waits.
     pub fn imply(&self, environment: &str, exposed: Exposed, minute: u32, told: impl FnOnce() -> Told) {
-        let packed = exposed.packed();
-        let Some(shard) = self.shard(exposed.unit_hash) else { return };
-        {
-            let mut shard = shard.lock();
-            if shard.knows(packed, self.half) {
-                return;
-            }
-            shard.pending.insert(packed);
+        if !self.shard(exposed.unit_hash).is_some_and(|shard| shard.claim(exposed.packed(), self.half)) {
+            return;
         }
         self.observation.exposures_implied.fetch_add(1, Ordering::Relaxed);
         self.waiting.fetch_add(1, Ordering::AcqRel);
@@ -232,9 +254,10 @@ impl Exposures {
     pub fn forget(&self, unit_hash: u64) {
         self.forgotten.fetch_add(1, Ordering::AcqRel);
         if let Some(shard) = self.shard(unit_hash) {
-            let mut shard = shard.lock();
-            shard.young.retain(|packed| *packed as u64 != unit_hash);
-            shard.old.retain(|packed| *packed as u64 != unit_hash);
+            let mut sets = shard.sets.lock();
+            sets.young.retain(|packed| *packed as u64 != unit_hash);
+            sets.old.retain(|packed| *packed as u64 != unit_hash);
+            shard.repeated.clear();
         }
     }
 
@@ -242,8 +265,9 @@ impl Exposures {
     pub fn forget_all(&self) {
         self.forgotten.fetch_add(1, Ordering::AcqRel);
         for shard in &self.shards {
-            let mut shard = shard.lock();
-            (shard.young, shard.old) = (Set::default(), Set::default());
+            let mut sets = shard.sets.lock();
+            (sets.young, sets.old) = (Set::default(), Set::default());
+            shard.repeated.clear();
         }
     }
 
@@ -272,17 +296,17 @@ impl Exposures {
         *owed = owed.saturating_add(count);
     }
 
-    fn shard(&self, unit_hash: u64) -> Option<&Mutex<Shard>> {
+    fn shard(&self, unit_hash: u64) -> Option<&Shard> {
         // High bits: the sets use the low ones.
         self.shards.get((unit_hash >> 60) as usize % SHARDS)
     }
 
     fn settle(&self, exposed: Exposed, end: End) {
         if let Some(shard) = self.shard(exposed.unit_hash) {
-            let mut shard = shard.lock();
-            shard.pending.remove(&exposed.packed());
+            let mut sets = shard.sets.lock();
+            sets.pending.remove(&exposed.packed());
             if end == End::Held {
-                shard.enter(exposed.packed(), self.half);
+                shard.enter(&mut sets, exposed.packed(), self.half);
             }
         }
         if end == End::Dropped {
@@ -327,13 +351,13 @@ impl Sender {
         if self.queue.recv_many(gathered, EXPOSURE_BATCH_MAX).await == 0 {
             return false;
         }
-        let until = Instant::now() + BATCH_WAIT;
-        while gathered.len() < EXPOSURE_BATCH_MAX {
+        let began = Instant::now();
+        let wait = |gathered: usize| if gathered < BUSY_BATCH { BATCH_WAIT } else { BUSY_BATCH_WAIT };
+        while gathered.len() < EXPOSURE_BATCH_MAX && began.elapsed() < wait(gathered.len()) {
+            // Waiting on the queue instead would wake this task for every exposure.
+            tokio::time::sleep(GATHER_INTERVAL).await;
             let room = EXPOSURE_BATCH_MAX - gathered.len();
-            match tokio::time::timeout_at(until, self.queue.recv_many(gathered, room)).await {
-                Ok(1..) => {}
-                Ok(0) | Err(_) => break,
-            }
+            gathered.extend(std::iter::from_fn(|| self.queue.try_recv().ok()).take(room));
         }
         true
     }
@@ -602,6 +626,7 @@ mod tests {
         assert_eq!(lost(&exposures), 0);
         // Known by now, and forgotten again.
         for forget in [Exposures::forget as fn(&Exposures, u64), |exposures, _| exposures.forget_all()] {
+            exposures.imply("p", exposed(1), 9, Told::default);
             let before = erasing.batches.load(Ordering::Relaxed);
             forget(&exposures, exposed(1).unit_hash);
             exposures.imply("p", exposed(1), 9, Told::default);
@@ -620,7 +645,7 @@ mod tests {
         }
         assert!(exposures.flush(Duration::from_secs(60)).await);
         let sizes = exposures.shards.iter().map(|shard| {
-            let shard = shard.lock();
+            let shard = shard.sets.lock();
             shard.young.len() + shard.old.len()
         });
         let held: usize = sizes.sum();

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use featureops_proto::v1::{Reason, Verdict};
 
+use crate::concurrent::PerThread;
+
 /// Reasons an evaluation may have, by number.
 const REASONS: usize = Reason::Error as usize + 1;
 /// Verdicts an event may get, by number.
@@ -34,7 +36,7 @@ impl Proposed {
 /// The counters.
 #[derive(Default)]
 pub struct Observation {
-    evaluations: [AtomicU64; REASONS],
+    evaluations: PerThread<[AtomicU64; REASONS]>,
     facts: [AtomicU64; VERDICTS],
     proposals: [AtomicU64; 4],
     /// Exposures implied by evaluations and not known before.
@@ -61,7 +63,7 @@ fn add(counters: &[AtomicU64], index: usize, amount: u64) {
 impl Observation {
     /// One evaluation.
     pub fn evaluated(&self, reason: Reason) {
-        add(&self.evaluations, reason as usize, 1);
+        add(self.evaluations.local(), reason as usize, 1);
     }
 
     /// Events with a verdict.
@@ -77,7 +79,11 @@ impl Observation {
     /// Evaluations by reason.
     pub fn evaluations(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let name = |index| i32::try_from(index).ok().and_then(|n| Reason::try_from(n).ok());
-        read(&self.evaluations, move |index| name(index).map(|reason| reason.as_str_name()))
+        (0..REASONS).map(move |index| {
+            let counts = self.evaluations.all().filter_map(|counters| counters.get(index));
+            let total = counts.map(|count| count.load(Ordering::Relaxed)).sum();
+            (name(index).map_or("UNSPECIFIED", |reason| reason.as_str_name()), total)
+        })
     }
 
     /// Facts by verdict.

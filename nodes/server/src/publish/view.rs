@@ -114,7 +114,7 @@ impl<'a> View<'a> {
                 position: self.published.snapshot.position(),
             },
         };
-        receipt.seal(key, unit.as_bytes()).map(|sealed| sealed.to_string())
+        receipt.seal(key, unit.as_bytes()).map(|sealed| sealed.as_str().to_owned())
     }
 
     /// Tells the log that the unit was shown the arm.

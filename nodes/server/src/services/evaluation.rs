@@ -132,20 +132,18 @@ impl Evaluations {
         request: &mut EvaluateRequest,
         grant: Option<&Arc<Grant>>,
     ) -> Result<EvaluateResponse, Status> {
-        check(grant, &request.environment, &request.flag)?;
-        let expected = ValueType::try_from(request.expected_type).map_err(|_| {
-            refusal::invalid(
-                "expected_type",
-                request.expected_type,
-                "is not a value type; send BOOLEAN, STRING, NUMBER, OBJECT, or nothing for any",
-            )
-        })?;
-        let attributes =
-            self.attributes(&request.environment, Some(&request.flag), request.context.take()).await?;
+        let expected = validate(request, grant)?;
+        let attributes = request.context.get_or_insert_default();
+        features::enrich(&self.0, Flags::Environment(&request.environment), Some(&request.flag), attributes)
+            .await;
+        Ok(self.answer(request, expected))
+    }
+
+    fn answer(&self, request: &mut EvaluateRequest, expected: ValueType) -> EvaluateResponse {
         let span = EvaluationSpan::start(&request.flag);
         let published = self.0.publisher.load();
         let view = View::new(&self.0, &published, &request.environment);
-        let context = view.context(&attributes);
+        let context = view.context(request.context.get_or_insert_default());
         let snapshot = &published.snapshot;
         let evaluation = evaluate(snapshot, view.environment(), &request.flag, &context, view.now_ms())
             .expecting(expected);
@@ -154,7 +152,32 @@ impl Evaluations {
         if !request.no_exposure {
             view.expose(&context, &evaluation);
         }
-        Ok(response(&view, &request.flag, &context, &evaluation))
+        response(&view, &request.flag, &context, &evaluation)
+    }
+}
+
+/// Checks the caller's scope and the request, and returns the expected type.
+fn validate(request: &EvaluateRequest, grant: Option<&Arc<Grant>>) -> Result<ValueType, Status> {
+    check(grant, &request.environment, &request.flag)?;
+    let expected = ValueType::try_from(request.expected_type).map_err(|_| {
+        refusal::invalid(
+            "expected_type",
+            request.expected_type,
+            "is not a value type; send BOOLEAN, STRING, NUMBER, OBJECT, or nothing for any",
+        )
+    })?;
+    bounded(request.context.as_ref())?;
+    Ok(expected)
+}
+
+/// In a stream, an invalid request gets an error as its answer, and the stream continues.
+fn rejected(flag: &str, status: &Status) -> EvaluateResponse {
+    EvaluateResponse {
+        reason: Reason::Error.into(),
+        error: EvaluationError::General.into(),
+        error_message: status.message().to_owned(),
+        flag: echo(flag),
+        ..EvaluateResponse::default()
     }
 }
 
@@ -205,19 +228,23 @@ impl EvaluationService for Evaluations {
         request: Request<Streaming<EvaluateRequest>>,
     ) -> Result<Response<Self::EvaluateStreamStream>, Status> {
         let (service, grant) = (self.clone(), granted(request.extensions()).cloned());
+        // Without a feature store nothing waits, so no message needs a future.
+        if !features::is_configured(&self.0) {
+            let answers = request.into_inner().map(move |request| {
+                let mut request = request?;
+                Ok(match validate(&request, grant.as_ref()) {
+                    Ok(expected) => service.answer(&mut request, expected),
+                    Err(status) => rejected(&request.flag, &status),
+                })
+            });
+            return Ok(Response::new(until_drain(&self.0, answers, None)));
+        }
         let answers = request.into_inner().then(move |request| {
             let (service, grant) = (service.clone(), grant.clone());
             async move {
                 let mut request = request?;
-                // A fault of one request is its own answer; the stream goes on.
                 let answer = Self::evaluate(&service, &mut request, grant.as_ref()).await;
-                Ok(answer.unwrap_or_else(|status| EvaluateResponse {
-                    reason: Reason::Error.into(),
-                    error: EvaluationError::General.into(),
-                    error_message: status.message().to_owned(),
-                    flag: echo(&request.flag),
-                    ..EvaluateResponse::default()
-                }))
+                Ok(answer.unwrap_or_else(|status| rejected(&request.flag, &status)))
             }
         });
         Ok(Response::new(until_drain(&self.0, answers, None)))

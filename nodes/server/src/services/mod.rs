@@ -52,6 +52,7 @@ use std::task::{Context, Poll};
 
 use featureops_proto::v1::{Principal, principal};
 use featureops_proto::{Collection, ErrorCode, Name, environment_of};
+use futures_util::stream::FuturesUnordered;
 use tokio_stream::Stream;
 use tonic::{Request, Status};
 
@@ -87,15 +88,20 @@ fn until<T: Send + Unpin + 'static>(
     stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
     last: Option<T>,
 ) -> Streamed<T> {
-    Box::pin(UntilDrain { stream: Box::pin(stream), drained: Some(drained), last, ended: false })
+    Box::pin(UntilDrain {
+        stream: Box::pin(stream),
+        drained: FuturesUnordered::from_iter([drained]),
+        last,
+        ended: false,
+    })
 }
 
 type Drained = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct UntilDrain<T> {
     stream: Streamed<T>,
-    /// Absent once it came.
-    drained: Option<Drained>,
+    /// This set polls its future only after a wake-up. Polling it for every item would take locks that all streams share.
+    drained: FuturesUnordered<Drained>,
     last: Option<T>,
     ended: bool,
 }
@@ -108,8 +114,7 @@ impl<T: Unpin> Stream for UntilDrain<T> {
         if this.ended {
             return Poll::Ready(None);
         }
-        if this.drained.as_mut().is_none_or(|drained| drained.as_mut().poll(cx).is_ready()) {
-            this.drained = None;
+        if std::pin::Pin::new(&mut this.drained).poll_next(cx).is_ready() {
             if let Some(last) = this.last.take() {
                 return Poll::Ready(Some(Ok(last)));
             }
@@ -138,6 +143,9 @@ pub fn person<T>(host: &Host, from: &Request<T>) -> Result<Principal, Status> {
 /// # Errors
 /// It is neither.
 pub fn environment<'a>(text: &'a str, field: &str) -> Result<&'a str, Status> {
+    if text.is_empty() {
+        return Err(refusal::invalid(field, "", "is required; name an environment, e.g. production"));
+    }
     if text.starts_with("environments/") {
         return environment_of(text).map_err(refusal::bad_name(field));
     }

@@ -236,6 +236,8 @@ pub struct Account {
     moves: AtomicUsize,
     /// Its answer is worth nothing unless it is whole.
     kept: AtomicBool,
+    /// The request usually completes without waiting.
+    brief: AtomicBool,
 }
 
 impl Account {
@@ -251,6 +253,7 @@ impl Account {
             owed: AtomicUsize::new(0),
             moves: AtomicUsize::new(0),
             kept: AtomicBool::new(false),
+            brief: AtomicBool::new(false),
         })
     }
 
@@ -259,6 +262,14 @@ impl Account {
         if !self.kept.swap(true, Ordering::Relaxed) {
             self.connection.kept.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn mark_brief(&self) {
+        self.brief.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_brief(&self) -> bool {
+        self.brief.load(Ordering::Relaxed)
     }
 
     pub(crate) fn connection(&self) -> &Connection {

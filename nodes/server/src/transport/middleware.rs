@@ -6,6 +6,8 @@
 //!                         └─ everything else ──────> the router (gRPC, gRPC-web, plain HTTP)
 //! ```
 
+mod single;
+
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -108,6 +110,14 @@ impl Front {
     fn chosen<B>(&self, request: &Request<B>) -> Option<Called> {
         let by_name = || called(request).and_then(|name| self.host.fronts.views.called(name));
         self.certified.clone().or_else(by_name)
+    }
+
+    fn select_environments<B>(&self, request: &mut Request<B>) {
+        if self.host.fronts.views.named()
+            && let Some(called) = self.chosen(request)
+        {
+            request.extensions_mut().insert(called);
+        }
     }
 
     /// The certificates of whoever listens here; absent: plain text.
@@ -274,11 +284,7 @@ impl Front {
         mut request: Request<Incoming>,
         account: &Arc<Account>,
     ) -> Response<Body> {
-        if self.host.fronts.views.named()
-            && let Some(called) = self.chosen(&request)
-        {
-            request.extensions_mut().insert(called);
-        }
+        self.select_environments(&mut request);
         let (grpc, longest) = (is_grpc(request.headers()), self.host.limits.request_timeout);
         if HOLDING.contains(&request.uri().path()) {
             request.extensions_mut().insert(Arc::clone(account));
@@ -425,6 +431,11 @@ impl hyper::service::Service<Request<Incoming>> for Front {
         }
         if request.version() == Version::HTTP_2 {
             self.connection.call(Arc::clone(&account));
+        }
+        if trace.is_none()
+            && let Some(service) = self.single_evaluation(&request)
+        {
+            return self.evaluate(service, request, account);
         }
         let answer = self.clone().answer(request, account);
         match trace {

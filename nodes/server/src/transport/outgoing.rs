@@ -11,9 +11,10 @@
 //! where its task can still be dropped. What is left of an answer after its task (one piece at most) is seen by the
 //! connection (`Connection::tick`).
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use axum::body::Bytes;
@@ -209,17 +210,24 @@ where
     fn execute(&self, stream: F) {
         // Hyper calls the service and hands over the stream in one breath.
         match self.connection.called() {
-            Some(account) => {
-                drop(tokio::spawn(Watched {
-                    stream,
-                    account,
-                    patience: self.patience,
-                    moves: 0,
-                    timer: None,
-                }));
+            // Scheduling a task costs more than evaluating a flag, so the request gets one only if it has to wait.
+            Some(account) if account.is_brief() => {
+                let mut stream = Box::pin(stream);
+                let poll = || stream.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+                // As in a task, a panic resets this stream and leaves the connection open.
+                if catch_unwind(AssertUnwindSafe(poll)).is_ok_and(|polled| polled.is_pending()) {
+                    self.spawn(stream, account);
+                }
             }
+            Some(account) => self.spawn(stream, account),
             None => drop(tokio::spawn(stream)),
         }
+    }
+}
+
+impl Tasks {
+    fn spawn(&self, stream: impl Future<Output = ()> + Send + 'static, account: Arc<Account>) {
+        tokio::spawn(Watched { stream, account, patience: self.patience, moves: 0, timer: None });
     }
 }
 

@@ -1,18 +1,12 @@
 //! Request counters, sharded by thread so that evaluations do not contend. A known series costs no allocation.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use featureops_state::learning::{HOUR_MS, UNKNOWN_KEYS, USAGE};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const SHARDS: usize = 64;
-
-static THREADS: AtomicUsize = AtomicUsize::new(0);
-thread_local! {
-    static SHARD: usize = THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS;
-}
+use crate::concurrent::PerThread;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Series {
@@ -27,19 +21,17 @@ pub struct Count {
     pub last_ms: i64,
 }
 
-/// One map per [`Series`], keyed by a seeded hash of the hour and the labels. Aligned to its own cache lines.
-#[derive(Default)]
-#[repr(align(128))]
-struct Shard(Mutex<[BTreeMap<u64, Count>; 3]>);
+/// One map per [`Series`], keyed by a seeded hash of the hour and the labels.
+type Shard = Mutex<[BTreeMap<u64, Count>; 3]>;
 
 pub struct Counters {
     seed: u64,
-    shards: Vec<Shard>,
+    shards: PerThread<Shard>,
 }
 
 impl Counters {
     pub fn new(seed: u64) -> Self {
-        Self { seed, shards: (0..SHARDS).map(|_| Shard::default()).collect() }
+        Self { seed, shards: PerThread::default() }
     }
 
     pub fn add(&self, series: Series, labels: &[&str], time_ms: i64) {
@@ -49,8 +41,7 @@ impl Counters {
     pub fn add_many(&self, series: Series, labels: &[&str], time_ms: i64, requests: u64) {
         let seed = self.seed ^ (time_ms / HOUR_MS) as u64;
         let key = labels.iter().fold(seed, |seed, label| xxh3_64_with_seed(label.as_bytes(), seed));
-        let Some(shard) = self.shards.get(SHARD.with(|shard| *shard)) else { return };
-        let mut shard = shard.0.lock();
+        let mut shard = self.shards.local().lock();
         let Some(counts) = shard.get_mut(series as usize) else { return };
         let limit = if series == Series::Unknown { UNKNOWN_KEYS.max_series } else { 2 * USAGE.max_series };
         if let Some(count) = counts.get_mut(&key) {
@@ -65,8 +56,8 @@ impl Counters {
     /// Takes all counts. A series can appear once per shard.
     pub fn drain(&self) -> impl Iterator<Item = (Series, Count)> {
         self.shards
-            .iter()
-            .map(|shard| std::mem::take(&mut *shard.0.lock()))
+            .all()
+            .map(|shard| std::mem::take(&mut *shard.lock()))
             .flat_map(|maps| [Series::Flag, Series::Unknown, Series::Traffic].into_iter().zip(maps))
             .flat_map(|(series, counts)| counts.into_values().map(move |count| (series, count)))
     }

@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::day_of;
 use super::distinct::{self, Registers};
+use crate::concurrent::RecentHashes;
 use crate::publish::view::View;
 use crate::replication::replica::Replica;
 use crate::store::AggregateWriter;
@@ -60,7 +61,7 @@ struct Day {
     /// Users with a larger hash are not sampled.
     threshold: AtomicU64,
     /// A lossy set of recorded (user, flag) pairs, which spares repeated requests the lock.
-    seen: Vec<AtomicU64>,
+    seen: RecentHashes,
     users: Mutex<BTreeMap<u64, User>>,
     registers: Registers,
 }
@@ -71,7 +72,7 @@ impl Day {
             day,
             attributes,
             threshold: AtomicU64::new(u64::MAX),
-            seen: (0..SEEN_SLOTS).map(|_| AtomicU64::new(0)).collect(),
+            seen: RecentHashes::new(SEEN_SLOTS),
             users: Mutex::default(),
             registers: Registers::new(),
         })
@@ -84,13 +85,12 @@ impl Day {
         }
         let flag = flag.map(flag_hash);
         let pair = hash ^ u64::from(flag.unwrap_or(0));
-        let Some(slot) = self.seen.get(pair as usize % SEEN_SLOTS).filter(|slot| slot.load(Relaxed) != pair)
-        else {
+        if self.seen.contains(pair) {
             return;
-        };
+        }
         // An evaluation never waits. The user is offered again with the next request.
         let Some(mut users) = self.users.try_lock() else { return };
-        slot.store(pair, Relaxed);
+        self.seen.insert(pair);
         let user = users.entry(hash).or_insert_with(|| User {
             unit: unit(),
             context: Arc::default(),
