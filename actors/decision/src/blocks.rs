@@ -51,10 +51,7 @@ impl Block {
         let percent = |share: f64| crate::number::ten_digits(libm::round(share * 10_000.0) / 100.0);
         match self {
             Self::Unrecorded { share } => {
-                format!(
-                    "{} % of exposures are flagged as unreliable or lost, more than 0.5 %",
-                    percent(*share)
-                )
+                format!("{}% of exposures are flagged as unreliable or lost, more than 0.5%", percent(*share))
             }
             Self::UnequalMarks { p_value } => {
                 format!("flagged exposures differ between arms (p = {p_value:.1e}, below 0.001)")
@@ -66,7 +63,7 @@ impl Block {
                 // Each of them is counted once in each arm.
                 let of_units = (share / (1.0 - share).max(f64::MIN_POSITIVE)).min(1.0);
                 format!(
-                    "{} % of units saw two arms, more than 1 %, so their events cannot be attributed to \
+                    "{}% of units saw two arms, more than 1%, so their events cannot be attributed to \
                      one arm",
                     percent(of_units)
                 )

@@ -84,7 +84,7 @@ pub fn lacks(hypothesis: &str, metric: &str) -> Vec<&'static str> {
 /// Whether a hypothesis can be proven wrong.
 #[must_use]
 pub fn hypothesis(text: &str, metric: &str) -> Point {
-    let example = format!("for example: {metric} rises by 2 %, because fewer people have to search");
+    let example = format!("for example: {metric} rises by 2%, because fewer people have to search");
     if text.trim().is_empty() {
         return point("hypothesis", true, format!("no hypothesis; state the expected result, {example}"));
     }
@@ -163,7 +163,7 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
             "size",
             true,
             format!(
-                "no sample size can detect a lift of {lift} % in {}; choose another metric or a larger lift",
+                "no sample size can detect a lift of {lift}% in {}; choose another metric or a larger lift",
                 draft.metric
             ),
         )),
@@ -171,7 +171,7 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
             "size",
             true,
             format!(
-                "a lift of {lift} % needs {} units for 80% power, but {} are planned; raise \
+                "a lift of {lift}% needs {} units for 80% power, but {} are planned; raise \
                  --planned-units, accept a larger lift, or add a covariate",
                 whole(needed),
                 draft.planned
@@ -181,7 +181,7 @@ pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<
             "size",
             false,
             format!(
-                "a lift of {lift} % needs {} units for 80% power; {} are planned",
+                "a lift of {lift}% needs {} units for 80% power; {} are planned",
                 whole(needed),
                 draft.planned
             ),
@@ -210,16 +210,16 @@ mod tests {
     #[test]
     fn a_hypothesis_names_metric_direction_and_size() {
         for (text, metric, lacking) in [
-            ("The new button raises conversion by 2 %", "conversion", vec![]),
+            ("The new button raises conversion by 2%", "conversion", vec![]),
             ("Orders get paid twice as often, so revenue grows", "paid-orders", vec![]),
             ("Latency falls below 200 ms", "p95_latency", vec![]),
             ("We should try a green button", "conversion", vec!["the metric", "a direction", "a size"]),
-            ("conversion will change by 3 %", "conversion", vec!["a direction"]),
+            ("conversion will change by 3%", "conversion", vec!["a direction"]),
             ("Conversion improves", "conversion", vec!["a size"]),
         ] {
             assert_eq!(lacks(text, metric), lacking, "{text}");
         }
-        assert!(hypothesis(" ", "paid").open && !hypothesis("paid rises 1 %", "paid").open);
+        assert!(hypothesis(" ", "paid").open && !hypothesis("paid rises 1%", "paid").open);
     }
 
     #[test]

@@ -161,7 +161,7 @@ fn late(verdicts: &BTreeMap<String, u64>) -> Option<String> {
     let share = lost as f64 / events.max(1) as f64;
     (events >= EVENTS_MIN && share > LATE_SHARE_MAX).then(|| {
         format!(
-            "{} % of events arrived too late or before their exposure and were not counted; send them \
+            "{}% of events arrived too late or before their exposure and were not counted; send them \
              sooner, or raise the metric's late limit",
             ten_digits(libm::round(share * 1_000.0) / 10.0)
         )
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(ids(&Evidence { edits, ..base }), [("edited", true), ("edited", false)]);
         let verdicts = BTreeMap::from([("COUNTED".to_owned(), 900), ("LATE".to_owned(), 100)]);
         assert_eq!(ids(&Evidence { verdicts: &verdicts, ..base }), [("late", false)]);
-        assert!(findings(&Evidence { verdicts: &verdicts, ..base })[0].text.starts_with("10 % of events"));
+        assert!(findings(&Evidence { verdicts: &verdicts, ..base })[0].text.starts_with("10% of events"));
         let silent = inputs(5_000, 0);
         assert_eq!(ids(&Evidence { inputs: &silent, ..base }), [("no_outcomes", false)]);
         assert_eq!(ids(&Evidence { last_unit_ms: 98 * DAY_MS, ..base }), [("no_traffic", false)]);

@@ -58,7 +58,7 @@ pub fn amount(is_rate: bool, value: f64) -> String {
     match is_rate {
         _ if value.is_nan() => "undefined".to_owned(),
         // Rates below a hundredth need more decimals than others.
-        true if value.abs() < 0.01 => format!("{} %", digits(value * 100.0, 3)),
+        true if value.abs() < 0.01 => format!("{}%", digits(value * 100.0, 3)),
         true => part(value),
         false => digits(value, 4),
     }

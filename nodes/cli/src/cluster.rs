@@ -380,7 +380,7 @@ fn standing(member: &v1::Member) -> String {
         member::Mark::Unspecified => "-",
         member::Mark::Up => "up",
         member::Mark::Down => "down",
-        member::Mark::Left => "left",
+        member::Mark::Left => "stopped",
     };
     match (&member.drained_by, member.draining) {
         (Some(by), true) => format!("{mark}, draining by {}", principal_text(Some(by))),

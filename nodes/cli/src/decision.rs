@@ -350,21 +350,21 @@ mod tests {
         let mut page = Page::new(false);
         describe(&mut page, &decision());
         let expected = "\
-decision 12 is applied: reallocate off 75 % → 60 %, on 25 % → 40 %
+decision 12 is applied: reallocate off 75% → 60%, on 25% → 40%
 flag           checkout
 experiment     checkout-test
 made           - by -
 policy         thompson/1, engine libm-0.2, seed 7
 autonomy       A4 bounded
-traffic moved  15 %
+traffic moved  15%
 
 Why
 on converts better than off.
 
 Traffic
 ARM  BEFORE  DECIDED  APPLIED
-off    75 %     60 %     60 %
-on     25 %     40 %     40 %
+off     75%      60%      60%
+on      25%      40%      40%
 
 Numbers
 NAME                     VALUE
@@ -375,8 +375,8 @@ Limits that applied
 - control floor 10 %
 
 Alternatives considered
-WEIGHTS      WHY NOT
-75 % / 25 %  keeps losing conversions
+WEIGHTS    WHY NOT
+75% / 25%  keeps losing conversions
 
 What you can do
 revert it:    featureops decision revert 12 --note ...  (restores the previous traffic split and policy state)

@@ -27,7 +27,7 @@ const DAYS_MAX: usize = 3_660;
   featureops design sample-size --mean 20 --sd 45 --lift .03 --covariate-correlation .6
   featureops design power --baseline .05 --lift .1 --units 40000
   featureops design duration --units 62000 --daily 4100,3900,4400,4000
-  featureops design hypothesis 'a shorter form raises signups by 3 %' --metric signups")]
+  featureops design hypothesis 'a shorter form raises signups by 3%' --metric signups")]
 pub enum DesignCommand {
     /// Propose experiments for a goal, from the server's segments, funnels and past results.
     Goal(Box<memory::design::GoalArgs>),

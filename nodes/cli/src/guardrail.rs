@@ -12,7 +12,7 @@ use crate::autonomy::level_text;
 use crate::failure::{Failure, present};
 use crate::listing::{MAX_LISTED, listed};
 use crate::page::{Cell, Page, Tone};
-use crate::session::{Session, WriteArgs, verb};
+use crate::session::{Session, WriteArgs, progress, verb};
 
 #[derive(Debug, Subcommand)]
 pub enum GuardrailCommand {
@@ -169,10 +169,28 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     guard
         .rules
         .retain(|old| !args.replace && args.metric.iter().all(|rule| text::rule(rule) != text::rule(old)));
+    for rule in &args.metric {
+        note_undefined(session, rule).await;
+    }
     guard.rules.extend(args.metric);
     guard.control = args.control.unwrap_or(guard.control);
     guard.window_periods = args.window.unwrap_or(guard.window_periods);
     store(session, guard, &args.write).await
+}
+
+/// A misspelled metric is a valid telemetry name, and its guardrail would never act.
+async fn note_undefined(session: &Session, rule: &v1::GuardRule) {
+    if rule.source() != Source::Unspecified {
+        return;
+    }
+    for name in [&rule.metric, &rule.per] {
+        if matches!(present(crate::metric::fetch(session, name).await), Ok(None)) {
+            progress(&format!(
+                "note: '{name}' is not a defined metric, so the guardrail reads telemetry of that name; if it \
+                 is misspelled, see 'featureops metric list'"
+            ));
+        }
+    }
 }
 
 async fn remove(session: &Session, flag: &str, metrics: &[String], write: &WriteArgs) -> Result<(), Failure> {

@@ -48,7 +48,7 @@ pub enum HoldoutCommand {
     /// Create or update a holdout. It cannot shrink while experiments use it.
     #[command(after_help = "Examples:
   featureops holdout set q3 --share 5% --everywhere true
-  featureops holdout set prices --share 200             # basis points: 2 %, for experiments that name it
+  featureops holdout set prices --share 200             # basis points: 2%, for experiments that name it
   featureops experiment create button --holdout prices ...")]
     Set {
         key: String,
@@ -438,12 +438,12 @@ mod tests {
         let mut page = Page::new(false);
         describe(&mut page, &layer);
         let expected = "\
-page: 65 % free
+page: 65% free
 name  environments/p/layers/page
 
 Experiments
 EXPERIMENT  SHARE  SLOTS
-button       35 %  1000-3999, 0-499
+button        35%  1000-3999, 0-499
 ";
         assert_eq!(page.into_text(), expected);
     }

@@ -178,7 +178,7 @@ impl Ramp {
             _ => "in progress",
         };
         let share = weight as f64 * 100.0 / sum as f64;
-        format!("{phase} at {second}: {share:.2} % get the ramped variant, {weight} of {sum}")
+        format!("{phase} at {second}: {share:.2}% get the ramped variant, {weight} of {sum}")
     }
 }
 

@@ -150,7 +150,7 @@ fn forest(report: &Report<'_>, lines: &[(&Line<'_>, &Scaled)]) -> String {
     picture.finish(
         &title,
         &format!(
-            "relative lift with {level} % intervals, method {}, {} units",
+            "relative lift with {level}% intervals, method {}, {} units",
             method_word(report.method),
             count(units)
         ),
@@ -204,8 +204,8 @@ fn beliefs(report: &Report<'_>, lines: &[(&Line<'_>, &Scaled)]) -> String {
         }
         // No finite sample is certain.
         let shown = match belief.chance_to_win {
-            better if better > 0.9999 => "> 99.99 %".to_owned(),
-            better if better < 0.0001 => "< 0.01 %".to_owned(),
+            better if better > 0.9999 => "> 99.99%".to_owned(),
+            better if better < 0.0001 => "< 0.01%".to_owned(),
             better => part(better),
         };
         picture.numbers(base - 4.0, &shown, "chance to be better");

@@ -151,7 +151,7 @@ impl Picture {
             let (x, _) = self.x(lift);
             let zero = tick == 0.0;
             let class = if zero { "zero" } else { "grid" };
-            let label = if zero { "0".to_owned() } else { format!("{:+.decimals$} %", lift * 100.0) };
+            let label = if zero { "0".to_owned() } else { format!("{:+.decimals$}%", lift * 100.0) };
             let _ = writeln!(
                 text,
                 r#"<line class="{class}" x1="{x:.1}" x2="{x:.1}" y1="{:.1}" y2="{:.1}"/><text class="faint middle number" x="{x:.1}" y="{:.1}">{label}</text>"#,

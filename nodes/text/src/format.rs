@@ -48,14 +48,14 @@ pub fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-/// Basis points as a percentage: 2500 → `25 %`.
+/// Basis points as a percentage: 2500 → `25%`.
 #[must_use]
 pub fn share_text(basis_points: u32) -> String {
     let whole = basis_points / 100;
     match basis_points % 100 {
-        0 => format!("{whole} %"),
-        part if part % 10 == 0 => format!("{whole}.{} %", part / 10),
-        part => format!("{whole}.{part:02} %"),
+        0 => format!("{whole}%"),
+        part if part % 10 == 0 => format!("{whole}.{}%", part / 10),
+        part => format!("{whole}.{part:02}%"),
     }
 }
 
@@ -78,17 +78,17 @@ pub fn parse_fraction(text: &str) -> Result<f64, String> {
     }
 }
 
-/// A relative change as a signed percentage: 0.0123 → `+1.23 %`; what rounds to nothing has no sign of less.
+/// A relative change as a signed percentage: 0.0123 → `+1.23%`; what rounds to nothing has no sign of less.
 #[must_use]
 pub fn percent_text(fraction: f64) -> String {
-    let text = format!("{:+.2} %", fraction * 100.0);
-    if text == "-0.00 %" { "+0.00 %".to_owned() } else { text }
+    let text = format!("{:+.2}%", fraction * 100.0);
+    if text == "-0.00%" { "+0.00%".to_owned() } else { text }
 }
 
-/// A part of a whole: 0.0123 → `1.23 %`.
+/// A part of a whole: 0.0123 → `1.23%`.
 #[must_use]
 pub fn part_text(fraction: f64) -> String {
-    format!("{:.2} %", fraction * 100.0)
+    format!("{:.2}%", fraction * 100.0)
 }
 
 /// 12345678 → `12,345,678`.
@@ -103,6 +103,12 @@ pub fn count_text(count: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// A count and its noun: `1 flag`, `1,200 flags`.
+#[must_use]
+pub fn plural(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count_text(count), if count == 1 { "" } else { "s" })
 }
 
 /// The last segment of a resource name: what people type.
@@ -146,10 +152,10 @@ mod tests {
         }
         assert_eq!(
             (share_text(2_500), share_text(1_250), share_text(1_234)),
-            ("25 %".into(), "12.5 %".into(), "12.34 %".into())
+            ("25%".into(), "12.5%".into(), "12.34%".into())
         );
         assert_eq!(count_text(12_345_678), "12,345,678");
-        assert_eq!(percent_text(-0.0123), "-1.23 %");
-        assert_eq!(percent_text(-0.000_01), "+0.00 %");
+        assert_eq!(percent_text(-0.0123), "-1.23%");
+        assert_eq!(percent_text(-0.000_01), "+0.00%");
     }
 }

@@ -329,7 +329,7 @@ fn segments_with_clauses_and_a_list_from_a_file() {
         let table = line.file("units.csv", "id;user\n1;u1\n2;nobody\n");
         line.says(
             0,
-            "removed 1 units; 1 were not on the list of beta, which has 5,999",
+            "removed 1 unit; 1 not on the list of beta, which has 5,999",
             &["segment", "remove", "beta", "--file", &table, "--column", "user", "--delimiter", ";"],
         );
         let told = line.json(0, &["segment", "add", "beta", "--unit", "ada", "--request-id", "r1"]);

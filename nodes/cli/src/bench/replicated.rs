@@ -76,7 +76,7 @@ async fn facts(plan: &Plan, channels: &[Channel], control: &Channel) -> Result<F
         .bar(Bar::AtLeast(100_000.0))
         .note(format!(
             "batches go to all three nodes, each event durable on two before it is acknowledged; producers \
-             and bare engine, in this process, used {:.0} % of a core meanwhile",
+             and bare engine, in this process, used {:.0}% of a core meanwhile",
             used / seconds * 100.0
         )))
 }

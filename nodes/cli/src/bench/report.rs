@@ -91,7 +91,7 @@ impl Figure {
     fn bar_text(&self) -> String {
         match self.bar {
             None => String::new(),
-            Some(Bar::Share(share)) => format!("≥ {:.0} %", share * 100.0),
+            Some(Bar::Share(share)) => format!("≥ {:.0}%", share * 100.0),
             Some(Bar::AtLeast(least)) => format!("≥ {}", amount(least)),
             Some(Bar::AtMost(most)) => format!("≤ {}", amount(most)),
         }
@@ -155,9 +155,7 @@ pub fn table(page: &mut Page, figures: &[Figure]) {
                 Cell::new(figure.unit),
                 Cell::number(limit),
                 Cell::new(of),
-                Cell::number(
-                    figure.ratio.map_or_else(String::new, |ratio| format!("{:.0} %", ratio * 100.0)),
-                ),
+                Cell::number(figure.ratio.map_or_else(String::new, |ratio| format!("{:.0}%", ratio * 100.0))),
                 Cell::new(figure.bar_text()),
                 Cell::new(verdict).tone(tone),
             ]

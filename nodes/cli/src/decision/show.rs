@@ -20,7 +20,7 @@ pub(super) fn status_of(decision: &v1::Decision) -> (String, Tone) {
     (word_of(decision.status().as_str_name(), "STATUS_"), tone)
 }
 
-/// The act in a phrase: `reallocate off 75 % → 60 %, on 25 % → 40 %`.
+/// The act in a phrase: `reallocate off 75% → 60%, on 25% → 40%`.
 pub(super) fn headline(decision: &v1::Decision) -> String {
     use v1::decision::Action;
     match decision.action() {
@@ -28,7 +28,7 @@ pub(super) fn headline(decision: &v1::Decision) -> String {
         Action::Trip => {
             // An alarm is about the whole flag, a guardrail about one arm.
             let what = if decision.variant.is_empty() { key_of(&decision.flag) } else { &decision.variant };
-            format!("trip {what}: {}", decision.reason)
+            format!("trip {what}: {}", stored::display(&decision.reason))
         }
         Action::Promote => format!("promote {}", decision.variant),
         Action::Reallocate if decision.policy == featureops_decision::policy::promotion::POLICY => {
@@ -190,9 +190,9 @@ fn numbers(page: &mut Page, heading: &str, numbers: &[v1::Number]) {
     page.table(&["NAME", "VALUE"], rows, "");
 }
 
-/// Ten digits are for replay, six for reading.
+/// Four significant digits. JSON output has the ten that replay uses.
 fn short(value: &str) -> String {
-    value.parse::<f64>().map_or_else(|_| value.to_owned(), number_text)
+    value.parse::<f64>().map_or_else(|_| value.to_owned(), |value| featureops_text::format::digits(value, 4))
 }
 
 fn way_back(page: &mut Page, decision: &v1::Decision, number: &str) {
@@ -246,8 +246,8 @@ pub(super) fn explain(page: &mut Page, decision: &v1::Decision) {
     for sentence in &decision.narrative {
         page.line(Tone::Plain, stored::display(&sentence.text));
         for name in &sentence.numbers {
-            let value =
-                all.iter().find(|number| &number.name == name).map_or("(not in the record)", |n| &n.value);
+            let number = all.iter().find(|number| &number.name == name);
+            let value = number.map_or_else(|| "(not in the record)".to_owned(), |n| short(&n.value));
             page.line(Tone::Faint, format!("    {name} = {value}"));
         }
     }

@@ -6,7 +6,7 @@ use featureops_proto::v1;
 use super::name;
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
-use crate::render::key_of;
+use crate::render::{key_of, plural};
 use crate::session::{Session, WriteArgs, verb};
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
 
@@ -62,7 +62,10 @@ fn describe(page: &mut Page, done: &v1::PromoteFlagsResponse, to: &str, dry: boo
     let verb = verb(dry, "changed", "would change");
     page.line(
         Tone::Good,
-        format!("{verb} {changed} flags in {to}; {archived} archived, {unchanged} unchanged"),
+        format!(
+            "{verb} {} in {to}; {archived} archived, {unchanged} unchanged",
+            plural(changed.into(), "flag")
+        ),
     );
     let differences = done.differences.iter().map(|difference| {
         let what = if difference.created { "new".to_owned() } else { difference.fields.join(", ") };

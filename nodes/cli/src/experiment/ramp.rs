@@ -132,7 +132,7 @@ mod tests {
         status(&mut page, &ramp);
         let text = page.into_text();
         for line in
-            ["step        2 of 3\n", "2026-12-01 08:00:00Z\n", "812 of 1,000\n", "50 %, after approval\n"]
+            ["step        2 of 3\n", "2026-12-01 08:00:00Z\n", "812 of 1,000\n", "50%, after approval\n"]
         {
             assert!(text.contains(line), "{line}{text}");
         }

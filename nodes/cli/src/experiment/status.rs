@@ -336,16 +336,16 @@ mod tests {
 gate is running: 90,189 exposed units as of -
 flag            gate
 primary metric  kept
-crossed arms    902 (1.00 %)
+crossed arms    902 (1.00%)
 
 Arms
 ARM      TRAFFIC   UNITS  P(BEST)   kept
-control     50 %  44,700    0.500   0.19
-gate_40     50 %  45,489    0.500  0.182
+control      50%  44,700    0.500   0.19
+gate_40      50%  45,489    0.500  0.182
 
 Compared with control (anytime-valid confidence intervals)
 METRIC  ROLE     ARM      DIFFERENCE  RELATIVE            INTERVAL
-kept    primary  gate_40     -0.0082   -4.31 %  [-0.0161, -0.0003]  significant
+kept    primary  gate_40     -0.0082    -4.31%  [-0.0161, -0.0003]  significant
 
 Automatic decisions are on hold
 - policy is fixed
@@ -381,7 +381,7 @@ Automatic decisions are on hold
         contrasts(&mut page, &status);
         let text = page.into_text();
         let plain = text.split("Unadjusted results, and variance removed by covariates").nth(1).unwrap();
-        for shown in ["[-0.25, 1.25]", "spent 0.75, visits 0", "-49.00 %", "adjusted"] {
+        for shown in ["[-0.25, 1.25]", "spent 0.75, visits 0", "-49.00%", "adjusted"] {
             assert!(plain.contains(shown), "{shown}: {text}");
         }
     }

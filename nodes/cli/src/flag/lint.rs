@@ -10,7 +10,7 @@ use super::ramps;
 use super::segments;
 use crate::failure::{Exit, Failure};
 use crate::page::{Cell, Tone};
-use crate::render::key_of;
+use crate::render::{key_of, plural};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -65,6 +65,7 @@ pub async fn run(session: &Session, args: LintArgs) -> Result<(), Failure> {
         all.retain(|finding| args.keys.contains(&finding.flag));
     }
     let flags = found.flags.len();
+    let checked = plural(flags as u64, "flag");
     let listed: Vec<_> = all.iter().map(Finding::json).collect();
     session.show_value(&json!({ "flags": flags, "findings": listed }), |page| {
         let rows = all
@@ -78,11 +79,13 @@ pub async fn run(session: &Session, args: LintArgs) -> Result<(), Failure> {
                 ]
             })
             .collect();
-        page.table(&["FLAG", "CODE", "WHERE", "FINDING"], rows, &format!("nothing found in {flags} flags"));
+        page.table(&["FLAG", "CODE", "WHERE", "FINDING"], rows, &format!("nothing found in {checked}"));
     })?;
     match all.len() {
         0 => Ok(()),
-        count if args.strict => Err(Failure::found(format!("{count} findings in {flags} flags"))),
+        count if args.strict => {
+            Err(Failure::found(format!("{} in {checked}", plural(count as u64, "finding"))))
+        }
         _ => Ok(()),
     }
 }

@@ -17,7 +17,7 @@ use featureops_proto::v1;
 use crate::client::Intent;
 use crate::failure::Failure;
 use crate::page::Tone;
-use crate::render::{count_text, key_of};
+use crate::render::{count_text, key_of, plural};
 use crate::session::{Session, WriteArgs, progress, verb};
 use crate::table_args::{TableArgs, in_file, print_notes};
 use featureops_api::rpc::segment_service_client::SegmentServiceClient;
@@ -101,11 +101,11 @@ pub async fn change(session: &Session, args: UnitsArgs, change: Change) -> Resul
         let verb = verb(dry_run, what, if change == Change::Add { "would add" } else { "would remove" });
         let others = sent.saturating_sub(u64::from(count));
         let (count, others, now) =
-            (count_text(count.into()), count_text(others), count_text(told.unit_count));
+            (plural(count.into(), "unit"), count_text(others), count_text(told.unit_count));
         let key = key_of(&args.key);
         page.line(
             Tone::Good,
-            format!("{verb} {count} units; {others} were {sign} on the list of {key}, which has {now}"),
+            format!("{verb} {count}; {others} {sign} on the list of {key}, which has {now}"),
         );
     })
 }

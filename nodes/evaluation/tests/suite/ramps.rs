@@ -140,7 +140,7 @@ fn explained_with_the_share_of_the_moment() {
         explained.steps.into_iter().find(|step| step.subject == "ramp").unwrap().finding
     };
     let now = START + 500;
-    assert_eq!(said(now), format!("in progress at {now}: 25.00 % get the ramped variant, 500 of 2000"));
+    assert_eq!(said(now), format!("in progress at {now}: 25.00% get the ramped variant, 500 of 2000"));
     assert!(said(START - 1).starts_with("not started"));
     assert!(said(START + 1_000).starts_with("over"));
 }

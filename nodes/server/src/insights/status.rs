@@ -189,7 +189,7 @@ fn cap_text(inputs: &DecisionInputs, allocation: &thompson::Allocation) -> Optio
     held.then(|| {
         let percent = |points: u32| f64::from(points) / 100.0;
         format!(
-            "new-arm cap: new variants are limited to {} % of traffic and would otherwise get {} %",
+            "new-arm cap: new variants are limited to {}% of traffic and would otherwise get {}%",
             percent(cap),
             percent(wanted)
         )
@@ -254,7 +254,7 @@ mod tests {
         let said = capped(&inputs).unwrap();
         assert!(
             said.starts_with(
-                "new-arm cap: new variants are limited to 20 % of traffic and would otherwise get "
+                "new-arm cap: new variants are limited to 20% of traffic and would otherwise get "
             ),
             "{said}"
         );
