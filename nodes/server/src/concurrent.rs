@@ -25,8 +25,9 @@ impl<T: Default> Default for PerThread<T> {
 }
 
 impl<T> PerThread<T> {
+    #[expect(clippy::indexing_slicing, reason = "the index is reduced modulo the array's length")]
     pub fn local(&self) -> &T {
-        &self.0.get(SHARD.with(|shard| *shard)).unwrap_or(&self.0[0]).0
+        &self.0[SHARD.with(|shard| *shard)].0
     }
 
     pub fn all(&self) -> impl Iterator<Item = &T> {
