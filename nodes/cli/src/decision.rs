@@ -404,7 +404,7 @@ check it:     featureops decision explain 12; featureops decision replay 12
         let mut page = Page::new(false);
         explain(&mut page, &decision());
         let text = page.into_text();
-        assert!(text.contains("on converts better than off.\n    on.lift = 0.05000000000\n"), "{text}");
+        assert!(text.contains("on converts better than off.\n    on.lift = 0.05\n"), "{text}");
         assert!(
             text.contains("kept, proportion (primary)\nARM  UNITS  TOTAL  MEAN\noff    100     10   0.1\n"),
             "{text}"

@@ -324,8 +324,8 @@ fn segments_with_clauses_and_a_list_from_a_file() {
         // More than a chunk, and twice: what is there already is no error.
         let units: String = (0..6_000).map(|n| format!("u{n}\n")).collect();
         let file = line.file("units.txt", &units);
-        line.says(0, "added 6,000 units; 0 were already", &["segment", "add", "beta", "--file", &file]);
-        line.says(0, "added 0 units; 6,000 were already", &["segment", "add", "beta", "--file", &file]);
+        line.says(0, "added 6,000 units; 0 already", &["segment", "add", "beta", "--file", &file]);
+        line.says(0, "added 0 units; 6,000 already", &["segment", "add", "beta", "--file", &file]);
         let table = line.file("units.csv", "id;user\n1;u1\n2;nobody\n");
         line.says(
             0,
