@@ -62,6 +62,18 @@ fn the_default_floor_binds_the_bandit_but_not_people() {
 }
 
 #[test]
+fn only_a_current_bandit_that_did_not_opt_out_has_the_default_floor() {
+    use v1::experiment::Policy::{Fixed, Thompson};
+    for (policy, rules_version, no_control_floor, floor) in
+        [(Thompson, 2, false, 500), (Thompson, 2, true, 0), (Thompson, 0, false, 0), (Fixed, 2, false, 0)]
+    {
+        let definition =
+            v1::Experiment { policy: policy.into(), rules_version, no_control_floor, ..Default::default() };
+        assert_eq!(featureops_state::control_floor(&definition), floor, "{definition:?}");
+    }
+}
+
+#[test]
 fn the_lower_of_cap_and_budget_applies() {
     for (cap, budget) in [(6_000, 7_000), (7_000, 6_000)] {
         let mut driver = bandit(0, cap);
@@ -105,6 +117,11 @@ fn nobody_decides_for_an_experiment_without_an_owner() {
 fn a_request_id_is_remembered_for_16384_requests() {
     let mut driver = Driver::new();
     let mut set = |id: u32| {
+        // A command without an id takes no place.
+        if id == 16_384 {
+            driver
+                .done(Command::SetFlag(log::SetFlag { flag: Some(boolean_flag("g")), etag: String::new() }));
+        }
         let flag = Some(v1::Flag { stale_after_seconds: (id + 1).into(), ..boolean_flag("f") });
         let entry = log::Entry {
             principal: Some(human("ada")),

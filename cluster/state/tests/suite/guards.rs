@@ -171,6 +171,36 @@ fn below_a3_nothing_changes_until_a_person_approves() {
 }
 
 #[test]
+fn a_proposal_supersedes_only_those_for_its_variant_that_are_no_stronger() {
+    let mut driver = furnished();
+    driver.experiment("e", &[("off", true), ("on", true), ("on2", true)]);
+    driver.start("e", AutonomyLevel::A4Bounded);
+    let before = shares(&driver);
+    let (hold, remove) = (GuardAction::Hold, GuardAction::RemoveArm);
+    for (variant, action) in [("on2", hold), ("on", hold), ("on", remove), ("on", hold)] {
+        let (stamp, mut decision) = proposal(&driver, action, 0);
+        decision.variant = variant.into();
+        decision.guard.as_mut().unwrap().needs_approval = true;
+        assert!(!done(driver.submit(stamp, decision)).took_effect);
+    }
+    let newest_first: Vec<_> =
+        driver.state.flag_decisions("production", "checkout").map(v1::Decision::status).collect();
+    assert_eq!(newest_first, [Status::Proposed, Status::Proposed, Status::Superseded, Status::Proposed]);
+    assert_eq!(shares(&driver), before);
+}
+
+#[test]
+fn a_decision_may_take_one_mebibyte() {
+    let mut driver = at_25_percent();
+    let (stamp, mut decision) = proposal(&driver, GuardAction::StepDown, 1_000);
+    decision.reason = "x".repeat(1 << 19);
+    decision.reason += &"x".repeat((1 << 20) + 1 - prost::Message::encoded_len(&decision));
+    assert_eq!(refusal(driver.submit(stamp, decision.clone())).code, "INVALID_ARGUMENT");
+    decision.reason.pop();
+    assert!(done(driver.submit(stamp, decision)).took_effect);
+}
+
+#[test]
 fn a_hold_stops_a_timed_ramp_until_it_is_reverted() {
     let [start_time, end_time] = [-25_000, 75_000].map(|ms| Some(timestamp(START_MS + ms)));
     let mut driver =
