@@ -1,24 +1,105 @@
-//! A data folder and a backup written by release b501f66 open whole, and their decisions replay.
+//! Data folders and backups written by earlier releases open whole, before and after the feature level is raised.
+//!
+//! Each release's folder under `fixtures/` holds the script that wrote it.
 
+use std::path::PathBuf;
 use std::process::Command;
 
+use featureops_proto::v1::{EvaluateRequest, Reason};
+use featureops_state::FEATURE_LEVEL;
 use featureops_tests::line::Line;
 use featureops_tests::runtime;
 use featureops_tests::site::Site;
+use prost_types::Struct;
 use serde_json::Value;
 
-const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/b501f66/stored.tar.gz");
-/// Commands, and line by line what the release printed for them.
-const READS: &str = include_str!("../../fixtures/b501f66/reads.txt");
-const ANSWERS: &str = include_str!("../../fixtures/b501f66/answers.jsonl");
 /// Fields that describe the running node or the present time, not stored data.
-const TRANSIENT: &[&str] = &["logTime", "position", "bytes", "rows"];
+const TRANSIENT: &[&str] = &["logTime", "position", "bytes", "rows", "ownerEpoch"];
 
-fn site_with(member: &str) -> Site {
-    let site = Site::new();
-    let status = Command::new("tar").args(["-xzf", ARCHIVE, member]).current_dir(site.beside("")).status();
-    assert!(status.unwrap().success());
-    site
+struct Release {
+    commit: &'static str,
+    /// Checks that only this release's fixture allows.
+    check: fn(&Release, &Site),
+}
+
+const FIRST: Release = Release { commit: "b501f66", check: |_, _| () };
+const SECOND: Release = Release { commit: "1b123f3", check: assert_users_keep_their_variant };
+
+impl Release {
+    fn path(&self, name: &str) -> PathBuf {
+        [env!("CARGO_MANIFEST_DIR"), "fixtures", self.commit, name].iter().collect()
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn site_with(&self, member: &str) -> Site {
+        let site = Site::new();
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(self.path("stored.tar.gz")).arg(member).current_dir(site.beside(""));
+        assert!(tar.status().unwrap().success());
+        site
+    }
+
+    fn restored_site(&self) -> Site {
+        let site = self.site_with("cluster.fobackup");
+        let backup = site.beside("cluster.fobackup");
+        Line(&site).ends(0, &["restore", backup.to_str().unwrap(), "--data", site.data.to_str().unwrap()]);
+        site
+    }
+
+    /// `reads.txt` lists commands, and `answers.jsonl` what the release printed for each.
+    fn assert_same_answers(&self, line: Line<'_>, stage: &str) {
+        let (reads, answers) = (self.read("reads.txt"), self.read("answers.jsonl"));
+        assert_eq!(reads.lines().count(), answers.lines().count());
+        let mut changed = Vec::new();
+        for (command, answer) in reads.lines().zip(answers.lines()) {
+            let now = line.json(0, &command.split(' ').collect::<Vec<_>>());
+            // This step of `segment test` is display text, not stored data, and has been reworded.
+            let answer = answer.replace("in it: the unit is on its list", "member: the unit is on the list");
+            changed.extend(differences(command, &serde_json::from_str(&answer).unwrap(), &now));
+        }
+        assert!(changed.is_empty(), "{stage}: {changed:#?}");
+    }
+
+    fn assert_decisions_replay(&self, line: Line<'_>) {
+        let released: Value =
+            serde_json::from_str(self.read("answers.jsonl").lines().last().unwrap()).unwrap();
+        let decisions = released["decisions"].as_array().unwrap();
+        assert!(decisions.len() >= 3);
+        for decision in decisions {
+            let number = decision["name"].as_str().unwrap().rsplit('/').next().unwrap();
+            let replay = line.json(0, &["decision", "replay", number]);
+            assert_eq!(replay["same"], true, "{replay}");
+        }
+        line.ends(0, &["audit", "verify"]);
+    }
+
+    fn assert_opens_and_upgrades(&self, site: &Site) {
+        let (runtime, line) = (runtime(), Line(site));
+        let assert_whole = |stage| {
+            self.assert_same_answers(line, stage);
+            self.assert_decisions_replay(line);
+            (self.check)(self, site);
+        };
+        let level = || line.json(0, &["upgrade", "plan"])["featureLevel"].clone();
+        let node = runtime.block_on(site.start()).unwrap();
+        assert_whole("as released");
+
+        if level() != FEATURE_LEVEL {
+            line.ends(0, &["upgrade", "raise", "--to", &FEATURE_LEVEL.to_string()]);
+            assert_whole("after the raise");
+        }
+        line.ends(0, &["segment", "set", "added", "--clause", "seats > 3"]);
+        node.kill();
+        let _node = runtime.block_on(site.start()).unwrap();
+        assert_eq!(level(), FEATURE_LEVEL);
+        assert_whole("after a restart");
+        line.ends(0, &["segment", "get", "added"]);
+        line.ends(0, &["flag", "set", "banner", "--update", "--default", "on"]);
+        assert_eq!(line.json(0, &["flag", "get", "banner"])["defaultVariant"], "on");
+    }
 }
 
 /// Lists what the release printed and this build does not. New fields are allowed.
@@ -38,49 +119,53 @@ fn differences(path: &str, released: &Value, now: &Value) -> Vec<String> {
     }
 }
 
-fn assert_decisions_replay(line: Line<'_>) {
-    let released: Value = serde_json::from_str(ANSWERS.lines().last().unwrap()).unwrap();
-    let decisions = released["decisions"].as_array().unwrap();
-    assert!(decisions.len() >= 3);
-    for decision in decisions {
-        let number = decision["name"].as_str().unwrap().rsplit('/').next().unwrap();
-        let replay = line.json(0, &["decision", "replay", number]);
-        assert_eq!(replay["same"], true, "{replay}");
-    }
-    line.ends(0, &["audit", "verify"]);
-}
-
-fn assert_opens_and_upgrades(site: &Site) {
-    let (runtime, line) = (runtime(), Line(site));
-    let node = runtime.block_on(site.start()).unwrap();
-    assert_eq!(READS.lines().count(), ANSWERS.lines().count());
-    let mut changed = Vec::new();
-    for (command, answer) in READS.lines().zip(ANSWERS.lines()) {
-        let now = line.json(0, &command.split(' ').collect::<Vec<_>>());
-        // This step of `segment test` is display text, not stored data, and has been reworded.
-        let answer = answer.replace("in it: the unit is on its list", "member: the unit is on the list");
-        changed.extend(differences(command, &serde_json::from_str(&answer).unwrap(), &now));
-    }
-    assert!(changed.is_empty(), "{changed:#?}");
-    assert_decisions_replay(line);
-
-    line.ends(0, &["upgrade", "raise", "--to", &featureops_state::FEATURE_LEVEL.to_string()]);
-    line.ends(0, &["flag", "set", "banner", "--update", "--default", "on"]);
-    node.kill();
-    let _node = runtime.block_on(site.start()).unwrap();
-    assert_eq!(line.json(0, &["flag", "get", "banner"])["defaultVariant"], "on");
-    assert_decisions_replay(line);
+/// The users in `assignments.csv` enrolled at an equal split. The bandit has since cut `off` to 5% of new users.
+fn assert_users_keep_their_variant(release: &Release, site: &Site) {
+    runtime().block_on(async {
+        let mut evaluation = site.client().evaluation;
+        let mut variant_of = async |user: &str| {
+            let request = EvaluateRequest {
+                environment: "production".into(),
+                flag: "checkout".into(),
+                context: Some(Struct { fields: [("targetingKey".to_owned(), user.into())].into() }),
+                no_exposure: true,
+                ..EvaluateRequest::default()
+            };
+            let answer = evaluation.evaluate(request).await.unwrap().into_inner();
+            assert_eq!(answer.reason(), Reason::Split, "{user}");
+            answer.variant.unwrap()
+        };
+        let (mut enrolled_off, mut new_off) = (0, 0);
+        for assignment in release.read("assignments.csv").lines() {
+            let (user, variant) = assignment.split_once(',').unwrap();
+            assert_eq!(variant_of(user).await, variant, "{user}");
+            enrolled_off += usize::from(variant == "off");
+            new_off += usize::from(variant_of(&format!("new-{user}")).await == "off");
+        }
+        // Otherwise the current weights alone could explain the variants.
+        assert!(
+            enrolled_off >= 40 && new_off <= 15,
+            "{enrolled_off} enrolled and {new_off} new users get off"
+        );
+    });
 }
 
 #[test]
-fn a_released_data_folder_opens() {
-    assert_opens_and_upgrades(&site_with("data"));
+fn a_data_folder_of_b501f66_opens() {
+    FIRST.assert_opens_and_upgrades(&FIRST.site_with("data"));
 }
 
 #[test]
-fn a_released_backup_restores() {
-    let site = site_with("cluster.fobackup");
-    let backup = site.beside("cluster.fobackup");
-    Line(&site).ends(0, &["restore", backup.to_str().unwrap(), "--data", site.data.to_str().unwrap()]);
-    assert_opens_and_upgrades(&site);
+fn a_backup_of_b501f66_restores() {
+    FIRST.assert_opens_and_upgrades(&FIRST.restored_site());
+}
+
+#[test]
+fn a_data_folder_of_1b123f3_opens() {
+    SECOND.assert_opens_and_upgrades(&SECOND.site_with("data"));
+}
+
+#[test]
+fn a_backup_of_1b123f3_restores() {
+    SECOND.assert_opens_and_upgrades(&SECOND.restored_site());
 }
