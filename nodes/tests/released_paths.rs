@@ -1,4 +1,6 @@
 //! Every public module and item of release b501f66. This file stops compiling if one is removed or renamed.
+//!
+//! It checks names only. `tests/tests/suite/consumer.rs` checks the signatures and behavior of the client and the evaluator.
 
 #![allow(unused_imports, reason = "that each import resolves is the test")]
 

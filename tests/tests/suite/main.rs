@@ -23,6 +23,7 @@ mod code_references;
 mod collector;
 mod command_line;
 mod compatibility;
+mod consumer;
 mod copied_folders;
 mod csv_replay;
 mod facts_client;
