@@ -9,6 +9,26 @@
 //! A batch is named by its producer and a sequence that rises by one. One without an answer may have counted or not; sent
 //! again under its name it counts once. So a producer is one life of one [`Facts`]: its name ends with chance, and nothing of
 //! it needs to be kept over a restart. What a process had not been told of when it ended is lost or counted, never doubled.
+//!
+//! # Compatibility
+//!
+//! The types in [`v1`] are generated from the API's `.proto` files. A compatible release may add fields to a message, and variants
+//! to an enum or a `oneof`. To keep compiling, build messages with `..Default::default()`, destructure them with `..`, and give
+//! every `match` on an enum a wildcard arm:
+//!
+//! ```
+//! use featureops_client::v1::{Outcome, Verdict};
+//!
+//! let purchase = Outcome { metric: "purchase".into(), unit: "user-1".into(), ..Default::default() };
+//!
+//! fn label(verdict: Verdict) -> &'static str {
+//!     match verdict {
+//!         Verdict::Counted => "counted",
+//!         Verdict::Waiting => "waiting for its exposure",
+//!         _ => "not counted",
+//!     }
+//! }
+//! ```
 
 #![forbid(unsafe_code)]
 
