@@ -132,20 +132,30 @@ fn degenerate_outcomes_give_finite_numbers_and_no_heterogeneity() {
     }
 }
 
-#[test]
-fn qini_and_auuc_equal_scikit_uplift() {
-    let Some(path) = shared_data("golden/uplift_metrics.json") else { return };
-    let file: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
-    let golden = &file["metric_golden"];
-    let number = |name: &str, at: usize| golden[name][at].as_f64().unwrap();
+fn assert_ranking_metrics(users: &serde_json::Value, expected: &serde_json::Value) {
+    let number = |name: &str, at: usize| users[name][at].as_f64().unwrap();
     let user = |at| Ranked {
         score: number("score", at),
         treated: number("treatment", at) == 1.0,
         outcome: number("y", at),
     };
-    let found = qini(&(0..400).map(user).collect::<Vec<_>>(), 0);
-    assert!((found.coefficient - golden["sklift"]["qini"].as_f64().unwrap()).abs() < 1e-9);
-    assert!((found.auuc.unwrap() - golden["sklift"]["auuc"].as_f64().unwrap()).abs() < 1e-9);
+    let found = qini(&(0..users["y"].as_array().unwrap().len()).map(user).collect::<Vec<_>>(), 0);
+    assert!((found.coefficient - expected["qini"].as_f64().unwrap()).abs() < 1e-9, "{found:?}");
+    assert!((found.auuc.unwrap() - expected["auuc"].as_f64().unwrap()).abs() < 1e-9, "{found:?}");
+}
+
+#[test]
+fn qini_and_auuc_match_the_reference() {
+    let reference = serde_json::from_str(include_str!("../../../tests/reference/uplift.json")).unwrap();
+    assert_ranking_metrics(&reference, &reference);
+}
+
+#[test]
+#[ignore = "run by .ci/long"]
+fn qini_and_auuc_equal_scikit_uplift() {
+    let Some(path) = shared_data("golden/uplift_metrics.json") else { return };
+    let file: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    assert_ranking_metrics(&file["metric_golden"], &file["metric_golden"]["sklift"]);
 }
 
 #[test]

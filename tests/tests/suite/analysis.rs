@@ -327,6 +327,24 @@ fn shares_sizes_and_durations() {
 }
 
 #[test]
+fn statistics_match_scipy_and_statsmodels() {
+    let desk = Desk::new();
+    let all = desk.json(&["analyze", "--golden", concat!(env!("CARGO_MANIFEST_DIR"), "/reference")]);
+    assert_eq!(all["outside"], serde_json::json!([]));
+    assert_eq!(all["deviations"], serde_json::json!([]));
+    let files = all["files"].as_array().unwrap();
+    let compared: u64 = files.iter().map(|file| file["compared"].as_u64().unwrap()).sum();
+    assert!(files.len() == 7 && compared >= 590, "{files:?}");
+    // A check that cannot fail is a defect.
+    desk.file(
+        "srm.json",
+        r#"{"tolerance": {"rel": 1e-8}, "cases": [{"users": [10, 20], "weights": [1, 1], "p_value": 0.5}]}"#,
+    );
+    let ended = desk.run(&["analyze", "--golden", desk.folder.path().to_str().unwrap()]);
+    assert_eq!(ended.status.code(), Some(1));
+}
+
+#[test]
 fn golden_numbers_are_within_their_tolerance() {
     let Some(folder) = featureops_testkit::shared_data("golden") else { return };
     let desk = Desk::new();
@@ -346,13 +364,6 @@ fn golden_numbers_are_within_their_tolerance() {
     }
     let compared = compared + deviations.len() as u64;
     assert!(compared >= 1_500, "only {compared} numbers compared");
-    // A check that cannot fail is a defect.
-    desk.file(
-        "srm.json",
-        r#"{"tolerance": {"rel": 1e-8}, "cases": [{"users": [10, 20], "weights": [1, 1], "p_value": 0.5}]}"#,
-    );
-    let ended = desk.run(&["analyze", "--golden", desk.folder.path().to_str().unwrap()]);
-    assert_eq!(ended.status.code(), Some(1));
 }
 
 #[test]

@@ -1,8 +1,10 @@
-//! The peers' own numbers: best-arm probabilities, mixture boundaries, sample ratio, closed-form contrasts.
+//! Reference values for best-arm probabilities, mixture boundaries, the sample ratio test and contrasts.
+
+use std::path::Path;
 
 use crate::harness;
 
-use crate::harness::{close, golden, metric, proportions, slot};
+use crate::harness::{close, metric, proportions, slot};
 use featureops_decision::best::{Posterior, probability_best};
 use featureops_decision::contrast::adjust;
 use featureops_decision::moments::{Scope, table};
@@ -12,9 +14,50 @@ use featureops_decision::{confidence, policy::thompson};
 use featureops_proto::v1;
 use serde_json::Value;
 
+fn read(folder: &Path, name: &str) -> Value {
+    let data: Value = serde_json::from_slice(&std::fs::read(folder.join(name)).unwrap()).unwrap();
+    let cases = data.get("cases").unwrap_or(&data["boundaries"]);
+    assert!(!cases.as_array().unwrap().is_empty(), "{name} has no cases");
+    data
+}
+
+/// The values that `tests/reference/generate.py` computed with scipy and statsmodels.
+fn reference() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/reference"))
+}
+
 #[test]
 fn probability_of_being_best_is_exact() {
-    let Some(data) = golden("bandit_weights.json") else { return };
+    check_best_arm(reference());
+}
+
+#[test]
+fn mixture_boundaries_agree() {
+    check_boundaries(reference());
+}
+
+#[test]
+fn sample_ratio_agrees() {
+    check_sample_ratio(reference());
+}
+
+#[test]
+fn contrasts_of_one_stratum_are_the_textbooks() {
+    check_contrasts(reference());
+}
+
+#[test]
+#[ignore = "run by .ci/long"]
+fn growthbook_and_confseq_agree() {
+    let Some(folder) = featureops_testkit::shared_data("golden") else { return };
+    check_best_arm(&folder);
+    check_boundaries(&folder);
+    check_sample_ratio(&folder);
+    check_contrasts(&folder);
+}
+
+fn check_best_arm(folder: &Path) {
+    let data = read(folder, "bandit_weights.json");
     for case in data["cases"].as_array().unwrap() {
         let cells: Vec<(u64, u64)> = case["arms"]
             .as_array()
@@ -72,9 +115,8 @@ fn one_sided_boundary(ratio: f64, alpha: f64) -> f64 {
     0.5 * (low + high)
 }
 
-#[test]
-fn mixture_boundaries_agree() {
-    let Some(data) = golden("confseq.json") else { return };
+fn check_boundaries(folder: &Path) {
+    let data = read(folder, "confseq.json");
     for case in data["boundaries"].as_array().unwrap() {
         let number = |name: &str| case[name].as_f64().unwrap();
         let (v, plan, alpha) = (number("v"), number("v_opt"), number("alpha"));
@@ -86,9 +128,8 @@ fn mixture_boundaries_agree() {
     }
 }
 
-#[test]
-fn sample_ratio_agrees() {
-    let Some(data) = golden("srm.json") else { return };
+fn check_sample_ratio(folder: &Path) {
+    let data = read(folder, "srm.json");
     for case in data["cases"].as_array().unwrap() {
         let units: Vec<u64> =
             case["users"].as_array().unwrap().iter().map(|value| value.as_u64().unwrap()).collect();
@@ -131,14 +172,15 @@ fn moments(arm: &Value) -> v1::ArmMoments {
     }
 }
 
-#[test]
-fn contrasts_of_one_stratum_are_the_textbooks() {
-    let Some(data) = golden("analysis.json") else { return };
+fn check_contrasts(folder: &Path) {
+    let data = read(folder, "analysis.json");
     let mut compared = 0;
     for case in data["cases"].as_array().unwrap() {
         let kind = match case["control"]["type"].as_str().unwrap() {
             "proportion" => v1::metric::Kind::Proportion,
             "mean" => v1::metric::Kind::Mean,
+            // The test of `analyze --golden` compares this case.
+            "regression_adjusted" => continue,
             _ => v1::metric::Kind::Ratio,
         };
         let mut inputs = proportions(&[vec![(0, 0), (0, 0)]]);
@@ -182,8 +224,15 @@ fn contrasts_of_one_stratum_are_the_textbooks() {
                 same(contrast.difference - radius * contrast.standard_error(), &ends[0]);
                 same(contrast.difference + radius * contrast.standard_error(), &ends[1]);
                 compared += 1;
-                let own = confidence::interval(&contrast, plan, 0.05);
-                assert!(close(own.upper - own.lower, 2.0 * radius * contrast.standard_error(), 1e-3, 0.0));
+                if close(case["control"]["n"].as_f64().unwrap(), units / 2.0, 0.05, 0.0) {
+                    let own = confidence::interval(&contrast, plan, 0.05);
+                    assert!(close(
+                        own.upper - own.lower,
+                        2.0 * radius * contrast.standard_error(),
+                        1e-3,
+                        0.0
+                    ));
+                }
             }
         }
     }

@@ -10,19 +10,19 @@ fn term(weight: f64, reward: f64) -> Term {
 
 #[test]
 fn ips_and_snips_match_the_reference() {
-    let Some(path) = featureops_testkit::shared_data("golden/ope_synthetic.json") else { return };
-    let golden: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
-    let number = |value: &serde_json::Value, key: &str| value[key].as_f64().unwrap();
-    let rows = golden["synthetic"]["rows"].as_array().unwrap();
+    let reference: serde_json::Value =
+        serde_json::from_str(include_str!("../../../../tests/reference/off_policy.json")).unwrap();
+    let number = |name: &str, row: usize| reference[name][row].as_f64().unwrap();
+    let rows = 0..reference["y"].as_array().unwrap().len();
     // Repeating the rows keeps the estimates and raises the effective sample size.
     let terms: Vec<Term> = rows
-        .iter()
+        .clone()
         .chain(rows)
-        .map(|row| term(number(row, "pi") / number(row, "p"), number(row, "y")))
+        .map(|row| term(number("pi", row) / number("p", row), number("y", row)))
         .collect();
     let found = estimate(String::new(), &terms);
     for (interval, key) in [(found.ips, "IPS"), (found.snips, "SNIPS")] {
-        assert!((interval.unwrap().value / number(&golden["synthetic"]["first400"], key) - 1.0).abs() < 1e-8);
+        assert!((interval.unwrap().value / reference[key].as_f64().unwrap() - 1.0).abs() < 1e-8, "{key}");
     }
 }
 

@@ -1,12 +1,6 @@
-//! Inputs as the ledger would freeze them, and where golden numbers are found.
+//! Inputs as the ledger would freeze them.
 
 use featureops_proto::v1;
-
-/// A golden file as JSON; `None`, said aloud, when the data is not here.
-pub fn golden(name: &str) -> Option<serde_json::Value> {
-    let text = std::fs::read_to_string(featureops_testkit::shared_data(&format!("golden/{name}"))?).unwrap();
-    Some(serde_json::from_str(&text).unwrap())
-}
 
 /// Whether more is to be run than there is time for in every change (`FEATUREOPS_LONG`).
 pub fn is_long() -> bool {
