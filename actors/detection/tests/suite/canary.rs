@@ -35,6 +35,18 @@ fn healthy_rollouts_are_left_alone() {
     }
 }
 
+/// Records a known shortfall: with drifting arms, false rollbacks exceed the target of 5%.
+///
+/// These are the seeds of `featureops bench canary`. If the counts change, update docs/detection-accuracy.md.
+#[test]
+fn drifting_arms_miss_the_false_rollback_target() {
+    const RUNS: u64 = 420;
+    for (scenario, rollbacks) in [(Scenario::SlowDrift, 23.0), (Scenario::FewNoisyMetrics, 25.0)] {
+        let rate = Study::run(&[scenario], 120, 9_000_000..9_000_000 + RUNS).detector.rate();
+        assert_eq!((rate * RUNS as f64).round(), rollbacks, "{scenario:?}: {rate}");
+    }
+}
+
 #[test]
 fn a_few_healthy_metrics_are_rarely_even_held() {
     let rate = Study::run(&[Scenario::Calm, Scenario::SharedShock], 3, 0..300).action_rate;
