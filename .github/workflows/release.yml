@@ -1,0 +1,121 @@
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: .ci/version "$GITHUB_REF_NAME"
+
+  check:
+    needs: version
+    uses: ./.github/workflows/ci.yml
+
+  archive:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The oldest supported Rust. The binary needs this image's C library, glibc 2.36, or a newer one.
+    container: rust:1.90-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build the archive and run its demo
+        run: |
+          archive=$(nodes/deploy/archive.sh)
+          cd "$(mktemp -d)"
+          tar -xzf "$archive" --strip-components 1
+          bin/featureops demo --headless --assert
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist-archive
+          path: target/dist/*.tar.gz*
+          if-no-files-found: error
+
+  image:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build the image
+        run: |
+          docker build --file nodes/deploy/Dockerfile --tag featureops \
+            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
+          docker run --rm featureops --version
+          docker save --output image.tar featureops
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image
+          path: image.tar
+          if-no-files-found: error
+
+  sdks:
+    needs: version
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - name: Build the wheel
+        run: python -m pip wheel --no-deps --wheel-dir target/dist nodes/sdk/python
+      - name: Build the npm package
+        working-directory: nodes/sdk/typescript
+        run: |
+          npm install --no-audit
+          npm pack --pack-destination "$GITHUB_WORKSPACE/target/dist"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist-sdks
+          path: target/dist/*
+          if-no-files-found: error
+
+  publish:
+    needs: [check, archive, image, sdks]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: image
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: dist-*
+          merge-multiple: true
+          path: dist
+      - name: Push the image
+        run: |
+          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
+          docker load --input image.tar
+          docker tag featureops "$image"
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          docker push "$image"
+      - name: Draft the release
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes dist/*
