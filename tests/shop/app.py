@@ -1,0 +1,103 @@
+"""A small coffee shop with three feature flags."""
+
+import os
+import signal
+import sys
+import uuid
+from dataclasses import dataclass
+
+from featureops import FeatureOpsProvider
+from flask import Flask, abort, redirect, render_template, request, session
+from flask.typing import ResponseReturnValue
+from openfeature import api
+from openfeature.contrib.hook.opentelemetry import TracingHook
+from openfeature.evaluation_context import EvaluationContext
+from openfeature.track import TrackingEventDetails
+
+
+@dataclass(frozen=True)
+class Product:
+    name: str
+    price: int
+
+
+PRODUCTS = {"coffee": Product("House blend, 1 kg", 18), "grinder": Product("Burr grinder", 140)}
+SHIPPING = 6
+
+app = Flask(__name__)
+app.secret_key = os.environ["SHOP_SECRET_KEY"]
+
+api.set_provider_and_wait(FeatureOpsProvider(os.environ.get("FEATUREOPS_URL", "http://localhost:7400")))
+api.add_hooks([TracingHook()])  # Adds each flag's variant to the request's span.
+flags = api.get_client()
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # A normal exit sends the queued events and spans.
+
+
+def visitor() -> EvaluationContext:
+    """The targeting key lives in the session cookie and stays the same after sign-in."""
+    session.permanent = True
+    key = session.setdefault("visitor", uuid.uuid4().hex)
+    return EvaluationContext(key, {"signedIn": "email" in session})
+
+
+def shipping(items: list[str]) -> int:
+    free = "coffee" in items and flags.get_boolean_value("free-shipping", False, visitor())
+    return 0 if free else SHIPPING
+
+
+def total(items: list[str]) -> int:
+    return sum(PRODUCTS[item].price for item in items) + shipping(items)
+
+
+def check_postcode(postcode: str) -> None:
+    if flags.get_boolean_value("address-check", False, visitor()):
+        int(postcode)  # A deliberate bug for a guardrail to find: many postcodes have letters.
+
+
+@app.get("/")
+def home() -> str:
+    return render_template("home.html", products=PRODUCTS)
+
+
+@app.get("/products/<item>")
+def product(item: str) -> str:
+    if item not in PRODUCTS:
+        abort(404)
+    countdown = item == "grinder" and flags.get_boolean_value("countdown", False, visitor())
+    return render_template(
+        "product.html", item=item, product=PRODUCTS[item], shipping=shipping([item]), countdown=countdown
+    )
+
+
+@app.post("/cart")
+def add_to_cart() -> ResponseReturnValue:
+    if request.form["item"] not in PRODUCTS:
+        abort(400)
+    session["cart"] = [*session.get("cart", []), request.form["item"]]
+    return redirect("/cart")
+
+
+@app.get("/cart")
+def cart() -> str:
+    items = session.get("cart", [])
+    return render_template("cart.html", products=[PRODUCTS[item] for item in items], total=total(items))
+
+
+@app.post("/sign-in")
+def sign_in() -> ResponseReturnValue:
+    session["email"] = request.form["email"]
+    return redirect("/cart")
+
+
+@app.post("/checkout")
+def checkout() -> ResponseReturnValue:
+    if not session.get("cart"):
+        return redirect("/cart")
+    try:
+        check_postcode(request.form["postcode"])
+    except ValueError:
+        flags.track("checkout_error", visitor())
+        return render_template("order.html", failed=True), 500
+    amount = total(session.pop("cart"))
+    flags.track("purchase", visitor(), TrackingEventDetails(amount))
+    return render_template("order.html", total=amount)
