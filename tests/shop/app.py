@@ -27,7 +27,7 @@ SHIPPING = 6
 app = Flask(__name__)
 app.secret_key = os.environ["SHOP_SECRET_KEY"]
 
-api.set_provider_and_wait(FeatureOpsProvider(os.environ.get("FEATUREOPS_URL", "http://localhost:7400")))
+api.set_provider_and_wait(FeatureOpsProvider(os.environ.get("SHOP_FLAGS_URL", "http://localhost:7400")))
 api.add_hooks([TracingHook()])  # Adds each flag's variant to the request's span.
 flags = api.get_client()
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # A normal exit sends the queued events and spans.

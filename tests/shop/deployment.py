@@ -117,7 +117,7 @@ class Deployment:
         """Runs the shop as its README does. Afterwards the nodes have all of its events."""
         settings = {
             "SHOP_SECRET_KEY": self.secret_key,
-            "FEATUREOPS_URL": f"http://{self.entry}",
+            "SHOP_FLAGS_URL": f"http://{self.entry}",
             "OTEL_SERVICE_NAME": "shop",
             "OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{self.entry}",
             "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
