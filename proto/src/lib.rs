@@ -44,6 +44,33 @@ pub const ALARM_POLICY: &str = "alarm/1";
 /// The last arm of a contextual bandit. It is not a variant: a model picks one for each of its users.
 pub const PERSONALIZED_ARM: &str = "personalized";
 
+/// The last minute of each bin of `ArmMoments.primary_by_age`. One more bin holds all later events.
+pub const AGE_BIN_MINUTES: [u32; 19] = {
+    const HOUR: u32 = 60;
+    const DAY: u32 = 24 * HOUR;
+    [
+        1,
+        5,
+        15,
+        HOUR,
+        3 * HOUR,
+        6 * HOUR,
+        12 * HOUR,
+        18 * HOUR,
+        DAY,
+        36 * HOUR,
+        2 * DAY,
+        3 * DAY,
+        4 * DAY,
+        5 * DAY,
+        7 * DAY,
+        10 * DAY,
+        14 * DAY,
+        21 * DAY,
+        30 * DAY,
+    ]
+};
+
 impl v1::BanditSettings {
     /// Whether the experiment has a [`PERSONALIZED_ARM`].
     #[must_use]

@@ -169,6 +169,7 @@ fn append(fold: &mut Fold, before: &[Command], command: Command, restamps: bool)
                 name: EXPERIMENT.to_owned(),
                 weights_basis_points: vec![5_000, 5_000],
                 etag: String::new(),
+                ..Default::default()
             }))
             .unwrap(),
         Command::Trip => fold

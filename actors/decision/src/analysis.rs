@@ -82,6 +82,8 @@ impl Line {
             lower: self.lower,
             upper: self.upper,
             relative: self.contrast.relative(),
+            relative_lower: None,
+            relative_upper: None,
             role: match self.role {
                 v1::Role::Primary => "primary",
                 v1::Role::Guardrail => "guardrail",

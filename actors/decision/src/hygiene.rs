@@ -13,8 +13,12 @@
 //! | `no_outcomes` | no | a thousand units, and not one outcome of the primary metric |
 //! | `zombie` | no | twice the planned units, eight weeks, or a proposal that nobody has answered for a week |
 //! | `peeking` | yes | a test for one look, read before its horizon |
+//! | `unmatched` | yes, if the arms differ | events came with a receipt for an arm, but under another user key |
+//! | `sum_per_user` | yes, if it decides a lower-is-better verdict | a mean adds up several events per user |
+//! | `dominated` | no | a few users make up most of an arm's variance |
+//! | `outside_window`, `no_exposure`, `ahead_of_exposure` | no | a large share of events is affected |
 //!
-//! An owner holds back for the first three (`blocks.rs`), which it reads from the inputs of its decision.
+//! An owner holds back for the first three (`blocks.rs`), and when `unmatched` or `sum_per_user` blocks (`quality.rs`).
 
 use std::collections::BTreeMap;
 
@@ -23,6 +27,7 @@ use featureops_proto::v1;
 use crate::blocks::{Block, CROSSED_SHARE_MAX, blocks};
 use crate::confidence::planned;
 use crate::number::ten_digits;
+pub use crate::quality::{block as blocking_event_problem, is_non_negative};
 
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
@@ -95,7 +100,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
     let switched = evidence.inputs.crossed_units as f64 / evidence.inputs.exposed_units.max(1) as f64;
     if evidence.inputs.optimizer.is_some() && switched > CROSSED_SHARE_MAX {
         let text = format!(
-            "{:.1}% of users saw more than one variant (ramp steps, manual weights, --no-sticky or in-process clients). \
+            "{:.1}% of users saw more than one variant (ramp steps, step-downs, --no-sticky or in-process clients). \
              They count for their first variant, so results stay valid but understate the effect",
             switched * 100.0
         );
@@ -135,6 +140,8 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
             say("zombie", false, text);
         }
     }
+    found.extend(crate::quality::findings(evidence.inputs, evidence.verdicts));
+    found.sort_by_key(|finding| !finding.blocks);
     found
 }
 

@@ -30,7 +30,7 @@ use crate::chance::Chance;
 use crate::policy::engine::{self, Evidence, Trainer};
 use crate::policy::thompson::{self, Verdict, moved};
 use crate::policy::{bandit, promotion, ramp};
-use crate::{guardrail, harm, record, verdict, winner};
+use crate::{follow_up, guardrail, harm, record, verdict, winner};
 
 /// Paces of the mind; the defaults are the product's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -356,6 +356,9 @@ impl Owner {
         if let Some(block) = blocks.iter().find(|block| block.stops_learning()) {
             return Err(Wait::Because(block.text()));
         }
+        if let Some(finding) = crate::quality::block(&view.inputs) {
+            return Err(Wait::Because(format!("a data-quality check fails: {}", finding.id)));
+        }
         let finish = |decision: v1::Decision, status: Status| v1::Decision {
             status: status as i32,
             autonomy: view.growth as i32,
@@ -363,8 +366,10 @@ impl Owner {
         };
         let assessment = view.inputs.optimizer.as_ref().map(|_| verdict::assess(&view.inputs)).transpose()?;
         if view.inputs.policy() == v1::experiment::Policy::Ramp {
-            if let Some(held) =
-                assessment.as_ref().filter(|found| found.is_held(1)).and_then(|found| found.arms.first())
+            if let Some(held) = assessment
+                .as_ref()
+                .filter(|found| found.is_held(1) || follow_up::looks_worse(&view.inputs, 1))
+                .and_then(|found| found.arms.first())
             {
                 return Err(Wait::Because(format!(
                     "the ramp is held: {} looks worse than control",

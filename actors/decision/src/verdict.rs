@@ -7,6 +7,7 @@ use crate::blocks::blocks;
 use crate::confidence::{evidence, planned, planned_for_pair};
 use crate::contrast::{Contrast, adjust};
 use crate::error::InputError;
+use crate::follow_up::{self, Reading};
 use crate::harm::{self, Harm, fewest_users, variant};
 use crate::moments::{Scope, metric_of, table};
 use crate::policy::bandit::{self, Beliefs};
@@ -66,22 +67,30 @@ impl Assessment {
     }
 }
 
+/// The error of one direction of one arm.
+pub(crate) fn alpha(inputs: &v1::DecisionInputs) -> f64 {
+    ALPHA / inputs.arms.len().saturating_sub(1).max(1) as f64
+}
+
 /// Judges every treatment.
 ///
 /// # Errors
 /// When the inputs are inconsistent.
 pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
     let primary = metric_of(inputs, v1::Role::Primary)?;
-    let adjusted = adjust(&table(inputs, primary, Scope::Generation)?)?;
+    let reading = follow_up::reading(inputs)?;
+    let counted = reading.as_ref().map_or(inputs, Reading::inputs);
+    let adjusted = adjust(&table(counted, primary, Scope::Generation)?)?;
     let sign = if primary.lower_is_better { -1.0 } else { 1.0 };
-    let alpha = ALPHA / inputs.arms.len().saturating_sub(1).max(1) as f64;
+    let alpha = alpha(inputs);
     let pair = planned_for_pair(inputs.planned_units, inputs.arms.len());
     let optimizer = inputs.optimizer.as_ref();
     let edited = optimizer.is_some_and(|optimizer| optimizer.arms_edited);
     let block = blocks(inputs)
         .first()
         .map(|block| block.text())
-        .or_else(|| edited.then(|| "an arm's value was changed after the start".to_owned()));
+        .or_else(|| edited.then(|| "an arm's value was changed after the start".to_owned()))
+        .or_else(|| Some(crate::quality::block(inputs)?.text));
     let searching = crate::policy::engine::configuration(inputs)
         .is_some_and(|(settings, state)| !crate::policy::search::is_finished(settings, state));
     let mut found = Assessment {
@@ -95,11 +104,19 @@ pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
         let contrast = adjusted
             .as_ref()
             .and_then(|all| all.contrast(arm))
-            .filter(|_| fewest_users(inputs, arm) >= USERS_MIN);
-        let [better, worse] =
-            [sign, -sign].map(|side| contrast.map_or(0.0, |c| evidence(&c, side, pair, alpha)));
+            .filter(|_| fewest_users(counted, arm) >= USERS_MIN);
+        let early = reading.as_ref().filter(|reading| reading.is_early_for(arm));
+        let [better, worse] = match &reading {
+            Some(_) if early.is_some() => [0.0; 2],
+            Some(reading) => [reading.evidence(arm).better, reading.evidence(arm).worse],
+            None => [sign, -sign].map(|side| contrast.map_or(0.0, |c| evidence(&c, side, pair, alpha))),
+        };
+        let value = |mean: f64| match primary.kind() {
+            v1::metric::Kind::Proportion if reading.is_some() => format!("{:.2}%", 100.0 * mean),
+            _ => format!("{mean:.4}"),
+        };
         let means = contrast
-            .map(|c| format!("{metric} is {:.4} on {name} and {:.4} on control", c.mean, c.control))
+            .map(|c| format!("{metric} is {} on {name} and {} on control", value(c.mean), value(c.control)))
             .unwrap_or_default();
         let harm = found.harms.iter().find(|harm| harm.arm == arm);
         let leads = found.beliefs.as_ref().is_some_and(|beliefs| beliefs.leader == arm);
@@ -118,6 +135,8 @@ pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
             (Verdict::Kill, format!("{name} is worse: {means}."))
         } else if let Some(harm) = harm {
             (Verdict::KeepRunning, format!("{name} may harm a guardrail and gains no traffic: {}", harm.text))
+        } else if let Some(reading) = early {
+            (Verdict::KeepRunning, early_reason(reading, name))
         } else if better >= found.ln_threshold && searching {
             (Verdict::KeepRunning, format!("{means}, but the search has more values to try."))
         } else if better >= found.ln_threshold && leads && (tied || found.p_best(arm) >= P_BEST_MIN) {
@@ -127,9 +146,29 @@ pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
         } else if worse >= found.ln_threshold {
             (Verdict::KeepRunning, format!("{means}, but {name} leads among recent users."))
         } else {
-            (Verdict::KeepRunning, format!("There is not enough evidence yet that {name} changes {metric}."))
+            let bar = reading.as_ref().map(|reading| higher_bar(inputs, reading)).unwrap_or_default();
+            (
+                Verdict::KeepRunning,
+                format!("There is not enough evidence yet that {name} changes {metric}{bar}."),
+            )
         };
         found.arms.push(ArmVerdict { arm, verdict, reason, contrast, ln_evidence: better });
     }
     Ok(found)
+}
+
+fn early_reason(reading: &Reading<'_>, name: &str) -> String {
+    if reading.is_early() {
+        return reading.text();
+    }
+    format!("Early reading: fewer than {USERS_MIN} users of {name} have had time to convert.")
+}
+
+/// Why an interval that excludes zero may still not be a verdict.
+fn higher_bar(inputs: &v1::DecisionInputs, reading: &Reading<'_>) -> String {
+    let margin = if reading.has_margin() { " by more than 2%" } else { "" };
+    match inputs.arms.len().saturating_sub(1) {
+        0 | 1 => margin.to_owned(),
+        treatments => format!("{margin}, after correcting for {treatments} treatments"),
+    }
 }

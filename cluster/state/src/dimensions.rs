@@ -64,6 +64,9 @@ impl State {
             ledger.first_exposure = true;
             ledger.monitor = crate::ledger::Monitor::watching(&record.metrics);
         }
+        if crate::optimizer::has_phases(record) {
+            ledger.count_events(crate::optimizer::cohort_minutes(record));
+        }
         let contextual = record.definition.as_ref().is_some_and(is_contextual);
         let sample = if contextual { Sample::with_contexts } else { Sample::new };
         ledger.sample = sample(crate::ledger_view::dimensions(record).len(), record.slots.len());

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::v1::Run;
-use featureops_proto::v1::experiment::Policy;
 
 use crate::State;
 use crate::ledger::{Rows, key_of, shard_of};
@@ -74,11 +73,8 @@ impl Enrollments {
     }
 
     fn refreshed(&self, state: &State, record: &ExperimentRecord) -> Option<Arc<Enrollment>> {
-        let (definition, optimizer) = (record.definition.as_ref()?, record.optimizer.as_ref()?);
-        if definition.policy() != Policy::Thompson
-            || definition.no_sticky
-            || optimizer.last_reallocation_ms == 0
-        {
+        let optimizer = record.optimizer.as_ref()?;
+        if !crate::optimizer::is_sticky(record) || optimizer.last_reallocation_ms == 0 {
             return None;
         }
         let ledger = state.ledgers.get(&record.number)?;

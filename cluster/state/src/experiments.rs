@@ -58,7 +58,8 @@ impl State {
     /// An experiment by its number.
     #[must_use]
     pub fn experiment_by_number(&self, number: u32) -> Option<Experiment> {
-        self.experiments.get(&number).map(|record| self.experiment_message(record))
+        let record = self.experiments.get(&number).filter(|record| !record.discarded)?;
+        Some(self.experiment_message(record))
     }
 
     /// Experiments of an environment whose id is above `after`, by id.

@@ -19,12 +19,13 @@ use featureops_proto::{ErrorCode, log};
 
 use crate::State;
 use crate::members::MAX_MEMBERS;
+use crate::optimizer::PHASES_LEVEL;
 use crate::store::STORE_LEVEL;
 
 /// The level of a cluster that never had another.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The highest level that this build knows.
-pub const FEATURE_LEVEL: u32 = 4;
+pub const FEATURE_LEVEL: u32 = 5;
 
 /// From which on owners are placed by marks.
 const MARKS_LEVEL: u32 = 2;
@@ -38,7 +39,7 @@ const OPERATOR_LEVEL: u32 = 4;
 const FOUNDER_LEVEL: u32 = 3;
 
 /// What each level brings, in one sentence.
-pub const FEATURE_LEVELS: [(u32, &str); 4] = [
+pub const FEATURE_LEVELS: [(u32, &str); 5] = [
     (FIRST_FEATURE_LEVEL, "everything up to release 0.1"),
     (
         2,
@@ -55,6 +56,11 @@ pub const FEATURE_LEVELS: [(u32, &str); 4] = [
         "users count once, for the arm of their first exposure; sticky assignment; automatic promotion; experiment \
          summaries, usage counts and models; confirmation of clock jumps",
     ),
+    (
+        5,
+        "verdicts rest on users whose attribution window is complete; each experiment has its own salt; manual weights and \
+         resumes start a new phase; drafts can be edited and discarded",
+    ),
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
@@ -64,6 +70,11 @@ fn needed(kind: &C) -> u32 {
             if create.token.iter().flat_map(Token::roles).any(|role| role == Role::Browser) =>
         {
             crate::BATCH_ID_LEVEL
+        }
+        C::UpdateExperiment(_) | C::DiscardExperiment(_) => PHASES_LEVEL,
+        C::SetAllocation(set) if set.new_users_only => PHASES_LEVEL,
+        C::SetMetric(set) if set.metric.as_ref().is_some_and(|metric| metric.whole_experiment_window) => {
+            PHASES_LEVEL
         }
         C::RevokeLastToken(_) | C::ConfirmTime(_) => OPERATOR_LEVEL,
         C::ChangeCampaign(_) => STORE_LEVEL,

@@ -151,8 +151,11 @@ impl State {
         if !matches!(record.state(), Phase::Running | Phase::Paused) {
             return None;
         }
-        let definition = record.definition.as_ref()?;
+        let (definition, optimizer) = (record.definition.as_ref()?, record.optimizer.as_ref());
         Some(Allocation {
+            salt: optimizer.map(|own| own.salt.clone()).unwrap_or_default(),
+            reserved_salt: optimizer.map(|own| own.reserved_salt.clone()).unwrap_or_default(),
+            reserved_buckets: optimizer.map_or(0, |own| own.reserved_buckets),
             generation: record.generations.len() as u32,
             allocation_version: record.allocation_version,
             runs: record.runs.clone(),

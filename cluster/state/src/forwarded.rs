@@ -69,6 +69,8 @@ const fn is_a_callers(kind: &C) -> bool {
         | C::SetHoldout(_)
         | C::DeleteHoldout(_)
         | C::CreateExperiment(_)
+        | C::UpdateExperiment(_)
+        | C::DiscardExperiment(_)
         | C::CreateSchedule(_)
         | C::CancelSchedule(_)
         | C::SetOversight(_)

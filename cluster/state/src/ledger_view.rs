@@ -105,8 +105,9 @@ impl State {
     /// Whether an experiment, a waiting outcome, a sample or a segment's list holds the unit.
     #[must_use]
     pub fn holds_unit(&self, unit: u64) -> bool {
-        self.ledgers.values().any(|ledger| ledger.row(unit).is_some() || ledger.sample.holds(unit))
-            || self.waiting.held().any(|held| held.unit == unit)
+        self.ledgers.values().any(|ledger| {
+            ledger.row(unit).is_some() || ledger.sample.holds(unit) || ledger.previous_arms.holds(unit)
+        }) || self.waiting.held().any(|held| held.unit == unit)
             || self.segment_units.values().any(|list| list.changed(&[], &[unit]).removed > 0)
     }
 

@@ -46,6 +46,9 @@ fn message(record: &MetricRecord) -> Metric {
 
 /// In whole minutes.
 pub fn window_minutes(metric: &Metric) -> u32 {
+    if metric.whole_experiment_window {
+        return crate::ledger::MAX_MINUTE;
+    }
     let seconds = if metric.attribution_window_seconds == 0 {
         DEFAULT_WINDOW_SECONDS
     } else {

@@ -1,11 +1,13 @@
-//! The experiment rules of feature level 4: defaults, cohort boundaries and the conditions for an automatic promotion.
+//! The experiment rules of feature levels 4 and 5: defaults, cohort boundaries and the conditions for an automatic promotion.
 //!
 //! An experiment keeps the rules it started with, so raising the level never changes how a running one counts.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, OptimizerRecord, Refusal};
 use featureops_proto::v1::experiment::Policy;
-use featureops_proto::v1::{AutonomyLevel, Confirmation, Experiment, Guardrail, OptimizerInputs, Role};
+use featureops_proto::v1::{
+    AutonomyLevel, Confirmation, Experiment, FollowUpInputs, Guardrail, OptimizerInputs, Role,
+};
 use prost::Message as _;
 
 use crate::State;
@@ -17,6 +19,11 @@ use crate::state::{Frozen, key};
 /// The feature level that brings these rules.
 pub const LEVEL: u32 = 4;
 const RULES_VERSION: u32 = 2;
+/// The feature level that adds salts, phases and verdicts on complete windows.
+pub const PHASES_LEVEL: u32 = 5;
+const PHASES_RULES_VERSION: u32 = 3;
+/// The default minimum duration. Only an explicit one below it shortens follow-up.
+const WEEK_SECONDS: i64 = 7 * DAY_SECONDS;
 const DEFAULT_CONTROL_FLOOR: u32 = 500;
 const DAY_SECONDS: i64 = 86_400;
 const MIN_CONFIRMATION_MS: i64 = 5_000;
@@ -38,13 +45,56 @@ pub enum Cause<'a> {
 
 /// Whether the experiment follows these rules.
 pub fn applies(record: &ExperimentRecord) -> bool {
-    record.definition.as_ref().is_some_and(|definition| definition.rules_version == RULES_VERSION)
+    record.definition.as_ref().is_some_and(|definition| definition.rules_version >= RULES_VERSION)
+}
+
+/// Whether the experiment also follows the rules of [`PHASES_LEVEL`].
+pub fn has_phases(record: &ExperimentRecord) -> bool {
+    record.definition.as_ref().is_some_and(|definition| definition.rules_version >= PHASES_RULES_VERSION)
+}
+
+/// Whether enrolled users keep their arm when the weights change.
+pub fn is_sticky(record: &ExperimentRecord) -> bool {
+    let bandit = |definition: &Experiment| definition.policy() == Policy::Thompson && !definition.no_sticky;
+    record.definition.as_ref().is_some_and(bandit) || record.optimizer.as_ref().is_some_and(|own| own.sticky)
+}
+
+/// When a stop, a promotion or a trip ended follow-up.
+pub fn follow_up_end_ms(record: &ExperimentRecord) -> Option<i64> {
+    let closed_ms = record.generations.last()?.closed_ms;
+    (closed_ms != 0 && has_phases(record)).then_some(closed_ms)
+}
+
+fn follow_up_limit_seconds(record: &ExperimentRecord) -> Option<i64> {
+    record.definition.as_ref()?.min_duration_seconds.filter(|seconds| *seconds < WEEK_SECONDS)
+}
+
+/// A cohort counts for a verdict only as a whole, so it must be short compared with the follow-up. The result divides an hour.
+pub fn cohort_minutes(record: &ExperimentRecord) -> u32 {
+    let window = record.optimizer.as_ref().map(|own| i64::from(own.window_minutes)).filter(|own| *own > 0);
+    let limit = follow_up_limit_seconds(record).map_or(i64::MAX, |seconds| seconds / 60);
+    match window.map(|window| window.min(limit)) {
+        None | Some(0) => 60,
+        Some(follow_up) => [60, 20, 5].into_iter().find(|own| i64::from(*own) * 8 <= follow_up).unwrap_or(1),
+    }
+}
+
+/// What the experiment's buckets are hashed with. It differs by experiment and by generation.
+pub fn new_salt(record: &ExperimentRecord) -> String {
+    let source = format!("{}/{}/{}", record.environment, record.experiment, record.number);
+    let hash = xxhash_rust::xxh3::xxh3_64_with_seed(source.as_bytes(), record.generations.len() as u64);
+    format!("experiment:{hash:016x}:")
+}
+
+/// When the current phase began. Without phases, when the experiment did.
+pub fn phase_start_ms(record: &ExperimentRecord) -> i64 {
+    record.generations.last().filter(|_| has_phases(record)).map_or(record.start_ms, |last| last.opened_ms)
 }
 
 /// The least traffic that a policy leaves on control, in basis points. The default does not bind people.
 #[must_use]
 pub fn control_floor(definition: &Experiment) -> u32 {
-    let bandit = definition.rules_version == RULES_VERSION && definition.policy() == Policy::Thompson;
+    let bandit = definition.rules_version >= RULES_VERSION && definition.policy() == Policy::Thompson;
     match definition.control_floor_basis_points {
         0 if bandit && !definition.no_control_floor => DEFAULT_CONTROL_FLOOR,
         stated => stated,
@@ -54,13 +104,13 @@ pub fn control_floor(definition: &Experiment) -> u32 {
 /// Time from the start to the earliest automatic promotion.
 #[must_use]
 pub fn min_duration_seconds(definition: &Experiment) -> i64 {
-    definition.min_duration_seconds.unwrap_or(7 * DAY_SECONDS)
+    definition.min_duration_seconds.unwrap_or(WEEK_SECONDS)
 }
 
 /// The earliest promotion, and the length of a confirmation phase.
 fn schedule(record: &ExperimentRecord) -> (i64, i64) {
     let duration_ms = record.definition.as_ref().map_or(0, min_duration_seconds).saturating_mul(1_000);
-    (record.start_ms.saturating_add(duration_ms), (duration_ms / 7).max(MIN_CONFIRMATION_MS))
+    (phase_start_ms(record).saturating_add(duration_ms), (duration_ms / 7).max(MIN_CONFIRMATION_MS))
 }
 
 impl State {
@@ -89,7 +139,28 @@ impl State {
                 "0 to 31622400 (366 days)",
             );
         }
-        Ok(Experiment { rules_version: RULES_VERSION, ..given })
+        Ok(Experiment { rules_version: self.rules_version(), ..given })
+    }
+
+    /// The `rules_version` of an experiment that starts now.
+    #[must_use]
+    pub fn rules_version(&self) -> u32 {
+        match self.feature_level() {
+            PHASES_LEVEL.. => PHASES_RULES_VERSION,
+            LEVEL.. => RULES_VERSION,
+            _ => 0,
+        }
+    }
+
+    /// The longest window among the primary metric's parts, in minutes; 0 if one is as long as the experiment.
+    fn primary_window(&self, number: u32) -> Option<u32> {
+        let record = self.experiments.get(&number)?;
+        let primary = record.metrics.first()?;
+        let slots = [primary.slot, primary.denominator_slot].map(|slot| record.slots.get(slot as usize));
+        let parts =
+            slots.into_iter().filter_map(|slot| self.metric_by_number(slot?.metric)?.definition.as_ref());
+        let longest = parts.map(crate::metrics::window_minutes).max()?;
+        Some(if longest == crate::ledger::MAX_MINUTE { 0 } else { longest })
     }
 
     /// Puts an experiment that has just started under these rules, if the level allows.
@@ -98,16 +169,21 @@ impl State {
             return;
         }
         let arms_digest = self.arms_digest(number).unwrap_or(0);
+        let (rules_version, window_minutes) =
+            (self.rules_version(), self.primary_window(number).unwrap_or(0));
         let Some(record) = self.experiment_mut(number) else { return };
         let Some(definition) = &mut record.definition else { return };
-        definition.rules_version = RULES_VERSION;
+        definition.rules_version = rules_version;
         // Only a minimum that was asked for delays a trip on gross harm.
         let guardrails = record.metrics.iter_mut().filter(|metric| metric.role() == Role::Guardrail);
         for metric in guardrails {
             let guardrail = definition.guardrails.iter().find(|guardrail| guardrail.metric == metric.metric);
             metric.minimum_units = guardrail.map_or(0, |guardrail| guardrail.minimum_units);
         }
-        record.optimizer = Some(OptimizerRecord { arms_digest, ..OptimizerRecord::default() });
+        let (salt, window_minutes) =
+            if has_phases(record) { (new_salt(record), window_minutes) } else { (String::new(), 0) };
+        record.optimizer =
+            Some(OptimizerRecord { arms_digest, salt, window_minutes, ..OptimizerRecord::default() });
         if let Some(record) = self.experiments.get(&number)
             && let Some(mut ledger) = self.ledgers.remove(&number)
         {
@@ -194,12 +270,14 @@ impl State {
         })
     }
 
-    /// Whether the owner should look although no event arrived: a paced reallocation or a promotion may have come due.
+    /// Whether the owner should look although no event arrived: a paced reallocation or a promotion may have come due,
+    /// or more users may have completed their window.
     pub(crate) fn review_is_due(&self, record: &ExperimentRecord, before_ms: i64) -> bool {
         let Some(optimizer) = &record.optimizer else { return false };
         before_ms / REVIEW_MS != self.clock.now_ms() / REVIEW_MS
             && (before_ms < optimizer.last_reallocation_ms.saturating_add(2 * REVIEW_MS)
                 || record.definition.as_ref().is_some_and(crate::policies::is_contextual)
+                || (has_phases(record) && before_ms / 60_000 != self.clock.now_ms() / 60_000)
                 || self.auto_promotes(record))
     }
 
@@ -223,6 +301,12 @@ impl State {
             holdout: optimizer.holdout,
             tripped_variant: optimizer.tripped_variant.clone(),
             last_reallocation_ms: optimizer.last_reallocation_ms,
+            follow_up: has_phases(record).then(|| FollowUpInputs {
+                window_minutes: optimizer.window_minutes,
+                limit_seconds: follow_up_limit_seconds(record),
+                end_ms: follow_up_end_ms(record).unwrap_or(0),
+                counts: frozen.counts.clone(),
+            }),
         })
     }
 }

@@ -19,6 +19,7 @@ use featureops_proto::v1::SampleRatio;
 
 use crate::State;
 use crate::allocation::weights_of;
+use crate::optimizer::has_phases;
 
 /// Whole minutes after that of a change in which its weights may not have reached everybody.
 const SETTLING_MINUTES: u32 = 1;
@@ -65,8 +66,10 @@ impl State {
         let first = record.sample_ratio.is_none();
         // Until the first change every unit of the first generation came under the same weights, and none in a second arm.
         // What changed before this was counted has no sums to begin with: it begins now.
-        let units = if first && record.allocation_version <= 1 && record.generations.len() <= 1 {
-            self.ledgers.get(&number).map(|ledger| ledger.strata.units(1, weights.len())).unwrap_or_default()
+        let generation = record.generations.len() as u8;
+        let units = if first && record.allocation_version <= 1 && (generation <= 1 || has_phases(record)) {
+            let ledger = self.ledgers.get(&number);
+            ledger.map(|ledger| ledger.strata.units(generation, weights.len())).unwrap_or_default()
         } else {
             record.units_since_allocation.clone()
         };
@@ -82,7 +85,8 @@ impl State {
         let now_ms = self.clock.now_ms();
         let Some(record) = self.experiment_mut(number) else { return };
         if record.generations.len() > 1 {
-            record.sample_ratio = Some(SampleRatio::default());
+            // A phase starts with an empty ledger, like the first generation.
+            record.sample_ratio = (!has_phases(record)).then(SampleRatio::default);
             record.units_since_allocation.clear();
             record.shares_since_ms = now_ms;
         }

@@ -216,7 +216,9 @@ impl State {
         }
         for experiment in records::<ExperimentRecord>(find("experiments")?)? {
             let id = key(&experiment.environment, &experiment.experiment);
-            state.experiment_numbers.insert(id, experiment.number);
+            if !experiment.discarded {
+                state.experiment_numbers.insert(id, experiment.number);
+            }
             state.experiments.insert(experiment.number, Arc::new(experiment));
         }
         for oversight in records::<OversightRecord>(find("oversight")?)? {

@@ -74,6 +74,8 @@ pub struct Frozen {
     pub recent_harm: Vec<featureops_proto::v1::HarmCount>,
     /// Young cohorts of the primary metric are still converting.
     pub delayed_outcomes: bool,
+    /// Counters for data-quality checks.
+    pub counts: Option<featureops_proto::v1::EventCounts>,
 }
 
 /// The replicated state.

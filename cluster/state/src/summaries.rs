@@ -81,7 +81,7 @@ impl State {
 
     /// Rebuilds the index after a restore.
     pub(crate) fn index_unarchived(&mut self) {
-        let records = self.experiments.values();
+        let records = self.experiments.values().filter(|record| !record.discarded);
         let unarchived = records.filter(|record| !self.is_archived(&record.environment, &record.experiment));
         self.unarchived = unarchived.map(|record| record.number).collect();
     }

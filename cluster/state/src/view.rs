@@ -1,8 +1,9 @@
 //! What owners and readers see of an experiment.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use featureops_proto::log::ExperimentRecord;
+use featureops_proto::log::{ExperimentRecord, PhaseRecord};
 use featureops_proto::v1::{
     ArmInput, AuditRecord, AutonomyLevel, AutonomyLevels, DecisionInputs, Experiment, MetricInput, Stratum,
     Verdict, VerifyAuditResponse,
@@ -177,6 +178,37 @@ impl State {
         }
     }
 
+    /// The ledger's moments as a freeze would take them now.
+    pub(crate) fn moments_now(&self, record: &ExperimentRecord, ledger: &Ledger) -> Frozen {
+        Frozen {
+            position: self.position,
+            log_time_ms: self.clock.now_ms(),
+            strata: Arc::clone(&ledger.strata),
+            marked: ledger.marks.settled(),
+            recent_harm: ledger.monitor.counts(),
+            delayed_outcomes: ledger.has_delayed_outcomes(&record.metrics, self.clock.minute()),
+            crossed: ledger.crossed + ledger.switched,
+            counts: ledger.counts.clone(),
+            lost: ledger.lost,
+            rows: ledger.rows,
+            sample_ratio: crate::shares::sample_ratio(record),
+            kept: ledger.kept,
+            thinned: ledger.thinned,
+        }
+    }
+
+    /// The experiment's earlier phases, oldest first.
+    #[must_use]
+    pub fn earlier_phases(&self, number: u32) -> Arc<Vec<PhaseRecord>> {
+        self.ledgers.get(&number).map(|ledger| Arc::clone(&ledger.phases)).unwrap_or_default()
+    }
+
+    /// Users of the current phase who had another arm in the previous one. For large experiments it is an estimate.
+    #[must_use]
+    pub fn moved_users(&self, number: u32) -> u64 {
+        self.ledgers.get(&number).map_or(0, Ledger::moved_users)
+    }
+
     /// The committed state of an experiment.
     #[must_use]
     pub fn experiment_view(&self, environment: &str, experiment: &str) -> Option<ExperimentView> {
@@ -186,20 +218,7 @@ impl State {
         let held = self.flags.get(&flag);
         let empty = Ledger::new(0, crate::experiments::shape_of(record));
         let ledger = self.ledgers.get(&record.number).unwrap_or(&empty);
-        let now = Frozen {
-            position: self.position,
-            log_time_ms: self.clock.now_ms(),
-            strata: std::sync::Arc::clone(&ledger.strata),
-            marked: ledger.marks.settled(),
-            recent_harm: ledger.monitor.counts(),
-            delayed_outcomes: ledger.has_delayed_outcomes(&record.metrics, self.clock.minute()),
-            crossed: ledger.crossed + ledger.switched,
-            lost: ledger.lost,
-            rows: ledger.rows,
-            sample_ratio: crate::shares::sample_ratio(record),
-            kept: ledger.kept,
-            thinned: ledger.thinned,
-        };
+        let now = self.moments_now(record, ledger);
         let last_decision = self.decisions.get(record.last_decision).map(|(_, d)| d.name.clone());
         Some(ExperimentView {
             experiment: self.experiment_message(record),

@@ -18,7 +18,7 @@ use super::tester::{Answer, Scaled, Tester};
 use super::{Method, Options};
 use crate::InputError;
 use crate::input::{Layout, Read};
-use crate::lift::{PRECISE_BASELINE, Variances, reconcile};
+use crate::lift::{PRECISE_BASELINE, Variances, bounded_below, reconcile};
 use crate::quantiles::{self, Cap};
 
 /// A guardrail's question: is the arm worse by less than the margin?
@@ -238,8 +238,12 @@ impl<'a> Comparer<'a, '_> {
             Variances { treatment: own_variance, baseline: Some(plain.0.variance(0.0) / plain.0.units()) };
         let (relative, absolute) =
             if exact { (relative, absolute) } else { reconcile((relative, absolute), variances) };
-        let (relative, absolute) =
-            (relative.map(|own| own.judged(metric)), absolute.map(|own| own.judged(metric)));
+        let non_negative =
+            !control.has_negative() && !treatment.has_negative() && mean(&plain.0).min(mean(&plain.1)) >= 0.0;
+        let (relative, absolute) = (
+            relative.map(|own| bounded_below(own.judged(metric), non_negative)),
+            absolute.map(|own| own.judged(metric)),
+        );
         let found = relative.as_ref().ok();
         let units = plain.0.units().min(plain.1.units());
         Ok(Line {

@@ -35,6 +35,17 @@ pub fn reconcile((relative, absolute): Answer, variances: Variances) -> Answer {
     (relative, absolute)
 }
 
+/// A metric without negative values cannot fall by more than 100%.
+pub fn bounded_below(mut lift: Scaled, non_negative: bool) -> Scaled {
+    if non_negative {
+        lift.test.lower = lift.test.lower.max(-1.0).min(lift.test.upper);
+        if let Some(belief) = &mut lift.belief {
+            belief.lower = belief.lower.max(-1.0).min(belief.upper);
+        }
+    }
+    lift
+}
+
 /// The covariance of the difference with |control mean|, and that mean's variance, over its square.
 fn control_variances(lift: &Scaled, difference: &Scaled, variances: Variances) -> (f64, f64) {
     let (lift, difference) = (lift.effect, difference.effect);

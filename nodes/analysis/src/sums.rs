@@ -18,6 +18,7 @@ pub struct Cell {
     /// Values as they came, where an exact test needs them.
     in_order: Option<Vec<f64>>,
     nonzero: u64,
+    has_negative: bool,
     /// By covariate. Empty until one is missing.
     gaps: Vec<Gap>,
 }
@@ -51,7 +52,14 @@ impl Cell {
             .kind
             .needs_order()
             .then(|| Sketch::new(BUCKETS.get(usize::from(segment)).copied().unwrap_or(2)));
-        Self { sums, sketch, in_order: metric.range.map(|_| Vec::new()), nonzero: 0, gaps: Vec::new() }
+        Self {
+            sums,
+            sketch,
+            in_order: metric.range.map(|_| Vec::new()),
+            nonzero: 0,
+            has_negative: false,
+            gaps: Vec::new(),
+        }
     }
 
     /// Adds a unit: its value, of which `shift` is left out of the sums, and the numbers beside it as words.
@@ -64,6 +72,7 @@ impl Cell {
             values.push(value);
         }
         self.nonzero += u64::from(value != 0.0);
+        self.has_negative |= value < 0.0;
         let value = value - shift;
         if !self.sums.sums.is_empty() && beside.iter().any(|word| f64::from_bits(*word).is_nan()) {
             self.add_gaps(value, beside);
@@ -121,6 +130,10 @@ impl Cell {
     #[must_use]
     pub const fn nonzero(&self) -> u64 {
         self.nonzero
+    }
+
+    pub(crate) const fn has_negative(&self) -> bool {
+        self.has_negative
     }
 
     /// A covariate by itself.
@@ -232,6 +245,7 @@ pub fn add_column(sums: &mut [Sums], metric: usize, shift: f64, arms: &[u64], va
         let value = f64::from_bits(*value);
         if let Some(cell) = cells.get_mut(*arm as usize).filter(|_| !value.is_nan()) {
             cell.nonzero += u64::from(value != 0.0);
+            cell.has_negative |= value < 0.0;
             cell.sums.n += 1.0;
             cell.sums.sum += value - shift;
             cell.sums.sum_squares += (value - shift) * (value - shift);

@@ -164,6 +164,12 @@ impl Scenario {
             optimizer: Some(v1::OptimizerInputs {
                 bandit: self.settings.clone(),
                 policy_state: Some(v1::PolicyState::default()),
+                // These users convert at once, so they need no follow-up.
+                follow_up: Some(v1::FollowUpInputs {
+                    window_minutes: 1,
+                    limit_seconds: Some(0),
+                    ..Default::default()
+                }),
                 ..Default::default()
             }),
             ..Default::default()

@@ -91,12 +91,15 @@ pub enum ExperimentCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Set the traffic split manually. Starts a cool-down for automatic decisions.
+    /// Set the traffic split manually. Starts a new phase, and a cool-down for automatic decisions.
     SetAllocation {
         key: String,
         /// Each arm's share in percent or basis points, e.g. off=75% on=25%.
         #[arg(required = true, value_name = "ARM=SHARE")]
         shares: Vec<String>,
+        /// Let enrolled users keep their variant, and continue the current phase. In-process clients still move everyone.
+        #[arg(long)]
+        new_users_only: bool,
         #[command(flatten)]
         change: ChangeArgs,
     },
@@ -258,8 +261,8 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
         ExperimentCommand::LayerShare { key, share, change } => {
             layer::set_share(session, &key, share, change).await
         }
-        ExperimentCommand::SetAllocation { key, shares, change } => {
-            set_allocation(session, &key, &shares, change).await
+        ExperimentCommand::SetAllocation { key, shares, new_users_only, change } => {
+            set_allocation(session, &key, &shares, new_users_only, change).await
         }
     }
 }
@@ -572,6 +575,7 @@ async fn set_allocation(
     session: &Session,
     key: &str,
     shares: &[String],
+    new_users_only: bool,
     change: ChangeArgs,
 ) -> Result<(), Failure> {
     // The request wants weights in the order of the arms; people name the arms.
@@ -582,6 +586,7 @@ async fn set_allocation(
     let request = v1::SetAllocationRequest {
         name: experiment.name.clone(),
         weights_basis_points: weights,
+        new_users_only,
         request_id: id.clone(),
         validate_only: change.write.dry_run,
         etag: change.etag.unwrap_or_default(),

@@ -500,6 +500,7 @@ fn allocation(given: &v1::Allocation, variants: &[Variant], generation: Generati
         generation: given.generation,
         allocation_version: given.allocation_version,
         placement: Placement::of(given, generation)?,
+        salt: crate::salt::Salt::of(given)?,
         stretches: stretches.into(),
         arms: arms.into(),
         model: given.model.clone().map(Box::new),

@@ -98,6 +98,12 @@ pub fn evaluate_flag<'s>(
     walk(flag, context, Now::of(snapshot, now_ms), &mut Untraced)
 }
 
+/// The user's bucket in the flag's experiment, which may have its own salt. `None` without a targeting key.
+#[must_use]
+pub fn experiment_bucket(flag: &CompiledFlag, context: &Context<'_>) -> Option<u16> {
+    find_experiment_bucket(flag, context, &mut Untraced)
+}
+
 /// The user's bucket under a flag. `None` without a targeting key.
 #[must_use]
 pub fn flag_bucket(flag: &CompiledFlag, context: &Context<'_>) -> Option<u16> {
@@ -301,7 +307,7 @@ pub(crate) fn after_prerequisites<'s>(
             return evaluation;
         }
         if admits(allocation, context, trace)
-            && let Some(bucket) = find_bucket(flag, context, trace)
+            && let Some(bucket) = find_experiment_bucket(flag, context, trace)
             && let Some(arm) = target_of(&allocation.stretches, bucket)
         {
             let enrolled = context.sticky_arm(allocation.experiment, bucket);
@@ -427,13 +433,23 @@ fn find_bucket(flag: &CompiledFlag, context: &Context<'_>, trace: &mut impl Trac
     find_hash(flag, context, trace).map(spread)
 }
 
+fn find_experiment_bucket(flag: &CompiledFlag, context: &Context<'_>, trace: &mut impl Trace) -> Option<u16> {
+    let bucket = context.unit().map(|unit| flag.experiment_bucket(unit));
+    trace.step(|| bucket_step(bucket));
+    bucket
+}
+
+fn bucket_step(bucket: Option<u16>) -> featureops_proto::v1::ExplainStep {
+    match bucket {
+        Some(bucket) => step("bucket", format!("{bucket} of 10,000"), true),
+        None => step("bucket", "the context has no targetingKey, so there is no unit to assign", false),
+    }
+}
+
 /// The hash of the unit under the flag's key, told as the bucket it falls into.
 fn find_hash(flag: &CompiledFlag, context: &Context<'_>, trace: &mut impl Trace) -> Option<u32> {
     let hash = context.unit().map(|unit| flag.generation.hash_of_unit(flag.seed, unit));
-    trace.step(|| match hash {
-        Some(hash) => step("bucket", format!("{} of 10,000", spread(hash)), true),
-        None => step("bucket", "the context has no targetingKey, so there is no unit to assign", false),
-    });
+    trace.step(|| bucket_step(hash.map(spread)));
     hash
 }
 

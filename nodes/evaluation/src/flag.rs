@@ -120,6 +120,8 @@ pub(crate) struct Allocation {
     pub(crate) allocation_version: u32,
     /// Who may be in it; boxed, because most have all.
     pub(crate) placement: Option<Box<Placement>>,
+    /// Absent if the experiment uses the flag's own buckets.
+    pub(crate) salt: Option<Box<crate::salt::Salt>>,
     /// Stretches of buckets to arms.
     pub(crate) stretches: Box<[Stretch]>,
     pub(crate) arms: Box<[Arm]>,
@@ -134,6 +136,14 @@ pub(crate) struct Arm {
 }
 
 impl CompiledFlag {
+    /// The user's bucket in the flag's experiment, or under the flag's key if it has none.
+    pub(crate) fn experiment_bucket(&self, unit: &str) -> u16 {
+        match self.allocation.as_ref().and_then(|allocation| allocation.salt.as_ref()) {
+            Some(salt) => salt.bucket(self.generation, unit),
+            None => crate::bucket::bucket_after(self.generation, self.seed, unit),
+        }
+    }
+
     /// A flag whose committed definition does not compile: it answers GENERAL, and its version still counts.
     ///
     /// The write door refuses such a definition, so this is for one that another release let in.

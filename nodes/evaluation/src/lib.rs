@@ -31,6 +31,7 @@ mod prerequisite;
 mod ramp;
 mod receipt;
 mod refusal;
+mod salt;
 mod segment;
 mod size;
 mod snapshot;
@@ -41,7 +42,10 @@ mod unit;
 pub use bucket::{BUCKETS, bucket_of, bucket_of_version};
 pub use compile::{check, compile, warnings};
 pub use context::{Context, RECEIPT_ATTRIBUTE, TARGETING_KEY_ATTRIBUTE};
-pub use evaluate::{Assignment, Evaluation, evaluate, evaluate_all, evaluate_flag, flag_bucket, split_share};
+pub use evaluate::{
+    Assignment, Evaluation, evaluate, evaluate_all, evaluate_flag, experiment_bucket, flag_bucket,
+    split_share,
+};
 pub use explain::{Explanation, explain};
 pub use flag::CompiledFlag;
 pub use murmur::Murmur3;

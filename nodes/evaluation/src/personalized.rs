@@ -5,7 +5,7 @@
 use featureops_proto::v1::{self, ContextFeature, ContextModel, ContextRegression, ContextRule, ContextTest};
 use prost_types::{Value, value::Kind};
 
-use crate::bucket::{BUCKETS, bucket_after, target_of};
+use crate::bucket::{BUCKETS, target_of};
 use crate::context::Context;
 use crate::explain::{Trace, step};
 use crate::flag::{Allocation, CompiledFlag};
@@ -215,8 +215,7 @@ pub(crate) fn resolve(
             trace.step(|| step("sticky", "the user keeps the variant of their first exposure", true));
         }
         kept.unwrap_or_else(|| {
-            let bucket =
-                context.unit().map_or(0, |unit| u32::from(bucket_after(flag.generation, flag.seed, unit)));
+            let bucket = context.unit().map_or(0, |unit| u32::from(flag.experiment_bucket(unit)));
             let run = runs(allocation).find(|(_, start, length)| bucket < start + length);
             run.map_or(0, |(_, start, length)| choice.pick(variants, bucket - start, length))
         })
@@ -241,8 +240,7 @@ impl CompiledFlag {
         attributes: Attributes<'_, '_>,
     ) -> Option<(usize, u32)> {
         let allocation = self.allocation.as_ref()?;
-        let arm =
-            usize::from(target_of(&allocation.stretches, bucket_after(self.generation, self.seed, unit))?);
+        let arm = usize::from(target_of(&allocation.stretches, self.experiment_bucket(unit))?);
         let Some(model) = &allocation.model else {
             return Some((
                 served,

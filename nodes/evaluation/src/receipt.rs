@@ -207,6 +207,13 @@ impl Receipt {
         Ok(VerifiedReceipt(receipt))
     }
 
+    /// What a receipt says, without checking who it was issued to or by. Use it for diagnostics only.
+    #[must_use]
+    pub fn unverified(text: &[u8]) -> Option<Self> {
+        let (version, _, receipt) = Self::of_body(*decode(text)?.first_chunk::<BODY_BYTES>()?)?;
+        (version == VERSION).then_some(receipt)
+    }
+
     fn body(&self, key: &Key) -> Option<[u8; BODY_BYTES]> {
         let mut bits = u128::from(VERSION << 4 | key.id);
         for (value, width) in [

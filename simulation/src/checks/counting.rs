@@ -5,6 +5,9 @@
 //!
 //! A ledger that thinned has only units of the lower part of the hash space, with all that they ever did: the model looks at these
 //! units and no others. One that folded keeps what erased units had clicked before.
+//!
+//! Each event counts in exactly one phase, and a user once in each. An earlier phase is frozen: it keeps users that are erased
+//! or thinned out later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,13 +46,26 @@ fn status<'a>(seen: &'a Seen, experiment: &str) -> Vec<(u64, &'a v1::ExperimentS
 /// Parts that the hash space is divided into.
 const PARTS: u64 = 256;
 
-/// Whether what the status shows of a unit's experiment has the unit in it.
+/// Whether some phase has the unit in it.
 fn keeps(seen: &Seen, status: &v1::ExperimentStatus, unit: &str) -> bool {
-    if status.thinned_units == 0 && status.kept >= 1.0 {
-        return true;
-    }
-    let part = |hash: &u64| hash >> 56;
-    seen.hashes.get(unit).is_none_or(|hash| (part(hash) as f64) < status.kept * PARTS as f64)
+    is_within(seen, shares_kept(status).fold(0.0, f64::max), unit)
+}
+
+/// Whether every phase has the unit in it.
+fn always_keeps(seen: &Seen, status: &v1::ExperimentStatus, unit: &str) -> bool {
+    is_within(seen, shares_kept(status).fold(1.0, f64::min), unit)
+}
+
+fn shares_kept(status: &v1::ExperimentStatus) -> impl Iterator<Item = f64> {
+    status.earlier_phases.iter().map(|phase| phase.kept).chain([status.kept])
+}
+
+fn is_within(seen: &Seen, kept: f64, unit: &str) -> bool {
+    kept >= 1.0 || seen.hashes.get(unit).is_none_or(|hash| ((hash >> 56) as f64) < kept * PARTS as f64)
+}
+
+fn arms_of_all_phases(status: &v1::ExperimentStatus) -> impl Iterator<Item = &v1::ArmStatus> {
+    status.earlier_phases.iter().flat_map(|phase| &phase.arms).chain(&status.arms)
 }
 
 /// E1: clicks, of which every counted event adds one.
@@ -83,12 +99,13 @@ pub fn events(plan: &Plan, seen: &Seen) -> Finding {
             (of_erased().count(), of_erased().filter(|click| seen.unsure.contains(&click.unit)).count());
         for (machine, status) in status(seen, experiment) {
             let kept = clicked.iter().filter(|(unit, _)| keeps(seen, status, unit));
-            let (least, most) = kept.fold((0_u64, 0_u64), |(least, most), (_, counts)| {
-                (least.saturating_add(counts.0), most.saturating_add(counts.1))
+            let (least, most) = kept.fold((0_u64, 0_u64), |(least, most), (unit, counts)| {
+                let certain = if always_keeps(seen, status, unit) { counts.0 } else { 0 };
+                (least.saturating_add(certain), most.saturating_add(counts.1))
             });
-            let stays = if status.folded { erased } else { held };
+            let stays = if status.folded || !status.earlier_phases.is_empty() { erased } else { held };
             let most = most.saturating_add(stays as u64);
-            let totals = status.arms.iter().flat_map(|arm| &arm.metrics);
+            let totals = arms_of_all_phases(status).flat_map(|arm| &arm.metrics);
             let of = totals.filter(|total| total.metric.ends_with(&metric));
             let shown: f64 = of.map(|total| total.total).sum();
             let holds = shown >= least as f64 && shown <= most as f64;
@@ -116,12 +133,14 @@ pub fn units(_: &Plan, seen: &Seen) -> Finding {
     for experiment in EXPERIMENTS {
         for (machine, status) in status(seen, experiment) {
             let counted = counted.get(experiment).into_iter().flatten();
-            let least = counted.filter(|unit| keeps(seen, status, unit)).count();
+            let least = counted.filter(|unit| always_keeps(seen, status, unit)).count();
             let asked = seen.asked.iter().filter(|(flag, _)| flag == experiment);
             let most = asked.filter(|(_, unit)| keeps(seen, status, unit)).count();
             // A row is a unit; an arm's units are those it was ever counted in.
             let rows = usize::try_from(status.rows).unwrap_or(usize::MAX);
-            finding.case((least..=most).contains(&rows), || {
+            let enrollments: u64 = arms_of_all_phases(status).map(|arm| arm.units).sum();
+            let ever = if status.earlier_phases.is_empty() { rows } else { enrollments as usize };
+            finding.case(least <= ever && rows <= most, || {
                 format!("machine {machine} {experiment}: holds {rows} units, not {least} to {most}")
             });
             let by_arm: u64 = status.arms.iter().map(|arm| arm.units).sum();

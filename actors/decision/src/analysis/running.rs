@@ -47,6 +47,10 @@ pub fn comparisons(
     metric: &v1::MetricInput,
 ) -> Result<Vec<Comparison>, InputError> {
     let Both { plain, adjusted: with } = both(inputs, metric, Scope::Everything)?;
+    let is_control_zero = plain.strata.iter().filter_map(|cells| cells.first()).all(|cell| cell.mean == 0.0);
+    // Adjusting for cohorts is additive, so a mean near the end of its range can pass it.
+    let least = if crate::quality::is_non_negative(inputs, metric) { 0.0 } else { f64::NEG_INFINITY };
+    let most = if plain.proportion { 1.0 } else { f64::INFINITY };
     let plain = adjust(&plain)?;
     let with = match with {
         Some((table, _)) => adjust(&table)?,
@@ -60,8 +64,9 @@ pub fn comparisons(
         let of = |adjusted: Option<&Adjusted>, arm: usize| {
             adjusted
                 .and_then(|adjusted| adjusted.arms.get(arm))
-                .map_or((0.0, 0.0), |arm| (arm.units, arm.mean))
+                .map_or((0.0, 0.0), |arm| (arm.units, arm.mean.clamp(least, most)))
         };
+        let has_baseline = !is_control_zero && of(plain.as_ref(), 0).1 != 0.0;
         let scaled = |scale| match used.zip(plain.as_ref()) {
             Some((adjusted, plain)) => effect_of(adjusted, plain, arm, scale, steady),
             None => Err(Undefined::ZeroNegativeVariance),
@@ -72,7 +77,8 @@ pub fn comparisons(
             units: (of(used, 0).0, of(used, arm).0),
             means: (of(plain.as_ref(), 0).1, of(plain.as_ref(), arm).1),
             own_variance: used.map_or(f64::INFINITY, |adjusted| own_variance(adjusted, arm)),
-            relative: scaled(Scale::Relative),
+            relative: scaled(Scale::Relative)
+                .and_then(|lift| has_baseline.then_some(lift).ok_or(Undefined::BaselineVariationZero)),
             absolute: scaled(Scale::Absolute),
             unadjusted: unadjusted
                 .and_then(|plain| effect_of(plain, plain, arm, Scale::Relative, steady).ok()),

@@ -15,6 +15,7 @@ use crate::best::{Posterior, probability_best};
 use crate::confidence::{one_sided_evidence, planned_for_pair, ratio};
 use crate::contrast::adjust;
 use crate::error::InputError;
+use crate::follow_up;
 use crate::moments::{Cell, Scope, Table, metric_of, table};
 use crate::number::number;
 use crate::record::{self, sentence};
@@ -33,6 +34,11 @@ const DRIFT_Z: f64 = 2.5;
 /// With delayed outcomes this test is the only one for drift, and young cohorts give it less to go on.
 const DRIFT_Z_DELAYED: f64 = 2.0;
 const DRIFT_USERS_MIN: f64 = 30.0;
+/// From `rules_version` 3: the z at which a change of the best arm is as likely as none. The test is repeated at every look
+/// and for every window, so a fixed threshold of 2 or 2.5 is passed by chance in most experiments.
+const DRIFT_EVEN_Z: f64 = 3.4;
+/// From `rules_version` 3: conversions that the arms need together before traffic moves.
+const EVENTS_MIN: f64 = 20.0;
 /// A minute has room for 32 cohorts. From this many on, reallocations slow down.
 const FAST_COHORTS: u32 = 12;
 const SLOW_PACE_MS: i64 = 3_000;
@@ -85,8 +91,8 @@ fn reversal(earlier: &[Estimate], later: &[Estimate]) -> Option<f64> {
         .then(|| (scale * (a.mean - b.mean) + c.mean - d.mean) / error)
 }
 
-/// The first cohort after the best arm changed; 0 if it has not.
-fn change_point(table: &Table, sign: f64, delayed: bool) -> Result<usize, InputError> {
+/// The clearest change of the best arm with a z above `least`: that z, and the first cohort after it. Cohort 0 if there is none.
+fn change_point(table: &Table, sign: f64, least: f64) -> Result<(f64, usize), InputError> {
     let mut total = 0.0;
     let cumulative: Vec<f64> = table
         .strata
@@ -97,7 +103,7 @@ fn change_point(table: &Table, sign: f64, delayed: bool) -> Result<usize, InputE
         })
         .collect();
     let of = |strata: &[Vec<Cell>]| estimates(&Table { strata: strata.to_vec(), ..*table }, sign);
-    let mut best = (if delayed { DRIFT_Z_DELAYED } else { DRIFT_Z }, 0);
+    let mut best = (least, 0);
     for window in WINDOWS {
         let at = cumulative.partition_point(|users| *users <= (1.0 - window) * total);
         let (earlier, later) = table.strata.split_at(at);
@@ -105,7 +111,7 @@ fn change_point(table: &Table, sign: f64, delayed: bool) -> Result<usize, InputE
             best = (z, at);
         }
     }
-    Ok(best.1)
+    Ok(best)
 }
 
 fn probability_best_among(arms: &[usize], all: &[Posterior], lower_is_better: bool) -> Option<Vec<f64>> {
@@ -122,14 +128,55 @@ fn probability_best_among(arms: &[usize], all: &[Posterior], lower_is_better: bo
 pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputError> {
     let metric = metric_of(inputs, v1::Role::Primary)?;
     let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
-    let mut table = table(inputs, metric, Scope::Learner)?;
+    let unbiased = follow_up::unbiased_cohorts(inputs);
+    let all = table(unbiased.as_deref().unwrap_or(inputs), metric, Scope::Learner)?;
     // Before the first event the prior alone would favor the arm with fewer users.
-    if table.strata.iter().flatten().all(|cell| cell.mean == 0.0) {
+    if all.strata.iter().flatten().all(|cell| cell.mean == 0.0) {
         return Ok(None);
     }
-    let delayed = inputs.optimizer.as_ref().is_some_and(|optimizer| optimizer.delayed_outcomes);
-    let dropped = change_point(&table, sign, delayed)?;
-    table.strata.drain(..dropped);
+    let delayed = unbiased.is_some() || inputs.optimizer.as_ref().is_some_and(|own| own.delayed_outcomes);
+    if follow_up::settings(inputs).is_none() {
+        let (_, dropped) = change_point(&all, sign, if delayed { DRIFT_Z_DELAYED } else { DRIFT_Z })?;
+        return beliefs_since(inputs, &all, dropped, delayed);
+    }
+    if primary_events(inputs, &all) < EVENTS_MIN {
+        return Ok(None);
+    }
+    let steady = beliefs_since(inputs, &all, 0, delayed)?;
+    let (z, dropped) = change_point(&all, sign, DRIFT_Z_DELAYED)?;
+    let recent = if dropped > 0 { beliefs_since(inputs, &all, dropped, delayed)? } else { None };
+    let (steady, recent) = match (steady, recent) {
+        (Some(steady), Some(recent)) => (steady, recent),
+        (steady, _) => return Ok(steady),
+    };
+    // Weak signs of a change give the challenger some more users, which soon shows whether they were right.
+    let changed = 1.0 / (1.0 + libm::exp((DRIFT_EVEN_Z * DRIFT_EVEN_Z - z * z) / 2.0));
+    let mixed =
+        steady.p_best.iter().zip(&recent.p_best).map(|(steady, recent)| steady + changed * (recent - steady));
+    let p_best: Vec<f64> = mixed.collect();
+    let leader = largest(p_best.iter().copied());
+    Ok(Some(Beliefs { p_best, leader, ..if changed > 0.5 { recent } else { steady } }))
+}
+
+fn primary_events(inputs: &v1::DecisionInputs, table: &Table) -> f64 {
+    let counted =
+        inputs.strata.iter().flat_map(|cohort| &cohort.arms).map(|cell| cell.primary_events as f64).sum();
+    if table.proportion {
+        return libm::round(table.strata.iter().flatten().map(|cell| cell.units * cell.mean).sum());
+    }
+    counted
+}
+
+/// The beliefs without the first `dropped` cohorts.
+fn beliefs_since(
+    inputs: &v1::DecisionInputs,
+    all: &Table,
+    dropped: usize,
+    delayed: bool,
+) -> Result<Option<Beliefs>, InputError> {
+    let metric = metric_of(inputs, v1::Role::Primary)?;
+    let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
+    let table = Table { strata: all.strata.get(dropped..).unwrap_or_default().to_vec(), ..*all };
     let Some(mut posteriors) = thompson::posteriors(&table, inputs.learner.as_ref())? else {
         return Ok(None);
     };

@@ -137,7 +137,7 @@ impl<'a> Evidence<'a> {
 
     pub(super) fn beliefs(&self) -> Result<&'a Beliefs, Hold> {
         let beliefs = self.assessment.beliefs.as_ref();
-        beliefs.ok_or_else(|| Hold("waiting for events of the primary metric".to_owned()))
+        beliefs.ok_or_else(|| Hold("waiting for more events of the primary metric".to_owned()))
     }
 
     /// The share of new users who are assigned at random.

@@ -108,7 +108,14 @@ fn confirm(
             timestamp(end_ms)
         )));
     }
-    let (users, z) = lead_among_new_users(inputs, candidate.arm)?;
+    let (mut users, mut z) = lead_among_new_users(inputs, candidate.arm)?;
+    // A winner that converts later never leads among the newest users. It can once they have had time to convert.
+    if let Some(complete) = crate::follow_up::unbiased_cohorts(inputs).filter(|_| z < CONFIRMING_Z) {
+        let (complete_users, complete_z) = lead_among_new_users(&complete, candidate.arm)?;
+        if complete_users >= USERS_MIN {
+            (users, z) = (complete_users, complete_z);
+        }
+    }
     let strong = candidate.ln_evidence >= assessment.ln_threshold + std::f64::consts::LN_10;
     let (agree, disagree) =
         if users >= USERS_MIN { (z >= CONFIRMING_Z, z < 0.0) } else { (false, z <= -CONFIRMING_Z) };
@@ -170,11 +177,14 @@ fn promote(
         alpha: libm::exp(-assessment.ln_threshold),
         units_min: USERS_MIN,
     };
-    let mut decision = record::promotion(inputs, &evidence)?;
+    let reading = crate::follow_up::reading(inputs)?;
+    let mut decision = record::promotion(reading.as_ref().map_or(inputs, |own| own.inputs()), &evidence)?;
+    decision.inputs = Some(inputs.clone());
     POLICY.clone_into(&mut decision.policy);
     let numbers =
         ["arm_mean", "control_mean", "ln_evidence", "p_best"].map(|number| format!("{number}.{name}"));
     decision.narrative = vec![sentence(winner.reason.clone(), &numbers.each_ref().map(String::as_str))];
+    decision.narrative.extend(reading.map(|reading| sentence(reading.text(), &[])));
     decision.narrative.extend(crate::covariates::story(inputs));
     decision.reason = format!("{name} won; promoting it needs approval");
     if let Some((users, z)) = confirmed {

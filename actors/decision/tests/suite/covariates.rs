@@ -69,6 +69,7 @@ impl Sums {
             cross: cross.collect(),
             clusters: if folded { clusters as u64 } else { 0 },
             units_squared: if folded { over(&|n, _| n * n) as u64 } else { 0 },
+            ..Default::default()
         }
     }
 }

@@ -75,6 +75,7 @@ fn moments() -> impl Strategy<Value = v1::ArmMoments> {
             cross: vec![v1::Int128::new(value * value * i128::from(squared))],
             clusters: if each == 0 { 0 } else { clusters },
             units_squared: squared,
+            ..Default::default()
         }
     });
     prop_oneof![1 => wild, 12 => sane, 6 => folded]

@@ -191,6 +191,7 @@ impl State {
                 arm.established = true;
             }
         }
+        self.reserve_holdout(environment, campaign, number);
         let cap = self.experiments.get(&number).map_or(0, |record| self.new_arm_cap(record));
         self.reallocate(number, first_runs(campaign, &round, cap, has_holdout_arm), Cause::Policy);
         self.change_flag(ctx, &flag, Change::Set, "");
@@ -201,6 +202,25 @@ impl State {
         campaign.rounds.push(CampaignRound { start_time: Some(timestamp(ctx.now_ms)), ..round });
         campaign.rounds.drain(..campaign.rounds.len().saturating_sub(MAX_ROUNDS));
         Ok(detail)
+    }
+
+    /// Each round randomizes afresh, except for the holdout, which keeps its users. A campaign that began without salts
+    /// continues without them for that reason.
+    fn reserve_holdout(&mut self, environment: &str, campaign: &Campaign, number: u32) {
+        let last =
+            campaign.rounds.last().and_then(|last| self.experiment_record(environment, &last.experiment));
+        let kept = last.and_then(|last| last.optimizer.as_ref()).map(|last| last.reserved_salt.clone());
+        let held = campaign.holdout_basis_points();
+        let Some(round) = self.optimizer_mut(number).filter(|round| held > 0 && !round.salt.is_empty())
+        else {
+            return;
+        };
+        round.reserved_salt = kept.unwrap_or_else(|| format!("holdout:{}", round.salt));
+        if round.reserved_salt.is_empty() {
+            round.salt.clear();
+        } else {
+            round.reserved_buckets = held;
+        }
     }
 
     /// The flag's definition with the round's variants, and without the campaign's oldest unused ones.

@@ -10,7 +10,6 @@ use super::{Context, Outcome, flag_changed, flag_name, refuse};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::{Change, parse};
-use crate::optimizer::Cause;
 use crate::oversight::default_levels;
 use crate::state::Key;
 
@@ -219,7 +218,7 @@ impl State {
         for number in later {
             self.resolve(ctx, number, Status::Reverted, &format!("with {}", decision.name), effects);
         }
-        self.reallocate(experiment, inverse.runs, Cause::Person);
+        self.reallocate_everyone(ctx, experiment, inverse.runs)?;
         self.revert_policy_state(experiment, decision);
         if let Some(record) = self.experiment_mut(experiment) {
             record.human_allocation_version = record.allocation_version;

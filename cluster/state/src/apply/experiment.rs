@@ -1,17 +1,14 @@
-//! Experiments: create, start, pause, stop.
-
-use std::sync::Arc;
+//! Experiments: start, pause, stop.
 
 use featureops_proto::log::{
-    CreateExperiment, ExperimentRecord, GenerationRecord, OwnerRecord, PairRecord, PauseExperiment, Refusal,
-    StartExperiment, StopExperiment,
+    ExperimentRecord, GenerationRecord, OwnerRecord, PauseExperiment, Refusal, StartExperiment,
+    StopExperiment,
 };
-use featureops_proto::v1::experiment::{Policy, State as Phase};
+use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::metric::LateRule;
-use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Experiment, LearnerRecord};
+use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Experiment};
 use featureops_proto::{Collection, ErrorCode};
 
-use super::experiment_definition::loosened;
 use super::{Context, Outcome, done, flag_changed, flag_name, refuse};
 use crate::State;
 use crate::allocation::{initial_weights, runs_of};
@@ -27,80 +24,9 @@ use crate::state::{Key, MAX_ROUTES, Route, key};
 /// Experiments that count a metric, ended ones whose window is open among them.
 const MAX_ENDED_ROUTES: usize = 512;
 /// Minutes before the start that a ledger's base lies: events may be that late.
-const BASE_MARGIN_MINUTES: u32 = 72 * 60 + 10;
+pub(super) const BASE_MARGIN_MINUTES: u32 = 72 * 60 + 10;
 
 impl State {
-    pub(super) fn create_experiment(
-        &mut self,
-        ctx: &Context,
-        c: &CreateExperiment,
-        effects: &mut Vec<Effect>,
-    ) -> Result<Outcome, Refusal> {
-        let Some(given) = &c.experiment else {
-            return refuse(ErrorCode::InvalidArgument, "experiment", "", "missing");
-        };
-        let id = parse(&given.name, Collection::Experiments)?;
-        if self.experiment_numbers.contains_key(&id) {
-            return refuse(ErrorCode::AlreadyExists, "experiment.name", &given.name, "choose another id");
-        }
-        if let Some(limit) = self.experiment_limit_reached() {
-            return refuse(ErrorCode::LimitReached, "experiment", &given.name, format!("{limit} are kept"));
-        }
-        let given = &self.with_bandit(&id, given)?;
-        self.check_definition(&id, given)?;
-        self.check_placement(&id.0, given)?;
-        loosened(given).map_or(Ok(()), |what| ctx.require_human(what))?;
-        self.check_control(ctx, &key(&id.0, &given.flag), given)?;
-        let (shape, metrics) = self.shape(&id, given)?;
-        let number = self.experiments.len() as u32 + 1;
-        let definition = Experiment {
-            policy: if given.policy() == Policy::Unspecified {
-                Policy::Thompson as i32
-            } else {
-                given.policy
-            },
-            seed: if given.seed == 0 { seed_of(&id, ctx.position) } else { given.seed },
-            planned_units: if given.planned_units == 0 { 20_000 } else { given.planned_units },
-            state: 0,
-            number: 0,
-            allocation: None,
-            create_time: None,
-            start_time: None,
-            end_time: None,
-            etag: String::new(),
-            cool_down_until: None,
-            ..self.definition_at_level(given)?
-        };
-        let record = ExperimentRecord {
-            environment: id.0.clone(),
-            experiment: id.1.clone(),
-            number,
-            definition: Some(definition),
-            state: Phase::Draft as i32,
-            learner: Some(LearnerRecord {
-                version: 1,
-                prior_alpha_millionths: 1_000_000,
-                prior_beta_millionths: 1_000_000,
-                discount_millionths: 1_000_000,
-                window_start_minute: 0,
-            }),
-            create_ms: ctx.now_ms,
-            version: 1,
-            slots: self.slot_records(&shape),
-            pairs: shape
-                .pairs
-                .iter()
-                .map(|(a, b)| PairRecord { numerator: *a as u32, denominator: *b as u32 })
-                .collect(),
-            metrics,
-            ..ExperimentRecord::default()
-        };
-        self.experiments.insert(number, Arc::new(record));
-        self.experiment_numbers.insert(id, number);
-        self.unarchived.insert(number);
-        Ok(self.experiment_done(number, effects))
-    }
-
     /// The experiment's number, by name.
     pub(super) fn named_experiment(&self, name: &str) -> Result<u32, Refusal> {
         let id = parse(name, Collection::Experiments)?;
@@ -374,7 +300,9 @@ impl State {
             variant.clone_into(&mut definition.shipped_variant);
         }
         record.version += 1;
-        if let Some(generation) = record.generations.last_mut() {
+        let has_phases = crate::optimizer::has_phases(record);
+        // A trip has ended follow-up already.
+        if let Some(generation) = record.generations.last_mut().filter(|g| g.closed_ms == 0 || !has_phases) {
             generation.closed_ms = now;
         }
         let slots: Vec<u32> = record.slots.iter().map(|slot| slot.metric).collect();
@@ -382,7 +310,7 @@ impl State {
         for metric in slots {
             let definition = self.metric_by_number(metric).and_then(|m| m.definition.as_ref());
             let until_end = definition.is_some_and(|m| m.late_rule() == LateRule::CountUntilEnd);
-            let window_ms = i64::from(definition.map_or(0, window_minutes)) * 60_000;
+            let window_ms = i64::from(definition.filter(|_| !has_phases).map_or(0, window_minutes)) * 60_000;
             // The last event that a unit's window holds may come as late as any other.
             let late_ms = definition.map_or(0, late_limit_ms);
             let until_ms =
@@ -452,9 +380,4 @@ impl State {
         let until = self.flags.get(flag)?.cool_down_until_ms.max(self.guard_hold_ms(flag));
         (until > now).then_some((ErrorCode::CoolDown, until))
     }
-}
-
-/// A seed that differs by experiment and is the same on every replica.
-fn seed_of(id: &Key, position: u64) -> u64 {
-    xxhash_rust::xxh3::xxh3_64_with_seed(format!("{}/{}", id.0, id.1).as_bytes(), position).max(1)
 }

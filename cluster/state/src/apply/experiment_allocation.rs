@@ -1,14 +1,14 @@
 //! Changes to a running experiment's allocation, and the bounds that they must keep.
 
 use featureops_proto::ErrorCode;
-use featureops_proto::log::{ExperimentRecord, GenerationRecord, Refusal, SetAllocation};
-use featureops_proto::v1::experiment::State as Phase;
+use featureops_proto::log::{ExperimentRecord, Refusal, SetAllocation};
+use featureops_proto::v1::experiment::{Policy, State as Phase};
 
 use super::{Context, Outcome, flag_changed, refuse};
 use crate::State;
 use crate::allocation::{BUCKETS, move_buckets};
 use crate::effect::Effect;
-use crate::experiments::{MAX_GENERATIONS, new_share};
+use crate::experiments::new_share;
 use crate::flags::Change;
 use crate::optimizer::Cause;
 
@@ -26,7 +26,15 @@ impl State {
             return refuse(ErrorCode::NotFound, "name", &c.name, "no such experiment");
         };
         let runs = self.bounded_move(record, &c.weights_basis_points)?;
-        self.reallocate(number, runs, Cause::Person);
+        if c.new_users_only {
+            check_can_be_sticky(record)?;
+            self.reallocate(number, runs, Cause::Policy);
+            if let Some(optimizer) = self.optimizer_mut(number) {
+                optimizer.sticky = true;
+            }
+        } else {
+            self.reallocate_everyone(ctx, number, runs)?;
+        }
         self.change_flag(ctx, &flag, Change::Other("set allocation"), "");
         self.overrule(ctx, &flag, effects);
         if let Some(record) = self.experiment_mut(number) {
@@ -35,7 +43,8 @@ impl State {
         }
         effects.push(flag_changed(&flag));
         let mut outcome = self.experiment_done(number, effects);
-        outcome.detail = format!("weights {:?}", c.weights_basis_points);
+        let scope = if c.new_users_only { " for new users" } else { "" };
+        outcome.detail = format!("weights {:?}{scope}", c.weights_basis_points);
         Ok(outcome)
     }
 
@@ -100,29 +109,17 @@ impl State {
             ledger.dirty = true;
         }
     }
+}
 
-    /// Opens the next generation.
-    pub(super) fn open_generation(&mut self, ctx: &Context, number: u32) -> Result<(), Refusal> {
-        let Some(record) = self.experiments.get(&number) else { return Ok(()) };
-        if record.generations.len() >= MAX_GENERATIONS {
-            let message =
-                format!("{MAX_GENERATIONS} generations are kept: stop this experiment and start a new one");
-            return refuse(ErrorCode::LimitReached, "experiment", &record.experiment, message);
+fn check_can_be_sticky(record: &ExperimentRecord) -> Result<(), Refusal> {
+    let problem = match &record.definition {
+        Some(definition) if definition.policy() == Policy::Ramp => {
+            "a ramp moves enrolled users at every step"
         }
-        if let Some(record) = self.experiment_mut(number) {
-            let opened =
-                GenerationRecord { opened_position: ctx.position, opened_ms: ctx.now_ms, closed_ms: 0 };
-            record.generations.push(opened);
-            record.allocation_version = 1;
-            record.human_allocation_version = 1;
-        }
-        self.open_shares(number);
-        self.ramp_begins_again(number);
-        self.allocation_changed(number, Cause::Generation);
-        if let Some(ledger) = self.ledgers.get_mut(&number) {
-            ledger.dirty = true;
-        }
-        self.frozen.remove(&number);
-        Ok(())
-    }
+        Some(definition) if definition.no_sticky => "the experiment was created with no_sticky",
+        _ if record.optimizer.is_none() => "the experiment started below feature level 4",
+        _ => return Ok(()),
+    };
+    let message = format!("{problem}, so its weights apply to everyone; leave this option out");
+    refuse(ErrorCode::WrongState, "new_users_only", true, message)
 }

@@ -15,6 +15,7 @@ use featureops_proto::v1::experiment::State as Phase;
 use crate::State;
 use crate::ledger::Exposed;
 use crate::metrics::{MAX_LATE_SECONDS, window_minutes};
+use crate::optimizer::{follow_up_end_ms, has_phases, phase_start_ms};
 use crate::producers::Admission;
 use crate::state::Route;
 
@@ -22,6 +23,16 @@ use crate::state::Route;
 pub const MAX_EVENTS: usize = 4_096;
 /// How far ahead of log time an event may lie, in minutes.
 const EARLY_MINUTES: u32 = 5;
+/// Log time is up to one tick behind the clocks that stamp events.
+const TICK_MS: i64 = 500;
+/// An exposure that an evaluation implies reaches the log well within this time.
+const EXPOSURE_DELAY_MS: i64 = 2_000;
+
+/// Whether an event that arrives after follow-up has ended also happened after it. One without its own time did.
+pub(super) fn is_after(fact: &OutcomeFact, end_ms: i64) -> bool {
+    fact.minute == 0
+        || i64::from(fact.minute) * 60_000 + i64::from(fact.millisecond) > end_ms.saturating_add(TICK_MS)
+}
 
 /// Of a batch's events, by their index.
 pub(super) type Verdicts = Vec<(u32, Verdict)>;
@@ -162,7 +173,12 @@ impl State {
         if fact.arm as usize >= arms {
             return Verdict::UnknownVariant;
         }
+        let is_later_phase =
+            self.ledgers.get(&fact.experiment).is_some_and(|ledger| !ledger.phases.is_empty());
+        let phase_minute = (phase_start_ms(record) / 60_000) as u32;
         match self.timed(fact.minute, MAX_LATE_SECONDS * 1_000) {
+            // It was served under the previous phase's weights, and that phase is frozen.
+            Ok(minute) if is_later_phase && minute < phase_minute && fact.generation == 0 => Verdict::Late,
             Ok(minute) => {
                 let told: Vec<Option<i64>> = fact.covariates.iter().map(|told| told.value).collect();
                 let (arm, generation) = (fact.arm as u8, current as u8);
@@ -228,11 +244,10 @@ impl State {
     /// An outcome joins what was running when it came, never what started while it waited: minutes cannot tell those apart,
     /// places in the log can.
     fn join_waiting(&mut self, number: u32, unit: u64) {
-        let Some(started) = self.experiments.get(&number).and_then(|record| record.generations.first())
-        else {
-            return;
-        };
-        let started = started.opened_position;
+        let Some(record) = self.experiments.get(&number) else { return };
+        let started = if has_phases(record) { record.generations.last() } else { record.generations.first() };
+        let Some(started) = started.map(|generation| generation.opened_position) else { return };
+        let mut ahead = 0;
         let mut waiting = std::mem::take(&mut self.waiting);
         waiting.meet(unit, |held| {
             if held.position < started {
@@ -246,9 +261,29 @@ impl State {
                 .metric_by_number(held.metric)
                 .and_then(|m| m.definition.as_ref())
                 .map_or(0, window_minutes);
-            self.attribute(route, held.unit, held.value, held.minute, window) == Verdict::Counted
+            let counted =
+                self.attribute(route, held.unit, held.value, held.minute, window) == Verdict::Counted;
+            ahead += u64::from(counted && self.clock.now_ms() - held.since_ms >= EXPOSURE_DELAY_MS);
+            counted
         });
         self.waiting = waiting;
+        if ahead > 0
+            && let Some(counts) = self.ledgers.get_mut(&number).and_then(|ledger| ledger.counts.as_mut())
+        {
+            counts.ahead_of_exposure += ahead;
+        }
+    }
+
+    /// Notes an outcome whose receipt was issued to another key, as happens when a visitor signs in.
+    pub(super) fn count_unmatched(&mut self, fact: &OutcomeFact) {
+        let Some(receipt) = &fact.unverified_receipt else { return };
+        let Some(record) = self.experiments.get(&receipt.experiment) else { return };
+        let is_current =
+            receipt.generation as usize == record.generations.len() && follow_up_end_ms(record).is_none();
+        let slot = record.slots.iter().position(|slot| slot.metric == fact.metric).filter(|_| is_current);
+        if let (Some(slot), Some(ledger)) = (slot, self.ledgers.get_mut(&receipt.experiment)) {
+            ledger.count_unmatched(fact.unit_hash, slot, receipt.arm);
+        }
     }
 
     /// An outcome whose receipt says which experiment and arm it belongs to: its event and window in minutes.
@@ -273,6 +308,16 @@ impl State {
         else {
             return self.counted(number, Verdict::ExpiredReceipt);
         };
+        if follow_up_end_ms(record).is_some_and(|end_ms| is_after(fact, end_ms)) {
+            return self.counted(number, Verdict::NotRunning);
+        }
+        if has_phases(record) && generation as usize != record.generations.len() {
+            // The receipt's phase is frozen. The event can only count for a user who has enrolled again.
+            return match self.ledgers.get(&number).and_then(|ledger| ledger.row(fact.unit_hash)) {
+                Some(_) => self.attribute(route, fact.unit_hash, fact.value, minute, window),
+                None => self.counted(number, Verdict::ExpiredReceipt),
+            };
+        }
         // For attribution a receipt stays valid until one window after its generation closed.
         let closed_minute = given_in.closed_ms / 60_000;
         if given_in.closed_ms != 0 && i64::from(minute) > closed_minute + i64::from(window) {

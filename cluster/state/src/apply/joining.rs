@@ -16,10 +16,11 @@ use std::collections::BTreeMap;
 use featureops_proto::log::{Batch, OutcomeFact};
 use featureops_proto::v1::Verdict;
 
-use super::ingest::Verdicts;
+use super::ingest::{Verdicts, is_after};
 use crate::State;
 use crate::ledger::{Event, Held};
 use crate::metrics::{late_limit_ms, window_minutes};
+use crate::optimizer::follow_up_end_ms;
 
 /// Experiments from which on it pays to take a run's outcomes in the order of the ledgers' tables.
 const SORTED_FROM: usize = 4;
@@ -156,6 +157,7 @@ impl State {
         }
         if fact.bad_receipt {
             self.count_unjoined(fact.metric, Verdict::BadReceipt);
+            self.count_unmatched(fact);
         }
         Next::Joins(Joining { batch, fact, minute, window })
     }
@@ -178,7 +180,7 @@ impl State {
         let mut events = Events::of(run, &metrics, plan.len() >= SORTED_FROM);
         let mut found = vec![Found::default(); run.len()];
         for (experiment, slots) in &plan {
-            self.join_one(*experiment, slots, &mut events, &mut found);
+            self.join_one(*experiment, slots, run, &mut events, &mut found);
         }
         for (joining, found) in run.drain(..).zip(found) {
             let fact = joining.fact;
@@ -201,6 +203,7 @@ impl State {
         &mut self,
         experiment: u32,
         slots: &[Option<usize>],
+        run: &[Joining<'_>],
         events: &mut Events,
         found: &mut [Found],
     ) {
@@ -214,6 +217,12 @@ impl State {
             }
         };
         let (capped_most, mut left) = (self.budgets().experiment_capped, Vec::new());
+        let end_ms = self.experiments.get(&experiment).and_then(|record| follow_up_end_ms(record));
+        let is_past_end = |event: &Event| {
+            end_ms.is_some_and(|end_ms| {
+                run.get(event.place as usize).is_some_and(|own| is_after(own.fact, end_ms))
+            })
+        };
         let Some(ledger) = self.ledgers.get_mut(&experiment) else {
             for event in events.in_order.iter().filter(|event| slot_of(event).is_some()) {
                 judge(event.place, None);
@@ -223,6 +232,7 @@ impl State {
         ledger.capped_most = capped_most;
         let sums = ledger.entries;
         if let Some(in_table_order) = &events.in_table_order
+            && end_ms.is_none()
             && ledger.commutes(slots, events.magnitude)
         {
             ledger.outcomes(in_table_order, slots, judge);
@@ -239,7 +249,9 @@ impl State {
                 }
                 let Some(slot) = slot_of(event) else { continue };
                 let times = (event.minute, event.window);
-                let mut verdict = if !ledger.keeps(event.unit) {
+                let mut verdict = if is_past_end(event) {
+                    Verdict::NotRunning
+                } else if !ledger.keeps(event.unit) {
                     Verdict::Thinned
                 } else if let Some(row) = ledger.row(event.unit) {
                     ledger.outcome_of(row, event.unit, slot, event.value, times.0, times.1)

@@ -303,7 +303,7 @@ impl State {
             self.more_slots(&layer, &record.layer_slots, want - have, "basis_points", want)?
         } else {
             // Receipts of units that fall out end with the generation: their slots may be another's soon.
-            self.open_generation(ctx, number)?;
+            self.open_generation(ctx, number, super::phase::Opening::LayerShare)?;
             shrunk(&record.layer_slots, want)
         };
         if let Some(record) = self.experiment_mut(number) {

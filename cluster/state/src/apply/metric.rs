@@ -88,6 +88,10 @@ impl State {
                 "60 to 2592000 (30 days), 0 for 7 days",
             );
         }
+        if window != 0 && metric.whole_experiment_window {
+            let message = "leave it out for a window as long as the experiment";
+            return bad("metric.attribution_window_seconds", window.to_string(), message);
+        }
         let late = metric.late_limit_seconds;
         if late != 0 && !(MIN_SECONDS..=MAX_LATE_SECONDS).contains(&late) {
             return bad(
@@ -165,6 +169,7 @@ impl State {
             && now.direction == next.direction
             && now.decimal_scale == next.decimal_scale
             && now.attribution_window_seconds == next.attribution_window_seconds
+            && now.whole_experiment_window == next.whole_experiment_window
             && now.late_rule == next.late_rule
             && cap(now) == cap(next)
             && now.numerator == next.numerator

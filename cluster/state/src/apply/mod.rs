@@ -7,6 +7,7 @@ mod campaign_round;
 mod clock;
 mod decision;
 mod decision_review;
+mod draft;
 mod environment;
 mod experiment;
 mod experiment_allocation;
@@ -25,6 +26,7 @@ mod members;
 mod metric;
 mod oversight;
 mod owner;
+mod phase;
 mod schedule;
 mod segment;
 mod stream;
@@ -305,6 +307,8 @@ impl State {
             C::RevertFlag(c) => self.revert_flag(ctx, c, effects),
             C::SetMetric(c) => self.set_metric(c, effects),
             C::CreateExperiment(c) => self.create_experiment(ctx, c, effects),
+            C::UpdateExperiment(c) => self.update_experiment(ctx, c, effects),
+            C::DiscardExperiment(c) => self.discard_experiment(c),
             C::StartExperiment(c) => self.start_experiment(ctx, c, effects),
             C::PauseExperiment(c) => self.pause_experiment(ctx, c, effects),
             C::StopExperiment(c) => self.stop_experiment(ctx, c, effects),
@@ -448,6 +452,10 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::CreateExperiment(c) => {
             ("experiment.create", c.experiment.as_ref().map(|e| e.name.clone()).unwrap_or_default())
         }
+        C::UpdateExperiment(c) => {
+            ("experiment.update", c.experiment.as_ref().map(|e| e.name.clone()).unwrap_or_default())
+        }
+        C::DiscardExperiment(c) => ("experiment.discard", c.name.clone()),
         C::StartExperiment(c) => ("experiment.start", c.name.clone()),
         C::PauseExperiment(c) => ("experiment.pause", c.name.clone()),
         C::StopExperiment(c) => ("experiment.stop", c.name.clone()),

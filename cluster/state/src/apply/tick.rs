@@ -115,6 +115,7 @@ impl State {
                 crossed: ledger.crossed + ledger.switched,
                 recent_harm: ledger.monitor.counts(),
                 delayed_outcomes,
+                counts: ledger.counts.clone(),
                 lost: ledger.lost,
                 rows: ledger.rows,
                 sample_ratio,

@@ -189,7 +189,7 @@ impl State {
         }
         let number = record.experiment;
         if self.experiments.get(&number).is_some_and(|e| e.state() == Phase::Tripped) {
-            self.open_generation(ctx, number)?;
+            self.open_generation(ctx, number, super::phase::Opening::Resume)?;
             if let Some(experiment) = self.experiment_mut(number) {
                 let paused = experiment.paused_before_trip;
                 experiment.state = if paused { Phase::Paused } else { Phase::Running } as i32;

@@ -288,8 +288,7 @@ impl State {
     #[must_use]
     pub fn served_arm(&self, experiment: u32, unit_hash: u64, bucket: u16) -> Option<(usize, f64)> {
         let (record, ledger) = (self.experiments.get(&experiment)?, self.ledgers.get(&experiment)?);
-        let (definition, row) = (record.definition.as_ref()?, ledger.row(unit_hash)?);
-        let is_sticky = definition.policy() == Policy::Thompson && !definition.no_sticky;
+        let (row, is_sticky) = (ledger.row(unit_hash)?, crate::optimizer::is_sticky(record));
         let mut runs = &record.runs;
         if let Some(optimizer) = &record.optimizer {
             let is_moved = row.minute <= optimizer.override_minute.saturating_sub(ledger.base_minute);

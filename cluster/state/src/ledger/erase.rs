@@ -21,7 +21,7 @@ pub struct Erased {
 impl Ledger {
     /// Takes the unit out.
     pub fn erase(&mut self, unit: u64) -> Erased {
-        let sampled = self.sample.remove(unit);
+        let sampled = self.sample.remove(unit) | self.previous_arms.forget(unit);
         let marks = self.marks.erase(unit);
         self.monitor.forget(unit);
         let (stays, sums) = self.forget(unit);

@@ -13,6 +13,7 @@
 
 mod adding;
 mod clusters;
+mod counts;
 mod covariates;
 mod delay;
 mod entries;
@@ -23,6 +24,7 @@ mod monitor;
 mod ordered;
 mod packing;
 mod pages;
+mod phases;
 mod rows;
 mod run;
 mod sample;
@@ -38,7 +40,7 @@ pub use fold::LEAST_KEPT;
 pub use marks::Marks;
 pub use monitor::Monitor;
 pub use packing::{PACKED_FROM, pack, unpack};
-pub use rows::{Row, Rows};
+pub use rows::{MAX_MINUTE, Row, Rows};
 pub use run::Event;
 pub use sample::{Group, MAX_DIMENSION_BYTES, MAX_DIMENSIONS, MAX_SAMPLED, Sample, Stay};
 pub use series::{HOURS as SERIES_HOURS, Series, SeriesCell};

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use featureops_proto::v1::Verdict;
 
 use super::adding::timely;
+use super::counts::Counted;
 use super::entries::Entries;
 use super::shape::SlotKind;
 use super::strata::Cell;
@@ -141,7 +142,18 @@ impl Ledger {
             return;
         }
         let folded = self.clusters.folded();
-        let Self { base_minute, shape, shards, strata, clusters, series, sample, entries, .. } = self;
+        let Self {
+            base_minute,
+            shape,
+            shards,
+            strata,
+            clusters,
+            series,
+            sample,
+            entries,
+            counts: counters,
+            ..
+        } = self;
         let Some(shared) = shards.get_mut(number) else { return };
         if part.iter().filter(counts).all(|event| shared.rows.get(key_of(event.unit)).is_none()) {
             part.iter().filter(counts).for_each(|event| judge(event.place, None));
@@ -189,6 +201,11 @@ impl Ledger {
                     }
                 };
                 series.event(row.arm, slot, value, converts, base_minute.saturating_add(minute));
+                if let Some(counters) = counters {
+                    let added =
+                        if matches!(kind, SlotKind::Seen { .. }) { i64::from(converts) } else { value };
+                    Counted { row, slot, added, minute }.note(counters, shape.slots.len(), strata);
+                }
                 Ok(())
             });
             match verdict {

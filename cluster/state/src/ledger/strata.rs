@@ -29,6 +29,9 @@ pub struct Cell {
     /// Present once the experiment's sums are folded: then squares and products are of clusters' sums, but for
     /// proportions, which stay exact by unit.
     pub folded: Option<Box<Folded>>,
+    /// As in [`v1::ArmMoments`].
+    pub primary_events: u64,
+    pub primary_by_age: Vec<u64>,
 }
 
 /// What the moments of clusters need beside their sums.
@@ -116,13 +119,13 @@ impl Strata {
         }
         let start = minute - minute % HOUR_MINUTES;
         let at = self.all.partition_point(|s| (s.generation, s.start) < (generation, start));
-        self.insert(at, self.empty(generation, start))
+        self.insert(at, self.empty(generation, start, HOUR_MINUTES))
     }
 
-    /// A stratum without units, from `start` to the end of that hour.
-    fn empty(&self, generation: u8, start: u32) -> Stratum {
+    /// A stratum without units, from `start` to the next multiple of `span`.
+    fn empty(&self, generation: u8, start: u32, span: u32) -> Stratum {
         let cell = Cell { slots: vec![(0, 0); self.slots], cross: vec![0; self.pairs], ..Cell::default() };
-        let minutes = HOUR_MINUTES - start % HOUR_MINUTES;
+        let minutes = span - start % span;
         Stratum { generation, start, minutes, part: 0, confirming: false, cells: vec![cell; self.arms] }
     }
 
@@ -227,6 +230,11 @@ impl Cell {
     /// Of clusters it is only a beginning: their part is made anew from the merged clusters.
     fn absorb(&mut self, other: &Cell) {
         self.units += other.units;
+        self.primary_events = self.primary_events.saturating_add(other.primary_events);
+        self.primary_by_age.resize(self.primary_by_age.len().max(other.primary_by_age.len()), 0);
+        for (into, from) in self.primary_by_age.iter_mut().zip(&other.primary_by_age) {
+            *into = into.saturating_add(*from);
+        }
         // Bounded: a sum stays below 2^57 a unit and there are at most 2^28 units (`budgets::MOST`); squares are checked when added.
         for (into, from) in self.slots.iter_mut().zip(&other.slots) {
             into.0 = into.0.saturating_add(from.0);
@@ -242,6 +250,8 @@ impl Cell {
         let with_units = |slot: usize| folded?.with_units.get(slot).copied().filter(|sum| *sum != 0);
         v1::ArmMoments {
             units: self.units,
+            primary_events: self.primary_events,
+            primary_by_age: self.primary_by_age.clone(),
             slots: self
                 .slots
                 .iter()
@@ -263,6 +273,8 @@ impl Cell {
         let value = |v: &Option<v1::Int128>| v.as_ref().map_or(0, v1::Int128::get);
         Self {
             units: message.units,
+            primary_events: message.primary_events,
+            primary_by_age: message.primary_by_age.clone(),
             slots: message.slots.iter().map(|slot| (value(&slot.sum), value(&slot.squares))).collect(),
             cross: message.cross.iter().map(v1::Int128::get).collect(),
             folded: folded.then(|| {

@@ -3,18 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use featureops_proto::v1::Verdict;
+use featureops_proto::log::PhaseRecord;
+use featureops_proto::v1::{EventCounts, Verdict};
 
 use super::adding::timely;
 use super::clusters::Clusters;
+use super::counts::Counted;
 use super::entries::Entries;
 use super::marks::Marks;
 use super::monitor::Monitor;
+use super::phases::PreviousArms;
 use super::rows::{HASH_BITS, MAX_MINUTE, Row, Rows};
 use super::sample::Sample;
 use super::series::Series;
 use super::shape::{Shape, SlotKind};
-use super::strata::{Change, Strata};
+use super::strata::{Change, HOUR_MINUTES, Strata};
 
 /// Rows by the hash's top byte, so that growth and copy-on-write touch a small part.
 pub const SHARDS: usize = 256;
@@ -104,6 +107,14 @@ pub struct Ledger {
     pub switched: u64,
     /// Recent guardrail events.
     pub monitor: Monitor,
+    /// Counters for data-quality checks; present from `rules_version` 3.
+    pub counts: Option<EventCounts>,
+    /// The length that a cohort starts with.
+    pub(super) cohort_minutes: u32,
+    /// Earlier phases, oldest first.
+    pub phases: Arc<Vec<PhaseRecord>>,
+    /// Who had which arm in the last of them.
+    pub previous_arms: PreviousArms,
     /// Units whose exposure came from a receipt.
     pub marks: Marks,
     /// Exposures refused for want of room.
@@ -139,6 +150,10 @@ impl Ledger {
             first_exposure: false,
             switched: 0,
             monitor: Monitor::default(),
+            counts: None,
+            cohort_minutes: HOUR_MINUTES,
+            phases: Arc::default(),
+            previous_arms: PreviousArms::default(),
             marks: Marks::new(shape.arms),
             lost: 0,
             verdicts: BTreeMap::new(),
@@ -162,6 +177,7 @@ impl Ledger {
         self.series = Series::default();
         self.monitor = Monitor::default();
         self.sample = Sample::default();
+        self.previous_arms.release();
     }
 
     pub(super) fn empty_shard(&self) -> Arc<Shard> {
@@ -238,6 +254,7 @@ impl Ledger {
                 }
                 self.series.unit(arm, self.base_minute.saturating_add(minute));
                 self.sample.expose(unit, arm);
+                self.previous_arms.enroll(unit, arm);
                 self.dirty = true;
             }
             // A mark may be lifted also when its unit has left since.
@@ -263,15 +280,18 @@ impl Ledger {
     /// The part of the minute in which a new user enrolls. Opens a cohort if needed.
     fn cohort_part(&mut self, minute: u32) -> u8 {
         self.strata.part_at(minute).unwrap_or_else(|| {
-            self.change_strata(|strata| strata.open_cohort(minute));
+            // A phase's ledger holds one generation only.
+            let own = self.strata.all().first().filter(|_| self.counts.is_some());
+            let (span, first_generation) = (self.cohort_minutes, own.map_or(1, |own| own.generation));
+            self.change_strata(|strata| strata.open_cohort(minute, span, first_generation));
             1
         })
     }
 
     /// Users who enroll from now on form a new cohort.
     pub fn start_cohort(&mut self, generation: u8, unix_minute: u32, confirming: bool) {
-        let minute = self.minute(unix_minute);
-        self.change_strata(|strata| strata.start_cohort(generation, minute, confirming));
+        let (minute, span) = (self.minute(unix_minute), self.cohort_minutes);
+        self.change_strata(|strata| strata.start_cohort(generation, minute, span, confirming));
     }
 
     fn change_strata(&mut self, change: impl FnOnce(&mut Strata) -> Vec<Change>) {
@@ -387,7 +407,12 @@ impl Ledger {
         if verdict == Verdict::Counted {
             let proportion = matches!(kind, SlotKind::Seen { .. });
             self.series.event(row.arm, slot, value, converted, self.base_minute.saturating_add(minute));
-            self.sample.outcome(unit, slot, if proportion { i64::from(converted) } else { value });
+            let added = if proportion { i64::from(converted) } else { value };
+            self.sample.outcome(unit, slot, added);
+            if let Some(counts) = &mut self.counts {
+                let strata = Arc::make_mut(&mut self.strata);
+                Counted { row, slot, added, minute }.note(counts, self.shape.slots.len(), strata);
+            }
         }
         verdict
     }

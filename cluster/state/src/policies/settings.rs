@@ -48,7 +48,12 @@ fn require(holds: bool, field: &str, value: impl ToString, message: &str) -> Res
 impl State {
     /// The definition with its bandit's defaults and generated arms. Below feature level 4 the settings are dropped,
     /// as older builds do.
-    pub(crate) fn with_bandit(&self, id: &Key, given: &Experiment) -> Result<Experiment, Refusal> {
+    pub(crate) fn with_bandit(
+        &self,
+        id: &Key,
+        given: &Experiment,
+        number: u32,
+    ) -> Result<Experiment, Refusal> {
         let mut definition = Experiment { bandit: None, ..given.clone() };
         let Some(mut settings) =
             given.bandit.clone().filter(|_| self.feature_level() >= crate::optimizer::LEVEL)
@@ -64,7 +69,7 @@ impl State {
             definition.arms.push(Arm { variant: PERSONALIZED_ARM.to_owned(), established });
         }
         if settings.is_search() {
-            add_trials(&mut definition, &mut settings, self.experiments.len() + 1)?;
+            add_trials(&mut definition, &mut settings, number as usize)?;
         }
         definition.bandit = Some(settings);
         self.read_initial_values(&id.0, &mut definition)?;

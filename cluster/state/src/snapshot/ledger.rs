@@ -40,6 +40,9 @@ impl State {
             covariates_missing: ledger.missing.clone(),
             switched: ledger.switched,
             monitor: ledger.monitor.record(),
+            counts: ledger.counts.clone(),
+            phases: ledger.phases.to_vec(),
+            previous_arms: ledger.previous_arms.record(),
         }
     }
 
@@ -72,6 +75,9 @@ impl State {
                 ledger.crossed = record.crossed;
                 ledger.switched = record.switched;
                 ledger.monitor.restore(record.monitor);
+                ledger.counts = record.counts;
+                ledger.phases = Arc::new(record.phases);
+                ledger.previous_arms = record.previous_arms.unwrap_or_default().into();
                 let fresh = record.fresh_marks.iter().map(|m| (m.since_ms, m.unit, m.arm as u8));
                 ledger.marks = Marks::restore(record.marked, fresh);
                 ledger.lost = record.lost;
@@ -167,6 +173,7 @@ fn frozen_record(frozen: &Frozen) -> FrozenRecord {
         thinned: frozen.thinned,
         recent_harm: frozen.recent_harm.clone(),
         delayed_outcomes: frozen.delayed_outcomes,
+        counts: frozen.counts.clone(),
     }
 }
 
@@ -185,6 +192,7 @@ fn frozen_of(record: &FrozenRecord, shape: &Shape) -> Option<Frozen> {
         thinned: record.thinned,
         recent_harm: record.recent_harm.clone(),
         delayed_outcomes: record.delayed_outcomes,
+        counts: record.counts.clone(),
     })
 }
 

@@ -34,6 +34,7 @@ fn by_hand(share: u32) -> Command {
         name: EXPERIMENT.into(),
         weights_basis_points,
         etag: String::new(),
+        ..Default::default()
     })
 }
 

@@ -110,6 +110,7 @@ fn a_human_command_overtakes_what_was_decided_before_it() {
         name: EXPERIMENT.to_owned(),
         weights_basis_points: vec![9_000, 1_000],
         etag: String::new(),
+        ..Default::default()
     });
     d.done(by_hand);
     assert_eq!(refusal(d.submit(stamp, decision)).code, "STALE_DECISION");
@@ -139,6 +140,7 @@ fn caps_floors_and_budgets_bind_people_and_owners_alike() {
         name: EXPERIMENT.to_owned(),
         weights_basis_points: vec![7_900, 2_000, 100],
         etag: String::new(),
+        ..Default::default()
     });
     assert_eq!(d.refused(by_hand), "OVER_CAP");
     // An environment's budget below what is served is refused; one at it binds from then on.

@@ -49,6 +49,7 @@ fn what_loosens_a_bound_takes_a_person() {
                 name: EXPERIMENT.to_owned(),
                 weights_basis_points: vec![6_000, 4_000],
                 etag: String::new(),
+                ..Default::default()
             }),
         ),
         (

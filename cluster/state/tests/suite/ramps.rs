@@ -147,6 +147,7 @@ fn a_person_may_set_the_weights_and_the_ramp_goes_on_from_there() {
             name: NAME.to_owned(),
             weights_basis_points,
             etag: String::new(),
+            ..Default::default()
         })
     };
     d.done(set([9_700, 300]));
@@ -179,7 +180,12 @@ fn after_a_trip_it_begins_again_with_the_first_step() {
 
     // Never with more than was served: a budget may have been cut to that meanwhile.
     let weights_basis_points = vec![9_950, 50];
-    let set = log::SetAllocation { name: NAME.to_owned(), weights_basis_points, etag: String::new() };
+    let set = log::SetAllocation {
+        name: NAME.to_owned(),
+        weights_basis_points,
+        etag: String::new(),
+        ..Default::default()
+    };
     d.done(entry::Command::SetAllocation(set));
     d.done(entry::Command::TripFlag(trip()));
     let oversight = v1::Oversight {

@@ -26,6 +26,7 @@ fn allocate(d: &mut Driver, weights: [u32; 2]) {
         name: "environments/production/experiments/e".to_owned(),
         weights_basis_points: weights.to_vec(),
         etag: String::new(),
+        ..Default::default()
     }));
 }
 

@@ -7,7 +7,7 @@ use featureops_decision::hygiene;
 use super::{guard, many_tests, power};
 use crate::InputError;
 use crate::hygiene::{few_units, of_method};
-use crate::lift::{Variances, reconcile};
+use crate::lift::{Variances, bounded_below, reconcile};
 use crate::verdict::decide;
 use crate::words::p_text;
 use crate::{Method, Options};
@@ -73,6 +73,18 @@ pub struct Seen {
 /// # Errors
 /// Options that make no test.
 pub fn report<'a>(seen: &'a Seen, question: &Question) -> Result<Report<'a>, InputError> {
+    report_with_bounds(seen, question, |metric| metric.kind == Kind::Proportion)
+}
+
+/// The report, given which metrics have no negative values. Their intervals end at -100%.
+///
+/// # Errors
+/// Options that make no test.
+pub fn report_with_bounds<'a>(
+    seen: &'a Seen,
+    question: &Question,
+    non_negative: impl Fn(&Metric) -> bool,
+) -> Result<Report<'a>, InputError> {
     let args = question.args();
     let tester = Tester::of(&args)?;
     let mut lines = Vec::new();
@@ -81,8 +93,10 @@ pub fn report<'a>(seen: &'a Seen, question: &Question) -> Result<Report<'a>, Inp
             let Some((arm, _)) = seen.arms.get(found.arm) else { continue };
             let variances = Variances { treatment: found.own_variance, baseline: None };
             let (relative, absolute) = reconcile(tester.answer(found.relative, found.absolute)?, variances);
-            let (relative, absolute) =
-                (relative.map(|own| own.judged(metric)), absolute.map(|own| own.judged(metric)));
+            let (relative, absolute) = (
+                relative.map(|own| bounded_below(own.judged(metric), non_negative(metric))),
+                absolute.map(|own| own.judged(metric)),
+            );
             let lift = relative.as_ref().ok();
             // An arm that starves counts for less than its units: what is still to come is told in units.
             let units = found.units.0 + found.units.1;

@@ -147,6 +147,7 @@ pub fn command_bytes(with_receipts: bool) -> usize {
         minute: 0,
         receipt: with_receipts.then_some(receipt),
         bad_receipt: false,
+        ..Default::default()
     };
     let batch = Batch {
         environment: "bench".to_owned(),

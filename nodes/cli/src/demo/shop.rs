@@ -94,8 +94,7 @@ pub async fn set_metric(tour: &Tour, key: &str, kind: Kind, direction: Direction
         name: format!("{PARENT}/metrics/{key}"),
         kind: kind as i32,
         direction: direction as i32,
-        // Longer than the experiment, so that every purchase counts.
-        attribution_window_seconds: 14 * 86_400,
+        attribution_window_seconds: 3 * 86_400,
         ..v1::Metric::default()
     };
     let request = v1::SetMetricRequest { metric: Some(metric), ..Default::default() };

@@ -51,7 +51,7 @@ pub async fn run(
             format!("flag {} {} {served}", stopped.flag, verb(dry_run, "now serves", "would serve")),
         );
     })?;
-    for v1::ArmVerdict { variant, verdict, reason } in &verdicts {
+    for v1::ArmVerdict { variant, verdict, reason, .. } in &verdicts {
         let served = default.as_ref() == Some(variant);
         let contextual = stopped.bandit.as_ref().is_some_and(v1::BanditSettings::is_contextual);
         if verdict == "ship" && contextual && variant == featureops_proto::PERSONALIZED_ARM {

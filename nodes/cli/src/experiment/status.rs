@@ -301,7 +301,12 @@ mod tests {
             variant: variant.into(),
             weight_basis_points: weight,
             units,
-            metrics: vec![v1::MetricTotals { metric: "kept".into(), total: mean * units as f64, mean }],
+            metrics: vec![v1::MetricTotals {
+                metric: "kept".into(),
+                total: mean * units as f64,
+                mean,
+                adjusted_mean: None,
+            }],
             probability_best: Some(0.5),
             established: true,
         };
@@ -325,7 +330,7 @@ mod tests {
                 upper: -0.0003,
                 relative: Some(-0.0431),
                 role: "primary".into(),
-                adjustment: None,
+                ..v1::ContrastStatus::default()
             }],
             blocked: vec!["policy is fixed".into()],
             ..v1::ExperimentStatus::default()

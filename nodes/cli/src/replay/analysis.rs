@@ -254,7 +254,12 @@ mod tests {
             variant: variant.into(),
             units,
             metrics: [("kept", kept), ("spent", spent)]
-                .map(|(metric, mean)| v1::MetricTotals { metric: metric.into(), total: 0.0, mean })
+                .map(|(metric, mean)| v1::MetricTotals {
+                    metric: metric.into(),
+                    total: 0.0,
+                    mean,
+                    ..Default::default()
+                })
                 .to_vec(),
             ..v1::ArmStatus::default()
         };

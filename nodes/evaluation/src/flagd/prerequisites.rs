@@ -12,7 +12,7 @@
 //!
 //! What the dialect cannot say counts as not served, as does what would not fit into a rule's bounds:
 //!
-//! * another flag's split, allocation or `fractional` with FRACTIONAL_VERSION_3: it hashes a list, which stands for a
+//! * another flag's split, unsalted allocation or `fractional` with FRACTIONAL_VERSION_3: it hashes a list, which stands for a
 //!   stretch where a text stands for what is hashed;
 //! * another flag's `fractional` over the items of a list, and `$flagd` as a whole.
 //!
@@ -25,7 +25,7 @@ use featureops_proto::v1::{self, FractionalVersion, rule};
 use serde_json::{Value as Json, json};
 
 use super::export::{Others, SyncForm, parsed};
-use super::rules::{admits, all, by_leaf, matches, not, ramp_stretches};
+use super::rules::{admits, all, by_leaf, by_salt, matches, not, ramp_stretches};
 use super::segments::Inlining;
 use crate::limits;
 use crate::ramp::Shares;
@@ -105,7 +105,7 @@ fn unit() -> Json {
 }
 
 /// A unit is a text that is not empty.
-fn has_unit() -> Json {
+pub(super) fn has_unit() -> Json {
     json!({ "and": [{ "starts_with": [unit(), ""] }, { "!==": [unit(), ""] }] })
 }
 
@@ -203,7 +203,9 @@ impl<'i, 'f> Inlined<'i, 'f> {
         for rule in &flag.rules {
             let end = match rule.serve.as_ref()? {
                 rule::Serve::Variant(variant) => wanted(variant),
-                rule::Serve::Split(split) => self.bucketed(id, split::stretches(split), wanted, &default),
+                rule::Serve::Split(split) => {
+                    self.bucketed(id, None, split::stretches(split), wanted, &default)
+                }
                 rule::Serve::Ramp(ramp) => {
                     let off =
                         if ramp.otherwise.is_empty() { default.clone() } else { wanted(&ramp.otherwise) };
@@ -218,7 +220,11 @@ impl<'i, 'f> Inlined<'i, 'f> {
         }
         let last = match &flag.allocation {
             Some(given) => {
-                let found = by_leaf(given, |runs| self.bucketed(id, runs.into_iter(), wanted, &default));
+                let found = by_leaf(given, |runs| {
+                    by_salt(given, runs, |salt, runs| {
+                        self.bucketed(id, salt, runs.into_iter(), wanted, &default)
+                    })
+                });
                 match admits(given) {
                     Some(admits) if found != default => json!({ "if": [admits, found, default] }),
                     _ => found,
@@ -247,6 +253,7 @@ impl<'i, 'f> Inlined<'i, 'f> {
     fn bucketed<'s>(
         &mut self,
         id: &str,
+        salt: Option<&str>,
         stretches: impl Iterator<Item = (&'s str, u32)>,
         wanted: &impl Fn(&str) -> Json,
         default: &Json,
@@ -261,8 +268,10 @@ impl<'i, 'f> Inlined<'i, 'f> {
         }
         let found = match entries.as_slice() {
             [(end, _)] => end.clone(),
-            _ if self.hashes_lists() => self.loses(id, BUCKETS),
-            _ => says_yes(id, entries.iter().map(|(end, length)| json!([label(end), length]))),
+            _ if salt.is_none() && self.hashes_lists() => self.loses(id, BUCKETS),
+            _ => {
+                says_yes(salt.unwrap_or(id), entries.iter().map(|(end, length)| json!([label(end), length])))
+            }
         };
         for_units(found, default)
     }

@@ -14,6 +14,7 @@
 //! `True == 1`. A list is searched as `merge(x)`, which is a list whatever x is.
 //!
 //! A rule is a pair in one flat `if`; what always holds becomes its last argument and ends it, as does the allocation.
+//! An experiment hashes its salt and the unit.
 //! A split is `fractional` without a first argument: flag key and unit. Without a unit it gives null, which serves the
 //! default, also here. A ramp is the same with weights from `$flagd.timestamp`: the client's own clock.
 //!
@@ -79,8 +80,15 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
 
 /// An experiment's allocation; null for whom its layer or a holdout keeps out.
 pub(super) fn allocation(given: &v1::Allocation) -> Json {
-    let arms = by_leaf(given, |stretches| fractional(stretches.into_iter()));
-    match admits(given) {
+    let arms = by_leaf(given, |stretches| {
+        by_salt(given, stretches, |salt, stretches| match salt {
+            Some(salt) => salted(salt, stretches.into_iter()),
+            None => fractional(stretches.into_iter()),
+        })
+    });
+    // With a salt, `fractional` would hash the salt alone for a context without a key.
+    let has_key = (!given.salt.is_empty()).then(super::prerequisites::has_unit);
+    match all(has_key.into_iter().chain(admits(given)).collect()) {
         Some(admits) => json!({ "if": [admits, arms] }),
         None => arms,
     }
@@ -118,6 +126,29 @@ pub(super) fn by_leaf<'a>(
     json!({ "if": arguments })
 }
 
+/// The rule that finds a user's stretch. `split` writes one `fractional` for a salt, or for the flag's key without one.
+pub(super) fn by_salt<'a>(
+    given: &v1::Allocation,
+    stretches: Vec<(&'a str, u32)>,
+    mut split: impl FnMut(Option<&str>, Vec<(&'a str, u32)>) -> Json,
+) -> Json {
+    if given.salt.is_empty() {
+        return split(None, stretches);
+    }
+    let is_reserved = slotted(&given.reserved_salt, &[(0, given.reserved_buckets)], "in");
+    let Some(is_reserved) = is_reserved.filter(|_| given.reserved_buckets > 0) else {
+        return split(Some(&given.salt), stretches);
+    };
+    let mut skipped = given.reserved_buckets;
+    let others = stretches.iter().map(|(variant, length)| {
+        let reserved = skipped.min(*length);
+        skipped -= reserved;
+        (*variant, length - reserved)
+    });
+    let others = split(Some(&given.salt), others.collect());
+    json!({ "if": [is_reserved, split(Some(&given.reserved_salt), stretches), others] })
+}
+
 /// Whether layer and holdouts leave the unit to the experiment; `None` when they always do. A flag's key is no part of it, so
 /// it means the same within another flag's rule.
 pub(super) fn admits(given: &v1::Allocation) -> Option<Json> {
@@ -145,11 +176,16 @@ fn slotted(text: &str, ranges: &[(u32, u32)], wanted: &str) -> Option<Json> {
     if let [(only, _)] = entries.as_slice() {
         return (*only != wanted).then_some(Json::Bool(false));
     }
-    let Json::Object(mut fields) = fractional(entries.into_iter()) else { return None };
-    if let Some(Json::Array(arguments)) = fields.get_mut("fractional") {
-        arguments.insert(0, json!({ "cat": [text, { "var": "targetingKey" }] }));
+    Some(json!({ "===": [salted(text, entries.into_iter()), wanted] }))
+}
+
+/// A `fractional` that hashes the salt and the unit.
+fn salted<'a>(salt: &str, stretches: impl Iterator<Item = (&'a str, u32)>) -> Json {
+    let mut rule = fractional(stretches);
+    if let Some(Json::Array(arguments)) = rule.get_mut("fractional") {
+        arguments.insert(0, json!({ "cat": [salt, { "var": "targetingKey" }] }));
     }
-    Some(json!({ "===": [fields, wanted] }))
+    rule
 }
 
 /// Weights in the order of their buckets. Empty stretches are left out and equal neighbours joined.

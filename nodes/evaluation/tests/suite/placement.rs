@@ -21,6 +21,7 @@ fn flag(change: impl FnOnce(&mut v1::Allocation)) -> Flag {
         slots: [(6_000, 500), (1_000, 2_000)].map(|(start, length)| v1::SlotRange { start, length }).into(),
         holdouts: vec![v1::HoldoutShare { holdout: "q3".to_owned(), basis_points: 500 }],
         model: None,
+        ..Default::default()
     };
     change(&mut allocation);
     Flag {

@@ -247,6 +247,8 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("GetExperiment", view(Names(&["name"]), ByName)),
             ("ListExperiments", view(Names(&["parent"]), Flags::Left)),
             ("CreateExperiment", edit(Names(&["experiment.name"]), In("experiment.flag"))),
+            ("UpdateExperiment", edit(Names(&["experiment.name"]), In("experiment.flag"))),
+            ("DiscardExperiment", edit(Names(&["name"]), ByName)),
             ("StartExperiment", edit(Names(&["name"]), ByName)),
             ("PauseExperiment", edit(Names(&["name"]), ByName)),
             ("StopExperiment", edit(Names(&["name"]), ByName)),

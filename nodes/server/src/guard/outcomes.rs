@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use featureops_evaluation::{Context, evaluate_flag, flag_bucket, split_share};
+use featureops_evaluation::{Context, evaluate_flag, experiment_bucket, split_share};
 use featureops_guard::{ALL_TRAFFIC, quantile_of};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_rule::Source;
@@ -180,7 +180,7 @@ fn assigned<'a>(
     let snapshot = &published.snapshot;
     let flag = snapshot.get(&plan.environment, &plan.flag).filter(|_| plan.active && plan.has_control())?;
     if plan.experiment != 0 {
-        let bucket = flag_bucket(flag, &event.context)?;
+        let bucket = experiment_bucket(flag, &event.context)?;
         let (arm, share) =
             host.replica.read(|state| state.served_arm(plan.experiment, event.unit_hash, bucket))?;
         return Some((plan.arms.get(arm)?.variant.as_str(), share));

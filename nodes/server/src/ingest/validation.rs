@@ -160,19 +160,32 @@ impl Door<'_> {
             Unscalable::OutOfScale => Verdict::OutOfScale,
         })?;
         let receipt = self.open(&event.receipt, &event.unit);
+        let bad_receipt = receipt.is_none() && !event.receipt.is_empty();
+        let fact = |receipt: Receipt| ReceiptFact {
+            experiment: receipt.experiment,
+            arm: u32::from(receipt.arm),
+            generation: receipt.generation,
+            minute: minute::to_unix_minute(receipt.minute, unix_minute(self.now_ms)),
+        };
+        // A receipt from another environment must not block this one's experiments.
+        let unverified = bad_receipt.then(|| Receipt::unverified(event.receipt.as_bytes())).flatten();
+        let unverified = unverified.filter(|receipt| {
+            let experiment = self.published.registry.experiment_by_number(receipt.experiment);
+            experiment.is_some_and(|experiment| *experiment.environment == *environment)
+        });
         Ok(OutcomeFact {
             index,
             metric: metric.number,
             unit_hash: self.unit_key.hash(event.unit.as_bytes()),
             value,
             minute: minute_of(event.event_time.as_ref())?,
-            bad_receipt: receipt.is_none() && !event.receipt.is_empty(),
-            receipt: receipt.map(|receipt| ReceiptFact {
-                experiment: receipt.experiment,
-                arm: u32::from(receipt.arm),
-                generation: receipt.generation,
-                minute: minute::to_unix_minute(receipt.minute, unix_minute(self.now_ms)),
-            }),
+            millisecond: event
+                .event_time
+                .as_ref()
+                .map_or(0, |time| featureops_proto::unix_ms(time).rem_euclid(60_000) as u32),
+            bad_receipt,
+            receipt: receipt.map(fact),
+            unverified_receipt: unverified.map(fact),
         })
     }
 

@@ -152,7 +152,7 @@ fn decision(verdict: &Verdict, primary: Option<&EffectResult>) -> ArmDecision {
             ));
         }
     }
-    ArmDecision { variant: verdict.arm.clone(), verdict: word.into(), narrative }
+    ArmDecision { variant: verdict.arm.clone(), verdict: word.into(), narrative, early: false }
 }
 
 /// `12.5 days (9.8 to 17.2)`.

@@ -12,16 +12,21 @@
 pub mod draft;
 pub mod hygiene;
 pub mod message;
+mod phases;
 mod segments;
 pub mod status;
 pub(crate) mod traffic;
 mod verdicts;
 
+use std::sync::Arc;
+
 use featureops_decision::analysis::bayes::Prior;
 use featureops_decision::analysis::running::{Comparison, comparisons};
 use featureops_decision::confidence::planned_for_pair;
-use featureops_decision::hygiene::Finding;
+use featureops_decision::follow_up::{self, Reading};
+use featureops_decision::hygiene::{Finding, is_non_negative};
 use featureops_decision::sample_ratio;
+use featureops_proto::log::PhaseRecord;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 use featureops_proto::v1::metric::Kind as MetricKind;
 use featureops_proto::v1::{
@@ -33,7 +38,7 @@ use tonic::Status;
 use crate::insights::hygiene::Look;
 use crate::refusal;
 use featureops_analysis::Method;
-use featureops_analysis::live::{Kind, Metric, Question, Seen, report};
+use featureops_analysis::live::{Kind, Metric, Question, Seen, report_with_bounds};
 use featureops_text::format::count_text;
 use traffic::Traffic;
 
@@ -108,7 +113,7 @@ pub fn question(request: &AnalyzeExperimentRequest) -> Result<Question, Status> 
     })
 }
 
-/// What an answer was made from, in short: it changes with an experiment's counts and its state, not with the time.
+/// What an answer was made from, in short: it changes with an experiment's counts, its state and the users that it rests on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Print([u64; 6]);
 
@@ -120,7 +125,10 @@ impl Print {
     }
 
     fn of_view(view: &ExperimentView) -> Self {
-        let state = view.experiment.state as u64;
+        // A verdict can change with time alone, when more users complete their window.
+        let counted = follow_up::reading(&view.inputs).ok().flatten().map(|reading| reading.status());
+        let counted = counted.map_or(0, |counted| counted.users << 1 | u64::from(counted.early));
+        let state = counted << 8 | view.experiment.state as u64;
         Self([strata_digest(&view.strata), view.rows, view.marked, view.crossed, view.lost, state])
     }
 }
@@ -132,6 +140,10 @@ pub struct Material {
     traffic: Traffic,
     position: u64,
     log_time_ms: i64,
+    phases: Arc<Vec<PhaseRecord>>,
+    moved_users: u64,
+    /// The cluster has newer verdict rules than the experiment.
+    predates_level: bool,
 }
 
 impl Material {
@@ -144,6 +156,9 @@ impl Material {
             traffic: Traffic::of(state, environment, id, &view),
             position: state.position(),
             log_time_ms: state.log_time_ms(),
+            phases: state.earlier_phases(view.experiment.number),
+            moved_users: state.moved_users(view.experiment.number),
+            predates_level: state.rules_version() >= 3 && view.experiment.rules_version < 3,
             view,
         })
     }
@@ -170,42 +185,79 @@ impl Material {
         sampled: Option<&State>,
     ) -> Result<ExperimentAnalysis, Status> {
         let view = &self.view;
-        let arms = view.experiment.arms.len();
-        let default_test = verdicts::is_default(question);
-        let question = Question {
-            horizon: match question.horizon {
-                0 => planned_for_pair(view.experiment.planned_units, arms).round() as u64,
-                named => named,
-            },
-            ..question.clone()
-        };
-        let inputs = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
-        let mut metrics: Vec<(&MetricInput, Vec<Comparison>)> = Vec::new();
-        for metric in &inputs.metrics {
-            let found = comparisons(&inputs, metric)
-                .map_err(|error| refusal::not_now(format!("{}: {error}", metric.metric)))?;
-            metrics.push((metric, found));
-        }
-        metrics.sort_by_key(|(metric, _)| metric.role() != Role::Primary);
-        let variants = view.experiment.arms.iter().zip(&view.arms);
-        let seen = Seen {
-            arms: variants.map(|(arm, totals)| (arm.variant.clone(), totals.units)).collect(),
-            srm: sample_ratio::of_inputs(&view.inputs),
-            metrics: metrics.into_iter().map(|(metric, found)| (metric_of(metric), found)).collect(),
-            hygiene: self.look.findings(view).into_iter().chain(partly_tested(&view.inputs)).collect(),
-            over: self.is_over(),
-        };
-        let made =
-            report(&seen, &question).map_err(|failure| refusal::invalid("method", "", failure.message))?;
-        let mut answer = message::of(&made, &question, view, &self.traffic);
-        if let Some(assessment) = verdicts::assess(&view.inputs) {
-            verdicts::align(&mut answer, &assessment, default_test);
-        }
+        let findings = self.findings().into_iter().chain(partly_tested(&view.inputs)).collect();
+        let mut answer = analyze(view, findings, &self.traffic, question)?;
         answer.position = crate::services::position(self.position);
         answer.log_time = featureops_proto::timestamp_if_set(self.log_time_ms);
+        answer.earlier_phases = phases::results(view, &self.phases);
+        let question = Question { horizon: answer.horizon, ..question.clone() };
         answer.segments = sampled.map(|state| segments::search(state, view, &question, &self.traffic));
         Ok(answer)
     }
+
+    /// Everything that is wrong with the data, or that a reader must know about them.
+    fn findings(&self) -> Vec<Finding> {
+        let mut findings = self.look.findings(&self.view);
+        findings.extend(phases::moved(&self.view, self.moved_users));
+        if self.predates_level && self.view.experiment.state() == experiment::State::Running {
+            let text = "it started below feature level 5, so its verdict counts users who have not had time to convert \
+                        and can favor a variant that only converts sooner; wait for the metric's window before you ship";
+            findings.push(Finding {
+                id: "incomplete_windows",
+                text: text.to_owned(),
+                blocks: false,
+                arm: None,
+            });
+        }
+        findings
+    }
+}
+
+/// The analysis of one phase.
+fn analyze(
+    view: &ExperimentView,
+    findings: Vec<Finding>,
+    traffic: &Traffic,
+    question: &Question,
+) -> Result<ExperimentAnalysis, Status> {
+    let default_test = verdicts::is_default(question);
+    let question = Question {
+        horizon: match question.horizon {
+            0 => planned_for_pair(view.experiment.planned_units, view.experiment.arms.len()).round() as u64,
+            named => named,
+        },
+        ..question.clone()
+    };
+    let everyone = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
+    let reading = follow_up::reading(&view.inputs).map_err(|error| refusal::not_now(error.to_string()))?;
+    let mut metrics: Vec<(&MetricInput, Vec<Comparison>)> = Vec::new();
+    for metric in &everyone.metrics {
+        // Guardrails never wait.
+        let counted = reading.as_ref().filter(|_| metric.role() != Role::Guardrail);
+        let found = comparisons(counted.map_or(&everyone, Reading::inputs), metric)
+            .map_err(|error| refusal::not_now(format!("{}: {error}", metric.metric)))?;
+        metrics.push((metric, found));
+    }
+    metrics.sort_by_key(|(metric, _)| metric.role() != Role::Primary);
+    let variants = view.experiment.arms.iter().zip(&view.arms);
+    let seen = Seen {
+        arms: variants.map(|(arm, totals)| (arm.variant.clone(), totals.units)).collect(),
+        srm: sample_ratio::of_inputs(&view.inputs),
+        metrics: metrics.into_iter().map(|(metric, found)| (metric_of(metric), found)).collect(),
+        hygiene: findings,
+        over: view.experiment.state() == experiment::State::Stopped,
+    };
+    let non_negative = |metric: &Metric| {
+        everyone.metrics.iter().any(|input| input.metric == metric.name && is_non_negative(&everyone, input))
+    };
+    let made = report_with_bounds(&seen, &question, non_negative)
+        .map_err(|failure| refusal::invalid("method", "", failure.message))?;
+    let mut answer = message::of(&made, &question, view, traffic);
+    if let Some(assessment) = verdicts::assess(&view.inputs) {
+        verdicts::align(&mut answer, &assessment, reading.as_ref(), default_test);
+    }
+    answer.follow_up = reading.as_ref().map(Reading::status);
+    Ok(answer)
 }
 
 /// Units that came about when the weights changed are in no test of the ratio: a good p says nothing of them.

@@ -2,6 +2,8 @@
 //!
 //! Nothing is computed here but means; the statistics are `featureops_decision`'s, the integers are State's.
 
+use featureops_decision::analysis::effect::Undefined;
+use featureops_decision::follow_up::{self, Reading};
 use featureops_decision::policy::engine::Evidence;
 use featureops_decision::policy::{bandit, ramp, thompson};
 use featureops_decision::verdict::Assessment;
@@ -10,8 +12,8 @@ use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{
-    ArmStatus, AutonomyLevel, DecisionInputs, ExperimentStatus, MetricInput, MetricTotals, RampStatus,
-    experiment,
+    ArmStatus, ArmVerdict, AutonomyLevel, ContrastStatus, DecisionInputs, EffectEstimate, EffectResult,
+    ExperimentAnalysis, ExperimentStatus, MetricInput, MetricTotals, RampStatus, Role, experiment,
 };
 use featureops_state::{ArmTotals, ExperimentView};
 
@@ -31,53 +33,34 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         Some((material, safe_variant, policy_state))
     })?;
     let assessment = verdicts::assess(&material.view.inputs);
-    let decisions = assessment.as_ref().and_then(|assessment| {
-        let analysis = material.analysis(&super::question(&Default::default()).ok()?, None).ok()?;
-        Some(
-            analysis
-                .decisions
-                .iter()
-                .zip(&assessment.arms)
-                .map(|(shown, own)| verdicts::summary(shown, own))
-                .collect(),
-        )
-    });
-    let Material { view, look, position, log_time_ms, .. } = material;
-    let beliefs = match &assessment {
-        Some(assessment) => assessment.beliefs.as_ref().map(|beliefs| beliefs.p_best.clone()),
-        None => thompson::beliefs(&view.inputs).ok().flatten().map(|(best, _)| best),
+    let question = super::question(&Default::default()).ok()?;
+    let analysis = material.analysis(&question, None).ok();
+    let hygiene = material.findings().iter().map(hygiene::message).collect();
+    let Material { view, position, log_time_ms, .. } = material;
+    let Results { mut arms, contrasts, decisions } =
+        Results::of(&view, analysis.as_ref(), assessment.as_ref());
+    if let Some(safe) = &safe_variant {
+        for arm in &mut arms {
+            arm.weight_basis_points = if arm.variant == *safe { featureops_state::BUCKETS } else { 0 };
+        }
     }
-    .unwrap_or_default();
+    let ExperimentAnalysis { follow_up, earlier_phases, .. } = analysis.unwrap_or_default();
     let running = assessment.as_ref().filter(|_| view.experiment.state() == experiment::State::Running);
-    let whole = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
-    let contrasts = analysis::contrasts(&whole, analysis::ALPHA).unwrap_or_default();
-    let arms = (0..).zip(view.experiment.arms.iter().zip(&view.arms));
-    let arms = arms.map(|(index, (arm, totals)): (usize, _)| ArmStatus {
-        variant: arm.variant.clone(),
-        weight_basis_points: match &safe_variant {
-            Some(safe) if *safe == arm.variant => featureops_state::BUCKETS,
-            Some(_) => 0,
-            None => view.weights.get(index).copied().unwrap_or_default(),
-        },
-        units: totals.units,
-        metrics: view.metrics.iter().map(|metric| totals_of(metric, totals)).collect(),
-        probability_best: beliefs.get(index).copied(),
-        established: arm.established,
-    });
-    let hygiene = look.findings(&view).iter().map(hygiene::message).collect();
     let evidence = assessment.as_ref().and_then(|found| Evidence::of(&view.inputs, found));
     let bandit = evidence
         .zip(policy_state)
         .map(|(evidence, state)| featureops_bandits::live::status(&evidence, &state, running.is_some()));
     Some(ExperimentStatus {
         bandit,
-        arms: arms.collect(),
+        arms,
+        follow_up,
+        earlier_phases,
         exposed_units: view.rows,
         blocked: blocked(&view, running),
-        decisions: decisions.unwrap_or_default(),
+        decisions,
         promotion: running.map(|found| verdicts::promotion(&view.inputs, found)).unwrap_or_default(),
         sample_ratio_p: sample_ratio::of_inputs(&view.inputs),
-        contrasts: contrasts.iter().map(analysis::Line::status).collect(),
+        contrasts,
         verdicts: view.verdicts,
         marked_units: view.marked,
         crossed_units: view.crossed,
@@ -100,6 +83,86 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         hygiene,
         experiment: Some(view.experiment),
     })
+}
+
+/// One phase's numbers. Intervals and verdicts are those of the default analysis, so that the two never disagree.
+pub(super) struct Results {
+    pub arms: Vec<ArmStatus>,
+    pub contrasts: Vec<ContrastStatus>,
+    pub decisions: Vec<ArmVerdict>,
+}
+
+impl Results {
+    pub fn of(
+        view: &ExperimentView,
+        analysis: Option<&ExperimentAnalysis>,
+        assessment: Option<&Assessment>,
+    ) -> Self {
+        let results = analysis.map(|analysis| analysis.results.as_slice()).unwrap_or_default();
+        let beliefs = match assessment {
+            Some(assessment) => assessment.beliefs.as_ref().map(|beliefs| beliefs.p_best.clone()),
+            None => thompson::beliefs(&view.inputs).ok().flatten().map(|(best, _)| best),
+        };
+        let arms = view.experiment.arms.iter().zip(&view.arms).enumerate().map(|(index, (arm, totals))| {
+            let metric = |metric: &MetricInput| {
+                let mut own = results.iter().filter(|result| result.metric == metric.metric);
+                let adjusted_mean = match index {
+                    0 => own.next().filter(|own| own.control_units > 0.0).map(|own| own.control_mean),
+                    _ => own
+                        .nth(index - 1)
+                        .filter(|own| own.treatment_units > 0.0)
+                        .map(|own| own.treatment_mean),
+                };
+                MetricTotals { adjusted_mean, ..totals_of(metric, totals) }
+            };
+            ArmStatus {
+                variant: arm.variant.clone(),
+                weight_basis_points: view.weights.get(index).copied().unwrap_or_default(),
+                units: totals.units,
+                metrics: view.metrics.iter().map(metric).collect(),
+                probability_best: beliefs.as_ref().and_then(|beliefs| beliefs.get(index).copied()),
+                established: arm.established,
+            }
+        });
+        let decisions = analysis.zip(assessment).into_iter().flat_map(|(analysis, assessment)| {
+            analysis.decisions.iter().zip(&assessment.arms).map(|(shown, own)| verdicts::summary(shown, own))
+        });
+        Self { arms: arms.collect(), contrasts: contrasts(view, results), decisions: decisions.collect() }
+    }
+}
+
+fn contrasts(view: &ExperimentView, results: &[EffectResult]) -> Vec<ContrastStatus> {
+    let everyone = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
+    let reading = follow_up::reading(&view.inputs).ok().flatten();
+    let lines = |inputs: &DecisionInputs, guardrails: bool| {
+        let metrics = inputs.metrics.iter().filter(|metric| (metric.role() == Role::Guardrail) == guardrails);
+        let inputs = DecisionInputs { metrics: metrics.cloned().collect(), ..inputs.clone() };
+        analysis::contrasts(&inputs, analysis::ALPHA).unwrap_or_default()
+    };
+    let mut all = lines(reading.as_ref().map_or(&everyone, Reading::inputs), false);
+    all.extend(lines(&everyone, true));
+    all.sort_by_key(|line| view.metrics.iter().position(|metric| metric.metric == line.metric));
+    let has_no_baseline = |lift: &EffectEstimate| lift.undefined == Undefined::BaselineVariationZero.name();
+    let shown = |line: &analysis::Line| {
+        let mut status = line.status();
+        let result = results.iter().find(|own| own.metric == line.metric && own.variant == line.variant);
+        let defined = |estimate: &&EffectEstimate| estimate.undefined.is_empty();
+        if let Some(absolute) = result.and_then(|own| own.absolute.as_ref()).filter(defined) {
+            (status.lower, status.upper) = (absolute.lower, absolute.upper);
+            status.standard_error = absolute.standard_error;
+        }
+        if result
+            .is_some_and(|own| own.control_mean == 0.0 || own.relative.as_ref().is_some_and(has_no_baseline))
+        {
+            status.relative = None;
+        }
+        if let Some(relative) = result.and_then(|own| own.relative.as_ref()).filter(defined) {
+            status.relative = Some(relative.estimate);
+            (status.relative_lower, status.relative_upper) = (Some(relative.lower), Some(relative.upper));
+        }
+        status
+    };
+    all.iter().map(shown).collect()
 }
 
 /// Where a ramp stands, and what it waits for.
@@ -150,6 +213,9 @@ fn blocked(view: &ExperimentView, assessment: Option<&Assessment>) -> Vec<String
     let fixed = view.inputs.policy() == Policy::Fixed;
     let stops = blocks::blocks(&view.inputs).into_iter().filter(|block| fixed || block.stops_learning());
     reasons.extend(stops.map(|block| block.text()));
+    reasons.extend(
+        featureops_decision::hygiene::blocking_event_problem(&view.inputs).map(|finding| finding.text),
+    );
     match assessment {
         None => reasons.extend(capped(&view.inputs)),
         Some(found) => {
@@ -157,6 +223,9 @@ fn blocked(view: &ExperimentView, assessment: Option<&Assessment>) -> Vec<String
             let ramp = view.inputs.policy() == Policy::Ramp;
             let held = |arm| (ramp && found.is_held(arm)) || found.harms.iter().any(|harm| harm.arm == arm);
             reasons.extend(found.arms.iter().filter(|own| held(own.arm)).map(|own| own.reason.clone()));
+            if ramp && !held(1) && follow_up::looks_worse(&view.inputs, 1) {
+                reasons.push("the ramp is held: the treatment looks worse than control so far".to_owned());
+            }
             if view.inputs.policy() == Policy::Thompson
                 && let Ok(Some(wanted)) = bandit::allocation(&view.inputs, found)
             {
@@ -208,7 +277,7 @@ fn totals_of(metric: &MetricInput, arm: &ArmTotals) -> MetricTotals {
         _ => arm.units as f64,
     };
     let mean = if over == 0.0 { 0.0 } else { total / over };
-    MetricTotals { metric: metric.metric.clone(), total, mean }
+    MetricTotals { metric: metric.metric.clone(), total, mean, adjusted_mean: None }
 }
 
 #[cfg(test)]

@@ -2,11 +2,14 @@
 
 use featureops_analysis::Method;
 use featureops_analysis::live::Question;
+use featureops_decision::follow_up::Reading;
 use featureops_decision::policy::promotion::{self, Step};
 use featureops_decision::sample_ratio;
 use featureops_decision::verdict::{self, Assessment};
 use featureops_proto::v1::arm_decision::Verdict;
-use featureops_proto::v1::{ArmDecision, ArmVerdict, DecisionInputs, ExperimentAnalysis, StatedSentence};
+use featureops_proto::v1::{
+    ArmDecision, ArmVerdict, DecisionInputs, ExperimentAnalysis, StatedSentence, experiment,
+};
 
 /// `None` for drafts and for experiments started below feature level 4.
 pub fn assess(inputs: &DecisionInputs) -> Option<Assessment> {
@@ -22,22 +25,32 @@ pub fn is_default(question: &Question) -> bool {
 }
 
 /// Replaces verdicts that differ from the owner's. Under another test they stay, and the owner's is named beside them.
-pub fn align(analysis: &mut ExperimentAnalysis, assessment: &Assessment, default_test: bool) {
+/// No test turns an early reading into a verdict.
+pub fn align(
+    analysis: &mut ExperimentAnalysis,
+    assessment: &Assessment,
+    reading: Option<&Reading<'_>>,
+    default_test: bool,
+) {
+    let is_over = analysis.state() == experiment::State::Stopped;
     for (shown, own) in analysis.decisions.iter_mut().zip(&assessment.arms) {
         let results = || analysis.results.iter().filter(|result| result.variant == shown.variant);
         let say = |text: String| StatedSentence {
             text,
             statistics: results().map(|result| result.id.clone()).collect(),
         };
+        shown.early = reading.is_some_and(|reading| reading.is_early_for(own.arm));
         // "Iterate" only adds that more users are unlikely to help.
-        if shown.verdict() == own.verdict
-            || (shown.verdict(), own.verdict) == (Verdict::Iterate, Verdict::KeepRunning)
-        {
+        let agrees = shown.verdict() == own.verdict
+            || (shown.verdict(), own.verdict) == (Verdict::Iterate, Verdict::KeepRunning);
+        let waits = shown.early && own.verdict == Verdict::KeepRunning;
+        if (agrees && !waits) || (waits && shown.verdict() == Verdict::Blocked) {
             if own.verdict == Verdict::KeepRunning && assessment.is_held(own.arm) {
                 shown.narrative.insert(0, say(own.reason.clone()));
             }
-        } else if default_test {
-            shown.verdict = own.verdict.into();
+        } else if default_test || shown.early {
+            let has_ended_undecided = is_over && reading.is_some() && own.verdict == Verdict::KeepRunning;
+            shown.verdict = if has_ended_undecided { Verdict::Iterate } else { own.verdict }.into();
             // "Keep running" gets no label, because the experiment may have ended.
             let label = match own.verdict {
                 Verdict::Ship => "Ship: ",
@@ -45,8 +58,13 @@ pub fn align(analysis: &mut ExperimentAnalysis, assessment: &Assessment, default
                 Verdict::Blocked => "Blocked: ",
                 Verdict::Unspecified | Verdict::Iterate | Verdict::KeepRunning => "",
             };
+            // The sentences on what each metric did start with the variant, and hold under any verdict.
+            let mut movements = shown.narrative.split_off(1.min(shown.narrative.len()));
+            movements
+                .retain(|said| reading.is_some() && said.text.starts_with(&format!("{} ", shown.variant)));
             shown.narrative = vec![say(format!("{label}{}", own.reason))];
-            if own.verdict == Verdict::KeepRunning && own.contrast.is_none() {
+            shown.narrative.extend(movements);
+            if own.verdict == Verdict::KeepRunning && own.contrast.is_none() && !shown.early {
                 let text = format!("A verdict needs at least {} users in each arm.", verdict::USERS_MIN);
                 shown.narrative.push(say(text));
             }
@@ -64,6 +82,9 @@ pub fn align(analysis: &mut ExperimentAnalysis, assessment: &Assessment, default
                 .narrative
                 .push(say(format!("Automatic decisions use the default sequential test. {}", own.reason)));
         }
+        if let Some(text) = reading.map(Reading::text).filter(|text| *text != own.reason) {
+            shown.narrative.push(say(text));
+        }
     }
 }
 
@@ -73,6 +94,7 @@ pub fn summary(decision: &ArmDecision, own: &verdict::ArmVerdict) -> ArmVerdict 
         variant: decision.variant.clone(),
         verdict: decision.verdict().as_str_name().to_ascii_lowercase(),
         reason: own.reason.clone(),
+        early: decision.early,
     }
 }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use featureops_proto::log::{self, Done, entry};
 use featureops_proto::v1::{
-    AutonomyLevel, CreateExperimentRequest, Experiment, ExperimentStatus, GetExperimentRequest,
-    GetExperimentStatusRequest, ListExperimentsRequest, ListExperimentsResponse, PauseExperimentRequest,
-    SetAllocationRequest, SetLayerShareRequest, StartExperimentRequest, StopExperimentRequest, experiment,
+    AutonomyLevel, CreateExperimentRequest, DiscardExperimentRequest, DiscardExperimentResponse, Experiment,
+    ExperimentStatus, GetExperimentRequest, GetExperimentStatusRequest, ListExperimentsRequest,
+    ListExperimentsResponse, PauseExperimentRequest, SetAllocationRequest, SetLayerShareRequest,
+    StartExperimentRequest, StopExperimentRequest, UpdateExperimentRequest, experiment,
 };
 use featureops_proto::{Collection, Name, environment_of, id_of};
 use featureops_state::State;
@@ -40,6 +41,19 @@ fn named_experiment(state: &State, done: &Done) -> Option<Experiment> {
 }
 
 impl Experiments {
+    /// Checks what the state machine cannot, and fills in a warm start.
+    async fn prepared(&self, experiment: Option<Experiment>) -> Result<Experiment, Status> {
+        let mut experiment = required(experiment, "experiment")?;
+        let environment =
+            name(&experiment.name, Collection::Experiments, "experiment.name")?.environment.to_owned();
+        if experiment::Policy::try_from(experiment.policy).is_err() {
+            let hint = "is not a valid policy; send THOMPSON, FIXED or RAMP";
+            return Err(refusal::invalid("experiment.policy", experiment.policy, hint));
+        }
+        crate::bandits::prepare(&self.0, &environment, &mut experiment).await?;
+        Ok(experiment)
+    }
+
     async fn write(
         &self,
         from: &Sent,
@@ -86,18 +100,7 @@ impl ExperimentService for Experiments {
         request: Request<CreateExperimentRequest>,
     ) -> Result<Response<Experiment>, Status> {
         let (from, request) = sent(request);
-        let mut experiment = required(request.experiment, "experiment")?;
-        let environment =
-            name(&experiment.name, Collection::Experiments, "experiment.name")?.environment.to_owned();
-        if experiment::Policy::try_from(experiment.policy).is_err() {
-            let policy = experiment.policy;
-            return Err(refusal::invalid(
-                "experiment.policy",
-                policy,
-                "is not a valid policy; send THOMPSON, FIXED or RAMP",
-            ));
-        }
-        crate::bandits::prepare(&self.0, &environment, &mut experiment).await?;
+        let mut experiment = self.prepared(request.experiment).await?;
         if experiment.seed == 0 {
             // Drawn here, once: the log carries it, so every replica and every replay has the same.
             experiment.seed = self.0.entropy.next_u64().max(1);
@@ -106,6 +109,36 @@ impl ExperimentService for Experiments {
             experiment: Some(definition(experiment)),
         });
         self.write(&from, &request.request_id, request.validate_only, command).await
+    }
+
+    async fn update_experiment(
+        &self,
+        request: Request<UpdateExperimentRequest>,
+    ) -> Result<Response<Experiment>, Status> {
+        let (from, request) = sent(request);
+        let experiment = Some(definition(self.prepared(request.experiment).await?));
+        let command =
+            entry::Command::UpdateExperiment(log::UpdateExperiment { experiment, etag: request.etag });
+        self.write(&from, &request.request_id, request.validate_only, command).await
+    }
+
+    async fn discard_experiment(
+        &self,
+        request: Request<DiscardExperimentRequest>,
+    ) -> Result<Response<DiscardExperimentResponse>, Status> {
+        let (from, request) = sent(request);
+        name(&request.name, Collection::Experiments, "name")?;
+        let command = entry::Command::DiscardExperiment(log::DiscardExperiment {
+            name: request.name,
+            etag: request.etag,
+        });
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        self.0.write(write, |_, _| Some(DiscardExperimentResponse {})).await.map(Response::new)
     }
 
     async fn start_experiment(
@@ -176,6 +209,7 @@ impl ExperimentService for Experiments {
         let command = entry::Command::SetAllocation(log::SetAllocation {
             name: request.name,
             weights_basis_points: weights,
+            new_users_only: request.new_users_only,
             etag: request.etag,
         });
         self.write(&from, &request.request_id, request.validate_only, command).await

@@ -107,6 +107,8 @@ meant! {
     RevertFlagRequest { etag }
     SetMetricRequest { etag; metric: metric::definition }
     CreateExperimentRequest { ; experiment: experiment::definition }
+    UpdateExperimentRequest { etag; experiment: experiment::definition }
+    DiscardExperimentRequest { etag }
     StartExperimentRequest { etag }
     PauseExperimentRequest { etag }
     StopExperimentRequest { etag }

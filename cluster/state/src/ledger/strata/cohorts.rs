@@ -6,7 +6,7 @@
 //!
 //! A row belongs to the last cohort that starts at or before its (minute, part). A new cohort never takes over a row.
 
-use super::{Change, HOUR_MINUTES, MAX_STRATA, Strata, Stratum};
+use super::{Change, MAX_STRATA, Strata, Stratum};
 
 const LAST_PART: u8 = 32;
 
@@ -41,17 +41,18 @@ impl Strata {
         Some(if cohort.start == minute { cohort.part } else { 1 })
     }
 
-    /// Opens the hour of a minute that no cohort covers.
-    pub fn open_cohort(&mut self, minute: u32) -> Vec<Change> {
+    /// Opens a cohort of `span` minutes around a minute that no cohort covers.
+    pub fn open_cohort(&mut self, minute: u32, span: u32, first_generation: u8) -> Vec<Change> {
         let at = self.all.partition_point(|s| s.start <= minute);
         let before = at.checked_sub(1).and_then(|at| self.all.get(at));
-        let (generation, confirming) = before.map_or((1, false), |s| (s.generation, s.confirming));
-        let hour = self.empty(generation, minute - minute % HOUR_MINUTES);
-        self.insert(at, Stratum { part: 1, confirming, ..hour })
+        let (generation, confirming) =
+            before.map_or((first_generation, false), |s| (s.generation, s.confirming));
+        let cohort = self.empty(generation, minute - minute % span, span);
+        self.insert(at, Stratum { part: 1, confirming, ..cohort })
     }
 
     /// Starts a new cohort in the current minute. No row may be later than that minute.
-    pub fn start_cohort(&mut self, generation: u8, minute: u32, confirming: bool) -> Vec<Change> {
+    pub fn start_cohort(&mut self, generation: u8, minute: u32, span: u32, confirming: bool) -> Vec<Change> {
         for cohort in &mut self.all {
             cohort.confirming = false;
         }
@@ -71,6 +72,6 @@ impl Strata {
                 last.minutes = last.minutes.min(minute + 1 - last.start);
             }
         }
-        self.insert(self.all.len(), Stratum { part, confirming, ..self.empty(generation, start) })
+        self.insert(self.all.len(), Stratum { part, confirming, ..self.empty(generation, start, span) })
     }
 }

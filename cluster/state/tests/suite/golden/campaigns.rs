@@ -21,6 +21,7 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
         lifts: [(text("a"), lift)].into(),
         holdout: Some(lift),
         regret: 0.25,
+        ..Default::default()
     };
     let round = v1::CampaignRound {
         number: 1,

@@ -105,6 +105,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
             cross: vec![v1::Int128::new(3)],
             clusters: 0,
             units_squared: 0,
+            ..Default::default()
         }],
         ..Default::default()
     };
@@ -157,6 +158,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                             minute: 29_671_200,
                         }),
                         bad_receipt: false,
+                        ..Default::default()
                     }],
                     door: vec![log::DoorVerdict { index: 2, verdict: v1::Verdict::NonFinite as i32 }],
                     unit_key_id: 7,
@@ -244,6 +246,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                 name: experiment(),
                 weights_basis_points: vec![9_000, 1_000],
                 etag: String::new(),
+                ..Default::default()
             }),
         ),
         (

@@ -277,6 +277,7 @@ fn allocation(names: Vec<String>) -> impl Strategy<Value = v1::Allocation> {
                 slots,
                 holdouts,
                 model: None,
+                ..Default::default()
             }
         })
 }

@@ -17,6 +17,7 @@ pub fn stratum() -> v1::Stratum {
             cross: vec![v1::Int128::new(3)],
             clusters: 0,
             units_squared: 0,
+            ..Default::default()
         }],
         ..Default::default()
     }

@@ -1,0 +1,221 @@
+//! Data-quality findings about metric events: events that do not reach the result, and results that a metric's definition
+//! or a few users distort.
+
+use std::collections::BTreeMap;
+
+use featureops_proto::v1;
+use featureops_proto::v1::metric::Kind;
+
+use crate::contrast::adjust;
+use crate::harm::variant;
+use crate::hygiene::Finding;
+use crate::moments::{Scope, metric_of, table};
+use crate::sample_ratio::same_shares;
+
+/// Shares of fewer events say nothing.
+const EVENTS_MIN: f64 = 100.0;
+/// Unmatched events block from this share of an arm's events on, if the arms differ at this level.
+const UNMATCHED_SHARE: f64 = 0.02;
+const UNMATCHED_ALPHA: f64 = 0.001;
+const OUTSIDE_WINDOW_SHARE: f64 = 1.0 / 3.0;
+const NO_EXPOSURE_SHARE: f64 = 0.15;
+const AHEAD_SHARE: f64 = 0.2;
+/// A total is dominated if it is as uncertain as one from this many equal users.
+const DOMINANT_USERS: f64 = 10.0;
+/// Or if its users' mean square, relative to their mean, is this many times that of another arm.
+const DOMINANT_SPREAD: f64 = 20.0;
+/// A per-event mean that changes by less does not explain a change in the total.
+const PER_EVENT_CHANGE: f64 = 0.01;
+
+/// One metric in one arm over the whole phase, in the metric's unit.
+#[derive(Debug, Clone, Copy, Default)]
+struct Totals {
+    users: f64,
+    events: f64,
+    sum: f64,
+    squares: f64,
+}
+
+fn counts(inputs: &v1::DecisionInputs) -> Option<&v1::EventCounts> {
+    crate::follow_up::settings(inputs)?.counts.as_ref()
+}
+
+/// By arm; empty for experiments started below feature level 5.
+fn totals(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Vec<Totals> {
+    let Some(counts) = counts(inputs) else { return Vec::new() };
+    let (slots, slot) = (counts.events.len() / inputs.arms.len().max(1), metric.slot as usize);
+    let scale = libm::pow(10.0, f64::from(metric.decimal_scale));
+    let read = |value: Option<v1::Int128>| value.map_or(0.0, |value| value.get() as f64);
+    let of = |arm: usize| {
+        let events = counts.events.get(arm * slots + slot).map_or(0.0, |events| *events as f64);
+        let mut totals = Totals { events, ..Totals::default() };
+        for cell in inputs.strata.iter().filter_map(|cohort| cohort.arms.get(arm)) {
+            let moments = cell.slots.get(slot).copied().unwrap_or_default();
+            totals.users += cell.units as f64;
+            totals.sum += read(moments.sum) / scale;
+            totals.squares += read(moments.squares) / (scale * scale);
+        }
+        totals
+    };
+    (0..inputs.arms.len()).map(of).collect()
+}
+
+/// The metric's values have never been negative, so no lift can be below -100%.
+#[must_use]
+pub fn is_non_negative(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> bool {
+    let is_clear = |slot: u32| {
+        counts(inputs).is_some_and(|own| own.negative_slots.checked_shr(slot).unwrap_or(0) & 1 == 0)
+    };
+    match metric.kind() {
+        Kind::Proportion | Kind::Count => true,
+        Kind::Ratio => is_clear(metric.slot) && is_clear(metric.denominator_slot),
+        Kind::Mean | Kind::Unspecified => is_clear(metric.slot),
+    }
+}
+
+fn finding(id: &'static str, blocks: bool, text: String) -> Finding {
+    Finding { id, text, blocks, arm: None }
+}
+
+/// The first finding about metric events that forbids a verdict and stops the optimizer.
+#[must_use]
+pub fn block(inputs: &v1::DecisionInputs) -> Option<Finding> {
+    let primary = metric_of(inputs, v1::Role::Primary).ok()?;
+    unmatched(inputs, primary).into_iter().chain(per_event(inputs, primary)).find(|own| own.blocks)
+}
+
+/// All findings. `verdicts` counts events by what became of them.
+pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, u64>) -> Vec<Finding> {
+    let mut found =
+        Vec::from_iter(metric_of(inputs, v1::Role::Primary).ok().and_then(|own| unmatched(inputs, own)));
+    for metric in &inputs.metrics {
+        found.extend(per_event(inputs, metric).into_iter().chain(dominated(inputs, metric)));
+    }
+    let of = |name: &str| verdicts.get(name).map_or(0.0, |count| *count as f64);
+    // Each user's first exposure is among the counted events.
+    let counted = (of("COUNTED") - inputs.exposed_units as f64).max(0.0);
+    let mut say = |id, (part, whole): (f64, f64), limit: f64, text: &str| {
+        if whole >= EVENTS_MIN && part > limit * whole {
+            found.push(finding(
+                id,
+                false,
+                format!("{:.0}% of metric events ({part}) {text}", 100.0 * part / whole),
+            ));
+        }
+    };
+    say(
+        "outside_window",
+        (of("OUTSIDE_WINDOW"), of("OUTSIDE_WINDOW") + counted),
+        OUTSIDE_WINDOW_SHARE,
+        "came after their user's attribution window and were not counted, so an effect that appears later is not \
+         measured; to see it, use a metric with a longer --window, or --window experiment",
+    );
+    say(
+        "no_exposure",
+        (of("NO_EXPOSURE"), of("NO_EXPOSURE") + counted),
+        NO_EXPOSURE_SHARE,
+        "came from keys that never saw the experiment. That is normal if only some users reach the flag. If the key \
+         changes at sign-in, the result is biased; send events under the key that evaluated the flag",
+    );
+    say(
+        "ahead_of_exposure",
+        (counts(inputs).map_or(0.0, |counts| counts.ahead_of_exposure as f64), counted),
+        AHEAD_SHARE,
+        "arrived seconds before their user's exposure and were counted, because times are compared to the minute. If \
+         they happened before the user saw the flag, they say nothing about it; evaluate the flag earlier",
+    );
+    found
+}
+
+/// Events that carried a receipt for an arm, but another user key.
+fn unmatched(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Option<Finding> {
+    let lost = &counts(inputs).filter(|counts| counts.unmatched.iter().any(|lost| *lost > 0))?.unmatched;
+    let counted: Vec<u64> = totals(inputs, primary).iter().map(|own| own.events as u64).collect();
+    let share = |(lost, counted): (&u64, &u64)| *lost as f64 / (*lost as f64 + *counted as f64).max(1.0);
+    let shares: Vec<f64> = lost.iter().zip(&counted).map(share).collect();
+    let (least, most) = shares.iter().fold((1.0, 0.0), |(least, most), own| (own.min(least), own.max(most)));
+    let blocks =
+        most - least > UNMATCHED_SHARE && same_shares(lost, &counted).is_some_and(|p| p < UNMATCHED_ALPHA);
+    let by_arm = shares
+        .iter()
+        .enumerate()
+        .map(|(arm, share)| format!("{:.0}% on {}", 100.0 * share, variant(inputs, arm)));
+    let text = format!(
+        "some {} events came with a receipt that was issued to another user key, and were not counted ({}). This \
+         happens when the key changes at sign-in; send events under the key that evaluated the flag",
+        primary.metric,
+        by_arm.collect::<Vec<_>>().join(", ")
+    );
+    (most > UNMATCHED_SHARE).then(|| finding("unmatched", blocks, text))
+}
+
+/// A mean adds up each user's values. For a metric such as latency, people expect the mean per event.
+fn per_event(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Finding> {
+    if metric.kind() != Kind::Mean || metric.capped {
+        return None;
+    }
+    let totals = totals(inputs, metric);
+    let repeats = |own: &&Totals| own.events >= EVENTS_MIN && own.events > own.users;
+    let control = totals.first().filter(repeats)?;
+    let adjusted = adjust(&table(inputs, metric, Scope::Generation).ok()?).ok()??;
+    let mean = |own: &Totals| own.sum / own.events;
+    let conflict = totals.iter().enumerate().skip(1).filter(|(_, own)| repeats(own)).find(|(arm, own)| {
+        adjusted.contrast(*arm).is_some_and(|total| {
+            let change = (mean(own) - mean(control)) / mean(control).abs() * total.difference.signum();
+            let limit = if metric.lower_is_better { PER_EVENT_CHANGE } else { -PER_EVENT_CHANGE };
+            total.difference.abs() > 2.0 * total.standard_error() && change < limit
+        })
+    });
+    let name = &metric.metric;
+    let fix = "To compare events, use a ratio of this metric to a count of them; to confirm that totals are meant, give it a --cap";
+    match conflict {
+        Some((arm, own)) => {
+            let text = format!(
+                "{name} adds up each user's values, and users of {} have {:.2} events each against {:.2} on control. \
+                 Per event it is {:.4} against {:.4}, which does not match the change in the total. {fix}",
+                variant(inputs, arm),
+                own.events / own.users,
+                control.events / control.users,
+                mean(own),
+                mean(control)
+            );
+            Some(finding("sum_per_user", metric.lower_is_better && metric.role() == v1::Role::Primary, text))
+        }
+        None => metric.lower_is_better.then(|| {
+            let text =
+                format!("{name} adds up each user's values, so users with more events look worse. {fix}");
+            finding("sum_per_user", false, text)
+        }),
+    }
+}
+
+/// A few users, such as bots, make up most of an arm's variance.
+fn dominated(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Finding> {
+    if !matches!(metric.kind(), Kind::Mean | Kind::Count | Kind::Ratio) || !is_non_negative(inputs, metric) {
+        return None;
+    }
+    let totals = totals(inputs, metric);
+    let measured = || totals.iter().enumerate().filter(|(_, own)| own.events >= EVENTS_MIN && own.sum > 0.0);
+    // Kish's effective sample size: the number of equal users whose total would be as uncertain.
+    let effective = |own: &Totals| own.sum * own.sum / own.squares;
+    let steadiest = measured().map(|(_, own)| effective(own) / own.users).fold(0.0, f64::max);
+    let (arm, own) = measured().find(|(_, own)| {
+        let is_few = effective(own) < DOMINANT_USERS && own.users >= EVENTS_MIN;
+        is_few || effective(own) / own.users * DOMINANT_SPREAD < steadiest
+    })?;
+    let cohorts = inputs.strata.iter().filter_map(|cohort| {
+        Some((cohort.arms.get(arm)?.slots.get(metric.slot as usize)?.squares?.get(), cohort.start_minute))
+    });
+    let (_, minute) = cohorts.max()?;
+    let text = format!(
+        "a few users dominate {} on {}, which can hide any effect: the largest has a total of up to {:.0}, against a mean \
+         of {:.3}, and enrolled at or after {}. If that is a bot, remove it with 'featureops unit erase'; otherwise use \
+         a metric with a --cap",
+        metric.metric,
+        variant(inputs, arm),
+        libm::sqrt(own.squares),
+        own.sum / own.users,
+        featureops_proto::timestamp(i64::from(minute) * 60_000)
+    );
+    Some(finding("dominated", false, text))
+}
