@@ -362,6 +362,8 @@ impl<F: Fold> Cluster<F> {
 
     /// Proposes an encoded entry; answers with its position and the fold's reply once it is durable and applied.
     ///
+    /// An entry that fails [`Fold::check_entry`] is not written. Its reply is the refusal, at the last applied position.
+    ///
     /// # Errors
     /// See [`ProposeError`]; with all but `Unknown` and `Violated` nothing was written.
     pub async fn propose(&self, entry: Bytes) -> Result<(u64, Reply), ProposeError> {

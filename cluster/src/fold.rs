@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use featureops_proto::log::{ClusterMember, Reply};
+use featureops_proto::log::{ClusterMember, Refusal, Reply};
 
 /// A broken invariant: the fold met an entry that it must not apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +54,14 @@ pub trait Fold: Clone + Send + Sync + 'static {
         entry: &[u8],
         effects: &mut Vec<Self::Effect>,
     ) -> Result<Reply, Violation>;
+
+    /// Checks an entry before it is proposed. One that the state machine cannot decode would stop every node.
+    ///
+    /// # Errors
+    /// The refusal that the proposer gets in place of a reply.
+    fn check_entry(_entry: &[u8]) -> Result<(), Refusal> {
+        Ok(())
+    }
 
     /// Refuses an entry that a peer handed over and that none of this node's own would be: in the log it would stop the fold.
     ///

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use featureops_proto::log::Reply;
+use featureops_proto::log::{Reply, reply};
 use futures_util::future::poll_immediate;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError};
@@ -296,6 +296,10 @@ impl<F: Fold> Proposer<F> {
         let bytes = entry.len();
         if bytes > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes, bytes_max: ENTRY_BYTES_MAX });
+        }
+        if let Err(refusal) = F::check_entry(&entry) {
+            let position = *self.0.shared.applied().borrow();
+            return Ok((position, Reply { result: Some(reply::Result::Refusal(refusal)) }));
         }
         let options = &self.0.options;
         let entries = Arc::clone(&self.0.entries).try_acquire_owned();

@@ -3,9 +3,9 @@
 //! The snapshot store checks sums; here lengths are checked, so that damaged bytes are an error and never a panic.
 
 use featureops_proto::log::entry::Command;
-use featureops_proto::log::{ClusterMember, Entry, NoteMembers, Reply};
+use featureops_proto::log::{ClusterMember, Entry, NoteMembers, Refusal, Reply, reply};
 use featureops_proto::v1::{Principal, principal::Kind};
-use featureops_state::{Effect, JoinRefused, Section, State};
+use featureops_state::{Effect, JoinRefused, SKIPPED_ENTRY_FIELD, Section, State};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
@@ -26,10 +26,24 @@ impl Fold for State {
 
     fn apply(&mut self, position: u64, entry: &[u8], effects: &mut Vec<Effect>) -> Result<Reply, Violation> {
         let _span = tracing::debug_span!("apply", position).entered();
-        State::apply(self, position, entry, effects).map_err(|violation| Violation {
+        let reply = State::apply(self, position, entry, effects).map_err(|violation| Violation {
             invariant: violation.invariant.name().to_owned(),
             detail: violation.detail,
-        })
+        })?;
+        if let Some(reply::Result::Refusal(refusal)) = &reply.result
+            && refusal.field == SKIPPED_ENTRY_FIELD
+        {
+            tracing::warn!(
+                position,
+                resource = refusal.value,
+                "skipped a log entry that is nested too deeply; the audit log shows its command as refused"
+            );
+        }
+        Ok(reply)
+    }
+
+    fn check_entry(entry: &[u8]) -> Result<(), Refusal> {
+        State::check_entry(entry)
     }
 
     fn inspect(entry: &[u8]) -> Result<(), String> {

@@ -10,6 +10,7 @@ use featureops_proto::peer::{
     SecretRequest, SecretResponse, TransferRequest, TransferResponse, VoteRequest, VoteResponse,
     barrier_response, change_request, change_response, forward_response, ingest_answer,
 };
+use featureops_state::State;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use hyper::HeaderMap;
@@ -390,6 +391,7 @@ impl<F: Fold> PeerService for Service<F> {
         }
         let batches =
             batches.into_iter().map(Batch::decode).collect::<Result<Vec<_>, _>>().map_err(invalid)?;
+        batches.iter().try_for_each(State::check_batch).map_err(invalid)?;
         // In order: each takes its place in the queue at its first poll.
         let answers = join_all(batches.into_iter().map(|batch| self.facts.ingest_here(batch))).await;
         let answer = |answer: Result<featureops_proto::log::BatchReply, _>| {

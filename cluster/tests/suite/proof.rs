@@ -352,7 +352,10 @@ async fn where_there_are_tokens_a_node_is_let_in_by_one_of_the_role_join_and_no_
     eventually("the state", || joined.read(State::is_initialized)).await;
     let reply = does(&joined, entry::Command::SetMetric(log::SetMetric::default())).await;
     assert!(matches!(reply.result, Some(reply::Result::Refusal(_))), "{reply:?}");
-    let error = joined.propose(Bytes::from_static(b"garbage")).await.unwrap_err();
+    let (_, reply) = joined.propose(Bytes::from_static(b"garbage")).await.unwrap();
+    assert!(matches!(reply.result, Some(reply::Result::Refusal(_))), "{reply:?}");
+    let tick = Entry { command: Some(entry::Command::Tick(log::Tick::default())), ..Entry::default() };
+    let error = joined.propose(tick.encode_to_vec().into()).await.unwrap_err();
     assert!(error.to_string().contains("was rejected"), "{error}");
     assert!(cluster.health().halted.is_none());
 

@@ -282,8 +282,9 @@ impl Host {
         entry: Entry,
         read: impl FnOnce(&State, &Done) -> Option<T>,
     ) -> Result<T, Status> {
+        let bytes = entry.encode_to_vec();
+        State::check_entry(&bytes).map_err(|refusal| refusal::refused(&refusal))?;
         if !entry.request_id.is_empty() {
-            let bytes = entry.encode_to_vec();
             let used = self.replica.read(|state| state.used_for_other(&bytes));
             if let Ok(Some(refusal)) = used {
                 return outcome(Reply { result: Some(reply::Result::Refusal(refusal)) })

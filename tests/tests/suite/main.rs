@@ -29,6 +29,7 @@ mod csv_replay;
 mod facts_client;
 mod flag_files;
 mod flag_sets;
+mod halted_folders;
 mod hostile;
 mod kill;
 mod learning;

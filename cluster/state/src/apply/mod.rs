@@ -29,6 +29,7 @@ mod owner;
 mod phase;
 mod schedule;
 mod segment;
+mod skip;
 mod stream;
 mod tick;
 mod token;
@@ -115,7 +116,7 @@ impl State {
     /// Applies the entry at `position`, appending what it changed to `effects`.
     ///
     /// A refusal is a reply like any other. An entry that is not answered twice: the same request id, owner sequence or
-    /// producer sequence gets its first reply.
+    /// producer sequence gets its first reply. An entry that is only nested too deeply is skipped and audited as refused.
     ///
     /// # Errors
     /// [`Violation`] when an entry cannot be read (nothing is changed) or an invariant would break (the flag and experiment
@@ -130,7 +131,13 @@ impl State {
         if position <= self.position {
             return Err(stop(Invariant::L2Entry, format!("position {} is applied already", self.position)));
         }
-        let command = Command::decode(entry).map_err(|error| stop(Invariant::L2Entry, error.to_string()))?;
+        let command = match Command::decode(entry) {
+            Ok(command) => command,
+            Err(error) => {
+                let skipped = self.skip_too_deep(position, entry, &error, effects);
+                return skipped.ok_or_else(|| stop(Invariant::L2Entry, error.to_string()));
+            }
+        };
         if let Some(why) = self.beyond(&command.kind) {
             self.stopped_at_level = Some(why.clone());
             return Err(stop(Invariant::L2Entry, why));

@@ -26,6 +26,7 @@ use featureops_proto::v1::principal::Kind;
 pub use aggregates::{AggregateKind, MAX_BATCH_POINTS, MAX_LABEL_BYTES, Merge, Point};
 pub use blobs::{MAX_BLOB_BYTES, blob_digest, put_blob};
 pub use records::etag_at;
+pub(crate) use resource::split_name;
 pub use resource::{
     ABSENT, CLUSTER, Change, Resource, Stored, WhenFull, delete_record, parse_record_name, put_record,
     record_name,

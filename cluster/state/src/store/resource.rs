@@ -98,6 +98,7 @@ pub struct RecordKind {
     pub check: Check,
     pub after_write: fn(&mut State, &str, &str),
     pub decodes: fn(&[u8]) -> bool,
+    pub decode_as_field: fn(&[u8]) -> Result<(), prost::DecodeError>,
 }
 
 impl RecordKind {
@@ -113,8 +114,17 @@ impl RecordKind {
             check: check::<R>,
             after_write: R::after_write,
             decodes: |bytes| R::decode(bytes).is_ok(),
+            decode_as_field: decode_as_field::<R>,
         }
     }
+}
+
+/// Decodes a record as a list response holds it: one level deeper than on its own.
+fn decode_as_field<R: Resource>(bytes: &[u8]) -> Result<(), prost::DecodeError> {
+    let mut field = Vec::new();
+    prost::encoding::encode_varint(bytes.len() as u64, &mut field);
+    field.extend_from_slice(bytes);
+    R::decode_length_delimited(field.as_slice()).map(drop)
 }
 
 fn check<R: Resource>(change: &Change<'_, [u8]>) -> Result<Vec<String>, Refusal> {
@@ -157,7 +167,7 @@ pub fn parse_record_name<R: Resource>(name: &str) -> Result<(&str, &str), Refusa
 }
 
 /// Environment, collection and id.
-pub(super) fn split_name(name: &str) -> Result<(&str, &str, &str), Refusal> {
+pub(crate) fn split_name(name: &str) -> Result<(&str, &str, &str), Refusal> {
     let parts: Vec<&str> = name.splitn(5, '/').collect();
     for part in &parts {
         check_id(part).map_err(|error| Refusal::new(ErrorCode::InvalidArgument, "name", name, error))?;

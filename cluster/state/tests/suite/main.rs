@@ -30,6 +30,7 @@ mod layers;
 mod ledger_model;
 mod liveness;
 mod members;
+mod nesting;
 mod optimizer;
 mod oversight;
 mod persons;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use featureops_api::rpc::campaign_service_server::CampaignService;
 use featureops_proto::environment_of;
-use featureops_proto::log::Entry;
 use featureops_proto::log::change_campaign::{Change, Empty, Review};
 use featureops_proto::v1::{
     Campaign, ChangeCampaignRequest, CreateCampaignRequest, DecisionDigest, GetCampaignRequest,
@@ -12,7 +11,6 @@ use featureops_proto::v1::{
 };
 use featureops_state::learning::DAY_MS;
 use featureops_state::store::parse_record_name;
-use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::{check, granted};
@@ -63,12 +61,6 @@ impl CampaignService for Campaigns {
         let (from, CreateCampaignRequest { campaign, request_id, validate_only }) = sent(request);
         let campaign = services::required(campaign, "campaign")?;
         let (environment, _) = parse(&campaign.name)?;
-        // A log entry is one level deeper than the request, and one that cannot be decoded would stop every node.
-        let entry =
-            Entry { command: Some(command("", "", Change::Create(campaign.clone()))), ..Entry::default() }
-                .encode_to_vec();
-        Entry::decode(entry.as_slice())
-            .map_err(|_| refusal::invalid("campaign", "", "has values that are nested too deeply"))?;
         if !campaign.no_generation
             && let Some(flag) = self.0.replica.read(|state| state.flag(environment, &campaign.flag))
         {

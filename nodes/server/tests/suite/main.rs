@@ -25,6 +25,7 @@ mod insights;
 mod json_api;
 mod layers;
 mod ledger;
+mod nesting;
 mod operations;
 mod oversized;
 mod overview;
