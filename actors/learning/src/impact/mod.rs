@@ -17,6 +17,9 @@ pub use reach::{Interval, Replayed, SegmentImpact};
 pub(crate) use risk::RISK;
 pub use risk::{Change, RiskLevel};
 
+/// A smaller sample does not enter the risk or the recommendation.
+const MIN_SAMPLED_USERS: usize = 30;
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Request {
     /// Its `reach`, `first_share` and `stages` are derived from the fields below.
@@ -102,7 +105,8 @@ pub fn assess(model: &Model, request: &Request) -> Result<Assessment, Error> {
         stages.push(StageImpact { share, affected_share, affected_users, revenue_at_risk });
     }
 
-    let reach = request.affected_share(changed, sampled, 1.0);
+    let trusted = if sampled < MIN_SAMPLED_USERS { 0 } else { sampled };
+    let reach = request.affected_share(changed, trusted, 1.0);
     let change = Change { reach: reach.estimate, first_share, stages: shares.len() as u32, ..request.change };
     let (risk, factors) = classifier.explain(&RISK, change.features());
     let level = RiskLevel::of(risk);
@@ -116,6 +120,11 @@ pub fn assess(model: &Model, request: &Request) -> Result<Assessment, Error> {
         notes.push(
             "No users have been sampled yet, so the estimates assume that everybody is affected.".into(),
         );
+    } else if trusted == 0 {
+        notes.push(format!(
+            "There is too little data (n = {sampled}) to say who is affected, so the risk and the recommendation \
+             assume that everybody is."
+        ));
     } else if reach.high - reach.low > 0.04 {
         notes.push(format!("The sample is small (n = {sampled}), so shares may be off by over 2 points."));
     }

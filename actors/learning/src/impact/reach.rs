@@ -9,6 +9,9 @@ use super::Request;
 use crate::training::Z95;
 
 pub(super) const MAX_SEGMENTS: usize = 100;
+/// The finite-population correction needs this many sampled users, and at most this fraction of the population.
+const MIN_CORRECTED_USERS: usize = 100;
+const MAX_CORRECTED_FRACTION: f64 = 0.9;
 
 /// One distinct user, sampled uniformly over users rather than requests.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -66,8 +69,10 @@ impl Request {
         }
         let (count, estimate) = (sampled as f64, changed as f64 / sampled as f64);
         let fraction = self.sample.len() as f64 / self.users();
-        // A population below the sample size is unknown, so the sample is not a census.
-        let unseen = if self.population < self.sample.len() as u64 { 1.0 } else { 1.0 - fraction };
+        // The correction would claim certainty about users who have not come yet, if the sample is small or
+        // holds nearly everyone seen so far.
+        let is_corrected = self.sample.len() >= MIN_CORRECTED_USERS && fraction <= MAX_CORRECTED_FRACTION;
+        let unseen = if is_corrected { 1.0 - fraction } else { 1.0 };
         let k = Z95 * Z95 * unseen / count;
         let center = (estimate + k / 2.0) / (1.0 + k);
         let margin = (k * estimate * (1.0 - estimate) + k * k / 4.0).sqrt() / (1.0 + k);

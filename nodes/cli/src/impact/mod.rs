@@ -139,8 +139,12 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
         ));
     }
     session.show(&assessed, |page| {
-        describe_reach(page, &assessed);
-        describe_advice(page, &assessed);
+        if assessed.stages.is_empty() {
+            page.line(Tone::Good, format!("{}: no user is affected", assessed.flag));
+        } else {
+            describe_reach(page, &assessed);
+            describe_advice(page, &assessed);
+        }
         notes(page, &assessed.notes);
     })
 }

@@ -1,12 +1,13 @@
 //! Gathers the inputs of an impact assessment: the replayed sample, the flag's past, and recent metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_decision::moments::{self, Scope};
 use featureops_learning::Kind;
 use featureops_learning::impact::{self, Change, Metric, Replayed};
 use featureops_proto::v1::impact_assessment::{Guardrail, Interval, PlannedStage, Segment, Stage};
-use featureops_proto::v1::{AssessImpactRequest, Experiment, FinishedRollout, Flag, ImpactAssessment};
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{AssessImpactRequest, Experiment, FinishedRollout, Flag, ImpactAssessment, Rule};
 use featureops_proto::{Collection, id_of};
 use featureops_state::State;
 use featureops_state::learning::DAY_MS;
@@ -122,7 +123,7 @@ fn replay(
     let comparison = Comparison::new(host, environment, before, after)?;
     let settings = host.usage.samples.status(environment);
     let mut audience = host.usage.samples.audience(&host.replica, environment, key_of(before), usize::MAX);
-    let missing = unsampled(host, environment, [before, after]);
+    let missing = unsampled(host, environment, &[before, after]);
     if !missing.is_empty() {
         notes.push(format!(
             "The flag reads attributes that are not sampled; run `featureops impact sample --add {}`.",
@@ -159,12 +160,14 @@ fn replay(
     })
 }
 
-fn unsampled(host: &Host, environment: &str, flags: [&Flag; 2]) -> Vec<String> {
+/// The attributes that these flags read and the context sample does not keep.
+pub(crate) fn unsampled(host: &Host, environment: &str, flags: &[&Flag]) -> Vec<String> {
     let allowed = host.usage.samples.status(environment).attributes;
     let is_allowed =
         |name: &String| allowed.iter().any(|path| name == path || name.starts_with(&format!("{path}.")));
-    let [first, second] = flags.map(|flag| draft::attributes(host, environment, flag));
-    first.union(&second).filter(|name| !is_allowed(name)).cloned().collect()
+    let read: BTreeSet<String> =
+        flags.iter().flat_map(|flag| draft::attributes(host, environment, flag)).collect();
+    read.into_iter().filter(|name| !is_allowed(name)).collect()
 }
 
 /// Whether the sample has every attribute that the changed parts read.
@@ -181,7 +184,7 @@ pub(super) fn is_replayable(host: &Host, environment: &str, [before, after]: [&F
             .collect(),
         ..Flag::default()
     };
-    unsampled(host, environment, [&difference(before, after), &difference(after, before)]).is_empty()
+    unsampled(host, environment, &[&difference(before, after), &difference(after, before)]).is_empty()
 }
 
 /// # Errors
@@ -252,6 +255,17 @@ pub fn assess(
     });
     let mut assessed = impact::assess(&model, &inputs)
         .map_err(|error| refusal::invalid("request", key_of(current), error))?;
+    // Only now, so that an invalid draft or plan is still rejected.
+    if let Some(note) = why_nobody_is_affected(current, &next) {
+        return Ok(ImpactAssessment {
+            flag: key_of(current).to_owned(),
+            sampled_users: inputs.sample.len() as u64,
+            daily_users: inputs.population,
+            risk_level: "none".to_owned(),
+            notes: vec![note.to_owned()],
+            ..ImpactAssessment::default()
+        });
+    }
     notes.append(&mut assessed.notes);
     Ok(ImpactAssessment {
         flag: key_of(current).to_owned(),
@@ -261,6 +275,48 @@ pub fn assess(
         notes,
         ..message(assessed)
     })
+}
+
+/// The reason why a draft needs no forecast, if its definition alone shows that.
+fn why_nobody_is_affected(current: &Flag, next: &Flag) -> Option<&'static str> {
+    if serving(current) == serving(next) {
+        Some("The draft does not change what any user gets, so there is nothing to roll out.")
+    } else if current.disabled && next.disabled && current.trip.is_none() {
+        Some("The flag stays disabled, so no user is affected until it is enabled.")
+    } else {
+        None
+    }
+}
+
+/// The parts of a flag that decide which value a user gets: no descriptions, rule ids or unused variants.
+fn serving(flag: &Flag) -> Flag {
+    let serves_safe = flag.trip.is_some() || flag.stale_after_seconds > 0;
+    let safe_variant = flag.safe_variant.clone().filter(|_| serves_safe);
+    let mut used: BTreeSet<&String> =
+        flag.default_variant.iter().chain(&safe_variant).chain(flag.forced.values()).collect();
+    used.extend(flag.allocation.iter().flat_map(|allocation| &allocation.variants));
+    for serve in flag.rules.iter().filter_map(|rule| rule.serve.as_ref()) {
+        match serve {
+            Serve::Variant(variant) => used.extend([variant]),
+            Serve::Split(split) => used.extend(split.variants.iter().map(|part| &part.variant)),
+            Serve::Ramp(ramp) => used.extend([&ramp.variant, &ramp.otherwise]),
+        }
+    }
+    let mut variants = flag.variants.clone();
+    // JsonLogic can compute the name of any variant.
+    variants.retain(|name, _| used.contains(name) || !flag.targeting.is_empty());
+    Flag {
+        variants,
+        safe_variant,
+        default_variant: flag.default_variant.clone(),
+        rules: flag.rules.iter().map(|rule| Rule { id: String::new(), ..rule.clone() }).collect(),
+        targeting: flag.targeting.clone(),
+        prerequisites: flag.prerequisites.clone(),
+        forced: flag.forced.clone(),
+        disabled: flag.disabled,
+        stale_after_seconds: flag.stale_after_seconds,
+        ..Flag::default()
+    }
 }
 
 fn message(assessed: impact::Assessment) -> ImpactAssessment {

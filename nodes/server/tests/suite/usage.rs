@@ -111,6 +111,61 @@ async fn affected_users_are_within_two_points_of_the_truth() {
 }
 
 #[tokio::test]
+async fn a_draft_that_serves_the_same_has_no_forecast() {
+    let world = start().await;
+    let rule = |id| parse_rule(r#"plan = "pro" -> on"#, id).unwrap();
+    let current = v1::Flag { rules: vec![rule("old-name")], ..checkout() };
+    let stages = async |current: &v1::Flag, draft: v1::Flag| {
+        world.flags().set_flag(set(current.clone())).await.unwrap();
+        let draft = Some(v1::FlagDraft { flag: Some(draft), update_mask: None });
+        let request = v1::AssessImpactRequest { name: checkout().name, draft, ..Default::default() };
+        let found = ImpactServiceClient::new(world.channel.clone())
+            .assess_impact(request)
+            .await
+            .unwrap()
+            .into_inner();
+        assert_eq!(found.stages.is_empty(), found.risk == 0.0 && found.risk_level == "none", "{found:?}");
+        found.stages.len() + found.recommended_stages.len()
+    };
+    let mut spare = current.clone();
+    spare.variants.insert("spare".into(), true.into());
+    let renamed = v1::Flag { rules: vec![rule("new-name")], ..checkout() };
+    for draft in
+        [v1::Flag { tags: vec!["web".into()], owner: "ada".into(), ..current.clone() }, spare, renamed]
+    {
+        assert_eq!(stages(&current, draft).await, 0);
+    }
+    let disabled = v1::Flag { disabled: true, ..current.clone() };
+    assert_eq!(stages(&disabled, v1::Flag { disabled: true, ..checkout() }).await, 0);
+    let forced = v1::Flag { forced: [("qa".into(), "on".into())].into(), ..current.clone() };
+    for draft in [forced, disabled, checkout()] {
+        assert!(stages(&current, draft).await > 0);
+    }
+}
+
+#[tokio::test]
+async fn a_sample_of_everyone_seen_so_far_still_has_a_wide_interval() {
+    let world = start().await;
+    let mut seen = 0;
+    for (users, width) in [(4, 0.6), (120, 0.14)] {
+        for user in seen..users {
+            let plan = if user % 2 == 0 { "pro" } else { "free" };
+            let context = Some(context(&[("targetingKey", &user.to_string()), ("plan", plan)]));
+            world
+                .evaluation()
+                .evaluate(v1::EvaluateRequest { context, ..evaluate("checkout", "") })
+                .await
+                .unwrap();
+        }
+        seen = users;
+        let assessed = assess(&world, r#"plan = "pro" -> on"#).await.unwrap();
+        let share = assessed.stages[1].affected_share.unwrap();
+        assert!(share.high - share.low > width, "{share:?}");
+        assert_eq!(assessed.notes.concat().contains("too little data"), users == 4, "{assessed:?}");
+    }
+}
+
+#[tokio::test]
 async fn erasing_a_user_or_disabling_the_sample_removes_contexts() {
     let world = start().await;
     let sampled = async |world: &World| assess(world, "always -> on").await.unwrap().sampled_users;

@@ -97,11 +97,25 @@ async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Markup> {
 }
 
 fn impact(assessment: &v1::ImpactAssessment) -> Markup {
+    if assessment.stages.is_empty() {
+        return html! { div.muted { (ui::bullets(&assessment.notes)) } };
+    }
     let stage =
         assessment.stages.last().copied().filter(|_| assessment.sampled_users > 0).unwrap_or_default();
     let estimate = |interval: Option<v1::impact_assessment::Interval>| {
         interval.map_or(f64::NAN, |interval| interval.estimate)
     };
+    let affected = stage.affected_share.map_or_else(
+        || "Too little data".to_owned(),
+        |share| {
+            format!(
+                "{} ({} to {})",
+                text::percent(share.estimate),
+                text::percent(share.low),
+                text::percent(share.high)
+            )
+        },
+    );
     let plan: Vec<String> =
         assessment.recommended_stages.iter().map(|stage| text::percent(stage.share)).collect();
     let segments = assessment.segments.iter().take(5).map(|segment| {
@@ -110,13 +124,13 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
     });
     html! {
         (ui::stats(&[
-            ("Users affected", text::percent(estimate(stage.affected_share))),
+            ("Users affected", affected),
             ("Per day", text::number(estimate(stage.affected_users).round())),
             ("Daily revenue at risk", text::number(estimate(stage.revenue_at_risk))),
             ("Rollback risk", format!("{}, {}", text::probability(assessment.risk), assessment.risk_level)),
         ]))
-        @if let Some(share) = stage.affected_share {
-            p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) "; the 90% interval is " (text::percent(share.low)) " to " (text::percent(share.high)) "." }
+        @if stage.affected_share.is_some() {
+            p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) ", with a 90% interval." }
         }
         (table(&["Segment", "Affected"], segments, ""))
         @if plan.len() > 1 { p { "Suggested rollout: " (plan.join(" → ")) } }
