@@ -12,6 +12,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
             window_seconds: cx.form.choice("filter").unsigned_abs(),
         })
         .await?;
+    // The digest lists at most 100 of each kind, so the count comes from where the Overview page gets it.
+    let overview = cx.read(v1::GetOverviewRequest { parent: cx.parent() }).await?;
     let highlights = digest.highlights.iter().map(|entry| {
         let link = html! { a.key href=(cx.url_of("decisions", &entry.decision)) { (text::label(&entry.action)) " " (entry.flag) } };
         row![ui::titled(link, &entry.reason), ui::state(&entry.status), cx.time(entry.time)]
@@ -21,7 +23,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             ("Applied", text::count(digest.applied.values().copied().map(u64::from).sum())),
             ("Reverted", text::count(digest.reverted.into())),
             ("Rejected", text::count(digest.rejected.into())),
-            ("Awaiting approval", digest.pending.len().to_string()),
+            ("Awaiting approval", text::count(overview.proposals)),
         ]))
         (card("Summary", ui::bullets(&digest.summary)))
         (card("Highlights", table(&["Decision", "Status", "Time"], highlights, "Nothing was shipped, rolled back or reverted in this period.")))

@@ -24,13 +24,17 @@ fn inputs(state: &State, environment: &str, round: &CampaignRound) -> Option<Dec
     state.experiment_view(environment, &round.experiment).map(|view| view.inputs)
 }
 
+/// Whether a person must review the campaign's proposed round.
+pub(crate) fn awaits_approval(state: &State, environment: &str, campaign: &Campaign) -> bool {
+    campaign.state() == Status::Active && state.campaign_needs_approval(environment, campaign)
+}
+
 /// What the campaign's next step depends on. The campaign has its etag.
 #[must_use]
 pub fn situation(state: &State, environment: &str, id: &str) -> Option<Situation> {
     let stored = state.stored::<Campaign>(environment, id)?;
     let campaign = stored.value;
-    let needs_approval =
-        campaign.state() == Status::Active && state.campaign_needs_approval(environment, &campaign);
+    let needs_approval = awaits_approval(state, environment, &campaign);
     Some(Situation {
         now_ms: state.log_time_ms(),
         inputs: open_round(&campaign).and_then(|round| inputs(state, environment, round)),

@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::granted;
+use crate::campaigns::awaits_approval;
 use crate::host::Host;
 use crate::refusal;
 use crate::services::page::Page;
@@ -179,6 +180,10 @@ fn overview(state: &State, environment: &str, prefix: &str, since_ms: i64) -> v1
         overview.flags += u64::from(!record.archived);
         overview.active_experiments += u64::from(record.experiment != 0);
     }
+    let campaigns = state.stored_in::<v1::Campaign>(environment, "").map(|stored| stored.value);
+    overview.proposals = campaigns
+        .filter(|campaign| campaign.flag.starts_with(prefix) && awaits_approval(state, environment, campaign))
+        .count() as u64;
     for found in
         state.environment_decisions(environment).filter(|found| key_of(&found.flag).starts_with(prefix))
     {
@@ -187,7 +192,12 @@ fn overview(state: &State, environment: &str, prefix: &str, since_ms: i64) -> v1
         if !was_applied || found.time.as_ref().map_or(0, unix_ms) < since_ms {
             continue;
         }
-        *overview.weekly_actions.entry(found.action().as_str_name().to_owned()).or_default() += 1;
+        let action = match (found.action(), found.status()) {
+            // A promotion that was taken back has not shipped anything.
+            (decision::Action::Promote, decision::Status::Reverted) => "PROMOTE_REVERTED",
+            (action, _) => action.as_str_name(),
+        };
+        *overview.weekly_actions.entry(action.to_owned()).or_default() += 1;
         let shown = &mut overview.weekly_decisions;
         if shown.len() < WEEKLY_DECISIONS_MAX
             && !shown.iter().any(|other| other.flag == found.flag && other.action == found.action)

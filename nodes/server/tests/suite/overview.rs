@@ -1,9 +1,10 @@
 //! Flag search, counts, sample sizes and change notifications.
 
+use featureops_api::rpc::campaign_service_client::CampaignServiceClient;
 use featureops_api::rpc::overview_service_client::OverviewServiceClient;
 use featureops_proto::v1::{self, list_flag_matches_request::Filter};
 
-use crate::world::{World, checkout, set};
+use crate::world::{World, checkout, metric, reached, set};
 
 const PARENT: &str = "environments/test";
 
@@ -65,4 +66,32 @@ async fn a_sample_size_covers_peeking_and_an_uneven_split() {
         client.get_sample_size(request(1.5, 0.5)).await.unwrap_err().code(),
         tonic::Code::InvalidArgument
     );
+}
+
+#[tokio::test]
+async fn the_overview_and_the_digest_both_count_a_campaign_that_awaits_approval() {
+    let world = World::start().await;
+    world.flags().set_flag(set(checkout())).await.unwrap();
+    world.metrics().set_metric(metric("signup", v1::metric::Kind::Proportion)).await.unwrap();
+    let campaign = v1::Campaign {
+        name: format!("{PARENT}/campaigns/signups"),
+        flag: "checkout".into(),
+        primary_metric: "signup".into(),
+        ideas: vec![v1::CampaignVariant { variant: "on".into(), ..Default::default() }],
+        no_generation: true,
+        autonomy: v1::AutonomyLevel::A4Bounded.into(),
+        ..Default::default()
+    };
+    let campaigns = || CampaignServiceClient::new(world.channel.clone());
+    let create = v1::CreateCampaignRequest { campaign: Some(campaign), ..Default::default() };
+    campaigns().create_campaign(create).await.unwrap();
+    let pending = reached("no round is proposed", async || {
+        let request = v1::GetDecisionDigestRequest { parent: PARENT.into(), window_seconds: 0 };
+        let digest = campaigns().get_decision_digest(request).await.unwrap().into_inner();
+        Some(digest.pending.len() as u64).filter(|pending| *pending > 0)
+    })
+    .await;
+    let request = v1::GetOverviewRequest { parent: PARENT.into() };
+    let overview = OverviewServiceClient::new(world.channel.clone()).get_overview(request).await.unwrap();
+    assert_eq!((overview.into_inner().proposals, pending), (1, 1));
 }
