@@ -98,7 +98,13 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                     DecisionServiceClient::new(channel).approve_decision(request).await
                 })
                 .await?;
-            resolved(session, &decision, args.write.dry_run)
+            resolved(session, &decision, args.write.dry_run)?;
+            if decision.action() == v1::decision::Action::Promote {
+                let experiment = key_of(&decision.experiment);
+                crate::experiment::check::warn_of_partial_shipping(session, experiment, &decision.variant)
+                    .await;
+            }
+            Ok(())
         }
         DecisionCommand::Reject(args) => {
             let (name, id) = (session.name(Decisions, &args.number)?, args.write.id()?);

@@ -224,6 +224,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
             };
             let started = start(session, request).await?;
             show_written(session, &started, verb(dry_run, "started", "would start"))?;
+            check::warn_of_obstacles(session, &key).await;
             if !dry_run {
                 // What it may do without a person depends on it, and a start without --autonomy does not say it.
                 // It is started, whatever becomes of this question.

@@ -1,5 +1,6 @@
 //! Parses and formats what people type and read: rules, durations, numbers and JSON values.
 
+pub mod check;
 pub mod format;
 pub mod json;
 pub mod nearest;

@@ -7,9 +7,10 @@ use featureops_proto::v1;
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, key_of, parse_fraction};
-use crate::session::Session;
+use crate::session::{Session, progress};
 use featureops_api::rpc::insights_client::InsightsClient;
 use featureops_server::insights::message::days_text;
+use featureops_text::check::{is_ship_point, ship_point};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
@@ -28,19 +29,48 @@ pub async fn run(session: &Session, args: CheckArgs) -> Result<(), Failure> {
     if args.mde.is_nan() || args.mde <= 0.0 {
         return Err(Failure::usage(format!("--mde is {}; it must be above 0", args.mde)));
     }
-    let request =
-        v1::CheckExperimentRequest { name: session.name(Experiments, &args.key)?, minimum_effect: args.mde };
-    let check = session
+    let check = fetch(session, &args.key, args.mde).await?;
+    session.show(&check, |page| describe(page, &check))
+}
+
+async fn fetch(session: &Session, key: &str, minimum_effect: f64) -> Result<v1::ExperimentCheck, Failure> {
+    let request = v1::CheckExperimentRequest { name: session.name(Experiments, key)?, minimum_effect };
+    session
         .client
         .read(request, |channel, request| async move {
             InsightsClient::new(channel).check_experiment(request).await
         })
-        .await?;
-    session.show(&check, |page| describe(page, &check))
+        .await
+}
+
+/// Warns of what keeps users from an experiment. The start has succeeded even if this read fails.
+pub async fn warn_of_obstacles(session: &Session, key: &str) {
+    match fetch(session, key, 0.0).await {
+        Ok(check) => {
+            for point in check.points.iter().filter(|point| point.id == "flag" && point.open) {
+                progress(&format!("warning: {}", point.text));
+            }
+        }
+        Err(failure) => {
+            progress(&format!("warning: cannot tell whether users can enter: {}", failure.message))
+        }
+    }
+}
+
+/// Says who does not get a shipped variant, if anyone. Shipping has succeeded even if this read fails.
+pub async fn warn_of_partial_shipping(session: &Session, key: &str, variant: &str) {
+    match fetch(session, key, 0.0).await {
+        Ok(check) => {
+            if let Some(point) = ship_point(&check, variant) {
+                progress(&format!("{}: {}", if point.open { "warning" } else { "note" }, point.text));
+            }
+        }
+        Err(failure) => progress(&format!("warning: cannot tell who gets {variant}: {}", failure.message)),
+    }
 }
 
 fn describe(page: &mut Page, check: &v1::ExperimentCheck) {
-    let rows = check.points.iter().map(|point| {
+    let rows = check.points.iter().filter(|point| !is_ship_point(point)).map(|point| {
         let (word, tone) = if point.open { ("warn", Tone::Warn) } else { ("ok", Tone::Good) };
         vec![Cell::new(word).tone(tone), Cell::new(&point.id), Cell::new(&point.text)]
     });

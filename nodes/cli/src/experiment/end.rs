@@ -4,7 +4,7 @@ use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 
-use super::{ChangeArgs, status};
+use super::{ChangeArgs, check, status};
 use crate::failure::Failure;
 use crate::page::Tone;
 use crate::session::{Session, progress, verb};
@@ -32,7 +32,7 @@ pub async fn run(
     // The stop has succeeded even if these reads fail. A draft never held its flag.
     let flag = crate::flag::fetch(session, &stopped.flag).await.ok().filter(|_| stopped.start_time.is_some());
     let verdicts = status::fetch(session, key).await.map(|status| status.decisions).unwrap_or_default();
-    let default = ship.or_else(|| flag.as_ref()?.default_variant.clone());
+    let default = ship.clone().or_else(|| flag.as_ref()?.default_variant.clone());
     session.show(&stopped, |page| {
         page.line(Tone::Good, format!("{} experiment {key}", verb(dry_run, "stopped", "would stop")));
         let Some(flag) = &flag else { return };
@@ -51,6 +51,9 @@ pub async fn run(
             format!("flag {} {} {served}", stopped.flag, verb(dry_run, "now serves", "would serve")),
         );
     })?;
+    if let Some(variant) = &ship {
+        check::warn_of_partial_shipping(session, key, variant).await;
+    }
     for v1::ArmVerdict { variant, verdict, reason, .. } in &verdicts {
         let served = default.as_ref() == Some(variant);
         let contextual = stopped.bandit.as_ref().is_some_and(v1::BanditSettings::is_contextual);

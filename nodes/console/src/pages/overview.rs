@@ -2,6 +2,7 @@
 
 use v1::list_flag_matches_request::Filter;
 
+use super::experiments::shipping;
 use super::{create_button, decisions};
 use crate::pages::prelude::*;
 
@@ -11,6 +12,10 @@ const ITEMS_MAX: i32 = 5;
 pub async fn show(cx: &Context) -> Result<Page> {
     let overview = cx.read(v1::GetOverviewRequest { parent: cx.parent() }).await?;
     let attention = attention(cx).await?;
+    let mut recent = Vec::new();
+    for decision in &overview.weekly_decisions {
+        recent.push(decision_item(cx, decision).await?);
+    }
     let weekly = |action: &str| text::count(overview.weekly_actions.get(action).copied().unwrap_or_default());
     let content = html! {
         @if overview.flags == 0 { (first_steps(cx)) } @else {
@@ -31,7 +36,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                     (ui::empty("No automatic decisions yet", html! { a href=(cx.url("experiments")) { "Run an experiment" } " or " a href=(cx.url("guardrails")) { "guard a rollout" } "." }))
                 } @else {
                     (ui::stats(&[("Shipped", weekly("PROMOTE")), ("Rolled back", weekly("TRIP")), ("Traffic changes", weekly("REALLOCATE"))]))
-                    ul.feed { @for decision in &overview.weekly_decisions { (decision_item(cx, decision)) } }
+                    ul.feed { @for item in &recent { (item) } }
                 }
             }))
         }
@@ -82,7 +87,7 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
         ..Default::default()
     };
     for decision in cx.read(proposed).await?.decisions {
-        items.push(decision_item(cx, &decision));
+        items.push(decision_item(cx, &decision).await?);
     }
     let campaigns = cx
         .optional(v1::ListCampaignsRequest { parent: cx.parent(), ..Default::default() })
@@ -119,12 +124,14 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
     Ok(items)
 }
 
-fn decision_item(cx: &Context, decision: &v1::Decision) -> Markup {
+async fn decision_item(cx: &Context, decision: &v1::Decision) -> Result<Markup> {
     let status = ui::titled(ui::state(decision.status().as_str_name()), cx.time(decision.time));
-    item(&cx.url_of("decisions", &decision.name), &decisions::headline(decision), &decision.reason, status)
+    let limit = shipping::promotion_limit(cx, decision).await?.filter(|point| point.open);
+    let detail = html! { (decision.reason) @if let Some(point) = &limit { " " strong { (shipping::sentence(point)) } } };
+    Ok(item(&cx.url_of("decisions", &decision.name), &decisions::headline(decision), detail, status))
 }
 
-fn item(url: &str, title: &str, detail: &str, status: Markup) -> Markup {
+fn item(url: &str, title: &str, detail: impl maud::Render, status: Markup) -> Markup {
     html! { li { div { a.key href=(url) { (title) } small { (detail) } } div { (status) } } }
 }
 

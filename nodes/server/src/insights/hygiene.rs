@@ -2,9 +2,13 @@
 
 use featureops_decision::hygiene::{Edits, Evidence, Finding, findings};
 use featureops_proto::v1::decision::Status;
-use featureops_proto::v1::{Flag, HygieneFinding, experiment};
+use featureops_proto::v1::{ExperimentAnalysis, ExperimentStatus, Flag, HygieneFinding, experiment};
 use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::{ExperimentView, History, State};
+
+use super::obstacles;
+use crate::fronts::in_process;
+use crate::host::Host;
 
 /// What is read while State is held, to be judged after.
 #[derive(Debug)]
@@ -86,4 +90,24 @@ fn served(flag: &Flag) -> Flag {
 #[must_use]
 pub fn message(finding: &Finding) -> HygieneFinding {
     HygieneFinding { id: finding.id.to_owned(), text: finding.text.clone(), blocks: finding.blocks }
+}
+
+/// Adds the findings that need more than the replicated state: this node's sampled users and its sync clients.
+pub(crate) fn annotate_status(
+    host: &Host,
+    environment: &str,
+    mut status: ExperimentStatus,
+) -> ExperimentStatus {
+    if let Some(experiment) = &status.experiment {
+        status.hygiene.splice(..0, obstacles::findings(host, environment, experiment, status.exposed_units));
+    }
+    in_process::annotate(host, environment, status)
+}
+
+/// Adds the flag's obstacles, which depend on this node's sampled users and are not stored in summaries.
+pub(crate) fn annotate_analysis(host: &Host, environment: &str, id: &str, analysis: &mut ExperimentAnalysis) {
+    if let Some(experiment) = host.replica.read(|state| state.experiment(environment, id)) {
+        let enrolled = analysis.arms.iter().map(|arm| arm.units).sum();
+        analysis.hygiene.splice(..0, obstacles::findings(host, environment, &experiment, enrolled));
+    }
 }

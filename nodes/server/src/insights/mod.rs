@@ -12,6 +12,7 @@
 pub mod draft;
 pub mod hygiene;
 pub mod message;
+pub(crate) mod obstacles;
 mod phases;
 mod segments;
 pub mod status;

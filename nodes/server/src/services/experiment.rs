@@ -18,9 +18,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::granted;
-use crate::fronts::in_process;
 use crate::host::{Host, Write};
-use crate::insights::status;
+use crate::insights::{hygiene, status};
 use crate::refusal;
 use crate::services::page::Page;
 use crate::services::sent::{Sent, sent};
@@ -236,7 +235,7 @@ impl ExperimentService for Experiments {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         let status = status::of(&self.0.replica, name.environment, name.id);
-        let status = status.map(|status| in_process::annotate(&self.0, name.environment, status));
+        let status = status.map(|status| hygiene::annotate_status(&self.0, name.environment, status));
         status.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
     }
 
@@ -258,7 +257,7 @@ impl ExperimentService for Experiments {
         tokio::spawn(async move {
             let mut shown = Vec::new();
             while let Some(status) = status::of(&host.replica, &environment, &id) {
-                let status = in_process::annotate(&host, &environment, status);
+                let status = hygiene::annotate_status(&host, &environment, status);
                 // Log time and position move by themselves; only a change of the rest is news.
                 let quiet = ExperimentStatus { log_time: None, position: String::new(), ..status.clone() };
                 let bytes = quiet.encode_to_vec();

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 use crate::host::Host;
 use crate::insights::draft::check;
-use crate::insights::{Material, Print, inside, question};
+use crate::insights::{Material, Print, hygiene, inside, obstacles, question};
 use crate::limits::WATCHES_MAX;
 use crate::refusal;
 use crate::replication::freshness;
@@ -76,7 +76,8 @@ impl Asked {
             let sampled = sampled.map(|replica| replica.copy());
             material.analysis(&question, sampled.as_ref())
         });
-        let answer = analysed.await??;
+        let mut answer = analysed.await??;
+        hygiene::annotate_analysis(&self.host, &self.environment, &self.id, &mut answer);
         Ok((ExperimentAnalysis { stale, ..answer }, print, over))
     }
 
@@ -158,9 +159,13 @@ impl Insights for Analyses {
         let parsed = name(&request.name, Collection::Experiments, "name")?;
         let lift = inside("minimum_effect", request.minimum_effect, 0.02, 100.0)?;
         let (environment, id) = (parsed.environment.to_owned(), parsed.id.to_owned());
-        let replica = self.host.replica.clone();
+        let host = Arc::clone(&self.host);
         // Every experiment of the environment is looked through.
-        let found = self.host.beside(move || check(&replica.copy(), &environment, &id, lift)).await?;
-        found.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
+        let found = self.host.beside(move || {
+            let mut found = check(&host.replica.copy(), &environment, &id, lift)?;
+            found.points.extend(obstacles::points(&host, &environment, &id));
+            Some(found)
+        });
+        found.await?.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
     }
 }

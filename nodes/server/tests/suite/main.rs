@@ -26,6 +26,7 @@ mod json_api;
 mod layers;
 mod ledger;
 mod nesting;
+mod obstacles;
 mod operations;
 mod oversized;
 mod overview;

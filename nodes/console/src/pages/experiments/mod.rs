@@ -5,8 +5,10 @@ mod policy;
 mod results;
 mod segments;
 mod setup;
+pub mod shipping;
 mod uplift;
 
+use featureops_text::check::ship_point;
 use v1::experiment::State;
 
 use super::create_button;
@@ -75,11 +77,16 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let mut current = cx.read(v1::GetExperimentStatusRequest { name: cx.resource() }).await?;
     let experiment = current.experiment.take().unwrap_or_default();
     let has_started = experiment.start_time.is_some();
+    let check = shipping::check(cx, cx.key()).await?;
     let content = match if has_started { cx.segment(2) } else { "setup" } {
-        "setup" => setup::show(cx, &experiment, &current).await?,
+        "setup" => setup::show(cx, &experiment, &current, &check),
         "segments" => segments::show(cx, &analysis(cx, &experiment, true).await?),
         "uplift" => uplift::show(cx, &experiment).await?,
-        _ => results::show(cx, &experiment, &current, &analysis(cx, &experiment, false).await?).await?,
+        _ => {
+            let (analysis, limit) =
+                (analysis(cx, &experiment, false).await?, ship_point(&check, &experiment.shipped_variant));
+            results::show(cx, &experiment, &current, &analysis, limit).await?
+        }
     };
     let tabs = [("", "Results"), ("/segments", "Segments"), ("/uplift", "Uplift"), ("/setup", "Setup")];
     let tabs = tabs.map(|(tab, label)| (format!("experiments/{}{tab}", cx.key()), label));
@@ -92,7 +99,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .status(status(&experiment))
         .summary(summary)
         .tabs(html! { @if has_started { (cx.tabs(&tabs)) } })
-        .actions(html! { @if cx.may(Role::Edit) && experiment.state() != State::Stopped { (actions(cx, &experiment, &current)) } })
+        .actions(html! { @if cx.may(Role::Edit) && experiment.state() != State::Stopped { (actions(cx, &experiment, &current, &check)) } })
         .live())
 }
 
@@ -151,7 +158,12 @@ fn status(experiment: &v1::Experiment) -> Markup {
     })
 }
 
-fn actions(cx: &Context, experiment: &v1::Experiment, current: &v1::ExperimentStatus) -> Markup {
+fn actions(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    current: &v1::ExperimentStatus,
+    check: &v1::ExperimentCheck,
+) -> Markup {
     let winner = current.decisions.iter().find(|arm| arm.verdict == "ship").map(|arm| arm.variant.as_str());
     let levels = [(0, "Keep the flag's level")].into_iter().chain(text::AUTONOMY);
     let arms = experiment.arms.iter().map(|arm| (&arm.variant, &arm.variant));
@@ -162,6 +174,7 @@ fn actions(cx: &Context, experiment: &v1::Experiment, current: &v1::ExperimentSt
         @match experiment.state() {
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
                 p { "Users in " strong { (cx.environment) } " are assigned from now on." }
+                @for point in check.points.iter().filter(|point| point.id == "flag" && point.open) { (shipping::notice(point)) }
                 (cx.field("autonomy", "Autonomy").hint("A2 asks for approval, A4 moves traffic by itself, and A5 also ships the winner.").select(levels))
             })),
             State::Running => (cx.post(submit("pause", "Pause", ""))),
@@ -172,7 +185,8 @@ fn actions(cx: &Context, experiment: &v1::Experiment, current: &v1::ExperimentSt
             (cx.confirm("stop", "Stop", "danger", html! { p { "The experiment ends for good, without changing the flag's default variant." } }))
             (cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {
                 @if winner.is_none() { p.banner.warning { "No variant has won yet." } }
-                p { "The experiment ends, and this variant becomes the flag's default." }
+                p { "The experiment ends, and this variant becomes the flag's default. The flag's rules and overrides stay." }
+                @for point in experiment.arms.iter().filter_map(|arm| ship_point(check, &arm.variant)) { (shipping::notice(point)) }
                 (cx.field("winner", "Variant").initial(winner.unwrap_or_default()).select(arms))
             }))
         }

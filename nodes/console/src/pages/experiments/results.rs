@@ -2,9 +2,10 @@
 
 use v1::arm_decision::Verdict;
 use v1::experiment::State;
+use v1::experiment_check::Point;
 use v1::get_experiment_series_request::Resolution;
 
-use super::policy;
+use super::{policy, shipping};
 use crate::pages::prelude::*;
 
 pub async fn show(
@@ -12,27 +13,40 @@ pub async fn show(
     experiment: &v1::Experiment,
     current: &v1::ExperimentStatus,
     analysis: &v1::ExperimentAnalysis,
+    ship_limit: Option<&Point>,
 ) -> Result<Markup> {
     let history = cx.read(v1::GetAllocationHistoryRequest { name: cx.resource() }).await?;
     let enrollment = enrollment(cx, experiment).await?;
+    let is_partly_shipped = ship_limit.is_some_and(|point| point.open);
     let arms = current.arms.iter().enumerate().map(|(index, arm)| {
+        let traffic = weight(experiment, arm, is_partly_shipped).map_or_else(|| "Set by the flag".to_owned(), text::share);
         let best = html! { @if let Some(best) = arm.probability_best { (chart::meter(best, &text::probability(best))) } };
-        row![chart::swatch(index, &arm.variant), text::count(arm.units), text::share(weight(experiment, &arm.variant, arm.weight_basis_points)), best]
+        row![chart::swatch(index, &arm.variant), text::count(arm.units), traffic, best]
     });
     let waiting = current
         .blocked
         .iter()
         .chain(current.ramp.iter().flat_map(|ramp| &ramp.waits_for))
         .chain([&current.promotion]);
+    // The verdict says who gets a shipped variant, and obstacles in the flag have a banner of their own.
+    let findings = || analysis.hygiene.iter().filter(|finding| finding.id != "partly_shipped");
+    let (obstacles, quality): (Vec<_>, Vec<_>) =
+        findings().partition(|finding| finding.id == "flag_obstacle");
     Ok(html! {
-        (verdict(cx, experiment, analysis))
-        @if !analysis.hygiene.is_empty() {
-            @let tone = if analysis.hygiene.iter().any(|finding| finding.blocks) { Tone::Bad } else { Tone::Warning };
-            (ui::banner(tone, "Data quality", ui::bullets(analysis.hygiene.iter().map(|finding| &finding.text))))
+        @if !obstacles.is_empty() {
+            (ui::banner(Tone::Warning, "The flag keeps users from this experiment", html! {
+                (ui::bullets(obstacles.iter().map(|finding| &finding.text)))
+                a href=(cx.url_of("flags", &experiment.flag)) { "Edit the flag" }
+            }))
+        }
+        (verdict(cx, experiment, analysis, ship_limit))
+        @if !quality.is_empty() {
+            @let tone = if quality.iter().any(|finding| finding.blocks) { Tone::Bad } else { Tone::Warning };
+            (ui::banner(tone, "Data quality", ui::bullets(quality.iter().map(|finding| &finding.text))))
         }
         @if analysis.stale { p.banner.warning { "This node cannot reach the leader, so these results may be out of date." } }
         (effects(experiment, analysis, true))
-        (over_time(experiment, current, &history))
+        (over_time(experiment, current, &history, is_partly_shipped))
         @if analysis.results.iter().any(|result| result.metric != experiment.primary_metric) { (effects(experiment, analysis, false)) }
         @if let Some(status) = &current.bandit { (policy::show(experiment, status)) }
         div.columns {
@@ -46,22 +60,31 @@ pub async fn show(
     })
 }
 
-/// In basis points. A shipped variant gets all traffic, whatever the last allocation was.
-fn weight(experiment: &v1::Experiment, variant: &str, allocated: u32) -> u32 {
+/// In basis points. A shipped variant gets all traffic, whatever the last allocation was, unless the flag serves others.
+fn weight(experiment: &v1::Experiment, arm: &v1::ArmStatus, is_partly_shipped: bool) -> Option<u32> {
     match experiment.shipped_variant.as_str() {
-        "" => allocated,
-        shipped if shipped == variant => 10_000,
-        _ => 0,
+        "" => Some(arm.weight_basis_points),
+        _ if is_partly_shipped => None,
+        shipped if shipped == arm.variant => Some(10_000),
+        _ => Some(0),
     }
 }
 
-fn verdict(cx: &Context, experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis) -> Markup {
+fn verdict(
+    cx: &Context,
+    experiment: &v1::Experiment,
+    analysis: &v1::ExperimentAnalysis,
+    ship_limit: Option<&Point>,
+) -> Markup {
     let order = [Verdict::Blocked, Verdict::Ship, Verdict::KeepRunning, Verdict::Kill, Verdict::Iterate];
     let leading =
         order.iter().find_map(|verdict| analysis.decisions.iter().find(|arm| arm.verdict() == *verdict));
     let (tone, title) = match (experiment.state(), leading) {
         (State::Stopped, _) if experiment.shipped_variant.is_empty() => {
             (Tone::Neutral, "Ended without shipping".to_owned())
+        }
+        (State::Stopped, _) if ship_limit.is_some_and(|point| point.open) => {
+            (Tone::Warning, format!("Shipped {}, but not to everyone", experiment.shipped_variant))
         }
         (State::Stopped, _) => (Tone::Good, format!("Shipped {}", experiment.shipped_variant)),
         (State::Tripped, _) => (Tone::Bad, "Rolled back to the safe variant".to_owned()),
@@ -71,6 +94,7 @@ fn verdict(cx: &Context, experiment: &v1::Experiment, analysis: &v1::ExperimentA
     let reasons = |arm: &v1::ArmDecision| ui::bullets(arm.narrative.iter().map(|sentence| &sentence.text));
     html! { section.banner.verdict.(tone) {
         h2 { (title) }
+        @if let Some(point) = ship_limit { p { (shipping::sentence(point)) " " a href=(cx.url_of("flags", &experiment.flag)) { "See the flag" } } }
         @for sentence in leading.iter().flat_map(|arm| &arm.narrative).take(2) { p { (sentence.text.trim_start_matches("Ship: ")) } }
         @if experiment.state() == State::Tripped { p { a href=(cx.url_of("flags", &experiment.flag)) { "See why, and resume the flag" } } }
         @if leading.is_some() { details {
@@ -151,6 +175,7 @@ fn over_time(
     experiment: &v1::Experiment,
     current: &v1::ExperimentStatus,
     history: &v1::AllocationHistory,
+    is_partly_shipped: bool,
 ) -> Markup {
     let (mut traffic, mut best) = (chart::Chart::shares(), chart::Chart::shares());
     let last = experiment.end_time.or(current.log_time).unwrap_or_default().seconds;
@@ -164,7 +189,8 @@ fn over_time(
             .iter()
             .filter_map(|point| Some((point.time?.seconds, share(*point.weights_basis_points.get(index)?))));
         let first = start.map(|time| (time, share(arm.weight_basis_points)));
-        let latest = (last, share(weight(experiment, &arm.variant, arm.weight_basis_points)));
+        let latest =
+            (last, share(weight(experiment, arm, is_partly_shipped).unwrap_or(arm.weight_basis_points)));
         traffic.line(&arm.variant, weights.chain(first).chain([latest]));
         let chances = history
             .points

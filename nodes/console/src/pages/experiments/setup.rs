@@ -2,26 +2,26 @@
 
 use crate::pages::prelude::*;
 
-pub async fn show(
+pub fn show(
     cx: &Context,
     experiment: &v1::Experiment,
     current: &v1::ExperimentStatus,
-) -> Result<Markup> {
+    check: &v1::ExperimentCheck,
+) -> Markup {
     let mut checklist = html! {};
     if experiment.start_time.is_none() {
-        let check = cx.read(v1::CheckExperimentRequest { name: cx.resource(), ..Default::default() }).await?;
-        let rows = check.points.iter().map(|point| {
+        let rows = super::shipping::start_points(check).map(|point| {
             row![
                 text::label(&point.id),
                 if point.open { ui::state("review") } else { ui::badge(Tone::Good, "Ready") },
-                text::sentence(&point.text)
+                ui::prose(&text::sentence(&point.text))
             ]
         });
         checklist = card("Before you start", table(&["Check", "Status", "Details"], rows, ""));
     }
     let events =
         current.verdicts.iter().map(|(verdict, count)| row![text::label(verdict), text::count(*count)]);
-    Ok(html! {
+    html! {
         (card("Design", html! { dl.facts {
             (fact("Variants, control first", html! { @for (index, arm) in experiment.arms.iter().enumerate() { p { (chart::swatch(index, &arm.variant)) } } }))
             (fact("Primary metric", &experiment.primary_metric))
@@ -38,5 +38,5 @@ pub async fn show(
         } }))
         (checklist)
         @if !current.verdicts.is_empty() { (card("Events received", table(&["Outcome", "#Events"], events, ""))) }
-    })
+    }
 }
