@@ -51,6 +51,7 @@ fn moments() -> impl Strategy<Value = v1::ArmMoments> {
             cross,
             clusters,
             units_squared,
+            ..Default::default()
         });
     let sane = (0_u64..20_000, 0.0..=1.0_f64).prop_map(|(units, rate)| {
         let sum = (units as f64 * rate) as i128;

@@ -129,7 +129,7 @@ fn valid_request(method: &MethodDescriptor, environment: &str, id: &str) -> Json
             json!({ "segment": { "name": name("segments"), "clauses": [{ "conditions": conditions }] } })
         }
         "CreateSchedule" => json!({ "schedule": schedule }),
-        "CreateExperiment" => json!({ "experiment": {
+        "CreateExperiment" | "UpdateExperiment" => json!({ "experiment": {
             "name": name("experiments"), "flag": id, "primaryMetric": "revenue",
             "arms": [{ "variant": "off" }, { "variant": "on" }],
         } }),

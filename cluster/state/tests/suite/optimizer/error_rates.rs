@@ -1,4 +1,6 @@
 //! Error rates and speed over many seeds: 200 with `FEATUREOPS_LONG=1`. Add `--nocapture` for the figures.
+//!
+//! Without it three seeds run and one may fail. That catches gross faults only; it does not measure a rate.
 
 use featureops_decision::traffic::{Audience, Behavior};
 use featureops_decision::{analysis, verdict};
@@ -15,14 +17,14 @@ pub fn converts(conversion_rate: f64) -> Behavior {
 }
 
 /// Asserts that at most `percent` of the seeds fail, rounded up.
-fn at_most(percent: usize, what: &str, setup: Setup, mut fails: impl FnMut(Trial) -> bool) {
+pub fn at_most(percent: usize, what: &str, setup: Setup, mut fails: impl FnMut(Trial) -> bool) {
     let seeds = count(3, 200);
     let failed: Vec<usize> = (0..seeds).filter(|seed| fails(Trial::new(*seed as u64, setup))).collect();
     println!("{what}: {} of {seeds}", failed.len());
     assert!(failed.len() <= (seeds * percent).div_ceil(100), "{what}: seeds {failed:?}");
 }
 
-fn median(mut values: Vec<usize>) -> usize {
+pub fn median(mut values: Vec<usize>) -> usize {
     values.sort_unstable();
     values[values.len() / 2]
 }

@@ -1,5 +1,7 @@
 //! The optimizer on realistic traffic, through the real state machine and owner.
 
 mod error_rates;
+mod ordinary_weeks;
+mod phases;
 mod rules;
 mod trial;

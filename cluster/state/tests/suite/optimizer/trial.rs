@@ -1,6 +1,6 @@
 //! One simulated experiment: serves the traffic model, logs its events and lets the owner decide.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, FrozenView, Owner, Recent};
@@ -9,7 +9,7 @@ use featureops_proto::log::{self, entry::Command};
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel};
-use featureops_state::{Enrollments, ExperimentView, State};
+use featureops_state::{Enrollments, ExperimentView, FEATURE_LEVEL, State};
 
 use crate::driver::{Driver, batch, boolean_flag, done};
 
@@ -18,6 +18,7 @@ pub const HOUR_MS: i64 = 3_600_000;
 /// Metric numbers.
 pub const PRIMARY: u32 = 1;
 pub const ERRORS: u32 = 2;
+const VARIANTS: [&str; 4] = ["off", "on", "third", "fourth"];
 
 #[derive(Debug, Clone, Copy)]
 pub struct Setup {
@@ -33,6 +34,10 @@ pub struct Setup {
     /// Log time that an hour of traffic takes.
     pub hour_ms: i64,
     pub level: u32,
+    /// 2 to 4.
+    pub arms: usize,
+    /// Of the primary metric; 0 for the default.
+    pub window_days: i64,
 }
 
 impl Default for Setup {
@@ -46,18 +51,25 @@ impl Default for Setup {
             audience: Audience::of(2_000.0),
             hours_per_look: 3,
             hour_ms: HOUR_MS,
-            level: 4,
+            level: FEATURE_LEVEL,
+            arms: 2,
+            window_days: 0,
         }
     }
 }
 
 pub struct Trial {
     pub driver: Driver,
+    pub seed: u64,
     pub hour: u32,
     /// For each user, a bit per arm served.
     pub served: BTreeMap<u64, u8>,
     /// What the owner saw last.
     pub inputs: v1::DecisionInputs,
+    /// Users who convert 30% less from now on, whatever they are served.
+    pub harmed: BTreeSet<u64>,
+    /// Of the experiment.
+    number: u32,
     setup: Setup,
     traffic: Traffic,
     enrollments: Enrollments,
@@ -76,7 +88,13 @@ pub fn exposure(experiment: u32, arm: u32, unit_hash: u64) -> log::ExposureFact 
 
 /// Starts an experiment with default settings on a new flag of the same name.
 pub fn start(driver: &mut Driver, id: &str, setup: Setup) {
-    driver.done(Command::SetFlag(log::SetFlag { flag: Some(boolean_flag(id)), ..Default::default() }));
+    let mut flag = boolean_flag(id);
+    flag.variants.extend(VARIANTS[2..setup.arms].iter().map(|name| ((*name).to_owned(), true.into())));
+    driver.done(Command::SetFlag(log::SetFlag { flag: Some(flag), ..Default::default() }));
+    start_on(driver, id, id, setup);
+}
+
+fn start_on(driver: &mut Driver, id: &str, flag: &str, setup: Setup) {
     let steps = [500, 2_000, 5_000].map(|basis_points| v1::RampStep {
         basis_points,
         hold_seconds: 2 * 86_400,
@@ -84,10 +102,11 @@ pub fn start(driver: &mut Driver, id: &str, setup: Setup) {
     });
     let experiment = v1::Experiment {
         name: format!("environments/production/experiments/{id}"),
-        flag: id.to_owned(),
-        arms: ["off", "on"]
-            .map(|variant| v1::Arm { variant: variant.to_owned(), established: setup.established })
-            .into(),
+        flag: flag.to_owned(),
+        arms: VARIANTS[..setup.arms]
+            .iter()
+            .map(|variant| v1::Arm { variant: (*variant).to_owned(), established: setup.established })
+            .collect(),
         primary_metric: "primary".to_owned(),
         guardrails: vec![v1::Guardrail { metric: "errors".to_owned(), ..Default::default() }],
         policy: setup.policy.into(),
@@ -111,6 +130,7 @@ impl Trial {
                 name: format!("environments/production/metrics/{id}"),
                 kind: kind.into(),
                 direction: direction.into(),
+                attribution_window_seconds: setup.window_days * 86_400,
                 ..Default::default()
             };
             driver.done(Command::SetMetric(log::SetMetric { metric: Some(metric), ..Default::default() }));
@@ -118,9 +138,12 @@ impl Trial {
         start(&mut driver, "e", setup);
         Self {
             driver,
+            seed,
             hour: 0,
             served: BTreeMap::new(),
             inputs: Default::default(),
+            harmed: BTreeSet::new(),
+            number: 1,
             setup,
             traffic: Traffic::new(seed, setup.audience),
             enrollments: Enrollments::default(),
@@ -131,11 +154,14 @@ impl Trial {
     }
 
     pub fn experiment(&self) -> v1::Experiment {
-        self.driver.state.experiment_by_number(1).unwrap()
+        self.driver.state.experiment_by_number(self.number).unwrap()
     }
 
     pub fn view(&self) -> ExperimentView {
-        self.driver.state.experiment_view("production", "e").unwrap()
+        self.driver
+            .state
+            .experiment_view("production", if self.number == 1 { "e" } else { "second" })
+            .unwrap()
     }
 
     pub fn is_running(&self) -> bool {
@@ -155,6 +181,41 @@ impl Trial {
         self.served.values().filter(|arms| **arms & 2 != 0).count()
     }
 
+    /// Stops the experiment and starts another one on its flag.
+    pub fn rerun(&mut self) {
+        self.driver.done(Command::StopExperiment(log::StopExperiment {
+            name: NAME.to_owned(),
+            ..Default::default()
+        }));
+        self.start_second();
+    }
+
+    pub fn start_second(&mut self) {
+        start_on(&mut self.driver, "second", "e", self.setup);
+        (self.number, self.owner) = (2, Owner::new(Config::default()));
+        self.served.clear();
+    }
+
+    pub fn set_weights(&mut self, weights: [u32; 2]) {
+        let set = log::SetAllocation {
+            name: NAME.to_owned(),
+            weights_basis_points: weights.into(),
+            ..Default::default()
+        };
+        self.driver.done(Command::SetAllocation(set));
+        self.served.clear();
+    }
+
+    /// Trips the flag by hand, unless a guardrail has, and resumes it.
+    pub fn trip_and_resume(&mut self) {
+        let name = "environments/production/flags/e".to_owned();
+        if !self.is_tripped() {
+            self.driver.done(Command::TripFlag(log::TripFlag { name: name.clone(), ..Default::default() }));
+        }
+        self.driver.done(Command::ResumeFlag(log::ResumeFlag { name, ..Default::default() }));
+        self.served.clear();
+    }
+
     /// Continues on a node that has only a snapshot, with a new owner.
     pub fn fail_over(&mut self) {
         let restored = State::from_sections(&self.driver.state.sections()).unwrap();
@@ -172,36 +233,55 @@ impl Trial {
     }
 
     /// Runs until the end of that day, or of the experiment.
-    pub fn run_until(&mut self, day: u32, arms: [Behavior; 2]) {
+    pub fn run_until<const N: usize>(&mut self, day: u32, arms: [Behavior; N]) {
         while self.hour < day * 24 && self.is_running() {
             self.step(arms);
         }
     }
 
     /// Traffic up to the owner's next look, and that look.
-    pub fn step(&mut self, arms: [Behavior; 2]) {
+    pub fn step<const N: usize>(&mut self, arms: [Behavior; N]) {
+        self.step_with(|trial, allocation, exposures, outcomes| {
+            for visit in trial.traffic.hour(trial.hour) {
+                let arm = if visit.exposed { trial.arm(allocation, visit.user) } else { 0 };
+                if visit.exposed {
+                    // Like a node, log each (user, arm) once.
+                    let served = trial.served.entry(visit.user).or_default();
+                    exposures
+                        .extend((*served & 1 << arm == 0).then(|| exposure(trial.number, arm, visit.user)));
+                    *served |= 1 << arm;
+                }
+                let mut behavior = arms[arm as usize];
+                if trial.harmed.contains(&visit.user) {
+                    behavior.conversion_rate *= 0.7;
+                }
+                let response = visit.respond(&behavior);
+                outcomes.extend(response.failed.then(|| outcome(ERRORS, visit.user)));
+                if let Some(revenue) = response.revenue {
+                    trial.buy(visit.user, revenue, response.delay_hours);
+                }
+            }
+        });
+    }
+
+    /// The user buys in this many hours.
+    pub fn buy(&mut self, user: u64, revenue: f64, hours: u32) {
+        let purchase = log::OutcomeFact { value: (revenue * 1e6) as i64, ..outcome(PRIMARY, user) };
+        self.delayed.entry(self.hour + hours).or_default().push(purchase);
+    }
+
+    /// As `step`, with a function that plays one hour.
+    pub fn step_with(
+        &mut self,
+        mut play: impl FnMut(&mut Self, &v1::Allocation, &mut Vec<log::ExposureFact>, &mut Vec<log::OutcomeFact>),
+    ) {
         if !self.setup.in_process {
             self.enrollments.refresh(&self.driver.state);
         }
-        let runs = self.experiment().allocation.unwrap().runs;
+        let allocation = self.experiment().allocation.unwrap();
         let (mut exposures, mut outcomes) = (Vec::new(), Vec::new());
         for _ in 0..self.setup.hours_per_look {
-            for visit in self.traffic.hour(self.hour) {
-                let arm = if visit.exposed { self.arm(&runs, visit.user) } else { 0 };
-                if visit.exposed {
-                    // Like a node, log each (user, arm) once.
-                    let served = self.served.entry(visit.user).or_default();
-                    exposures.extend((*served & 1 << arm == 0).then(|| exposure(1, arm, visit.user)));
-                    *served |= 1 << arm;
-                }
-                let response = visit.respond(&arms[arm as usize]);
-                outcomes.extend(response.failed.then(|| outcome(ERRORS, visit.user)));
-                if let Some(revenue) = response.revenue {
-                    let purchase =
-                        log::OutcomeFact { value: (revenue * 1e6) as i64, ..outcome(PRIMARY, visit.user) };
-                    self.delayed.entry(self.hour + response.delay_hours).or_default().push(purchase);
-                }
-            }
+            play(self, &allocation, &mut exposures, &mut outcomes);
             outcomes.extend(self.delayed.remove(&self.hour).unwrap_or_default());
             self.hour += 1;
         }
@@ -210,17 +290,19 @@ impl Trial {
         self.look();
     }
 
-    fn arm(&self, runs: &[v1::Run], user: u64) -> u32 {
-        let (bucket, mut end) = ((user % 10_000) as u16, 0);
-        let run = runs.iter().find(|run| {
+    pub fn arm(&self, allocation: &v1::Allocation, user: u64) -> u32 {
+        let salted = || xxhash_rust::xxh3::xxh3_64_with_seed(allocation.salt.as_bytes(), user);
+        let (bucket, mut end) =
+            ((if allocation.salt.is_empty() { user } else { salted() } % 10_000) as u16, 0);
+        let run = allocation.runs.iter().find(|run| {
             end += run.length;
             u32::from(bucket) < end
         });
-        self.enrollments.arm(1, user, bucket).map_or(run.unwrap().arm, u32::from)
+        self.enrollments.arm(self.number, user, bucket).map_or(run.unwrap().arm, u32::from)
     }
 
     fn look(&mut self) {
-        let view = self.driver.state.owner_view(1).unwrap();
+        let view = self.driver.state.owner_view(self.number).unwrap();
         self.inputs = view.inputs.clone();
         let recent = self.decisions().map(|made| Recent {
             action: made.action(),
@@ -231,7 +313,7 @@ impl Trial {
             time_ms: featureops_proto::unix_ms(&made.time.unwrap()),
         });
         let frozen = FrozenView {
-            experiment: NAME.to_owned(),
+            experiment: self.experiment().name,
             state: Phase::Running,
             inputs: view.inputs,
             growth: view.reallocate,

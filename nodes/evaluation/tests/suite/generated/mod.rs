@@ -257,29 +257,46 @@ fn allocation(names: Vec<String>) -> impl Strategy<Value = v1::Allocation> {
                 vec(prop::sample::select(names.clone()), arms),
                 Just(generation),
                 placement(),
+                prop::sample::select(vec![
+                    ("", 0),
+                    ("experiment:1:", 0),
+                    ("experiment:2:", 500),
+                    ("experiment:3:", 6_000),
+                ]),
             )
         })
-        .prop_map(|(lengths, run_arms, variants, generation, (layer, slots, holdouts))| {
-            let mut weights_basis_points = vec![0; variants.len()];
-            let mut runs = Vec::new();
-            for (length, arm) in lengths.into_iter().zip(run_arms) {
-                weights_basis_points[arm as usize] += length;
-                runs.push(v1::Run { arm, length });
-            }
-            v1::Allocation {
-                generation,
-                allocation_version: 3,
-                runs,
-                weights_basis_points,
+        .prop_map(
+            |(
+                lengths,
+                run_arms,
                 variants,
-                experiment_number: EXPERIMENT,
-                layer,
-                slots,
-                holdouts,
-                model: None,
-                ..Default::default()
-            }
-        })
+                generation,
+                (layer, slots, holdouts),
+                (salt, reserved_buckets),
+            )| {
+                let mut weights_basis_points = vec![0; variants.len()];
+                let mut runs = Vec::new();
+                for (length, arm) in lengths.into_iter().zip(run_arms) {
+                    weights_basis_points[arm as usize] += length;
+                    runs.push(v1::Run { arm, length });
+                }
+                v1::Allocation {
+                    generation,
+                    allocation_version: 3,
+                    runs,
+                    weights_basis_points,
+                    variants,
+                    experiment_number: EXPERIMENT,
+                    layer,
+                    slots,
+                    holdouts,
+                    model: None,
+                    salt: salt.to_owned(),
+                    reserved_salt: "holdout:1:".to_owned(),
+                    reserved_buckets,
+                }
+            },
+        )
 }
 
 fn value_of(value_type: v1::ValueType, nth: usize) -> Value {
