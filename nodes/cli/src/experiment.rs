@@ -53,7 +53,7 @@ pub enum ExperimentCommand {
     /// Stop an experiment. The flag serves its default variant again, or the one given with --ship.
     Stop {
         key: String,
-        /// The variant that becomes the flag's default.
+        /// The variant that becomes the flag's default. For a contextual bandit, `personalized` adds its rules to the flag.
         #[arg(long = "ship", visible_alias = "serve", value_name = "VARIANT")]
         serve: Option<String>,
         #[command(flatten)]

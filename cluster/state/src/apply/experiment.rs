@@ -273,6 +273,9 @@ impl State {
                     "a draft holds no flag: stop it without serve, and set the flag's default by itself";
                 return refuse(ErrorCode::WrongState, "serve", serve, message);
             }
+            if self.names_model(number, &flag, serve) {
+                return self.ship_model(ctx, number, &flag, effects);
+            }
             let known = self.flags.get(&flag).and_then(|f| f.definition.as_ref());
             if !known.is_some_and(|d| d.variants.contains_key(serve)) {
                 return refuse(ErrorCode::InvalidArgument, "serve", serve, "not among the flag's variants");

@@ -13,6 +13,7 @@ mod experiment;
 mod experiment_allocation;
 mod experiment_definition;
 mod experiment_metrics;
+mod experiment_model;
 mod flag;
 mod guard;
 pub(crate) mod held;

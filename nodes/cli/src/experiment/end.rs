@@ -2,11 +2,14 @@
 
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_proto::Collection::Experiments;
-use featureops_proto::v1;
+use featureops_proto::v1::bandit_settings::Algorithm;
+use featureops_proto::{PERSONALIZED_ARM, v1};
+use featureops_text::check::is_personalized_rule;
+use featureops_text::rule::describe_rule;
 
 use super::{ChangeArgs, check, status};
 use crate::failure::Failure;
-use crate::page::Tone;
+use crate::page::{Page, Tone};
 use crate::session::{Session, progress, verb};
 
 pub async fn run(
@@ -31,11 +34,17 @@ pub async fn run(
         .await?;
     // The stop has succeeded even if these reads fail. A draft never held its flag.
     let flag = crate::flag::fetch(session, &stopped.flag).await.ok().filter(|_| stopped.start_time.is_some());
-    let verdicts = status::fetch(session, key).await.map(|status| status.decisions).unwrap_or_default();
+    let v1::ExperimentStatus { decisions: verdicts, bandit: policy, .. } =
+        status::fetch(session, key).await.unwrap_or_default();
+    let contextual = stopped.bandit.as_ref().is_some_and(v1::BanditSettings::is_contextual);
+    let ships_model = contextual && ship.as_deref() == Some(PERSONALIZED_ARM);
     let default = ship.clone().or_else(|| flag.as_ref()?.default_variant.clone());
     session.show(&stopped, |page| {
         page.line(Tone::Good, format!("{} experiment {key}", verb(dry_run, "stopped", "would stop")));
         let Some(flag) = &flag else { return };
+        if ships_model {
+            return describe_model(page, &stopped, flag, &policy.clone().unwrap_or_default().rules, dry_run);
+        }
         let default = default.as_deref().unwrap_or("the code default");
         let served = match &flag.safe_variant {
             Some(safe) if flag.trip.is_some() => {
@@ -56,12 +65,12 @@ pub async fn run(
     }
     for v1::ArmVerdict { variant, verdict, reason, .. } in &verdicts {
         let served = default.as_ref() == Some(variant);
-        let contextual = stopped.bandit.as_ref().is_some_and(v1::BanditSettings::is_contextual);
-        if verdict == "ship" && contextual && variant == featureops_proto::PERSONALIZED_ARM {
+        if verdict == "ship" && !served && contextual && variant == PERSONALIZED_ARM {
             progress(&format!(
-                "warning: a stopped experiment no longer personalizes; a paused one does. {reason}"
+                "warning: a stopped experiment no longer personalizes; a paused one does, and --ship \
+                 {PERSONALIZED_ARM} keeps its rules. {reason}"
             ));
-        } else if verdict == "ship" && !served {
+        } else if verdict == "ship" && !served && !ships_model {
             let command = if dry_run {
                 format!("experiment stop {key} --ship {variant}")
             } else {
@@ -75,4 +84,35 @@ pub async fn run(
         }
     }
     Ok(())
+}
+
+/// The rules that a contextual bandit leaves in its flag. A dry run has only the tree's `leaves`.
+fn describe_model(
+    page: &mut Page,
+    stopped: &v1::Experiment,
+    flag: &v1::Flag,
+    leaves: &[String],
+    dry_run: bool,
+) {
+    let key = &stopped.flag;
+    if dry_run {
+        page.line(
+            Tone::Plain,
+            format!("flag {key} would get one rule per leaf, serving its likeliest variant:"),
+        );
+        for leaf in leaves {
+            page.line(Tone::Plain, format!("  {leaf}"));
+        }
+    } else {
+        page.line(Tone::Plain, format!("flag {key} now ends with these rules:"));
+        for rule in flag.rules.iter().filter(|rule| is_personalized_rule(rule)) {
+            page.line(Tone::Plain, format!("  {}: {}", rule.id, describe_rule(rule)));
+        }
+        let before = flag.flag_version.saturating_sub(1);
+        page.line(Tone::Faint, format!("to remove them: featureops flag revert {key} --to {before}"));
+    }
+    if stopped.bandit.as_ref().is_some_and(|bandit| bandit.algorithm() == Algorithm::Linucb) {
+        let note = "the rules are the decision tree that approximates LinUCB, so their lift can differ from the measured one";
+        page.line(Tone::Warn, note);
+    }
 }

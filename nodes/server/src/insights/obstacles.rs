@@ -11,14 +11,15 @@ use std::collections::BTreeSet;
 use featureops_evaluation::flagd::always_decides;
 use featureops_evaluation::limits::MAX_PREREQUISITE_LEVELS;
 use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
-use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
     Environment, Experiment, Flag, HygieneFinding, Prerequisite, Reason, Rule, experiment,
 };
+use featureops_proto::{PERSONALIZED_ARM, unix_ms};
 use featureops_state::State;
 use featureops_state::learning::DAY_MS;
+use featureops_text::check::is_personalized_rule;
 use prost_types::Struct;
 
 use crate::host::Host;
@@ -134,6 +135,8 @@ pub(crate) fn points(host: &Host, environment: &str, id: &str) -> Vec<Point> {
     }
     if experiment.start_time.is_some() {
         points.extend(obstacles.flag.variants.keys().filter_map(|variant| obstacles.shipping(variant)));
+        let is_contextual = experiment.bandit.as_ref().is_some_and(|bandit| bandit.is_contextual());
+        points.extend(is_contextual.then(|| obstacles.shipping(PERSONALIZED_ARM)).flatten());
     }
     points
 }
@@ -244,14 +247,32 @@ impl Obstacles {
 
     /// Whether the flag is still as shipping left it, as far as the winner goes.
     fn still_ships(&self, winner: &str) -> bool {
-        self.flag.allocation.is_none() && self.flag.default_variant() == winner
+        let is_served = if self.is_model(winner) {
+            self.flag.rules.iter().any(is_personalized_rule)
+        } else {
+            self.flag.default_variant() == winner
+        };
+        is_served && self.flag.allocation.is_none()
+    }
+
+    /// Whether the winner is a contextual bandit's model, which is shipped as rules.
+    fn is_model(&self, winner: &str) -> bool {
+        winner == PERSONALIZED_ARM && !self.flag.variants.contains_key(winner)
+    }
+
+    /// The obstacles that come before the winner: all but a shipped model's own rules.
+    fn before(&self, winner: &str) -> impl Iterator<Item = &Obstacle> {
+        let is_shipped_model = self.is_model(winner) && self.flag.allocation.is_none();
+        self.found.iter().filter(move |one| {
+            !(is_shipped_model && matches!(&one.cause, Cause::Rule(rule) if is_personalized_rule(rule)))
+        })
     }
 
     /// Who gets `winner` as the flag's default. `None` if everyone does.
     fn shipping(&self, winner: &str) -> Option<Point> {
         let mut others = Vec::new();
         let (mut missed, mut is_known) = (0.0, true);
-        for obstacle in &self.found {
+        for obstacle in self.before(winner) {
             let served = self.share_served(obstacle, winner);
             if served == Some(1.0) {
                 continue;
@@ -281,7 +302,7 @@ impl Obstacles {
             (Cause::Disabled, _) => 0.0,
             (Cause::Overrides, _) => among(&mut self.flag.forced.values().map(String::as_str)),
             // An unmet prerequisite serves the default.
-            (Cause::Prerequisite(_), _) => 1.0,
+            (Cause::Prerequisite(_), _) => f64::from(!self.is_model(winner)),
             (Cause::Rule(rule), _) => rule_share(rule, winner, self.now_ms),
             (Cause::Targeting, Reach::Sampled(served)) => {
                 among(&mut served.iter().map(|variant| variant.as_deref().unwrap_or_default()))

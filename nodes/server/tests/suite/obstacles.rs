@@ -5,7 +5,7 @@ use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::{self, Flag, metric::Kind};
 use featureops_text::rule::parse_rule;
 
-use crate::world::{World, checkout, context, evaluate, metric, reached, set};
+use crate::world::{World, checkout, context, evaluate, experiment, metric, reached, set};
 
 const EXPERIMENT: &str = "environments/test/experiments/button";
 
@@ -201,4 +201,25 @@ async fn shipping_says_who_gets_the_winner() {
     );
     write(&world, partial).await;
     assert_says(&point(&world, "ship.on").await.unwrap().text, &["no longer serves `on`"]);
+}
+
+#[tokio::test]
+async fn an_unmet_prerequisite_keeps_users_from_shipped_rules_but_not_from_a_default() {
+    let world = World::start().await;
+    write_gate(&world, with_rules(&[r#"paying: plan = "pro" -> on"#])).await;
+    write(&world, behind_gate()).await;
+    world.metrics().set_metric(metric("revenue", Kind::Mean)).await.unwrap();
+    let bandit = v1::BanditSettings {
+        algorithm: v1::bandit_settings::Algorithm::Tree.into(),
+        attributes: vec!["country".into()],
+        ..Default::default()
+    };
+    world.create(v1::Experiment { bandit: Some(bandit), ..experiment("button", "checkout") }).await;
+    world.start_experiment("button").await;
+    visit(&world).await;
+    assert_eq!(point(&world, "ship.on").await, None);
+    assert_says(
+        &point(&world, "ship.personalized").await.unwrap().text,
+        &["about 20%", "prerequisite `gate`"],
+    );
 }

@@ -1,5 +1,6 @@
 //! Bandit policies on realistic traffic, through the real evaluation, state machine, owner and trainer.
 
+mod shipping;
 mod site;
 
 use featureops_decision::traffic::Behavior;

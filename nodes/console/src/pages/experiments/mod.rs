@@ -141,9 +141,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .and(cx.done("Experiment stopped")),
         "ship" => {
             let serve = Some(cx.form.raw("winner").to_owned());
-            cx.write(v1::StopExperimentRequest { name, serve, ..Default::default() })
-                .await
-                .and(cx.done("Variant shipped"))
+            let stopped = cx.write(v1::StopExperimentRequest { name, serve, ..Default::default() }).await?;
+            cx.done(if shipping::is_model_shipped(&stopped) {
+                "Rules added to the flag"
+            } else {
+                "Variant shipped"
+            })
         }
         "train" => uplift::train(cx).await,
         _ => unknown_action(),
@@ -167,9 +170,6 @@ fn actions(
     let winner = current.decisions.iter().find(|arm| arm.verdict == "ship").map(|arm| arm.variant.as_str());
     let levels = [(0, "Keep the flag's level")].into_iter().chain(text::AUTONOMY);
     let arms = experiment.arms.iter().map(|arm| (&arm.variant, &arm.variant));
-    // The personalized arm is a model, not a variant that could become the default.
-    let arms = arms
-        .filter(|(arm, _)| experiment.bandit.is_none() || arm.as_str() != featureops_proto::PERSONALIZED_ARM);
     html! {
         @match experiment.state() {
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
@@ -186,6 +186,7 @@ fn actions(
             (cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {
                 @if winner.is_none() { p.banner.warning { "No variant has won yet." } }
                 p { "The experiment ends, and this variant becomes the flag's default. The flag's rules and overrides stay." }
+                (shipping::model_note(experiment))
                 @for point in experiment.arms.iter().filter_map(|arm| ship_point(check, &arm.variant)) { (shipping::notice(point)) }
                 (cx.field("winner", "Variant").initial(winner.unwrap_or_default()).select(arms))
             }))

@@ -94,6 +94,7 @@ fn verdict(
     let reasons = |arm: &v1::ArmDecision| ui::bullets(arm.narrative.iter().map(|sentence| &sentence.text));
     html! { section.banner.verdict.(tone) {
         h2 { (title) }
+        @if shipping::is_model_shipped(experiment) { (shipping::model_note(experiment)) }
         @if let Some(point) = ship_limit { p { (shipping::sentence(point)) " " a href=(cx.url_of("flags", &experiment.flag)) { "See the flag" } } }
         @for sentence in leading.iter().flat_map(|arm| &arm.narrative).take(2) { p { (sentence.text.trim_start_matches("Ship: ")) } }
         @if experiment.state() == State::Tripped { p { a href=(cx.url_of("flags", &experiment.flag)) { "See why, and resume the flag" } } }

@@ -1,6 +1,8 @@
 //! Who gets a variant once it is shipped, as the experiment's checklist reports it.
 
+use featureops_proto::PERSONALIZED_ARM;
 use featureops_text::check::{is_ship_point, ship_point};
+use v1::bandit_settings::Algorithm;
 use v1::experiment_check::Point;
 
 use crate::pages::prelude::*;
@@ -39,4 +41,17 @@ pub fn sentence(point: &Point) -> Markup {
 /// The checklist's points about starting.
 pub fn start_points(check: &v1::ExperimentCheck) -> impl Iterator<Item = &Point> {
     check.points.iter().filter(|point| !is_ship_point(point))
+}
+
+pub fn is_model_shipped(experiment: &v1::Experiment) -> bool {
+    experiment.shipped_variant == PERSONALIZED_ARM
+        && experiment.bandit.as_ref().is_some_and(v1::BanditSettings::is_contextual)
+}
+
+/// What shipping a contextual bandit's model means. Empty for other experiments.
+pub fn model_note(experiment: &v1::Experiment) -> Markup {
+    html! { @if let Some(bandit) = experiment.bandit.as_ref().filter(|bandit| bandit.is_contextual()) { p {
+        "Shipping " (ui::chip(PERSONALIZED_ARM)) " adds the learned rules after the flag's own, and leaves its default as it is. The flag's history can revert that."
+        @if bandit.algorithm() == Algorithm::Linucb { " The rules are the decision tree that approximates LinUCB, so their lift can differ from the measured one." }
+    } } }
 }

@@ -57,8 +57,8 @@ pub(super) fn replaced(flag: &Flag, winner: &str) -> String {
 /// `share` is that of all users who get the winner, if it is known.
 pub(super) fn shipping(all: &Obstacles, winner: &str, share: Option<f64>, others: &[&Obstacle]) -> String {
     let is_off = others.iter().any(|one| matches!(one.cause, Cause::Trip | Cause::Disabled));
-    let is_exact = is_off || all.found.iter().all(|one| one.reach == Reach::Everyone);
-    let unknown: Vec<&Obstacle> = all.found.iter().filter(|one| one.is_unknown()).collect();
+    let is_exact = is_off || all.before(winner).all(|one| one.reach == Reach::Everyone);
+    let unknown: Vec<&Obstacle> = all.before(winner).filter(|one| one.is_unknown()).collect();
     let caveat = if is_exact || share.is_none() || unknown.is_empty() {
         String::new()
     } else {
