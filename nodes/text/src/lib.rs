@@ -1,10 +1,13 @@
 //! Parses and formats what people type and read: rules, durations, numbers and JSON values.
 
 pub mod check;
+pub mod draft;
 pub mod format;
 pub mod json;
 pub mod nearest;
+pub mod results;
 pub mod rule;
 pub mod secret;
 pub mod span;
 pub mod stored;
+pub mod window;
