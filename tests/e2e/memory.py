@@ -144,7 +144,7 @@ def check_experiment(node: Node) -> None:
     node.run("flag set wallet --type boolean --variant off=false --variant on=true --default off --safe off")
     node.run(
         "experiment create wallet --flag wallet --arm off --arm on --primary-metric purchase "
-        "--policy fixed --dimension device"
+        "--policy fixed --dimension device --min-duration 0s"
     )
     node.run("experiment start wallet")
     node.rejects("experiment uplift wallet", "no users are sampled")

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::v1::{EffectResult, ExperimentSummary, MemoryEffect, MemoryEntry};
+use featureops_proto::v1::{
+    EffectResult, ExperimentAnalysis, ExperimentSummary, MemoryEffect, MemoryEntry, MemoryEstimate,
+};
 use featureops_proto::{Collection, id_of};
 
 use crate::text::{spaced, string_of};
@@ -15,8 +17,17 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
     let experiment = summary.experiment.as_ref().filter(|experiment| experiment.start_time.is_some())?;
     let analysis =
         summary.analysis.iter().filter(|analysis| !analysis.hygiene.iter().any(|finding| finding.blocks));
-    let effect = |result: &EffectResult| {
+    let effect = |analysis: &ExperimentAnalysis, result: &EffectResult| {
         let relative = result.relative.as_ref().filter(|relative| relative.undefined.is_empty())?;
+        let measured =
+            MemoryEstimate { estimate: relative.estimate, lower: relative.lower, upper: relative.upper };
+        let decision = analysis.decisions.iter().find(|decision| decision.variant == result.variant);
+        let early = decision.is_some_and(|decision| decision.early)
+            || analysis.follow_up.as_ref().is_some_and(|follow_up| follow_up.early);
+        let verdict = match decision.filter(|_| result.metric == experiment.primary_metric) {
+            Some(decision) => decision.verdict().as_str_name().to_ascii_lowercase(),
+            None => side_effect(result, measured, early).to_owned(),
+        };
         Some(MemoryEffect {
             metric: result.metric.clone(),
             variant: result.variant.clone(),
@@ -29,6 +40,9 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
                 .get(&result.variant)
                 .filter(|_| result.metric == experiment.primary_metric)
                 .cloned(),
+            verdict,
+            measured: Some(measured),
+            early,
             ..MemoryEffect::default()
         })
     };
@@ -43,9 +57,8 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
         tags: summary.flag_tags.clone(),
         end_time: experiment.end_time,
         effects: analysis
-            .flat_map(|analysis| &analysis.results)
-            .filter_map(effect)
-            .filter(is_usable)
+            .flat_map(|analysis| analysis.results.iter().filter_map(move |result| effect(analysis, result)))
+            .filter(|effect| effect.lift.is_finite())
             .collect(),
         shipped_variant: summary.served_variant.clone(),
         guardrails: experiment.guardrails.iter().map(|guardrail| guardrail.metric.clone()).collect(),
@@ -55,6 +68,21 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
             .and_then(|arm| summary.variant_values.get(&arm.variant))
             .cloned(),
     })
+}
+
+/// What the analysis says of a metric that does not decide the verdict. Only guardrails count on an early reading.
+fn side_effect(result: &EffectResult, measured: MemoryEstimate, early: bool) -> &'static str {
+    let is_clear = (measured.lower > 0.0 || measured.upper < 0.0) && result.believed_among_all;
+    match (measured.estimate < 0.0) == result.lower_is_better {
+        _ if !is_clear || (early && result.guardrail_margin.is_none()) => "inconclusive",
+        true => "better",
+        false => "worse",
+    }
+}
+
+/// Whether a result may count in statistics, priors and forecasts.
+pub(crate) fn is_evidence(effect: &MemoryEffect) -> bool {
+    is_usable(effect) && !effect.early && effect.verdict != "blocked"
 }
 
 /// Whether the lift has a logarithm and a usable standard error.
@@ -79,6 +107,13 @@ pub fn check_import(entries: &[MemoryEntry]) -> Result<(), Error> {
         require(
             entry.effects.iter().all(|effect| effect.metric.len().max(effect.pattern.len()) <= 128),
             "a metric or pattern exceeds 128 bytes",
+        )?;
+        require(
+            entry
+                .effects
+                .iter()
+                .all(|effect| effect.verdict.is_empty() && effect.measured.is_none() && !effect.early),
+            "verdict, measured and early are set only for experiments that ran here; leave them out",
         )?;
         require(
             entry.effects.iter().all(is_usable),
@@ -111,9 +146,9 @@ pub(crate) fn pattern_id(name: &str) -> String {
     spaced(name).trim().replace(' ', "-")
 }
 
-/// Drops unusable effects and gives each remaining one a pattern.
+/// Drops unusable imported effects and gives each remaining one a pattern.
 pub(crate) fn normalize(entry: &mut MemoryEntry) {
-    entry.effects.retain(is_usable);
+    entry.effects.retain(|effect| effect.measured.is_some() || is_usable(effect));
     let described = std::cell::LazyCell::new(|| {
         patterns::classify(&entry.tags.join(" "))
             .or_else(|| patterns::classify(&entry.description))

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bm25::{Embedder, EmbedderBuilder, Scorer, Tokenizer};
 use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryForecast, MemoryMatch};
 
-use crate::prior::{Prior, count_experiments, group_by, observations};
+use crate::prior::{Prior, count_experiments, group_by, observations, overstates};
 use crate::text::{spaced, stems};
 use crate::{MIN_HISTORY, entry, patterns};
 
@@ -91,7 +91,7 @@ pub fn nearest(query: &[f32], embeddings: &[(usize, Arc<[f32]>)]) -> Vec<(usize,
 }
 
 impl Memory {
-    /// Classifies the results, fits the priors and shrinks every effect.
+    /// Classifies the results, fits the priors and shrinks every complete effect.
     pub fn new(mut entries: Vec<MemoryEntry>) -> Self {
         entries.sort_by_key(|entry| entry.end_time.map(|time| (time.seconds, time.nanos)));
         entries.iter_mut().for_each(entry::normalize);
@@ -106,7 +106,8 @@ impl Memory {
             Self { primary: Prior::fit(&results), by_metric: by_metric.collect(), ..Self::default() };
         for effect in entries.iter_mut().flat_map(|entry| &mut entry.effects) {
             let prior = if effect.secondary { secondary.as_ref() } else { memory.prior(&effect.metric) };
-            effect.shrunken = prior.map(|prior| prior.shrink(effect));
+            let shrunken = prior.filter(|_| entry::is_evidence(effect)).map(|prior| prior.shrink(effect));
+            effect.shrunken = shrunken.filter(|shrunken| !overstates(effect, *shrunken));
         }
         Self { entries, ..memory }
     }
@@ -122,7 +123,7 @@ impl Memory {
             if self.entries.is_empty() { "no experiment history" } else { "too little experiment history" };
         self.primary.is_none().then(|| {
             format!(
-                "There is {state}: priors and chances of success need {MIN_HISTORY} ended experiments with results. \
+                "There is {state}: priors and chances of success need {MIN_HISTORY} ended experiments with complete results. \
                  `featureops memory import` adds results from another system."
             )
         })

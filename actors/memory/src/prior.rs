@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use featureops_decision::special::normal_cdf;
 use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryEstimate, MemoryForecast};
 
+use crate::entry::is_evidence;
 use crate::meta::{Method, Study, pool};
 use crate::{MIN_HISTORY, Z_95};
 
@@ -44,12 +45,39 @@ fn study(effect: &MemoryEffect) -> Study {
     }
 }
 
+/// By its verdict if the experiment ran here, and otherwise by a fixed-horizon test.
 pub fn is_win(effect: &MemoryEffect) -> bool {
-    sign(effect) * effect.lift > Z_95 * effect.standard_error
+    match effect.verdict.as_str() {
+        _ if effect.early => false,
+        "" => sign(effect) * effect.lift > Z_95 * effect.standard_error,
+        verdict => matches!(verdict, "ship" | "better"),
+    }
 }
 
+/// As [`is_win`]. A variant that beat control did not lose on this metric, even if it was killed for another reason.
 pub fn is_loss(effect: &MemoryEffect) -> bool {
-    sign(effect) * effect.lift < -Z_95 * effect.standard_error
+    match effect.verdict.as_str() {
+        _ if effect.early => false,
+        "" => sign(effect) * effect.lift < -Z_95 * effect.standard_error,
+        "kill" => !effect.measured.is_some_and(|measured| improvement(effect, measured).lower > 0.0),
+        verdict => verdict == "worse",
+    }
+}
+
+/// A lift, oriented so that positive is better.
+pub fn improvement(effect: &MemoryEffect, lift: MemoryEstimate) -> MemoryEstimate {
+    if effect.lower_is_better {
+        MemoryEstimate { estimate: -lift.estimate, lower: -lift.upper, upper: -lift.lower }
+    } else {
+        lift
+    }
+}
+
+/// Whether an estimate claims a win or a loss that the experiment's own verdict does not.
+pub fn overstates(effect: &MemoryEffect, lift: MemoryEstimate) -> bool {
+    let claimed = improvement(effect, lift);
+    !effect.verdict.is_empty()
+        && ((claimed.lower > 0.0 && !is_win(effect)) || (claimed.upper < 0.0 && !is_loss(effect)))
 }
 
 /// Converts a log ratio to a lift. The cap keeps the interval of a very noisy result finite.
@@ -57,11 +85,11 @@ pub fn lift_of(log_ratio: f64) -> f64 {
     log_ratio.min(20.0).exp_m1()
 }
 
-/// The results that pass `keep`, in the entries' order.
+/// The complete results that pass `keep`, in the entries' order.
 pub fn observations(entries: &[MemoryEntry], keep: impl Fn(&MemoryEffect) -> bool) -> Vec<Observation<'_>> {
     let mut found = Vec::new();
     for (experiment, entry) in entries.iter().enumerate() {
-        for effect in entry.effects.iter().filter(|effect| keep(effect)) {
+        for effect in entry.effects.iter().filter(|effect| is_evidence(effect) && keep(effect)) {
             let variants = entry.effects.iter().filter(|other| other.metric == effect.metric).count();
             found.push(Observation {
                 experiment,

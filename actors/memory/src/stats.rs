@@ -9,7 +9,7 @@ use featureops_proto::v1::{
 };
 
 use crate::meta::{Method, Study, pool};
-use crate::prior::{Observation, group_by, is_loss, is_win, lift_of, observations};
+use crate::prior::{Observation, group_by, improvement, is_loss, is_win, lift_of, observations};
 use crate::{Memory, Z_95, entry};
 
 const MAX_ROWS: usize = 200;
@@ -36,6 +36,10 @@ pub fn stats(memory: &Memory, metric: &str, benchmarks: Vec<(String, Vec<MemoryE
     };
     if results.is_empty() && !metric.is_empty() {
         stats.notes.push(format!("No past experiment has a result for the metric '{metric:.128}'."));
+    }
+    let is_early = |entry: &&MemoryEntry| entry.effects.iter().any(|effect| effect.early && keep(effect));
+    if let count @ 1.. = memory.entries().iter().filter(is_early).count() {
+        stats.notes.push(format!("Early readings are left out; {count} of the experiments ended on one."));
     }
     for (source, mut entries) in benchmarks {
         entries.iter_mut().for_each(entry::normalize);
@@ -66,11 +70,19 @@ pub(crate) fn by_pattern(metric: &str, results: &[Observation]) -> Vec<MemoryGro
     most_tested(groups.iter().filter_map(|(pattern, results)| group(pattern, metric, results)).collect())
 }
 
+/// The standard error on the log scale. For an experiment that ran here it is widened to match the sequential interval on
+/// the side of zero, so that pooling does not turn an undecided result into a clear one.
+fn pooling_error(result: &Observation) -> f64 {
+    let Some(measured) = result.effect.measured else { return result.study.standard_error };
+    let bound = if measured.estimate > 0.0 { measured.lower.max(-0.99) } else { measured.upper.min(100.0) };
+    result.study.standard_error.max((measured.estimate.ln_1p() - bound.ln_1p()).abs() / Z_95)
+}
+
 fn group(pattern: &str, metric: &str, results: &[Observation]) -> Option<MemoryGroup> {
     // One study per experiment. A shared control of equal size correlates its variants by one half.
     let average = |variants: &[Observation]| {
         let count = variants.len() as f64;
-        let variance = variants.iter().map(|each| each.study.standard_error.powi(2)).sum::<f64>() / count;
+        let variance = variants.iter().map(|each| pooling_error(each).powi(2)).sum::<f64>() / count;
         Study {
             effect: variants.iter().map(|each| each.study.effect).sum::<f64>() / count,
             standard_error: (variance * (count + 1.0) / (2.0 * count)).sqrt(),
@@ -83,6 +95,10 @@ fn group(pattern: &str, metric: &str, results: &[Observation]) -> Option<MemoryG
     let sign = if results.iter().all(|each| each.effect.lower_is_better) { -1.0 } else { 1.0 };
     let [estimate, lower, upper] =
         [pooled.estimate, pooled.lower, pooled.upper].map(|log| sign * lift_of(sign * log));
+    let stored = match results {
+        [only] => only.effect.measured.map(|measured| improvement(only.effect, measured)),
+        _ => None,
+    };
     Some(MemoryGroup {
         pattern: pattern.to_owned(),
         metric: metric.to_owned(),
@@ -91,7 +107,7 @@ fn group(pattern: &str, metric: &str, results: &[Observation]) -> Option<MemoryG
         wins: wins as u32,
         losses: results.iter().filter(|each| is_loss(each.effect)).count() as u32,
         success_rate: Some(wilson(wins as f64 / results.len() as f64, studies.len() as f64)),
-        improvement: Some(MemoryEstimate { estimate, lower, upper }),
+        improvement: stored.or(Some(MemoryEstimate { estimate, lower, upper })),
     })
 }
 
@@ -118,7 +134,11 @@ fn backtest(entries: &[MemoryEntry], metric: &str) -> Option<MemoryCalibration> 
     let (mut bins, mut squares, mut known) = (BTreeMap::<u8, Bin>::new(), 0.0, BACKTEST_START);
     while let Some((earlier, later)) = entries.split_at_checked(known) {
         let memory = Memory::new(earlier.to_vec());
-        let effects = later.iter().take(known).flat_map(|entry| &entry.effects);
+        let effects = later
+            .iter()
+            .take(known)
+            .flat_map(|entry| &entry.effects)
+            .filter(|effect| entry::is_evidence(effect));
         for effect in
             effects.filter(|effect| !effect.secondary && (metric.is_empty() || effect.metric == metric))
         {

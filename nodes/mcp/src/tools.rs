@@ -137,7 +137,8 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "analyze_experiment",
-        description: "Get an experiment's effects, intervals, data-quality checks and verdict. Valid at any time.",
+        description: "Get an experiment's effects, intervals, data-quality checks and verdict. Valid at any time. A result marked \
+                      `early` is no verdict: too few users have had time to convert, as `followUp.text` explains.",
         effect: Effect::None,
         parameters: &[EXPERIMENT],
         method: "Insights/AnalyzeExperiment",
@@ -153,7 +154,8 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "search_past_experiments",
-        description: "Find past experiments that resemble a change, and forecast its result from them.",
+        description: "Find past experiments that resemble a change, and forecast its result from them. `verdict` and \
+                      `measured` are what an experiment found, unless it is marked `early`. `shrunken` is a model's estimate, never a verdict.",
         effect: Effect::None,
         parameters: &[required("query", "string", "A description of the change.")],
         method: "MemoryService/FindSimilarExperiments",

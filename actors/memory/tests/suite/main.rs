@@ -5,6 +5,7 @@ mod design;
 mod search;
 mod statistics;
 mod variations;
+mod verdicts;
 
 use featureops_memory::Memory;
 use featureops_proto::v1::{MemoryEffect, MemoryEntry};

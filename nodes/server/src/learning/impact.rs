@@ -101,9 +101,9 @@ fn baselines(host: &Host, environment: &str, experiments: &[Experiment]) -> BTre
             let squares: f64 =
                 control().map(|cell| cell.squares + cell.units * (cell.mean - mean).powi(2)).sum();
             let defined = host.replica.read(|state| state.metric(environment, &input.metric));
-            let window_ms =
-                defined.map(|metric| metric.attribution_window_seconds * 1_000).filter(|ms| *ms > 0);
-            let covered_ms = window_ms.unwrap_or(7 * DAY_MS).min(end_ms - millis(experiment.start_time));
+            let window_ms = featureops_text::window::window_seconds(&defined.unwrap_or_default())
+                .map_or(i64::MAX, |seconds| seconds * 1_000);
+            let covered_ms = window_ms.min(end_ms - millis(experiment.start_time));
             let metric = Metric { key: input.metric.clone(), mean, variance: squares / (users - 1.0) };
             found
                 .entry(input.metric.clone())

@@ -5,17 +5,15 @@ use featureops_proto::v1::{
     VariationSet,
 };
 use featureops_text::format::{count_text, digits, key_of, value_text};
+use featureops_text::results::verdict_text;
 
 const MAX_EFFECTS: usize = 5;
 
 /// `+4.2% (+1.0% to +7.5%)`.
 pub fn lift(estimate: MemoryEstimate) -> String {
-    format!(
-        "{:+.1}% ({:+.1}% to {:+.1}%)",
-        estimate.estimate * 100.0,
-        estimate.lower * 100.0,
-        estimate.upper * 100.0
-    )
+    let percent =
+        |lift: f64| if lift.is_finite() { format!("{:+.1}%", lift * 100.0) } else { "unbounded".to_owned() };
+    format!("{} ({} to {})", percent(estimate.estimate), percent(estimate.lower), percent(estimate.upper))
 }
 
 fn forecast(prior: &MemoryForecast) -> String {
@@ -37,12 +35,28 @@ fn finish(mut lines: Vec<String>, notes: &[String]) -> String {
     lines.iter().map(|line| line.replace(char::is_control, " ").trim_end().to_owned() + "\n").collect()
 }
 
+/// An experiment that ran here has one interval, its own. An import has only the shrunken one.
 fn effect(effect: &MemoryEffect) -> String {
-    let shrunken =
-        effect.shrunken.map(|estimate| format!(", shrunken {}", lift(estimate))).unwrap_or_default();
     let direction = if effect.lower_is_better { "; lower is better" } else { "" };
     let subject = format!("{} [{}] {}", effect.variant, effect.pattern, effect.metric);
-    format!("  {}: measured {:+.1}%{shrunken}{direction}", subject.trim(), effect.lift * 100.0)
+    let result = match effect.measured {
+        Some(measured) => {
+            let verdict = match verdict_text(&effect.verdict, effect.early) {
+                undecided if undecided == "keep running" => "undecided".to_owned(),
+                verdict => verdict,
+            };
+            let label = if effect.secondary || effect.early { "" } else { "verdict: " };
+            let shrunken = effect
+                .shrunken
+                .map(|own| format!("; shrunken toward other experiments {:+.1}%", own.estimate * 100.0));
+            format!("{}, {label}{verdict}{}", lift(measured), shrunken.unwrap_or_default())
+        }
+        None => {
+            let shrunken = effect.shrunken.map(|estimate| format!(", shrunken {}", lift(estimate)));
+            format!("{:+.1}%{}", effect.lift * 100.0, shrunken.unwrap_or_default())
+        }
+    };
+    format!("  {}: measured {result}{direction}", subject.trim())
 }
 
 pub fn matches(found: &MemoryMatches) -> String {
