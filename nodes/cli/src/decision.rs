@@ -6,11 +6,12 @@
 mod show;
 
 use clap::{Args, Subcommand, ValueEnum};
-use featureops_proto::Collection::{Decisions, Flags};
+use featureops_proto::Collection::{Decisions, Experiments, Flags};
 use featureops_proto::Name;
 use featureops_proto::v1;
 
 use super::autonomy::level_text;
+use super::experiment::{self, phases};
 use super::failure::{Exit, Failure};
 use super::listing::{listed, parse_limit};
 use super::page::{Cell, Tone};
@@ -124,7 +125,8 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
         }
         DecisionCommand::Revert(args) => {
             // Whether it costs the flag its level is no part of the decision: the flag itself says so, before and after.
-            let flag = flag_of(&fetch(session, &args.number).await?);
+            let stored = fetch(session, &args.number).await?;
+            let (flag, running) = (flag_of(&stored), experiment_of(session, &stored).await);
             let before = growth(session, &flag).await;
             let (name, id) = (session.name(Decisions, &args.number)?, args.write.id()?);
             let request = v1::RevertDecisionRequest {
@@ -140,6 +142,11 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                 })
                 .await?;
             resolved(session, &decision, args.write.dry_run)?;
+            if let Some(running) = &running
+                && starts_phase(session, &stored, running, args.write.dry_run).await
+            {
+                session.say(|page| phases::announce(page, key_of(&running.name), args.write.dry_run))?;
+            }
             if args.write.dry_run {
                 return Ok(());
             }
@@ -167,6 +174,29 @@ async fn fetch(session: &Session, number: &str) -> Result<v1::Decision, Failure>
 fn flag_of(decision: &v1::Decision) -> String {
     Name::parse(&decision.name, Decisions)
         .map_or_else(|_| decision.flag.clone(), |name| Name::format(name.environment, Flags, &decision.flag))
+}
+
+/// `None` if the decision has no experiment, or it cannot be read.
+async fn experiment_of(session: &Session, decision: &v1::Decision) -> Option<v1::Experiment> {
+    let environment = Name::parse(&decision.name, Decisions).ok()?.environment;
+    let name = Name::format(environment, Experiments, key_of(&decision.experiment));
+    experiment::fetch(session, &name).await.ok()
+}
+
+/// Whether reverting the decision began a new phase of the experiment, or in a dry run would.
+async fn starts_phase(
+    session: &Session,
+    decision: &v1::Decision,
+    before: &v1::Experiment,
+    dry_run: bool,
+) -> bool {
+    use v1::decision::Action::{Reallocate, Trip};
+    if dry_run {
+        return phases::has_phases(before)
+            && before.end_time.is_none()
+            && matches!(decision.action(), Reallocate | Trip);
+    }
+    experiment_of(session, decision).await.is_some_and(|after| phases::has_begun(before, &after))
 }
 
 /// The level of growth a flag was given; unspecified when it cannot be read.

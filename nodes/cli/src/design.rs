@@ -1,5 +1,7 @@
 //! `design`: how many units an experiment takes, how much power it has, how long it runs. Only `goal` asks a server.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use featureops_decision::analysis::distribution::normal_quantile;
 use featureops_decision::analysis::power::{
@@ -7,6 +9,7 @@ use featureops_decision::analysis::power::{
 };
 use featureops_decision::confidence::{ratio, two_sided_radius};
 use featureops_decision::draft::{hypothesis, lacks};
+use featureops_text::span::{parse_span, span_text};
 use serde_json::{Value, json};
 
 use super::analyze::print_value;
@@ -35,7 +38,7 @@ pub enum DesignCommand {
     SampleSize(SizeArgs),
     /// Calculate the power of a given sample size.
     Power(PowerArgs),
-    /// Estimate the days needed to reach a sample size.
+    /// Estimate the days needed to reach a sample size, and a verdict on it.
     Duration(DurationArgs),
     /// Check that a hypothesis names a metric, a direction and an effect size. `experiment check` reviews a whole draft.
     Hypothesis {
@@ -108,6 +111,9 @@ pub struct DurationArgs {
     /// Significance level; 0.1 gives a 90% confidence interval.
     #[arg(long, default_value_t = 0.1)]
     alpha: f64,
+    /// The primary metric's attribution window, which the last users need before they count for a verdict.
+    #[arg(long, value_name = "SPAN", default_value = "7d", value_parser = parse_span)]
+    window: Duration,
 }
 
 impl EffectArgs {
@@ -284,18 +290,28 @@ fn days(output: Option<Output>, args: &DurationArgs) -> Result<(), Failure> {
         Failure::usage("cannot estimate a duration: --units and at least one --daily value must be above 0")
     })?;
     let end = |value: f64| if value.is_finite() { json!(value) } else { Value::String("inf".to_owned()) };
-    let value = json!({ "units": args.units, "days": expected, "interval": [end(low), end(high)], "alpha": args.alpha });
+    let to_verdict = expected + args.window.as_secs_f64() / 86_400.0;
+    let value = json!({
+        "units": args.units,
+        "days": expected,
+        "interval": [end(low), end(high)],
+        "alpha": args.alpha,
+        "days_to_verdict": to_verdict,
+    });
     print_value(output, &value, |page: &mut Page| {
         let level = number_text((1.0 - args.alpha) * 100.0);
         let upper = if high.is_finite() { number_text(high.ceil()) } else { "unbounded".to_owned() };
         page.line(
             Tone::Strong,
             format!(
-                "{} days ({level}% confidence interval {} to {upper})",
+                "{} days ({level}% confidence interval {} to {upper}) to enroll the units",
                 number_text(expected.ceil()),
                 number_text(low.floor())
             ),
         );
+        let window = span_text(i64::try_from(args.window.as_secs()).unwrap_or(i64::MAX));
+        let total = number_text(to_verdict.ceil());
+        page.line(Tone::Strong, format!("{total} days to a verdict, with the wait for a window of {window}"));
         if args.daily.len() < 7 {
             page.line(
                 Tone::Warn,

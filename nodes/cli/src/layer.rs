@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use featureops_proto::Collection::{Experiments, Holdouts, Layers};
 use featureops_proto::v1;
 
-use super::experiment::ChangeArgs;
+use super::experiment::{self, ChangeArgs, phases};
 use super::failure::{Failure, present};
 use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
@@ -368,10 +368,14 @@ pub async fn set_share(
     let act = |channel, request| async move {
         ExperimentServiceClient::new(channel).set_layer_share(request).await
     };
+    let before = experiment::fetch(session, key).await.unwrap_or_default();
     let set = session.client.write(&id, request, act).await?;
     session.show(&set, |page| {
         let (verb, key) = (verb(dry_run, "gave", "would give"), key_of(&set.name));
         page.line(Tone::Good, format!("{verb} experiment {key} {}", layer_text(&set)));
+        if phases::has_begun(&before, &set) {
+            phases::announce(page, key, dry_run);
+        }
     })
 }
 

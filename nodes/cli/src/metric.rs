@@ -14,6 +14,7 @@ use super::render::{self, key_of, word_of};
 use super::session::{Session, WriteArgs, verb};
 use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use featureops_text::span::{parse_span, span_text};
+use featureops_text::window::{window_seconds, window_text};
 
 #[derive(Debug, Subcommand)]
 pub enum MetricCommand {
@@ -60,6 +61,19 @@ pub enum LateRule {
     UntilEnd,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Window {
+    Span(Duration),
+    Experiment,
+}
+
+fn parse_window(text: &str) -> Result<Window, String> {
+    if text == "experiment" {
+        return Ok(Window::Experiment);
+    }
+    parse_span(text).map(Window::Span).map_err(|message| format!("{message}, or the word experiment"))
+}
+
 #[derive(Debug, Args)]
 pub struct SetArgs {
     key: String,
@@ -74,9 +88,10 @@ pub struct SetArgs {
     /// Decimal places kept, 0 to 9 [default: 6].
     #[arg(long, value_name = "PLACES", value_parser = clap::value_parser!(u32).range(0..=9))]
     scale: Option<u32>,
-    /// Attribution window: how long after exposure a unit's events count, 60s to 30d [default: 7d].
-    #[arg(long, value_name = "SPAN", value_parser = parse_span)]
-    window: Option<Duration>,
+    /// Attribution window: how long after exposure a unit's events count, 60s to 30d, or `experiment` to count them
+    /// until the experiment ends. A verdict waits for it [default: 7d].
+    #[arg(long, value_name = "SPAN", value_parser = parse_window)]
+    window: Option<Window>,
     /// How late an event may arrive, 60s to 72h [default: 72h].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     late_limit: Option<Duration>,
@@ -157,7 +172,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
                     Cell::new(key_of(&metric.name)),
                     Cell::new(word_of(metric.kind().as_str_name(), "KIND_")),
                     Cell::new(word_of(metric.direction().as_str_name(), "DIRECTION_")),
-                    Cell::new(window(metric)),
+                    Cell::new(window_text(metric)),
                     Cell::new(&metric.unit),
                     Cell::new(&metric.description),
                 ]
@@ -165,14 +180,6 @@ async fn list(session: &Session) -> Result<(), Failure> {
             .collect();
         let headings = ["METRIC", "KIND", "DIRECTION", "WINDOW", "UNIT", "DESCRIPTION"];
         page.table(&headings, rows, "no metrics in this environment; create one with: featureops metric set");
-    })
-}
-
-fn window(metric: &v1::Metric) -> String {
-    span_text(if metric.attribution_window_seconds == 0 {
-        604_800
-    } else {
-        metric.attribution_window_seconds
     })
 }
 
@@ -191,7 +198,13 @@ fn describe(page: &mut Page, metric: &v1::Metric) {
         ("direction", word_of(metric.direction().as_str_name(), "DIRECTION_")),
         ("unit", metric.unit.clone()),
         ("decimals", metric.decimal_scale.unwrap_or(6).to_string()),
-        ("window", format!("{} after the first exposure", window(metric))),
+        (
+            "window",
+            window_seconds(metric).map_or_else(
+                || "experiment: from the first exposure until it ends".to_owned(),
+                |seconds| format!("{} after the first exposure", span_text(seconds)),
+            ),
+        ),
         (
             "late limit",
             span_text(if metric.late_limit_seconds == 0 { 259_200 } else { metric.late_limit_seconds }),
@@ -251,7 +264,11 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
         kind: kind.message().into(),
         direction: direction.into(),
         decimal_scale: args.scale,
-        attribution_window_seconds: seconds(args.window),
+        attribution_window_seconds: match args.window {
+            Some(Window::Span(span)) => seconds(Some(span)),
+            Some(Window::Experiment) | None => 0,
+        },
+        whole_experiment_window: args.window == Some(Window::Experiment),
         late_rule: late_rule.into(),
         late_limit_seconds: seconds(args.late_limit),
         description: args.description.clone().unwrap_or_default(),

@@ -114,6 +114,7 @@ named!(
     VerifyAuditResponse,
     ExperimentAnalysis,
     ExperimentCheck,
+    DiscardExperimentResponse,
 );
 
 fn descriptor(name: &str) -> Result<MessageDescriptor, Failure> {

@@ -4,6 +4,7 @@ use clap::Args;
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1;
 
+use super::experiment::phases;
 use super::failure::Failure;
 use super::page::Tone;
 use super::render::key_of;
@@ -60,5 +61,13 @@ pub async fn resume(session: &Session, args: TripArgs) -> Result<(), Failure> {
     session.show(&flag, |page| {
         let verb = verb(args.write.dry_run, "resumed", "would resume");
         page.line(Tone::Good, format!("{verb} flag {}, version {}", key_of(&flag.name), flag.flag_version));
+        // Only an experiment with phases has a salt of its own.
+        if flag.allocation.as_ref().is_some_and(|allocation| !allocation.salt.is_empty()) {
+            phases::announce(page, "its experiment", args.write.dry_run);
+            page.line(
+                Tone::Plain,
+                "Users are assigned at random again, so earlier harm is not blamed on one variant.",
+            );
+        }
     })
 }

@@ -26,6 +26,7 @@ mod compatibility;
 mod consumer;
 mod copied_folders;
 mod csv_replay;
+mod drafts_and_verdicts;
 mod facts_client;
 mod flag_files;
 mod flag_sets;

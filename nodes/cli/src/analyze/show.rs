@@ -14,6 +14,11 @@ const UNUSUAL: f64 = 0.01;
 
 /// Writes the report.
 pub fn table(page: &mut Page, report: &Report<'_>) {
+    table_with_note(page, report, None);
+}
+
+/// Writes the report, with a note below its effects.
+pub fn table_with_note(page: &mut Page, report: &Report<'_>, note: Option<&str>) {
     let control = report.control();
     for verdict in &report.verdicts {
         page.heading(&format!("{} against {control}", verdict.arm));
@@ -58,6 +63,9 @@ pub fn table(page: &mut Page, report: &Report<'_>) {
     let plain: Vec<&Line<'_>> = report.lines.iter().filter(|line| line.segment.is_none()).collect();
     page.heading(&format!("Effects ({}, {level} {kind} intervals)", method_word(report.method)));
     effects(page, &plain);
+    if let Some(note) = note {
+        page.line(Tone::Faint, note);
+    }
     segments(page, report);
     if !report.hygiene.is_empty() {
         page.heading("Notes");

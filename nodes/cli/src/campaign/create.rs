@@ -46,7 +46,8 @@ pub struct CreateArgs {
     /// Users who keep the original variant, up to 20%.
     #[arg(long, value_name = "SHARE", default_value = "5%", value_parser = parse_share)]
     holdout: u32,
-    /// The earliest promotion in a round.
+    /// The earliest promotion in a round. Under 7d, users also count for a verdict after this time instead of the
+    /// metric's window.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_seconds)]
     min_duration: u32,
     /// Stop after this many rounds [default: never].

@@ -74,6 +74,12 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
         .iter()
         .map(|own| vec![Cell::new(&own.variant), Cell::new(value(own)), lift_in(last, &own.variant)]);
     page.table(&["VARIANT", "VALUE", "LIFT (95%)"], rows.collect(), "");
+    if last.results.as_ref().is_some_and(|results| results.early) {
+        page.line(Tone::Warn, "These lifts are an early reading: too few users had had time to convert.");
+    }
+    if let Some(results) = last.results.as_ref().filter(|results| !results.undecided.is_empty()) {
+        page.line(Tone::Plain, format!("Undecided: {}.", results.undecided.join(", ")));
+    }
     page.heading("Rounds");
     let rows = campaign.rounds.iter().rev().take(SHOWN_ROUNDS).map(|round| {
         vec![

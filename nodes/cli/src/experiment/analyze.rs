@@ -6,7 +6,8 @@ use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 
-use crate::analyze::show::table;
+use super::{phases, results};
+use crate::analyze::show::table_with_note;
 use crate::analyze::{only_where_used, p_text, parse_prior};
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
@@ -14,6 +15,7 @@ use crate::render::{count_text, digits, key_of, parse_fraction, part_text, shell
 use crate::session::Session;
 use featureops_api::rpc::insights_client::InsightsClient;
 use featureops_server::insights::message::{days_text, metrics_of, report_of};
+use featureops_text::results::{ADJUSTED_MEANS, narrative};
 use featureops_text::span::moment_text;
 
 /// How an effect is tested. Of a file there is one more, which needs each unit by itself.
@@ -39,7 +41,9 @@ Verdicts:
   Ship     the primary metric is significantly better and all guardrails pass
   Kill     the primary metric or a guardrail is worse, or another arm is better
   Iterate  no significant effect, despite enough power or at the end of the experiment
-  Blocked  a data-quality check failed, such as a sample ratio mismatch")]
+  Blocked  a data-quality check failed, such as a sample ratio mismatch
+
+Until users have had time to convert, the result is an early reading: only a guardrail can kill, and nothing ships.")]
 pub struct AnalyzeArgs {
     key: String,
     /// Statistical test. Use sequential or obf if you check the results repeatedly.
@@ -128,7 +132,17 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
     if analysis.stale {
         page.line(Tone::Warn, "the cluster has no leader: this node may be out of date");
     }
-    table(page, &report_of(analysis, &metrics_of(analysis)));
+    let follow_up = analysis.follow_up.as_ref();
+    results::follow_up(page, follow_up);
+    let mut shown = analysis.clone();
+    for decision in &mut shown.decisions {
+        decision.narrative = narrative(decision, follow_up);
+    }
+    let early =
+        if follow_up.is_some_and(|own| own.early) { "These effects are an early reading. " } else { "" };
+    let note = format!("{early}CONTROL and TREATMENT are adjusted means. {ADJUSTED_MEANS}");
+    table_with_note(page, &report_of(&shown, &metrics_of(&shown)), Some(&note));
+    phases::table(page, &analysis.earlier_phases);
     if let Some(search) = &analysis.segments {
         segments(page, search);
     }

@@ -7,7 +7,7 @@ use featureops_proto::{PERSONALIZED_ARM, v1};
 use featureops_text::check::is_personalized_rule;
 use featureops_text::rule::describe_rule;
 
-use super::{ChangeArgs, check, status};
+use super::{ChangeArgs, check, phases, results, status};
 use crate::failure::Failure;
 use crate::page::{Page, Tone};
 use crate::session::{Session, progress, verb};
@@ -34,8 +34,8 @@ pub async fn run(
         .await?;
     // The stop has succeeded even if these reads fail. A draft never held its flag.
     let flag = crate::flag::fetch(session, &stopped.flag).await.ok().filter(|_| stopped.start_time.is_some());
-    let v1::ExperimentStatus { decisions: verdicts, bandit: policy, .. } =
-        status::fetch(session, key).await.unwrap_or_default();
+    let current = status::fetch(session, key).await.unwrap_or_default();
+    let v1::ExperimentStatus { decisions: verdicts, bandit: policy, .. } = &current;
     let contextual = stopped.bandit.as_ref().is_some_and(v1::BanditSettings::is_contextual);
     let ships_model = contextual && ship.as_deref() == Some(PERSONALIZED_ARM);
     let default = ship.clone().or_else(|| flag.as_ref()?.default_variant.clone());
@@ -60,10 +60,24 @@ pub async fn run(
             format!("flag {} {} {served}", stopped.flag, verb(dry_run, "now serves", "would serve")),
         );
     })?;
+    if flag.is_some() && !verdicts.is_empty() {
+        session.say(Page::blank)?;
+        session.say(|page| {
+            results::verdicts(page, &current);
+            phases::table(page, &current.earlier_phases);
+        })?;
+    }
     if let Some(variant) = &ship {
+        if verdicts.iter().any(|arm| arm.variant == *variant && arm.early) {
+            progress(&format!(
+                "warning: {variant} {} shipped on an early reading, not on a verdict. Too few users have had time to \
+                 convert, and a variant that only converts sooner looks better at first.",
+                verb(dry_run, "is", "would be")
+            ));
+        }
         check::warn_of_partial_shipping(session, key, variant).await;
     }
-    for v1::ArmVerdict { variant, verdict, reason, .. } in &verdicts {
+    for v1::ArmVerdict { variant, verdict, reason, .. } in verdicts {
         let served = default.as_ref() == Some(variant);
         if verdict == "ship" && !served && contextual && variant == PERSONALIZED_ARM {
             progress(&format!(

@@ -1,9 +1,10 @@
-//! The policy options of `experiment create`, and the policy's part of `experiment status`.
+//! The policy options of `experiment create|edit`, and the policy's part of `experiment status`.
 
 use clap::{Args, ValueEnum};
 use featureops_decision::policy::search;
 use featureops_proto::v1::{self, bandit_settings::Algorithm};
 
+use super::definition::{given, set};
 use crate::failure::Failure;
 use crate::layer::parse_share;
 use crate::page::{Cell, Page, Tone};
@@ -107,23 +108,23 @@ fn parse_parameter(text: &str) -> Result<v1::BanditParameter, &'static str> {
 }
 
 impl BanditArgs {
-    /// `None` if everything is at its default, which also works below feature level 4.
-    pub fn settings(&self, policy: Policy) -> Result<Option<v1::BanditSettings>, Failure> {
+    /// `settings` with the given options. `None` if everything is at its default, which also works below feature level 4.
+    pub fn applied_to(
+        &self,
+        mut settings: v1::BanditSettings,
+    ) -> Result<Option<v1::BanditSettings>, Failure> {
         if self.exploration == Some(0) {
             return Err(Failure::usage(
                 "--exploration must be at least 1%: comparisons need some users assigned at random",
             ));
         }
-        let settings = v1::BanditSettings {
-            algorithm: policy.algorithm().unwrap_or_default().into(),
-            exploration_basis_points: self.exploration.unwrap_or(0),
-            priors: self.prior.clone(),
-            warm_start: self.warm_start,
-            attributes: self.attribute.clone(),
-            parameters: self.parameter.clone(),
-            trials: self.trials.unwrap_or(0),
-            users_per_trial: self.users_per_trial.unwrap_or(0),
-        };
+        set(&mut settings.exploration_basis_points, self.exploration);
+        set(&mut settings.priors, given(&self.prior));
+        set(&mut settings.attributes, given(&self.attribute));
+        set(&mut settings.parameters, given(&self.parameter));
+        set(&mut settings.trials, self.trials);
+        set(&mut settings.users_per_trial, self.users_per_trial);
+        settings.warm_start |= self.warm_start;
         Ok((settings != v1::BanditSettings::default()).then_some(settings))
     }
 }
@@ -188,7 +189,11 @@ pub fn status(page: &mut Page, status: &v1::ExperimentStatus) {
                 Cell::number(number_text(lift.baseline_mean)),
                 Cell::number(number_text(difference.value)),
                 Cell::new(format!("{} to {}", number_text(difference.lower), number_text(difference.upper))),
-                if lift.proven { Cell::new("yes").tone(Tone::Good) } else { Cell::new("no") },
+                match lift.proven {
+                    _ if status.follow_up.as_ref().is_some_and(|own| own.early) => Cell::new("early reading"),
+                    true => Cell::new("yes").tone(Tone::Good),
+                    false => Cell::new("no"),
+                },
             ]
         });
         page.table(&["AGAINST", "ITS MEAN", "DIFFERENCE", "95% INTERVAL", "PROVEN"], rows.collect(), "");

@@ -4,11 +4,11 @@ use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 
 use super::layer;
-use super::{ramp, series};
+use super::{phases, ramp, results, series};
 use crate::experiment::state;
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
-use crate::render::{count_text, digits, key_of, part_text, percent_text, share_text};
+use crate::render::{count_text, digits, key_of, part_text, share_text};
 use crate::session::Session;
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_text::span::moment_text;
@@ -44,10 +44,6 @@ fn share_of(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
 
-fn rounded(number: f64) -> String {
-    if number.is_finite() { digits(number, 4) } else { "-".to_owned() }
-}
-
 fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     let Some(experiment) = &status.experiment else {
         page.line(Tone::Warn, "the server sent a status without its experiment");
@@ -71,7 +67,7 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
         ("layer", layer::layer_text(experiment)),
         ("held out by", layer::holdouts_text(experiment)),
         ("autonomy", autonomy),
-        ("promotion", status.promotion.clone()),
+        ("promotion", results::without_follow_up(&status.promotion, status)),
         ("shipped", experiment.shipped_variant.clone()),
         (
             "sample ratio",
@@ -124,10 +120,11 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     if let Some(ramp) = &status.ramp {
         ramp::status(page, ramp);
     }
-    arms(page, status);
-    contrasts(page, status);
+    results::arms(page, status);
+    results::comparisons(page, status);
     super::policy::status(page, status);
-    verdicts(page, status);
+    results::verdicts(page, status);
+    phases::table(page, &status.earlier_phases);
     page.heading(if status.blocked.is_empty() {
         "Nothing blocks automatic decisions"
     } else {
@@ -188,109 +185,6 @@ fn covariate_text(covariate: &v1::CovariateStatus) -> String {
     }
 }
 
-fn verdicts(page: &mut Page, status: &v1::ExperimentStatus) {
-    if status.decisions.is_empty() {
-        return;
-    }
-    page.heading("Verdict");
-    for arm in status.decisions.iter().take(super::policy::arms_in_use(status) - 1) {
-        let tone = match arm.verdict.as_str() {
-            "ship" => Tone::Good,
-            "kill" | "blocked" => Tone::Bad,
-            _ => Tone::Plain,
-        };
-        page.line(tone, format!("{}: {}. {}", arm.variant, arm.verdict.replace('_', " "), arm.reason));
-    }
-}
-
-fn arms(page: &mut Page, status: &v1::ExperimentStatus) {
-    page.heading("Arms");
-    let metrics: Vec<&str> = status
-        .arms
-        .first()
-        .map(|arm| arm.metrics.iter().map(|m| m.metric.as_str()).collect())
-        .unwrap_or_default();
-    let mut headings = vec!["ARM", "TRAFFIC", "UNITS", "P(BEST)"];
-    headings.extend(&metrics);
-    // After a stop the flag's own rules decide what is served.
-    let stopped = status.experiment.as_ref().is_some_and(|own| own.state() == v1::experiment::State::Stopped);
-    let rows = status
-        .arms
-        .iter()
-        .take(super::policy::arms_in_use(status))
-        .map(|arm| {
-            let mut row = vec![
-                Cell::new(&arm.variant),
-                Cell::number(if stopped { "-".to_owned() } else { share_text(arm.weight_basis_points) }),
-                Cell::number(count_text(arm.units)),
-                Cell::number(arm.probability_best.map_or_else(|| "-".to_owned(), |p| format!("{p:.3}"))),
-            ];
-            let mean = |mean: f64| if arm.units == 0 { "-".to_owned() } else { rounded(mean) };
-            row.extend(arm.metrics.iter().map(|totals| Cell::number(mean(totals.mean))));
-            row
-        })
-        .collect();
-    page.table(&headings, rows, "no arms");
-}
-
-fn contrasts(page: &mut Page, status: &v1::ExperimentStatus) {
-    if status.contrasts.is_empty() {
-        return;
-    }
-    page.heading("Compared with control (anytime-valid confidence intervals)");
-    let rows = status
-        .contrasts
-        .iter()
-        .map(|contrast| {
-            let clear = contrast.lower > 0.0 || contrast.upper < 0.0;
-            // The guardrail's exact test finds gross harm long before this interval does.
-            let killed =
-                status.decisions.iter().any(|arm| arm.variant == contrast.variant && arm.verdict == "kill");
-            vec![
-                Cell::new(&contrast.metric),
-                Cell::new(&contrast.role),
-                Cell::new(&contrast.variant),
-                Cell::number(rounded(contrast.difference)),
-                Cell::number(contrast.relative.map_or_else(|| "-".to_owned(), percent_text)),
-                Cell::number(format!("[{}, {}]", rounded(contrast.lower), rounded(contrast.upper))),
-                if clear {
-                    Cell::new("significant").tone(Tone::Strong)
-                } else if killed && contrast.role == "guardrail" {
-                    Cell::new("see the verdict").tone(Tone::Faint)
-                } else {
-                    Cell::new("not significant").tone(Tone::Faint)
-                },
-            ]
-        })
-        .collect();
-    page.table(&["METRIC", "ROLE", "ARM", "DIFFERENCE", "RELATIVE", "INTERVAL", ""], rows, "");
-    adjustments(page, status);
-}
-
-/// What covariates did to each contrast, which is shown above as it decides.
-fn adjustments(page: &mut Page, status: &v1::ExperimentStatus) {
-    let adjusted = status.contrasts.iter().filter_map(|c| Some((c, c.adjustment.as_ref()?)));
-    let row = |(contrast, plain): (&v1::ContrastStatus, &v1::AdjustmentStatus)| {
-        let theta = |effect: &v1::CovariateEffect| format!("{} {}", effect.attribute, rounded(effect.theta));
-        let taken: Vec<String> = plain.covariates.iter().map(theta).collect();
-        vec![
-            Cell::new(&contrast.metric),
-            Cell::new(&contrast.variant),
-            Cell::number(rounded(plain.difference)),
-            Cell::number(format!("[{}, {}]", rounded(plain.lower), rounded(plain.upper))),
-            Cell::new(if taken.is_empty() { "too little data".to_owned() } else { taken.join(", ") }),
-            Cell::number(percent_text(-plain.variance_reduction)),
-            Cell::new(&plain.decides),
-        ]
-    };
-    let rows: Vec<Vec<Cell>> = adjusted.map(row).collect();
-    if !rows.is_empty() {
-        page.heading("Unadjusted results, and variance removed by covariates");
-        let headings = ["METRIC", "ARM", "DIFFERENCE", "INTERVAL", "THETA", "VARIANCE", "DECIDES"];
-        page.table(&headings, rows, "");
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -303,9 +197,9 @@ mod tests {
             units,
             metrics: vec![v1::MetricTotals {
                 metric: "kept".into(),
-                total: mean * units as f64,
+                total: (mean * units as f64).round(),
                 mean,
-                adjusted_mean: None,
+                adjusted_mean: Some(mean),
             }],
             probability_best: Some(0.5),
             established: true,
@@ -329,6 +223,8 @@ mod tests {
                 lower: -0.0161,
                 upper: -0.0003,
                 relative: Some(-0.0431),
+                relative_lower: Some(-0.0839),
+                relative_upper: Some(-0.0023),
                 role: "primary".into(),
                 ..v1::ContrastStatus::default()
             }],
@@ -344,50 +240,30 @@ primary metric  kept
 crossed arms    902 (1.00%)
 
 Arms
-ARM      TRAFFIC   UNITS  P(BEST)   kept
-control      50%  44,700    0.500   0.19
-gate_40      50%  45,489    0.500  0.182
+ARM      TRAFFIC   UNITS  P(BEST)
+control      50%  44,700    0.500
+gate_40      50%  45,489    0.500
+
+Metrics
+METRIC  ARM       UNITS  CONVERSIONS OR SUM  OBSERVED MEAN  ADJUSTED MEAN
+kept    control  44,700               8,493           0.19           0.19
+kept    gate_40  45,489               8,279          0.182          0.182
+NOTE
 
 Compared with control (anytime-valid confidence intervals)
-METRIC  ROLE     ARM      DIFFERENCE  RELATIVE            INTERVAL
-kept    primary  gate_40     -0.0082    -4.31%  [-0.0161, -0.0003]  significant
+METRIC  ROLE     ARM      DIFFERENCE    LIFT  CONFIDENCE INTERVAL
+kept    primary  gate_40     -0.0082  -4.31%     -8.39% to -0.23%  significant
 
 Automatic decisions are on hold
 - policy is fixed
 ";
-        assert_eq!(page.into_text(), expected);
+        assert_eq!(page.into_text(), expected.replace("NOTE", featureops_text::results::ADJUSTED_MEANS));
     }
 
     #[test]
-    fn covariates_show_what_they_took_and_which_contrast_decides() {
-        let effect = |attribute: &str, theta| v1::CovariateEffect { attribute: attribute.into(), theta };
-        let adjustment = v1::AdjustmentStatus {
-            difference: 0.5,
-            lower: -0.25,
-            upper: 1.25,
-            decides: "adjusted".into(),
-            covariates: vec![effect("spent", 0.75), effect("visits", 0.0)],
-            variance_reduction: 0.49,
-            ..v1::AdjustmentStatus::default()
-        };
-        let contrast = v1::ContrastStatus {
-            variant: "on".into(),
-            metric: "revenue".into(),
-            lower: 0.125,
-            upper: 1.0,
-            adjustment: Some(adjustment),
-            ..v1::ContrastStatus::default()
-        };
+    fn a_covariate_says_how_many_units_lack_it() {
         let covariate =
             v1::CovariateStatus { attribute: "spent".into(), missing_units: 1_200, ..Default::default() };
         assert_eq!(covariate_text(&covariate), "spent, missing for 1,200 units");
-        let status = v1::ExperimentStatus { contrasts: vec![contrast], ..v1::ExperimentStatus::default() };
-        let mut page = Page::new(false);
-        contrasts(&mut page, &status);
-        let text = page.into_text();
-        let plain = text.split("Unadjusted results, and variance removed by covariates").nth(1).unwrap();
-        for shown in ["[-0.25, 1.25]", "spent 0.75, visits 0", "-49.00%", "adjusted"] {
-            assert!(plain.contains(shown), "{shown}: {text}");
-        }
     }
 }

@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use featureops_api::rpc::summary_service_client::SummaryServiceClient;
 use featureops_proto::v1;
+use featureops_text::results::verdict_text;
 use featureops_text::span::moment_text;
 
 use crate::failure::{Exit, Failure};
@@ -75,14 +76,18 @@ fn row(summary: &v1::ExperimentSummary) -> Vec<Cell> {
     let experiment = summary.experiment.clone().unwrap_or_default();
     let analysis = summary.analysis.clone().unwrap_or_default();
     let verdict = |arm: &v1::ArmDecision| {
-        format!("{}: {}", arm.variant, word_of(arm.verdict().as_str_name(), "VERDICT_"))
+        format!("{}: {}", arm.variant, verdict_text(arm.verdict().as_str_name(), arm.early))
     };
+    let mut verdicts = analysis.decisions.iter().map(verdict).collect::<Vec<_>>().join(", ");
+    if let Some(earlier) = analysis.earlier_phases.last() {
+        verdicts += &format!(" (phase {})", earlier.number + 1);
+    }
     vec![
         Cell::new(key_of(&summary.name)),
         Cell::new(&experiment.flag),
         Cell::new(moment_text(experiment.end_time.as_ref())),
         Cell::number(count_text(analysis.arms.iter().map(|arm| arm.units).sum())),
-        Cell::new(analysis.decisions.iter().map(verdict).collect::<Vec<_>>().join(", ")),
+        Cell::new(verdicts),
         Cell::new(&summary.served_variant),
         Cell::new(if summary.archived { "final" } else { "provisional" }),
     ]
@@ -90,7 +95,7 @@ fn row(summary: &v1::ExperimentSummary) -> Vec<Cell> {
 
 fn describe(page: &mut Page, summary: &v1::ExperimentSummary) {
     let experiment = summary.experiment.clone().unwrap_or_default();
-    let status = if summary.archived { "final" } else { "provisional until the attribution windows close" };
+    let status = if summary.archived { "final" } else { "provisional until no more late events can arrive" };
     page.facts([
         ("summary", status.to_owned()),
         ("policy", word_of(experiment.policy().as_str_name(), "POLICY_")),

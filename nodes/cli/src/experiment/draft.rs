@@ -1,0 +1,165 @@
+//! `experiment create|edit|discard`: an experiment before its start.
+
+use clap::{Args, ValueEnum};
+use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_proto::Collection::Experiments;
+use featureops_proto::v1;
+use featureops_text::draft::remove_generated_arms;
+
+use super::definition::DefinitionArgs;
+use super::{ChangeArgs, fetch, show_written, state};
+use crate::failure::{Exit, Failure};
+use crate::layer;
+use crate::page::Tone;
+use crate::session::{Session, WriteArgs, progress, verb};
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops experiment create checkout-test --flag checkout --arm off --arm on \\
+    --primary-metric conversion --guardrail latency:limit=5%,minimum=2000 --control-floor 10%
+  featureops experiment create new-cart-ramp --flag checkout --arm off --arm on --primary-metric conversion \\
+    --guardrail errors --policy ramp --step 1%:1h:1000 --step 5%:1h --step 50%:24h:approve --step 100%:24h")]
+pub struct CreateArgs {
+    key: String,
+    #[command(flatten)]
+    definition: DefinitionArgs,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops experiment edit checkout-test --guardrail errors --planned-units 50000
+  featureops experiment edit checkout-test --clear guardrail
+
+A repeatable option replaces its whole list, and --file the whole definition. The defaults shown are those of
+`experiment create`. The flag cannot change.")]
+pub struct EditArgs {
+    key: String,
+    #[command(flatten)]
+    definition: DefinitionArgs,
+    /// Return an option to its default. Repeatable.
+    #[arg(long, value_enum, value_name = "OPTION", value_delimiter = ',', conflicts_with = "file")]
+    clear: Vec<Setting>,
+    #[command(flatten)]
+    change: ChangeArgs,
+}
+
+/// The options that a draft can do without.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Setting {
+    Established,
+    Guardrail,
+    SecondaryMetric,
+    ControlFloor,
+    MinDuration,
+    NoSticky,
+    NewArmCap,
+    Hypothesis,
+    PlannedUnits,
+    CoolDown,
+    BulkExposes,
+    Dimension,
+    Covariate,
+    Layer,
+    Holdout,
+    Exploration,
+    WarmStart,
+    Prior,
+}
+
+impl Setting {
+    fn clear(self, draft: &mut v1::Experiment) {
+        match (self, &mut draft.bandit) {
+            (Self::Established, _) => draft.arms.iter_mut().for_each(|arm| arm.established = false),
+            (Self::Guardrail, _) => draft.guardrails.clear(),
+            (Self::SecondaryMetric, _) => draft.secondary_metrics.clear(),
+            (Self::ControlFloor, _) => {
+                (draft.control_floor_basis_points, draft.no_control_floor) = (0, false)
+            }
+            (Self::MinDuration, _) => draft.min_duration_seconds = None,
+            (Self::NoSticky, _) => draft.no_sticky = false,
+            (Self::NewArmCap, _) => draft.new_arm_cap_basis_points = None,
+            (Self::Hypothesis, _) => draft.hypothesis.clear(),
+            (Self::PlannedUnits, _) => draft.planned_units = 0,
+            (Self::CoolDown, _) => draft.cool_down_seconds = None,
+            (Self::BulkExposes, _) => draft.bulk_exposes = false,
+            (Self::Dimension, _) => draft.dimensions.clear(),
+            (Self::Covariate, _) => draft.covariates.clear(),
+            (Self::Layer, _) => (draft.layer, draft.layer_share_basis_points) = (String::new(), 0),
+            (Self::Holdout, _) => draft.holdouts.clear(),
+            (Self::Exploration, Some(bandit)) => bandit.exploration_basis_points = 0,
+            // The server stores a warm start as priors.
+            (Self::WarmStart, Some(bandit)) if bandit.warm_start => {
+                (bandit.warm_start, bandit.priors) = (false, Vec::new());
+            }
+            (Self::Prior, Some(bandit)) => bandit.priors.clear(),
+            (Self::Exploration | Self::WarmStart | Self::Prior, _) => {}
+        }
+    }
+}
+
+impl EditArgs {
+    fn applied_to(&self, mut draft: v1::Experiment) -> Result<v1::Experiment, Failure> {
+        if let Some(experiment) = self.definition.read_file(&draft.name)? {
+            return Ok(experiment);
+        }
+        remove_generated_arms(&mut draft);
+        self.clear.iter().for_each(|setting| setting.clear(&mut draft));
+        self.definition.apply(&mut draft)?;
+        Ok(draft)
+    }
+}
+
+pub async fn create(session: &Session, args: &CreateArgs) -> Result<(), Failure> {
+    let dry_run = args.write.dry_run;
+    let experiment = args.definition.experiment(session.name(Experiments, &args.key)?)?;
+    let created = super::create(session, args.write.request.id()?, experiment, dry_run).await?;
+    show_written(session, &created, verb(dry_run, "created", "would create"))?;
+    if created.rules_version == 0 {
+        progress(
+            "warning: sticky assignment and automatic promotion need feature level 4; see: featureops upgrade plan",
+        );
+    }
+    layer::warn_of_place(session, &created).await
+}
+
+pub async fn edit(session: &Session, args: EditArgs) -> Result<(), Failure> {
+    let stored = fetch(session, &args.key).await?;
+    if stored.state() != v1::experiment::State::Draft {
+        let message = format!("experiment {} is {}; only a draft can be edited", args.key, state(&stored).0);
+        return Err(Failure::new(Exit::Refused, message)
+            .note("its results rest on its definition; to test another design, create a new experiment"));
+    }
+    let (id, dry_run) = (args.change.write.request.id()?, args.change.write.dry_run);
+    let request = v1::UpdateExperimentRequest {
+        // Without an etag, a concurrent edit would be lost.
+        etag: args.change.etag.clone().unwrap_or_else(|| stored.etag.clone()),
+        experiment: Some(args.applied_to(stored)?),
+        request_id: id.clone(),
+        validate_only: dry_run,
+    };
+    let call = |channel, request| async move {
+        ExperimentServiceClient::new(channel).update_experiment(request).await
+    };
+    let edited = session.client.write(&id, request, call).await?;
+    show_written(session, &edited, verb(dry_run, "edited", "would edit"))?;
+    layer::warn_of_place(session, &edited).await
+}
+
+pub async fn discard(session: &Session, key: &str, change: ChangeArgs) -> Result<(), Failure> {
+    let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
+    let request = v1::DiscardExperimentRequest {
+        name: session.name(Experiments, key)?,
+        request_id: id.clone(),
+        validate_only: dry_run,
+        etag: change.etag.unwrap_or_default(),
+    };
+    let call = |channel, request| async move {
+        ExperimentServiceClient::new(channel).discard_experiment(request).await
+    };
+    let discarded = session.client.write(&id, request, call).await?;
+    session.show(&discarded, |page| {
+        page.line(Tone::Good, format!("{} draft {key}", verb(dry_run, "discarded", "would discard")));
+    })
+}

@@ -1,0 +1,211 @@
+//! Drafts, windows, phases and verdicts as the command line shows them.
+
+use std::time::Duration;
+
+use featureops_tests::line::Line;
+use featureops_tests::site::Site;
+use featureops_tests::{http, runtime};
+use serde_json::{Value, json};
+
+const CREATE: &str =
+    "experiment create test --flag cart --arm off --arm on --established on --primary-metric purchase";
+
+struct Shop<'a>(Line<'a>);
+
+fn words(command: &str) -> Vec<&str> {
+    command.split_whitespace().collect()
+}
+
+impl Shop<'_> {
+    fn run(&self, command: &str) -> String {
+        self.0.ends(0, &words(command))
+    }
+
+    fn says(&self, code: i32, text: &str, command: &str) {
+        self.0.says(code, text, &words(command));
+    }
+
+    fn json(&self, command: &str) -> Value {
+        self.0.json(0, &words(command))
+    }
+
+    async fn post(&self, method: &str, body: Value) -> (u16, String) {
+        let (path, headers) = (format!("/featureops.v1.{method}"), "content-type: application/json\r\n");
+        let answer =
+            http::request(self.0.0.port, "POST", &path, headers, body.to_string().as_bytes()).await.unwrap();
+        (answer.status, answer.body)
+    }
+
+    /// Exposes 1,000 users to each arm, of whom `buyers` convert.
+    async fn traffic(&self, buyers: [usize; 2]) {
+        let (mut exposures, mut outcomes) = (Vec::new(), Vec::new());
+        for (variant, buyers) in ["off", "on"].into_iter().zip(buyers) {
+            let unit = |user: usize| format!("{variant}-{user}");
+            exposures.extend(
+                (0..1_000).map(|user| json!({"experiment": "test", "unit": unit(user), "variant": variant})),
+            );
+            outcomes.extend(
+                (0..buyers).map(|user| json!({"metric": "purchase", "unit": unit(user), "value": 1})),
+            );
+        }
+        for (method, body) in [
+            ("FactService/ReportExposures", json!({"environment": "production", "exposures": exposures})),
+            ("FactService/ReportOutcomes", json!({"environment": "production", "outcomes": outcomes})),
+        ] {
+            let (status, body) = self.post(method, body).await;
+            assert_eq!(status, 200, "{body}");
+        }
+    }
+
+    /// The ended experiment's effect in memory, once its summary is stored.
+    async fn remembered(&self) -> Value {
+        for _ in 0..300 {
+            let effect = self.json("memory search")["matches"][0]["entry"]["effects"][0].clone();
+            if !effect.is_null() {
+                return effect;
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        panic!("no summary after a minute");
+    }
+
+    /// Wins and losses over all of memory.
+    fn record(&self) -> [u64; 2] {
+        let stats = self.json("memory stats");
+        ["wins", "losses"].map(|field| stats["overall"][field].as_u64().unwrap_or(0))
+    }
+}
+
+fn with_shop(test: impl AsyncFnOnce(&Shop<'_>)) {
+    runtime().block_on(async {
+        let site = Site::new();
+        let _node = site.start().await.unwrap_or_else(|ended| panic!("start: {ended}"));
+        let shop = Shop(Line(&site));
+        shop.run(
+            "flag set cart --type boolean --variant on=true --variant off=false --default off --safe off",
+        );
+        shop.run("metric set purchase --kind proportion");
+        test(&shop).await;
+    });
+}
+
+#[test]
+fn an_edit_changes_only_what_is_given() {
+    with_shop(async |shop| {
+        shop.run("metric set errors --kind proportion --direction lower");
+        let mut expected = shop.json(&format!(
+            "{CREATE} --policy tree --attribute plan --guardrail errors:limit=9% --min-duration 3d"
+        ));
+        let edited = shop.json("experiment edit test --hypothesis faster");
+        (expected["hypothesis"], expected["etag"]) = (json!("faster"), edited["etag"].clone());
+        assert_eq!(edited, expected);
+
+        let fixed = shop.json("experiment edit test --policy fixed --clear guardrail");
+        assert_eq!(fixed["arms"].as_array().unwrap()[..], expected["arms"].as_array().unwrap()[..2]);
+        assert!(fixed["guardrails"][0].is_null() && fixed["bandit"].is_null(), "{fixed}");
+        assert_eq!(fixed["minDurationSeconds"], expected["minDurationSeconds"]);
+
+        let file = shop.0.file("draft.json", &edited.to_string());
+        assert_eq!(shop.0.json(0, &["experiment", "edit", "test", "--file", &file])["arms"], edited["arms"]);
+        shop.says(5, "etag", "experiment edit test --hypothesis late --etag e1");
+    });
+}
+
+#[test]
+fn only_a_draft_is_edited_or_discarded() {
+    with_shop(async |shop| {
+        shop.run(CREATE);
+        shop.says(0, "would discard", "experiment discard test --dry-run");
+        shop.says(0, "discarded draft test", "experiment discard test");
+        shop.says(3, "test", "experiment get test");
+        shop.run(CREATE);
+        shop.run("experiment start test");
+        shop.says(4, "test is running; only a draft can be edited", "experiment edit test --hypothesis late");
+        shop.says(4, "only a draft can be discarded", "experiment discard test");
+    });
+}
+
+#[test]
+fn a_window_can_be_as_long_as_the_experiment() {
+    with_shop(async |shop| {
+        let metric = shop.json("metric set purchase --kind proportion --window experiment");
+        assert_eq!(metric["wholeExperimentWindow"], true);
+        shop.0.ends(
+            0,
+            &["metric", "set", "purchase", "--file", &shop.0.file("metric.json", &metric.to_string())],
+        );
+        shop.says(0, "experiment: from the first exposure", "metric get purchase");
+        shop.says(0, " experiment", "metric list");
+        shop.run(&format!("{CREATE} --min-duration 14d"));
+        shop.says(0, "waits for the minimum duration of 14d", "experiment check test");
+    });
+}
+
+#[test]
+fn new_weights_start_a_phase_unless_they_are_for_new_users() {
+    with_shop(async |shop| {
+        shop.run(&format!("{CREATE} --policy fixed"));
+        shop.run("experiment start test");
+        shop.traffic([100, 200]).await;
+        shop.says(0, "The phase continues", "experiment set-allocation test off=40% on=60% --new-users-only");
+        assert!(shop.run("experiment status test").contains("2,000 exposed units"));
+
+        let moved = shop.run("experiment set-allocation test off=30% on=70%");
+        assert!(moved.contains("starts a new phase") && moved.contains("--new-users-only"), "{moved}");
+        for command in ["experiment status test", "experiment analyze test"] {
+            let page = shop.run(command);
+            assert!(page.contains("new weights  2,000  on") && page.contains("early reading"), "{page}");
+        }
+        shop.run("trip cart --reason drill");
+        shop.says(0, "starts a new phase", "resume cart --reason over");
+    });
+}
+
+#[test]
+fn an_early_reading_is_labelled_and_is_no_win_in_memory() {
+    with_shop(async |shop| {
+        shop.run(&format!("{CREATE} --policy fixed"));
+        shop.run("experiment start test");
+        shop.traffic([100, 200]).await;
+        let status = shop.json("experiment status test");
+        for command in ["experiment status test", "experiment analyze test"] {
+            let page = shop.run(command);
+            assert_eq!(page.matches(status["followUp"]["text"].as_str().unwrap()).count(), 1, "{page}");
+            let [lower, upper] =
+                ["relativeLower", "relativeUpper"].map(|end| status["contrasts"][0][end].as_f64().unwrap());
+            assert!(page.contains(&format!("{:+.2}% to {:+.2}%", 100.0 * lower, 100.0 * upper)), "{page}");
+            let is_bare = |line: &str| line.contains("significant") && !line.contains("early reading");
+            assert!(lower > 0.0 && !page.lines().any(is_bare), "{page}");
+        }
+        shop.says(0, "warning: on is shipped on an early reading", "experiment stop test --ship on");
+        assert_eq!(shop.remembered().await["early"], true);
+        shop.says(0, "on: early reading", "experiment summary list");
+        assert_eq!(shop.record(), [0, 0]);
+    });
+}
+
+#[test]
+fn memory_keeps_the_stored_verdict_and_interval() {
+    with_shop(async |shop| {
+        shop.run(&format!("{CREATE} --policy fixed --min-duration 0s"));
+        shop.run("experiment start test");
+        // A loss by a fixed-horizon test (z = -2.3), but not by the sequential one.
+        shop.traffic([200, 160]).await;
+        shop.run("experiment stop test");
+        let effect = shop.remembered().await;
+        let summary = shop.json("experiment summary get test");
+        let stored = &summary["analysis"]["results"][0]["relative"];
+        assert_eq!(effect["verdict"], "iterate");
+        let pooled = &shop.json("memory stats")["overall"]["improvement"];
+        for field in ["estimate", "lower", "upper"] {
+            assert_eq!([&effect["measured"][field], &pooled[field]], [&stored[field]; 2], "{field}");
+        }
+        assert_eq!(shop.record(), [0, 0]);
+
+        let forged =
+            json!({"id": "old", "effects": [{"lift": 0.1, "standardError": 0.5, "verdict": "ship"}]});
+        let import = json!({"name": "environments/production/memory-imports/old", "entries": [forged]});
+        let (status, body) = shop.post("MemoryService/ImportMemory", import).await;
+        assert!(status == 400 && body.contains("only for experiments that ran here"), "{status} {body}");
+    });
+}
