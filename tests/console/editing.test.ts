@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { Tab, launch } from "./browser.js";
-import { Node } from "./node.js";
+import { Node, PRODUCTION } from "./node.js";
 
 const [node, browser] = await Promise.all([new Node().start(), launch()]);
 after(() => browser.close().then(() => node.stop()));
@@ -120,4 +120,32 @@ test("a forged form changes nothing, even while authentication is off", async ()
   await tab.see("a real outage");
   assert.equal(await node.variant("target"), "off");
   assert.deepEqual(tab.problems, []);
+});
+
+test("a draft is edited without losing other settings, then discarded", async () => {
+  const own = await new Node().start();
+  const editor = await Tab.open(browser, own.url);
+  await own.setFlag("cart", { defaultVariant: "off" });
+  await editor.go("metrics");
+  await editor.confirm("Create metric", { Key: "renewal", Window: "As long as the experiment" });
+  const metric = await own.call("MetricService/GetMetric", { name: `${PRODUCTION}/metrics/renewal` });
+  assert.equal(metric.wholeExperimentWindow, true);
+  own.run("metric set error --kind proportion --direction lower");
+  own.run(
+    "experiment create ramp --flag cart --arm off --arm on --established on --primary-metric renewal " +
+      "--guardrail error:limit=9% --policy ramp --step 10%:1h --step 60%:1h --min-duration 9d --planned-units 777",
+  );
+  const read = () => own.call("ExperimentService/GetExperiment", { name: `${PRODUCTION}/experiments/ramp` });
+  const before = await read();
+  await editor.go("experiments/ramp");
+  await editor.follow("Edit");
+  await editor.check();
+  await editor.fill({ Hypothesis: "Renewals rise by 5%" });
+  await editor.press("Save draft");
+  await editor.see("Draft saved");
+  assert.deepEqual(await read(), { ...before, hypothesis: "Renewals rise by 5%", etag: "e2" });
+  await editor.confirm("Discard");
+  await editor.see("Draft discarded");
+  await assert.rejects(read());
+  await own.stop();
 });

@@ -114,6 +114,9 @@ methods! {
     "EvaluationService/Explain": ExplainRequest => ExplainResponse;
     "ExperimentService/ListExperiments": ListExperimentsRequest => ListExperimentsResponse;
     "ExperimentService/CreateExperiment": CreateExperimentRequest => Experiment, request_id;
+    "ExperimentService/GetExperiment": GetExperimentRequest => Experiment;
+    "ExperimentService/UpdateExperiment": UpdateExperimentRequest => Experiment, request_id;
+    "ExperimentService/DiscardExperiment": DiscardExperimentRequest => DiscardExperimentResponse, request_id;
     "ExperimentService/StartExperiment": StartExperimentRequest => Experiment, request_id;
     "ExperimentService/PauseExperiment": PauseExperimentRequest => Experiment, request_id;
     "ExperimentService/StopExperiment": StopExperimentRequest => Experiment, request_id;

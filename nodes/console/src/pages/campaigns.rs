@@ -109,7 +109,7 @@ fn round(cx: &Context, round: &v1::CampaignRound) -> Markup {
             (bounds(results.lifts.get(&variant.variant).copied()), variant.variant == round.winner);
         let name = ui::titled(
             variations::preview(variant.value.as_ref()),
-            html! { (variant.variant) @if won { ", the winner" } },
+            html! { (variant.variant) @if won { ", the winner" } @else if results.undecided.contains(&variant.variant) { ", undecided" } },
         );
         row![
             name,
@@ -122,6 +122,7 @@ fn round(cx: &Context, round: &v1::CampaignRound) -> Markup {
         html! {
             p { (ui::state(round.outcome().as_str_name())) " " a href=(cx.url_of("experiments", &round.experiment)) { (round.experiment) } " · " (text::plural(results.users, "user")) " · against " (ui::chip(&round.control)) }
             (table(&["Variant", "#Improvement", "95% interval"], rows, ""))
+            @if results.early { small { "These lifts are an early reading: too few users had had time to convert." } }
         },
     )
 }

@@ -27,10 +27,7 @@ pub async fn search(cx: &Context) -> Result<Page> {
     };
     let rows = found.matches.iter().filter_map(|found| found.entry.as_ref()).map(|entry| {
         let name = html! { @if entry.source.is_empty() { (cx.link("experiments", &entry.id)) } @else { strong { (entry.id) } " " span.tag { (entry.source) } } };
-        let effects = html! { @for effect in entry.effects.iter().filter(|effect| !effect.secondary).take(5) {
-            p { (ui::chip(&effect.variant)) " " (effect.metric) " " strong { (text::lift(effect.lift)) } }
-            @if let Some(shrunken) = effect.shrunken { small { "Likely " (text::lift(shrunken.lower)) " to " (text::lift(shrunken.upper)) } }
-        } };
+        let effects = html! { @for effect in entry.effects.iter().filter(|effect| !effect.secondary).take(5) { (result(effect)) } };
         row![ui::titled(name, &entry.description), effects, ui::chip(&entry.shipped_variant), cx.time(entry.end_time)]
     });
     Ok(page(
@@ -47,6 +44,24 @@ pub async fn search(cx: &Context) -> Result<Page> {
             div.muted { (ui::bullets(&found.notes)) }
         },
     ))
+}
+
+/// An experiment that ran here has the interval and the verdict of its results page. An import has neither.
+fn result(effect: &v1::MemoryEffect) -> Markup {
+    html! {
+        p {
+            (ui::chip(&effect.variant)) " " (effect.metric) " " strong { (text::lift(effect.lift)) }
+            @if let Some(measured) = effect.measured {
+                @let is_worse = if effect.lower_is_better { measured.lower > 0.0 } else { measured.upper < 0.0 };
+                @let (tone, label) = ui::verdict(&effect.verdict, effect.early, is_worse);
+                " (" (text::lift(measured.lower)) " to " (text::lift(measured.upper)) ") " (ui::badge(tone, label))
+            }
+        }
+        @if let Some(shrunken) = effect.shrunken { small {
+            "Shrunken toward other experiments: " (text::lift(shrunken.estimate))
+            @if effect.measured.is_none() { " (" (text::lift(shrunken.lower)) " to " (text::lift(shrunken.upper)) ")" }
+        } }
+    }
 }
 
 pub async fn patterns(cx: &Context) -> Result<Page> {
@@ -75,7 +90,10 @@ pub async fn patterns(cx: &Context) -> Result<Page> {
     Ok(page(
         cx,
         html! {
-            (card("By kind of change", groups(&stats.patterns)))
+            (card("By kind of change", html! {
+                (groups(&stats.patterns))
+                @if !stats.patterns.is_empty() { small { "Wins and losses are the experiments' own verdicts; for imports, significant results. The mean of several variants is no verdict on any of them." } }
+            }))
             @if !stats.graph.is_empty() {
                 (card("By change and metric", groups(&stats.graph)))
                 (card("How past forecasts held up", table(&["Predicted win rate", "Observed", "#Forecasts"], bins, "There are too few experiments to tell.")))
@@ -99,7 +117,11 @@ fn groups(groups: &[v1::MemoryGroup]) -> Markup {
             chart::interval(effect, scale, Tone::Info)
         ]
     });
-    table(&["Change", "#Variants", "#Wins", "#Losses", "#Improvement", "95% interval"], rows, nothing_found())
+    table(
+        &["Change", "#Variants", "#Wins", "#Losses", "#Mean improvement", "95% interval"],
+        rows,
+        nothing_found(),
+    )
 }
 
 fn group_name(group: &v1::MemoryGroup) -> String {

@@ -1,5 +1,6 @@
 //! Metric definitions, and the controls that choose among them.
 
+use featureops_text::window::window_seconds;
 use v1::metric::{Direction, Kind};
 
 use crate::pages::prelude::*;
@@ -13,6 +14,17 @@ const KINDS: [(i32, &str); 4] = [
 const DIRECTIONS: [(i32, &str); 2] = [
     (Direction::HigherIsBetter as i32, "Higher is better"),
     (Direction::LowerIsBetter as i32, "Lower is better"),
+];
+const WHOLE_EXPERIMENT: &str = "experiment";
+/// In seconds; 0 is the default.
+const WINDOWS: [(&str, &str); 7] = [
+    ("3600", "1 hour"),
+    ("86400", "1 day"),
+    ("259200", "3 days"),
+    ("0", "7 days"),
+    ("1209600", "14 days"),
+    ("2592000", "30 days"),
+    (WHOLE_EXPERIMENT, "As long as the experiment"),
 ];
 const CHOICES_MAX: i32 = 1_000;
 
@@ -29,7 +41,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
         row![
             ui::titled(html! { strong { (key_of(&metric.name)) } }, &metric.description),
             kind,
-            text::label(metric.direction().as_str_name())
+            text::label(metric.direction().as_str_name()),
+            window_label(metric)
         ]
     });
     let empty = ui::empty(
@@ -40,13 +53,22 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (cx.field("key", "Key").example("purchase").hint("The event name that your code sends.").required())
         (cx.field("description", "Description"))
         div.fields { (cx.field("kind", "Type").select(KINDS)) (cx.field("direction", "Goal").select(DIRECTIONS)) }
+        (cx.field("window", "Window").initial(0).hint("How long after a user's first exposure their events count. A verdict waits for it.").select(WINDOWS))
         div.fields data-when="kind" data-is=(Kind::Ratio as i32) { (cx.field("numerator", "Numerator")) (cx.field("denominator", "Denominator")) }
     })) } };
-    let content = html! { (card("", table(&["Metric", "Type", "Goal"], rows, empty))) (cx.pager(&page.next_page_token)) };
+    let content = html! { (card("", table(&["Metric", "Type", "Goal", "Window"], rows, empty))) (cx.pager(&page.next_page_token)) };
     Ok(Page::new("Metrics", content)
         .summary("What experiments optimize and guardrails protect.")
         .actions(create)
         .live())
+}
+
+fn window_label(metric: &v1::Metric) -> String {
+    match window_seconds(metric) {
+        None => "As long as the experiment".to_owned(),
+        Some(seconds) if seconds % 86_400 == 0 || seconds == 3_600 => text::duration(seconds.unsigned_abs()),
+        Some(seconds) => featureops_text::span::span_text(seconds),
+    }
 }
 
 pub async fn create(cx: &Context) -> Result<Outcome> {
@@ -63,6 +85,8 @@ pub async fn create(cx: &Context) -> Result<Outcome> {
         denominator,
         direction: cx.form.choice("direction"),
         description: cx.form.text("description"),
+        attribution_window_seconds: cx.form.choice("window").into(),
+        whole_experiment_window: cx.form.raw("window") == WHOLE_EXPERIMENT,
         ..Default::default()
     };
     cx.write(v1::SetMetricRequest { metric: Some(metric), ..Default::default() })
@@ -72,16 +96,35 @@ pub async fn create(cx: &Context) -> Result<Outcome> {
 
 /// The fields `metric` and `guardrail`.
 pub async fn choices(cx: &Context) -> Result<Markup> {
+    choices_for(cx, &v1::Experiment::default()).await
+}
+
+/// The same fields, filled in from a draft.
+pub async fn choices_for(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
     let page = cx
         .read(v1::ListMetricsRequest { parent: cx.parent(), page_size: CHOICES_MAX, ..Default::default() })
         .await?;
     let keys = page.metrics.iter().map(|metric| key_of(&metric.name));
+    let guarded = |key: &str| draft.guardrails.iter().find(|guardrail| guardrail.metric == key);
+    // A guardrail that had no checkbox would be removed on saving.
+    let unlisted = draft
+        .guardrails
+        .iter()
+        .map(|own| own.metric.as_str())
+        .filter(|own| keys.clone().all(|key| key != *own));
+    let label = |key: &str| match guarded(key).map(|guardrail| guardrail.limit_basis_points) {
+        None | Some(0 | 500) => key.to_owned(),
+        Some(limit) => format!("{key} (limit {})", text::share(limit)),
+    };
+    let primary = cx.field("metric", "Primary metric").required();
+    let primary =
+        if draft.primary_metric.is_empty() { primary } else { primary.initial(&draft.primary_metric) };
     Ok(html! {
         @if page.metrics.is_empty() { p.banner.warning { "There are no metrics yet. " a href=(cx.url("metrics")) { "Create one first." } } }
-        (cx.field("metric", "Primary metric").required().select([("", "Choose…")].into_iter().chain(keys.clone().map(|key| (key, key)))))
+        (primary.select([("", "Choose…")].into_iter().chain(keys.clone().map(|key| (key, key)))))
         fieldset.choices {
             legend { "Guardrails: stop a variant that makes one of these more than 5% worse" }
-            @for key in keys { (cx.checkbox("guardrail", key, key, false)) }
+            @for key in keys.clone().chain(unlisted) { (cx.checkbox("guardrail", key, &label(key), guarded(key).is_some())) }
         }
     })
 }

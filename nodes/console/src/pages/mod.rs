@@ -54,6 +54,7 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["experiments", _] | ["experiments", _, "segments" | "uplift" | "setup"] => {
             experiments::show(cx).boxed()
         }
+        ["experiments", _, "edit"] => experiments::create::show_edit(cx).boxed(),
         ["flags"] => flags::list::show(cx).boxed(),
         ["flags", _] | ["flags", _, "settings" | "usage" | "explain" | "history" | "guardrails"] => {
             flags::show(cx).boxed()
@@ -85,6 +86,7 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
         ["decisions", _] => decisions::act(cx).boxed(),
         ["design"] => design::act(cx).boxed(),
         ["design", "variations"] => variations::act(cx).boxed(),
+        ["experiments", _, "edit"] => experiments::create::save(cx).boxed(),
         ["experiments", _, ..] => experiments::act(cx).boxed(),
         ["flags", _, ..] => flags::act(cx).boxed(),
         ["incidents", _] => incidents::resolve(cx).boxed(),

@@ -61,6 +61,18 @@ pub fn state(name: &str) -> Markup {
     badge(tone, &label)
 }
 
+/// The badge for a variant's verdict, the same on every page. `is_worse`: the primary metric's interval shows harm.
+pub fn verdict(verdict: &str, early: bool, is_worse: bool) -> (Tone, &'static str) {
+    match verdict.to_ascii_lowercase().as_str() {
+        "blocked" => (Tone::Warning, "Blocked"),
+        "kill" if is_worse && !early => (Tone::Bad, "Worse"),
+        "kill" => (Tone::Bad, "Do not ship"),
+        _ if early => (Tone::Neutral, "Early reading"),
+        "ship" => (Tone::Good, "Better"),
+        _ => (Tone::Neutral, "Inconclusive"),
+    }
+}
+
 pub fn banner(tone: Tone, title: &str, content: impl Render) -> Markup {
     html! { section.banner.(tone) { h2 { (title) } div { (content) } } }
 }

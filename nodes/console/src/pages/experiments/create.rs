@@ -1,5 +1,7 @@
-//! Creating an experiment: pick a flag, then design the test and estimate its size.
+//! The form that creates an experiment or edits a draft: design the test and estimate its size.
 
+use featureops_text::draft::{remove_generated_arms, set_arms, set_policy};
+use featureops_text::window::days_to_verdict;
 use v1::bandit_settings::Algorithm;
 use v1::experiment::Policy;
 
@@ -20,13 +22,17 @@ const POLICIES: [(&str, &str); 9] = [
 ];
 const DEFAULT_CAP_PERCENT: f64 = 20.0;
 
-pub fn policy_label(experiment: &v1::Experiment) -> String {
+fn policy_name(experiment: &v1::Experiment) -> &'static str {
     let algorithm = experiment
         .bandit
         .as_ref()
         .map(v1::BanditSettings::algorithm)
         .filter(|algorithm| *algorithm != Algorithm::Unspecified);
-    let name = algorithm.map_or(experiment.policy().as_str_name(), |algorithm| algorithm.as_str_name());
+    algorithm.map_or(experiment.policy().as_str_name(), |algorithm| algorithm.as_str_name())
+}
+
+pub fn policy_label(experiment: &v1::Experiment) -> String {
+    let name = policy_name(experiment);
     POLICIES
         .iter()
         .find(|(known, _)| *known == name)
@@ -40,21 +46,64 @@ pub async fn show(cx: &Context) -> Result<Page> {
             .summary("Choose the flag whose variants you want to test."));
     }
     let flag = cx.read(v1::GetFlagRequest { name: cx.name("flags", &key) }).await?;
-    let metrics = metrics::choices(cx).await?;
+    let control = flag.default_variant();
+    let mut draft = v1::Experiment {
+        flag: key.clone(),
+        policy: Policy::Fixed.into(),
+        new_arm_cap_basis_points: Some(basis_points(DEFAULT_CAP_PERCENT)),
+        ..Default::default()
+    };
+    let others = flag.variants.keys().map(String::as_str).filter(|variant| *variant != control);
+    set_arms(&mut draft, [control].into_iter().chain(others));
+    Ok(Page::new("Create experiment", form(cx, &flag, &draft).await?)
+        .summary(format!("On the flag {key}. Nothing changes for users until you start it.")))
+}
+
+pub async fn show_edit(cx: &Context) -> Result<Page> {
+    let draft = stored_draft(cx).await?;
+    let flag = cx.read(v1::GetFlagRequest { name: cx.name("flags", &draft.flag) }).await?;
+    Ok(Page::new(&format!("Edit {}", cx.key()), form(cx, &flag, &draft).await?).summary(format!(
+        "A draft on the flag {}. Settings that this form does not show stay as they are.",
+        draft.flag
+    )))
+}
+
+async fn stored_draft(cx: &Context) -> Result<v1::Experiment> {
+    let mut draft = cx.read(v1::GetExperimentRequest { name: cx.resource() }).await?;
+    if draft.state() != v1::experiment::State::Draft {
+        return Err(Status::failed_precondition(
+            "Only a draft can be edited. Create a new experiment instead.",
+        ));
+    }
+    remove_generated_arms(&mut draft);
+    Ok(draft)
+}
+
+/// A draft without a name is a new one.
+async fn form(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Result<Markup> {
+    let is_new = draft.name.is_empty();
+    let metrics = metrics::choices_for(cx, draft).await?;
     let estimate = if cx.action() == "estimate" {
-        estimate(cx).await.unwrap_or_else(|error| ui::error(&error))
+        estimate(cx, draft).await.unwrap_or_else(|error| ui::error(&error))
     } else {
         html! {}
     };
+    let hypothesis = cx.field("hypothesis", "Hypothesis").example("A shorter form raises purchases by 5%");
     let form = cx.post(html! {
-        (hidden("flag", &key))
+        (hidden("flag", &draft.flag))
+        @if !is_new { (hidden("etag", cx.form.get("etag").filter(|_| cx.posted).unwrap_or(&draft.etag))) }
         (card("Goal", html! {
-            (cx.field("key", "Key").initial(format!("{key}-test")).required())
-            (cx.field("hypothesis", "Hypothesis").example("A shorter form raises purchases by 5%"))
+            @if is_new {
+                (cx.field("key", "Key").initial(format!("{}-test", draft.flag)).required())
+                (hypothesis)
+            } @else {
+                (hypothesis.initial(&draft.hypothesis))
+            }
             (metrics)
         }))
-        (card("Variants and traffic", traffic_fields(cx, &flag)))
+        (card("Variants and traffic", traffic_fields(cx, flag, draft)))
         (card("Sample size", html! {
+            @if !is_new { p.muted { (text::plural(draft.planned_units, "user")) " are planned. Enter a baseline to replace that with a new estimate." } }
             div.fields {
                 (cx.field("baseline", "Baseline").kind("number").hint("Today's conversion rate in %, or the mean."))
                 (cx.field("standard_deviation", "Standard deviation").kind("number").hint("Per user. Leave empty for a conversion rate."))
@@ -66,10 +115,15 @@ pub async fn show(cx: &Context) -> Result<Page> {
             div.actions { button name="action" value="estimate" formnovalidate { "Estimate" } }
             (estimate)
         }))
-        div.actions { (submit("create", "Create draft", "primary")) a.button data-discard href=(cx.url("experiments")) { "Cancel" } }
+        div.actions {
+            @if is_new {
+                (submit("create", "Create draft", "primary")) a.button data-discard href=(cx.url("experiments")) { "Cancel" }
+            } @else {
+                (submit("save", "Save draft", "primary")) a.button data-discard href=(cx.url_of("experiments", &draft.name)) { "Cancel" }
+            }
+        }
     });
-    Ok(Page::new("Create experiment", html! { div.editor.narrow { (form) } })
-        .summary(format!("On the flag {key}. Nothing changes for users until you start it.")))
+    Ok(html! { div.editor.narrow { (form) } })
 }
 
 /// Links back to this page with the `flag` parameter set.
@@ -85,34 +139,36 @@ pub async fn flag_picker(cx: &Context) -> Result<Markup> {
     )
 }
 
-fn traffic_fields(cx: &Context, flag: &v1::Flag) -> Markup {
+fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Markup {
+    let bandit = draft.bandit.clone().unwrap_or_default();
+    let control = draft.arms.first().map_or("", |arm| arm.variant.as_str());
+    let cap = draft.new_arm_cap_basis_points.map(|cap| (f64::from(cap) / 100.0).to_string());
+    let parameters: Vec<String> = bandit.parameters.iter().map(parameter_text).collect();
+    // A ramp's steps have no fields here, so only a draft that is one already can stay one.
+    let policies = POLICIES.into_iter().chain((draft.policy() == Policy::Ramp).then_some(("RAMP", "Ramp")));
     html! {
         div.fields {
-            (cx.field("policy", "Policy").select(POLICIES))
-            (cx.field("control", "Control").initial(flag.default_variant()).select(flag.variants.keys().map(|name| (name, name))))
-            (cx.field("cap", "Cap on new variants (%)").kind("number").initial(DEFAULT_CAP_PERCENT).hint("100 allows an even split."))
+            (cx.field("policy", "Policy").initial(policy_name(draft)).select(policies))
+            (cx.field("control", "Control").initial(control).select(flag.variants.keys().map(|name| (name, name))))
+            (cx.field("cap", "Cap on new variants (%)").kind("number").initial(cap.unwrap_or_default()).example("Default").hint("100 allows an even split."))
         }
         fieldset.choices {
             legend { "Variants to include" }
-            @for name in flag.variants.keys() { (cx.checkbox("arm", name, name, true)) }
+            @for name in flag.variants.keys() { (cx.checkbox("arm", name, name, draft.arms.iter().any(|arm| arm.variant == *name))) }
         }
-        div data-when="policy" data-is="TREE LINUCB" { (cx.field("attributes", "Attributes to personalize on").example("country, device, visits")) }
+        div data-when="policy" data-is="TREE LINUCB" { (cx.field("attributes", "Attributes to personalize on").initial(bandit.attributes.join(", ")).example("country, device, visits")) }
         div data-when="policy" data-is="GAUSSIAN_PROCESS" {
-            (cx.field("parameters", "Parameters").example("discount 0.0 0.3\npage_size 10 50 integer").hint("One per line: name, minimum and maximum. Trials take the place of the variants above.").area())
+            (cx.field("parameters", "Parameters").initial(parameters.join("\n")).example("discount 0.0 0.3\npage_size 10 50 integer").hint("One per line: name, minimum and maximum. Trials take the place of the variants above.").area())
         }
-        (cx.field("dimensions", "Segment attributes").example("country, plan").hint("Recorded for segment and uplift analysis. Categories only, never personal data."))
+        (cx.field("dimensions", "Segment attributes").initial(draft.dimensions.join(", ")).example("country, plan").hint("Recorded for segment and uplift analysis. Categories only, never personal data."))
     }
 }
 
 /// Control first.
-fn arms(cx: &Context) -> Vec<v1::Arm> {
+fn variants(cx: &Context) -> Vec<&str> {
     let control = cx.form.raw("control");
     let others = cx.form.all("arm").iter().map(String::as_str).filter(|arm| *arm != control);
-    [control]
-        .into_iter()
-        .chain(others)
-        .map(|variant| v1::Arm { variant: variant.to_owned(), ..Default::default() })
-        .collect()
+    [control].into_iter().chain(others).collect()
 }
 
 async fn sample_size(cx: &Context) -> Result<Option<u64>> {
@@ -123,23 +179,29 @@ async fn sample_size(cx: &Context) -> Result<Option<u64>> {
         baseline: if standard_deviation.is_some() { baseline } else { baseline / 100.0 },
         standard_deviation,
         minimum_effect: cx.form.number("effect")?.unwrap_or_default() / 100.0,
-        arms: arms(cx).len() as u32,
+        arms: variants(cx).len() as u32,
         new_arm_cap: cx.form.number("cap")?.unwrap_or(DEFAULT_CAP_PERCENT) / 100.0,
     };
     Ok(Some(cx.read(request).await?.users))
 }
 
-async fn estimate(cx: &Context) -> Result<Markup> {
+async fn estimate(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
     let users = sample_size(cx)
         .await?
         .ok_or_else(|| Status::invalid_argument("Enter a baseline to estimate the sample size."))?;
-    let days = cx
-        .form
-        .number("daily_users")?
-        .filter(|daily| *daily > 0.0)
-        .map(|daily| (users as f64 / daily).ceil() as u64);
+    let metric = match cx.form.text("metric").as_str() {
+        "" => None,
+        key => cx.optional(v1::GetMetricRequest { name: cx.name("metrics", key) }).await?,
+    };
+    let metric = metric.unwrap_or_default();
+    let days = cx.form.number("daily_users")?.filter(|daily| *daily > 0.0).map(|daily| {
+        let enrollment = users as f64 / daily;
+        [enrollment, days_to_verdict(enrollment, &metric, draft.min_duration_seconds)]
+            .map(|days| days.ceil() as u64)
+    });
     Ok(html! { div #review .banner.info tabindex="-1" {
-        h3 { "About " (text::plural(users, "user")) @if let Some(days) = days { ", or " (text::plural(days, "day")) } }
+        h3 { "About " (text::plural(users, "user")) @if let Some([_, total]) = days { ", or " (text::plural(total, "day")) } }
+        @if let Some([enrollment, _]) = days { p { "Enrolling them takes " (text::plural(enrollment, "day")) ". The rest is the wait for the metric's window." } }
         p { "For 80% power at a 5% error rate with a fixed split, however often you check the results." }
     } })
 }
@@ -148,36 +210,65 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() != "create" {
         return Ok(Outcome::Show(html! {}));
     }
-    let (key, planned_units) = (cx.form.text("key"), sample_size(cx).await?.unwrap_or_default());
-    let mut experiment = v1::Experiment {
+    let key = cx.form.text("key");
+    let new = v1::Experiment {
         name: cx.name("experiments", &key),
         flag: cx.form.text("flag"),
-        hypothesis: cx.form.text("hypothesis"),
-        arms: arms(cx),
-        primary_metric: cx.form.text("metric"),
-        guardrails: metrics::chosen_guardrails(cx),
-        policy: Policy::from_str_name(cx.form.raw("policy")).unwrap_or(Policy::Thompson).into(),
-        new_arm_cap_basis_points: cx.form.number("cap")?.map(basis_points),
-        dimensions: cx.form.list("dimensions"),
-        planned_units,
         ..Default::default()
     };
-    if let Some(algorithm) = Algorithm::from_str_name(cx.form.raw("policy")) {
-        let bandit = experiment
-            .bandit
-            .insert(v1::BanditSettings { algorithm: algorithm.into(), ..Default::default() });
-        match algorithm {
-            Algorithm::Tree | Algorithm::Linucb => bandit.attributes = cx.form.list("attributes"),
-            Algorithm::GaussianProcess => {
-                bandit.parameters =
-                    cx.form.text("parameters").lines().map(parameter).collect::<Result<_>>()?;
-                experiment.arms.truncate(1);
-            }
-            _ => {}
-        }
-    }
-    cx.write(v1::CreateExperimentRequest { experiment: Some(experiment), ..Default::default() }).await?;
+    let experiment = Some(submitted(cx, new).await?);
+    cx.write(v1::CreateExperimentRequest { experiment, ..Default::default() }).await?;
     cx.done_at(&format!("experiments/{key}"), "Draft created")
+}
+
+pub async fn save(cx: &Context) -> Result<Outcome> {
+    if cx.action() != "save" {
+        return Ok(Outcome::Show(html! {}));
+    }
+    let experiment = Some(submitted(cx, stored_draft(cx).await?).await?);
+    cx.write(v1::UpdateExperimentRequest { experiment, etag: cx.form.text("etag"), ..Default::default() })
+        .await?;
+    cx.done_at(&format!("experiments/{}", cx.key()), "Draft saved")
+}
+
+/// The draft with the form's fields. Everything else stays, including the options of guardrails and arms that remain.
+async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Experiment> {
+    draft.hypothesis = cx.form.text("hypothesis");
+    draft.primary_metric = cx.form.text("metric");
+    draft.new_arm_cap_basis_points = cx.form.number("cap")?.map(basis_points);
+    draft.dimensions = cx.form.list("dimensions");
+    draft.planned_units = sample_size(cx).await?.unwrap_or(draft.planned_units);
+
+    let mut chosen = metrics::chosen_guardrails(cx);
+    draft.guardrails.retain(|known| chosen.iter().any(|own| own.metric == known.metric));
+    chosen.retain(|own| draft.guardrails.iter().all(|known| known.metric != own.metric));
+    draft.guardrails.extend(chosen);
+
+    let mut variants = variants(cx);
+    if let Some((_, treatments)) = variants.split_first_mut() {
+        treatments.sort_by_key(|variant| {
+            draft.arms.iter().position(|arm| arm.variant == *variant).unwrap_or(usize::MAX)
+        });
+    }
+    set_arms(&mut draft, variants);
+
+    let name = cx.form.raw("policy");
+    let policy = Policy::from_str_name(name).unwrap_or(Policy::Thompson);
+    set_policy(&mut draft, policy, Algorithm::from_str_name(name).unwrap_or_default());
+    match &mut draft.bandit {
+        Some(bandit) if bandit.is_contextual() => bandit.attributes = cx.form.list("attributes"),
+        Some(bandit) if bandit.is_search() => {
+            bandit.parameters = cx.form.text("parameters").lines().map(parameter).collect::<Result<_>>()?;
+            draft.arms.truncate(1);
+        }
+        _ => {}
+    }
+    Ok(draft)
+}
+
+fn parameter_text(parameter: &v1::BanditParameter) -> String {
+    let v1::BanditParameter { name, min, max, integer, .. } = parameter;
+    format!("{name} {min} {max}{}", if *integer { " integer" } else { "" })
 }
 
 fn parameter(line: &str) -> Result<v1::BanditParameter> {

@@ -1,6 +1,8 @@
 //! The list of experiments, and one experiment's heading, tabs and commands.
 
 pub mod create;
+mod effects;
+mod phases;
 mod policy;
 mod results;
 mod segments;
@@ -9,6 +11,7 @@ pub mod shipping;
 mod uplift;
 
 use featureops_text::check::ship_point;
+use featureops_text::window::add_wait;
 use v1::experiment::State;
 
 use super::create_button;
@@ -77,7 +80,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let mut current = cx.read(v1::GetExperimentStatusRequest { name: cx.resource() }).await?;
     let experiment = current.experiment.take().unwrap_or_default();
     let has_started = experiment.start_time.is_some();
-    let check = shipping::check(cx, cx.key()).await?;
+    let mut check = shipping::check(cx, cx.key()).await?;
+    let metric = v1::GetMetricRequest { name: cx.name("metrics", &experiment.primary_metric) };
+    if !has_started && let Some(metric) = cx.optional(metric).await? {
+        add_wait(&mut check, &experiment, &metric);
+    }
     let content = match if has_started { cx.segment(2) } else { "setup" } {
         "setup" => setup::show(cx, &experiment, &current, &check),
         "segments" => segments::show(cx, &analysis(cx, &experiment, true).await?),
@@ -148,6 +155,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 "Variant shipped"
             })
         }
+        "discard" => {
+            cx.write(v1::DiscardExperimentRequest { name, etag: cx.form.text("etag"), ..Default::default() })
+                .await?;
+            cx.done_at("experiments", "Draft discarded")
+        }
         "train" => uplift::train(cx).await,
         _ => unknown_action(),
     }
@@ -171,6 +183,13 @@ fn actions(
     let levels = [(0, "Keep the flag's level")].into_iter().chain(text::AUTONOMY);
     let arms = experiment.arms.iter().map(|arm| (&arm.variant, &arm.variant));
     html! {
+        @if experiment.state() == State::Draft {
+            a.button href=(cx.url(&format!("experiments/{}/edit", cx.key()))) { "Edit" }
+            (cx.confirm("discard", "Discard", "danger", html! {
+                (hidden("etag", &experiment.etag))
+                p { "The draft is deleted, and its key can be used again. The flag does not change." }
+            }))
+        }
         @match experiment.state() {
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
                 p { "Users in " strong { (cx.environment) } " are assigned from now on." }
@@ -184,7 +203,10 @@ fn actions(
         @if experiment.state() != State::Draft {
             (cx.confirm("stop", "Stop", "danger", html! { p { "The experiment ends for good, without changing the flag's default variant." } }))
             (cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {
-                @if winner.is_none() { p.banner.warning { "No variant has won yet." } }
+                @if winner.is_none() { p.banner.warning {
+                    "No variant has won yet."
+                    @if current.decisions.iter().any(|arm| arm.early) { " The results are an early reading, in which a variant that only converts sooner looks better." }
+                } }
                 p { "The experiment ends, and this variant becomes the flag's default. The flag's rules and overrides stay." }
                 (shipping::model_note(experiment))
                 @for point in experiment.arms.iter().filter_map(|arm| ship_point(check, &arm.variant)) { (shipping::notice(point)) }

@@ -2,7 +2,7 @@
 
 use crate::pages::prelude::*;
 
-pub fn show(experiment: &v1::Experiment, status: &v1::PolicyStatus) -> Markup {
+pub fn show(experiment: &v1::Experiment, status: &v1::PolicyStatus, is_early: bool) -> Markup {
     if status.notes.is_empty()
         && status.rules.is_empty()
         && status.lifts.is_empty()
@@ -13,8 +13,11 @@ pub fn show(experiment: &v1::Experiment, status: &v1::PolicyStatus) -> Markup {
     }
     let scale = chart::scale(status.lifts.iter().flat_map(|lift| bounds(lift.difference)));
     let lifts = status.lifts.iter().map(|lift| {
-        let (tone, reading) =
-            if lift.proven { (Tone::Good, "Better") } else { (Tone::Neutral, "Not proven") };
+        let (tone, reading) = match lift.proven {
+            _ if is_early => (Tone::Neutral, "Early reading"),
+            true => (Tone::Good, "Better"),
+            false => (Tone::Neutral, "Not proven"),
+        };
         row![
             lift.baseline,
             text::number(lift.baseline_mean),

@@ -1,11 +1,12 @@
 //! An experiment's results: the verdict, data quality, effects and traffic.
 
+use featureops_text::results::narrative;
 use v1::arm_decision::Verdict;
 use v1::experiment::State;
 use v1::experiment_check::Point;
 use v1::get_experiment_series_request::Resolution;
 
-use super::{policy, shipping};
+use super::{effects, phases, policy, shipping};
 use crate::pages::prelude::*;
 
 pub async fn show(
@@ -23,6 +24,8 @@ pub async fn show(
         let best = html! { @if let Some(best) = arm.probability_best { (chart::meter(best, &text::probability(best))) } };
         row![chart::swatch(index, &arm.variant), text::count(arm.units), traffic, best]
     });
+    let follow_up = analysis.follow_up.as_ref();
+    let is_early = follow_up.is_some_and(|own| own.early);
     let waiting = current
         .blocked
         .iter()
@@ -45,14 +48,15 @@ pub async fn show(
             (ui::banner(tone, "Data quality", ui::bullets(quality.iter().map(|finding| &finding.text))))
         }
         @if analysis.stale { p.banner.warning { "This node cannot reach the leader, so these results may be out of date." } }
-        (effects(experiment, analysis, true))
+        (effects::show(experiment, &current.arms, analysis, true))
         (over_time(experiment, current, &history, is_partly_shipped))
-        @if analysis.results.iter().any(|result| result.metric != experiment.primary_metric) { (effects(experiment, analysis, false)) }
-        @if let Some(status) = &current.bandit { (policy::show(experiment, status)) }
+        @if analysis.results.iter().any(|result| result.metric != experiment.primary_metric) { (effects::show(experiment, &current.arms, analysis, false)) }
+        @if let Some(status) = &current.bandit { (policy::show(experiment, status, is_early)) }
+        (phases::show(cx, &analysis.earlier_phases))
         div.columns {
             (card("Variants", html! {
-                (table(&["Variant", "#Users", "#Traffic", "Chance of being best"], arms, ""))
-                @if experiment.state() == State::Running { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty()))) } }
+                (table(&["Variant", "#Users", "#Traffic", if is_early { "Chance of being best, early reading" } else { "Chance of being best" }], arms, ""))
+                @if experiment.state() == State::Running { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && follow_up.is_none_or(|own| own.text != **reason)))) } }
                 p { a href=(cx.url_with("decisions", &[("q", &experiment.flag)])) { "See all decisions on this flag" } }
             }))
             (enrollment)
@@ -86,21 +90,40 @@ fn verdict(
         (State::Stopped, _) if ship_limit.is_some_and(|point| point.open) => {
             (Tone::Warning, format!("Shipped {}, but not to everyone", experiment.shipped_variant))
         }
+        (State::Stopped, _)
+            if analysis
+                .decisions
+                .iter()
+                .any(|arm| arm.early && arm.variant == experiment.shipped_variant) =>
+        {
+            (Tone::Warning, format!("Shipped {} on an early reading", experiment.shipped_variant))
+        }
         (State::Stopped, _) => (Tone::Good, format!("Shipped {}", experiment.shipped_variant)),
         (State::Tripped, _) => (Tone::Bad, "Rolled back to the safe variant".to_owned()),
+        (_, Some(arm)) if arm.early && arm.verdict() == Verdict::KeepRunning => {
+            (Tone::Info, "Early reading: no verdict yet".to_owned())
+        }
         (_, Some(arm)) => advice(arm),
         (_, None) => (Tone::Info, "Waiting for data".to_owned()),
     };
-    let reasons = |arm: &v1::ArmDecision| ui::bullets(arm.narrative.iter().map(|sentence| &sentence.text));
+    let follow_up = analysis.follow_up.as_ref();
+    let reasons = |arm: &v1::ArmDecision| -> Vec<String> {
+        narrative(arm, follow_up).into_iter().map(|sentence| sentence.text).collect()
+    };
+    let is_early = follow_up.is_some_and(|own| own.early);
+    // On an early reading, the follow-up text is the reason unless a guardrail or the data say more.
+    let explained =
+        leading.filter(|arm| !is_early || matches!(arm.verdict(), Verdict::Kill | Verdict::Blocked));
     html! { section.banner.verdict.(tone) {
         h2 { (title) }
         @if shipping::is_model_shipped(experiment) { (shipping::model_note(experiment)) }
         @if let Some(point) = ship_limit { p { (shipping::sentence(point)) " " a href=(cx.url_of("flags", &experiment.flag)) { "See the flag" } } }
-        @for sentence in leading.iter().flat_map(|arm| &arm.narrative).take(2) { p { (sentence.text.trim_start_matches("Ship: ")) } }
+        @for sentence in explained.map(reasons).iter().flatten().take(2) { p { (sentence.trim_start_matches("Ship: ")) } }
+        @if let Some(follow_up) = follow_up { p { (follow_up.text) } }
         @if experiment.state() == State::Tripped { p { a href=(cx.url_of("flags", &experiment.flag)) { "See why, and resume the flag" } } }
         @if leading.is_some() { details {
             summary { "Reasoning for each variant" }
-            @for arm in &analysis.decisions { h3 { (advice(arm).1) } (reasons(arm)) }
+            @for arm in &analysis.decisions { h3 { (advice(arm).1) } (ui::bullets(&reasons(arm))) }
         } }
     } }
 }
@@ -110,66 +133,13 @@ fn advice(arm: &v1::ArmDecision) -> (Tone, String) {
     match arm.verdict() {
         Verdict::Ship => (Tone::Good, format!("Ship {variant}")),
         Verdict::Kill => (Tone::Bad, format!("Do not ship {variant}")),
+        Verdict::Iterate | Verdict::KeepRunning if arm.early => {
+            (Tone::Info, format!("No verdict on {variant}"))
+        }
         Verdict::Iterate => (Tone::Neutral, format!("No clear effect of {variant}")),
         Verdict::Blocked => (Tone::Warning, format!("Fix the data before deciding on {variant}")),
         _ => (Tone::Info, format!("Keep testing {variant}")),
     }
-}
-
-fn relative(result: &v1::EffectResult) -> [f64; 3] {
-    let defined = result.relative.as_ref().filter(|effect| effect.undefined.is_empty());
-    defined.map_or([f64::NAN; 3], |effect| [effect.lower, effect.estimate, effect.upper])
-}
-
-/// The results of the primary metric, or of all the others.
-fn effects(experiment: &v1::Experiment, analysis: &v1::ExperimentAnalysis, primary: bool) -> Markup {
-    let shown =
-        analysis.results.iter().filter(|result| (result.metric == experiment.primary_metric) == primary);
-    let rows = shown.map(|result| {
-        let same_metric = analysis.results.iter().filter(|other| other.metric == result.metric);
-        let scale = chart::scale(same_metric.flat_map(relative));
-        let [lower, estimate, upper] = relative(result);
-        let (tone, reading) = match (
-            (lower > 0.0 || upper < 0.0) && result.believed_among_all,
-            (estimate < 0.0) == result.lower_is_better,
-        ) {
-            (true, true) => (Tone::Good, "Better"),
-            (true, false) => (Tone::Bad, "Worse"),
-            _ if result.non_inferior() => (Tone::Info, "Within limit"),
-            _ => (Tone::Neutral, "Inconclusive"),
-        };
-        let excludes_zero = lower > 0.0 || upper < 0.0;
-        let caveat = if excludes_zero && tone == Tone::Neutral { "Corrected for many tests" } else { "" };
-        let role = match result.guardrail_margin {
-            _ if result.metric == experiment.primary_metric => "Primary".to_owned(),
-            Some(margin) => format!("Guardrail, {} limit", text::percent(margin)),
-            None => "Secondary".to_owned(),
-        };
-        let mean = if result.kind == "proportion" { text::percent } else { text::number };
-        let index = experiment.arms.iter().position(|arm| arm.variant == result.variant).unwrap_or_default();
-        row![
-            ui::titled(html! { strong { (result.metric) } }, role),
-            chart::swatch(index, &result.variant),
-            mean(result.control_mean),
-            mean(result.treatment_mean),
-            html! { div.figure.(tone) { (text::estimate([lower, estimate, upper], text::lift)) } },
-            chart::interval([lower, estimate, upper], scale, tone),
-            ui::titled(ui::badge(tone, reading), caveat),
-        ]
-    });
-    let interval = format!("{} interval", text::percent(1.0 - analysis.alpha));
-    let empty = ui::empty(
-        "No results yet",
-        format!(
-            "Evaluate {} with a user key, and send {} events for those users.",
-            experiment.flag, experiment.primary_metric
-        ),
-    );
-    let title = if primary { "" } else { "Guardrails and secondary metrics" };
-    card(
-        title,
-        table(&["Metric", "Variant", "#Control", "#Value", "#Change", &interval, "Result"], rows, empty),
-    )
 }
 
 fn over_time(

@@ -93,7 +93,7 @@ fn actions(cx: &Context, flag: &v1::Flag) -> Markup {
             a.button href=(cx.url_with("new/experiments", &[("flag", cx.key())])) { "Create experiment" }
         }
         @if cx.may(Role::Operate) && flag.trip.is_some() {
-            (cx.confirm("resume", "Resume", "primary", html! { p { "The flag's rules and experiment apply again." } (cx.field("reason", "Reason").required()) }))
+            (cx.confirm("resume", "Resume", "primary", html! { p { "The flag's rules and experiment apply again." } @if flag.allocation.as_ref().is_some_and(|own| !own.salt.is_empty()) { p { "The experiment starts a new phase. " (featureops_text::results::NEW_PHASE) } } (cx.field("reason", "Reason").required()) }))
         } @else if cx.may(Role::Operate) {
             (cx.confirm("trip", "Kill switch", "danger", html! {
                 @if let Some(safe) = &flag.safe_variant {
