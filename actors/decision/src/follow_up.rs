@@ -165,6 +165,22 @@ pub fn looks_worse(inputs: &v1::DecisionInputs, arm: usize) -> bool {
             .is_ok_and(|early| early.evidence(arm).worse >= threshold(inputs))
 }
 
+/// The evidence for an arm among the users that a bandit may look at. It is 0 while a verdict is more than `within_ms` away.
+pub(crate) fn early_evidence(
+    inputs: &v1::DecisionInputs,
+    arm: usize,
+    within_ms: i64,
+) -> Result<f64, InputError> {
+    let Some(reading) = reading(inputs)? else { return Ok(0.0) };
+    if reading.is_early()
+        && reading.verdict_ms().is_none_or(|ms| ms.saturating_sub(inputs.log_time_ms) > within_ms)
+    {
+        return Ok(0.0);
+    }
+    let unbiased = unbiased_cohorts(inputs);
+    Ok(Reading::of(unbiased.as_deref().unwrap_or(inputs), Basis::Early, 0)?.evidence(arm).better)
+}
+
 fn threshold(inputs: &v1::DecisionInputs) -> f64 {
     -libm::log(alpha(inputs))
 }

@@ -10,8 +10,9 @@ pub(super) const UNSEEN_SHARE: f64 = 0.02;
 const SHORTENING_EVENTS: f64 = 50.0;
 /// Conversions that two arms need before their speeds are compared.
 const COMPARISON_EVENTS: f64 = 20.0;
-/// A better variant also converts returning users a little sooner. Smaller gaps between the distributions are ignored.
-const MATERIAL_GAP: f64 = 0.1;
+/// Returning users also convert a little sooner on a better variant, or on one that got worse during their window. Smaller
+/// gaps between the distributions are ignored.
+const MATERIAL_GAP: f64 = 0.2;
 /// The critical value of the two-sample Kolmogorov-Smirnov test at 1%.
 const KOLMOGOROV: f64 = 1.63;
 

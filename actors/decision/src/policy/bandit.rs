@@ -9,6 +9,7 @@
 
 use featureops_proto::v1;
 
+use super::drift;
 use super::thompson::{self, Allocation, SHARPNESS, bounds_of, moved};
 use super::weights::{Bounds, WHOLE};
 use crate::best::{Posterior, probability_best};
@@ -34,9 +35,6 @@ const DRIFT_Z: f64 = 2.5;
 /// With delayed outcomes this test is the only one for drift, and young cohorts give it less to go on.
 const DRIFT_Z_DELAYED: f64 = 2.0;
 const DRIFT_USERS_MIN: f64 = 30.0;
-/// From `rules_version` 3: the z at which a change of the best arm is as likely as none. The test is repeated at every look
-/// and for every window, so a fixed threshold of 2 or 2.5 is passed by chance in most experiments.
-const DRIFT_EVEN_Z: f64 = 3.4;
 /// From `rules_version` 3: conversions that the arms need together before traffic moves.
 const EVENTS_MIN: f64 = 20.0;
 /// A minute has room for 32 cohorts. From this many on, reallocations slow down.
@@ -143,17 +141,16 @@ pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputErro
         return Ok(None);
     }
     let steady = beliefs_since(inputs, &all, 0, delayed)?;
-    let (z, dropped) = change_point(&all, sign, DRIFT_Z_DELAYED)?;
+    let (z, dropped) = change_point(&all, sign, drift::LEAST_Z)?;
     let recent = if dropped > 0 { beliefs_since(inputs, &all, dropped, delayed)? } else { None };
     let (steady, recent) = match (steady, recent) {
         (Some(steady), Some(recent)) => (steady, recent),
         (steady, _) => return Ok(steady),
     };
-    // Weak signs of a change give the challenger some more users, which soon shows whether they were right.
-    let changed = 1.0 / (1.0 + libm::exp((DRIFT_EVEN_Z * DRIFT_EVEN_Z - z * z) / 2.0));
-    let mixed =
-        steady.p_best.iter().zip(&recent.p_best).map(|(steady, recent)| steady + changed * (recent - steady));
-    let p_best: Vec<f64> = mixed.collect();
+    let cohorts = all.strata.get(dropped..).unwrap_or_default();
+    let views = drift::Views { all: &steady.p_best, recent: &recent.p_best, cohorts };
+    let changed = views.weight_after_reversal(z, inputs);
+    let p_best = views.mixed(changed);
     let leader = largest(p_best.iter().copied());
     Ok(Some(Beliefs { p_best, leader, ..if changed > 0.5 { recent } else { steady } }))
 }

@@ -3,6 +3,7 @@
 
 pub mod bandit;
 pub mod contextual;
+mod drift;
 pub mod engine;
 mod greedy;
 pub mod promotion;

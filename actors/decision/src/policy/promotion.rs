@@ -7,6 +7,7 @@
 //! ```
 //!
 //! The anytime-valid evidence bounds false promotions. The confirmation guards against an effect that has worn off.
+//! It may start on an early reading, but a promotion always needs the verdict.
 
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::{timestamp, v1};
@@ -14,12 +15,13 @@ use featureops_proto::{timestamp, v1};
 use super::thompson::{bounds_of, moved};
 use crate::contrast::adjust;
 use crate::error::InputError;
+use crate::follow_up::{early_evidence, reading, unbiased_cohorts};
 use crate::harm::{fewest_users, variant};
 use crate::moments::{Scope, metric_of, table};
 use crate::number::number;
 use crate::record::{self, common, sentence};
 use crate::verdict::{ArmVerdict, Assessment, USERS_MIN};
-use crate::winner::Winner;
+use crate::winner::{P_BEST_MIN, Winner};
 
 /// Name and version in the records.
 pub const POLICY: &str = "winner/2";
@@ -51,7 +53,11 @@ pub fn next(inputs: &v1::DecisionInputs, assessment: &Assessment) -> Result<Step
     if let Some(phase) = &optimizer.confirmation {
         return confirm(inputs, optimizer, phase, assessment);
     }
-    let Some(winner) = assessment.winner().filter(|_| inputs.policy() != v1::experiment::Policy::Ramp) else {
+    let winner = match assessment.winner() {
+        None if optimizer.auto_promote => early_winner(inputs, optimizer, assessment)?,
+        winner => winner,
+    };
+    let Some(winner) = winner.filter(|_| inputs.policy() != v1::experiment::Policy::Ramp) else {
         return Ok(Step::None);
     };
     if !optimizer.auto_promote {
@@ -76,6 +82,23 @@ pub fn next(inputs: &v1::DecisionInputs, assessment: &Assessment) -> Result<Step
     Ok(Step::Decide(Box::new(v1::Decision { variant: name.to_owned(), ..decision })))
 }
 
+/// The arm that would ship if all users were complete, once its verdict is about a confirmation phase away.
+fn early_winner<'a>(
+    inputs: &v1::DecisionInputs,
+    optimizer: &v1::OptimizerInputs,
+    assessment: &'a Assessment,
+) -> Result<Option<&'a ArmVerdict>, InputError> {
+    let is_search = optimizer.bandit.as_ref().is_some_and(v1::BanditSettings::is_search);
+    let leader = assessment.arms.iter().find(|own| {
+        own.verdict == Verdict::KeepRunning
+            && assessment.p_best(own.arm) >= P_BEST_MIN
+            && !assessment.is_held(own.arm)
+    });
+    let Some(leader) = leader.filter(|_| !is_search) else { return Ok(None) };
+    let evidence = early_evidence(inputs, leader.arm, optimizer.confirmation_ms)?;
+    Ok((evidence >= assessment.ln_threshold).then_some(leader))
+}
+
 fn confirm(
     inputs: &v1::DecisionInputs,
     optimizer: &v1::OptimizerInputs,
@@ -89,7 +112,12 @@ fn confirm(
     let extended = age_ms >= optimizer.confirmation_ms.saturating_mul(EXTENDED_PHASES);
     let ships = candidate.verdict == Verdict::Ship;
     // Evidence near the threshold wavers; that alone does not end the phase.
-    let faded = candidate.ln_evidence < assessment.ln_threshold / 2.0 || (extended && !ships);
+    let early = early_evidence(inputs, candidate.arm, i64::MAX)?;
+    let is_pending = candidate.verdict == Verdict::KeepRunning
+        && early >= assessment.ln_threshold
+        && assessment.p_best(candidate.arm) >= P_BEST_MIN;
+    let faded = candidate.ln_evidence.max(early) < assessment.ln_threshold / 2.0
+        || (extended && !ships && !is_pending);
     if faded || assessment.is_held(candidate.arm) || !optimizer.auto_promote {
         let reason = format!("end the confirmation of {name} without a promotion");
         return Ok(Step::Decide(Box::new(phase_change(
@@ -110,7 +138,7 @@ fn confirm(
     }
     let (mut users, mut z) = lead_among_new_users(inputs, candidate.arm)?;
     // A winner that converts later never leads among the newest users. It can once they have had time to convert.
-    if let Some(complete) = crate::follow_up::unbiased_cohorts(inputs).filter(|_| z < CONFIRMING_Z) {
+    if let Some(complete) = unbiased_cohorts(inputs).filter(|_| z < CONFIRMING_Z) {
         let (complete_users, complete_z) = lead_among_new_users(&complete, candidate.arm)?;
         if complete_users >= USERS_MIN {
             (users, z) = (complete_users, complete_z);
@@ -122,7 +150,12 @@ fn confirm(
     if ships && (agree || (extended && strong && !disagree)) {
         return promote(inputs, assessment, candidate, Some((users, z)));
     }
-    Ok(Step::Wait(format!("confirming {name} at fixed weights; more evidence is needed")))
+    let missing = if ships || !is_pending {
+        "more evidence is needed"
+    } else {
+        "more users must complete their window"
+    };
+    Ok(Step::Wait(format!("confirming {name} at fixed weights; {missing}")))
 }
 
 /// Among users enrolled during the confirmation: the size of the smaller arm, and the lead in standard errors.
@@ -177,7 +210,7 @@ fn promote(
         alpha: libm::exp(-assessment.ln_threshold),
         units_min: USERS_MIN,
     };
-    let reading = crate::follow_up::reading(inputs)?;
+    let reading = reading(inputs)?;
     let mut decision = record::promotion(reading.as_ref().map_or(inputs, |own| own.inputs()), &evidence)?;
     decision.inputs = Some(inputs.clone());
     POLICY.clone_into(&mut decision.policy);

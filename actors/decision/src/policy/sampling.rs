@@ -2,6 +2,7 @@
 
 use featureops_proto::v1;
 
+use super::drift::Views;
 use super::engine::{Evidence, Hold, Policy, Proposal, direction};
 use super::thompson::{self, SHARPNESS};
 use crate::best::{Posterior, probability_best};
@@ -18,6 +19,8 @@ const DECLINE_USERS_MIN: f64 = 200.0;
 const DECLINE_AGE_MS: i64 = 3_600_000;
 /// Prior odds that such a decline has left the ranking as it was.
 const SAME_RANKING_ODDS: f64 = 0.3;
+/// From this probability of being best within cohorts on, pooling would only add the bias of an unnoticed daily cycle.
+const CLEAR_LEADER: f64 = 0.995;
 /// The power of P(best) when only reward matters.
 const REWARD_SHARPNESS: f64 = 1.5;
 
@@ -121,9 +124,11 @@ fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
         probability_best(&posteriors, sign < 0.0)
     };
     let mut p_best = warm_p_best(evidence)?;
+    let is_limited = crate::follow_up::settings(inputs).is_some();
     let Some(first) = decline(&table, sign) else {
         // Within cohorts, a lucky leader's later users cannot correct its early lead. While no rate moves, pooling can.
-        let pools = evidence.settings.priors.is_empty() && decline(&table, -sign).is_none();
+        let is_clear = is_limited && p_best.iter().any(|p| *p >= CLEAR_LEADER);
+        let pools = evidence.settings.priors.is_empty() && !is_clear && decline(&table, -sign).is_none();
         return Ok(if pools { p_best_of(vec![arm_totals(&table)]).unwrap_or(p_best) } else { p_best });
     };
     let since = table.strata.get(first..).unwrap_or_default();
@@ -133,9 +138,9 @@ fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<Vec<f64>, Hold> {
         // A decline may be a quiet hour for all arms. The Bayes factor for that is how well the two rankings agree.
         let agreement: f64 = p_best.iter().zip(&recent).map(|(all, recent)| all * recent).sum();
         let changed = 1.0 / (1.0 + SAME_RANKING_ODDS * agreement * recent.len() as f64);
-        for (all, recent) in p_best.iter_mut().zip(recent) {
-            *all += changed * (recent - *all);
-        }
+        let views = Views { all: &p_best, recent: &recent, cohorts: since };
+        p_best =
+            views.mixed(if is_limited { changed.min(views.most_weight_after_decline()) } else { changed });
     }
     Ok(p_best)
 }
