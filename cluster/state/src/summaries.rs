@@ -74,6 +74,14 @@ impl State {
         ended.filter_map(due).take(limit).collect()
     }
 
+    /// Experiments that shipped a variant and whose results can still change, because they are not archived.
+    pub fn shipped_experiments(&self) -> impl Iterator<Item = featureops_proto::v1::Experiment> {
+        let has_shipped = |record: &&ExperimentRecord| {
+            record.definition.as_ref().is_some_and(|own| !own.shipped_variant.is_empty())
+        };
+        self.unarchived_experiments().filter(has_shipped).map(|record| self.experiment_message(record))
+    }
+
     /// By number.
     pub(crate) fn unarchived_experiments(&self) -> impl Iterator<Item = &ExperimentRecord> {
         self.unarchived.iter().filter_map(|number| self.experiments.get(number)).map(AsRef::as_ref)

@@ -15,7 +15,7 @@ use featureops_state::learning::{DAY_MS, HOUR_MS};
 use featureops_state::store::{ABSENT, Stored, put_record, record_name};
 use tonic::Status;
 
-use super::{TASK, compute, diagnosis};
+use super::{TASK, compute, diagnosis, reversals};
 use crate::host::Host;
 use crate::learning::{millis, record_id};
 use crate::services::decision::named_decision;
@@ -71,7 +71,7 @@ fn with_decision(state: &State, name: &str) -> Option<Stored<Incident>> {
     let onset_time = findings.first().and_then(|first| first.onset_time).or(decision.time);
     let recent: Vec<_> = state
         .incidents_since(millis(decision.time) - HOUR_MS)
-        .filter(|old| old.environment == flag.environment)
+        .filter(|old| old.environment == flag.environment && !reversals::is_reversal(&old.value))
         .collect();
     if recent.iter().flat_map(|old| &old.value.actions).any(|action| action.decision == name) {
         return None;
@@ -142,8 +142,11 @@ pub(super) async fn report_shift(
         let mut decisions = state.flag_decisions(environment, flag).take(1);
         let is_decided =
             decisions.any(|last| opens_incident(last) && millis(last.time) >= millis(onset_time));
-        (!is_decided && !recent.any(|old| old.environment == *environment && covers(&old.value)))
-            .then(|| new_incident(state, environment, flag))
+        (!is_decided
+            && !recent.any(|old| {
+                old.environment == *environment && !reversals::is_reversal(&old.value) && covers(&old.value)
+            }))
+        .then(|| new_incident(state, environment, flag))
     });
     let Some(mut stored) = new else { return Ok(()) };
     (stored.value.findings, stored.value.onset_time) = (findings, onset_time);
@@ -196,8 +199,15 @@ async fn sweep(host: &Arc<Host>, progress: &mut Progress) -> Result<(), Status> 
         let open: Vec<_> = host.replica.read(|state| {
             state.incidents_since(now_ms - DAY_MS).filter(|old| old.value.state() == Phase::Open).collect()
         });
-        for stored in open {
+        for stored in open.into_iter().filter(|old| !reversals::is_reversal(&old.value)) {
             Box::pin(update(host, stored)).await?;
+        }
+        for reversal in compute(host, |host| host.replica.read(reversals::unreported)).await? {
+            let mut new =
+                host.replica.read(|state| new_incident(state, &reversal.environment, &reversal.flag));
+            reversal.describe(&mut new.value);
+            let command = put_record(&new.environment, &new.id, &new.value, &new.etag);
+            Box::pin(store::propose(&host.replica, TASK, command)).await?;
         }
     }
     Ok(())

@@ -6,6 +6,7 @@ pub(crate) mod incidents;
 pub mod outcomes;
 mod owner;
 mod read;
+mod reversals;
 pub(crate) mod status;
 
 use std::sync::Arc;

@@ -1,0 +1,113 @@
+//! Finds shipped variants that later evidence shows to be worse: events that arrived late, or a campaign's holdout.
+
+use featureops_decision::analysis::ALPHA;
+use featureops_decision::{analysis, follow_up};
+use featureops_proto::v1::{Campaign, Experiment, Incident, IncidentEvent, Role};
+use featureops_proto::{Collection, Name, timestamp, unix_ms};
+use featureops_state::State;
+use featureops_text::format::percent_text;
+
+/// The kind of the related event that names what was shipped. It also tells such an incident from others.
+const SHIPPED: &str = "shipped";
+
+/// A shipped variant that is still its flag's default, and worse than what it replaced.
+pub(super) struct Reversal {
+    pub environment: String,
+    pub flag: String,
+    variant: String,
+    /// The variant that it is worse than.
+    baseline: String,
+    shipped: IncidentEvent,
+    evidence: String,
+}
+
+impl Reversal {
+    /// Fills in a new incident.
+    pub fn describe(&self, incident: &mut Incident) {
+        let Self { flag, variant, baseline, evidence, .. } = self;
+        incident.summary = format!(
+            "Flag {flag} serves '{variant}', which was shipped but is worse than '{baseline}': {evidence}. No traffic was moved."
+        );
+        incident.next_actions =
+            vec![format!("To go back, run: featureops flag set {flag} --update --default {baseline}")];
+        (incident.flag, incident.variant) = (flag.clone(), variant.clone());
+        (incident.onset_time, incident.related) = (self.shipped.time, vec![self.shipped.clone()]);
+    }
+
+    fn is_new(&self, state: &State) -> bool {
+        let flag = state.flag(&self.environment, &self.flag);
+        let mut incidents = state.incidents_since(self.shipped.time.as_ref().map_or(0, unix_ms));
+        flag.is_some_and(|flag| flag.default_variant() == self.variant)
+            && !incidents
+                .any(|old| old.environment == self.environment && old.value.related.contains(&self.shipped))
+    }
+}
+
+/// Whether the incident is about a shipped result. It has no telemetry to analyze.
+pub(super) fn is_reversal(incident: &Incident) -> bool {
+    incident.related.iter().any(|event| event.kind == SHIPPED)
+}
+
+/// The reversals that have no incident yet.
+pub(super) fn unreported(state: &State) -> Vec<Reversal> {
+    let experiments = state.shipped_experiments().filter_map(|experiment| of_experiment(state, &experiment));
+    let mut found: Vec<Reversal> = experiments.collect();
+    for environment in state.environments_after("", usize::MAX) {
+        let campaigns = state.stored_in::<Campaign>(&environment, "");
+        found.extend(campaigns.filter_map(|stored| of_campaign(state, &environment, &stored.id)));
+    }
+    found.retain(|reversal| reversal.is_new(state));
+    found
+}
+
+fn of_experiment(state: &State, experiment: &Experiment) -> Option<Reversal> {
+    let name = Name::parse(&experiment.name, Collection::Experiments).ok()?;
+    let inputs = state.experiment_view(name.environment, name.id)?.inputs;
+    let reading = follow_up::reading(&inputs).ok()?;
+    let lines = analysis::contrasts(reading.as_ref().map_or(&inputs, |own| own.inputs()), ALPHA).ok()?;
+    let line =
+        lines.iter().find(|line| line.role == Role::Primary && line.variant == experiment.shipped_variant)?;
+    let lower_is_better = inputs.metrics.first()?.lower_is_better;
+    if !(if lower_is_better { line.lower > 0.0 } else { line.upper < 0.0 }) {
+        return None;
+    }
+    let change = line.contrast.relative().map_or_else(|| "worse".to_owned(), percent_text);
+    Some(Reversal {
+        environment: name.environment.to_owned(),
+        flag: experiment.flag.clone(),
+        variant: line.variant.clone(),
+        baseline: experiment.arms.first()?.variant.clone(),
+        shipped: IncidentEvent {
+            kind: SHIPPED.to_owned(),
+            description: format!("experiment {} shipped {}", name.id, line.variant),
+            time: experiment.end_time,
+        },
+        evidence: format!(
+            "with the events that have arrived by now, {} is {change} in experiment {}",
+            line.metric, name.id
+        ),
+    })
+}
+
+fn of_campaign(state: &State, environment: &str, id: &str) -> Option<Reversal> {
+    let campaign = crate::campaigns::describe(state, environment, id)?;
+    let scorecard = campaign.scorecard.as_ref().filter(|own| own.measured_variant == campaign.champion)?;
+    let lift = scorecard.holdout_lift.filter(|lift| lift.upper < 0.0)?;
+    let round = campaign.rounds.iter().rfind(|round| round.winner == campaign.champion);
+    Some(Reversal {
+        environment: environment.to_owned(),
+        shipped: IncidentEvent {
+            kind: SHIPPED.to_owned(),
+            description: format!("campaign {id} shipped {}", campaign.champion),
+            time: round.and_then(|round| round.end_time).or(Some(timestamp(0))),
+        },
+        evidence: format!(
+            "its lift in {} over the holdout of campaign {id} is {}",
+            campaign.primary_metric,
+            percent_text(lift.estimate)
+        ),
+        flag: campaign.flag,
+        variant: campaign.champion,
+        baseline: campaign.baseline,
+    })
+}
