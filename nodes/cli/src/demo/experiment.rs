@@ -1,6 +1,6 @@
 //! Part 1 of the tour: a bandit finds the best of four buttons, confirms it and ships it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use featureops_api::rpc::decision_service_client::DecisionServiceClient;
@@ -29,8 +29,10 @@ const CONVERGED: u32 = 8_000;
 /// The shop's own record of its users, to compare with the node's counts.
 #[derive(Default)]
 struct Users {
-    exposed: BTreeSet<u64>,
-    bought: BTreeSet<u64>,
+    /// With the step of their first visit.
+    exposed: BTreeMap<u64, u32>,
+    /// With the steps from their first visit to their first purchase.
+    bought: BTreeMap<u64, u32>,
     /// Users and order values, by the step in which they will buy.
     orders: BTreeMap<u32, Vec<(u64, f64)>>,
 }
@@ -39,7 +41,7 @@ impl Users {
     async fn visit(&mut self, traffic: &mut Traffic, step: u32) -> Result<(), Failure> {
         let mut outcomes = Vec::new();
         for (visit, variant) in traffic.visit(VISITS_PER_STEP, step * STEP_HOURS).await? {
-            self.exposed.insert(visit.user);
+            self.exposed.entry(visit.user).or_insert(step);
             let response = visit.respond(&shop::behavior(&variant));
             if response.failed {
                 outcomes.push(outcome("error", visit.user, 1.0));
@@ -50,16 +52,20 @@ impl Users {
             }
         }
         for (user, revenue) in self.orders.remove(&step).unwrap_or_default() {
-            self.bought.insert(user);
+            let age = step - self.exposed.get(&user).unwrap_or(&step);
+            self.bought.entry(user).or_insert(age);
             outcomes.extend([outcome("purchase", user, 1.0), outcome("revenue", user, revenue)]);
         }
         traffic.report(outcomes).await
     }
 
-    /// Waits until the node has counted exactly these users and buyers, or the experiment has ended.
+    /// Waits until the node has counted these users and buyers, or the experiment has ended.
     async fn counted(&self, tour: &Tour) -> Result<ExperimentStatus, Failure> {
+        let within = |steps: u32| self.bought.values().filter(|age| **age <= steps).count() as u64;
+        // A purchase in the window's last step may fall on either side of its end.
+        let last = shop::WINDOW_DAYS * 24 / STEP_HOURS;
         let (sent, deadline) =
-            ((self.exposed.len() as u64, self.bought.len() as u64), Instant::now() + TIMEOUT);
+            ((self.exposed.len() as u64, within(last - 1)..=within(last)), Instant::now() + TIMEOUT);
         loop {
             tokio::time::sleep(Duration::from_millis(100)).await;
             let request = v1::GetExperimentStatusRequest { name: NAME.to_owned() };
@@ -67,7 +73,7 @@ impl Users {
                 reply(ExperimentServiceClient::new(tour.channel()).get_experiment_status(request).await)?;
             let bought: f64 = status.arms.iter().filter_map(|arm| arm.metrics.first()).map(|m| m.total).sum();
             let counted = (status.exposed_units, bought as u64);
-            if counted == sent || !is_running(&status) {
+            if (counted.0 == sent.0 && sent.1.contains(&counted.1)) || !is_running(&status) {
                 return Ok(status);
             }
             if Instant::now() > deadline {

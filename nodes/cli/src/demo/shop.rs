@@ -26,6 +26,8 @@ pub const BUTTONS: [Button; 4] = [
     Button { variant: "large", buys: 0.12 },
     Button { variant: "sticky", buys: 0.17 },
 ];
+/// The attribution window. A verdict waits this long for each user.
+pub const WINDOW_DAYS: u32 = 3;
 /// Position of the best variant.
 pub const BEST: usize = 3;
 
@@ -94,7 +96,7 @@ pub async fn set_metric(tour: &Tour, key: &str, kind: Kind, direction: Direction
         name: format!("{PARENT}/metrics/{key}"),
         kind: kind as i32,
         direction: direction as i32,
-        attribution_window_seconds: 3 * 86_400,
+        attribution_window_seconds: i64::from(WINDOW_DAYS) * 86_400,
         ..v1::Metric::default()
     };
     let request = v1::SetMetricRequest { metric: Some(metric), ..Default::default() };

@@ -1,8 +1,8 @@
 //! `experiment check`: what somebody should look at before an experiment starts.
 
 use clap::Args;
-use featureops_proto::Collection::{Experiments, Metrics};
-use featureops_proto::{Name, v1};
+use featureops_proto::Collection::Experiments;
+use featureops_proto::v1;
 
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
@@ -11,7 +11,6 @@ use crate::session::{Session, progress};
 use featureops_api::rpc::insights_client::InsightsClient;
 use featureops_server::insights::message::days_text;
 use featureops_text::check::{is_ship_point, ship_point};
-use featureops_text::window::add_wait;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
@@ -30,13 +29,7 @@ pub async fn run(session: &Session, args: CheckArgs) -> Result<(), Failure> {
     if args.mde.is_nan() || args.mde <= 0.0 {
         return Err(Failure::usage(format!("--mde is {}; it must be above 0", args.mde)));
     }
-    let mut check = fetch(session, &args.key, args.mde).await?;
-    let experiment = super::fetch(session, &args.key).await?;
-    let environment = Name::parse(&experiment.name, Experiments).map_or("", |name| name.environment);
-    let metric =
-        crate::metric::fetch(session, &Name::format(environment, Metrics, &experiment.primary_metric))
-            .await?;
-    add_wait(&mut check, &experiment, &metric);
+    let check = fetch(session, &args.key, args.mde).await?;
     session.show(&check, |page| describe(page, &check))
 }
 

@@ -130,6 +130,8 @@ async fn create(session: &Session, args: &ReplayArgs, source: &Source) -> Result
         policy: v1::experiment::Policy::Fixed.into(),
         hypothesis: format!("replay of {}", file_name(args)),
         planned_units: source.units,
+        // The file's users have had all the time that they will get.
+        min_duration_seconds: Some(0),
         ..v1::Experiment::default()
     };
     let created = experiment::create(session, new_request_id()?, experiment, false).await?;

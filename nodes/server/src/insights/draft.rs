@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use featureops_decision::analysis::running::baseline;
 use featureops_decision::confidence::planned;
 use featureops_decision::draft::{Draft, points, units_needed};
+use featureops_decision::follow_up;
 use featureops_proto::v1::experiment_check::Point;
 use featureops_proto::v1::{DecisionInputs, Experiment, ExperimentCheck, experiment};
 use featureops_state::State;
@@ -50,7 +51,7 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
         Traffic::of(state, environment, id, &view).days_of_all(needed)
     });
     let found = points(&draft, needed, duration.as_ref().map(|left| left.days));
-    Some(ExperimentCheck {
+    let mut check = ExperimentCheck {
         points: found
             .into_iter()
             .map(|point| Point { id: point.id.to_owned(), open: point.open, text: point.text })
@@ -59,8 +60,12 @@ pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<Ex
         duration,
         guardrails: guardrails(&own, &others),
         measured_by: measured.map(|(other, _)| other.name.clone()).unwrap_or_default(),
-        name: own.name,
-    })
+        name: own.name.clone(),
+    };
+    if let Some(metric) = state.metric(environment, &own.primary_metric) {
+        featureops_text::window::add_wait(&mut check, &own, &metric);
+    }
+    Some(check)
 }
 
 fn place(experiment: &Experiment) -> Option<(&str, &str)> {
@@ -79,9 +84,13 @@ fn history(state: &State, other: &Experiment, own: &Experiment) -> Option<(f64, 
         return None;
     }
     let view = state.experiment_view(environment, id)?;
-    let inputs = DecisionInputs { strata: view.strata, ..view.inputs };
-    let metric = inputs.metrics.iter().find(|metric| metric.metric == own.primary_metric)?;
-    baseline(&inputs, metric).ok()?.filter(|(mean, variance)| *mean != 0.0 && *variance > 0.0)
+    let everyone = DecisionInputs { strata: view.strata, ..view.inputs };
+    // Users who have not had time to convert would understate the mean.
+    let reading = follow_up::reading(&everyone).ok()?;
+    let metric = everyone.metrics.iter().find(|metric| metric.metric == own.primary_metric)?;
+    baseline(reading.as_ref().map_or(&everyone, |reading| reading.inputs()), metric)
+        .ok()?
+        .filter(|(mean, variance)| *mean != 0.0 && *variance > 0.0)
 }
 
 /// Shares of the arms as their owner may make them: new ones share their cap.

@@ -9,6 +9,7 @@ mod covariates;
 mod entries;
 mod guards;
 mod ledger;
+mod phases;
 mod policies;
 mod records;
 mod replies;

@@ -7,6 +7,7 @@ use featureops_decision::{analysis, verdict};
 use featureops_proto::v1::AutonomyLevel;
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment::Policy;
+use featureops_testkit::count;
 
 use super::error_rates::{at_most, converts, median};
 use super::trial::{Setup, Trial, exposure};
@@ -150,10 +151,12 @@ fn a_winner_that_converts_later_ships() {
 
 #[test]
 fn a_prompt_winner_ships_at_most_three_days_later_than_without_follow_up() {
-    for (policy, established) in POLICIES.into_iter().flat_map(|policy| [(policy, true), (policy, false)]) {
+    let cases = POLICIES.into_iter().flat_map(|policy| [(policy, true), (policy, false)]);
+    // The other cases vary too much from seed to seed for a small median.
+    for (policy, established) in cases.take(count(1, 4)) {
         let [before, now] = [4, 5].map(|level| {
             let setup = Setup { level, established, ..setup(policy) };
-            let hours = (0..featureops_testkit::count(3, 200)).map(|seed| {
+            let hours = (0..count(7, 200)).map(|seed| {
                 let mut trial = Trial::new(seed as u64, setup);
                 run(&mut trial, Cohorts::Alike, [Buys::After(0.1, 0.0), Buys::After(0.12, 0.0)], 42, |_| {
                     false

@@ -53,7 +53,12 @@ fn every_user_stays_in_one_cohort_and_their_first_arm() {
         // More changes than a minute has parts, more cohorts than are kept, and late and early exposures.
         let minute = trial.driver.minute() + 2 - [2, 2, 2, 0, 3, 200][rng.bits() as usize % 6];
         trial.send(vec![log::ExposureFact { minute, ..exposure(1, at as u32 % 2, *user) }], Vec::new());
-        set_weights(&mut trial, 1_000 + at as u32);
+        trial.driver.done(Command::SetAllocation(log::SetAllocation {
+            name: NAME.to_owned(),
+            weights_basis_points: vec![9_000 - at as u32, 1_000 + at as u32],
+            new_users_only: true,
+            ..Default::default()
+        }));
         trial.driver.tick(if at % 150 == 149 { HOUR_MS } else { 400 });
     }
     trial.fail_over();
@@ -176,7 +181,8 @@ fn an_edited_arm_is_not_promoted() {
 #[test]
 fn a_ramp_gets_a_verdict() {
     let mut trial = Trial::new(0, Setup { policy: Policy::Ramp, ..Setup::default() });
-    trial.run_until(8, clear_winner());
+    // The first step enrolls few users, and they must complete their window.
+    trial.run_until(12, clear_winner());
     assert!(trial.view().crossed > 100);
     assert_eq!(verdict(&trial), Verdict::Ship);
 }

@@ -11,7 +11,6 @@ pub mod shipping;
 mod uplift;
 
 use featureops_text::check::ship_point;
-use featureops_text::window::add_wait;
 use v1::experiment::State;
 
 use super::create_button;
@@ -80,11 +79,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let mut current = cx.read(v1::GetExperimentStatusRequest { name: cx.resource() }).await?;
     let experiment = current.experiment.take().unwrap_or_default();
     let has_started = experiment.start_time.is_some();
-    let mut check = shipping::check(cx, cx.key()).await?;
-    let metric = v1::GetMetricRequest { name: cx.name("metrics", &experiment.primary_metric) };
-    if !has_started && let Some(metric) = cx.optional(metric).await? {
-        add_wait(&mut check, &experiment, &metric);
-    }
+    let check = shipping::check(cx, cx.key()).await?;
     let content = match if has_started { cx.segment(2) } else { "setup" } {
         "setup" => setup::show(cx, &experiment, &current, &check),
         "segments" => segments::show(cx, &analysis(cx, &experiment, true).await?),
