@@ -18,7 +18,7 @@ use crate::allocation::BUCKETS;
 use crate::campaigns::{check_variant, open_round};
 use crate::effect::Effect;
 use crate::flags::Change;
-use crate::optimizer::Cause;
+use crate::optimizer::{Cause, PHASES_LEVEL};
 use crate::state::{Key, key};
 
 const MAX_ROUNDS: usize = 100;
@@ -28,7 +28,7 @@ const KEPT_VARIANTS: usize = 32;
 /// What evaluation can compile.
 const MAX_FLAG_VARIANTS: usize = 64;
 const MAX_FLAG_BYTES: usize = 240 << 10;
-/// Buckets by which the new variants move each round, so that the same users are not tested again and again.
+/// Buckets by which the new variants move each round without a salt, so that the same users are not tested again and again.
 const ROTATION: u32 = 2_503;
 
 /// The design that all rounds share.
@@ -45,11 +45,18 @@ pub(super) fn experiment_of(campaign: &Campaign) -> Experiment {
 }
 
 /// The holdout always has the first buckets. Until something has shipped, they belong to control.
-fn first_runs(campaign: &Campaign, round: &CampaignRound, cap: u32, has_holdout_arm: bool) -> Vec<Run> {
+fn first_runs(
+    campaign: &Campaign,
+    round: &CampaignRound,
+    cap: u32,
+    has_holdout_arm: bool,
+    is_salted: bool,
+) -> Vec<Run> {
     let (variants, held) = (round.variants.len() as u32, campaign.holdout_basis_points());
     let each = cap / variants;
     let control = BUCKETS - held - each * variants;
-    let offset = round.number.wrapping_mul(ROTATION) % control;
+    // A reallocation moves the boundaries between runs, so salted variants start far from the holdout's buckets.
+    let offset = if is_salted { control } else { round.number.wrapping_mul(ROTATION) % control };
     let head =
         if has_holdout_arm { [(variants + 1, held), (0, offset)] } else { [(0, held + offset), (0, 0)] };
     let runs = head.into_iter().chain((1..=variants).map(|arm| (arm, each))).chain([(0, control - offset)]);
@@ -193,7 +200,9 @@ impl State {
         }
         self.reserve_holdout(environment, campaign, number);
         let cap = self.experiments.get(&number).map_or(0, |record| self.new_arm_cap(record));
-        self.reallocate(number, first_runs(campaign, &round, cap, has_holdout_arm), Cause::Policy);
+        let optimizer = self.experiments.get(&number).and_then(|record| record.optimizer.as_ref());
+        let is_salted = optimizer.is_some_and(|own| !own.salt.is_empty());
+        self.reallocate(number, first_runs(campaign, &round, cap, has_holdout_arm, is_salted), Cause::Policy);
         self.change_flag(ctx, &flag, Change::Set, "");
         effects.extend([flag_changed(&flag), Effect::ExperimentChanged { number }]);
 
@@ -298,6 +307,11 @@ impl State {
         let Some(number) = open_round(campaign).map(|round| round.number) else {
             return refuse(ErrorCode::WrongState, "name", &campaign.name, "has no running round");
         };
+        let mut results = results.clone();
+        // Older builds drop these fields, so below their level this one does too.
+        if self.feature_level() < PHASES_LEVEL {
+            (results.early, results.undecided) = (false, Vec::new());
+        }
         if results.encoded_len() > 4 << 10 {
             return refuse(
                 ErrorCode::InvalidArgument,
@@ -312,7 +326,7 @@ impl State {
         };
         self.close_round(ctx, environment, campaign, outcome, effects);
         if let Some(round) = campaign.rounds.last_mut() {
-            round.results = Some(results.clone());
+            round.results = Some(results);
         }
         let detail = match outcome {
             Outcome::Shipped => format!("round {number} shipped {}", campaign.champion),

@@ -78,6 +78,10 @@ impl Site {
     fn start(&mut self, texts: &[&str]) {
         done(self.step(proposal(texts)));
         done(self.step(START));
+        self.assign_owner();
+    }
+
+    fn assign_owner(&mut self) {
         let experiment = self.flag().allocation.unwrap().experiment_number;
         let assignments = vec![log::assign_owners::Assignment { experiment, node: 1, from_epoch: None }];
         self.0.done(Command::AssignOwners(log::AssignOwners { assignments }));
@@ -215,4 +219,20 @@ fn a_long_campaign_keeps_its_flag_small_and_stops_at_its_last_round() {
         site.end();
     }
     assert_eq!((site.flag().variants.len(), site.campaign().state()), (32, Status::Stopped));
+}
+
+#[test]
+fn below_level_five_rounds_rotate_their_buckets_and_store_no_new_fields() {
+    let results = v1::CampaignResults { early: true, undecided: vec!["a".to_owned()], ..Default::default() };
+    let mut site = Site::new(definition());
+    let mut round = |level: Option<u32>| {
+        level.into_iter().for_each(|level| site.0.raise(level));
+        site.start(&["a"]);
+        let allocation = site.flag().allocation.unwrap();
+        done(site.step(Change::EndRound(results.clone())));
+        (allocation.salt, allocation.runs[0].length, site.campaign().rounds.pop().unwrap().results.unwrap())
+    };
+    assert_eq!(round(None), (String::new(), 500 + 2_503, Default::default()));
+    // The holdout would lose its users to a salt.
+    assert_eq!(round(Some(5)), (String::new(), 500 + 2 * 2_503, results.clone()));
 }
