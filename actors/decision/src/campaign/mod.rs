@@ -11,15 +11,17 @@
 //!
 //! Frequent users enroll in the first days and keep their variant, so the bandit can give a late leader few of them.
 //! A leader that is not yet clear therefore gets a runoff: a new round in which it has the whole cap from the start.
+//! So does every idea of a person's that a shared round leaves undecided.
 
 pub mod digest;
 pub mod holdout;
+mod lift;
 pub mod results;
+mod review;
 mod selection;
 #[cfg(test)]
 mod tests;
 
-use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::campaign::State;
 use featureops_proto::v1::campaign_round::Outcome;
 use featureops_proto::v1::{Campaign, CampaignResults, CampaignRound, DecisionInputs};
@@ -27,13 +29,6 @@ use featureops_proto::{timestamp, unix_ms};
 
 pub use selection::Plan;
 
-use crate::verdict::assess;
-
-/// A round runs for at least and at most these multiples of the minimum duration.
-const SHORTEST_ROUND: f64 = 2.0 / 7.0;
-const LONGEST_ROUND: f64 = 4.0;
-/// With this lead in standard errors, a round is expected to reach a verdict.
-const CLEAR_LEAD: f64 = 3.0;
 /// After this many rounds in a row without a promising variant, the campaign rests for one minimum duration.
 const ROUNDS_BEFORE_REST: usize = 10;
 
@@ -77,7 +72,7 @@ fn end_ms(round: &CampaignRound) -> i64 {
 pub fn next(situation: &Situation) -> Step {
     let Situation { campaign, now_ms, inputs, .. } = situation;
     if situation.round_is_over {
-        return Step::EndRound(inputs.as_ref().map(results::of_round).unwrap_or_default());
+        return Step::EndRound(inputs.as_ref().map(results::at_end).unwrap_or_default());
     }
     if campaign.state() != State::Active {
         return Step::Wait(campaign.status.clone());
@@ -89,7 +84,7 @@ pub fn next(situation: &Situation) -> Step {
         return Step::Wait(format!("waiting because {reason}"));
     }
     if let Some((round, inputs)) = campaign.rounds.last().zip(inputs.as_ref()) {
-        return review_round(inputs, age(campaign, round.start_time.as_ref().map_or(0, unix_ms), *now_ms));
+        return review::round(campaign, round, inputs, *now_ms);
     }
     match &campaign.proposal {
         Some(round) if campaign.needs_approval => {
@@ -100,41 +95,6 @@ pub fn next(situation: &Situation) -> Step {
     }
 }
 
-/// The lead in standard errors that keeps a round alive. A real effect's lead grows with the square root of time.
-fn futility_bound(inputs: &DecisionInputs, age: f64) -> f64 {
-    let variants = inputs.arms.iter().skip(1).filter(|arm| !arm.established).count();
-    if variants > 1 { CLEAR_LEAD } else { (1.5 * libm::sqrt(age)).min(CLEAR_LEAD) }
-}
-
-fn review_round(inputs: &DecisionInputs, age: f64) -> Step {
-    let assessment = match assess(inputs) {
-        Ok(assessment) => assessment,
-        Err(error) => return Step::Wait(format!("the round's data cannot be analyzed: {error}")),
-    };
-    let (results, optimizer) = (results::of_round(inputs), inputs.optimizer.clone().unwrap_or_default());
-    let leader = results.lifts.iter().max_by(|a, b| results::lead(a.1).total_cmp(&results::lead(b.1)));
-    let Some((variant, lift)) = leader else {
-        return Step::Wait("waiting for users and metric events".to_owned());
-    };
-    let has_winner = assessment.winner().is_some();
-    if has_winner && !optimizer.auto_promote {
-        Step::Wait("the winner's promotion needs 'featureops decision approve'".to_owned())
-    } else if age >= LONGEST_ROUND {
-        Step::EndRound(results)
-    } else if let Some(blocked) = assessment.arms.iter().find(|arm| arm.verdict == Verdict::Blocked) {
-        Step::Wait(blocked.reason.clone())
-    } else if let Some(confirmation) = optimizer.confirmation {
-        Step::Wait(format!("confirming {} at fixed weights", confirmation.variant))
-    } else if !has_winner && age >= SHORTEST_ROUND && results::lead(lift) < futility_bound(inputs, age) {
-        Step::EndRound(results)
-    } else {
-        Step::Wait(format!(
-            "testing; the best new variant so far is {variant} at {:+.1}%",
-            100.0 * lift.estimate
-        ))
-    }
-}
-
 fn find_opportunity(campaign: &Campaign, now_ms: i64) -> Step {
     let propose = |reason: &str| Step::Propose(Plan::new(campaign, reason, now_ms));
     let Some(last) = campaign.rounds.last() else { return propose("the flag has not been optimized yet") };
@@ -142,10 +102,12 @@ fn find_opportunity(campaign: &Campaign, now_ms: i64) -> Step {
         round.outcome() == Outcome::NoWinner && selection::promising(campaign, round).is_none()
     };
     let fruitless = campaign.rounds.iter().rev().take_while(is_fruitless).count();
-    if last.outcome() == Outcome::Shipped {
-        propose("a new champion can be varied further")
-    } else if selection::promising(campaign, last).is_some() {
+    if selection::promising(campaign, last).is_some() {
         propose("the last round's leader is promising")
+    } else if !selection::due_runoffs(campaign, now_ms).is_empty() {
+        propose("an undecided variant has not had a round to itself")
+    } else if last.outcome() == Outcome::Shipped {
+        propose("a new champion can be varied further")
     } else if results::lift_has_faded(campaign) {
         propose("the champion's lift over the holdout has faded")
     } else if selection::untested_ideas(campaign).next().is_some() {

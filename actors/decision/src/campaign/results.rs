@@ -1,64 +1,101 @@
 //! What a campaign has achieved: lifts per round, and the cumulative lift against its holdout.
 
+use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::campaign_round::Outcome;
 use featureops_proto::v1::{
-    Campaign, CampaignLift, CampaignResults, CampaignRound, CampaignScorecard, DecisionInputs, Role,
+    Campaign, CampaignLift, CampaignResults, CampaignRound, CampaignScorecard, DecisionInputs, MetricInput,
+    Role,
 };
 
 use super::holdout;
+use super::lift::{self, ALPHA, lead};
 use crate::confidence::{planned_for_pair, ratio, two_sided_radius};
 use crate::contrast::{Contrast, adjust};
+use crate::follow_up::{self, Reading};
 use crate::harm::{fewest_users, variant};
+use crate::hygiene::is_non_negative;
 use crate::moments::{Scope, metric_of, table};
-use crate::verdict::USERS_MIN;
+use crate::verdict::{USERS_MIN, assess};
 
-const ALPHA: f64 = 0.05;
-
-/// The estimate in standard errors.
-pub(super) fn lead(lift: &CampaignLift) -> f64 {
-    lift.estimate / lift.standard_error
+/// Whether the arm is neither control nor the holdout.
+pub(super) fn is_new(inputs: &DecisionInputs, arm: usize) -> bool {
+    arm > 0 && holdout::arm(inputs) != Some(arm)
 }
 
-/// The difference relative to `base`. `inflation` allows for the error of the base.
-fn relative(
-    inputs: &DecisionInputs,
-    contrast: &Contrast,
-    sign: f64,
-    base: f64,
-    inflation: f64,
-) -> Option<CampaignLift> {
-    let estimate = sign * contrast.difference / base.abs();
-    let standard_error = inflation * libm::sqrt(contrast.variance.max(contrast.null_variance)) / base.abs();
+/// Control's lift over the holdout.
+fn over_holdout(inputs: &DecisionInputs, metric: &MetricInput, contrast: &Contrast) -> Option<CampaignLift> {
+    let base = contrast.mean.abs();
+    // The small arm is the base here. By the delta method its error is scaled by the ratio of the means.
+    let inflation = (contrast.control.abs() / base).max(1.0);
+    let standard_error = inflation * libm::sqrt(contrast.variance.max(contrast.null_variance)) / base;
     let planned = planned_for_pair(inputs.planned_units, inputs.arms.len());
     let radius = standard_error * two_sided_radius(ratio(contrast.effective_units, planned, ALPHA), ALPHA);
-    let lift = CampaignLift { estimate, standard_error, lower: estimate - radius, upper: estimate + radius };
-    (radius > 0.0 && lift.upper.is_finite()).then_some(lift)
+    let least = if is_non_negative(inputs, metric) { -1.0 } else { f64::NEG_INFINITY };
+    let [estimate, lower, upper] =
+        [0.0, -radius, radius].map(|own| (own - contrast.difference / base).max(least));
+    let (estimate, lower, upper) =
+        if metric.lower_is_better { (-estimate, -upper, -lower) } else { (estimate, lower, upper) };
+    (radius > 0.0 && radius.is_finite()).then_some(CampaignLift { estimate, standard_error, lower, upper })
 }
 
-/// The results of a round so far. They are empty without usable data.
+/// The variants without a verdict, ordered by their lead among all users. The lifts may rest on only some of those.
+fn undecided(inputs: &DecisionInputs) -> Vec<String> {
+    let Ok(assessment) = assess(inputs) else { return Vec::new() };
+    let lifts =
+        follow_up::unbiased_cohorts(inputs).map_or_else(|| lift::of_arms(inputs), |own| lift::of_arms(&own));
+    let lead_of = |arm: usize| lifts.get(arm).and_then(Option::as_ref).map_or(f64::NEG_INFINITY, lead);
+    let open = assessment.arms.iter().filter(|own| {
+        own.verdict == Verdict::Blocked
+            || (own.verdict != Verdict::Kill && own.ln_evidence < assessment.ln_threshold)
+    });
+    let mut arms: Vec<usize> = open.map(|own| own.arm).filter(|arm| is_new(inputs, *arm)).collect();
+    arms.sort_by(|a, b| lead_of(*b).total_cmp(&lead_of(*a)));
+    arms.into_iter().map(|arm| variant(inputs, arm).to_owned()).collect()
+}
+
+/// The results of a round so far, on the users that its verdicts rest on. They are empty without usable data.
 #[must_use]
 pub fn of_round(inputs: &DecisionInputs) -> CampaignResults {
     let mut results = CampaignResults { users: inputs.exposed_units, ..CampaignResults::default() };
-    let Ok(metric) = metric_of(inputs, Role::Primary) else { return results };
-    let Ok(Some(adjusted)) = table(inputs, metric, Scope::Generation).and_then(|cells| adjust(&cells)) else {
+    let (Ok(metric), Ok(reading)) = (metric_of(inputs, Role::Primary), follow_up::reading(inputs)) else {
+        return results;
+    };
+    if let Some(reading) = &reading {
+        (results.early, results.undecided) = (reading.is_early(), undecided(inputs));
+    }
+    let counted = reading.as_ref().map_or(inputs, Reading::inputs);
+    let lifts = lift::of_arms(counted).into_iter().enumerate().filter(|(arm, _)| is_new(inputs, *arm));
+    let is_bounded = |lift: &CampaignLift| lift.lower.is_finite() && lift.upper.is_finite();
+    results.lifts = lifts
+        .filter_map(|(arm, lift)| Some((variant(inputs, arm).to_owned(), lift.filter(is_bounded)?)))
+        .collect();
+
+    let Ok(Some(adjusted)) = table(counted, metric, Scope::Generation).and_then(|cells| adjust(&cells))
+    else {
         return results;
     };
     let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
     let mut best = f64::NEG_INFINITY;
-    for arm in (1..inputs.arms.len()).filter(|arm| fewest_users(inputs, *arm) >= USERS_MIN) {
+    for arm in (1..inputs.arms.len()).filter(|arm| fewest_users(counted, *arm) >= USERS_MIN) {
         let Some(contrast) = adjusted.contrast(arm) else { continue };
         best = best.max(sign * contrast.mean).max(sign * contrast.control);
         if holdout::arm(inputs) == Some(arm) {
-            // The small arm is the base here. By the delta method its error is scaled by the ratio of the means.
-            let inflation = (contrast.control / contrast.mean).abs().max(1.0);
-            results.holdout = relative(inputs, &contrast, -sign, contrast.mean, inflation);
-        } else if let Some(lift) = relative(inputs, &contrast, sign, contrast.control, 1.0) {
-            results.lifts.insert(variant(inputs, arm).to_owned(), lift);
+            results.holdout = over_holdout(inputs, metric, &contrast);
         }
     }
     let regret = (best - sign * adjusted.mean) / best.abs();
     results.regret = if regret.is_finite() { regret.max(0.0) } else { 0.0 };
     results
+}
+
+/// The results if the round ends now. Stopping an experiment can change which users its analysis counts.
+pub(super) fn at_end(inputs: &DecisionInputs) -> CampaignResults {
+    let mut ended = inputs.clone();
+    let follow_up = ended.optimizer.as_mut().and_then(|optimizer| optimizer.follow_up.as_mut());
+    if let Some(follow_up) = follow_up.filter(|own| own.end_ms == 0) {
+        follow_up.end_ms = inputs.log_time_ms;
+    }
+    of_round(&ended)
 }
 
 /// The users and the holdout lift of each round in which a variant was the champion.

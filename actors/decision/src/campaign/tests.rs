@@ -4,6 +4,7 @@ use featureops_proto::v1;
 
 use super::*;
 use crate::chance::Chance;
+use crate::verdict::assess;
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -57,6 +58,13 @@ fn after_rounds(count: usize, converted: u64, day: i64) -> Situation {
         ..Default::default()
     };
     Situation { campaign, now_ms: day * DAY_MS, ..Default::default() }
+}
+
+/// The step in a first round of generated variants, after this many minimum durations.
+fn review_round(inputs: &DecisionInputs, age: f64) -> Step {
+    let mut situation = after_rounds(1, 400, 0);
+    situation.campaign.rounds[0].variants[0].generated = true;
+    next(&Situation { inputs: Some(inputs.clone()), now_ms: (age * 7.0 * DAY_MS as f64) as i64, ..situation })
 }
 
 #[test]
@@ -130,4 +138,105 @@ fn the_holdout_interval_covers_the_true_lift() {
         .collect();
     assert!(lifts.iter().filter(|lift| (lift.lower..lift.upper).contains(&0.5)).count() >= 190);
     assert!((lifts.iter().map(|lift| lift.estimate).sum::<f64>() / 200.0 - 0.5).abs() < 0.05);
+}
+
+#[test]
+fn a_round_needs_conversions_rather_than_days() {
+    let step = |users: u64, percent: u64, weeks: f64| {
+        let cells = [users * 15 / 4, users, users / 4].map(|own| (own, own * percent / 100));
+        review_round(&inputs(cells), weeks)
+    };
+    let Step::Wait(status) = step(200, 6, 5.0) else { panic!("ended on 200 users") };
+    assert!(status.ends_with("waiting for more users: new has 200 and needs about 900"), "{status}");
+    assert!(matches!(step(1_000, 6, 5.0), Step::EndRound(_)));
+    assert!(matches!(step(1_000, 1, 25.0), Step::Wait(_)));
+    assert!(matches!(step(1_000, 1, 26.0), Step::EndRound(_)));
+}
+
+#[test]
+fn a_lift_is_never_worse_than_losing_everything() {
+    let results = results::of_round(&inputs([(40_000, 2_400), (1_000, 10), (150, 60)]));
+    assert_eq!((results.lifts["new"].lower, results.holdout.unwrap().lower), (-1.0, -1.0));
+}
+
+/// A campaign whose first round screened out the variants `a` and `b` on an early reading.
+fn after_screening(generated: bool, estimate: f64, day: i64) -> Situation {
+    let names = ["a", "b"].map(str::to_owned);
+    let lift =
+        v1::CampaignLift { estimate, standard_error: 0.1, lower: estimate - 0.3, upper: estimate + 0.3 };
+    let variant = |variant: String| v1::CampaignVariant {
+        value: Some(variant.as_str().into()),
+        variant,
+        generated,
+        ..Default::default()
+    };
+    let mut situation = after_rounds(1, 400, day);
+    let round = &mut situation.campaign.rounds[0];
+    (round.number, round.variants) = (1, names.clone().map(variant).into());
+    round.results = Some(CampaignResults {
+        lifts: names.clone().map(|name| (name, lift)).into(),
+        early: true,
+        undecided: names.into(),
+        ..Default::default()
+    });
+    situation
+}
+
+/// Starts the next round without generated variants. Returns its variants, and whether it may end on an early reading.
+fn start_next(situation: &mut Situation) -> Option<(Vec<String>, bool)> {
+    let Step::Propose(plan) = next(situation) else { return None };
+    let round = CampaignRound {
+        number: situation.campaign.rounds.len() as u32 + 1,
+        start_time: Some(timestamp(situation.now_ms)),
+        end_time: Some(timestamp(situation.now_ms)),
+        outcome: Outcome::NoWinner.into(),
+        ..plan.complete(Vec::new())?
+    };
+    situation.campaign.rounds.push(round.clone());
+    let may_screen = selection::may_screen(&situation.campaign, &round);
+    Some((round.variants.into_iter().map(|own| own.variant).collect(), may_screen))
+}
+
+#[test]
+fn each_undecided_idea_of_a_person_gets_one_runoff_on_complete_users() {
+    let mut situation = after_screening(false, -0.5, 2);
+    for name in ["a", "b"] {
+        assert_eq!(start_next(&mut situation), Some((vec![name.to_owned()], false)));
+    }
+    assert_eq!(start_next(&mut situation), None);
+
+    let mut decided = after_screening(false, -0.5, 2);
+    decided.campaign.rounds[0].results.as_mut().unwrap().undecided.clear();
+    assert_eq!(start_next(&mut decided), None);
+}
+
+#[test]
+fn a_last_round_does_not_screen_out_a_persons_idea() {
+    let mut campaign = after_screening(false, 0.0, 0).campaign;
+    assert!(selection::may_screen(&campaign, &campaign.rounds[0]));
+    campaign.max_rounds = 1;
+    assert!(!selection::may_screen(&campaign, &campaign.rounds[0]));
+}
+
+#[test]
+fn a_generated_variant_that_was_screened_out_is_retried_on_complete_users() {
+    assert_eq!(start_next(&mut after_screening(true, -0.5, 83)), None);
+    assert_eq!(start_next(&mut after_screening(true, -0.5, 84)), Some((vec!["a".to_owned()], false)));
+    let both = vec!["a".to_owned(), "b".to_owned()];
+    assert_eq!(start_next(&mut after_screening(true, -0.1, 84)), Some((both, false)));
+}
+
+#[test]
+fn an_early_lead_earns_a_runoff_but_no_second_one() {
+    let mut situation = after_screening(true, 0.25, 2);
+    assert_eq!(start_next(&mut situation), Some((vec!["a".to_owned()], true)));
+    situation.campaign.rounds[1].results = situation.campaign.rounds[0].results.clone();
+    assert_eq!(start_next(&mut situation), None);
+}
+
+#[test]
+fn a_runoff_that_the_flag_cannot_take_leaves_room_for_a_full_round() {
+    let Step::Propose(mut plan) = next(&after_screening(false, 0.0, 2)) else { panic!("no proposal") };
+    plan.retain(|_| false);
+    assert_eq!(plan.vacancies(), 3);
 }

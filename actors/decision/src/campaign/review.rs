@@ -1,0 +1,233 @@
+//! When a round ends without a winner.
+//!
+//! A sample is measured by the standard error of a lift, which reflects both the traffic and the conversion rate. A round
+//! ends when every variant is out, or at its full length. A variant can be out in two ways:
+//!
+//! - *Screened out*: its lead so far is too small to reach a verdict. This is quick, and may rest on an early reading.
+//! - *Futile*: users who have had time to convert rule out the lift that the full round could prove.
+//!
+//! Neither is a verdict, so ending a round never causes a false promotion.
+
+use featureops_proto::v1::arm_decision::Verdict;
+use featureops_proto::v1::{Campaign, CampaignLift, CampaignRound, DecisionInputs};
+use featureops_proto::{timestamp, unix_ms};
+
+use super::lift::{self, lead};
+use super::{Step, age, results, selection};
+use crate::follow_up::{self, Reading};
+use crate::harm::{fewest_users, variant};
+use crate::verdict::{ArmVerdict, USERS_MIN, assess};
+
+/// Nothing is screened out before this share of the minimum duration, or of the follow-up if that is longer.
+const SHORTEST_ROUND: f64 = 2.0 / 7.0;
+/// A full round enrolls users for this many minimum durations, and until the standard error is `FULL_ERROR`.
+const FULL_ROUND: f64 = 4.0;
+/// Enough to prove a lift of 20%.
+const FULL_ERROR: f64 = 0.05;
+/// With any traffic, a round is full after this many minimum durations.
+const LONGEST_ROUND: f64 = 26.0;
+/// The standard error that a variant needs before it is screened out.
+const SCREENING_ERROR: f64 = 0.15;
+/// The same for futility, which is tested at every look from the first complete users on.
+const FUTILITY_ERROR: f64 = 0.1;
+/// With this lead in standard errors, a round is expected to reach a verdict.
+const CLEAR_LEAD: f64 = 3.0;
+/// A lift of this many standard errors of the full round is one that the round would usually prove.
+const PROVABLE_LEAD: f64 = 4.0;
+/// The standard errors by which an estimate must fall short of a lift to rule it out.
+const MARGIN: f64 = 2.0;
+
+/// The lifts among some of the round's users.
+struct Sample {
+    lifts: Vec<Option<CampaignLift>>,
+    /// For how many minimum durations these users enrolled.
+    span: f64,
+}
+
+impl Sample {
+    fn lift(&self, arm: usize) -> Option<&CampaignLift> {
+        self.lifts.get(arm)?.as_ref()
+    }
+
+    /// The share of a full round's information.
+    fn progress(&self, arm: usize) -> f64 {
+        let precision = self.lift(arm).map_or(0.0, |lift| FULL_ERROR / lift.standard_error);
+        (self.span / FULL_ROUND).min(precision * precision).max(self.span / LONGEST_ROUND)
+    }
+
+    /// A real effect's lead grows with the square root of the information.
+    fn scaled(&self, arm: usize, full_lead: f64) -> f64 {
+        full_lead * libm::sqrt(self.progress(arm).min(1.0))
+    }
+}
+
+/// Seconds until a user counts for a verdict, at most.
+fn follow_up_seconds(inputs: &DecisionInputs) -> i64 {
+    follow_up::settings(inputs)
+        .map_or(0, |own| (60 * i64::from(own.window_minutes)).min(own.limit_seconds.unwrap_or(i64::MAX)))
+}
+
+/// A running round. Times are in minimum durations.
+struct Review<'a> {
+    inputs: &'a DecisionInputs,
+    reading: Option<Reading<'a>>,
+    /// The new variants.
+    arms: Vec<&'a ArmVerdict>,
+    /// Everyone so far, unless the variants are known to convert at different speeds.
+    screening: Sample,
+    speeds_differ: bool,
+    /// Users who have had time to convert. It has no lifts during an early reading.
+    complete: Sample,
+    /// False if a variant of the round must be judged on complete users.
+    may_screen: bool,
+    /// The time left until the shortest round is over.
+    wait_ms: i64,
+}
+
+impl Review<'_> {
+    /// The variant's users must grow by this factor before it can be screened out. `None` without a lift.
+    fn shortfall(&self, arm: usize) -> Option<f64> {
+        let lift = self.screening.lift(arm)?;
+        // The bandit starves a variant that is far behind its rivals, so that one needs fewer users.
+        let deficit = if self.arms.len() > 1 { -lift.estimate.min(0.0) } else { 0.0 };
+        let ratio = lift.standard_error / (SCREENING_ERROR + deficit / MARGIN);
+        Some(ratio * ratio)
+    }
+
+    fn has_enough_users(&self, arm: usize) -> bool {
+        self.shortfall(arm).is_some_and(|factor| factor <= 1.0)
+    }
+
+    fn is_screened_out(&self, arm: usize) -> bool {
+        let bound = if self.arms.len() > 1 { CLEAR_LEAD } else { self.screening.scaled(arm, CLEAR_LEAD) };
+        self.may_screen
+            && self.has_enough_users(arm)
+            && self.screening.lift(arm).is_some_and(|lift| lead(lift) < bound)
+    }
+
+    fn is_futile(&self, arm: usize) -> bool {
+        self.complete.lift(arm).is_some_and(|lift| {
+            lift.standard_error <= FUTILITY_ERROR
+                && lead(lift) + MARGIN < self.complete.scaled(arm, PROVABLE_LEAD)
+        })
+    }
+
+    fn is_out(&self, own: &ArmVerdict) -> bool {
+        own.verdict == Verdict::Kill || self.is_screened_out(own.arm) || self.is_futile(own.arm)
+    }
+
+    /// The progress of the variant with the most information.
+    fn progress(&self) -> f64 {
+        self.arms.iter().map(|own| self.complete.progress(own.arm)).fold(0.0, f64::max)
+    }
+
+    /// What the round needs before it can end or ship.
+    fn waiting_for(&self, now_ms: i64) -> String {
+        let open = || self.arms.iter().filter(|own| !self.is_out(own)).map(|own| own.arm);
+        let unmeasured = open().find(|arm| self.may_screen && !self.has_enough_users(*arm));
+        let early = self.reading.as_ref().filter(|reading| reading.is_early());
+        if let Some(arm) = unmeasured.filter(|_| !self.speeds_differ) {
+            let (name, users) = (variant(self.inputs, arm), fewest_users(self.inputs, arm));
+            return match self.shortfall(arm).map(|factor| libm::ceil(users as f64 * factor / 100.0) * 100.0) {
+                Some(needed) => format!("more users: {name} has {users} and needs about {needed:.0}"),
+                None if users < USERS_MIN => format!("more users: {name} has {users}"),
+                None => "more conversions".to_owned(),
+            };
+        }
+        if open().next().is_none() {
+            let end_ms = now_ms.saturating_add(self.wait_ms);
+            return format!("the round's earliest end at {}", timestamp(end_ms / 1_000 * 1_000));
+        }
+        match early.map(|reading| reading.status().verdict_time) {
+            Some(Some(time)) => {
+                format!("users to complete the metric's window; a verdict is possible from {time}")
+            }
+            Some(None) => "users to complete the metric's window".to_owned(),
+            None => {
+                format!("more evidence; the round has {:.0}% of its full sample", 100.0 * self.progress())
+            }
+        }
+    }
+}
+
+/// Decides whether the open round ends now.
+pub(super) fn round(
+    campaign: &Campaign,
+    round: &CampaignRound,
+    inputs: &DecisionInputs,
+    now_ms: i64,
+) -> Step {
+    let (assessment, reading) =
+        match assess(inputs).and_then(|found| Ok((found, follow_up::reading(inputs)?))) {
+            Ok(both) => both,
+            Err(error) => return Step::Wait(format!("the round's data cannot be analyzed: {error}")),
+        };
+    let start_ms = round.start_time.as_ref().map_or(0, unix_ms);
+    let span = |followed_seconds: i64| {
+        age(campaign, start_ms.saturating_add(followed_seconds.saturating_mul(1_000)), now_ms)
+    };
+    let follow_up = follow_up_seconds(inputs);
+    let everyone = Sample { lifts: lift::of_arms(inputs), span: span(0) };
+    let complete = match &reading {
+        Some(reading) if reading.is_early() => Sample { lifts: Vec::new(), span: span(follow_up) },
+        Some(reading) => {
+            Sample { lifts: lift::of_arms(reading.inputs()), span: span(reading.status().seconds) }
+        }
+        None => Sample { lifts: everyone.lifts.clone(), span: everyone.span },
+    };
+    let arms: Vec<_> = assessment.arms.iter().filter(|own| results::is_new(inputs, own.arm)).collect();
+    let leader_in = |sample: &Sample| {
+        let lifts = arms.iter().filter_map(|own| Some((variant(inputs, own.arm), *sample.lift(own.arm)?)));
+        lifts.max_by(|a, b| lead(&a.1).total_cmp(&lead(&b.1)))
+    };
+    let Some((leader, lift)) = leader_in(&complete).or_else(|| leader_in(&everyone)) else {
+        return Step::Wait("waiting for users and metric events".to_owned());
+    };
+    let label = if leader_in(&complete).is_none() { " (early reading)" } else { "" };
+    let shortest_ms = (SHORTEST_ROUND * 1_000.0 * campaign.min_duration_seconds.max(follow_up) as f64) as i64;
+    let unbiased = follow_up::unbiased_cohorts(inputs);
+    let review = Review {
+        inputs,
+        reading,
+        arms,
+        speeds_differ: unbiased.is_some(),
+        screening: unbiased
+            .map_or(everyone, |cohorts| Sample { lifts: lift::of_arms(&cohorts), span: complete.span }),
+        complete,
+        may_screen: selection::may_screen(campaign, round),
+        wait_ms: start_ms.saturating_add(shortest_ms).saturating_sub(now_ms),
+    };
+
+    let optimizer = inputs.optimizer.clone().unwrap_or_default();
+    let (has_winner, end) = (assessment.winner().is_some(), || Step::EndRound(results::at_end(inputs)));
+    // A winner gets as long again, and its confirmation enough time for its own users to convert.
+    let is_overdue = match &optimizer.confirmation {
+        Some(phase) => {
+            let complete_ms = phase.start_ms.saturating_add(follow_up.saturating_mul(1_000));
+            review.progress() >= 2.0 && age(campaign, complete_ms, now_ms) >= 1.0
+        }
+        None => review.progress() >= if has_winner { 2.0 } else { 1.0 },
+    };
+    if has_winner && !optimizer.auto_promote {
+        Step::Wait("the winner's promotion needs 'featureops decision approve'".to_owned())
+    } else if is_overdue {
+        end()
+    } else if let Some(blocked) = assessment.arms.iter().find(|arm| arm.verdict == Verdict::Blocked) {
+        Step::Wait(blocked.reason.clone())
+    } else if let Some(confirmation) = optimizer.confirmation {
+        Step::Wait(format!("confirming {} at fixed weights", confirmation.variant))
+    } else if let Some(winner) = assessment.winner() {
+        Step::Wait(format!(
+            "{} is better; waiting for its confirmation to start",
+            variant(inputs, winner.arm)
+        ))
+    } else if review.wait_ms <= 0 && review.arms.iter().all(|own| review.is_out(own)) {
+        end()
+    } else {
+        Step::Wait(format!(
+            "testing; the best new variant so far is {leader} at {:+.1}%{label}; waiting for {}",
+            100.0 * lift.estimate,
+            review.waiting_for(now_ms)
+        ))
+    }
+}
