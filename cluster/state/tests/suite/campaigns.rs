@@ -1,5 +1,7 @@
 //! What the state machine enforces on campaigns, whatever their actor proposes.
 
+mod traffic;
+
 use featureops_proto::log::change_campaign::{Change, Empty, Review};
 use featureops_proto::log::{self, Reply, entry::Command, resolve_decision::Resolution};
 use featureops_proto::v1::campaign::State as Status;
