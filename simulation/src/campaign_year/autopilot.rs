@@ -7,6 +7,7 @@ use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, Owner};
 use featureops_decision::replay::replay;
 use featureops_decision::traffic::Visit;
+use featureops_evaluation::{Context, compile, experiment_bucket};
 use featureops_proto::log::change_campaign::{Change, Empty};
 use featureops_proto::log::{self, entry::Command};
 use featureops_proto::v1::metric::{Direction, Kind};
@@ -35,6 +36,8 @@ pub struct Autopilot {
     ideas: Ideas,
     truth: BTreeMap<String, Variant>,
     enrollments: Enrollments,
+    /// Of the first round.
+    holdout_salt: Option<String>,
     /// By the look before which they arrive.
     outcomes: BTreeMap<u32, Vec<log::OutcomeFact>>,
 }
@@ -102,6 +105,7 @@ impl Autopilot {
             ideas: Ideas::new(seed),
             truth: BTreeMap::new(),
             enrollments: Enrollments::default(),
+            holdout_salt: None,
             outcomes: BTreeMap::new(),
         })
     }
@@ -128,6 +132,14 @@ impl Autopilot {
         self.step_campaign(hour)?;
         let flag = self.flag();
         check_oversight(&flag)?;
+        if let Some(allocation) = &flag.allocation {
+            let first = self.holdout_salt.get_or_insert_with(|| allocation.reserved_salt.clone());
+            ensure(!allocation.salt.is_empty(), "every round has a salt")?;
+            ensure(
+                allocation.reserved_salt == *first && allocation.reserved_buckets == 500,
+                "the holdout keeps its users",
+            )?;
+        }
         self.serve(&flag, hour, visits)?;
         self.machine.tick(HOUR_MS * i64::from(HOURS_PER_LOOK))?;
         if hour.is_multiple_of(7 * 24) {
@@ -177,9 +189,13 @@ impl Autopilot {
         let buckets =
             allocation.runs.iter().map(|run| vec![run.arm; run.length as usize]).collect::<Vec<_>>().concat();
         let (experiment, mut exposures) = (allocation.experiment_number, Vec::new());
+        let compiled = compile(flag, &v1::Environment::default())
+            .map_err(|error| Fault(format!("the flag does not compile: {error}")))?;
         self.enrollments.refresh(&self.machine.state);
         for visit in visits {
-            let (unit_hash, bucket) = (visit.user, (visit.user % 10_000) as u16);
+            let (unit_hash, key) = (visit.user, format!("{:x}", visit.user));
+            let bucket =
+                experiment_bucket(&compiled, &Context::empty().with_targeting_key(&key)).unwrap_or(0);
             let arm = self
                 .enrollments
                 .arm(experiment, unit_hash, bucket)
@@ -207,7 +223,9 @@ impl Autopilot {
         for batch in exposures.chunks(BATCH_EVENTS) {
             self.machine.facts(log::Batch { exposures: batch.to_vec(), ..Default::default() })?;
         }
-        for batch in self.outcomes.remove(&(hour / HOURS_PER_LOOK)).unwrap_or_default().chunks(BATCH_EVENTS) {
+        // Follow-up ends with the round, so nothing would count the events between rounds.
+        let outcomes = self.outcomes.remove(&(hour / HOURS_PER_LOOK)).filter(|_| flag.allocation.is_some());
+        for batch in outcomes.unwrap_or_default().chunks(BATCH_EVENTS) {
             self.machine.facts(log::Batch { outcomes: batch.to_vec(), ..Default::default() })?;
         }
         Ok(())
