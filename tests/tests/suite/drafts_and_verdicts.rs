@@ -209,3 +209,92 @@ fn memory_keeps_the_stored_verdict_and_interval() {
         assert!(status == 400 && body.contains("only for experiments that ran here"), "{status} {body}");
     });
 }
+
+impl Shop<'_> {
+    /// Each user's OFREP answer.
+    async fn evaluate(&self, users: usize) -> Vec<Value> {
+        let mut answers = Vec::new();
+        for user in 0..users {
+            let body = json!({"context": {"targetingKey": format!("visitor-{user}")}}).to_string();
+            let (path, headers) = ("/ofrep/v1/evaluate/flags/cart", "content-type: application/json\r\n");
+            let answer = http::request(self.0.0.port, "POST", path, headers, body.as_bytes()).await.unwrap();
+            answers.push(serde_json::from_str(&answer.body).unwrap());
+        }
+        answers
+    }
+
+    async fn report(&self, outcomes: Vec<Value>) {
+        let body = json!({"environment": "production", "outcomes": outcomes});
+        let (status, body) = self.post("FactService/ReportOutcomes", body).await;
+        assert_eq!(status, 200, "{body}");
+    }
+}
+
+#[test]
+fn a_second_experiment_is_independent_of_the_first_and_of_a_split() {
+    with_shop(async |shop| {
+        shop.0.ends(0, &["flag", "set", "cart", "--update", "--rule", "always -> split off=50%,on=50%"]);
+        let mut rounds = vec![shop.evaluate(400).await];
+        shop.run(
+            "flag set cart --type boolean --variant on=true --variant off=false --default off --safe off",
+        );
+        for key in ["test", "again"] {
+            shop.run(&format!("{} --policy fixed", CREATE.replace("test", key)));
+            shop.run(&format!("experiment start {key}"));
+            rounds.push(shop.evaluate(400).await);
+            shop.run(&format!("experiment stop {key}"));
+        }
+        for (first, second) in [(0, 1), (0, 2), (1, 2)] {
+            let pairs = rounds[first].iter().zip(&rounds[second]);
+            let same = pairs.filter(|(first, second)| first["variant"] == second["variant"]).count();
+            assert!((160..240).contains(&same), "{same} of 400 in rounds {first} and {second}");
+        }
+    });
+}
+
+#[test]
+fn buyers_of_one_variant_who_sign_in_block_the_verdict() {
+    with_shop(async |shop| {
+        shop.run(&format!("{CREATE} --policy fixed --min-duration 0s"));
+        shop.run("experiment start test");
+        let answers = shop.evaluate(600).await;
+        let purchase = |(user, answer): (usize, &Value)| {
+            let kind = if answer["variant"] == "on" && user % 4 == 0 { "account" } else { "visitor" };
+            json!({"metric": "purchase", "unit": format!("{kind}-{user}"), "receipt": answer["metadata"]["featureopsReceipt"]})
+        };
+        shop.report(answers.iter().enumerate().step_by(2).map(purchase).collect()).await;
+        shop.says(0, "another user key", "experiment status test");
+        assert_eq!(shop.json("experiment status test")["decisions"][0]["verdict"], "blocked");
+    });
+}
+
+#[test]
+fn late_events_that_reverse_a_shipped_result_open_one_incident() {
+    with_shop(async |shop| {
+        shop.run("telemetry configure --period 1s");
+        shop.run(&format!("{CREATE} --policy fixed --min-duration 0s"));
+        shop.run("experiment start test");
+        shop.traffic([100, 200]).await;
+        let before_the_end = shop.json("experiment status test")["logTime"].clone();
+        shop.run("experiment stop test --ship on");
+        let purchase = |user: usize| json!({"metric": "purchase", "unit": format!("off-{user}")});
+        shop.report((400..800).map(purchase).collect()).await;
+        assert_eq!(shop.json("experiment status test")["decisions"][0]["verdict"], "ship");
+
+        let late = (100..400).map(purchase).map(|mut event| {
+            event["eventTime"] = before_the_end.clone();
+            event
+        });
+        shop.report(late.collect()).await;
+        for _ in 0..300 {
+            if !shop.json("incident list")["incidents"][0].is_null() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        // The leader looks again every second.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert_eq!(shop.json("incident list")["incidents"].as_array().map(Vec::len), Some(1));
+        shop.says(0, "flag set cart --update --default off", "incident show 1");
+    });
+}

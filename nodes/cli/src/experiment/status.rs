@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_status_reads_as_a_page() {
-        let arm = |variant: &str, weight, units, mean| v1::ArmStatus {
+        let arm = |variant: &str, weight, units: u64, mean: f64| v1::ArmStatus {
             variant: variant.into(),
             weight_basis_points: weight,
             units,
