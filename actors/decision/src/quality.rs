@@ -26,6 +26,10 @@ const DOMINANT_USERS: f64 = 10.0;
 const DOMINANT_SPREAD: f64 = 20.0;
 /// A per-event mean that changes by less does not explain a change in the total.
 const PER_EVENT_CHANGE: f64 = 0.01;
+/// From this many events per user on, a metric looks like a measurement that every user reports.
+const DENSE_EVENTS: f64 = 0.5;
+/// Fewer events may be the goal of a sparse metric, such as refunds. It conflicts only if each event is this much worse.
+const SPARSE_CHANGE: f64 = 0.1;
 
 /// One metric in one arm over the whole phase, in the metric's unit.
 #[derive(Debug, Clone, Copy, Default)]
@@ -91,6 +95,7 @@ pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, 
     for metric in &inputs.metrics {
         found.extend(per_event(inputs, metric).into_iter().chain(dominated(inputs, metric)));
     }
+    found.extend(silent_guardrail(inputs));
     let of = |name: &str| verdicts.get(name).map_or(0.0, |count| *count as f64);
     // Each user's first exposure is among the counted events.
     let counted = (of("COUNTED") - inputs.exposed_units as f64).max(0.0);
@@ -155,38 +160,75 @@ fn per_event(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Fi
         return None;
     }
     let totals = totals(inputs, metric);
-    let repeats = |own: &&Totals| own.events >= EVENTS_MIN && own.events > own.users;
-    let control = totals.first().filter(repeats)?;
+    let (rate, mean) = (|own: &Totals| own.events / own.users, |own: &Totals| own.sum / own.events);
+    let control = totals.first().filter(|own| own.events >= EVENTS_MIN)?;
+    let repeats = rate(control) > 1.0;
+    if !(repeats || metric.lower_is_better) {
+        return None;
+    }
     let adjusted = adjust(&table(inputs, metric, Scope::Generation).ok()?).ok()??;
-    let mean = |own: &Totals| own.sum / own.events;
-    let conflict = totals.iter().enumerate().skip(1).filter(|(_, own)| repeats(own)).find(|(arm, own)| {
-        adjusted.contrast(*arm).is_some_and(|total| {
-            let change = (mean(own) - mean(control)) / mean(control).abs() * total.difference.signum();
-            let limit = if metric.lower_is_better { PER_EVENT_CHANGE } else { -PER_EVENT_CHANGE };
-            total.difference.abs() > 2.0 * total.standard_error() && change < limit
-        })
+    let is_dense = rate(control) >= DENSE_EVENTS;
+    let conflict = totals.iter().enumerate().skip(1).find(|(arm, own)| {
+        let Some(total) = adjusted.contrast(*arm) else { return false };
+        if own.events < EVENTS_MIN {
+            return is_dense && own.users >= EVENTS_MIN && rate(own) < rate(control) / 2.0;
+        }
+        let change = (mean(own) - mean(control)) / mean(control).abs() * total.difference.signum();
+        let limit = match (is_dense, metric.lower_is_better) {
+            (true, true) => PER_EVENT_CHANGE,
+            (true, false) => -PER_EVENT_CHANGE,
+            (false, _) => -SPARSE_CHANGE,
+        };
+        total.difference.abs() > 2.0 * total.standard_error()
+            && (rate(own) / rate(control) - 1.0).abs() > PER_EVENT_CHANGE
+            && change < limit
     });
     let name = &metric.metric;
     let fix = "To compare events, use a ratio of this metric to a count of them; to confirm that totals are meant, give it a --cap";
     match conflict {
         Some((arm, own)) => {
+            let why = if own.events < EVENTS_MIN {
+                "Users without an event count as 0".to_owned()
+            } else {
+                let (own, control) = (mean(own), mean(control));
+                format!(
+                    "Per event it is {own:.4} against {control:.4}, which does not match the change in the total"
+                )
+            };
             let text = format!(
                 "{name} adds up each user's values, and users of {} have {:.2} events each against {:.2} on control. \
-                 Per event it is {:.4} against {:.4}, which does not match the change in the total. {fix}",
+                 {why}. {fix}",
                 variant(inputs, arm),
-                own.events / own.users,
-                control.events / control.users,
-                mean(own),
-                mean(control)
+                rate(own),
+                rate(control),
             );
             Some(finding("sum_per_user", metric.lower_is_better && metric.role() == v1::Role::Primary, text))
         }
-        None => metric.lower_is_better.then(|| {
+        None => (repeats && metric.lower_is_better).then(|| {
             let text =
                 format!("{name} adds up each user's values, so users with more events look worse. {fix}");
             finding("sum_per_user", false, text)
         }),
     }
+}
+
+/// A guardrail without any event cannot tell a harmless variant from events that are never sent.
+pub(crate) fn silent_guardrail(inputs: &v1::DecisionInputs) -> Option<Finding> {
+    let has_events = |metric: &v1::MetricInput| totals(inputs, metric).iter().any(|own| own.events > 0.0);
+    let is_silent = |metric: &&v1::MetricInput| {
+        let denominator = v1::MetricInput { slot: metric.denominator_slot, ..(*metric).clone() };
+        !(has_events(metric) || (metric.kind() == Kind::Ratio && has_events(&denominator)))
+    };
+    let mut guardrails = inputs.metrics.iter().filter(|metric| metric.role() == v1::Role::Guardrail);
+    // Before the primary metric has events, silence says nothing.
+    let silent =
+        guardrails.find(is_silent).filter(|_| metric_of(inputs, v1::Role::Primary).is_ok_and(has_events))?;
+    let text = format!(
+        "the guardrail {} has had no events on any variant, so it cannot show harm, and nothing ships automatically. Check \
+         that its events are sent; if none are expected, ship with 'featureops experiment stop --ship'",
+        silent.metric
+    );
+    Some(finding("silent_guardrail", false, text))
 }
 
 /// A few users, such as bots, make up most of an arm's variance.

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use featureops_proto::v1::{
-    EffectResult, ExperimentAnalysis, ExperimentSummary, MemoryEffect, MemoryEntry, MemoryEstimate,
+    ContrastStatus, EffectResult, ExperimentAnalysis, ExperimentSummary, MemoryEffect, MemoryEntry,
+    MemoryEstimate, PhaseResult,
 };
 use featureops_proto::{Collection, id_of};
 
@@ -46,6 +47,13 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
             ..MemoryEffect::default()
         })
     };
+    let mut effects: Vec<MemoryEffect> = analysis
+        .flat_map(|analysis| analysis.results.iter().filter_map(move |result| effect(analysis, result)))
+        .filter(|effect| effect.lift.is_finite())
+        .collect();
+    if effects.is_empty() {
+        effects.extend(summary.analysis.iter().flat_map(|analysis| of_earlier_phase(summary, analysis)));
+    }
     let mut texts = vec![experiment.hypothesis.as_str(), summary.flag_description.as_str()];
     texts.retain(|text| !text.is_empty());
     texts.dedup();
@@ -56,10 +64,7 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
         description: texts.join("; "),
         tags: summary.flag_tags.clone(),
         end_time: experiment.end_time,
-        effects: analysis
-            .flat_map(|analysis| analysis.results.iter().filter_map(move |result| effect(analysis, result)))
-            .filter(|effect| effect.lift.is_finite())
-            .collect(),
+        effects,
         shipped_variant: summary.served_variant.clone(),
         guardrails: experiment.guardrails.iter().map(|guardrail| guardrail.metric.clone()).collect(),
         control_value: experiment
@@ -68,6 +73,35 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
             .and_then(|arm| summary.variant_values.get(&arm.variant))
             .cloned(),
     })
+}
+
+/// The primary metric in the last phase that compared variants. The final phase does not if it gave one variant all traffic.
+fn of_earlier_phase(summary: &ExperimentSummary, analysis: &ExperimentAnalysis) -> Vec<MemoryEffect> {
+    let effect = |phase: &PhaseResult, contrast: &ContrastStatus| {
+        let decision =
+            phase.decisions.iter().find(|own| own.variant == contrast.variant && own.verdict != "blocked")?;
+        let result = analysis.results.iter().find(|own| own.metric == contrast.metric)?;
+        let estimate = contrast.relative.filter(|_| contrast.role == "primary")?;
+        let standard_error = contrast.standard_error * (estimate / contrast.difference).abs();
+        let measured =
+            MemoryEstimate { estimate, lower: contrast.relative_lower?, upper: contrast.relative_upper? };
+        (standard_error.is_finite() && standard_error > 0.0).then(|| MemoryEffect {
+            metric: contrast.metric.clone(),
+            variant: contrast.variant.clone(),
+            lift: estimate,
+            standard_error,
+            lower_is_better: result.lower_is_better,
+            value: summary.variant_values.get(&contrast.variant).cloned(),
+            verdict: decision.verdict.clone(),
+            measured: Some(measured),
+            early: decision.early,
+            ..MemoryEffect::default()
+        })
+    };
+    let mut phases = analysis.earlier_phases.iter().rev().map(|phase| {
+        phase.contrasts.iter().filter_map(|contrast| effect(phase, contrast)).collect::<Vec<_>>()
+    });
+    phases.find(|effects| !effects.is_empty()).unwrap_or_default()
 }
 
 /// What the analysis says of a metric that does not decide the verdict. Only guardrails count on an early reading.

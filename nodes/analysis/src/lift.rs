@@ -26,6 +26,9 @@ pub struct Variances {
 pub fn reconcile((relative, absolute): Answer, variances: Variances) -> Answer {
     let relative = relative.map(|lift| match &absolute {
         Ok(difference) => {
+            if lift.effect.variance == 0.0 && difference.effect.variance > 0.0 && lift.estimate() == -1.0 {
+                return without_events(lift, difference);
+            }
             let (_, baseline) = control_variances(&lift, difference, variances);
             let accurate = baseline.sqrt() <= PRECISE_BASELINE && lift.side() == difference.side();
             if accurate { lift } else { fieller(&lift, difference, variances) }
@@ -33,6 +36,13 @@ pub fn reconcile((relative, absolute): Answer, variances: Variances) -> Answer {
         Err(_) => lift,
     });
     (relative, absolute)
+}
+
+/// A treatment without events has no variance of its own, so its interval is that of the difference.
+fn without_events(lift: Scaled, difference: &Scaled) -> Scaled {
+    let upper = difference.ends().1 / difference.effect.baseline.abs();
+    let belief = lift.belief.map(|belief| Posterior { lower: -1.0, upper, ..belief });
+    Scaled { effect: lift.effect, test: Test { lower: -1.0, upper, ln_p: difference.test.ln_p }, belief }
 }
 
 /// A metric without negative values cannot fall by more than 100%.
@@ -127,6 +137,13 @@ mod tests {
                 assert!((t.abs() - student_upper_quantile(0.025, found.effect.freedom)).abs() < 1e-9, "{t}");
             }
         }
+    }
+
+    #[test]
+    fn a_treatment_without_events_has_an_interval() {
+        let found = lift(Part::mean_of(1_000.0, 100.0, 100.0), Part::mean_of(1_000.0, 0.0, 0.0)).unwrap();
+        assert_eq!(found.test.lower, -1.0);
+        assert!((-0.99..-0.5).contains(&found.test.upper), "{}", found.test.upper);
     }
 
     #[test]

@@ -258,7 +258,8 @@ fn decision(
             "kill"
         }
         Ruling::Better => {
-            let guards = if guards.is_empty() { "" } else { ", and all guardrails pass" };
+            let is_silent = report.hygiene.iter().any(|finding| finding.id == "silent_guardrail");
+            let guards = if guards.is_empty() || is_silent { "" } else { ", and all guardrails pass" };
             let beside = rival.map_or_else(String::new, |rival| {
                 let (arm, apart) = (rival.arm, rival.text(primary.metric));
                 if rival.clearly {

@@ -298,3 +298,72 @@ fn late_events_that_reverse_a_shipped_result_open_one_incident() {
         shop.says(0, "flag set cart --update --default off", "incident show 1");
     });
 }
+
+#[test]
+fn a_proposal_that_the_data_have_turned_against_cannot_be_approved() {
+    with_shop(async |shop| {
+        shop.run(&format!("{CREATE} --policy fixed --min-duration 0s"));
+        shop.run("experiment start test");
+        shop.traffic([100, 200]).await;
+        let mut proposal = Value::Null;
+        for _ in 0..300 {
+            proposal = shop.json("decision list")["decisions"][0].clone();
+            if !proposal.is_null() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        let number = proposal["name"].as_str().expect("a proposal").rsplit('/').next().unwrap();
+        shop.run(&format!("decision approve {number} --dry-run"));
+        shop.report(
+            (100..400).map(|user| json!({"metric": "purchase", "unit": format!("off-{user}")})).collect(),
+        )
+        .await;
+        shop.says(4, "on is worse", &format!("decision approve {number}"));
+        assert_eq!(shop.json("flag get cart")["defaultVariant"], "off");
+    });
+}
+
+#[test]
+fn a_latency_that_users_fail_to_report_does_not_win() {
+    for reporting in [0, 400] {
+        with_shop(async |shop| {
+            shop.run("metric set load --kind mean --direction lower");
+            shop.run(&format!("{} --policy fixed --min-duration 0s", CREATE.replace("purchase", "load")));
+            shop.run("experiment start test");
+            shop.traffic([0, 0]).await;
+            let load = |variant: &str, user: usize, ms: usize| json!({"metric": "load", "unit": format!("{variant}-{user}"), "value": ms + user % 50});
+            let control = (0..1_000).map(|user| load("off", user, 300));
+            shop.report(control.chain((0..reporting).map(|user| load("on", user, 420))).collect()).await;
+            shop.says(0, "Blocked: load adds up each user's values", "experiment analyze test");
+        });
+    }
+}
+
+#[test]
+fn a_silent_guardrail_and_a_longer_window_are_named() {
+    with_shop(async |shop| {
+        shop.run("metric set refund --kind proportion --direction lower --window 20d");
+        shop.run(&format!("{CREATE} --policy fixed --min-duration 0s --guardrail refund"));
+        shop.run("experiment start test");
+        shop.traffic([100, 200]).await;
+        let page = shop.run("experiment analyze test").split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(page.contains("guardrail refund has had no events"), "{page}");
+        assert!(page.contains("result for refund is an early reading"), "{page}");
+        assert!(!page.contains("all guardrails pass"), "{page}");
+    });
+}
+
+#[test]
+fn memory_keeps_the_result_of_a_variant_that_was_turned_off() {
+    with_shop(async |shop| {
+        shop.run(&format!("{CREATE} --policy fixed --min-duration 0s"));
+        shop.run("experiment start test");
+        shop.traffic([200, 100]).await;
+        shop.run("experiment set-allocation test off=100% on=0%");
+        shop.run("experiment stop test");
+        let effect = shop.remembered().await;
+        assert_eq!(effect["verdict"], "kill");
+        assert!((effect["lift"].as_f64().unwrap() + 0.5).abs() < 1e-6, "{effect}");
+    });
+}

@@ -46,6 +46,9 @@ fn interval(relative: &Effect, absolute: &Effect, own_variance: f64, planned: f6
     let [delta, difference] =
         [relative, absolute].map(|own| confidence_sequence(own, planned, ALPHA, Side::Both));
     let (estimate, square) = (relative.estimate, absolute.baseline * absolute.baseline);
+    if relative.variance == 0.0 && absolute.variance > 0.0 && estimate == -1.0 {
+        return Some((-1.0, difference.upper / absolute.baseline.abs()));
+    }
     let control = (absolute.variance - own_variance).max(0.0) / square;
     let covariance = -control * absolute.baseline.signum();
     let derived = (relative.variance - absolute.variance / square + 2.0 * estimate * covariance)

@@ -82,6 +82,16 @@ pub fn next(inputs: &v1::DecisionInputs, assessment: &Assessment) -> Result<Step
     Ok(Step::Decide(Box::new(v1::Decision { variant: name.to_owned(), ..decision })))
 }
 
+/// Why the current data no longer support a proposal to promote the variant. Evidence that only wavers is no reason.
+#[must_use]
+pub fn objection<'a>(inputs: &v1::DecisionInputs, assessment: &'a Assessment, name: &str) -> Option<&'a str> {
+    let own = assessment.arms.iter().find(|own| variant(inputs, own.arm) == name)?;
+    let faded = own.ln_evidence < assessment.ln_threshold / 2.0;
+    let is_beaten = assessment.winner().is_some_and(|winner| winner.arm != own.arm);
+    (faded || is_beaten || own.verdict == Verdict::Blocked || assessment.is_held(own.arm))
+        .then_some(&*own.reason)
+}
+
 /// The arm that would ship if all users were complete, once its verdict is about a confirmation phase away.
 fn early_winner<'a>(
     inputs: &v1::DecisionInputs,
@@ -148,6 +158,9 @@ fn confirm(
     let (agree, disagree) =
         if users >= USERS_MIN { (z >= CONFIRMING_Z, z < 0.0) } else { (false, z <= -CONFIRMING_Z) };
     if ships && (agree || (extended && strong && !disagree)) {
+        if let Some(silent) = crate::quality::silent_guardrail(inputs) {
+            return Ok(Step::Wait(format!("{name} is confirmed, but {}", silent.text)));
+        }
         return promote(inputs, assessment, candidate, Some((users, z)));
     }
     let missing = if ships || !is_pending {

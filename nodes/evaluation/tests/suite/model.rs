@@ -146,6 +146,27 @@ fn model(flag: &v1::Flag, key: &str, asked: &Asked<'_>) -> Answer {
         None => {}
     }
     let Some(allocation) = &flag.allocation else { return default };
+    // Which of `parts` equal parts the user falls into under a salt.
+    let share = |salt: &str, unit: &str, parts: u32| {
+        let text = format!("{salt}{unit}");
+        let hash = naive_hash(&match version {
+            // At most 255 bytes, so that a longer head is two.
+            FractionalVersion::FractionalVersion3 if text.len() > 23 => {
+                [&[0x78, text.len() as u8], text.as_bytes()].concat()
+            }
+            FractionalVersion::FractionalVersion3 => [&[0x60 + text.len() as u8], text.as_bytes()].concat(),
+            _ => text.into_bytes(),
+        });
+        (u128::from(hash) * u128::from(parts) / (1 << 32)) as u32
+    };
+    let bucket = match &unit {
+        Some(unit) if !allocation.salt.is_empty() => {
+            let reserved = allocation.reserved_buckets;
+            let held = Some(share(&allocation.reserved_salt, unit, 10_000)).filter(|at| *at < reserved);
+            held.or_else(|| Some(reserved + share(&allocation.salt, unit, 10_000 - reserved)))
+        }
+        _ => bucket,
+    };
     let serve_arm = |arm: u32, propensity, from_receipt| Answer {
         bucket: if from_receipt { None } else { bucket },
         arm: Some((
@@ -165,20 +186,7 @@ fn model(flag: &v1::Flag, key: &str, asked: &Asked<'_>) -> Answer {
         return serve_arm(receipt.arm.into(), receipt.propensity_basis_points, true);
     }
     if let Some(unit) = &unit {
-        let slot = |text: String| {
-            let text = format!("{text}{unit}");
-            let hash = naive_hash(&match version {
-                // At most 255 bytes, so that a longer head is two.
-                FractionalVersion::FractionalVersion3 if text.len() > 23 => {
-                    [&[0x78, text.len() as u8], text.as_bytes()].concat()
-                }
-                FractionalVersion::FractionalVersion3 => {
-                    [&[0x60 + text.len() as u8], text.as_bytes()].concat()
-                }
-                _ => text.into_bytes(),
-            });
-            (u128::from(hash) * 10_000 / (1 << 32)) as u32
-        };
+        let slot = |text: String| share(&text, unit, 10_000);
         if !allocation.layer.is_empty() {
             let slot = slot(format!("layer:{}:", allocation.layer));
             if !allocation.slots.iter().any(|range| (range.start..range.start + range.length).contains(&slot))

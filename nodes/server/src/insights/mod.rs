@@ -18,6 +18,7 @@ mod segments;
 pub mod status;
 pub(crate) mod traffic;
 mod verdicts;
+mod windows;
 
 use std::sync::Arc;
 
@@ -145,6 +146,7 @@ pub struct Material {
     moved_users: u64,
     /// The cluster has newer verdict rules than the experiment.
     predates_level: bool,
+    windows: Vec<windows::Window>,
 }
 
 impl Material {
@@ -160,6 +162,7 @@ impl Material {
             phases: state.earlier_phases(view.experiment.number),
             moved_users: state.moved_users(view.experiment.number),
             predates_level: state.rules_version() >= 3 && view.experiment.rules_version < 3,
+            windows: windows::of(state, environment, &view),
             view,
         })
     }
@@ -200,15 +203,9 @@ impl Material {
     fn findings(&self) -> Vec<Finding> {
         let mut findings = self.look.findings(&self.view);
         findings.extend(phases::moved(&self.view, self.moved_users));
-        if self.predates_level && self.view.experiment.state() == experiment::State::Running {
-            let text = "it started below feature level 5, so its verdict counts users who have not had time to convert \
-                        and can favor a variant that only converts sooner; wait for the metric's window before you ship";
-            findings.push(Finding {
-                id: "incomplete_windows",
-                text: text.to_owned(),
-                blocks: false,
-                arm: None,
-            });
+        findings.extend(windows::incomplete(&self.view, &self.windows));
+        if self.predates_level {
+            findings.extend(windows::older_rules(&self.view, &self.windows, self.log_time_ms));
         }
         findings
     }

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
+use featureops_decision::policy::promotion;
+use featureops_decision::verdict;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{
     ApproveDecisionRequest, Decision, GetDecisionRequest, ListDecisionsRequest, ListDecisionsResponse,
     RejectDecisionRequest, ReplayDecisionRequest, ReplayDecisionResponse, RevertDecisionRequest, decision,
+    experiment,
 };
-use featureops_proto::{Collection, Name, environment_of, id_of};
+use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_state::State;
 use tonic::{Request, Response, Status};
 
@@ -39,13 +42,40 @@ impl Decisions {
         found.ok_or_else(|| refusal::not_found("name", text))
     }
 
+    /// A proposal can wait for days, and the data can turn against it meanwhile.
+    fn check_promotion(&self, proposal: &Decision) -> Result<(), Status> {
+        let is_promotion =
+            proposal.action() == decision::Action::Promote && proposal.policy == promotion::POLICY;
+        if !is_promotion || proposal.status() != decision::Status::Proposed {
+            return Ok(());
+        }
+        let Ok(name) = Name::parse(&proposal.experiment, Collection::Experiments) else { return Ok(()) };
+        let view = self.0.replica.read(|state| state.experiment_view(name.environment, name.id));
+        let Some(view) = view.filter(|view| view.experiment.state() == experiment::State::Running) else {
+            return Ok(());
+        };
+        let assessment =
+            verdict::assess(&view.inputs).map_err(|error| refusal::not_now(error.to_string()))?;
+        promotion::objection(&view.inputs, &assessment, &proposal.variant).map_or(Ok(()), |reason| {
+            let message = format!(
+                "the result has changed since this was proposed. {reason} Reject the proposal, or ship anyway with \
+                 'featureops experiment stop {} --ship {}'",
+                name.id, proposal.variant
+            );
+            Err(refusal::coded(ErrorCode::StaleDecision, message))
+        })
+    }
+
     async fn resolve(
         &self,
         from: &Sent,
         resolution: Resolution,
         (decision, note, request_id, validate_only): (String, String, String, bool),
     ) -> Result<Response<Decision>, Status> {
-        self.find(&decision)?;
+        let found = self.find(&decision)?;
+        if resolution == Resolution::Approve {
+            self.check_promotion(&found)?;
+        }
         let command = entry::Command::ResolveDecision(log::ResolveDecision {
             name: decision.clone(),
             resolution: resolution.into(),

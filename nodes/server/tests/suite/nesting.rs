@@ -285,6 +285,9 @@ async fn no_depth_in_any_write_stops_the_node() {
             let created = client.call_json("SetFlag", json!({ "flag": flag(&environment, &id) })).await;
             created.unwrap_or_else(|status| panic!("before {field} at depth {depth}: {status}"));
             let request = valid_request(method, &environment, &id);
+            if method.name() == "UpdateExperiment" {
+                client.call_json("CreateExperiment", request.clone()).await.unwrap();
+            }
             let mut request = DynamicMessage::deserialize(method.input(), request).unwrap();
             if depth == 0 {
                 client.call(method, &request).await.unwrap_or_else(|status| panic!("{field}: {status}"));

@@ -46,7 +46,10 @@ async fn the_final_summary_keeps_effects_verdict_and_segments_across_a_restart()
     revenue.metric.as_mut().unwrap().set_late_rule(LateRule::CountUntilEnd);
     world.metrics().set_metric(revenue).await.unwrap();
     let (dimensions, policy) = (vec!["os".into()], Policy::Fixed.into());
-    world.create(Experiment { dimensions, policy, ..experiment("button", "checkout") }).await;
+    let min_duration_seconds = Some(0);
+    world
+        .create(Experiment { dimensions, policy, min_duration_seconds, ..experiment("button", "checkout") })
+        .await;
     world.start_experiment("button").await;
     report_traffic(&world).await;
     let button = named("experiments", "button");
