@@ -169,7 +169,8 @@ fn append(fold: &mut Fold, before: &[Command], command: Command, restamps: bool)
                 name: EXPERIMENT.to_owned(),
                 weights_basis_points: vec![5_000, 5_000],
                 etag: String::new(),
-                ..Default::default()
+                // A new phase would leave the owner without data for a second decision.
+                new_users_only: true,
             }))
             .unwrap(),
         Command::Trip => fold

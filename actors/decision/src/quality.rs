@@ -213,7 +213,7 @@ fn per_event(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Fi
 }
 
 /// A guardrail without any event cannot tell a harmless variant from events that are never sent.
-pub(crate) fn silent_guardrail(inputs: &v1::DecisionInputs) -> Option<Finding> {
+fn silent_guardrail(inputs: &v1::DecisionInputs) -> Option<Finding> {
     let has_events = |metric: &v1::MetricInput| totals(inputs, metric).iter().any(|own| own.events > 0.0);
     let is_silent = |metric: &&v1::MetricInput| {
         let denominator = v1::MetricInput { slot: metric.denominator_slot, ..(*metric).clone() };
@@ -224,8 +224,8 @@ pub(crate) fn silent_guardrail(inputs: &v1::DecisionInputs) -> Option<Finding> {
     let silent =
         guardrails.find(is_silent).filter(|_| metric_of(inputs, v1::Role::Primary).is_ok_and(has_events))?;
     let text = format!(
-        "the guardrail {} has had no events on any variant, so it cannot show harm, and nothing ships automatically. Check \
-         that its events are sent; if none are expected, ship with 'featureops experiment stop --ship'",
+        "the guardrail {} has had no events on any variant, so it cannot show harm; check that its events \
+         are sent",
         silent.metric
     );
     Some(finding("silent_guardrail", false, text))

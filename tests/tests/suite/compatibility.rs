@@ -16,6 +16,18 @@ use serde_json::Value;
 /// Fields that describe the running node or the present time, not stored data.
 const TRANSIENT: &[&str] = &["logTime", "position", "bytes", "rows", "ownerEpoch"];
 
+/// Derived results that the releases got wrong, as (command, field). A status had its own interval, which differed from
+/// the analysis, and memory counted an undecided experiment as a win. Both are checked against the right values instead.
+const CORRECTED: &[(&str, &str)] = &[
+    ("experiment status", ".contrasts[].lower:"),
+    ("experiment status", ".contrasts[].upper:"),
+    ("experiment status", ".contrasts[].standardError:"),
+    ("memory search", ".shrunken."),
+    ("memory stats", ".improvement."),
+    ("memory stats", ".successRate."),
+    ("memory stats", ".wins:"),
+];
+
 struct Release {
     commit: &'static str,
     /// Checks that only this release's fixture allows.
@@ -59,7 +71,15 @@ impl Release {
             // This step of `segment test` is display text, not stored data, and has been reworded.
             let answer = answer.replace("in it: the unit is on its list", "member: the unit is on the list");
             changed.extend(differences(command, &serde_json::from_str(&answer).unwrap(), &now));
+            if let Some(id) = command.strip_prefix("experiment status ") {
+                assert_one_interval(&now, line, id);
+            } else if command == "memory stats" {
+                assert_eq!(now["overall"]["wins"], 2, "{now}");
+            }
         }
+        changed.retain(|own| {
+            !CORRECTED.iter().any(|(command, field)| own.starts_with(command) && own.contains(field))
+        });
         assert!(changed.is_empty(), "{stage}: {changed:#?}");
     }
 
@@ -99,6 +119,18 @@ impl Release {
         line.ends(0, &["segment", "get", "added"]);
         line.ends(0, &["flag", "set", "banner", "--update", "--default", "on"]);
         assert_eq!(line.json(0, &["flag", "get", "banner"])["defaultVariant"], "on");
+    }
+}
+
+fn assert_one_interval(status: &Value, line: Line<'_>, id: &str) {
+    for contrast in status["contrasts"].as_array().into_iter().flatten() {
+        let analysis = line.json(0, &["experiment", "analyze", id]);
+        let is_same =
+            |own: &&Value| own["metric"] == contrast["metric"] && own["variant"] == contrast["variant"];
+        let result = analysis["results"].as_array().unwrap().iter().find(is_same).unwrap();
+        for field in ["lower", "upper", "standardError"] {
+            assert_eq!(contrast[field], result["absolute"][field], "{id}: {field}");
+        }
     }
 }
 

@@ -158,9 +158,6 @@ fn confirm(
     let (agree, disagree) =
         if users >= USERS_MIN { (z >= CONFIRMING_Z, z < 0.0) } else { (false, z <= -CONFIRMING_Z) };
     if ships && (agree || (extended && strong && !disagree)) {
-        if let Some(silent) = crate::quality::silent_guardrail(inputs) {
-            return Ok(Step::Wait(format!("{name} is confirmed, but {}", silent.text)));
-        }
         return promote(inputs, assessment, candidate, Some((users, z)));
     }
     let missing = if ships || !is_pending {

@@ -132,7 +132,8 @@ fn a_winner_ships_when_hardly_any_user_is_new() {
         Trial::new(0, Setup { policy: Policy::Fixed, audience: closed_audience(), ..Setup::default() });
     // No errors: with this seed they differ by three standard errors by chance, which holds the promotion.
     trial.run_until(12, [converts(0.005), converts(0.1)].map(|arm| Behavior { error_rate: 0.0, ..arm }));
-    assert_eq!((trial.experiment().shipped_variant.as_str(), trial.hour), ("on", 9 * 24));
+    // The first cohort completes its window an hour after day 7, which delays the confirmation by one look.
+    assert_eq!((trial.experiment().shipped_variant.as_str(), trial.hour), ("on", 9 * 24 + 3));
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn a_failed_fit_keeps_the_allocation_and_says_why() {
         definition(BanditSettings { attributes: vec!["plan".to_owned()], ..settings(Algorithm::Linucb) }),
     );
     let before = site.weights();
-    assert!(site.status().notes[0].contains("waiting for events"));
+    assert!(site.status().notes[0].contains("waiting for more events"));
     site.run(1, by_device);
     assert_eq!(site.weights(), before);
     assert!(site.status().notes[0].contains("plan is missing for 100%"), "{:?}", site.status());
