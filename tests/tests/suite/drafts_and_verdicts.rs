@@ -331,7 +331,7 @@ fn a_latency_that_users_fail_to_report_does_not_win() {
             shop.run("metric set load --kind mean --direction lower");
             shop.run(&format!("{} --policy fixed --min-duration 0s", CREATE.replace("purchase", "load")));
             shop.run("experiment start test");
-            shop.traffic([0, 0]).await;
+            shop.traffic([1, 1]).await;
             let load = |variant: &str, user: usize, ms: usize| json!({"metric": "load", "unit": format!("{variant}-{user}"), "value": ms + user % 50});
             let control = (0..1_000).map(|user| load("off", user, 300));
             shop.report(control.chain((0..reporting).map(|user| load("on", user, 420))).collect()).await;
