@@ -141,7 +141,13 @@ mod tests {
 
     #[test]
     fn a_treatment_without_events_has_an_interval() {
-        let found = lift(Part::mean_of(1_000.0, 100.0, 100.0), Part::mean_of(1_000.0, 0.0, 0.0)).unwrap();
+        let (control, treatment) = (Part::mean_of(1_000.0, 100.0, 100.0), Part::mean_of(1_000.0, 0.0, 0.0));
+        let (relative, absolute) = answer(Method::Fixed, control, treatment);
+        // A live experiment's lift has no variance in this case.
+        let mut relative = relative.unwrap();
+        relative.effect.variance = 0.0;
+        let variances = Variances { treatment: 0.0, baseline: None };
+        let found = reconcile((Ok(relative), absolute), variances).0.unwrap();
         assert_eq!(found.test.lower, -1.0);
         assert!((-0.99..-0.5).contains(&found.test.upper), "{}", found.test.upper);
     }
