@@ -71,7 +71,9 @@ fn findings(trial: &Trial) -> Vec<(&'static str, bool)> {
         edits: hygiene::Edits::default(),
         proposed_ms: None,
     });
-    found.iter().map(|finding| (finding.id, finding.blocks)).collect()
+    // These trials send no events for their error guardrail.
+    let others = found.iter().filter(|finding| finding.id != "silent_guardrail");
+    others.map(|finding| (finding.id, finding.blocks)).collect()
 }
 
 fn stamped(fact: log::OutcomeFact, ms: i64) -> log::OutcomeFact {
