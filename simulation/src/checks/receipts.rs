@@ -19,7 +19,15 @@ pub fn flips(_: &Plan, seen: &Seen) -> Finding {
         let ends = |change: &str| {
             matches!(
                 change,
-                "start" | "stop" | "trip" | "resume" | "archive" | "revert" | "shrink layer share"
+                "start"
+                    | "stop"
+                    | "trip"
+                    | "resume"
+                    | "archive"
+                    | "revert"
+                    | "shrink layer share"
+                    | "set allocation"
+                    | "revert decision"
             )
         };
         let kept = changes.first_key_value().is_some_and(|(oldest, _)| *oldest <= from.saturating_add(1));
