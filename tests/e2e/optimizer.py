@@ -112,13 +112,9 @@ class Experiment:
                 if self.rng.random() < rate
             ]
         self.batches += 1
-        command = f"outcome send --file - --format csv --producer {self.key}-{self.batches}"
-        try:
-            self.cluster.run(command, "\n".join(rows), attempts=10)
-        except RuntimeError as error:
-            # Follow-up ends at a trip or a promotion, so the last batch may count for nothing.
-            if "NOT_RUNNING" not in str(error) or self.state() == "RUNNING":
-                raise
+        self.cluster.run(
+            f"outcome send --file - --format csv --producer {self.key}-{self.batches}", "\n".join(rows), attempts=10
+        )
 
     def state(self) -> str:
         return str(self.cluster.read(f"experiment get {self.key}")["state"])

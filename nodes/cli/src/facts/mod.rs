@@ -176,7 +176,9 @@ async fn send<T: Message + Default>(
     let mut summary = Summary::default();
     sender::send(session, batches, count as u64, &mut summary).await?;
     session.show_value(&summary.json(), |page| summary.describe(page))?;
-    if summary.refused() > 0 {
+    // Outcomes keep arriving after a trip or a stop. They are reported, but the sender has nothing to correct.
+    let after_the_end = summary.verdicts.get("NOT_RUNNING").filter(|_| kind == "outcomes");
+    if summary.refused() > after_the_end.copied().unwrap_or(0) {
         return Err(Failure::new(
             Exit::Refused,
             format!("{} of {count} events were not counted", summary.refused()),
