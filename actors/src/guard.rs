@@ -1,17 +1,17 @@
-//! Owners of guarded flags: one actor per flag under a supervisor. Their evidence is in the log, so a restart loses nothing.
+//! The guardrails of flags: one task per flag, under that flag's actor. Their evidence is in the log, so a restart loses nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::marker::PhantomData;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use ractor::SpawnErr;
 
-/// How often owners are started and stopped. It is also the least time between restarts of a crashing owner.
+pub use crate::supervisor::{FlagKey, Handle};
+use crate::supervisor::{Restarts, Supervisor, Task, TaskSet, sleep};
+
+/// How often tasks are started and stopped.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Environment and key.
-pub type FlagKey = (String, String);
+const CHECK_DEADLINE: Duration = Duration::from_secs(30);
 
 /// What the owners do. The node implements it.
 pub trait Watch: Send + Sync + 'static {
@@ -25,95 +25,34 @@ pub trait Watch: Send + Sync + 'static {
     fn check(&self, flag: &FlagKey, cache: &mut Self::Cache) -> impl Future<Output = Duration> + Send;
 }
 
-/// The running supervisor. Dropping it stops all owners.
-pub struct Handle(ActorRef<()>);
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.0.kill();
-    }
+/// The task that keeps one guardrail task running for each of `watch`'s flags.
+pub fn task<W: Watch>(supervisor: &Supervisor, watch: W) -> Task {
+    let shared = (Arc::new(watch), Arc::new(TaskSet::new(supervisor)));
+    Task::with("guardrail placement", &shared, |(watch, tasks)| async move {
+        loop {
+            tasks.reconcile(watch.flags(), |flag| checks(&watch, flag));
+            sleep(RECONCILE_INTERVAL).await;
+        }
+    })
 }
 
-/// Starts the supervisor of a node's guarded flags.
+fn checks<W: Watch>(watch: &Arc<W>, flag: &FlagKey) -> Task {
+    let task = Task::with("guardrails", &(Arc::clone(watch), flag.clone()), |(watch, flag)| async move {
+        let mut cache = W::Cache::default();
+        loop {
+            sleep(watch.check(&flag, &mut cache).await).await;
+        }
+    });
+    task.of_flag(flag.clone()).deadline(CHECK_DEADLINE)
+}
+
+/// Runs [`task`] under a supervisor of its own.
 ///
 /// # Errors
-/// It could not be spawned.
+/// The supervisor could not be spawned.
 pub async fn start<W: Watch>(watch: W) -> Result<Handle, SpawnErr> {
-    Ok(Handle(Actor::spawn(None, Supervisor(PhantomData), Arc::new(watch)).await?.0))
-}
-
-struct Owner<W>(Arc<W>, FlagKey);
-
-impl<W: Watch> Actor for Owner<W> {
-    type Msg = ();
-    type State = W::Cache;
-    type Arguments = ();
-
-    async fn pre_start(&self, myself: ActorRef<()>, (): ()) -> Result<W::Cache, ActorProcessingErr> {
-        myself.cast(())?;
-        Ok(W::Cache::default())
-    }
-
-    async fn handle(
-        &self,
-        myself: ActorRef<()>,
-        (): (),
-        cache: &mut W::Cache,
-    ) -> Result<(), ActorProcessingErr> {
-        let pause = self.0.check(&self.1, cache).await;
-        drop(myself.send_after(pause, || ()));
-        Ok(())
-    }
-}
-
-struct Supervisor<W>(PhantomData<W>);
-
-impl<W: Watch> Actor for Supervisor<W> {
-    type Msg = ();
-    type State = (Arc<W>, BTreeMap<FlagKey, Handle>);
-    type Arguments = Arc<W>;
-
-    async fn pre_start(
-        &self,
-        myself: ActorRef<()>,
-        watch: Arc<W>,
-    ) -> Result<Self::State, ActorProcessingErr> {
-        myself.cast(())?;
-        Ok((watch, BTreeMap::new()))
-    }
-
-    async fn handle(
-        &self,
-        myself: ActorRef<()>,
-        (): (),
-        (watch, owners): &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        let mut wanted = watch.flags();
-        owners.retain(|flag, _| wanted.remove(flag));
-        for flag in wanted {
-            match Actor::spawn_linked(None, Owner(Arc::clone(watch), flag.clone()), (), myself.get_cell())
-                .await
-            {
-                Ok((owner, _)) => drop(owners.insert(flag, Handle(owner))),
-                Err(error) => tracing::warn!(flag = flag.1, %error, "a guarded flag's owner did not start"),
-            }
-        }
-        drop(myself.send_after(RECONCILE_INTERVAL, || ()));
-        Ok(())
-    }
-
-    async fn handle_supervisor_evt(
-        &self,
-        _myself: ActorRef<()>,
-        event: SupervisionEvent,
-        (_, owners): &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        if let SupervisionEvent::ActorFailed(cell, error) = event {
-            tracing::warn!(%error, "a guarded flag's owner crashed; restarting it");
-            owners.retain(|_, owner| owner.0.get_id() != cell.get_id());
-        }
-        Ok(())
-    }
+    let supervisor = Supervisor::start(Restarts::default()).await?;
+    Ok(supervisor.spawn(task(&supervisor, watch)))
 }
 
 #[cfg(test)]

@@ -1,21 +1,23 @@
-//! Learner actors: each polls for training work and runs it under a deadline, apart from the owners.
+//! Learners: each polls for training work and runs it under a deadline, apart from the owners.
 //!
 //! A learner keeps nothing that the log does not hold, so its supervisor simply restarts it after a crash.
 
-use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ractor::{Actor, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use ractor::SpawnErr;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::ports::Compute;
+pub use crate::supervisor::Handle;
+use crate::supervisor::{Restarts, Supervisor, Task, idle, sleep};
 
 /// How long one training run may take.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const RESTART_DELAY: Duration = Duration::from_secs(5);
+/// Claiming and recording a run can queue behind reports or call a language model.
+const HANG_DEADLINE: Duration = Duration::from_secs(300);
 
 /// CPU-bound training. Its argument returns true once nobody waits for the result.
 pub type Fit<T> = Box<dyn FnOnce(&dyn Fn() -> bool) -> T + Send>;
@@ -48,23 +50,27 @@ pub trait Subject: Send + Sync + 'static {
     ) -> impl Future<Output = ()> + Send;
 }
 
-/// A running learner. Dropping it stops the actors and cancels their training.
-pub struct Handle(ActorRef<()>);
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.0.kill();
-    }
+/// The task of a learner that runs at most one piece of work on `compute` at a time.
+pub fn task<S: Subject>(kind: &'static str, subject: S, compute: Arc<dyn Compute>) -> Task {
+    let shared = Arc::new(Shared { subject, compute, slot: Arc::new(Semaphore::new(1)) });
+    let task = Task::with(kind, &shared, |shared| async move {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if let Some((claim, fit)) = shared.subject.claim().await {
+                let result = idle(shared.train(fit)).await;
+                shared.subject.finish(claim, result).await;
+            }
+        }
+    });
+    task.deadline(HANG_DEADLINE)
 }
 
-/// Starts a supervised learner that runs at most one piece of work on `compute` at a time.
+/// Runs [`task`] under a supervisor of its own. Dropping the handle cancels its training.
 ///
 /// # Errors
 /// The supervisor could not be spawned.
 pub async fn start<S: Subject>(subject: S, compute: Arc<dyn Compute>) -> Result<Handle, SpawnErr> {
-    let shared = Arc::new(Shared { subject, compute, slot: Arc::new(Semaphore::new(1)) });
-    let (supervisor, _) = Actor::spawn(None, Supervisor(PhantomData), shared).await?;
-    Ok(Handle(supervisor))
+    Ok(Supervisor::start(Restarts::default()).await?.spawn(task("learner", subject, compute)))
 }
 
 struct Shared<S> {
@@ -86,77 +92,6 @@ impl<S: Subject> Shared<S> {
         }));
         tokio::time::timeout(DEADLINE, work).await.map_err(|_| Failure::Deadline)?;
         receiver.try_recv().map_err(|_| Failure::Crashed)
-    }
-}
-
-struct Learner<S>(PhantomData<S>);
-
-impl<S: Subject> Actor for Learner<S> {
-    type Msg = ();
-    type State = Arc<Shared<S>>;
-    type Arguments = Arc<Shared<S>>;
-
-    async fn pre_start(
-        &self,
-        myself: ActorRef<()>,
-        shared: Self::Arguments,
-    ) -> Result<Self::State, ActorProcessingErr> {
-        drop(myself.send_after(POLL_INTERVAL, || ()));
-        Ok(shared)
-    }
-
-    async fn handle(
-        &self,
-        myself: ActorRef<()>,
-        (): (),
-        shared: &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        if let Some((claim, fit)) = shared.subject.claim().await {
-            let result = shared.train(fit).await;
-            shared.subject.finish(claim, result).await;
-        }
-        drop(myself.send_after(POLL_INTERVAL, || ()));
-        Ok(())
-    }
-}
-
-struct Supervisor<S>(PhantomData<S>);
-
-impl<S: Subject> Actor for Supervisor<S> {
-    type Msg = ();
-    type State = Arc<Shared<S>>;
-    type Arguments = Arc<Shared<S>>;
-
-    async fn pre_start(
-        &self,
-        myself: ActorRef<()>,
-        shared: Self::Arguments,
-    ) -> Result<Self::State, ActorProcessingErr> {
-        myself.cast(())?;
-        Ok(shared)
-    }
-
-    async fn handle(
-        &self,
-        myself: ActorRef<()>,
-        (): (),
-        shared: &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        Actor::spawn_linked(None, Learner(PhantomData), Arc::clone(shared), myself.get_cell()).await?;
-        Ok(())
-    }
-
-    async fn handle_supervisor_evt(
-        &self,
-        myself: ActorRef<()>,
-        event: SupervisionEvent,
-        _shared: &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        if let SupervisionEvent::ActorFailed(_, error) = event {
-            tracing::warn!(%error, "learner crashed; restarting it");
-            drop(myself.send_after(RESTART_DELAY, || ()));
-        }
-        Ok(())
     }
 }
 

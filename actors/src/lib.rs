@@ -1,15 +1,6 @@
-//! The shells: one actor per running experiment, supervised, around a pure mind.
+//! The supervisor of a node's background work, and the tasks that it runs for each flag.
 //!
-//! ```text
-//!                          node (applier, publisher)
-//!                assign / end / frozen |        ^ submit, owner_view
-//!                                      v        |
-//!   Owners = Directory (bounded) --> Supervisor --> Owner, Owner, Owner ...  (ractor)
-//!                                                     '--> mind (featureops-decision, pure)
-//! ```
-//!
-//! Truth lives in the log; an owner holds only the right to propose. So every actor here may stop or crash at any moment, and
-//! nothing is lost but time. See README.md for what is deliberately absent.
+//! The log holds all state; a task holds only the right to propose. Any task may therefore crash at any moment, and only time is lost.
 
 #![forbid(unsafe_code)]
 
@@ -22,21 +13,16 @@ pub mod ports;
 pub mod supervisor;
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use ractor::{Actor, ActorRef};
 
 use directory::{Directory, Full, Notice, OwnerHealth};
 use ports::Ports;
-use supervisor::{Restarts, Supervisor, SupervisorArguments, SupervisorMessage};
-
-/// How long stopping may take: every owner gets five seconds, all at once.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+use supervisor::{FlagKey, Restarts, Supervisor};
 
 /// All owners of one node. A clone is the same owners.
 #[derive(Clone)]
 pub struct Owners {
     directory: Arc<Directory>,
+    supervisor: Supervisor,
 }
 
 /// The supervisor did not start.
@@ -57,13 +43,32 @@ impl Owners {
     /// # Errors
     /// Its actor could not be spawned.
     pub async fn start(ports: Ports, restarts: Restarts) -> Result<Self, NotStarted> {
-        let directory = Arc::new(Directory::default());
-        let arguments = SupervisorArguments { directory: Arc::clone(&directory), ports, restarts };
-        let (supervisor, _) = Supervisor::spawn(None, Supervisor, arguments)
-            .await
-            .map_err(|error| NotStarted(error.to_string()))?;
-        directory.attach(supervisor);
-        Ok(Self { directory })
+        let supervisor = Supervisor::start(restarts).await.map_err(|error| NotStarted(error.to_string()))?;
+        Ok(Self::under(supervisor, ports))
+    }
+
+    /// Owners that run under an existing supervisor.
+    #[must_use]
+    pub fn under(supervisor: Supervisor, ports: Ports) -> Self {
+        Self { directory: Arc::new(Directory::new(supervisor.clone(), ports)), supervisor }
+    }
+
+    #[must_use]
+    pub const fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
+    }
+
+    /// As [`Self::assigned`], under the actor of the experiment's flag. `flag` is called only for a new assignment.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn assigned_under(
+        &self,
+        experiment: u32,
+        epoch: u64,
+        flag: &dyn Fn() -> Option<FlagKey>,
+    ) -> Result<(), Full> {
+        self.directory.assign_under(experiment, epoch, flag)
     }
 
     /// The assignment was applied here: this node proposes for the experiment under `epoch`.
@@ -102,17 +107,8 @@ impl Owners {
         self.directory.casts()
     }
 
-    /// Stops every owner and waits for them: afterwards nothing here proposes.
+    /// Stops the supervisor and waits for its tasks: afterwards nothing here proposes.
     pub async fn stop(&self) {
-        let Some(supervisor) = self.directory.detach() else { return };
-        stop(&supervisor).await;
-    }
-}
-
-async fn stop(supervisor: &ActorRef<SupervisorMessage>) {
-    let reason = Some("node stops".to_owned());
-    if supervisor.stop_and_wait(reason, Some(STOP_TIMEOUT)).await.is_err() {
-        tracing::warn!("experiment actors did not stop in time: killed");
-        supervisor.kill();
+        self.supervisor.stop().await;
     }
 }

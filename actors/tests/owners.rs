@@ -169,7 +169,7 @@ async fn a_mind_that_panics_is_started_again_from_the_view_and_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn past_the_intensity_bound_an_owner_is_held_until_it_is_assigned_anew() {
+async fn after_too_many_crashes_an_owner_is_suspended_and_a_new_epoch_starts_it() {
     let table = Table::with(1..=2);
     let minds = SimpleMinds::default();
     minds.0.store(5, Ordering::SeqCst);

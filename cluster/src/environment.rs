@@ -63,6 +63,11 @@ pub trait Compute: Send + Sync + 'static {
     fn train(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
         self.run(work)
     }
+
+    /// Wraps one run of a supervised background task. The simulator makes it panic or hang.
+    fn background(&self, _kind: &'static str, run: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        run
+    }
 }
 
 /// One byte stream between two peers.
