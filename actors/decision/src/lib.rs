@@ -21,6 +21,7 @@ pub mod chance;
 pub mod confidence;
 pub mod contrast;
 pub mod covariates;
+pub mod distinct;
 pub mod draft;
 pub mod error;
 pub mod follow_up;

@@ -323,8 +323,10 @@ impl Owner {
         if just_proposed && evidence.policy().needs_fit(&evidence) {
             return Err(Wait::Quiet);
         }
+        let trainer = self.trainer.as_ref().filter(|_| evidence.fits_now());
+        let fitted = trainer.map(|trainer| trainer.poll(&view.inputs).ok_or(Wait::Quiet)).transpose()?;
         // The status gives the reason for a hold.
-        evidence.decide(|| evidence.fit(self.trainer.as_deref())).ok().flatten().ok_or(Wait::Quiet)
+        evidence.decide(|| fitted.unwrap_or_else(|| evidence.fit(None))).ok().flatten().ok_or(Wait::Quiet)
     }
 
     /// A trip as the level of protection allows; `None` when nothing is to be submitted.

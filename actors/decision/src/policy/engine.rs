@@ -62,6 +62,29 @@ pub trait Trainer: Debug + Send + Sync {
     /// # Errors
     /// Why no model could be fitted.
     fn fit(&self, inputs: &v1::DecisionInputs) -> Result<v1::PolicyState, String>;
+
+    /// The state to commit, as [`fitted_state`] makes it. A trainer that works in the background returns `None` until it has one.
+    fn poll(&self, inputs: &v1::DecisionInputs) -> Option<v1::PolicyState> {
+        Some(fitted_state(inputs, self.fit(inputs)))
+    }
+}
+
+/// The state after a fit on `inputs`. A failure is part of the state, so that every node can report it.
+#[must_use]
+pub fn fitted_state(inputs: &v1::DecisionInputs, result: Result<v1::PolicyState, String>) -> v1::PolicyState {
+    let state = match result {
+        Ok(state) => v1::PolicyState { fit_error: String::new(), ..state },
+        Err(fit_error) => v1::PolicyState {
+            fit_error,
+            ..configuration(inputs).map(|(_, state)| state.clone()).unwrap_or_default()
+        },
+    };
+    v1::PolicyState {
+        fit_ms: inputs.log_time_ms,
+        fit_users: inputs.exposed_units,
+        fit_digest: inputs.digest,
+        ..state
+    }
 }
 
 /// What a policy may look at.
@@ -166,20 +189,20 @@ impl<'a> Evidence<'a> {
             && inputs.log_time_ms.saturating_sub(state.fit_ms) >= if grown { REFIT_MIN_MS } else { idle_ms }
     }
 
-    /// Runs the trainer. A failure is part of the state, so that every node can report it.
+    /// Runs the trainer.
     #[must_use]
     pub fn fit(&self, trainer: Option<&dyn Trainer>) -> v1::PolicyState {
-        let fitted = trainer.ok_or_else(|| "no trainer is configured".to_owned());
-        let state = match fitted.and_then(|trainer| trainer.fit(self.inputs)) {
-            Ok(state) => v1::PolicyState { fit_error: String::new(), ..state },
-            Err(fit_error) => v1::PolicyState { fit_error, ..self.state.clone() },
-        };
-        v1::PolicyState {
-            fit_ms: self.inputs.log_time_ms,
-            fit_users: self.inputs.exposed_units,
-            fit_digest: self.inputs.digest,
-            ..state
-        }
+        let trainer = trainer.ok_or_else(|| "no trainer is configured".to_owned());
+        fitted_state(self.inputs, trainer.and_then(|trainer| trainer.fit(self.inputs)))
+    }
+
+    fn must_wait(&self) -> bool {
+        self.inputs.strata.is_empty() || bandit::must_wait(self.inputs)
+    }
+
+    /// Whether [`Self::decide`] would ask for a fit.
+    pub(crate) fn fits_now(&self) -> bool {
+        !self.must_wait() && self.policy().needs_fit(self)
     }
 
     /// The reallocation to make now, if any. `fit` is called if the policy needs a new model.
@@ -187,7 +210,7 @@ impl<'a> Evidence<'a> {
     /// # Errors
     /// Why the current allocation stays.
     pub fn decide(&self, fit: impl FnOnce() -> v1::PolicyState) -> Result<Option<v1::Decision>, Hold> {
-        if self.inputs.strata.is_empty() || bandit::must_wait(self.inputs) {
+        if self.must_wait() {
             return Ok(None);
         }
         let fitted = self.policy().needs_fit(self).then(fit);
