@@ -31,7 +31,7 @@ const OVERWHELMING_Z: f64 = 7.0;
 #[derive(Debug, Clone, Default)]
 pub struct Verdict {
     action: Option<Action>,
-    catastrophic: bool,
+    pub(crate) catastrophic: bool,
     /// Strongest first.
     pub findings: Vec<GuardReading>,
     pub breach_probability: Option<f64>,
