@@ -1,7 +1,11 @@
 //! What to do with each arm, in sentences that carry their numbers. The first metric is the primary one; the criteria are
 //! `featureops_decision`'s (`analysis/ruling.rs`).
 
+mod automatic;
+
+pub use automatic::Automatic;
 use featureops_decision::analysis::ruling::{Evidence, Guarded, Ruling, believed, rule};
+use featureops_decision::verdict::ArmVerdict;
 use serde_json::{Value, json};
 
 use super::Method;
@@ -44,6 +48,16 @@ impl Verdict {
     }
 }
 
+/// A decision and the sentences that state it.
+struct Headline {
+    decision: &'static str,
+    sentences: Vec<Sentence>,
+    /// These follow the sentences on each metric.
+    notes: Vec<Sentence>,
+    /// The sentences come from this report's test.
+    is_tested: bool,
+}
+
 /// Units that no comparison has.
 const UNITS_EVER: f64 = 1e9;
 
@@ -72,6 +86,14 @@ fn found((shown, scaled): &(Effect, &Scaled), report: &Report<'_>) -> String {
 /// A verdict for every arm but control.
 #[must_use]
 pub fn decide(report: &Report<'_>, tester: &Tester) -> Vec<Verdict> {
+    decide_with(report, tester, None)
+}
+
+pub(crate) fn decide_with(
+    report: &Report<'_>,
+    tester: &Tester,
+    automatic: Option<Automatic<'_>>,
+) -> Vec<Verdict> {
     let mut all: Vec<(&str, Vec<&Line<'_>>)> = Vec::new();
     for (arm, _) in report.arms.iter().skip(1) {
         let own = report.lines.iter().filter(|line| line.segment.is_none() && line.arm == *arm);
@@ -83,7 +105,11 @@ pub fn decide(report: &Report<'_>, tester: &Tester) -> Vec<Verdict> {
         .filter(|(primary, lines)| ruling(report, primary, &guards(lines), None) == Ruling::Better)
         .map(|(primary, _)| primary)
         .collect();
-    all.iter().map(|(arm, lines)| verdict(report, arm, lines, &shipped, tester)).collect()
+    let own = |index: usize| automatic.and_then(|automatic| Some((automatic, automatic.of_arm(index)?)));
+    (1..)
+        .zip(&all)
+        .map(|(index, (arm, lines))| verdict(report, arm, lines, &shipped, tester, own(index)))
+        .collect()
 }
 
 fn guards<'a, 'b>(lines: &[&'b Line<'a>]) -> Vec<&'b Line<'a>> {
@@ -124,17 +150,31 @@ fn verdict(
     lines: &[&Line<'_>],
     shipped: &[&Line<'_>],
     tester: &Tester,
+    automatic: Option<(Automatic<'_>, &ArmVerdict)>,
 ) -> Verdict {
+    let sentence = |text: String, statistics: &[&str]| Sentence {
+        text,
+        statistics: statistics.iter().map(|id| (*id).to_owned()).collect(),
+    };
     let mut sentences = Vec::new();
-    let mut say = |text: String, statistics: &[&str]| {
-        let statistics = statistics.iter().map(|id| (*id).to_owned()).collect();
-        sentences.push(Sentence { text, statistics });
+    let decision = lines.first().map_or("blocked", |primary| {
+        let rival = rival(primary, shipped, tester);
+        decision(report, primary, &guards(lines), rival.as_ref(), &mut |text, ids| {
+            sentences.push(sentence(text, ids))
+        })
+    });
+    let tested = Headline { decision, sentences, notes: Vec::new(), is_tested: true };
+    let Headline { decision, mut sentences, notes, is_tested } = match automatic {
+        Some((automatic, own)) => automatic.headline(own, report, lines, tested),
+        None => tested,
     };
+    let notes =
+        notes.into_iter().chain(automatic.and_then(|(automatic, own)| automatic.follow_up(own, lines)));
     let Some(primary) = lines.first() else {
-        return Verdict { arm: arm.to_owned(), decision: "blocked", sentences };
+        sentences.extend(notes);
+        return Verdict { arm: arm.to_owned(), decision, sentences };
     };
-    let rival = rival(primary, shipped, tester);
-    let decision = decision(report, primary, &guards(lines), rival.as_ref(), &mut say);
+    let mut say = |text: String, statistics: &[&str]| sentences.push(sentence(text, statistics));
     let worse = |line: &&&Line<'_>| line.direction() < 0 && line.believed && line.metric.guardrail.is_none();
     if let ("ship", Some(worse)) = (decision, lines.iter().skip(1).find(worse)) {
         let text = format!(
@@ -144,7 +184,7 @@ fn verdict(
         say(text, &[&worse.id()]);
     }
     // Why nothing can be told of the primary metric stands in the decision, when that is to wait.
-    let said = decision == "keep_running" && primary.absolute.is_err();
+    let said = is_tested && decision == "keep_running" && primary.absolute.is_err();
     let told = lines.iter().skip(usize::from(said));
     for line in told {
         let guard = line.guard.zip(line.metric.guardrail).map_or_else(String::new, |(guard, margin)| {
@@ -178,6 +218,7 @@ fn verdict(
         );
         say(text, &[&own.id()]);
     }
+    sentences.extend(notes);
     Verdict { arm: arm.to_owned(), decision, sentences }
 }
 

@@ -1,4 +1,4 @@
-//! The same report of a running experiment: its effects come from a node's ledger; the tests, the verdict and the page are a file's.
+//! The same report of a running experiment: its effects come from a node's ledger; the tests and the page are a file's.
 
 use featureops_decision::analysis::bayes::Prior;
 use featureops_decision::analysis::running::Comparison;
@@ -8,7 +8,7 @@ use super::{guard, many_tests, power};
 use crate::InputError;
 use crate::hygiene::{few_units, of_method};
 use crate::lift::{Variances, bounded_below, reconcile};
-use crate::verdict::decide;
+use crate::verdict::decide_with;
 use crate::words::p_text;
 use crate::{Method, Options};
 
@@ -16,7 +16,7 @@ pub use super::{Guard, Line};
 pub use crate::metrics::{Kind, Metric};
 pub use crate::report::Report;
 pub use crate::tester::{Scaled, Tester};
-pub use crate::verdict::{Sentence, Verdict};
+pub use crate::verdict::{Automatic, Sentence, Verdict};
 pub use featureops_decision::hygiene::Finding;
 
 /// How a running experiment is analysed.
@@ -85,6 +85,19 @@ pub fn report_with_bounds<'a>(
     question: &Question,
     non_negative: impl Fn(&Metric) -> bool,
 ) -> Result<Report<'a>, InputError> {
+    report_following(seen, question, &non_negative, None)
+}
+
+/// As [`report_with_bounds`], with the verdict that the experiment's automatic decisions follow, if it has one.
+///
+/// # Errors
+/// Options that make no test.
+pub fn report_following<'a>(
+    seen: &'a Seen,
+    question: &Question,
+    non_negative: &dyn Fn(&Metric) -> bool,
+    automatic: Option<Automatic<'_>>,
+) -> Result<Report<'a>, InputError> {
     let args = question.args();
     let tester = Tester::of(&args)?;
     let mut lines = Vec::new();
@@ -146,7 +159,7 @@ pub fn report_with_bounds<'a>(
         rows: seen.arms.iter().map(|(_, units)| units).sum(),
     };
     report.hygiene = findings(&seen.hygiene, &report);
-    report.verdicts = decide(&report, &tester);
+    report.verdicts = decide_with(&report, &tester, automatic);
     Ok(report)
 }
 

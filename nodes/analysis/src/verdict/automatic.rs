@@ -1,0 +1,98 @@
+//! The verdict that a running experiment's automatic decisions follow. A live report states it instead of making its own.
+
+use featureops_decision::follow_up::Reading;
+use featureops_decision::verdict::{ArmVerdict, Assessment, USERS_MIN};
+use featureops_proto::v1::arm_decision::Verdict as Word;
+
+use super::{Headline, Sentence};
+use crate::compare::Line;
+use crate::report::Report;
+
+/// What the experiment's optimizer concludes from the same data.
+#[derive(Debug, Clone, Copy)]
+pub struct Automatic<'a> {
+    assessment: &'a Assessment,
+    reading: Option<&'a Reading<'a>>,
+    same_test: bool,
+}
+
+impl<'a> Automatic<'a> {
+    /// `same_test`: the report uses the optimizer's test. Another test gives its own verdict, except on an early reading.
+    #[must_use]
+    pub const fn new(assessment: &'a Assessment, reading: Option<&'a Reading<'a>>, same_test: bool) -> Self {
+        Self { assessment, reading, same_test }
+    }
+
+    pub(super) fn of_arm(&self, arm: usize) -> Option<&'a ArmVerdict> {
+        self.assessment.arms.iter().find(|own| own.arm == arm)
+    }
+
+    /// The arm's headline. The report's `tested` one supplies the wording where it agrees.
+    pub(super) fn headline(
+        &self,
+        own: &ArmVerdict,
+        report: &Report<'_>,
+        lines: &[&Line<'_>],
+        mut tested: Headline,
+    ) -> Headline {
+        let say = |text: String| sentence(text, lines);
+        let is_early = self.reading.is_some_and(|reading| reading.is_early_for(own.arm));
+        let (decision, label) = match own.verdict {
+            Word::Ship => ("ship", "Ship: "),
+            Word::Kill => ("kill", "Kill: "),
+            Word::Blocked => ("blocked", "Blocked: "),
+            // No label, because the experiment may have ended.
+            Word::Unspecified | Word::Iterate | Word::KeepRunning => ("keep_running", ""),
+        };
+        let is_undecided = decision == "keep_running";
+        let agrees = match tested.decision {
+            "blocked" if is_undecided => is_early,
+            // "Iterate" only adds that more users are unlikely to help.
+            "iterate" | "keep_running" => is_undecided && !is_early,
+            other => other == decision,
+        };
+        if agrees {
+            if is_undecided && self.assessment.is_held(own.arm) {
+                tested.sentences.insert(0, say(own.reason.clone()));
+            }
+            return tested;
+        }
+        if !self.same_test && !is_early {
+            tested
+                .notes
+                .push(say(format!("Automatic decisions use the default sequential test. {}", own.reason)));
+            return tested;
+        }
+        let mut notes = Vec::new();
+        if is_undecided && own.contrast.is_none() && !is_early {
+            notes.push(say(format!("A verdict needs at least {USERS_MIN} users in each arm.")));
+        }
+        for line in
+            lines.iter().filter(|line| decision == "ship" && line.guard.is_some_and(|guard| !guard.kept))
+        {
+            let (metric, margin) = (&line.metric.name, line.metric.guardrail.unwrap_or_default() * 100.0);
+            notes.push(say(format!(
+                "{metric} is not significantly worse, but a {margin:.1}% regression cannot be ruled out."
+            )));
+        }
+        Headline {
+            decision: if is_undecided && report.over && self.reading.is_some() {
+                "iterate"
+            } else {
+                decision
+            },
+            sentences: vec![say(format!("{label}{}", own.reason))],
+            notes,
+            is_tested: false,
+        }
+    }
+
+    /// Which users the verdict counts, unless its reason says so already.
+    pub(super) fn follow_up(&self, own: &ArmVerdict, lines: &[&Line<'_>]) -> Option<Sentence> {
+        self.reading.map(Reading::text).filter(|text| *text != own.reason).map(|text| sentence(text, lines))
+    }
+}
+
+fn sentence(text: String, lines: &[&Line<'_>]) -> Sentence {
+    Sentence { text, statistics: lines.iter().map(|line| line.id()).collect() }
+}
