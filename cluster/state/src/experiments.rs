@@ -83,6 +83,13 @@ impl State {
             .collect()
     }
 
+    /// The node that is assigned the flag's running experiment.
+    #[must_use]
+    pub fn experiment_owner_of(&self, environment: &str, flag: &str) -> Option<u64> {
+        let record = self.experiments.get(&self.flag_record(environment, flag)?.experiment)?;
+        Some(record.owner.as_ref()?.node).filter(|node| *node != 0 && record.state() == Phase::Running)
+    }
+
     pub(crate) fn experiment_message(&self, record: &ExperimentRecord) -> Experiment {
         let mut experiment = record.definition.clone().unwrap_or_default();
         experiment.name = Name::format(&record.environment, Collection::Experiments, &record.experiment);

@@ -1,5 +1,6 @@
 //! What guarded flags store: guardrails, owners, incidents, models, and sums of recent outcomes.
 
+mod logic;
 mod plan;
 pub mod shares;
 
@@ -9,7 +10,7 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::{Guard, GuardModel, GuardOwner, GuardRule, Incident, IncidentEvent, metric};
 
-pub use plan::GuardPlan;
+pub use plan::{GuardPlan, serves_alike};
 
 use crate::State;
 use crate::apply::refuse;

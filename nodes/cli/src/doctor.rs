@@ -1,23 +1,12 @@
 //! `doctor`: asks the node how it is, and prints the way out of what is wrong.
 
-use featureops_proto::v1;
+pub use featureops_terminal::calls::health as fetch;
 
 use super::failure::{Exit, Failure};
 use super::page::{Cell, Tone};
 use super::render::count_text;
 use super::session::Session;
-use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
 use featureops_text::span::moment_text;
-
-/// Reads the node's health.
-pub async fn fetch(session: &Session) -> Result<v1::NodeHealth, Failure> {
-    session
-        .client
-        .read(v1::GetNodeHealthRequest {}, |channel, request| async move {
-            AdministrationServiceClient::new(channel).get_node_health(request).await
-        })
-        .await
-}
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let health = fetch(session).await?;

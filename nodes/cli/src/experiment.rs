@@ -17,6 +17,9 @@ pub mod summary;
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
+pub use featureops_terminal::calls::create_experiment as create;
+pub use featureops_terminal::calls::experiment as fetch;
+pub use featureops_terminal::calls::start_experiment as start;
 
 pub use self::definition::guardrail;
 use super::autonomy::Level;
@@ -188,48 +191,6 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
             allocation::run(session, &key, &shares, new_users_only, change).await
         }
     }
-}
-
-/// Reads one experiment.
-pub async fn fetch(session: &Session, key: &str) -> Result<v1::Experiment, Failure> {
-    let request = v1::GetExperimentRequest { name: session.name(Experiments, key)? };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).get_experiment(request).await
-        })
-        .await
-}
-
-/// Creates one experiment.
-pub async fn create(
-    session: &Session,
-    id: String,
-    experiment: v1::Experiment,
-    validate_only: bool,
-) -> Result<v1::Experiment, Failure> {
-    let request =
-        v1::CreateExperimentRequest { experiment: Some(experiment), request_id: id.clone(), validate_only };
-    session
-        .client
-        .write(&id, request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).create_experiment(request).await
-        })
-        .await
-}
-
-/// Starts one experiment.
-pub async fn start(
-    session: &Session,
-    request: v1::StartExperimentRequest,
-) -> Result<v1::Experiment, Failure> {
-    let id = request.request_id.clone();
-    session
-        .client
-        .write(&id, request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).start_experiment(request).await
-        })
-        .await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {

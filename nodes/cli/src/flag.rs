@@ -3,20 +3,18 @@
 mod definition;
 mod definitions;
 mod document;
-mod findings;
 mod forced;
 mod lint;
-mod nature;
 mod ramps;
 mod segments;
-mod shadow;
-mod table;
 mod test;
 pub mod usage;
 
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1;
+pub use featureops_terminal::calls::flag as fetch;
+use featureops_tools::context_table as table;
 
 pub use definition::{Fields, metadata, named, read_flag};
 
@@ -164,18 +162,6 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
             show_written(session, &flag, verb(write.dry_run, "reverted", "would revert"))
         }
     }
-}
-
-/// Reads one flag.
-pub async fn fetch(session: &Session, key: &str) -> Result<v1::Flag, Failure> {
-    let request = v1::GetFlagRequest { name: session.name(Flags, key)? };
-    session
-        .client
-        .read(
-            request,
-            |channel, request| async move { FlagServiceClient::new(channel).get_flag(request).await },
-        )
-        .await
 }
 
 /// Reads all flags of the environment.

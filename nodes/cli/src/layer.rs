@@ -3,12 +3,13 @@
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::{Experiments, Holdouts, Layers};
 use featureops_proto::v1;
+pub use featureops_terminal::render::parse_share;
 
 use super::experiment::{self, ChangeArgs, phases};
 use super::failure::{Failure, present};
 use super::listing::{MAX_LISTED, listed};
 use super::page::{Cell, Page, Tone};
-use super::render::{basis_points_of_percent, key_of, share_text};
+use super::render::{key_of, share_text};
 use super::session::{Session, verb};
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_api::rpc::layer_service_client::LayerServiceClient;
@@ -83,21 +84,6 @@ pub struct PlacementArgs {
     /// Exclude this holdout's units, in addition to global holdouts. Repeatable.
     #[arg(long)]
     pub holdout: Vec<String>,
-}
-
-/// `30%` or `3000`.
-pub fn parse_share(text: &str) -> Result<u32, String> {
-    let basis_points = match text.strip_suffix('%') {
-        Some(percent) => percent.trim().parse().ok().map(basis_points_of_percent),
-        None => text.parse::<u32>().ok().map(f64::from),
-    };
-    match basis_points.filter(|share| share.fract() == 0.0 && (0.0..=10_000.0).contains(share)) {
-        // In range and whole: checked just above.
-        Some(share) => Ok(share as u32),
-        None => {
-            Err("expected a percentage up to 100% or basis points up to 10000, e.g. 30% or 3000".to_owned())
-        }
-    }
 }
 
 /// Like [`parse_share`], but leaves the range check of a plain number to the server.

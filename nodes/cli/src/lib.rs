@@ -12,16 +12,12 @@
 #![recursion_limit = "256"]
 
 mod alarm;
-mod analyze;
 mod ask;
 mod audit;
 mod autonomy;
 mod backup;
-mod bandit;
-mod bench;
 mod budget;
 mod campaign;
-mod client;
 mod clock;
 mod cluster;
 mod completions;
@@ -31,12 +27,9 @@ mod constraints;
 mod decision;
 mod demo;
 mod design;
-mod detection;
 mod doctor;
 mod environment;
 mod experiment;
-mod facts;
-pub mod failure;
 mod files;
 mod flag;
 mod guardrail;
@@ -49,32 +42,27 @@ mod mcp;
 mod memory;
 mod metric;
 mod model;
-mod page;
 mod reference;
-mod render;
-mod replay;
 mod schedule;
-mod secrets;
 mod segment;
 mod serve;
-mod session;
-mod settings;
 mod signals;
 mod srm;
 mod stale;
-mod table_args;
 mod telemetry;
 mod token;
 mod trip;
 mod unit;
 mod upgrade;
-mod uplift;
 mod webhook;
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+pub use featureops_terminal::failure;
+use featureops_terminal::{client, page, render, secrets, session, settings, table_args};
+use featureops_tools::{analyze, bandit, bench, detection, facts, replay, uplift};
 
 use failure::{Exit, Failure};
 use session::Session;

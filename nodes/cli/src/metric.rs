@@ -6,6 +6,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use featureops_proto::Collection::Metrics;
 use featureops_proto::v1;
+pub use featureops_terminal::calls::metric as fetch;
+pub use featureops_terminal::calls::set_metric as write;
 
 use super::failure::Failure;
 use super::listing::{MAX_LISTED, listed};
@@ -128,31 +130,6 @@ pub async fn run(session: &Session, command: MetricCommand) -> Result<(), Failur
         MetricCommand::List => list(session).await,
         MetricCommand::Set(args) => set(session, *args).await,
     }
-}
-
-/// Reads one metric.
-pub async fn fetch(session: &Session, key: &str) -> Result<v1::Metric, Failure> {
-    let request = v1::GetMetricRequest { name: session.name(Metrics, key)? };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            MetricServiceClient::new(channel).get_metric(request).await
-        })
-        .await
-}
-
-/// Writes one metric.
-pub async fn write(
-    session: &Session,
-    id: String,
-    request: v1::SetMetricRequest,
-) -> Result<v1::Metric, Failure> {
-    session
-        .client
-        .write(&id, request, |channel, request| async move {
-            MetricServiceClient::new(channel).set_metric(request).await
-        })
-        .await
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {

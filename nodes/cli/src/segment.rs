@@ -1,12 +1,11 @@
 //! `segment set|get|list|delete|add|remove|test`.
 
-mod units;
-
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::Segments;
 use featureops_proto::v1;
+use featureops_tools::segment_units as units;
 
 use super::failure::{Failure, present};
 use super::flag::{ContextArgs, show_steps};

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use similar::TextDiff;
-
 use crate::evaluations::{DynamicKeys, Index};
 use crate::repository::{Note, Progress, Repository};
 use crate::rewrite::{Rewriter, remove_definitions};
@@ -46,8 +44,7 @@ impl Removal {
     pub fn diff(&self) -> String {
         let diff = |change: &Change| {
             let (before, after) = (lines(&change.before), lines(&change.after));
-            let diff = TextDiff::configure().newline_terminated(true).diff_slices(&before, &after);
-            diff.unified_diff().header(&header("a", &change.path), &header("b", &change.path)).to_string()
+            featureops_diff::unified(&before, &after, &header("a", &change.path), &header("b", &change.path))
         };
         self.changes.iter().map(diff).collect()
     }
@@ -57,12 +54,10 @@ impl Removal {
 fn relocate(mut notes: Vec<Note>, before: &str, after: &str) -> Vec<Note> {
     if !notes.is_empty() {
         let [before, after] = [before, after].map(|text| text.lines().map(str::trim).collect::<Vec<_>>());
-        let operations = similar::capture_diff_slices(similar::Algorithm::Myers, &before, &after);
+        let ranges = featureops_diff::ranges(&before, &after);
         for note in &mut notes {
-            if let Some(operation) =
-                operations.iter().find(|operation| operation.new_range().end >= note.line)
-            {
-                note.line = operation.old_range().start + note.line - operation.new_range().start;
+            if let Some((old, new)) = ranges.iter().find(|(_, new)| new.end >= note.line) {
+                note.line = old.start + note.line - new.start;
             }
         }
     }

@@ -21,6 +21,7 @@ mod flag;
 pub mod flagd;
 mod inputs;
 pub mod limits;
+pub mod lint;
 pub mod logic;
 pub mod minute;
 mod murmur;

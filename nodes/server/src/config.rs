@@ -167,7 +167,7 @@ impl Default for NodeConfig {
             otlp_endpoint: None,
             log_format: LogFormat::Text,
             // openraft's lines are long, come with every heartbeat to a node that is down, and are nobody's but a developer's.
-            log_filter: "info,openraft=error".to_owned(),
+            log_filter: "info,openraft=error,ractor=warn".to_owned(),
             llm: featureops_llm::Settings::default(),
             limits: Limits::default(),
             fronts: Settings::default(),

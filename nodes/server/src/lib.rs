@@ -1,41 +1,53 @@
-//! The featureops node: serves the API, publishes evaluation snapshots and hosts the actors.
+//! The featureops node: starts and stops its parts, and serves the administrative API.
 //!
 //! ```text
-//!   clients -> transport -> services, fronts -> ingest -> replication -> log, state machine
-//!                                 ^                                          |
-//!                                 +------------- publish <--- effects -------+--> tasks -> actors
+//!   featureops-server      Node, configuration, administrative services, ask, doctor, backups
+//!   featureops-serving     Host, connections, evaluation, event intake, telemetry, connectors
+//!   featureops-automation  guardrails, campaigns, learners, analysis, schedules, webhooks
+//!   featureops-core        Core: replica, write path, access control, published snapshots
 //! ```
+//!
+//! Each crate depends only on those below it. This one re-exports their modules.
 
 #![recursion_limit = "256"]
 
-pub mod access;
 mod ask;
 pub mod backup;
-mod bandits;
-pub mod campaigns;
-mod concurrent;
 pub mod config;
-pub mod connectors;
-pub mod fronts;
-pub mod guard;
-pub mod host;
-pub mod ingest;
-pub mod insights;
-pub mod learning;
-pub mod limits;
-pub mod memory;
 pub mod node;
 pub mod observe;
-pub mod publish;
-pub mod refusal;
-pub mod replication;
+mod routes;
 pub mod services;
-pub mod store;
-pub mod tasks;
-pub mod telemetry;
-pub mod transport;
-pub mod usage;
-pub mod webhooks;
 
-mod thread_safety;
-use thread_safety::thread_safe;
+pub use featureops_automation::{campaigns, guard, insights, learning, memory, webhooks};
+pub use featureops_core::{limits, publish, refusal, replication, store, usage};
+pub use featureops_serving::{connectors, fronts, host, telemetry};
+
+/// Tokens, roles and rate limits.
+pub mod access {
+    pub use featureops_core::access::*;
+    pub use featureops_serving::transport::scope;
+}
+
+/// Validates exposures, outcomes and alarms before they enter the log.
+pub mod ingest {
+    pub use featureops_core::ingest::*;
+    pub use featureops_serving::alarms::{alerts, webhook};
+}
+
+/// Background work: optimizers, their placement, and schedules.
+pub mod tasks {
+    pub use featureops_automation::tasks::*;
+    pub use featureops_serving::vital;
+}
+
+/// Connections, TLS, routing and request limits.
+pub mod transport {
+    pub use featureops_core::draining;
+    pub use featureops_serving::transport::*;
+
+    /// Everything on one port: gRPC, gRPC-web, and plain HTTP.
+    pub mod http {
+        pub use crate::routes::{Ways, set_serving, ways};
+    }
+}

@@ -9,16 +9,19 @@
 //! transport. Nothing here starts a thread.
 
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use featureops_cluster::environment::Listener;
-use featureops_cluster::{EffectSink, Environment, Health, JoinToken, Member, Options, PeerListener};
+use featureops_actors::supervisor::{self, Handle, Task};
+use featureops_automation::Automation;
+use featureops_cluster::environment::{BoxFuture, Listener};
+use featureops_cluster::{EffectSink, Environment, Health, JoinToken, Options, PeerListener};
+pub use featureops_core::StartError;
+use featureops_core::{Caches, Core};
 use featureops_evaluation::UnitKey;
 use featureops_state::{Effect, State};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tonic_health::server::HealthReporter;
 
 use crate::access::Access;
@@ -27,30 +30,22 @@ use crate::config::NodeConfig;
 use crate::connectors::{self, Connectors};
 use crate::fronts::Fronts;
 use crate::fronts::settings::Ports;
-use crate::host::{AWAY, Host, ReplicaFacts};
-use crate::ingest::anonymous::AnonymousProducer;
-use crate::ingest::exposures::Exposures;
-use crate::learning::training;
+use crate::host::Host;
 use crate::observe::doctor;
 use crate::observe::observation::Observation;
-use crate::publish::publisher::Publisher;
-use crate::replication::clock_jump::initial_clock;
-use crate::replication::freshness::Barrier;
-use crate::replication::identity::{fetch_key, follow_key, give_identity, read_unit_key, secret_of};
+use crate::replication::identity::{fetch_key, follow_key, give_identity, secret_of};
 use crate::replication::replica::Replica;
 use crate::replication::unit_key::{KeyFile, UnitKeyStore};
 use crate::services::cluster::follow_members;
 use crate::tasks::owners::{Bell, Owners};
 use crate::tasks::placement;
 use crate::tasks::schedules;
-use crate::tasks::vital::Vital;
 use crate::transport::budget::Budget;
-use crate::transport::draining::Parting;
 use crate::transport::http;
 use crate::transport::serve::{Leaving, serve};
 use crate::transport::tls::Tls;
 use crate::transport::tls::peers::{PeerTls, Secured};
-use crate::usage::{self, Usage};
+use crate::usage::{self};
 
 /// How long a drain waits for implied exposures.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
@@ -65,27 +60,6 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(3);
 /// How long flags that are here wait for a unit key that is not; after that they are served, and the key is asked for beside that.
 const KEY_PATIENCE: Duration = Duration::from_millis(300);
 
-/// Why a node did not start: what failed, and the way out.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StartError {
-    /// What failed.
-    pub message: String,
-}
-
-impl StartError {
-    pub(crate) fn new(message: impl std::fmt::Display) -> Self {
-        Self { message: message.to_string() }
-    }
-}
-
-impl std::fmt::Display for StartError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for StartError {}
-
 /// A running node.
 pub struct Node {
     host: Arc<Host>,
@@ -97,49 +71,29 @@ pub struct Node {
     /// One a port.
     serving: Vec<JoinHandle<()>>,
     /// Ended with the node.
-    tasks: JoinSet<()>,
+    tasks: Vec<Handle>,
 }
 
-/// What apply tells this node: the publisher, the owners, whoever executes schedules and the cache of exposures, none of which
-/// makes it wait.
+/// Passes the state machine's effects on. None of the receivers makes it wait.
 struct Sink {
-    publisher: Arc<Publisher>,
+    caches: Caches,
     bell: Arc<Bell>,
     schedules: Arc<schedules::Bell>,
-    access: Arc<Access>,
-    usage: Arc<Usage>,
     owners: OnceLock<Owners>,
-    exposures: OnceLock<Arc<Exposures>>,
 }
 
 impl EffectSink<State> for Sink {
     fn applied(&self, state: &State, position: u64, effects: &[Effect]) {
-        self.publisher.note(position, state.log_time_ms(), effects);
+        self.caches.applied(state, position, effects);
         self.schedules.note(state, effects);
-        if effects.contains(&Effect::TokensChanged) {
-            self.access.publish(state);
-        }
         if let Some(owners) = self.owners.get() {
             owners.note(effects);
-        }
-        if let Some(exposures) = self.exposures.get() {
-            for effect in effects {
-                if let Effect::UnitErased { unit } = effect {
-                    exposures.forget(*unit);
-                    self.usage.samples.forget(Some(*unit));
-                }
-            }
         }
     }
 
     fn installed(&self, state: &State, _position: u64) {
-        self.access.publish(state);
-        self.publisher.republish();
+        self.caches.installed(state);
         self.bell.ring();
-        if let Some(exposures) = self.exposures.get() {
-            exposures.forget_all();
-            self.usage.samples.forget(None);
-        }
     }
 }
 
@@ -150,8 +104,7 @@ impl Node {
     /// See [`Node::start_with`].
     pub async fn start(environment: Environment, config: NodeConfig) -> Result<Self, StartError> {
         let keys = Arc::new(KeyFile::new(&config.data));
-        // In a box: a start is many starts deep.
-        Box::pin(Self::start_with(environment, config, keys)).await
+        Self::start_with(environment, config, keys).await
     }
 
     /// Starts a node: opens its disk, follows its log, and serves.
@@ -159,7 +112,17 @@ impl Node {
     /// # Errors
     /// An address is beyond loopback without TLS or tokens, or is taken, a certificate cannot be used, the disk was not opened, or
     /// the first start could not make an identity.
-    pub async fn start_with(
+    #[inline(never)]
+    pub fn start_with(
+        environment: Environment,
+        config: NodeConfig,
+        keys: Arc<dyn UnitKeyStore>,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        // Boxed, so that callers do not compile the whole node again.
+        Box::pin(Self::open(environment, config, keys))
+    }
+
+    async fn open(
         environment: Environment,
         config: NodeConfig,
         keys: Arc<dyn UnitKeyStore>,
@@ -190,17 +153,13 @@ impl Node {
         let access =
             Arc::new(Access::new(&config.anonymous, on_loopback || !config.loopback_only, &config.limits));
 
-        let publisher = Arc::new(Publisher::default());
         let bell = Arc::new(Bell::default());
         let due = Arc::new(schedules::Bell::default());
         let sink = Arc::new(Sink {
-            publisher: Arc::clone(&publisher),
+            caches: Caches::new(config.node, &environment, Arc::clone(&access)),
             bell: Arc::clone(&bell),
             schedules: Arc::clone(&due),
-            access: Arc::clone(&access),
-            usage: Arc::new(Usage::new(config.node, environment.entropy.as_ref())),
             owners: OnceLock::new(),
-            exposures: OnceLock::new(),
         });
         // The cluster room hears nothing of it: it gets a transport.
         let between = between(&environment, peer_tls.as_ref());
@@ -251,9 +210,7 @@ impl Node {
         };
         let heard: Arc<dyn EffectSink<State>> = Arc::<Sink>::clone(&sink);
         let genesis = config.feature_level_max.map_or_else(State::new, State::limited_to);
-        let starting = Member::start(between, options, genesis, heard);
-        let member = Box::pin(starting).await.map_err(StartError::new)?;
-        let replica = Replica::new(member);
+        let replica = Replica::start(between, options, genesis, heard).await?;
         if peer_address.is_none()
             && let Some(why) = needs_peers(&replica.health())
         {
@@ -287,26 +244,22 @@ impl Node {
             replica.shutdown().await;
             return Err(error);
         }
-        let (unit_key, unit_key_fault) = read_unit_key(keys.as_ref());
-        if unit_key_fault.is_none() && replica.read(State::is_initialized) {
-            let own = unit_key.as_ref().map(UnitKey::id);
-            say_key(own, replica.read(State::unit_key_id), peer_address.is_some());
-        }
-        let arrival = if replica.health().arrived { 0 } else { AWAY };
-        publisher.publish(&replica);
-        sink.usage.samples.refresh(&replica);
-
-        let observation = Arc::new(Observation::default());
-        let producer = featureops_state::node_producer(config.node, environment.entropy.next_u64());
-        let (exposures, sender) = Exposures::new(
-            config.limits.exposure_cache,
-            config.limits.exposure_queue,
-            producer,
-            unit_key.as_ref().map_or(0, UnitKey::id),
-            Arc::new(ReplicaFacts(replica.clone())),
-            Arc::clone(&observation),
+        let drain = watch::Sender::new(false);
+        let (core, mut tasks) = Core::open(
+            &environment,
+            replica.clone(),
+            &sink.caches,
+            keys,
+            config.limits.clone(),
+            drain.subscribe(),
         );
-        let _ = sink.exposures.set(Arc::clone(&exposures));
+        if core.unit_key_fault.is_none() && replica.read(State::is_initialized) {
+            say_key(
+                core.unit_key.get().map(UnitKey::id),
+                replica.read(State::unit_key_id),
+                peer_address.is_some(),
+            );
+        }
         let owners = match Owners::start(&environment, &replica, Arc::clone(&bell)).await {
             Ok(owners) => owners,
             Err(error) => {
@@ -316,53 +269,22 @@ impl Node {
         };
         let _ = sink.owners.set(owners.clone());
 
-        let drain = watch::Sender::new(false);
-        let vital = Arc::new(Vital::default());
-        let parting = Arc::new(Parting::default());
         let host = Arc::new(Host {
+            automation: Automation::new(core, owners.clone(), featureops_llm::Llm::new(config.llm.clone())),
             console: OnceLock::new(),
-            replica: replica.clone(),
-            publisher: Arc::clone(&publisher),
-            arrival: AtomicU64::new(arrival),
-            log_clock: initial_clock(
-                &replica,
-                publisher.load().snapshot.log_time_ms(),
-                environment.clock.as_ref(),
-            ),
-            barrier: Barrier::default(),
-            guards: crate::guard::outcomes::GuardQueue::default(),
-            anonymous: AnonymousProducer::default(),
             telemetry: crate::telemetry::Telemetry::new(config.node, environment.entropy.as_ref()),
-            exposures,
-            unit_key: unit_key.map_or_else(OnceLock::new, OnceLock::from),
-            keys,
-            unit_key_fault,
-            clock: Arc::clone(&environment.clock),
-            entropy: Arc::clone(&environment.entropy),
-            observation: Arc::clone(&observation),
-            owners: owners.clone(),
-            usage: Arc::clone(&sink.usage),
-            llm: featureops_llm::Llm::new(config.llm.clone()),
-            reports: Arc::new(Semaphore::new(2)),
-            memory: crate::memory::Cache::default(),
-            limits: config.limits.clone(),
             observe_process: config.observe_process,
             exports_traces: config.otlp_endpoint.is_some(),
             fronts: Fronts::new(config.fronts.clone()),
             connectors,
-            access,
-            tls: tls.clone(),
-            peer_tls: peer_tls.clone(),
+            tls,
+            peer_tls,
             advertised: peer_address.map(|_| advertised),
             loopback_only: config.loopback_only && on_loopback,
-            drain: drain.subscribe(),
-            parting: Arc::clone(&parting),
-            compute: Arc::clone(&environment.compute),
-            heavy: Semaphore::new(1),
             snapshot_every_entries: config.snapshot_every_entries,
             backups: Arc::new(Semaphore::new(1)),
             budget: Budget::new(config.limits.request_bytes_in_flight),
-            vital: Arc::clone(&vital),
+            vital: Arc::default(),
         });
         let health = HealthReporter::new();
         http::set_serving(&health, doctor::is_ready(&host)).await;
@@ -374,41 +296,16 @@ impl Node {
                 return Err(StartError::new(error));
             }
         };
-        let mut tasks = JoinSet::new();
-        tasks.spawn(vital.watched("publisher", publisher.run(Arc::new(replica.clone()))));
-        tasks.spawn(vital.watched("exposures", sender.run()));
-        tasks.spawn(vital.watched("schedules", schedules::run(replica.clone(), due)));
-        tasks.spawn(vital.watched("summaries", crate::tasks::summaries::run(Arc::clone(&host))));
-        if peer_address.is_some() {
-            let clock = Arc::clone(&environment.clock);
-            let placing = placement::run(replica.clone(), clock, Arc::clone(&bell));
-            tasks.spawn(vital.watched("placement", placing));
-        }
-        tasks.spawn(vital.watched("guardrails", Box::pin(crate::guard::run(Arc::clone(&host)))));
-        tasks.spawn(vital.watched("owners", owners.run(replica)));
-        tasks.spawn(vital.watched("telemetry", crate::telemetry::run(Arc::clone(&host))));
-        tasks.spawn(vital.watched("webhooks", crate::webhooks::run(Arc::clone(&host))));
-        tasks.spawn(vital.watched("campaigns", crate::campaigns::actor::run(Arc::clone(&host))));
-        tasks.spawn(usage::run(Arc::clone(&host)));
-        tasks.spawn(training::run(Arc::clone(&host)));
-        if let Some(tls) = tls {
-            tasks.spawn(tls.follow(Arc::clone(&environment.compute), Arc::clone(&environment.clock)));
-        }
-        if let Some(tls) = peer_tls {
-            tasks.spawn(tls.follow(Arc::clone(&environment.compute), Arc::clone(&environment.clock)));
-        }
-        connectors::spawn(&host, &mut tasks);
-        tasks.spawn(follow_readiness(Arc::clone(&host), health.clone()));
-        if peer_address.is_some() {
-            tasks.spawn(vital.watched("unit key", follow_key(Arc::clone(&host))));
-            tasks.spawn(vital.watched("members", follow_members(Arc::clone(&host))));
-        }
+        tasks.extend(host.automation.tasks(due, Arc::<Host>::clone(&host), peer_address.is_some()));
+        tasks.extend(own_tasks(&host, &health));
+        let tasks = tasks.into_iter().map(|task| owners.supervisor().spawn(task)).collect();
         let listeners = flagd.into_iter().map(|(listener, _)| listener).zip(ways.flagd);
         let serving = std::iter::once((listener, ways.main)).chain(listeners).map(|(listener, front)| {
-            let (limits, observation) = (config.limits.clone(), Arc::clone(&observation));
-            let leaving = Leaving { drain: drain.subscribe(), parting: Arc::clone(&parting) };
-            let served = serve(listener, front, limits, observation, leaving, config.drain_timeout);
-            tokio::spawn(served)
+            let leaving = Leaving { drain: drain.subscribe(), parting: Arc::clone(&host.parting) };
+            let observation = Arc::clone(&host.observation);
+            let served =
+                serve(listener, front, config.limits.clone(), observation, leaving, config.drain_timeout);
+            tokio::spawn(host.vital.watched("listener", served))
         });
         let serving = serving.collect();
         tracing::info!(address = %address, "serving");
@@ -478,7 +375,7 @@ impl Node {
     /// Drains and ends the node: nothing that was acknowledged is lost, and what is in flight gets its answer if it is
     /// there within the drain's time.
     pub async fn shutdown(self) {
-        let Self { host, health, drain, serving, mut tasks, .. } = self;
+        let Self { host, health, drain, serving, tasks, .. } = self;
         http::set_serving(&health, false).await;
         drain.send_replace(true);
         let served = async {
@@ -502,10 +399,35 @@ impl Node {
             );
         }
         host.owners.stop().await;
-        tasks.shutdown().await;
+        drop(tasks);
         host.replica.shutdown().await;
         tracing::info!("stopped");
     }
+}
+
+/// The background tasks of the server and the request path.
+fn own_tasks(host: &Arc<Host>, health: &HealthReporter) -> Vec<Task> {
+    let mut tasks = connectors::tasks(host);
+    tasks.push(crate::telemetry::task(host));
+    tasks.push(Task::with("readiness", &(Arc::clone(host), health.clone()), |(host, health)| {
+        follow_readiness(host, health)
+    }));
+    let machine = (Arc::clone(&host.compute), Arc::clone(&host.clock));
+    if let Some(tls) = host.tls.clone() {
+        tasks.push(Task::with("certificate reload", &machine, move |(compute, clock)| {
+            Arc::clone(&tls).follow(compute, clock)
+        }));
+    }
+    if let Some(tls) = host.peer_tls.clone() {
+        tasks.push(Task::with("certificate reload", &machine, move |(compute, clock)| {
+            Arc::clone(&tls).follow(compute, clock)
+        }));
+    }
+    if host.advertised.is_some() {
+        tasks.push(Task::with("unit key", host, follow_key));
+        tasks.push(Task::with("members", host, follow_members));
+    }
+    tasks
 }
 
 /// Why a node cannot run without a port for its peers: its folder is of a member, whom the others would take for down, or for a leader
@@ -606,7 +528,7 @@ async fn follow_readiness(host: Arc<Host>, health: HealthReporter) {
         if said.replace(ready) != Some(ready) {
             http::set_serving(&health, ready).await;
         }
-        tokio::time::sleep(READINESS_INTERVAL).await;
+        supervisor::sleep(READINESS_INTERVAL).await;
     }
 }
 

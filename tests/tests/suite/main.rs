@@ -33,6 +33,7 @@ mod flag_sets;
 mod halted_folders;
 mod hostile;
 mod kill;
+mod layers;
 mod learning;
 mod ledger_cluster;
 mod monitoring;

@@ -55,43 +55,17 @@ fn pure_rooms_resolve_to_nothing_that_waits_or_stores() {
     }
 }
 
+/// `layers.rs` has the rules for all crates. These are stricter.
 #[test]
-fn dependencies_run_downward() {
-    let never = |package: &str, names: &[&str]| {
+fn evaluation_decisions_and_the_client_stay_independent() {
+    for (package, names) in [
+        ("featureops-evaluation", ["featureops-state", "featureops-decision"]),
+        ("featureops-decision", ["featureops-state", "featureops-evaluation"]),
+        ("featureops-client", ["featureops-state", "featureops-evaluation"]),
+    ] {
         let listed = direct(package);
         assert!(listed.contains("featureops-proto"), "{package}: the tree was not read");
-        for name in names {
-            assert!(!listed.contains(*name), "{package} lists {name}");
-        }
-    };
-    let rooms = ["featureops-server", "featureops-actors", "featureops-cluster", "simulation"];
-    never("featureops-state", &rooms);
-    never("featureops-evaluation", &rooms);
-    never("featureops-decision", &rooms);
-    never("featureops-evaluation", &["featureops-state", "featureops-decision"]);
-    never("featureops-decision", &["featureops-state", "featureops-evaluation"]);
-    never(
-        "featureops-cluster",
-        &["ractor", "featureops-actors", "featureops-decision", "featureops-evaluation", "featureops-server"],
-    );
-    never(
-        "featureops-actors",
-        &["statrs", "linfa", "sled", "tonic", "featureops-state", "featureops-cluster", "featureops-server"],
-    );
-    never(
-        "featureops-client",
-        &["featureops-server", "featureops-state", "featureops-cluster", "featureops-evaluation"],
-    );
-    never("featureops-server", &["simulation", "statrs", "sled", "openraft"]);
-    never("featureops-cli", &["simulation", "statrs", "sled", "openraft"]);
-}
-
-#[test]
-fn editing_the_command_line_rebuilds_neither_the_server_nor_the_simulator() {
-    for package in ["featureops-server", "simulation", "featureops-tests"] {
-        let all = resolved(package);
-        assert!(all.contains("featureops-api"), "{package}: the tree was not read");
-        assert!(!all.contains("featureops-cli"), "{package} depends on the command line");
+        assert!(names.iter().all(|name| !listed.contains(*name)), "{package} lists one of {names:?}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a guarded flag's owner needs to know about its flag, and which arm an experiment serves a user.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::unix_ms;
@@ -10,7 +10,7 @@ use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{AutonomyLevel, Flag, Guard, GuardArm, GuardProgress, GuardRule, Guardrail, Role};
 
-use super::{LEVEL, PER_USER, shares};
+use super::{LEVEL, PER_USER, logic, shares};
 use crate::State;
 use crate::allocation::{BUCKETS, weights_of};
 use crate::flags::above;
@@ -19,6 +19,8 @@ use crate::state::key;
 use crate::store::Resource as _;
 
 const DEFAULT_WINDOW: u32 = 60;
+/// From this feature level on, JsonLogic is parsed instead of searched for the names of operators.
+const PARSED_LOGIC_LEVEL: u32 = 5;
 const MAX_ARMS: usize = 32;
 
 /// A flag as its guardrails see it.
@@ -74,16 +76,22 @@ fn per_event(record: &ExperimentRecord) -> impl Iterator<Item = &Guardrail> {
     })
 }
 
-fn splits_in_logic(flag: &Flag) -> bool {
-    flag.targeting.contains("\"fractional\"")
-}
-
-fn serves_alike(a: &Flag, b: &Flag) -> bool {
+/// Whether two definitions differ in nothing but metadata.
+#[must_use]
+pub fn serves_alike(a: &Flag, b: &Flag) -> bool {
     (&a.rules, &a.targeting, &a.default_variant, &a.variants, &a.prerequisites, a.disabled)
         == (&b.rules, &b.targeting, &b.default_variant, &b.variants, &b.prerequisites, b.disabled)
 }
 
 impl State {
+    fn logic_uses(&self, environment: &str, flag: &Flag, operator: &str) -> bool {
+        if self.feature_level() < PARSED_LOGIC_LEVEL {
+            return flag.targeting.contains(&format!("\"{operator}\""));
+        }
+        let definition = self.environments.get(environment).and_then(|record| record.definition.as_ref());
+        logic::uses(&flag.targeting, definition.map_or(&BTreeMap::new(), |found| &found.evaluators), operator)
+    }
+
     /// Whether a new experiment's guardrail compares events. A user's total latency grows with their number of requests.
     pub(crate) fn compares_events(&self, environment: &str, guardrail: &Guardrail) -> bool {
         self.feature_level() >= LEVEL
@@ -139,7 +147,7 @@ impl State {
     #[must_use]
     pub fn split_flags(&self, environment: &str, limit: usize) -> Vec<String> {
         let splits = |flag: &Flag| {
-            splits_in_logic(flag)
+            self.logic_uses(environment, flag, "fractional")
                 || flag.rules.iter().any(|rule| matches!(rule.serve, Some(Serve::Split(_) | Serve::Ramp(_))))
         };
         let mut found: Vec<_> = above(&self.flags, environment, "")
@@ -274,8 +282,8 @@ impl State {
         }
         plan.active &= plan.arms.len() > 1;
         plan.grows |= flag.rules.iter().any(|rule| shares::is_growing(rule, now_ms));
-        plan.fractional = splits_in_logic(flag);
-        plan.targeted |= flag.targeting.contains("\"if\"")
+        plan.fractional = self.logic_uses(&plan.environment, flag, "fractional");
+        plan.targeted |= self.logic_uses(&plan.environment, flag, "if")
             || flag
                 .rules
                 .iter()

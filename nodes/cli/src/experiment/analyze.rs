@@ -5,16 +5,17 @@ use featureops_decision::analysis::bayes::Prior;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
+pub use featureops_tools::analyze::segments;
 
 use super::{phases, results};
 use crate::analyze::show::table_with_note;
-use crate::analyze::{only_where_used, p_text, parse_prior};
+use crate::analyze::{only_where_used, parse_prior};
 use crate::failure::Failure;
-use crate::page::{Cell, Page, Tone};
-use crate::render::{count_text, digits, key_of, parse_fraction, part_text, shell_word, word_of};
+use crate::page::{Page, Tone};
+use crate::render::{key_of, parse_fraction, word_of};
 use crate::session::Session;
 use featureops_api::rpc::insights_client::InsightsClient;
-use featureops_server::insights::message::{days_text, metrics_of, report_of};
+use featureops_server::insights::message::{metrics_of, report_of};
 use featureops_text::results::{ADJUSTED_MEANS, narrative};
 use featureops_text::span::moment_text;
 
@@ -145,87 +146,5 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
     phases::table(page, &analysis.earlier_phases);
     if let Some(search) = &analysis.segments {
         segments(page, search);
-    }
-}
-
-/// The page of a search for segments; with what would confirm each, where that is known.
-pub fn segments(page: &mut Page, search: &v1::SegmentSearch) {
-    page.heading("Segments that stand out (exploratory: confirm in a new experiment)");
-    if !search.findings.is_empty() {
-        page.line(Tone::Faint, format!("absolute differences in {}", search.metric));
-    }
-    if !search.unavailable.is_empty() {
-        page.line(Tone::Warn, &search.unavailable);
-        return;
-    }
-    let conditions = |finding: &v1::SegmentFinding| {
-        let one = |condition: &v1::SegmentCondition| {
-            let value = if condition.value.is_empty() { "(absent)" } else { &condition.value };
-            format!("{} = {value}", condition.attribute)
-        };
-        finding.conditions.iter().map(one).collect::<Vec<_>>().join(" and ")
-    };
-    let rows = search.findings.iter().map(|finding| {
-        vec![
-            Cell::new(conditions(finding)),
-            Cell::new(&finding.variant),
-            Cell::number(part_text(finding.share)),
-            Cell::number(format!("{} ± {}", digits(finding.effect, 3), digits(finding.standard_error, 2))),
-            Cell::number(digits(finding.others_effect, 3)),
-            Cell::number(p_text(finding.adjusted_p_value)),
-        ]
-    });
-    let none = format!(
-        "none among {} segments ({} sampled units)",
-        count_text(search.candidates),
-        count_text(search.units)
-    );
-    page.table(
-        &["SEGMENT", "ARM", "SHARE", "DIFFERENCE ± SE", "ELSEWHERE", "P (ALL)"],
-        rows.collect(),
-        &none,
-    );
-    for finding in &search.findings {
-        let Some(confirmation) = &finding.confirmation else { continue };
-        let takes = confirmation.duration.as_ref().map(|left| format!(", {}", days_text(left)));
-        page.heading(&format!(
-            "To confirm {}: {} units{}",
-            conditions(finding),
-            count_text(confirmation.units),
-            takes.unwrap_or_default()
-        ));
-        let Some(experiment) = &confirmation.experiment else { continue };
-        // To be pasted into a shell, and made of what services sent.
-        let rules: Vec<String> =
-            confirmation.rules.iter().map(|rule| format!("--rule {}", shell_word(rule))).collect();
-        let flag = shell_word(&experiment.flag);
-        page.line(
-            Tone::Plain,
-            format!(
-                "featureops flag set {flag} --update {}   # before the flag's other rules",
-                rules.join(" ")
-            ),
-        );
-        let arms: Vec<String> = experiment
-            .arms
-            .iter()
-            .map(|arm| format!("--arm {0} --established {0}", shell_word(&arm.variant)))
-            .collect();
-        page.line(
-            Tone::Plain,
-            format!(
-                "featureops experiment create {} --flag {flag} {} --primary-metric {} --policy fixed --planned-units {}",
-                shell_word(key_of(&experiment.name)),
-                arms.join(" "),
-                shell_word(&experiment.primary_metric),
-                experiment.planned_units
-            ),
-        );
-        // Its size is that of one look.
-        let key = shell_word(key_of(&experiment.name));
-        let text = format!(
-            "featureops experiment analyze {key} --method fixed   # once, at the planned sample size"
-        );
-        page.line(Tone::Plain, text);
     }
 }

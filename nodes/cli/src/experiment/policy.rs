@@ -3,55 +3,13 @@
 use clap::{Args, ValueEnum};
 use featureops_decision::policy::search;
 use featureops_proto::v1::{self, bandit_settings::Algorithm};
+pub use featureops_tools::bandit::policy::Policy;
 
 use super::definition::{given, set};
 use crate::failure::Failure;
 use crate::layer::parse_share;
 use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, number_text, word_of};
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum Policy {
-    /// Each arm's weight follows its probability of being best.
-    Thompson,
-    /// The starting weights stay.
-    #[value(alias = "uniform")]
-    Fixed,
-    /// The second arm climbs by --step, while no guardrail's metric looks worse than its limit.
-    Ramp,
-    /// Splits traffic between the leader and its challengers, to find the winner sooner.
-    #[value(alias = "top-two-thompson")]
-    TopTwo,
-    /// Serves the highest upper confidence bound.
-    Ucb1,
-    /// The same with tighter bounds for conversion rates.
-    KlUcb,
-    /// Serves the best arm so far, except to a random --exploration share.
-    EpsilonGreedy,
-    /// Picks a variant per user with a linear model of each --attribute.
-    Linucb,
-    /// Picks a variant per user with readable rules on each --attribute.
-    Tree,
-    /// Searches for the best value of each --parameter with a Gaussian process.
-    Gp,
-}
-
-impl Policy {
-    /// `None` if it is not a bandit.
-    pub const fn algorithm(self) -> Option<Algorithm> {
-        Some(match self {
-            Self::Fixed | Self::Ramp => return None,
-            Self::Thompson => Algorithm::Unspecified,
-            Self::TopTwo => Algorithm::TopTwo,
-            Self::Ucb1 => Algorithm::Ucb1,
-            Self::KlUcb => Algorithm::KlUcb,
-            Self::EpsilonGreedy => Algorithm::EpsilonGreedy,
-            Self::Linucb => Algorithm::Linucb,
-            Self::Tree => Algorithm::Tree,
-            Self::Gp => Algorithm::GaussianProcess,
-        })
-    }
-}
 
 #[derive(Debug, Args)]
 #[group(multiple = true, conflicts_with = "file")]

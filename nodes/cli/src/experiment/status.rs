@@ -2,6 +2,7 @@
 
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
+pub use featureops_terminal::calls::experiment_status as fetch;
 
 use super::layer;
 use super::{phases, ramp, results, series};
@@ -26,17 +27,6 @@ pub async fn run(session: &Session, key: &str, watch: bool) -> Result<(), Failur
         })
         .await?;
     session.follow(stream, describe).await
-}
-
-/// Reads the committed status.
-pub async fn fetch(session: &Session, key: &str) -> Result<v1::ExperimentStatus, Failure> {
-    let request = v1::GetExperimentStatusRequest { name: session.name(Experiments, key)? };
-    session
-        .client
-        .read(request, |channel, request| async move {
-            ExperimentServiceClient::new(channel).get_experiment_status(request).await
-        })
-        .await
 }
 
 /// Marked or crossed units above these shares block decisions, so they are shown as warnings.

@@ -5,13 +5,13 @@ use featureops_cluster::environment::{Clock as _, SystemClock};
 use serde_json::json;
 
 use super::definitions::{self, DefinitionsArgs, WITH_SEGMENTS};
-use super::findings::{Finding, findings};
 use super::ramps;
 use super::segments;
 use crate::failure::{Exit, Failure};
 use crate::page::{Cell, Tone};
 use crate::render::{key_of, plural};
 use crate::session::Session;
+use featureops_evaluation::lint::{Finding, findings};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Looks for:

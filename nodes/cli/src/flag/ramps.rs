@@ -2,8 +2,8 @@
 
 use featureops_proto::v1::{self, rule};
 
-use super::findings::Finding;
 use crate::render::key_of;
+use featureops_evaluation::lint::Finding;
 use featureops_text::span::moment_text;
 
 /// Ramps that ended before now; archived flags are left out.

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use featureops_evaluation::flagd::{What, asked, left_out};
 use featureops_proto::v1;
 
-use super::findings::Finding;
-use super::nature::{Nature, Natures};
 use crate::render::key_of;
+use featureops_evaluation::lint::Finding;
+use featureops_evaluation::lint::{Nature, Natures};
 
 /// Looks through segments and the flags that ask about them.
 pub fn findings(flags: &[v1::Flag], environment: &v1::Environment, segments: &[v1::Segment]) -> Vec<Finding> {
@@ -108,7 +108,7 @@ mod tests {
         };
         let told = |flag: v1::Flag, segments: &[v1::Segment]| -> Vec<(&'static str, String)> {
             let (flags, environment) = ([flag], v1::Environment::default());
-            let mut all = super::super::findings::findings(&flags, &environment, segments);
+            let mut all = featureops_evaluation::lint::findings(&flags, &environment, segments);
             all.extend(findings(&flags, &environment, segments));
             all.into_iter().map(|finding| (finding.code, finding.path)).collect()
         };

@@ -1,7 +1,5 @@
 //! `impact assess|sample`: what a draft change would do, before anybody gets it.
 
-mod users;
-
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -9,6 +7,7 @@ use featureops_api::rpc::impact_service_client::ImpactServiceClient as Client;
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1::{self, impact_assessment::Interval};
 use featureops_text::span::parse_moment;
+use featureops_tools::impact_users as users;
 use prost_types::{FieldMask, Timestamp};
 
 use crate::detection::causal;

@@ -2,11 +2,11 @@
 
 use clap::Args;
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
-use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_api::rpc::memory_service_client::MemoryServiceClient;
 use featureops_api::rpc::metric_service_client::MetricServiceClient;
 use featureops_proto::v1;
 use featureops_server::memory::text;
+pub use featureops_terminal::calls::save_flag;
 
 use crate::client::new_request_id;
 use crate::failure::Failure;
@@ -98,21 +98,6 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
         );
         page.line(Tone::Plain, format!("Show the change where flag {} is true.", experiment.flag));
     })
-}
-
-/// Writes a flag, unless it has changed since it was read.
-pub async fn save_flag(session: &Session, flag: v1::Flag) -> Result<(), Failure> {
-    let id = new_request_id()?;
-    let request = v1::SetFlagRequest {
-        etag: flag.etag.clone(),
-        flag: Some(flag),
-        request_id: id.clone(),
-        ..Default::default()
-    };
-    let call = |channel, request| async move { FlagServiceClient::new(channel).set_flag(request).await };
-    let saved = session.client.write(&id, request, call).await?;
-    progress(&format!("saved flag {}, version {}", key_of(&saved.name), saved.flag_version));
-    Ok(())
 }
 
 async fn create(

@@ -2,6 +2,7 @@
 
 use featureops_proto::v1::{AutonomyLevel, Principal, principal::Kind};
 use featureops_text::format::digits;
+pub use featureops_text::format::plural;
 pub use featureops_text::format::{count_text as count, key_of, value_text};
 use featureops_text::span::moment_text;
 use maud::{Markup, html};
@@ -15,8 +16,8 @@ pub const AUTONOMY: [(i32, &str); 6] = [
     (AutonomyLevel::A0Off as i32, "A0 Off"),
     (AutonomyLevel::A1Observe as i32, "A1 Observe"),
     (AutonomyLevel::A2Recommend as i32, "A2 Recommend"),
-    (AutonomyLevel::A3Guarded as i32, "A3 Protect"),
-    (AutonomyLevel::A4Bounded as i32, "A4 Optimize"),
+    (AutonomyLevel::A3Guarded as i32, "A3 Guarded"),
+    (AutonomyLevel::A4Bounded as i32, "A4 Bounded"),
     (AutonomyLevel::A5Autopilot as i32, "A5 Autopilot"),
 ];
 
@@ -69,10 +70,6 @@ pub fn lift(change: f64) -> String {
     } else {
         MISSING.to_owned()
     }
-}
-
-pub fn plural(amount: u64, noun: &str) -> String {
-    format!("{} {noun}{}", count(amount), if amount == 1 { "" } else { "s" })
 }
 
 pub fn duration(seconds: u64) -> String {

@@ -91,8 +91,7 @@ pub fn guardrail_text(rule: &GuardRule) -> String {
 pub fn diff(before: &[String], after: &[String]) -> String {
     let [before, after] =
         [before, after].map(|lines| lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect::<String>());
-    let diff = similar::TextDiff::from_lines(before.as_str(), after.as_str());
-    diff.iter_all_changes().map(|change| format!("{} {}", change.tag(), change.value())).collect()
+    featureops_diff::lines(&before, &after, None)
 }
 
 pub fn notifications(caller: &Caller, key: &str) -> String {

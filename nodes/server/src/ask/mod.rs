@@ -6,12 +6,13 @@ pub mod apply;
 mod catalog;
 mod describe;
 mod plan;
-pub mod precondition;
 mod search;
 mod targeting;
 
 use std::sync::Arc;
 
+use featureops_automation::tasks::precondition;
+use featureops_core::offload;
 use featureops_language::{Intent, Parser, model};
 use featureops_llm::Prompt;
 use featureops_proto::v1::ask_response::Kind;
@@ -23,7 +24,6 @@ use tonic::{Code, Extensions, Request, Status};
 use crate::access::grant::{Grant, granted};
 use crate::access::rules;
 use crate::host::Host;
-use crate::learning::offload;
 use crate::refusal;
 
 const MAX_REPLY_TOKENS: u32 = 1_024;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_api::rpc::stale_flag_service_server::StaleFlagService as _;
+use featureops_core::offload;
 use featureops_language::{FlagState, Intent, is_typo, words};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::stale_assessment::Category;
@@ -17,7 +18,6 @@ use super::catalog::plain_text;
 use super::describe::time_text;
 use super::targeting::{ALL, off_variant, share};
 use super::{Caller, answer};
-use crate::learning::offload;
 use crate::services::stale::StaleFlags;
 
 pub const MAX_RESULTS: usize = 100;

@@ -7,6 +7,7 @@
 mod around;
 mod certificates;
 mod connectors;
+mod tasks;
 
 use std::sync::atomic::Ordering;
 
@@ -102,11 +103,12 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     }
     let ready = ready(&findings);
     let connectors = crate::connectors::status(host).into_iter().map(connectors::check);
+    let tasks = tasks::checks(&host.owners.supervisor().health());
     let published = host.publisher.load();
     let snapshot = &published.snapshot;
     let flags = snapshot.environments().map(|environment| snapshot.flags(environment).count() as u64).sum();
     NodeHealth {
-        checks: findings.into_iter().map(Finding::check).chain(connectors).collect(),
+        checks: findings.into_iter().map(Finding::check).chain(connectors).chain(tasks).collect(),
         ready,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         node: health.node,
@@ -142,13 +144,14 @@ fn findings(host: &Host, health: &Health, initialized: bool, log_time_ms: i64) -
 
 /// What must go on for answers to be current.
 fn vital_findings(host: &Host, log_time_ms: i64) -> Vec<Finding> {
-    let ended = host.vital.ended();
+    let mut ended = if host.is_draining() { Vec::new() } else { host.vital.ended() };
+    ended.extend(tasks::essential_failures(&host.owners.supervisor().health()));
     let behind_ms = log_time_ms.saturating_sub(host.publisher.load().snapshot.log_time_ms());
     vec![
         Finding::new(
             "tasks",
             true,
-            (!ended.is_empty()).then(|| format!("ended: {}", ended.join(", "))),
+            (!ended.is_empty()).then(|| format!("not running: {}", ended.join(", "))),
             "running".to_owned(),
             "evaluations use the state from before the crash; report the crash from the process log, then \
              restart the node",

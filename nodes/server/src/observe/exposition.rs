@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use featureops_actors::supervisor::Standing;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{Connector, Decision, decision};
 use featureops_state::State;
@@ -58,6 +59,16 @@ pub fn exposition(host: &Host) -> String {
     let running = publisher.load().registry.running();
     metrics.gauge("experiments_running", "running experiments", running);
     metrics.gauge("owners_running", "experiment actors running on this node", host.owners.running());
+    let (supervisor, tasks) = (host.owners.supervisor(), host.owners.supervisor().health());
+    let mut crashes = supervisor.crashes();
+    for task in &tasks {
+        crashes.entry(task.kind).or_default();
+    }
+    metrics.counters("task_failures", "panics and hangs of background tasks", "task", crashes.into_iter());
+    let down = tasks
+        .iter()
+        .filter(|task| matches!(task.standing, Standing::Restarting { .. } | Standing::Held { .. }));
+    metrics.gauge("tasks_down", "background tasks that are hung, restarting or suspended", down.count());
     let decisions = Family::<[(&str, &str); 2], Gauge>::default();
     let mut longest_ms = 0;
     let mut count = |decision: &Decision| {

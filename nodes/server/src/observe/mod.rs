@@ -2,7 +2,7 @@
 
 pub mod doctor;
 pub mod exposition;
-pub mod observation;
 mod otlp;
-pub(crate) mod spans;
 pub mod telemetry;
+
+pub use featureops_core::observation;

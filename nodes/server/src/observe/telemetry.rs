@@ -15,13 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderName};
-use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
-use opentelemetry::trace::{TraceContextExt as _, TracerProvider as _};
-use opentelemetry::{Context, KeyValue};
+pub use featureops_serving::spans::callers_trace;
+use opentelemetry::KeyValue;
+use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_otlp::{WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::metrics::SdkMeterProvider;
-use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -189,54 +187,4 @@ pub fn export(observation: &Arc<Observation>) {
     single("featureops.covariates.unusable", |seen| &seen.covariates_unusable);
     single("featureops.connections", |seen| &seen.connections_taken);
     single("featureops.turned_away", |seen| &seen.turned_away);
-}
-
-/// The trace that a request says it is part of (W3C `traceparent`); nothing when it names none, or none that can be read.
-#[must_use]
-pub fn callers_trace(headers: &HeaderMap) -> Option<Context> {
-    let trace = TraceContextPropagator::new().extract(&Carrier(headers));
-    trace.has_active_span().then_some(trace)
-}
-
-struct Carrier<'a>(&'a HeaderMap);
-
-impl Extractor for Carrier<'_> {
-    fn get(&self, key: &str) -> Option<&str> {
-        self.0.get(key)?.to_str().ok()
-    }
-
-    fn keys(&self) -> Vec<&str> {
-        self.0.keys().map(HeaderName::as_str).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use axum::http::HeaderValue;
-
-    #[test]
-    fn only_a_whole_traceparent_is_a_callers_trace() {
-        let of = |value: &'static str| {
-            let mut headers = HeaderMap::new();
-            headers.insert("traceparent", HeaderValue::from_static(value));
-            callers_trace(&headers).map(|trace| trace.span().span_context().clone())
-        };
-        let named = of("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").unwrap();
-        assert_eq!(named.trace_id().to_string(), "0af7651916cd43dd8448eb211c80319c");
-        assert_eq!(named.span_id().to_string(), "b7ad6b7169203331");
-        assert!(named.is_sampled() && named.is_remote());
-        assert!(!of("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00").unwrap().is_sampled());
-        for odd in [
-            "",
-            "00",
-            "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331",
-            "00-00000000000000000000000000000000-b7ad6b7169203331-01",
-            "00-0af7651916cd43dd8448eb211c80319c-0000000000000000-01",
-            "ff-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
-        ] {
-            assert_eq!(of(odd), None, "{odd}");
-        }
-        assert!(callers_trace(&HeaderMap::new()).is_none());
-    }
 }

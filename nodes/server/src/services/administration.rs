@@ -10,6 +10,7 @@ use featureops_proto::v1::{
     TailAuditRequest, ThinnedExperiment, TripFlagRequest, VerifyAuditRequest, VerifyAuditResponse,
 };
 use featureops_proto::{Collection, environment_of};
+pub use featureops_serving::alarms::raise_alarm;
 use featureops_state::State;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,7 +22,7 @@ use crate::observe::doctor;
 use crate::refusal;
 use crate::services::flag::named_flag;
 use crate::services::page::Page;
-use crate::services::sent::{Sent, sent};
+use crate::services::sent::sent;
 use crate::services::{Streamed, name, required, text, until_drain};
 use featureops_api::rpc::administration_service_server::AdministrationService;
 
@@ -48,35 +49,6 @@ fn check_levels(levels: Option<&AutonomyLevels>, field: &str) -> Result<(), Stat
     let Some(levels) = levels else { return Ok(()) };
     check_level(levels.growth, &format!("{field}.growth"))?;
     check_level(levels.protection, &format!("{field}.protection"))
-}
-
-/// Raises an alarm: the one way for the gRPC method and the webhook.
-///
-/// # Errors
-/// The request is malformed, refused, or got no answer.
-pub async fn raise_alarm(
-    host: &Host,
-    from: &Sent,
-    request: RaiseAlarmRequest,
-) -> Result<RaiseAlarmResponse, Status> {
-    let parsed = name(&request.name, Collection::Flags, "name")?;
-    let (environment, flag) = (parsed.environment.to_owned(), parsed.id.to_owned());
-    if request.source.is_empty() {
-        return Err(refusal::invalid("source", "", "is empty; name the monitor that raises the alarm"));
-    }
-    let command = entry::Command::TripFlag(log::TripFlag {
-        name: request.name.clone(),
-        reason: text(&request.reason, "reason")?,
-        alarm: true,
-        source: text(&request.source, "source")?,
-    });
-    let write =
-        Write { from, request_id: &request.request_id, validate_only: request.validate_only, command };
-    host.write(write, |state, done| {
-        let tripped = state.flag(&environment, &flag).is_some_and(|flag| flag.trip.is_some());
-        Some(RaiseAlarmResponse { decision: done.decision.clone(), tripped })
-    })
-    .await
 }
 
 #[tonic::async_trait]

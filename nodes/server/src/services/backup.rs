@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+pub use featureops_core::definition::backup as noted;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{
     BackupFrame, BackupHead, BackupRecord, BackupTail, RecordBackupRequest, StreamBackupRequest,
@@ -28,18 +29,6 @@ use featureops_api::rpc::backup_service_server::BackupService;
 
 /// The service.
 pub struct Backups(pub Arc<Host>);
-
-/// What the log takes of a note: the rest it fills.
-pub fn noted(backup: BackupRecord) -> BackupRecord {
-    BackupRecord { record_time: None, recorded_by: None, ..backup }
-}
-
-impl Host {
-    /// Whether what is answered stays on this machine or is told to nobody on the way.
-    fn answers_in_secret(&self) -> bool {
-        self.tls.is_some() || self.loopback_only
-    }
-}
 
 #[tonic::async_trait]
 impl BackupService for Backups {

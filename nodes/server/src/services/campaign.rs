@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::campaign_service_server::CampaignService;
+use featureops_core::offload;
 use featureops_proto::environment_of;
 use featureops_proto::log::change_campaign::{Change, Empty, Review};
 use featureops_proto::v1::{
@@ -17,7 +18,6 @@ use crate::access::grant::{check, granted};
 use crate::campaigns::actor::generate;
 use crate::campaigns::{command, describe, digest};
 use crate::host::{Host, Write};
-use crate::learning::offload;
 use crate::services::sent::{Sent, sent};
 use crate::{refusal, services, store};
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use featureops_actors::supervisor;
 use featureops_cluster::{Change, ChangeError, Health, MemberHealth, Newcomer};
 use featureops_proto::log::{Entry, LivenessMark, NoteLiveness, NoteMembers, entry};
 use featureops_proto::timestamp_if_set;
@@ -133,7 +134,7 @@ fn told(change: &Change) -> String {
 pub async fn follow_members(host: Arc<Host>) {
     let mut seen = 0;
     loop {
-        tokio::time::sleep(NOTE_INTERVAL).await;
+        supervisor::sleep(NOTE_INTERVAL).await;
         if !host.replica.health().leads || !host.replica.read(State::is_initialized) {
             continue;
         }

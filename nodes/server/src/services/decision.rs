@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+pub use featureops_core::request::named_decision;
 use featureops_decision::policy::promotion;
 use featureops_decision::verdict;
 use featureops_proto::log::resolve_decision::Resolution;
@@ -12,7 +13,6 @@ use featureops_proto::v1::{
     experiment,
 };
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
-use featureops_state::State;
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::granted;
@@ -25,12 +25,6 @@ use featureops_api::rpc::decision_service_server::DecisionService;
 
 /// The service.
 pub struct Decisions(pub Arc<Host>);
-
-/// The decision of a name, as State has it.
-pub fn named_decision(state: &State, text: &str) -> Option<Decision> {
-    let name = Name::parse(text, Collection::Decisions).ok()?;
-    state.decision(name.environment, name.id.parse().ok()?)
-}
 
 impl Decisions {
     fn find(&self, text: &str) -> Result<Decision, Status> {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use featureops_core::definition::environment as definition;
 use featureops_evaluation::CompileError;
 use featureops_evaluation::flagd::{self, LeftOut, What};
 use featureops_flagfile::Vendor;
@@ -405,11 +406,6 @@ fn stops(flag: &str, error: &CompileError) -> Status {
     let field = format!("flags.{}.{}", id_of(flag, Collection::Flags), error.path);
     let way_out = format!("would no longer compile ({}); change or archive that flag first", error.message);
     refusal::invalid(&field, &error.value, way_out)
-}
-
-/// What a person defines of an environment; what the log adds is left out.
-pub fn definition(environment: Environment) -> Environment {
-    Environment { environment_version: 0, etag: String::new(), update_time: None, ..environment }
 }
 
 /// Fronts hand metadata to clients as flat key and value.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use featureops_core::definition::experiment as definition;
 use featureops_proto::log::{self, Done, entry};
 use featureops_proto::v1::{
     AutonomyLevel, CreateExperimentRequest, DiscardExperimentRequest, DiscardExperimentResponse, Experiment,
@@ -49,7 +50,7 @@ impl Experiments {
             let hint = "is not a valid policy; send THOMPSON, FIXED or RAMP";
             return Err(refusal::invalid("experiment.policy", experiment.policy, hint));
         }
-        crate::bandits::prepare(&self.0, &environment, &mut experiment).await?;
+        featureops_automation::bandits::prepare(&self.0, &environment, &mut experiment).await?;
         Ok(experiment)
     }
 
@@ -235,7 +236,7 @@ impl ExperimentService for Experiments {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
         let status = status::of(&self.0.replica, name.environment, name.id);
-        let status = status.map(|status| hygiene::annotate_status(&self.0, name.environment, status));
+        let status = status.map(|status| annotate(&self.0, name.environment, status));
         status.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
     }
 
@@ -257,7 +258,7 @@ impl ExperimentService for Experiments {
         tokio::spawn(async move {
             let mut shown = Vec::new();
             while let Some(status) = status::of(&host.replica, &environment, &id) {
-                let status = hygiene::annotate_status(&host, &environment, status);
+                let status = annotate(&host, &environment, status);
                 // Log time and position move by themselves; only a change of the rest is news.
                 let quiet = ExperimentStatus { log_time: None, position: String::new(), ..status.clone() };
                 let bytes = quiet.encode_to_vec();
@@ -277,17 +278,11 @@ impl ExperimentService for Experiments {
     }
 }
 
-/// What a person defines of an experiment; all that the log adds is left out.
-pub fn definition(experiment: Experiment) -> Experiment {
-    Experiment {
-        state: 0,
-        number: 0,
-        allocation: None,
-        create_time: None,
-        start_time: None,
-        end_time: None,
-        etag: String::new(),
-        cool_down_until: None,
-        ..experiment
-    }
+/// Adds the findings that only this node can make, from its sampled users and its sync clients.
+fn annotate(host: &Host, environment: &str, status: ExperimentStatus) -> ExperimentStatus {
+    crate::fronts::in_process::annotate(
+        host,
+        environment,
+        hygiene::annotate_status(host, environment, status),
+    )
 }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+pub use featureops_core::definition::{clear_maps, flag as definition, merge, without_log};
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
 use featureops_proto::v1::{
     ArchiveFlagRequest, Environment, Flag, GetFlagRequest, ListFlagVersionsRequest, ListFlagVersionsResponse,
-    ListFlagsRequest, ListFlagsResponse, RevertFlagRequest, Rule, SetFlagRequest, rule,
+    ListFlagsRequest, ListFlagsResponse, RevertFlagRequest, SetFlagRequest,
 };
 use featureops_proto::{Collection, Name, environment_of, id_of};
 use featureops_state::State;
@@ -182,72 +183,4 @@ fn warned(flag: Flag, environment: &Environment) -> Flag {
     let warnings = featureops_evaluation::warnings(&flag, environment);
     let warnings = warnings.into_iter().map(|(path, message)| format!("{path}: {message}")).collect();
     Flag { warnings, ..flag }
-}
-
-/// What a person defines of a flag; all that the log adds is left out.
-pub fn definition(mut flag: Flag) -> Flag {
-    clear_maps(&mut flag.rules);
-    // Only an import keeps what cannot compile.
-    Flag { imported: false, ..without_log(flag) }
-}
-
-/// Takes the maps of sticky splits away: they are each environment's own.
-pub fn clear_maps(rules: &mut [Rule]) {
-    for rule in rules {
-        if let Some(rule::Serve::Split(split)) = &mut rule.serve {
-            split.runs.clear();
-        }
-    }
-}
-
-/// The flag without what the log adds to it.
-pub fn without_log(flag: Flag) -> Flag {
-    Flag {
-        flag_version: 0,
-        etag: String::new(),
-        archived: false,
-        create_time: None,
-        update_time: None,
-        trip: None,
-        allocation: None,
-        autonomy: None,
-        warnings: Vec::new(),
-        ..flag
-    }
-}
-
-/// The held flag with the named fields of the written one.
-///
-/// # Errors
-/// A path is no field that can be written.
-pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, Status> {
-    for (index, path) in paths.iter().enumerate() {
-        match path.as_str() {
-            "type" => held.r#type = written.r#type,
-            "variants" => held.variants.clone_from(&written.variants),
-            "default_variant" => held.default_variant.clone_from(&written.default_variant),
-            "safe_variant" => held.safe_variant.clone_from(&written.safe_variant),
-            "rules" => held.rules.clone_from(&written.rules),
-            "disabled" => held.disabled = written.disabled,
-            "description" => held.description.clone_from(&written.description),
-            "owner" => held.owner.clone_from(&written.owner),
-            "tags" => held.tags.clone_from(&written.tags),
-            "stale_after_seconds" => held.stale_after_seconds = written.stale_after_seconds,
-            "targeting" => held.targeting.clone_from(&written.targeting),
-            "metadata" => held.metadata.clone_from(&written.metadata),
-            "purpose" => held.purpose = written.purpose,
-            "prerequisites" => held.prerequisites.clone_from(&written.prerequisites),
-            "forced" => held.forced.clone_from(&written.forced),
-            other => {
-                return Err(refusal::invalid(
-                    &format!("update_mask.paths[{index}]"),
-                    other,
-                    "is not a field that can be written; known: type, variants, default_variant, safe_variant, \
-                     rules, disabled, description, owner, tags, stale_after_seconds, targeting, metadata, purpose, \
-                     prerequisites, forced, or * for all",
-                ));
-            }
-        }
-    }
-    Ok(held)
 }

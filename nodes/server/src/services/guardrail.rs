@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::guardrail_service_server::GuardrailService;
+pub use featureops_core::definition::guard as definition;
+use featureops_core::offload;
 use featureops_proto::environment_of;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::{
@@ -17,7 +19,6 @@ use tonic::{Request, Response, Status};
 use crate::access::grant::{check, granted};
 use crate::guard::status;
 use crate::host::{Host, Write};
-use crate::learning::offload;
 use crate::refusal;
 use crate::services::page::Page;
 use crate::services::required;
@@ -28,12 +29,6 @@ pub struct Guardrails(pub Arc<Host>);
 
 fn parse(name: &str) -> Result<(&str, &str), Status> {
     parse_record_name::<Guard>(name).map_err(|error| refusal::refused(&error))
-}
-
-/// Without the output fields.
-#[must_use]
-pub fn definition(guard: Guard) -> Guard {
-    Guard { etag: String::new(), status: None, ..guard }
 }
 
 /// The command that a request stands for.

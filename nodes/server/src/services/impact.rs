@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::impact_service_server::ImpactService;
+use featureops_core::offload;
 use featureops_evaluation::Context;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_proto::environment_of;
@@ -13,7 +14,7 @@ use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
 use crate::learning::draft::{self, Comparison};
-use crate::learning::{impact, offload};
+use crate::learning::impact;
 use crate::services::required;
 use crate::services::sent::sent;
 use crate::services::stale::live_flag;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+pub use featureops_core::definition::{holdout as holdout_definition, layer as definition};
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{
     DeleteHoldoutRequest, DeleteHoldoutResponse, DeleteLayerRequest, DeleteLayerResponse, GetHoldoutRequest,
@@ -136,14 +137,4 @@ impl LayerService for Layers {
         };
         self.0.write(write, |_, _| Some(DeleteHoldoutResponse {})).await.map(Response::new)
     }
-}
-
-/// What a person defines of a layer; all that the log adds is left out.
-pub fn definition(layer: Layer) -> Layer {
-    Layer { name: layer.name, description: layer.description, ..Layer::default() }
-}
-
-/// What a person defines of a holdout.
-pub fn holdout_definition(holdout: Holdout) -> Holdout {
-    Holdout { version: 0, etag: String::new(), experiments: Vec::new(), ..holdout }
 }

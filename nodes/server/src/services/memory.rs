@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use featureops_api::rpc::memory_service_server::MemoryService;
 use featureops_api::rpc::variation_service_server::VariationService;
+use featureops_core::offload;
 use featureops_memory::entry::check_import;
 use featureops_memory::stats::stats;
 use featureops_proto::environment_of;
@@ -16,7 +17,6 @@ use featureops_state::store::{CLUSTER, delete_record, parse_record_name, put_rec
 use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
-use crate::learning::offload;
 use crate::memory::{self, design, search, variations};
 use crate::refusal;
 use crate::services::sent::sent;

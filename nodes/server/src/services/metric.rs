@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+pub use featureops_core::definition::metric as definition;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{
     GetMetricRequest, ListMetricsRequest, ListMetricsResponse, Metric, SetMetricRequest,
@@ -19,11 +20,6 @@ use featureops_api::rpc::metric_service_server::MetricService;
 
 /// The service.
 pub struct Metrics(pub Arc<Host>);
-
-/// What a person defines of a metric; all that the log adds is left out.
-pub fn definition(metric: Metric) -> Metric {
-    Metric { etag: String::new(), number: 0, ..metric }
-}
 
 #[tonic::async_trait]
 impl MetricService for Metrics {

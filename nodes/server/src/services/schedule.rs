@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+pub use featureops_core::definition::changed;
 use featureops_proto::log::{self, Done, Entry, Refusal, entry, reply};
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{
     CancelScheduleRequest, CreateScheduleRequest, Flag, GetScheduleRequest, ListSchedulesRequest,
-    ListSchedulesResponse, Principal, Schedule, ScheduledChange,
+    ListSchedulesResponse, Principal, Schedule,
 };
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of, unix_ms};
 use featureops_state::State;
@@ -16,7 +17,7 @@ use tonic::{Request, Response, Status};
 use crate::access::grant::granted;
 use crate::host::{Host, Write};
 use crate::refusal;
-use crate::services::flag::{definition, merge};
+use crate::services::flag::definition;
 use crate::services::page::Page;
 use crate::services::sent::{Sent, sent};
 use crate::services::{name, required};
@@ -28,17 +29,6 @@ pub struct Schedules(pub Arc<Host>);
 fn named_schedule(state: &State, done: &Done) -> Option<Schedule> {
     let name = Name::parse(&done.name, Collection::Schedules).ok()?;
     state.schedule(name.environment, name.id)
-}
-
-/// The flag as the change leaves it: its fields over those of the flag as it stands, or all of it.
-///
-/// # Errors
-/// A path of the mask is no field that can be written.
-pub fn changed(held: Flag, change: &ScheduledChange) -> Result<Flag, Status> {
-    let written = Flag { name: held.name.clone(), ..change.flag.clone().unwrap_or_default() };
-    let paths = change.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
-    let whole = paths.is_empty() || paths.iter().any(|path| path == "*");
-    Ok(definition(if whole { written } else { merge(held, written, paths)? }))
 }
 
 #[tonic::async_trait]

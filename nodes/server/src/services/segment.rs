@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+pub use featureops_core::definition::segment as definition;
 use featureops_evaluation::limits::{MAX_CONTEXT_BYTES, MAX_UNIT_BYTES};
 use featureops_evaluation::{UnitKey, check_segment, explain_segment};
 use featureops_proto::log::{self, Done, entry};
@@ -146,20 +147,6 @@ fn bounded(context: &Struct) -> Result<(), Status> {
         "bytes encoded, over the limit of {MAX_CONTEXT_BYTES}: send only the attributes that clauses use"
     );
     Err(refusal::invalid("context", bytes, way_out))
-}
-
-/// What a person defines of a segment; all that the log adds is left out.
-pub fn definition(segment: Segment) -> Segment {
-    Segment {
-        segment_version: 0,
-        etag: String::new(),
-        create_time: None,
-        update_time: None,
-        unit_count: 0,
-        used_by_flags: Vec::new(),
-        used_by_segments: Vec::new(),
-        ..segment
-    }
 }
 
 /// The change as the log takes it. What a caller sent is not shown back: units are nobody else's business.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::stale_flag_service_server::StaleFlagService;
+use featureops_core::offload;
 use featureops_proto::v1::cleanup_decision::Action;
 use featureops_proto::v1::{self, CleanupDecision, CodeScan, Flag, StaleAssessment, StaleReport};
 use featureops_proto::{Collection, ErrorCode, environment_of};
@@ -12,7 +13,7 @@ use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
 use crate::learning::stale::{Evidence, WEEKLY};
-use crate::learning::{flags, key_of, offload, record_id};
+use crate::learning::{flags, key_of, record_id};
 use crate::services::page::Page;
 use crate::services::sent::sent;
 use crate::services::usage::visible_prefix;
@@ -46,7 +47,8 @@ impl StaleFlagService for StaleFlags {
         if request.page_token.is_empty() {
             usage::flush(&self.0).await;
         }
-        offload(&self.0, move |Host { replica, .. }| {
+        offload(&self.0, move |host| {
+            let replica = &host.replica;
             let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
             let page = Page::of(request.page_size, &request.page_token, &["stale", environment])?;
             let visible = flags(replica, environment, &page.after)
@@ -93,7 +95,8 @@ impl StaleFlagService for StaleFlags {
             return Err(refusal::invalid("reason", reason, format!("use at most {MAX_REASON_BYTES} bytes")));
         }
         let (environment, flag) = live_flag(&self.0, &name)?;
-        let (command, decision) = offload(&self.0, move |Host { replica, .. }| {
+        let (command, decision) = offload(&self.0, move |host| {
+            let replica = &host.replica;
             let decision = Evidence::load(replica, &environment).decision(
                 &flag,
                 Action::Keep,

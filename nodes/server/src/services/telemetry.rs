@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::telemetry_service_server::TelemetryService;
+use featureops_core::offload;
 use featureops_proto::environment_of;
 use featureops_proto::v1::{
     GetTelemetryRequest, GetTelemetrySettingsRequest, SetTelemetrySettingsRequest, TelemetryReport,
@@ -14,7 +15,6 @@ use featureops_state::telemetry::SETTINGS_ID;
 use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
-use crate::learning::offload;
 use crate::services::sent::sent;
 use crate::telemetry::report::report;
 use crate::{refusal, services, telemetry};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+pub use featureops_core::definition::token as definition;
 use featureops_proto::log::{self, entry};
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::{
@@ -20,19 +21,6 @@ use featureops_api::rpc::token_service_server::TokenService;
 
 /// The service.
 pub struct Tokens(pub Arc<Host>);
-
-/// What a person defines of a token; all that the node and the log add is left out.
-pub fn definition(token: Token) -> Token {
-    Token {
-        name: token.name,
-        roles: token.roles,
-        environments: token.environments,
-        flag_prefix: token.flag_prefix,
-        expire_time: token.expire_time,
-        description: token.description,
-        ..Token::default()
-    }
-}
 
 fn id_of(name: &str) -> Result<&str, Status> {
     // Names are written to the log and the audit trail, even when the command is rejected.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::usage_service_server::UsageService;
+use featureops_core::offload;
 use featureops_proto::v1::{FlagUsage, GetFlagUsageRequest, ListFlagUsageRequest, ListFlagUsageResponse};
 use featureops_proto::{Collection, environment_of};
 use featureops_state::learning::USAGE;
@@ -10,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use crate::access::grant::granted;
 use crate::host::Host;
-use crate::learning::{flags, key_of, offload};
+use crate::learning::{flags, key_of};
 use crate::refusal;
 use crate::services::name;
 use crate::services::page::Page;
@@ -67,7 +68,8 @@ impl UsageService for Usages {
         if is_first {
             usage::flush(&self.0).await;
         }
-        offload(&self.0, move |Host { replica, .. }| {
+        offload(&self.0, move |host| {
+            let replica = &host.replica;
             let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
             let page = Page::of(request.page_size, &request.page_token, &["usage", environment])?;
             let hidden_clients = replica.read(|state| read::hidden_clients(state, environment));

@@ -2,7 +2,6 @@
 
 use featureops_text::rule::describe_rule;
 use prost::Message as _;
-use similar::TextDiff;
 use v1::rule::Serve;
 
 use crate::form::Form;
@@ -141,10 +140,7 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
 /// The changed lines with some context; empty if the definitions are equal.
 pub fn diff(before: Option<&v1::Flag>, after: &v1::Flag) -> String {
     let (before, after) = (before.map(describe).unwrap_or_default(), describe(after));
-    let diff = TextDiff::from_lines(before.as_str(), after.as_str());
-    let groups = diff.grouped_ops(DIFF_CONTEXT_LINES);
-    let changes = groups.iter().flatten().flat_map(|operation| diff.iter_changes(operation));
-    changes.map(|change| format!("{} {}", change.tag(), change.value())).collect::<Vec<_>>().concat()
+    featureops_diff::lines(&before, &after, Some(DIFF_CONTEXT_LINES))
 }
 
 fn describe(flag: &v1::Flag) -> String {

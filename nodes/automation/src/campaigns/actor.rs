@@ -1,0 +1,222 @@
+//! One supervised task per campaign, under its flag's actor.
+//!
+//! An actor reads the campaign, computes a step and proposes it with the etag that it read. It remembers nothing else, so
+//! after a crash or a failover its successor takes the same step, and a stale actor's step is rejected.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_actors::learner::{self, Failure, Fit, Subject};
+use featureops_actors::ports::{Compute, Work, Worked};
+use featureops_actors::supervisor::{self, FlagKey, Task, TaskSet};
+use featureops_core::replication::freshness;
+use featureops_core::store;
+use featureops_decision::campaign::{self, Plan, Step};
+use featureops_proto::log::change_campaign::{Change, Empty};
+use featureops_proto::v1::{self, Campaign, CampaignVariant, GenerateVariationsRequest, VariationBrief};
+use featureops_state::campaigns::check_variant;
+use parking_lot::Mutex;
+use tonic::{Code, Status};
+
+use super::{command, situation};
+use crate::Automation;
+use crate::tasks::placement::owns_flag;
+
+const TASK: &str = "campaign";
+const PLACEMENT_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_LOOK_INTERVAL_MS: u64 = 2_000;
+/// Generation may call a paid model, so a search that found nothing is not repeated at every look.
+const MAX_SEARCH_INTERVAL_MS: u64 = 3_600_000;
+const MAX_EXCLUDED: usize = 1_000;
+
+struct Pool(Arc<Automation>);
+
+impl Compute for Pool {
+    fn run(&self, work: Work) -> Worked {
+        self.0.compute.run(work)
+    }
+}
+
+/// The task that keeps one task running for each campaign whose flag this node owns.
+pub(crate) fn task(automation: &Arc<Automation>) -> Task {
+    let shared = (Arc::clone(automation), Arc::new(TaskSet::new(automation.owners.supervisor())));
+    Task::with("campaign placement", &shared, |(automation, tasks)| async move {
+        loop {
+            supervisor::sleep(PLACEMENT_INTERVAL).await;
+            let owns = owns_flag(&automation);
+            let wanted = automation.replica.read(|state| {
+                let live = state
+                    .all_stored::<Campaign>()
+                    .filter(|stored| stored.value.state() != v1::campaign::State::Stopped)
+                    .filter(|stored| owns(state, &stored.environment, &stored.value.flag));
+                live.map(|stored| ((stored.environment, stored.value.flag), stored.id)).collect()
+            });
+            tasks.reconcile(wanted, |(flag, id): &(FlagKey, String)| {
+                let (environment, id) = (flag.0.clone(), id.clone());
+                let runner =
+                    Runner { automation: Arc::clone(&automation), environment, id, pace: Mutex::default() };
+                learner::task("campaign", runner, Arc::new(Pool(Arc::clone(&automation))))
+                    .of_flag(flag.clone())
+            });
+        }
+    })
+}
+
+/// New variants for a campaign, unlike any that it has tested or blocked.
+pub async fn generate(
+    automation: &Arc<Automation>,
+    environment: &str,
+    campaign: &Campaign,
+    count: usize,
+    no_model: bool,
+) -> Result<Vec<CampaignVariant>, Status> {
+    let brief = campaign.brief.clone().unwrap_or_default();
+    let flag = automation.replica.read(|state| state.flag(environment, &campaign.flag)).unwrap_or_default();
+    let original = flag.variants.get(&campaign.baseline);
+    let exclude = excluded(campaign, brief.exclude.iter().chain(original));
+    // The default range refers to the original price. Around each new champion it would drift without limit.
+    let price = match original.and_then(|value| value.kind.as_ref()) {
+        Some(prost_types::value::Kind::NumberValue(price)) => Some(*price),
+        _ => None,
+    };
+    let brief = VariationBrief {
+        element: if brief.element.is_empty() {
+            campaign.flag.replace(['-', '_', '.'], " ")
+        } else {
+            brief.element.clone()
+        },
+        count: count as u32,
+        min_price: brief.min_price.or(price.map(|price| 0.8 * price)),
+        max_price: brief.max_price.or(price.map(|price| 1.2 * price)),
+        exclude,
+        metric: campaign.primary_metric.clone(),
+        seed: brief.seed ^ campaign.rounds.last().map_or(0, |round| u64::from(round.number)),
+        ..brief
+    };
+    let request = GenerateVariationsRequest {
+        parent: format!("environments/{environment}"),
+        brief: Some(brief),
+        flag: campaign.flag.clone(),
+        no_model,
+    };
+    let variations = Box::pin(crate::memory::variations::generate(automation, request)).await?.variations;
+    let variants = variations.into_iter().map(|made| CampaignVariant {
+        variant: made.variant,
+        value: made.value,
+        generated: true,
+        rationale: made.rationale,
+    });
+    Ok(variants.filter(|variant| check_variant(campaign, &flag, variant).is_ok()).collect())
+}
+
+fn excluded<'a>(
+    campaign: &'a Campaign,
+    given: impl Iterator<Item = &'a prost_types::Value>,
+) -> Vec<prost_types::Value> {
+    let tested = campaign.rounds.iter().rev().flat_map(|round| &round.variants);
+    let known = campaign
+        .blocked
+        .iter()
+        .chain(&campaign.ideas)
+        .chain(tested)
+        .filter_map(|variant| variant.value.as_ref());
+    given.chain(known).take(MAX_EXCLUDED).cloned().collect()
+}
+
+/// In monotonic time.
+#[derive(Default)]
+struct Pace {
+    next_look_ms: u64,
+    next_search_ms: u64,
+}
+
+struct Runner {
+    automation: Arc<Automation>,
+    environment: String,
+    id: String,
+    pace: Mutex<Pace>,
+}
+
+impl Runner {
+    async fn submit(&self, campaign: &Campaign, change: Change) -> Result<(), Status> {
+        Box::pin(store::propose(
+            &self.automation.replica,
+            TASK,
+            command(&campaign.name, &campaign.etag, change),
+        ))
+        .await?;
+        *self.pace.lock() = Pace::default();
+        Ok(())
+    }
+
+    async fn propose(&self, campaign: &Campaign, mut plan: Plan) -> Result<(), Status> {
+        let now_ms = self.automation.clock.monotonic_ms();
+        if now_ms < self.pace.lock().next_search_ms {
+            return Ok(());
+        }
+        let flag = self
+            .automation
+            .replica
+            .read(|state| state.flag(&self.environment, &campaign.flag))
+            .unwrap_or_default();
+        plan.retain(|variant| check_variant(campaign, &flag, variant).is_ok());
+        let generated = if campaign.no_generation || plan.vacancies() == 0 {
+            Vec::new()
+        } else {
+            generate(&self.automation, &self.environment, campaign, plan.vacancies(), false).await?
+        };
+        let Some(round) = plan.complete(generated) else {
+            let duration_ms = campaign.min_duration_seconds.unsigned_abs() * 1_000;
+            self.pace.lock().next_search_ms = now_ms + duration_ms.min(MAX_SEARCH_INTERVAL_MS);
+            return Ok(());
+        };
+        self.submit(campaign, Change::Propose(round)).await
+    }
+}
+
+impl Subject for Runner {
+    type Claim = Campaign;
+    type Output = Step;
+
+    async fn claim(&self) -> Option<(Campaign, Fit<Step>)> {
+        let now_ms = self.automation.clock.monotonic_ms();
+        if now_ms < self.pace.lock().next_look_ms || self.automation.accepts_writes().is_err() {
+            return None;
+        }
+        // A follower that has fallen behind must not end or pause a round on old results.
+        Box::pin(freshness::publish(&self.automation)).await.ok()?;
+        let situation =
+            self.automation.replica.read(|state| situation(state, &self.environment, &self.id))?;
+        let campaign = situation.campaign.clone();
+        let interval_ms = (campaign.min_duration_seconds.unsigned_abs() * 10).min(MAX_LOOK_INTERVAL_MS);
+        self.pace.lock().next_look_ms = now_ms + interval_ms;
+        let step: Fit<Step> = Box::new(move |_| campaign::next(&situation));
+        Some((campaign, step))
+    }
+
+    async fn finish(&self, campaign: Campaign, step: Result<Step, Failure>) {
+        let result = match step {
+            Ok(Step::Wait(_)) => Ok(()),
+            Ok(Step::Pause(reason)) => self.submit(&campaign, Change::Pause(reason)).await,
+            Ok(Step::Propose(plan)) => Box::pin(self.propose(&campaign, plan)).await,
+            Ok(Step::StartRound) => self.submit(&campaign, Change::StartRound(Empty {})).await,
+            Ok(Step::EndRound(results)) => self.submit(&campaign, Change::EndRound(results)).await,
+            Err(failure) => Err(Status::internal(failure.to_string())),
+        };
+        let Err(status) = result else { return };
+        tracing::info!(campaign = campaign.name, error = status.message(), "campaign step failed");
+        if needs_a_person(&status) {
+            // If this fails too, the next look tries both again.
+            let _ =
+                self.submit(&campaign, Change::Pause(format!("a step failed: {}", status.message()))).await;
+        }
+    }
+}
+
+/// Whether a step was rejected for a reason that a retry would not cure.
+fn needs_a_person(status: &Status) -> bool {
+    let reason = tonic_types::StatusExt::get_details_error_info(status).map(|info| info.reason);
+    let is_rejection = reason.as_deref().and_then(featureops_proto::ErrorCode::parse).is_some();
+    status.code() == Code::InvalidArgument
+        || (is_rejection && !matches!(status.code(), Code::Aborted | Code::Unavailable))
+}

@@ -1,0 +1,79 @@
+//! Connects the campaign logic of `featureops_decision` to the replicated state.
+
+pub mod actor;
+
+use featureops_decision::campaign::{self, Situation, Step, results};
+use featureops_proto::log::change_campaign::Change;
+use featureops_proto::log::{ChangeCampaign, entry};
+use featureops_proto::v1::campaign::State as Status;
+use featureops_proto::v1::metric::Direction;
+use featureops_proto::v1::{Campaign, CampaignRound, DecisionDigest, DecisionInputs};
+use featureops_state::State;
+use featureops_state::campaigns::open_round;
+
+#[must_use]
+pub fn command(name: &str, etag: &str, change: Change) -> entry::Command {
+    entry::Command::ChangeCampaign(ChangeCampaign {
+        name: name.to_owned(),
+        etag: etag.to_owned(),
+        change: Some(change),
+    })
+}
+
+fn inputs(state: &State, environment: &str, round: &CampaignRound) -> Option<DecisionInputs> {
+    state.experiment_view(environment, &round.experiment).map(|view| view.inputs)
+}
+
+/// Whether a person must review the campaign's proposed round.
+pub fn awaits_approval(state: &State, environment: &str, campaign: &Campaign) -> bool {
+    campaign.state() == Status::Active && state.campaign_needs_approval(environment, campaign)
+}
+
+/// What the campaign's next step depends on. The campaign has its etag.
+#[must_use]
+pub fn situation(state: &State, environment: &str, id: &str) -> Option<Situation> {
+    let stored = state.stored::<Campaign>(environment, id)?;
+    let campaign = stored.value;
+    let needs_approval = awaits_approval(state, environment, &campaign);
+    Some(Situation {
+        now_ms: state.log_time_ms(),
+        inputs: open_round(&campaign).and_then(|round| inputs(state, environment, round)),
+        round_is_over: state.campaign_round_outcome(environment, &campaign).is_some(),
+        interruption: state.campaign_interruption(environment, &campaign),
+        hold: state.campaign_hold(environment, &campaign),
+        campaign: Campaign { needs_approval, etag: stored.etag, ..campaign },
+    })
+}
+
+/// A campaign with its status, current results and scorecard.
+#[must_use]
+pub fn describe(state: &State, environment: &str, id: &str) -> Option<Campaign> {
+    let situation = situation(state, environment, id)?;
+    let status = match campaign::next(&situation) {
+        Step::Wait(status) | Step::Pause(status) => status,
+        Step::Propose(plan) => {
+            format!("looking for variants that it has not tested recently, because {}", plan.opportunity)
+        }
+        Step::StartRound => "starting a round".to_owned(),
+        Step::EndRound(_) => "ending a round".to_owned(),
+    };
+    let mut campaign = Campaign { status, ..situation.campaign };
+    for round in campaign.rounds.iter_mut().filter(|round| round.results.is_none()) {
+        round.results = inputs(state, environment, round).as_ref().map(results::of_round);
+    }
+    let direction = state.metric(environment, &campaign.primary_metric).map(|metric| metric.direction());
+    campaign.scorecard = Some(results::scorecard(&campaign, direction == Some(Direction::LowerIsBetter)));
+    Some(campaign)
+}
+
+/// The digest of the time up to now.
+#[must_use]
+pub fn digest(state: &State, environment: &str, window_ms: i64) -> DecisionDigest {
+    let (start_ms, prefix) = (state.log_time_ms() - window_ms, format!("environments/{environment}/"));
+    let campaigns = state
+        .stored_in::<Campaign>(environment, "")
+        .filter(|stored| stored.value.state() != Status::Stopped || stored.update_ms >= start_ms)
+        .filter_map(|stored| describe(state, environment, &stored.id));
+    let decisions = state.newest_decisions(usize::MAX).filter(|decision| decision.name.starts_with(&prefix));
+    campaign::digest::digest(decisions, campaigns.collect(), start_ms, state.log_time_ms())
+}

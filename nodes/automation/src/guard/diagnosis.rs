@@ -1,0 +1,290 @@
+//! Gathers the stored evidence about an incident for `featureops_guard::diagnosis`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use featureops_core::Core;
+use featureops_core::request::named_decision;
+use featureops_guard::diagnosis::{self, FlagEvidence, SegmentTotals};
+use featureops_guard::policy::HORIZON;
+use featureops_guard::{ALL_TRAFFIC, quantile_of, text};
+use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::incident::Recovery;
+use featureops_proto::v1::{
+    GuardAction, GuardArm, GuardRule, Incident, IncidentEvent, IncidentLog, IncidentSegment,
+};
+use featureops_proto::{ALARM_POLICY, Collection, Name, timestamp};
+use featureops_state::{State, guards, telemetry};
+
+use super::outcomes::MAX_OTHER_FLAGS;
+use super::read::Window;
+use crate::learning::millis;
+
+const MAX_RELATED: usize = 12;
+/// How long before the onset a change counts as related.
+const RELATED_MS: i64 = 30 * 60_000;
+
+/// Some of the traffic during some periods.
+struct Side<'a> {
+    flag: &'a str,
+    variant: &'a str,
+    periods: RangeInclusive<i64>,
+    share: f64,
+}
+
+impl Side<'_> {
+    /// Traffic in periods, counted from the first period with data.
+    fn exposure(&self, first: i64) -> f64 {
+        self.share * (self.periods.end() - first.max(*self.periods.start()) + 1) as f64
+    }
+}
+
+/// The reference and the affected traffic.
+type Sides<'a> = [Side<'a>; 2];
+
+fn segments(state: &State, window: &Window<'_>, rule: &GuardRule, sides: &Sides<'_>) -> Vec<IncidentSegment> {
+    let is_outcome = rule.source() == Source::Outcomes;
+    let kind = if is_outcome { &guards::SEGMENTS } else { &telemetry::SEGMENTS };
+    let mut first = i64::MAX;
+    let mut totals = sides.each_ref().map(|side| {
+        let mut totals = SegmentTotals::new();
+        for (metric, is_attempts) in [(&rule.metric, false), (&rule.per, true)] {
+            let points = state.metric_points(
+                kind,
+                &[window.environment, side.flag, metric, side.variant],
+                window.since_ms(),
+            );
+            // Outcomes are stored with inverse-probability weights.
+            let scale = if is_outcome { side.share } else { 1.0 };
+            for point in
+                points.iter().filter(|point| side.periods.contains(&(point.start_ms / window.period_ms)))
+            {
+                first = first.min(point.start_ms / window.period_ms);
+                let [n, sum] = totals.entry(point.segment.to_vec()).or_default();
+                if is_attempts {
+                    *n += scale * if is_outcome || point.n == 0.0 { point.sum } else { point.n };
+                } else {
+                    *n += if rule.per.is_empty() { scale * point.n } else { 0.0 };
+                    *sum += scale * point.sum;
+                }
+            }
+        }
+        totals
+    });
+    // If only occurrences are reported, each segment's exposure is that of its side.
+    if totals.iter().flat_map(SegmentTotals::values).all(|[n, sum]| n == sum || *n == 0.0) {
+        let all: BTreeSet<_> = totals.iter().flat_map(SegmentTotals::keys).cloned().collect();
+        for (totals, side) in totals.iter_mut().zip(sides) {
+            for segment in &all {
+                let [n, _] = totals.entry(segment.clone()).or_default();
+                *n = side.exposure(first);
+            }
+        }
+    }
+    let [reference, affected] = &totals;
+    diagnosis::segments(affected, reference)
+}
+
+fn logs(state: &State, window: &Window<'_>, sides: &Sides<'_>) -> Vec<IncidentLog> {
+    let (mut counts, mut first) = (BTreeMap::<String, [f64; 2]>::new(), i64::MAX);
+    for (side, is_affected) in sides.iter().zip([false, true]) {
+        let points = state.log_points(&[window.environment, side.flag, side.variant], window.since_ms());
+        for point in points.iter().filter(|point| side.periods.contains(&(point.start_ms / window.period_ms)))
+        {
+            first = first.min(point.start_ms / window.period_ms);
+            let [reference, affected] = counts.entry(point.template.to_owned()).or_default();
+            *(if is_affected { affected } else { reference }) += point.count;
+        }
+    }
+    diagnosis::grown_logs(counts, sides.each_ref().map(|side| side.exposure(first.min(*side.periods.end()))))
+}
+
+/// Service versions that appeared in the window beside or after another version.
+fn deploys(state: &State, window: &Window<'_>, flag: &str) -> BTreeMap<String, i64> {
+    let mut services = BTreeMap::<&str, BTreeMap<&str, i64>>::new();
+    for (kind, flag) in
+        [(&telemetry::SEGMENTS, ALL_TRAFFIC), (&telemetry::SEGMENTS, flag), (&guards::SEGMENTS, ALL_TRAFFIC)]
+    {
+        for point in state.metric_points(kind, &[window.environment, flag], window.since_ms()) {
+            let label = |name: &str| point.segment.iter().find_map(|label| label.strip_prefix(name));
+            if let Some(version) = label("service.version=") {
+                let first_ms = services
+                    .entry(label("service.name=").unwrap_or("a service"))
+                    .or_default()
+                    .entry(version)
+                    .or_insert(i64::MAX);
+                *first_ms = point.start_ms.min(*first_ms);
+            }
+        }
+    }
+    let mut found = BTreeMap::new();
+    for (service, versions) in services {
+        let oldest_ms = versions.values().min().copied().unwrap_or(0);
+        let new = versions.into_iter().filter(|(_, first_ms)| *first_ms > oldest_ms + window.period_ms);
+        found.extend(
+            new.map(|(version, first_ms)| {
+                (format!("{service} started to report version {version}"), first_ms)
+            }),
+        );
+    }
+    found
+}
+
+fn related(state: &State, window: &Window<'_>, incident: &Incident) -> Vec<IncidentEvent> {
+    let onset_ms = millis(incident.onset_time);
+    let from_ms = onset_ms - RELATED_MS;
+    let event = |kind: &str, description: String, time_ms: i64| IncidentEvent {
+        kind: kind.to_owned(),
+        description,
+        time: Some(timestamp(time_ms)),
+    };
+    let mut events: Vec<IncidentEvent> =
+        state.stored_in(window.environment, "").map(|stored| stored.value).collect();
+    let changes = state.flag_changes(window.environment, from_ms, onset_ms + window.period_ms);
+    events.extend(
+        changes
+            .into_iter()
+            .map(|(flag, time_ms)| event("flag_change", format!("flag {flag} changed"), time_ms)),
+    );
+    events.extend(
+        deploys(state, window, &incident.detected_by)
+            .into_iter()
+            .map(|(text, time_ms)| event("deploy", text, time_ms)),
+    );
+    for alarm in state.newest_decisions(10_000).filter(|decision| decision.policy == ALARM_POLICY) {
+        if Name::parse(&alarm.flag, Collection::Flags)
+            .is_ok_and(|flag| flag.environment == window.environment)
+        {
+            events.push(event("alert", alarm.reason.chars().take(500).collect(), millis(alarm.time)));
+        }
+    }
+    events.retain(|event| (from_ms..=window.now_ms + 60_000).contains(&millis(event.time)));
+    events.sort_by_key(|event| (event.kind == "flag_change", (millis(event.time) - onset_ms).abs()));
+    events.truncate(MAX_RELATED);
+    events.sort_by_key(|event| millis(event.time));
+    events
+}
+
+/// A flag's arms. Those of the flag that was acted on are as they were before.
+fn arms(state: &State, window: &Window<'_>, incident: &Incident, flag: &str) -> Vec<GuardArm> {
+    let first = incident.actions.first().filter(|_| flag == incident.flag);
+    let recorded =
+        first.and_then(|action| Some(named_decision(state, &action.decision)?.guard?.inputs?.arms));
+    recorded.or_else(|| Some(state.guard_plan(window.environment, flag)?.arms)).unwrap_or_default()
+}
+
+fn rank_flags(window: &Window<'_>, rule: &GuardRule, during: &RangeInclusive<i64>, incident: &mut Incident) {
+    let (replica, mut rule) = (&window.core.replica, rule.clone());
+    if quantile_of(&rule).is_some() && rule.source() == Source::Outcomes {
+        // Only the flags that guard a quantile have histograms of outcomes.
+        rule.statistic = "mean".to_owned();
+    }
+    let mut flags =
+        BTreeSet::from_iter(replica.read(|state| state.split_flags(window.environment, 8 * MAX_OTHER_FLAGS)));
+    flags.insert(incident.flag.clone());
+    let evidence = flags.into_iter().filter_map(|flag| {
+        let (plan, change_ms, arms) = replica.read(|state| {
+            Some((
+                state.guard_plan(window.environment, &flag)?,
+                state.flag_change_ms(window.environment, &flag),
+                arms(state, window, incident, &flag),
+            ))
+        })?;
+        Some(FlagEvidence {
+            flag,
+            arms,
+            change: change_ms / window.period_ms,
+            measured: window.measure_variants(&plan, change_ms, &rule),
+        })
+    });
+    let (suspects, culprit) = diagnosis::suspects(&evidence.collect::<Vec<_>>(), during);
+    incident.suspects = suspects;
+    if incident.actions.is_empty() {
+        (incident.flag, incident.variant) =
+            culprit.map(|culprit| (culprit.flag, culprit.variant)).unwrap_or_default();
+    }
+}
+
+fn diagnose(window: &Window<'_>, during: &RangeInclusive<i64>, incident: &mut Incident) {
+    let (replica, rule) =
+        (&window.core.replica, incident.findings.first().and_then(|first| first.rule.clone()));
+    if let Some(rule) = &rule {
+        rank_flags(window, rule, during, incident);
+    }
+    let (flag, arms) =
+        (incident.flag.clone(), replica.read(|state| arms(state, window, incident, &incident.flag)));
+    let pair = arms.first().zip(arms.iter().skip(1).find(|arm| arm.variant == incident.variant));
+    let by_variant = pair.map(|(control, arm)| {
+        [control, arm].map(|arm| Side {
+            flag: &flag,
+            variant: &arm.variant,
+            periods: during.clone(),
+            share: f64::from(arm.basis_points.max(1)) / 1e4,
+        })
+    });
+    let by_time = [window.first..=during.start() - 1, during.clone()].map(|periods| Side {
+        flag: ALL_TRAFFIC,
+        variant: ALL_TRAFFIC,
+        periods,
+        share: 1.0,
+    });
+    (incident.segments, incident.logs) = (Vec::new(), Vec::new());
+    // Data that is not tagged with the flag can still be compared with the time before the onset.
+    for sides in by_variant.iter().chain([&by_time]) {
+        if let Some(rule) = rule.as_ref().filter(|_| incident.segments.is_empty()) {
+            incident.segments = replica.read(|state| segments(state, window, rule, sides));
+        }
+        if incident.logs.is_empty() {
+            incident.logs = replica.read(|state| logs(state, window, sides));
+        }
+    }
+    let plan =
+        replica.read(|state| state.guard_plan(window.environment, &incident.detected_by)).unwrap_or_default();
+    let others = window.rules(&plan).into_iter().filter(|other| Some(other) != rule.as_ref());
+    incident.shifted_metrics = diagnosis::shifted_metrics(
+        &others.map(|rule| window.measure(ALL_TRAFFIC, &rule)).collect::<Vec<_>>(),
+        during,
+    );
+    incident.related = replica.read(|state| related(state, window, incident));
+    let past = replica.read(|state| state.incident_numbers(window.environment)).into_iter();
+    let past = past.filter_map(|number| {
+        Some(replica.read(|state| state.stored::<Incident>(window.environment, &number.to_string()))?.value)
+    });
+    incident.similar = diagnosis::similar(incident, past);
+}
+
+/// The incident with a current analysis. It is final once its evidence has had time to arrive.
+pub fn analyzed(core: &Core, environment: &str, mut incident: Incident) -> Incident {
+    let mut window = Window::last(core, environment, 0);
+    let (now, period_ms) = (window.first, window.period_ms);
+    let onset = millis(incident.onset_time) / period_ms;
+    window.first = onset - 2 * HORIZON;
+    let applied: Vec<_> =
+        incident.actions.iter().filter(|action| action.status == "applied").cloned().collect();
+    let latest = millis(incident.actions.last().map_or(incident.create_time, |last| last.time)) / period_ms;
+    // Shares and the harm's reach change with the first action.
+    let during = onset
+        ..=applied.first().map_or(latest + 1, |first| millis(first.time) / period_ms).min(now).max(onset);
+    if incident.summary.is_empty() || now - latest <= HORIZON {
+        diagnose(&window, &during, &mut incident);
+    }
+    if !applied.is_empty() {
+        incident.users_protected = applied.iter().map(|action| action.users_protected).sum();
+    }
+    let ended = applied
+        .last()
+        .filter(|last| last.action() > GuardAction::StepDown)
+        .map(|last| millis(last.time) / period_ms);
+    if let Some(ended) =
+        ended.filter(|ended| now - ended <= 4 * HORIZON && incident.recovery() != Recovery::Recovered)
+        && let Some((rule, expected)) =
+            incident.findings.first().and_then(|first| Some((first.rule.clone()?, first.expected)))
+    {
+        let after = (ended + 1).max(window.complete() - HORIZON)..=window.complete();
+        let (recovery, value) =
+            diagnosis::recovery(&window.measure(ALL_TRAFFIC, &rule), expected, during, after);
+        (incident.recovery, incident.value_after) = (recovery.into(), value);
+    }
+    text::describe(&mut incident);
+    incident
+}

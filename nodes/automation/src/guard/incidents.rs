@@ -1,0 +1,226 @@
+//! Opens incidents and keeps them current. Every write is a compare-and-set, so two nodes cannot open the same one twice.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_actors::guard::FlagKey;
+use featureops_actors::supervisor;
+use featureops_core::request::named_decision;
+use featureops_core::{Core, store};
+use featureops_guard::policy::HORIZON;
+use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
+use featureops_proto::v1::incident::{Recovery, State as Phase};
+use featureops_proto::v1::{Decision, GuardAction, GuardReading, Incident, IncidentAction, IncidentEvent};
+use featureops_proto::{Collection, Name, timestamp};
+use featureops_state::State;
+use featureops_state::guards::LEVEL;
+use featureops_state::learning::{DAY_MS, HOUR_MS};
+use featureops_state::store::{ABSENT, Stored, put_record, record_name};
+use tonic::Status;
+
+use super::{TASK, compute, diagnosis, reversals};
+use crate::learning::{millis, record_id};
+
+/// Onsets this many periods apart belong to one incident.
+const SAME_ONSET: i64 = 5;
+const MAX_ACTIONS: usize = 16;
+
+fn new_incident(state: &State, environment: &str, detected_by: &str) -> Stored<Incident> {
+    let id = state.incident_numbers(environment).first().map_or(1, |last| last + 1).to_string();
+    let now_ms = state.log_time_ms();
+    let value = Incident {
+        name: record_name::<Incident>(environment, &id),
+        state: Phase::Open.into(),
+        create_time: Some(timestamp(now_ms)),
+        detected_by: detected_by.to_owned(),
+        ..Incident::default()
+    };
+    Stored {
+        environment: environment.to_owned(),
+        id,
+        value,
+        version: 0,
+        etag: ABSENT.to_owned(),
+        create_ms: now_ms,
+        update_ms: now_ms,
+    }
+}
+
+fn shares_metric(incident: &Incident, findings: &[GuardReading]) -> bool {
+    let metric = |finding: &GuardReading| finding.rule.as_ref().map(|rule| rule.metric.clone());
+    incident.findings.iter().any(|own| findings.iter().any(|other| metric(own) == metric(other)))
+}
+
+fn action_of(decision: &Decision) -> IncidentAction {
+    let is_applied = decision.status() == DecisionStatus::Applied;
+    IncidentAction {
+        decision: decision.name.clone(),
+        action: decision.guard.as_ref().map_or(GuardAction::Rollback.into(), |guard| guard.action),
+        status: decision.status().as_str_name().to_ascii_lowercase(),
+        time: decision.resolve_time.filter(|_| is_applied).or(decision.time),
+        reason: decision.reason.chars().take(500).collect(),
+        users_protected: decision.guard.as_ref().map_or(0, |guard| guard.users_protected),
+    }
+}
+
+/// The incident that a decision continues or opens, with the decision added. `None` if it is in one already.
+fn with_decision(state: &State, name: &str) -> Option<Stored<Incident>> {
+    let decision = named_decision(state, name)?;
+    let flag = Name::parse(&decision.flag, Collection::Flags).ok()?;
+    let findings = decision.guard.as_ref().map(|guard| guard.findings.clone()).unwrap_or_default();
+    let onset_time = findings.first().and_then(|first| first.onset_time).or(decision.time);
+    let recent: Vec<_> = state
+        .incidents_since(millis(decision.time) - HOUR_MS)
+        .filter(|old| old.environment == flag.environment && !reversals::is_reversal(&old.value))
+        .collect();
+    if recent.iter().flat_map(|old| &old.value.actions).any(|action| action.decision == name) {
+        return None;
+    }
+    let continues = |old: &Incident| match old.actions.last() {
+        Some(last) => {
+            let has_ended = last.status == "reverted"
+                || (last.status == "applied" && last.action() > GuardAction::StepDown);
+            old.flag == flag.id && !has_ended && old.actions.len() < MAX_ACTIONS
+        }
+        None => {
+            let is_close = (millis(old.onset_time) - millis(onset_time)).abs()
+                <= SAME_ONSET * state.telemetry_period_ms();
+            old.flag == flag.id || (old.flag.is_empty() && is_close && shares_metric(old, &findings))
+        }
+    };
+    let open = recent.into_iter().rfind(|old| old.value.state() == Phase::Open && continues(&old.value));
+    let mut stored = open.unwrap_or_else(|| new_incident(state, flag.environment, flag.id));
+    let incident = &mut stored.value;
+    if incident.findings.is_empty() || !findings.is_empty() {
+        (incident.findings, incident.onset_time) = (findings, onset_time);
+        incident.variant.clone_from(&decision.variant);
+    }
+    (incident.flag, incident.recovery) = (flag.id.to_owned(), Recovery::Unspecified.into());
+    incident.actions.push(action_of(&decision));
+    Some(stored)
+}
+
+/// Analyzes an incident, and writes it if it differs from the stored one.
+async fn update(core: &Arc<Core>, stored: Stored<Incident>) -> Result<(), Status> {
+    let Stored { environment, id, value: mut incident, etag, .. } = stored;
+    for action in &mut incident.actions {
+        if let Some(decision) = core.replica.read(|state| named_decision(state, &action.decision)) {
+            *action = action_of(&decision);
+        }
+    }
+    let scope = environment.clone();
+    let incident = compute(core, move |core| diagnosis::analyzed(core, &scope, incident)).await;
+    if core
+        .replica
+        .read(|state| state.stored::<Incident>(&environment, &id))
+        .is_some_and(|old| old.value == incident)
+    {
+        return Ok(());
+    }
+    Box::pin(store::propose(&core.replica, TASK, put_record(&environment, &id, &incident, &etag))).await?;
+    Ok(())
+}
+
+/// Opens an incident for metrics that left their baseline, unless one covers them.
+pub(super) async fn report_shift(
+    core: &Arc<Core>,
+    (environment, flag): &FlagKey,
+    findings: Vec<GuardReading>,
+) -> Result<(), Status> {
+    let onset_time = findings.first().and_then(|first| first.onset_time);
+    let new = core.replica.read(|state| {
+        let period_ms = state.telemetry_period_ms();
+        let covers = |old: &Incident| {
+            let is_ongoing = old.state() == Phase::Open
+                && old.recovery() != Recovery::Recovered
+                && shares_metric(old, &findings);
+            millis(onset_time) - millis(old.onset_time)
+                <= period_ms * if is_ongoing { 2 * HORIZON } else { SAME_ONSET }
+        };
+        let mut recent = state.incidents_since(millis(onset_time) - 2 * HORIZON * period_ms);
+        // A decision that has just been made opens the incident itself, with the flag named.
+        let mut decisions = state.flag_decisions(environment, flag).take(1);
+        let is_decided =
+            decisions.any(|last| opens_incident(last) && millis(last.time) >= millis(onset_time));
+        (!is_decided
+            && !recent.any(|old| {
+                old.environment == *environment && !reversals::is_reversal(&old.value) && covers(&old.value)
+            }))
+        .then(|| new_incident(state, environment, flag))
+    });
+    let Some(mut stored) = new else { return Ok(()) };
+    (stored.value.findings, stored.value.onset_time) = (findings, onset_time);
+    update(core, stored).await
+}
+
+/// Keeps a firing alert that names no flag, for the incidents around it. Repeats within an hour are ignored.
+pub async fn note_alert(core: &Core, environment: &str, description: String) {
+    let now_ms = core.log_time_ms();
+    let id = record_id(&description, now_ms / HOUR_MS);
+    let event = IncidentEvent { kind: "alert".to_owned(), description, time: Some(timestamp(now_ms)) };
+    if let Err(status) =
+        store::propose(&core.replica, TASK, put_record(environment, &id, &event, ABSENT)).await
+    {
+        tracing::debug!(error = status.message(), "an alert was not kept");
+    }
+}
+
+fn opens_incident(decision: &Decision) -> bool {
+    decision.action() == Action::Trip
+        || decision.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold)
+}
+
+/// Log times up to which this node has read the decisions, and at which it next updates the open incidents.
+#[derive(Default)]
+struct Progress {
+    read_ms: i64,
+    update_ms: i64,
+}
+
+async fn sweep(core: &Arc<Core>, progress: &mut Progress) -> Result<(), Status> {
+    let (now_ms, names) = core.replica.read(|state| {
+        let since_ms = progress.read_ms.max(state.log_time_ms() - HOUR_MS);
+        let new = state.newest_decisions(usize::MAX).take_while(|decision| millis(decision.time) >= since_ms);
+        (
+            state.log_time_ms(),
+            new.filter(|decision| opens_incident(decision))
+                .map(|decision| decision.name.clone())
+                .collect::<Vec<_>>(),
+        )
+    });
+    for name in names.into_iter().rev() {
+        if let Some(stored) = core.replica.read(|state| with_decision(state, &name)) {
+            Box::pin(update(core, stored)).await?;
+        }
+    }
+    progress.read_ms = now_ms;
+    if now_ms >= progress.update_ms {
+        progress.update_ms = now_ms + core.replica.read(State::telemetry_period_ms) / 6;
+        let open: Vec<_> = core.replica.read(|state| {
+            state.incidents_since(now_ms - DAY_MS).filter(|old| old.value.state() == Phase::Open).collect()
+        });
+        for stored in open.into_iter().filter(|old| !reversals::is_reversal(&old.value)) {
+            Box::pin(update(core, stored)).await?;
+        }
+        for reversal in compute(core, |core| core.replica.read(reversals::unreported)).await {
+            let mut new =
+                core.replica.read(|state| new_incident(state, &reversal.environment, &reversal.flag));
+            reversal.describe(&mut new.value);
+            let command = put_record(&new.environment, &new.id, &new.value, &new.etag);
+            Box::pin(store::propose(&core.replica, TASK, command)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Follows the decisions while this node leads, until it is dropped.
+pub(super) async fn run(core: Arc<Core>) {
+    let mut progress = Progress::default();
+    loop {
+        supervisor::sleep(Duration::from_secs(1)).await;
+        let is_due = core.replica.health().leads && core.replica.read(State::feature_level) >= LEVEL;
+        if is_due && let Err(status) = sweep(&core, &mut progress).await {
+            tracing::debug!(error = status.message(), "incidents will be updated again");
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Connects the guardrails of `featureops_guard` to the cluster: their data, their owners, their models and incidents.
+
+mod baselines;
+mod diagnosis;
+pub mod incidents;
+pub mod outcomes;
+mod owner;
+mod read;
+mod reversals;
+pub mod status;
+
+use std::sync::Arc;
+
+use featureops_actors::supervisor::{Task, crash};
+use featureops_actors::{guard, learner};
+use featureops_core::Core;
+use tokio::sync::oneshot;
+
+use crate::Automation;
+use crate::learning::training::Pool;
+
+/// The principal of the guard's own writes.
+const TASK: &str = "guard";
+
+pub(crate) fn tasks(automation: &Arc<Automation>, enricher: Arc<dyn outcomes::Enricher>) -> [Task; 4] {
+    let core = &automation.core;
+    [
+        guard::task(automation.owners.supervisor(), owner::Owners::new(core)),
+        Task::with("guardrail sums", automation, move |automation| {
+            outcomes::run(automation, Arc::clone(&enricher))
+        }),
+        Task::with("incidents", core, incidents::run),
+        learner::task("forecast learner", baselines::Trainer::new(core), Pool::of(core)),
+    ]
+}
+
+/// Runs work off the event loop, without queueing behind reports. If it panics, so does the calling task.
+async fn compute<T: Send + 'static>(core: &Arc<Core>, work: impl FnOnce(&Core) -> T + Send + 'static) -> T {
+    let (shared, (sender, receiver)) = (Arc::clone(core), oneshot::channel());
+    core.compute.think(Box::new(move || drop(sender.send(work(&shared))))).await;
+    receiver.await.unwrap_or_else(|_| crash("a computation crashed; see the node's log"))
+}

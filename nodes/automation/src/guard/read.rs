@@ -1,0 +1,229 @@
+//! Reads stored outcomes and telemetry as the inputs of guardrails. The state is locked for one metric at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_core::Core;
+use featureops_decision::distinct;
+use featureops_guard::policy::HORIZON;
+use featureops_guard::{ALL_TRAFFIC, Bucket, Cell, Measured, Series, evidence, quantile_of};
+use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::{AutonomyLevel, GuardArm, GuardInputs, GuardRule};
+use featureops_state::State;
+use featureops_state::guards::{BUCKETS, GuardPlan, MAX_RULES, OTHER_FLAGS, OUTCOMES, USERS};
+use featureops_state::telemetry::{Histogram, TOTALS};
+
+use super::outcomes::BUCKET_WIDTH;
+
+/// The periods of one environment from `first` on.
+#[derive(Clone, Copy)]
+pub struct Window<'a> {
+    pub core: &'a Core,
+    pub environment: &'a str,
+    pub now_ms: i64,
+    pub period_ms: i64,
+    pub first: i64,
+}
+
+impl<'a> Window<'a> {
+    pub fn last(core: &'a Core, environment: &'a str, periods: i64) -> Self {
+        let (now_ms, period_ms) =
+            core.replica.read(|state| (state.log_time_ms(), state.telemetry_period_ms()));
+        Self { core, environment, now_ms, period_ms, first: now_ms / period_ms - periods }
+    }
+
+    pub const fn since_ms(&self) -> i64 {
+        self.first * self.period_ms
+    }
+
+    /// The last period whose points have had time to reach the log.
+    pub const fn complete(&self) -> i64 {
+        (self.now_ms - self.period_ms / 10 - 1_500) / self.period_ms - 1
+    }
+
+    /// A plan's guardrails, with each `*` replaced by the metrics that were received.
+    pub fn rules(&self, plan: &GuardPlan) -> Vec<GuardRule> {
+        let (patterns, mut rules): (Vec<_>, Vec<_>) =
+            plan.rules.iter().cloned().partition(|rule| rule.metric.ends_with('*'));
+        if !patterns.is_empty() {
+            let since_ms = self.now_ms - HORIZON * self.period_ms;
+            let received: Vec<String> = self.core.replica.read(|state| {
+                let points = state.metric_points(&TOTALS, &[self.environment, ALL_TRAFFIC], since_ms);
+                // A plain counter has no known direction: more requests are no harm.
+                let names: BTreeSet<&str> =
+                    points.iter().filter(|point| point.n > 0.0).map(|point| point.metric).collect();
+                names.into_iter().map(str::to_owned).collect()
+            });
+            for pattern in patterns {
+                let matching =
+                    received.iter().filter(|name| name.starts_with(pattern.metric.trim_end_matches('*')));
+                let unnamed = matching.filter(|name| plan.rules.iter().all(|rule| rule.metric != **name));
+                let room = (2 * MAX_RULES).saturating_sub(rules.len());
+                rules.extend(
+                    unnamed.take(room).map(|name| GuardRule { metric: name.clone(), ..pattern.clone() }),
+                );
+            }
+        }
+        rules
+    }
+
+    fn outcomes(
+        &self,
+        state: &State,
+        prefix: [&str; 3],
+        quantiles: bool,
+        add: &mut dyn FnMut(&str, i64, Cell),
+    ) {
+        for kind in [&OUTCOMES, &OTHER_FLAGS, &BUCKETS].into_iter().take(2 + usize::from(quantiles)) {
+            for point in state.aggregates(kind, &prefix, self.since_ms()) {
+                let ([_, _, _, variant, bucket @ ..], [events, sums @ ..]) = (point.labels, point.values)
+                else {
+                    continue;
+                };
+                let (mut cell, clusters) = (Cell::default(), sums.as_chunks::<2>().0.to_vec());
+                match bucket.first().and_then(|bucket| bucket.parse::<u16>().ok()).map(usize::from) {
+                    Some(index) => {
+                        let bounds = (
+                            Histogram::bounds(index * BUCKET_WIDTH).0,
+                            Histogram::bounds((index + 1) * BUCKET_WIDTH).0,
+                        );
+                        cell.buckets.insert(index, Bucket { bounds, clusters });
+                    }
+                    None => (cell.events, cell.clusters) = (*events, clusters),
+                }
+                add(variant, point.start_ms, cell);
+            }
+        }
+    }
+
+    fn telemetry(
+        &self,
+        state: &State,
+        prefix: [&str; 3],
+        quantiles: bool,
+        add: &mut dyn FnMut(&str, i64, Cell),
+    ) {
+        let ([environment, flag, metric], mut variants) = (prefix, BTreeSet::new());
+        for point in state.metric_points(&TOTALS, &prefix, self.since_ms()) {
+            let events = if point.n > 0.0 { point.n } else { point.sum };
+            let cell = Cell {
+                events,
+                clusters: vec![[point.n, point.sum]],
+                squares: point.sum_squares,
+                ..Cell::default()
+            };
+            add(point.variant, point.start_ms, cell);
+            variants.extend(quantiles.then_some(point.variant));
+        }
+        for variant in variants {
+            for (start_ms, histogram) in
+                state.metric_histograms([environment, flag, metric, variant], self.since_ms())
+            {
+                let buckets = histogram.0.into_iter().map(|(index, count)| {
+                    let bounds = Histogram::bounds(index);
+                    (index, Bucket { bounds, clusters: vec![[count, count * (bounds.0 + bounds.1) / 2.0]] })
+                });
+                add(variant, start_ms, Cell { buckets: buckets.collect(), ..Cell::default() });
+            }
+        }
+    }
+
+    fn by_variant(&self, flag: &str, rule: &GuardRule, metric: &str) -> BTreeMap<String, Series> {
+        let is_outcome = rule.source() == Source::Outcomes;
+        // Outcomes of all variants arrive together, so their current period can already be compared.
+        let last = if is_outcome && flag != ALL_TRAFFIC { i64::MAX } else { self.complete() };
+        let mut all = BTreeMap::<String, Series>::new();
+        let mut add = |variant: &str, start_ms: i64, cell: Cell| {
+            if start_ms / self.period_ms <= last {
+                all.entry(variant.to_owned())
+                    .or_default()
+                    .entry(start_ms / self.period_ms)
+                    .or_default()
+                    .add(&cell);
+            }
+        };
+        let read = if is_outcome { Self::outcomes } else { Self::telemetry };
+        self.core.replica.read(|state| {
+            read(self, state, [self.environment, flag, metric], quantile_of(rule).is_some(), &mut add)
+        });
+        all
+    }
+
+    /// A guardrail's events by the variants of a flag, or over all traffic.
+    pub fn measure(&self, flag: &str, rule: &GuardRule) -> Measured {
+        let mut measured = Measured {
+            rule: rule.clone(),
+            values: self.by_variant(flag, rule, &rule.metric),
+            ..Measured::default()
+        };
+        if !rule.per.is_empty() {
+            measured.attempts = self.by_variant(flag, rule, &rule.per);
+        }
+        // These read an absent series as zero, which is wrong for a period that hit its series limit.
+        let kind = match (rule.source() == Source::Outcomes, quantile_of(rule).is_some()) {
+            (true, true) => &BUCKETS,
+            (false, true) => &featureops_state::telemetry::BUCKETS,
+            _ if rule.per.is_empty() && !measured.is_count() => return measured,
+            (true, false) => &OUTCOMES,
+            (false, false) => &TOTALS,
+        };
+        let periods = self.core.replica.read(|state| state.aggregate_periods(kind));
+        for (start_ms, _) in periods.into_iter().filter(|(_, dropped)| *dropped > 0) {
+            for series in measured.values.values_mut().chain(measured.attempts.values_mut()) {
+                series.remove(&(start_ms / self.period_ms));
+            }
+        }
+        measured
+    }
+
+    /// The same for comparing variants. Counts of occurrences are only comparable while the shares are known.
+    pub fn measure_variants(&self, plan: &GuardPlan, change_ms: i64, rule: &GuardRule) -> Measured {
+        let stepped_ms = plan.progress.step_down_ms.values().copied().max().unwrap_or(0);
+        let steady_from = evidence::steady_from(
+            rule.source(),
+            change_ms,
+            stepped_ms,
+            self.period_ms,
+            plan.grows || plan.targeted,
+        );
+        Measured { steady_from, ..self.measure(&plan.flag, rule) }
+    }
+}
+
+/// Distinct users with a guarded outcome in this hour and the last.
+fn recent_users(state: &State, series: [&str; 3]) -> f64 {
+    let mut ranks = vec![0.0; USERS.columns.len()];
+    state.aggregates(&USERS, &series, 0).iter().for_each(|point| USERS.merge(&mut ranks, point.values));
+    distinct::estimate(&ranks, ranks.len())
+}
+
+/// The comparisons of each variant with control. Baselines are left empty.
+pub fn inputs(core: &Core, plan: &GuardPlan) -> GuardInputs {
+    let mut window = Window::last(core, &plan.environment, plan.window_periods.into());
+    window.first = window.first.max(plan.reset_ms / window.period_ms + 1);
+    let rules = window.rules(plan);
+    let mut inputs = GuardInputs {
+        log_time_ms: window.now_ms,
+        period_ms: window.period_ms,
+        arms: plan.arms.clone(),
+        comparisons: rules.len() as u32,
+        progress: Some(plan.progress.clone()),
+        grows: plan.grows,
+        automatic: plan.autonomy >= AutonomyLevel::A3Guarded,
+        targeted: plan.targeted,
+        ..GuardInputs::default()
+    };
+    core.replica.read(|state| {
+        inputs.change_ms = state.flag_change_ms(&plan.environment, &plan.flag);
+        let all = featureops_core::usage::daily_users(state, &plan.environment)
+            .max(recent_users(state, [&plan.environment, ALL_TRAFFIC, ALL_TRAFFIC]));
+        evidence::count_users(&mut inputs, all, |variant| {
+            recent_users(state, [&plan.environment, &plan.flag, variant])
+        });
+    });
+    let judged = |arm: &GuardArm| (plan.fractional || arm.basis_points > 0) && arm.variant != plan.holdout;
+    for rule in rules.iter().filter(|_| plan.has_control()) {
+        let measured = window.measure_variants(plan, inputs.change_ms, rule);
+        inputs.series.extend(evidence::comparisons(&plan.arms, &measured, judged));
+    }
+    inputs
+}

@@ -1,0 +1,108 @@
+//! What `featureops_decision::hygiene` rests its findings on, read from State: for the status and for the analysis alike.
+
+use featureops_core::Core;
+use featureops_decision::hygiene::{Edits, Evidence, Finding, findings};
+use featureops_proto::v1::decision::Status;
+use featureops_proto::v1::{ExperimentAnalysis, ExperimentStatus, Flag, HygieneFinding, experiment};
+use featureops_proto::{Collection, Name, unix_ms};
+use featureops_state::{ExperimentView, History, State};
+
+use super::obstacles;
+
+/// What is read while State is held, to be judged after.
+#[derive(Debug)]
+pub struct Look {
+    history: Option<History>,
+    proposed_ms: Option<i64>,
+}
+
+impl Look {
+    /// Of an experiment's flag and its newest decision.
+    #[must_use]
+    pub fn of(state: &State, environment: &str, view: &ExperimentView) -> Self {
+        let number = Name::parse(&view.last_decision, Collection::Decisions).ok();
+        let decision = number.and_then(|name| state.decision(environment, name.id.parse().ok()?));
+        let waits = decision.filter(|decision| decision.status() == Status::Proposed);
+        Self {
+            history: state.flag_history(environment, &view.experiment.flag),
+            proposed_ms: waits.and_then(|decision| decision.time).map(|time| unix_ms(&time)),
+        }
+    }
+
+    /// Everything that is wrong.
+    #[must_use]
+    pub fn findings(&self, view: &ExperimentView) -> Vec<Finding> {
+        let newest = view.strata.iter().filter(|stratum| stratum.arms.iter().any(|arm| arm.units > 0));
+        let last_minute = newest.map(|stratum| stratum.start_minute + stratum.minutes).max().unwrap_or(0);
+        let started_ms = view.experiment.start_time.as_ref().map_or(0, unix_ms);
+        findings(&Evidence {
+            inputs: &view.inputs,
+            running: view.experiment.state() == experiment::State::Running,
+            started_ms,
+            last_unit_ms: i64::from(last_minute) * 60_000,
+            verdicts: &view.verdicts,
+            edits: self.edits(view, started_ms),
+            proposed_ms: self.proposed_ms,
+        })
+    }
+
+    /// Changes of the definition since the start, until the end.
+    fn edits(&self, view: &ExperimentView, started_ms: i64) -> Edits {
+        let mut edits = Edits::default();
+        let Some(history) = self.history.as_ref().filter(|_| started_ms > 0) else { return edits };
+        let ended_ms = view.experiment.end_time.as_ref().map_or(i64::MAX, unix_ms);
+        let mut later: Option<Flag> = None;
+        // Newest first: each definition is held against the one before it, down to that of the start.
+        for version in history.newest_first() {
+            let at = version.time.as_ref().map_or(0, unix_ms);
+            let Some(definition) = version.definition.filter(|_| at < ended_ms) else { continue };
+            if let Some(later) = later.replace(definition.clone()) {
+                let value = |flag: &Flag, variant: &str| flag.variants.get(variant).cloned();
+                let mut arms = view.experiment.arms.iter();
+                if arms.any(|arm| value(&later, &arm.variant) != value(&definition, &arm.variant)) {
+                    edits.arms += 1;
+                } else if served(&later) != served(&definition) {
+                    edits.audience += 1;
+                }
+            }
+            if at <= started_ms {
+                break;
+            }
+        }
+        edits
+    }
+}
+
+/// What decides who is served what, beside the arms' own values.
+fn served(flag: &Flag) -> Flag {
+    Flag {
+        rules: flag.rules.clone(),
+        targeting: flag.targeting.clone(),
+        prerequisites: flag.prerequisites.clone(),
+        default_variant: flag.default_variant.clone(),
+        disabled: flag.disabled,
+        ..Flag::default()
+    }
+}
+
+/// As the API shows it.
+#[must_use]
+pub fn message(finding: &Finding) -> HygieneFinding {
+    HygieneFinding { id: finding.id.to_owned(), text: finding.text.clone(), blocks: finding.blocks }
+}
+
+/// Adds the findings that depend on this node's sampled users.
+pub fn annotate_status(core: &Core, environment: &str, mut status: ExperimentStatus) -> ExperimentStatus {
+    if let Some(experiment) = &status.experiment {
+        status.hygiene.splice(..0, obstacles::findings(core, environment, experiment, status.exposed_units));
+    }
+    status
+}
+
+/// Adds the flag's obstacles, which depend on this node's sampled users and are not stored in summaries.
+pub fn annotate_analysis(core: &Core, environment: &str, id: &str, analysis: &mut ExperimentAnalysis) {
+    if let Some(experiment) = core.replica.read(|state| state.experiment(environment, id)) {
+        let enrolled = analysis.arms.iter().map(|arm| arm.units).sum();
+        analysis.hygiene.splice(..0, obstacles::findings(core, environment, &experiment, enrolled));
+    }
+}

@@ -1,0 +1,248 @@
+//! Segment discovery on an experiment's sample, and the experiment that would confirm each finding.
+
+use std::collections::BTreeMap;
+
+use featureops_core::ingest::fixed_point::one;
+use featureops_decision::analysis::segments::{Dimension, Finding, Search, Units, discover, linearise};
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::metric::Kind;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{
+    Arm, Condition, Experiment, MetricInput, Role, Rule, SegmentConfirmation, SegmentFinding, SegmentSearch,
+};
+use featureops_proto::{Collection, Name};
+use featureops_state::{ExperimentView, State};
+use prost_types::Value;
+
+use super::traffic::Traffic;
+use featureops_analysis::discover::{TOLD_MAX, TOO_FEW, message_of};
+use featureops_analysis::live::Question;
+use featureops_text::format::value_text;
+use featureops_text::rule::describe_rule;
+
+/// Looks for segments under the primary metric, for each arm against control.
+#[must_use]
+pub fn search(state: &State, view: &ExperimentView, question: &Question, traffic: &Traffic) -> SegmentSearch {
+    let unavailable = |why: &str| SegmentSearch { unavailable: why.to_owned(), ..SegmentSearch::default() };
+    let Some(metric) = view.inputs.metrics.iter().find(|metric| metric.role() == Role::Primary) else {
+        return unavailable("the experiment has no primary metric");
+    };
+    let dimensions = &view.experiment.dimensions;
+    if dimensions.is_empty() {
+        return unavailable(
+            "the experiment declares no dimensions, so it keeps no sample; set them at creation with \
+             --dimension",
+        );
+    }
+    let Ok(name) = Name::parse(&view.experiment.name, Collection::Experiments) else {
+        return unavailable("the experiment's name cannot be read");
+    };
+    let rows = Rows::of(state, name, metric, dimensions.len());
+    let mut answer = SegmentSearch { metric: metric.metric.clone(), ..SegmentSearch::default() };
+    // Error shared over the arms.
+    let alpha = question.alpha / view.arms.len().saturating_sub(1).max(1) as f64;
+    let steady = view.inputs.allocation_version <= 1 && view.inputs.generation <= 1;
+    for (at, arm) in view.experiment.arms.iter().enumerate().skip(1) {
+        let units = rows.pair(at, dimensions);
+        let treated = units.treated.iter().filter(|treated| **treated).count() as f64;
+        // The weights, while they have never moved; else what they came to on average.
+        let weight = |at: usize| view.weights.get(at).copied().map_or(0.0, f64::from);
+        let treated_share = if steady {
+            weight(at) / (weight(0) + weight(at))
+        } else {
+            treated / units.treated.len().max(1) as f64
+        };
+        let Ok(found) = discover(&units, Search { treated_share, alpha, steady }) else { continue };
+        answer.units = answer.units.max(found.units);
+        answer.candidates = answer.candidates.max(found.candidates);
+        for (number, finding) in found.findings.into_iter().take(TOLD_MAX).enumerate() {
+            answer.findings.push(told(&finding, number + 1, (at, &arm.variant), view, metric, traffic));
+        }
+    }
+    if answer.candidates == 0 {
+        answer.unavailable = TOO_FEW.to_owned();
+    }
+    answer
+}
+
+/// The sampled units: hash, arm, codes of its values, outcome.
+struct Rows {
+    values: Vec<Vec<String>>,
+    units: Vec<(u64, u8, Vec<u16>, f64)>,
+}
+
+impl Rows {
+    fn of(state: &State, name: Name<'_>, metric: &MetricInput, dimensions: usize) -> Self {
+        let mut codes: Vec<BTreeMap<String, u16>> = vec![BTreeMap::new(); dimensions];
+        let (mut units, mut above, mut below) = (Vec::new(), Vec::new(), Vec::new());
+        for (unit, values, stay) in state.sampled_units(name.environment, name.id) {
+            let own = codes.iter_mut().zip(values).map(|(known, value)| {
+                let next = u16::try_from(known.len()).unwrap_or(u16::MAX);
+                *known.entry(String::from(value.as_ref())).or_insert(next)
+            });
+            let sum = |slot: u32, scale: u32| {
+                let sum = stay.sums.get(slot as usize).copied().unwrap_or_default();
+                sum as f64 / one(scale)
+            };
+            units.push((unit, stay.arm, own.collect::<Vec<_>>()));
+            above.push(sum(metric.slot, metric.decimal_scale));
+            below.push(sum(metric.denominator_slot, metric.denominator_decimal_scale));
+        }
+        if metric.kind() == Kind::Ratio {
+            linearise(&mut above, &below);
+        }
+        let values = codes.into_iter().map(|known| {
+            let mut values = vec![String::new(); known.len()];
+            for (value, code) in known {
+                if let Some(slot) = values.get_mut(usize::from(code)) {
+                    *slot = value;
+                }
+            }
+            values
+        });
+        Self {
+            values: values.collect(),
+            units: units
+                .into_iter()
+                .zip(above)
+                .map(|((unit, arm, own), outcome)| (unit, arm, own, outcome))
+                .collect(),
+        }
+    }
+
+    /// Those of control and of one arm.
+    fn pair(&self, arm: usize, dimensions: &[String]) -> Units {
+        let named = dimensions.iter().zip(&self.values);
+        let mut units = Units {
+            dimensions: named
+                .map(|(name, values)| Dimension { name: name.clone(), values: values.clone() })
+                .collect(),
+            codes: vec![Vec::new(); dimensions.len()],
+            ..Units::default()
+        };
+        for (hash, own, codes, outcome) in &self.units {
+            let own = usize::from(*own);
+            if own == 0 || own == arm {
+                units.hashes.push(*hash);
+                units.treated.push(own == arm);
+                units.outcomes.push(*outcome);
+                for (column, code) in units.codes.iter_mut().zip(codes) {
+                    column.push(*code);
+                }
+            }
+        }
+        units
+    }
+}
+
+fn told(
+    finding: &Finding,
+    number: usize,
+    (at, variant): (usize, &str),
+    view: &ExperimentView,
+    metric: &MetricInput,
+    traffic: &Traffic,
+) -> SegmentFinding {
+    let own = &view.experiment;
+    let control = own.arms.first().map(|arm| arm.variant.clone()).unwrap_or_default();
+    let arms = [control.clone(), variant.to_owned()];
+    let said: Vec<String> = finding
+        .conditions
+        .iter()
+        .map(|(name, value)| format!("{name} = {}", value_text(&literal(value))))
+        .collect();
+    let units = finding.confirm_units.unwrap_or_default();
+    let short: String = id_of(&finding.conditions);
+    let name = Name::parse(&own.name, Collection::Experiments).map(|name| {
+        let stem: String = name.id.chars().take(30).collect();
+        Name::format(name.environment, Collection::Experiments, format!("{stem}-{short}"))
+    });
+    let experiment = Experiment {
+        name: name.unwrap_or_default(),
+        flag: own.flag.clone(),
+        arms: arms.map(|variant| Arm { variant, established: true }).into(),
+        primary_metric: metric.metric.clone(),
+        guardrails: own.guardrails.clone(),
+        policy: Policy::Fixed.into(),
+        planned_units: units,
+        hypothesis: format!(
+            "where {}, {variant} {} {} compared with {control}",
+            said.join(" and "),
+            if finding.effect > 0.0 { "raises" } else { "lowers" },
+            metric.metric
+        ),
+        ..Experiment::default()
+    };
+    let experiment = (units > 0).then_some(experiment);
+    SegmentFinding {
+        confirmation: Some(SegmentConfirmation {
+            experiment,
+            rules: finding.conditions.iter().map(|(name, value)| others(name, value, &control)).collect(),
+            units,
+            duration: (units > 0).then(|| traffic.days_left(units as f64, at, finding.share)).flatten(),
+        }),
+        ..message_of(finding, variant, number)
+    }
+}
+
+/// The value as a rule has it: dimensions keep numbers and truth as text.
+fn literal(value: &str) -> Value {
+    let number = value.parse::<f64>().ok();
+    let number = number.filter(|number| number.is_finite() && number.to_string() == value);
+    match (number, value) {
+        (Some(number), _) => number.into(),
+        (None, "true" | "false") => (value == "true").into(),
+        _ => value.into(),
+    }
+}
+
+/// Gives control to whoever is not in the segment.
+fn others(name: &str, value: &str, control: &str) -> String {
+    let (operator, values) = if value.is_empty() {
+        (Operator::Exists, Vec::new())
+    } else {
+        (Operator::NotEquals, vec![literal(value)])
+    };
+    let attribute = name.to_owned();
+    describe_rule(&Rule {
+        conditions: vec![Condition { attribute, operator: operator.into(), values }],
+        serve: Some(Serve::Variant(control.to_owned())),
+        ..Rule::default()
+    })
+}
+
+/// `country-de-plan-pro`, as an id may be.
+fn id_of(conditions: &[(String, String)]) -> String {
+    let words = conditions.iter().flat_map(|(name, value)| [name.as_str(), value.as_str()]);
+    let joined = words.collect::<Vec<_>>().join("-").to_lowercase();
+    let plain: String =
+        joined.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).take(30).collect();
+    let parts: Vec<&str> = plain.split('-').filter(|part| !part.is_empty()).collect();
+    if parts.is_empty() { "segment".to_owned() } else { parts.join("-") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use featureops_text::rule::parse_named_rule;
+
+    #[test]
+    fn rules_keep_everybody_else_out() {
+        let rule = |value: &str| others("country", value, "off");
+        assert_eq!(rule("DE"), "country != \"DE\" -> off");
+        assert_eq!(rule("3"), "country != 3 -> off");
+        assert_eq!(rule("true"), "country != true -> off");
+        assert_eq!(rule(""), "country exists -> off");
+        for value in ["DE", "3", "true", "", "a \"b\"", "C\u{f4}te d'Ivoire", "\u{200b}"] {
+            for name in ["country", "plan type"] {
+                let text = others(name, value, "gate-40");
+                let (_, parsed) = parse_named_rule(&text).unwrap_or_else(|error| panic!("{text}: {error}"));
+                assert_eq!(describe_rule(&parsed), text);
+            }
+        }
+        let conditions = [("Country".to_owned(), "DE / AT".to_owned()), ("plan".to_owned(), String::new())];
+        assert_eq!(id_of(&conditions), "country-de-at-plan");
+        assert_eq!(id_of(&[("é".to_owned(), "é".to_owned())]), "segment");
+    }
+}

@@ -1,0 +1,349 @@
+//! An experiment's status for people: the ledger's totals, and what the decision room's analysis makes of its strata.
+//!
+//! Nothing is computed here but means; the statistics are `featureops_decision`'s, the integers are State's.
+
+use featureops_core::replication::replica::Replica;
+use featureops_core::request;
+use featureops_decision::analysis::effect::Undefined;
+use featureops_decision::follow_up::{self, Reading};
+use featureops_decision::policy::engine::Evidence;
+use featureops_decision::policy::{bandit, ramp, thompson};
+use featureops_decision::verdict::Assessment;
+use featureops_decision::{analysis, blocks, sample_ratio};
+use featureops_proto::timestamp_if_set;
+use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::metric::Kind;
+use featureops_proto::v1::{
+    ArmStatus, ArmVerdict, AutonomyLevel, ContrastStatus, DecisionInputs, EffectEstimate, EffectResult,
+    ExperimentAnalysis, ExperimentStatus, MetricInput, MetricTotals, RampStatus, Role, experiment,
+};
+use featureops_state::{ArmTotals, ExperimentView};
+
+use crate::insights::{Material, hygiene, verdicts};
+
+/// The status; nothing when there is no such experiment.
+#[must_use]
+pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentStatus> {
+    let (material, safe_variant, policy_state) = replica.read(|state| {
+        let material = Material::of(state, environment, id)?;
+        let tripped = material.view.experiment.state() == experiment::State::Tripped;
+        let safe_variant =
+            tripped.then(|| state.flag(environment, &material.view.experiment.flag)?.safe_variant).flatten();
+        let policy_state = state.policy_state(material.view.experiment.number).cloned();
+        Some((material, safe_variant, policy_state))
+    })?;
+    let assessment = verdicts::assess(&material.view.inputs);
+    let question = super::question(&Default::default()).ok()?;
+    let analysis = material.analysis(&question, None).ok();
+    let hygiene = material.findings().iter().map(hygiene::message).collect();
+    let Material { view, position, log_time_ms, .. } = material;
+    let Results { mut arms, contrasts, decisions } =
+        Results::of(&view, analysis.as_ref(), assessment.as_ref());
+    if let Some(safe) = &safe_variant {
+        for arm in &mut arms {
+            arm.weight_basis_points = if arm.variant == *safe { featureops_state::BUCKETS } else { 0 };
+        }
+    }
+    let ExperimentAnalysis { follow_up, earlier_phases, .. } = analysis.unwrap_or_default();
+    let running = assessment.as_ref().filter(|_| view.experiment.state() == experiment::State::Running);
+    let evidence = assessment.as_ref().and_then(|found| Evidence::of(&view.inputs, found));
+    let bandit = evidence
+        .zip(policy_state)
+        .map(|(evidence, state)| featureops_bandits::live::status(&evidence, &state, running.is_some()));
+    Some(ExperimentStatus {
+        bandit,
+        arms,
+        follow_up,
+        earlier_phases,
+        exposed_units: view.rows,
+        blocked: blocked(&view, running),
+        decisions,
+        promotion: running.map(|found| verdicts::promotion(&view.inputs, found)).unwrap_or_default(),
+        sample_ratio_p: sample_ratio::of_inputs(&view.inputs),
+        contrasts,
+        verdicts: view.verdicts,
+        marked_units: view.marked,
+        crossed_units: view.crossed,
+        lost_units: view.lost,
+        sample: view.sample,
+        strata: view.strata.len() as u64,
+        rows: view.rows,
+        entries: view.entries,
+        bytes: view.bytes,
+        covariates: view.covariates,
+        capped_entries: view.capped,
+        autonomy: Some(view.autonomy),
+        log_time: timestamp_if_set(log_time_ms),
+        position: request::position(position),
+        last_decision: view.last_decision,
+        ramp: ramp_of(&view.inputs),
+        kept: view.kept,
+        thinned_units: view.thinned,
+        folded: view.folded,
+        hygiene,
+        experiment: Some(view.experiment),
+    })
+}
+
+/// One phase's numbers. Intervals and verdicts are those of the default analysis, so that the two never disagree.
+pub(super) struct Results {
+    pub arms: Vec<ArmStatus>,
+    pub contrasts: Vec<ContrastStatus>,
+    pub decisions: Vec<ArmVerdict>,
+}
+
+impl Results {
+    pub fn of(
+        view: &ExperimentView,
+        analysis: Option<&ExperimentAnalysis>,
+        assessment: Option<&Assessment>,
+    ) -> Self {
+        let results = analysis.map(|analysis| analysis.results.as_slice()).unwrap_or_default();
+        let beliefs = match assessment {
+            Some(assessment) => assessment.beliefs.as_ref().map(|beliefs| beliefs.p_best.clone()),
+            None => thompson::beliefs(&view.inputs).ok().flatten().map(|(best, _)| best),
+        };
+        let arms = view.experiment.arms.iter().zip(&view.arms).enumerate().map(|(index, (arm, totals))| {
+            let metric = |metric: &MetricInput| {
+                let mut own = results.iter().filter(|result| result.metric == metric.metric);
+                let adjusted_mean = match index {
+                    0 => own.next().filter(|own| own.control_units > 0.0).map(|own| own.control_mean),
+                    _ => own
+                        .nth(index - 1)
+                        .filter(|own| own.treatment_units > 0.0)
+                        .map(|own| own.treatment_mean),
+                };
+                MetricTotals { adjusted_mean, ..totals_of(metric, totals) }
+            };
+            ArmStatus {
+                variant: arm.variant.clone(),
+                weight_basis_points: view.weights.get(index).copied().unwrap_or_default(),
+                units: totals.units,
+                metrics: view.metrics.iter().map(metric).collect(),
+                probability_best: beliefs.as_ref().and_then(|beliefs| beliefs.get(index).copied()),
+                established: arm.established,
+            }
+        });
+        let decisions = analysis.zip(assessment).into_iter().flat_map(|(analysis, assessment)| {
+            analysis.decisions.iter().zip(&assessment.arms).map(|(shown, own)| verdicts::summary(shown, own))
+        });
+        Self { arms: arms.collect(), contrasts: contrasts(view, results), decisions: decisions.collect() }
+    }
+}
+
+fn contrasts(view: &ExperimentView, results: &[EffectResult]) -> Vec<ContrastStatus> {
+    let everyone = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
+    let reading = follow_up::reading(&view.inputs).ok().flatten();
+    let lines = |inputs: &DecisionInputs, guardrails: bool| {
+        let metrics = inputs.metrics.iter().filter(|metric| (metric.role() == Role::Guardrail) == guardrails);
+        let inputs = DecisionInputs { metrics: metrics.cloned().collect(), ..inputs.clone() };
+        analysis::contrasts(&inputs, analysis::ALPHA).unwrap_or_default()
+    };
+    let mut all = lines(reading.as_ref().map_or(&everyone, Reading::inputs), false);
+    all.extend(lines(&everyone, true));
+    all.sort_by_key(|line| view.metrics.iter().position(|metric| metric.metric == line.metric));
+    let has_no_baseline = |lift: &EffectEstimate| lift.undefined == Undefined::BaselineVariationZero.name();
+    let shown = |line: &analysis::Line| {
+        let mut status = line.status();
+        let result = results.iter().find(|own| own.metric == line.metric && own.variant == line.variant);
+        let defined = |estimate: &&EffectEstimate| estimate.undefined.is_empty();
+        if let Some(absolute) = result.and_then(|own| own.absolute.as_ref()).filter(defined) {
+            (status.lower, status.upper) = (absolute.lower, absolute.upper);
+            status.standard_error = absolute.standard_error;
+        }
+        if result
+            .is_some_and(|own| own.control_mean == 0.0 || own.relative.as_ref().is_some_and(has_no_baseline))
+        {
+            status.relative = None;
+        }
+        if let Some(relative) = result.and_then(|own| own.relative.as_ref()).filter(defined) {
+            status.relative = Some(relative.estimate);
+            (status.relative_lower, status.relative_upper) = (Some(relative.lower), Some(relative.upper));
+        }
+        status
+    };
+    all.iter().map(shown).collect()
+}
+
+/// Where a ramp stands, and what it waits for.
+fn ramp_of(inputs: &DecisionInputs) -> Option<RampStatus> {
+    if inputs.policy() != Policy::Ramp {
+        return None;
+    }
+    let standing = ramp::standing(inputs).ok()?;
+    let waits = match ramp::decide(inputs) {
+        Ok(ramp::Verdict::Wait(waits)) => waits.iter().map(ramp::Wait::text).collect(),
+        Ok(ramp::Verdict::Go(climb)) if climb.standing.approval => vec!["human approval".to_owned()],
+        Ok(ramp::Verdict::Go(_)) => Vec::new(),
+        Err(error) => vec![format!("inputs refused: {error}")],
+    };
+    let next = standing.next.and_then(|next| inputs.ramp_steps.get(next));
+    Some(RampStatus {
+        step: standing.step.map_or(0, |step| step as u32 + 1),
+        steps: inputs.ramp_steps.len() as u32,
+        next_basis_points: next.map_or(0, |next| next.basis_points),
+        hold_until: timestamp_if_set(standing.hold_until_ms),
+        units: standing.units,
+        minimum_units: standing.units_min,
+        approval: standing.approval,
+        waits_for: waits,
+    })
+}
+
+/// Why no autonomous growth happens now; the fold has the last word on each.
+fn blocked(view: &ExperimentView, assessment: Option<&Assessment>) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if view.experiment.state() != experiment::State::Running {
+        reasons.push(format!("the experiment is {}", view.experiment.state().as_str_name()));
+        return reasons;
+    }
+    match view.reallocate {
+        AutonomyLevel::A4Bounded | AutonomyLevel::A5Autopilot => {}
+        level => {
+            let code = level.as_str_name().split('_').next().unwrap_or_default();
+            reasons.push(format!("autonomy is {code}; traffic increases automatically only at A4 or A5"));
+        }
+    }
+    if view.cool_down_until_ms > 0 {
+        reasons.push("cool-down after a manual change".to_owned());
+    }
+    if view.frozen_until_ms > 0 {
+        reasons.push("freeze window".to_owned());
+    }
+    let fixed = view.inputs.policy() == Policy::Fixed;
+    let stops = blocks::blocks(&view.inputs).into_iter().filter(|block| fixed || block.stops_learning());
+    reasons.extend(stops.map(|block| block.text()));
+    reasons.extend(
+        featureops_decision::hygiene::blocking_event_problem(&view.inputs).map(|finding| finding.text),
+    );
+    match assessment {
+        None => reasons.extend(capped(&view.inputs)),
+        Some(found) => {
+            // A bandit that moves away from a worse arm is not blocked by it.
+            let ramp = view.inputs.policy() == Policy::Ramp;
+            let held = |arm| (ramp && found.is_held(arm)) || found.harms.iter().any(|harm| harm.arm == arm);
+            reasons.extend(found.arms.iter().filter(|own| held(own.arm)).map(|own| own.reason.clone()));
+            if ramp && !held(1) && follow_up::looks_worse(&view.inputs, 1) {
+                reasons.push("the ramp is held: the treatment looks worse than control so far".to_owned());
+            }
+            if view.inputs.policy() == Policy::Thompson
+                && let Ok(Some(wanted)) = bandit::allocation(&view.inputs, found)
+            {
+                reasons.extend(cap_text(&view.inputs, &wanted));
+            }
+        }
+    }
+    if view.inputs.policy() == Policy::Ramp
+        && let Ok(ramp::Verdict::Wait(waits)) = ramp::decide(&view.inputs)
+    {
+        reasons.extend(waits.iter().filter(|wait| wait.stands_in_the_way()).map(ramp::Wait::text));
+    }
+    reasons
+}
+
+/// The cap on new arms, where it is what keeps the policy from giving them more.
+fn capped(inputs: &DecisionInputs) -> Option<String> {
+    let Ok(thompson::Verdict::Stay(_, Some(allocation))) = thompson::decide(inputs) else { return None };
+    cap_text(inputs, &allocation)
+}
+
+fn cap_text(inputs: &DecisionInputs, allocation: &thompson::Allocation) -> Option<String> {
+    let new = |weights: &[u32]| -> u32 {
+        let new = weights.iter().zip(&inputs.arms).skip(1).filter(|(_, arm)| !arm.established);
+        new.map(|(weight, _)| *weight).sum()
+    };
+    let (wanted, cap) = (new(&allocation.unbounded), inputs.new_arm_cap_basis_points);
+    let held =
+        new(&allocation.weights) == cap && wanted > cap.saturating_add(thompson::MOVE_MIN_BASIS_POINTS);
+    held.then(|| {
+        let percent = |points: u32| f64::from(points) / 100.0;
+        format!(
+            "new-arm cap: new variants are limited to {}% of traffic and would otherwise get {}%",
+            percent(cap),
+            percent(wanted)
+        )
+    })
+}
+
+fn totals_of(metric: &MetricInput, arm: &ArmTotals) -> MetricTotals {
+    let at = |slot: u32, scale: u32| {
+        let sum = usize::try_from(slot).ok().and_then(|slot| arm.sums.get(slot)).copied().unwrap_or_default();
+        sum as f64 / featureops_core::ingest::fixed_point::one(scale)
+    };
+    // The inputs' scale is 0 for counts and proportions.
+    let total = at(metric.slot, metric.decimal_scale);
+    let over = match metric.kind() {
+        Kind::Ratio => at(metric.denominator_slot, metric.denominator_decimal_scale),
+        _ => arm.units as f64,
+    };
+    let mean = if over == 0.0 { 0.0 } else { total / over };
+    MetricTotals { metric: metric.metric.clone(), total, mean, adjusted_mean: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cap_that_holds_a_decision_back_is_named() {
+        use featureops_proto::v1::{ArmInput, ArmMoments, Int128, Role, SlotMoments, Stratum};
+        let arm = |units: u64, converted: i128| ArmMoments {
+            units,
+            slots: vec![SlotMoments {
+                sum: Some(Int128::new(converted)),
+                squares: Some(Int128::new(converted)),
+                ..SlotMoments::default()
+            }],
+            ..ArmMoments::default()
+        };
+        let mut inputs = DecisionInputs {
+            policy: Policy::Thompson.into(),
+            generation: 1,
+            planned_units: 20_000,
+            log_time_ms: 1_700_000_000_000,
+            arms: ["off", "on"].map(|v| ArmInput { variant: v.to_owned(), established: v == "off" }).into(),
+            weights: vec![8_000, 2_000],
+            new_arm_cap_basis_points: 2_000,
+            control_floor_basis_points: 1_000,
+            metrics: vec![MetricInput {
+                metric: "purchase".to_owned(),
+                kind: Kind::Proportion.into(),
+                role: Role::Primary.into(),
+                ..MetricInput::default()
+            }],
+            strata: vec![Stratum {
+                generation: 1,
+                start_minute: 28_000_000,
+                minutes: 60,
+                arms: vec![arm(4_000, 200), arm(1_000, 150)],
+                ..Default::default()
+            }],
+            ..DecisionInputs::default()
+        };
+        let said = capped(&inputs).unwrap();
+        assert!(
+            said.starts_with(
+                "new-arm cap: new variants are limited to 20% of traffic and would otherwise get "
+            ),
+            "{said}"
+        );
+        // Below its cap it moves; and where nothing wants more, nothing is held back.
+        inputs.weights = vec![9_500, 500];
+        assert_eq!(capped(&inputs), None);
+        inputs.weights = vec![8_000, 2_000];
+        inputs.arms[1].established = true;
+        assert_eq!(capped(&inputs), None);
+    }
+
+    #[test]
+    fn totals_are_shown_in_the_clients_units() {
+        let arm = ArmTotals { units: 4, marked: 0, sums: vec![1_000, 2_500_000, 10] };
+        let mean =
+            MetricInput { kind: Kind::Mean.into(), slot: 1, decimal_scale: 6, ..MetricInput::default() };
+        assert_eq!((totals_of(&mean, &arm).total, totals_of(&mean, &arm).mean), (2.5, 0.625));
+        let proportion = MetricInput { kind: Kind::Proportion.into(), slot: 2, ..MetricInput::default() };
+        assert_eq!(totals_of(&proportion, &arm).mean, 2.5);
+        let nobody = ArmTotals { units: 0, marked: 0, sums: vec![] };
+        assert_eq!(totals_of(&mean, &nobody).mean, 0.0);
+    }
+}

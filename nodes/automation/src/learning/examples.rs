@@ -1,0 +1,328 @@
+//! Turns flag and experiment histories into training examples.
+//!
+//! Reading history, instead of hooking each RPC, also covers schedules, imports and automatic trips. An example's id
+//! follows from its event, so collecting twice or on two nodes stores it once.
+
+use std::cell::LazyCell;
+
+use featureops_core::Core;
+use featureops_core::replication::replica::Replica;
+use featureops_core::usage::day_of;
+use featureops_learning::Kind;
+use featureops_learning::impact::{Change, Rollout};
+use featureops_learning::stale::{Decision, Lifetime};
+use featureops_proto::log::entry::Command;
+use featureops_proto::v1::cleanup_decision::Action;
+use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::{
+    CleanupDecision, Experiment, FinishedRollout, Flag, FlagVersionRecord, StaleReport,
+};
+use featureops_proto::{Collection, Name, id_of, timestamp};
+use featureops_state::State;
+use featureops_state::guards::serves_alike;
+use featureops_state::learning::DAY_MS;
+use featureops_state::store::{Resource, put_record};
+use tonic::Status;
+
+use super::draft::{Comparison, ramps};
+use super::stale::{Evidence, WEEKLY, action_of, flag_type};
+use super::{experiments, flags, impact, key_of, millis, record_id, versions};
+
+/// Records per collection. The rest waits for the next one.
+pub const MAX_COLLECTED: usize = 500;
+/// A change that stands this long has succeeded.
+const WATCH_MS: i64 = DAY_MS;
+const REPLAYED_USERS: usize = 500;
+
+/// The commands that store a model's examples since a time and, for the stale-flag model, the weekly reports.
+pub fn collect(core: &Core, kind: Kind, since_ms: i64) -> Result<Vec<Command>, Status> {
+    let (environments, now_ms) = core.replica.read(|state| (state.environments(), state.log_time_ms()));
+    let mut commands = Vec::new();
+    for environment in &environments {
+        let mut collector = Collector { core, environment, since_ms, now_ms, commands: &mut commands };
+        match kind {
+            Kind::Stale => collector.cleanups()?,
+            Kind::Impact => collector.rollouts(),
+        }
+    }
+    Ok(commands)
+}
+
+struct Collector<'a> {
+    core: &'a Core,
+    environment: &'a str,
+    since_ms: i64,
+    now_ms: i64,
+    commands: &'a mut Vec<Command>,
+}
+
+/// A finished change of what a flag serves.
+struct Finished {
+    id: String,
+    flags: [Flag; 2],
+    /// Empty for everybody at once.
+    stages: Vec<f64>,
+    start_ms: i64,
+    end_ms: i64,
+    failed: bool,
+}
+
+impl Collector<'_> {
+    fn wants<R: Resource>(&self, id: &str, time_ms: i64) -> bool {
+        (self.since_ms..=self.now_ms).contains(&time_ms)
+            && self.commands.len() < MAX_COLLECTED
+            && self.core.replica.read(|state| state.stored::<R>(self.environment, id).is_none())
+    }
+
+    fn cleanups(&mut self) -> Result<(), Status> {
+        let (replica, environment) = (&self.core.replica, self.environment);
+        let evidence = LazyCell::new(|| Evidence::load(replica, environment));
+        let week = |time_ms| (day_of(time_ms) + 3).div_euclid(7);
+        let mut existed_last_week = false;
+        for flag in flags(replica, environment, "") {
+            existed_last_week |= week(millis(flag.create_time)) < week(self.now_ms);
+            if millis(flag.update_time) < self.since_ms {
+                continue;
+            }
+            let versions = versions(replica, environment, key_of(&flag));
+            for (before, version) in versions.iter().zip(versions.iter().skip(1)) {
+                let action = match (before.change.as_str(), version.change.as_str()) {
+                    (_, "archive") => Action::Archive,
+                    ("archive", _) => Action::Restore,
+                    _ => continue,
+                };
+                let (id, time_ms) = (record_id(key_of(&flag), version.flag_version), millis(version.time));
+                if self.wants::<CleanupDecision>(&id, time_ms) {
+                    let earlier = Flag {
+                        name: flag.name.clone(),
+                        create_time: flag.create_time,
+                        update_time: before.time,
+                        flag_version: before.flag_version,
+                        ..version.definition.clone().unwrap_or_default()
+                    };
+                    self.commands.push(put_record(
+                        environment,
+                        &id,
+                        &evidence.decision(&earlier, action, time_ms),
+                        "",
+                    ));
+                }
+            }
+        }
+        let saved = replica.read(|state| state.stored::<StaleReport>(environment, WEEKLY));
+        if existed_last_week && saved.is_none_or(|saved| week(saved.update_ms) < week(self.now_ms)) {
+            let report = evidence.weekly_report()?;
+            tracing::info!(environment, totals = ?report.totals, "weekly stale-flag report");
+            self.commands.push(put_record(environment, WEEKLY, &report, ""));
+        }
+        Ok(())
+    }
+
+    fn rollouts(&mut self) {
+        let (replica, environment) = (&self.core.replica, self.environment);
+        let experiments = experiments(replica, environment);
+        for flag in flags(replica, environment, "") {
+            if millis(flag.update_time) + WATCH_MS < self.since_ms && ramps(&flag).next().is_none() {
+                continue;
+            }
+            let (key, versions) = (key_of(&flag), versions(replica, environment, key_of(&flag)));
+            let own: Vec<_> = experiments.iter().filter(|experiment| experiment.flag == key).collect();
+            for finished in edits(&versions) {
+                if !own.iter().any(|experiment| impact::runs_at(experiment, finished.start_ms)) {
+                    self.rollout(key, finished, None, &experiments);
+                }
+            }
+            for experiment in own {
+                if let Some(finished) = experiment_result(experiment, &versions) {
+                    self.rollout(key, finished, Some(experiment), &experiments);
+                }
+            }
+        }
+    }
+
+    fn rollout(
+        &mut self,
+        key: &str,
+        finished: Finished,
+        experiment: Option<&Experiment>,
+        all: &[Experiment],
+    ) {
+        let (core, environment, id) = (self.core, self.environment, record_id(key, finished.id));
+        if !self.wants::<FinishedRollout>(&id, finished.end_ms) {
+            return;
+        }
+        let flags = finished
+            .flags
+            .map(|flag| Flag { name: Name::format(environment, Collection::Flags, key), ..flag });
+        let change = Change {
+            reach: self.reach(flags.each_ref()).unwrap_or(1.0),
+            first_share: finished.stages.first().copied().unwrap_or(1.0),
+            stages: finished.stages.len().max(1) as u32,
+            guardrails: experiment.map_or(0, |experiment| experiment.guardrails.len() as u32),
+            ..core
+                .replica
+                .read(|state| impact::change(state, environment, flags.each_ref(), all, finished.start_ms))
+        };
+        let record = FinishedRollout {
+            flag: key.to_owned(),
+            end_time: Some(timestamp(finished.end_ms)),
+            failed: finished.failed,
+            revenue_loss: experiment
+                .filter(|_| finished.failed)
+                .and_then(|experiment| self.revenue_loss(experiment)),
+            change: serde_json::to_string(&change).unwrap_or_default(),
+        };
+        self.commands.push(put_record(environment, &id, &record, ""));
+    }
+
+    fn reach(&self, flags @ [before, after]: [&Flag; 2]) -> Option<f64> {
+        let Self { core, environment, .. } = *self;
+        let comparison = Comparison::new(core, environment, before, after).ok()?;
+        let users =
+            core.usage.samples.audience(&core.replica, environment, key_of(after), REPLAYED_USERS).contexts;
+        let changed = users.iter().filter_map(|user| comparison.change(user)).count();
+        (!users.is_empty() && impact::is_replayable(core, environment, flags))
+            .then(|| changed as f64 / users.len() as f64)
+    }
+
+    /// The worst arm's revenue per user against control's.
+    fn revenue_loss(&self, experiment: &Experiment) -> Option<f64> {
+        let id = id_of(&experiment.name, Collection::Experiments);
+        let view = self.core.replica.read(|state| state.experiment_view(self.environment, id))?;
+        let slot = view.metrics.iter().find(|input| input.metric == impact::REVENUE)?.slot as usize;
+        let mut means =
+            view.arms.iter().filter_map(|arm| Some(*arm.sums.get(slot)? as f64 / arm.units as f64));
+        let control = means.next()?;
+        Some(1.0 - means.reduce(f64::min)? / control).filter(|loss| (0.0..=1.0).contains(loss))
+    }
+}
+
+/// A flag's edits. One fails if it is tripped, reverted, disabled or undone while it is watched; the last may end in
+/// the future. Each step of a manual ramp is its own example, because the number of steps would reveal the outcome.
+fn edits(versions: &[FlagVersionRecord]) -> Vec<Finished> {
+    let (mut edits, mut current) = (Vec::<Finished>::new(), None::<&Flag>);
+    for version in versions {
+        let (time_ms, previous) = (millis(version.time), current);
+        current = version.definition.as_ref().or(current);
+        let (Some(before), Some(after)) = (previous, current) else { continue };
+        if serves_alike(before, after) && !matches!(version.change.as_str(), "trip" | "start") {
+            continue;
+        }
+        let mut is_rollback = matches!(version.change.as_str(), "trip" | "revert") || after.disabled;
+        if let Some(watched) = edits.last_mut().filter(|last| time_ms < last.end_ms) {
+            let [original, _] = &watched.flags;
+            is_rollback |= serves_alike(original, after);
+            (watched.end_ms, watched.failed) = (time_ms, is_rollback);
+        }
+        if !is_rollback && version.definition.is_some() {
+            edits.push(Finished {
+                id: version.flag_version.to_string(),
+                flags: [before.clone(), after.clone()],
+                stages: impact::ramp_stages(before, after),
+                start_ms: time_ms,
+                end_ms: ramps(after)
+                    .map(|ramp| millis(ramp.end_time))
+                    .fold(time_ms, i64::max)
+                    .saturating_add(WATCH_MS),
+                failed: false,
+            });
+        }
+    }
+    edits
+}
+
+/// An experiment fails at its first trip. A ramp also fails if it is stopped without serving its treatment.
+fn experiment_result(experiment: &Experiment, versions: &[FlagVersionRecord]) -> Option<Finished> {
+    let trip = versions
+        .iter()
+        .find(|version| version.change == "trip" && impact::runs_at(experiment, millis(version.time)));
+    let end_ms = millis(Some(trip.map_or(experiment.end_time, |trip| trip.time)?));
+    let earlier = versions.iter().rev().filter(|version| millis(version.time) <= end_ms);
+    let definition = earlier.filter_map(|version| version.definition.as_ref()).next()?;
+    let [control, treatment, ..] = experiment.arms.as_slice() else { return None };
+    let is_ramp = experiment.policy() == Policy::Ramp;
+    let stages = if is_ramp {
+        experiment.ramp_steps.iter().map(|step| f64::from(step.basis_points) / 1e4).collect()
+    } else {
+        let is_capped = experiment.arms.iter().skip(1).all(|arm| !arm.established);
+        let cap = if is_capped { experiment.new_arm_cap_basis_points.unwrap_or(2_000) } else { 10_000 };
+        vec![(1.0 - 1.0 / experiment.arms.len() as f64).min(f64::from(cap) / 1e4)]
+    };
+    Some(Finished {
+        id: format!("experiment-{}", experiment.number),
+        flags: [control, treatment]
+            .map(|arm| Flag { default_variant: Some(arm.variant.clone()), ..definition.clone() }),
+        stages,
+        start_ms: millis(experiment.start_time),
+        end_ms,
+        failed: trip.is_some() || (is_ramp && definition.default_variant() != treatment.variant),
+    })
+}
+
+/// The stored decisions, in the order they were made.
+pub fn decisions(state: &State) -> Vec<Decision> {
+    let mut stored: Vec<_> = state.all_stored::<CleanupDecision>().collect();
+    stored.sort_by_key(|stored| millis(stored.value.time));
+    // Keys carry no environment: a flag that is archived in three of them is one example, not three.
+    let decisions = stored.into_iter().map(|stored| stored.value).map(|decision| Decision {
+        day: day_of(millis(decision.time)),
+        action: action_of(decision.action()),
+        key: decision.flag,
+        features: decision.features,
+    });
+    decisions.collect()
+}
+
+pub fn lifetimes(replica: &Replica) -> Vec<Lifetime> {
+    let environments = replica.read(State::environments);
+    let lifetimes =
+        environments.iter().flat_map(|environment| flags(replica, environment, "")).map(|flag| Lifetime {
+            flag_type: flag_type(&flag),
+            created_day: day_of(millis(flag.create_time)),
+            removed_day: flag.archived.then(|| day_of(millis(flag.update_time))),
+        });
+    lifetimes.collect()
+}
+
+pub fn rollouts(state: &State) -> Vec<Rollout> {
+    let rollouts = state.all_stored::<FinishedRollout>().filter_map(|stored| {
+        let FinishedRollout { flag, end_time, failed, revenue_loss, change } = stored.value;
+        let change = serde_json::from_str(&change).ok()?;
+        Some(Rollout { key: flag, day: day_of(millis(end_time)), change, failed, revenue_loss })
+    });
+    rollouts.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_state::learning::HOUR_MS;
+
+    use super::*;
+
+    #[test]
+    fn an_edit_fails_only_if_it_is_rolled_back_within_a_day() {
+        let history = [
+            (0, "set", Some("a")),
+            (1, "set", Some("b")),
+            (2, "set", Some("b")),
+            (3, "set", Some("a")),
+            (4, "set", Some("b")),
+            (5, "set", Some("c")),
+            (6, "trip", None),
+            (7, "resume", None),
+            (8, "set", Some("d")),
+            (40, "revert", Some("a")),
+        ];
+        let versions = history.map(|(hour, change, default)| FlagVersionRecord {
+            time: Some(timestamp(hour * HOUR_MS)),
+            change: change.into(),
+            definition: default.map(|name| Flag { default_variant: Some(name.into()), ..Flag::default() }),
+            ..FlagVersionRecord::default()
+        });
+        let found: Vec<_> = edits(&versions)
+            .iter()
+            .map(|edit| (edit.start_ms / HOUR_MS, edit.end_ms / HOUR_MS, edit.failed))
+            .collect();
+        assert_eq!(found, [(1, 3, true), (4, 5, false), (5, 6, true), (8, 32, false)]);
+    }
+}

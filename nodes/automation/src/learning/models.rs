@@ -1,0 +1,87 @@
+//! Stored models: which version serves, and which node trains the next.
+
+use featureops_core::replication::replica::Replica;
+use featureops_learning::{Kind, Model};
+use featureops_proto::v1::{self, member::Mark, training_run};
+use featureops_state::State;
+use featureops_state::store::{ABSENT, CLUSTER, record_name};
+
+/// The model that answers requests.
+pub struct Serving {
+    pub model: Model,
+    /// 0 for the prior.
+    pub version: u32,
+    pub notes: Vec<String>,
+}
+
+/// A model's record and its etag. A model that was never trained has an empty one.
+pub fn record(state: &State, kind: Kind) -> (v1::Model, String) {
+    match state.stored::<v1::Model>(CLUSTER, kind.as_str()) {
+        Some(stored) => (stored.value, stored.etag),
+        None => {
+            let name = record_name::<v1::Model>(CLUSTER, kind.as_str());
+            (v1::Model { name, ..v1::Model::default() }, ABSENT.to_owned())
+        }
+    }
+}
+
+/// Loads the serving version. If it cannot be read, the version that it replaced serves, and finally the prior.
+pub fn serving(state: &State, kind: Kind) -> Serving {
+    let (record, _) = record(state, kind);
+    let mut serving = Serving { model: Model::prior(kind), version: 0, notes: Vec::new() };
+    let mut wanted = record.serving_version;
+    for version in record.versions.iter().rev() {
+        if version.version != wanted {
+            continue;
+        }
+        match Model::from_bytes(kind, state.blob(&version.digest).unwrap_or_default()) {
+            Ok(model) => (serving.model, serving.version) = (model, wanted),
+            Err(error) => {
+                serving.notes.push(format!("Version {wanted} is not used: {error}."));
+                wanted = version.replaced_version;
+            }
+        }
+    }
+    if serving.model.is_prior() {
+        serving
+            .notes
+            .push("Probabilities come from built-in priors, not from this cluster's history.".to_owned());
+    }
+    serving
+}
+
+pub(crate) fn available_examples(state: &State, kind: Kind) -> u64 {
+    match kind {
+        Kind::Stale => state.stored_count::<v1::CleanupDecision>() as u64,
+        Kind::Impact => state.stored_count::<v1::FinishedRollout>() as u64,
+    }
+}
+
+pub fn is_unfinished(run: &v1::TrainingRun) -> bool {
+    matches!(run.state(), training_run::State::Queued | training_run::State::Running)
+}
+
+/// Spreads the learners over the live followers; the leader trains only when there is none.
+/// Nodes can briefly disagree, which is safe because every write to a model checks its etag.
+pub fn learner_node(replica: &Replica, kind: Kind) -> Option<u64> {
+    let leader = replica.health().leader?;
+    replica.read(|state| {
+        let members = state.liveness().values();
+        let followers =
+            members.filter(|member| member.node != leader && member.mark() == Mark::Up && !member.draining);
+        Some(followers.cycle().nth(kind as usize).map_or(leader, |member| member.node))
+    })
+}
+
+/// The record with its computed fields, except for the learner's node.
+pub fn describe(state: &State, kind: Kind) -> v1::Model {
+    let Serving { model, version, notes } = serving(state, kind);
+    v1::Model {
+        serving_version: version,
+        algorithm: model.algorithm().as_str().to_owned(),
+        importances: model.importances().into_iter().map(|(name, share)| (name.to_owned(), share)).collect(),
+        available_examples: available_examples(state, kind),
+        notes,
+        ..record(state, kind).0
+    }
+}

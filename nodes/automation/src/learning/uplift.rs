@@ -1,0 +1,235 @@
+//! The uplift learner: trains queued runs on an experiment's sampled users.
+//!
+//! As for the other models, a run is claimed and finished by compare-and-set on its record.
+
+use std::sync::Arc;
+
+use featureops_actors::learner::{Failure, Fit, Subject};
+use featureops_core::offload;
+use featureops_core::{Core, refusal, store};
+use featureops_learning::Kind;
+use featureops_proto::v1::training_run::State as RunState;
+use featureops_proto::v1::{
+    Experiment, MetricInput, TrainingRun, Uplift, UpliftOptions, UpliftReport, metric,
+};
+use featureops_proto::{ErrorCode, timestamp};
+use featureops_state::State;
+use featureops_state::store::{Stored, put_record};
+use featureops_uplift::{Column, Data, Error, Options};
+use parking_lot::Mutex;
+use tonic::Status;
+
+use super::models;
+use super::training::{MAX_ATTEMPTS, TASK};
+use crate::memory::summary::sampled_value;
+
+type Trained = Result<UpliftReport, Error>;
+
+/// A request's options, resolved against its experiment.
+pub struct Plan {
+    pub experiment: Experiment,
+    metric: MetricInput,
+    arm: usize,
+    was_reallocated: bool,
+}
+
+impl Plan {
+    pub fn new(state: &State, environment: &str, id: &str, options: &UpliftOptions) -> Result<Self, Status> {
+        let view = state.experiment_view(environment, id).ok_or_else(|| refusal::not_found("name", id))?;
+        let experiment = view.experiment;
+        if experiment.dimensions.is_empty() || state.sampled_units(environment, id).next().is_none() {
+            let message = match (experiment.dimensions.is_empty(), experiment.end_time) {
+                (true, _) => {
+                    "the experiment declares no dimensions to learn from; create it with --dimension"
+                }
+                (false, None) => "no users are sampled yet; send exposures with the declared dimensions",
+                (false, Some(_)) => {
+                    "the ended experiment no longer has a sample; run 'featureops uplift FILE' on exported events"
+                }
+            };
+            return Err(refusal::coded(ErrorCode::WrongState, message));
+        }
+        for (field, names) in [("options.groups", &options.groups), ("options.features", &options.features)] {
+            if let Some(unknown) = names.iter().find(|name| !experiment.dimensions.contains(name)) {
+                let message =
+                    format!("is not a declared dimension; choose from {}", experiment.dimensions.join(", "));
+                return Err(refusal::invalid(field, unknown, message));
+            }
+            if names.len() > experiment.dimensions.len() {
+                return Err(refusal::invalid(field, "", "names a dimension twice"));
+            }
+        }
+        if !options.cost.is_finite() {
+            return Err(refusal::invalid("options.cost", options.cost, "must be a finite number"));
+        }
+        let arm = experiment
+            .arms
+            .iter()
+            .skip(1)
+            .position(|arm| options.variant.is_empty() || arm.variant == options.variant);
+        let arm = 1 + arm.ok_or_else(|| {
+            refusal::invalid("options.variant", &options.variant, "is not a treatment arm of the experiment")
+        })?;
+        if options.variant == featureops_proto::PERSONALIZED_ARM
+            && experiment.bandit.as_ref().is_some_and(featureops_proto::v1::BanditSettings::is_contextual)
+        {
+            let message = "is served by a model, so no rule can target it; choose a variant of the flag";
+            return Err(refusal::invalid("options.variant", &options.variant, message));
+        }
+        let key = if options.metric.is_empty() { &experiment.primary_metric } else { &options.metric };
+        let metric = view
+            .metrics
+            .into_iter()
+            .find(|input| input.metric == *key && input.kind() != metric::Kind::Ratio);
+        let metric = metric.ok_or_else(|| {
+            refusal::invalid(
+                "options.metric",
+                key,
+                "must be a proportion, mean or count that the experiment measures",
+            )
+        })?;
+        Ok(Self {
+            experiment,
+            metric,
+            arm,
+            was_reallocated: view.inputs.allocation_version > 1 || view.inputs.generation > 1,
+        })
+    }
+}
+
+/// Copies the inputs, because the low-priority training thread must not hold the state.
+fn prepare(state: &State, record: &Stored<Uplift>) -> Result<Fit<Trained>, Status> {
+    let asked = record.value.options.clone().unwrap_or_default();
+    let Plan { experiment, metric, arm, was_reallocated } =
+        Plan::new(state, &record.environment, &record.id, &asked)?;
+    let sample = state.sampled_units(&record.environment, &record.id);
+    let users: Vec<_> = sample.filter(|(_, _, user)| [0, arm].contains(&usize::from(user.arm))).collect();
+    let columns = |names: &[String]| -> Vec<Column> {
+        let named = experiment.dimensions.iter().enumerate().filter(|(_, name)| names.contains(name));
+        named
+            .map(|(at, name)| {
+                Column::categorical(
+                    name,
+                    users.iter().map(|(_, values, _)| values.get(at).map_or("", |value| &**value)),
+                )
+            })
+            .collect()
+    };
+    let data = Data {
+        features: columns(if asked.features.is_empty() { &experiment.dimensions } else { &asked.features }),
+        groups: columns(&asked.groups),
+        treated: users.iter().map(|(_, _, user)| user.arm != 0).collect(),
+        outcomes: users.iter().map(|(_, _, user)| sampled_value(&user.sums, &metric)).collect(),
+    };
+    let variant = |at: usize| experiment.arms.get(at).map(|arm| arm.variant.clone()).unwrap_or_default();
+    let options = Options {
+        outcome: metric.metric,
+        treatment: variant(arm),
+        control: variant(0),
+        lower_is_better: metric.lower_is_better,
+        cost: asked.cost,
+        seed: experiment.seed,
+    };
+    Ok(Box::new(move |cancelled| {
+        let mut report = featureops_uplift::fit(&data, &options, &|_| cancelled())?.report;
+        if was_reallocated {
+            let note =
+                "The weights changed during the experiment, so a trend over time can bias these effects.";
+            report.notes.push(note.to_owned());
+        }
+        Ok(report)
+    }))
+}
+
+pub(super) struct Trainer {
+    core: Arc<Core>,
+    /// The revision of the records at which no run was waiting.
+    idle_at: Mutex<(usize, u64)>,
+}
+
+impl Trainer {
+    pub fn new(core: Arc<Core>) -> Self {
+        Self { core, idle_at: Mutex::default() }
+    }
+
+    /// The run that has waited longest, if this node trains.
+    fn waiting(&self) -> Option<Stored<Uplift>> {
+        let replica = &self.core.replica;
+        let revision = replica.read(State::stored_revision::<Uplift>);
+        if *self.idle_at.lock() == revision
+            || models::learner_node(replica, Kind::Impact)? != replica.health().node
+        {
+            return None;
+        }
+        let is_waiting =
+            |record: &Stored<Uplift>| record.value.run.as_ref().is_some_and(models::is_unfinished);
+        let found = replica.read(|state| state.all_stored().find(is_waiting));
+        if found.is_none() {
+            *self.idle_at.lock() = revision;
+        }
+        found
+    }
+
+    async fn save(&self, record: &Stored<Uplift>) -> Option<String> {
+        let command = put_record(&record.environment, &record.id, &record.value, &record.etag);
+        match store::propose(&self.core.replica, TASK, command).await {
+            Ok(done) => Some(done.etag),
+            Err(status) => {
+                tracing::info!(experiment = record.id, error = status.message(), "uplift run not recorded");
+                None
+            }
+        }
+    }
+
+    async fn end(&self, mut record: Stored<Uplift>, state: RunState, message: String) {
+        let run = record.value.run.get_or_insert_default();
+        run.end_time = Some(timestamp(self.core.replica.read(State::log_time_ms)));
+        (run.state, run.message) = (state.into(), message);
+        self.save(&record).await;
+    }
+}
+
+impl Subject for Trainer {
+    type Claim = Stored<Uplift>;
+    type Output = Trained;
+
+    async fn claim(&self) -> Option<(Stored<Uplift>, Fit<Trained>)> {
+        let mut record = self.waiting()?;
+        let attempts = record.value.run.as_ref()?.attempts;
+        if attempts >= MAX_ATTEMPTS {
+            self.end(
+                record,
+                RunState::Failed,
+                format!("training was interrupted {attempts} times; see the nodes' logs"),
+            )
+            .await;
+            return None;
+        }
+        record.value.run = Some(TrainingRun {
+            state: RunState::Running.into(),
+            node: self.core.replica.health().node,
+            attempts: attempts + 1,
+            start_time: Some(timestamp(self.core.replica.read(State::log_time_ms))),
+            ..TrainingRun::default()
+        });
+        record.etag = self.save(&record).await?;
+        let claimed = record.clone();
+        match offload(&self.core, move |core| prepare(&core.replica.copy(), &claimed)).await {
+            Ok(fit) => Some((record, fit)),
+            Err(status) => {
+                self.end(record, RunState::Failed, status.message().to_owned()).await;
+                None
+            }
+        }
+    }
+
+    async fn finish(&self, mut record: Stored<Uplift>, result: Result<Trained, Failure>) {
+        let (state, message) = match result {
+            Ok(Ok(report)) => (RunState::Promoted, record.value.report.insert(report).summary.clone()),
+            Ok(Err(Error::NotEnoughData(message))) => (RunState::Skipped, message),
+            Ok(Err(error)) => (RunState::Failed, error.to_string()),
+            Err(failure) => (RunState::Failed, failure.to_string()),
+        };
+        self.end(record, state, message).await;
+    }
+}

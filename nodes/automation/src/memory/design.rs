@@ -1,0 +1,136 @@
+//! Gathers the metrics, baselines, segments and traffic that a design from a goal needs.
+
+use std::cell::Cell;
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use featureops_core::{offload, refusal};
+use featureops_decision::analysis::running::baseline;
+use featureops_decision::follow_up;
+use featureops_memory::design::{Environment, Observed};
+use featureops_proto::v1::{
+    DecisionInputs, DesignExperimentRequest, Experiment, ExperimentSummary, GoalDesign, Metric, MetricInput,
+};
+use featureops_proto::{Collection, environment_of, id_of, unix_ms};
+use featureops_state::State;
+use featureops_state::learning::DAY_MS;
+use featureops_text::window::{WAITING_RULES, window_seconds, window_text, with_wait};
+use tonic::Status;
+
+use super::{current, invalid, summary};
+use crate::Automation;
+use crate::insights::traffic::Traffic;
+
+/// The fewest control users that give a baseline.
+const MIN_USERS: u64 = 100;
+
+/// # Errors
+/// The goal is empty, a number is out of range, or a named metric does not exist.
+pub async fn design(
+    automation: &Arc<Automation>,
+    request: DesignExperimentRequest,
+) -> Result<GoalDesign, Status> {
+    let name = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?.to_owned();
+    let memory = current(automation, &name).await?;
+    let run = move |automation: &Automation| {
+        let state = automation.replica.copy();
+        let (metrics, is_early) = (state.metrics(&name, "", usize::MAX), Cell::new(false));
+        let environment = Environment {
+            metrics: &metrics,
+            observe: &|metric| {
+                observe(&state, &name, metric, true)
+                    .or_else(|| observe(&state, &name, metric, false).inspect(|_| is_early.set(true)))
+            },
+            is_taken: &|id| state.flag(&name, id).is_some() || state.experiment(&name, id).is_some(),
+        };
+        let mut design =
+            featureops_memory::design::design(&request, &memory, &environment).map_err(invalid)?;
+        if is_early.get() && request.baseline == 0.0 {
+            let note =
+                "The baseline is an early reading, so it may be too low. Pass --baseline if you know it.";
+            design.notes.push(note.to_owned());
+        }
+        if state.rules_version() >= WAITING_RULES {
+            let metric =
+                metrics.iter().find(|metric| id_of(&metric.name, Collection::Metrics) == design.metric);
+            add_wait(&mut design, &metric.cloned().unwrap_or_default());
+        }
+        Ok(design)
+    };
+    offload(automation, run).await
+}
+
+/// Extends each duration from the last enrollment to the verdict.
+fn add_wait(design: &mut GoalDesign, metric: &Metric) {
+    for hypothesis in &mut design.hypotheses {
+        hypothesis.duration = hypothesis.duration.map(|enrollment| with_wait(enrollment, metric, None));
+    }
+    if design.hypotheses.iter().any(|hypothesis| hypothesis.duration.is_some()) {
+        design.notes.push(match window_seconds(metric) {
+            Some(_) => {
+                format!("Durations include the wait for the metric's window of {}.", window_text(metric))
+            }
+            None => "Durations are at least the minimum of 7d, because the metric counts until the end."
+                .to_owned(),
+        });
+    }
+}
+
+/// The latest experiment with enough data on the metric. With `complete`, only users who have had time to convert count.
+fn observe(state: &State, environment: &str, metric: &str, complete: bool) -> Option<Observed> {
+    let mut experiments = state.experiments(environment, "", usize::MAX);
+    experiments.retain(|experiment| {
+        let guardrails = experiment.guardrails.iter().map(|guardrail| &guardrail.metric);
+        guardrails
+            .chain(&experiment.secondary_metrics)
+            .chain([&experiment.primary_metric])
+            .any(|own| own == metric)
+    });
+    experiments.sort_by_key(|experiment| Reverse(experiment.start_time.as_ref().map(unix_ms)));
+    experiments.iter().find_map(|experiment| measure(state, environment, experiment, metric, complete))
+}
+
+fn measure(
+    state: &State,
+    environment: &str,
+    experiment: &Experiment,
+    metric: &str,
+    complete: bool,
+) -> Option<Observed> {
+    let id = id_of(&experiment.name, Collection::Experiments);
+    let start_ms = unix_ms(experiment.start_time.as_ref()?);
+    let end_ms = experiment.end_time.as_ref().map_or(state.log_time_ms(), unix_ms);
+    let view = state
+        .experiment_view(environment, id)
+        .filter(|view| view.arms.first().is_some_and(|arm| arm.units >= MIN_USERS))?;
+    let (traffic, kept) = (Traffic::until(state, environment, id, &view, end_ms), view.kept);
+    let inputs = match follow_up::reading(&view.inputs).ok().flatten().filter(|_| complete) {
+        Some(reading) if reading.is_early() => return None,
+        Some(reading) => reading.inputs().clone(),
+        None => DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() },
+    };
+    let measured = |input: &MetricInput| {
+        let found =
+            baseline(&inputs, input).ok()?.filter(|(mean, variance)| *mean != 0.0 && *variance > 0.0)?;
+        Some((input.metric.clone(), found))
+    };
+    let stored =
+        state.stored::<ExperimentSummary>(environment, id).filter(|_| experiment.primary_metric == metric);
+    let mut observed = Observed {
+        experiment: id.to_owned(),
+        baselines: inputs.metrics.iter().filter_map(measured).collect(),
+        segments: stored.map_or_else(
+            || summary::segment_baselines(state, environment, id, metric),
+            |stored| stored.value.segment_baselines,
+        ),
+        dimensions: experiment.dimensions.clone(),
+        days: (end_ms - start_ms) as f64 / DAY_MS as f64,
+        users: view.arms.iter().map(|arm| arm.units).sum::<u64>() as f64 / kept,
+        traffic: None,
+    };
+    // A thinned ledger's series holds only a part of the traffic.
+    if kept >= 1.0 {
+        observed.traffic = Some(Box::new(move |users| traffic.days_of_all(users)));
+    }
+    observed.baselines.contains_key(metric).then_some(observed)
+}

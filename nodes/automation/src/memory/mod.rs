@@ -1,0 +1,114 @@
+//! Connects `featureops_memory` to the cluster's summaries and imports, and to the configured models.
+
+pub mod design;
+mod embeddings;
+pub mod search;
+pub(crate) mod summary;
+pub mod text;
+pub mod variations;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use featureops_core::{offload, refusal};
+use featureops_memory::{Memory, entry, patterns};
+use featureops_proto::ErrorCode;
+use featureops_proto::v1::{
+    Experiment, ExperimentSummary, LiftPrior, MemoryEntry, MemoryForecast, MemoryImport,
+};
+use featureops_state::State;
+use parking_lot::Mutex;
+use tonic::Status;
+
+use crate::Automation;
+
+/// Environments whose memory a node keeps built.
+const MAX_CACHED: usize = 8;
+
+type Revision = [(usize, u64); 2];
+
+/// What a node has derived from the replicated records.
+#[derive(Default)]
+pub struct Cache {
+    memories: Mutex<BTreeMap<String, (Revision, Arc<Memory>)>>,
+    embeddings: embeddings::Cache,
+}
+
+pub fn invalid(error: featureops_memory::Error) -> Status {
+    refusal::coded(ErrorCode::InvalidArgument, error)
+}
+
+/// Builds an environment's memory from its summaries and imports. Benchmarks are left out.
+pub fn load(state: &State, environment: &str) -> Memory {
+    let summaries = state.stored_in::<ExperimentSummary>(environment, "");
+    let mut entries: Vec<_> = summaries.filter_map(|summary| entry::from_summary(&summary.value)).collect();
+    for import in state.stored_in::<MemoryImport>(environment, "").filter(|import| !import.value.benchmark) {
+        entries.extend(
+            import.value.entries.into_iter().map(|entry| MemoryEntry { source: import.id.clone(), ..entry }),
+        );
+    }
+    Memory::new(entries)
+}
+
+/// The environment's memory, rebuilt off the event loop if a summary or an import changed.
+///
+/// # Errors
+/// Building it crashed.
+pub async fn current(automation: &Arc<Automation>, environment: &str) -> Result<Arc<Memory>, Status> {
+    let revision = |state: &State| {
+        [state.stored_revision::<ExperimentSummary>(), state.stored_revision::<MemoryImport>()]
+    };
+    let latest = automation.replica.read(revision);
+    if latest.iter().all(|(records, _)| *records == 0) {
+        return Ok(Arc::default());
+    }
+    let cached = automation.memory.memories.lock().get(environment).cloned();
+    if let Some((_, memory)) = cached.filter(|(built, _)| *built == latest) {
+        return Ok(memory);
+    }
+    let environment = environment.to_owned();
+    let build = move |automation: &Automation| {
+        let state = automation.replica.copy();
+        let memory = Arc::new(load(&state, &environment));
+        let mut memories = automation.memory.memories.lock();
+        if memories.len() >= MAX_CACHED && !memories.contains_key(&environment) {
+            memories.pop_first();
+        }
+        memories.insert(environment, (revision(&state), Arc::clone(&memory)));
+        Ok(memory)
+    };
+    offload(automation, build).await
+}
+
+fn describe(experiment: &Experiment) -> String {
+    format!("{} {}", experiment.hypothesis, experiment.flag)
+}
+
+fn lift_prior(forecast: MemoryForecast) -> LiftPrior {
+    LiftPrior { mean: forecast.improvement, standard_deviation: forecast.standard_deviation }
+}
+
+/// The prior on a treatment's relative improvement. `None` without enough history.
+pub async fn prior(
+    automation: &Arc<Automation>,
+    environment: &str,
+    experiment: &Experiment,
+) -> Option<LiftPrior> {
+    let memory = current(automation, environment).await.ok()?;
+    memory.forecast(&describe(experiment), &experiment.primary_metric).map(lift_prior)
+}
+
+/// The prior of each arm after control. Empty without enough history.
+pub async fn arm_priors(
+    automation: &Arc<Automation>,
+    environment: &str,
+    experiment: &Experiment,
+) -> Vec<LiftPrior> {
+    let Ok(memory) = current(automation, environment).await else { return Vec::new() };
+    let shared = memory.pattern_of(&describe(experiment));
+    let forecasts = experiment.arms.iter().skip(1).filter_map(|arm| {
+        let own = patterns::of_variant(&arm.variant).unwrap_or_else(|| memory.pattern_of(&arm.variant));
+        memory.forecast_pattern(if own == patterns::OTHER { shared } else { own }, &experiment.primary_metric)
+    });
+    forecasts.map(lift_prior).collect()
+}

@@ -1,0 +1,185 @@
+//! Sends one webhook's events, signed as the Standard Webhooks specification describes.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use featureops_actors::supervisor;
+use featureops_core::{Core, store};
+use featureops_proto::v1::webhook::Format;
+use featureops_proto::v1::{Webhook, WebhookDelivery, WebhookEvent};
+use featureops_proto::{timestamp, unix_ms};
+use featureops_state::State;
+use featureops_state::learning::DAY_MS;
+use featureops_state::store::{Stored, put_record};
+use hmac::{Hmac, Mac as _};
+use serde_json::json;
+use sha2::Sha256;
+
+use super::{INTERVAL, TASK, wants};
+
+/// Precedes the base64 key in a secret.
+pub const SECRET_PREFIX: &str = "whsec_";
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The pauses between them double from one second, to 34 minutes in all.
+const MAX_ATTEMPTS: u32 = 12;
+
+/// Redirects are not followed: they could send a signed event somewhere else.
+static CLIENT: LazyLock<Result<reqwest::Client, String>> = LazyLock::new(|| {
+    // Fails only if a provider is installed already.
+    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds without CMake")]
+    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+    let builder = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).timeout(TIMEOUT);
+    builder.user_agent(concat!("featureops/", env!("CARGO_PKG_VERSION"))).build().map_err(root_cause)
+});
+
+struct Failure {
+    message: String,
+    is_permanent: bool,
+}
+
+/// Leaves out the URL, which can be a credential.
+fn root_cause(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let mut cause: &dyn std::error::Error = &error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string().chars().take(300).collect()
+}
+
+fn signature(secret: &str, id: &str, seconds: i64, body: &str) -> Option<String> {
+    let mut mac =
+        Hmac::<Sha256>::new_from_slice(&STANDARD.decode(secret.strip_prefix(SECRET_PREFIX)?).ok()?).ok()?;
+    mac.update(format!("{id}.{seconds}.{body}").as_bytes());
+    Some(format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes())))
+}
+
+fn body(format: Format, stored: &Stored<WebhookEvent>) -> String {
+    let (environment, event) = (&stored.environment, &stored.value);
+    let body = match format {
+        Format::Generic => json!({
+            "type": event.r#type,
+            "timestamp": timestamp(stored.create_ms).to_string(),
+            "data": {"environment": environment, "flag": event.flag, "resource": event.resource, "summary": event.summary},
+        }),
+        Format::Slack => {
+            // Unescaped, users' text could mention a channel or disguise a link.
+            let summary = event.summary.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+            json!({"text": format!("[{environment}] {summary}"), "mrkdwn": false})
+        }
+    };
+    body.to_string()
+}
+
+async fn send(core: &Core, webhook: &Webhook, event: &Stored<WebhookEvent>) -> Result<(), Failure> {
+    let permanent = |message: &str| Failure { message: message.to_owned(), is_permanent: true };
+    if core.log_time_ms() - event.create_ms > DAY_MS {
+        return Err(permanent("an event waited for more than a day"));
+    }
+    // The specification keeps dots out of ids.
+    let id = format!("{}-{}", event.environment, event.id).replace('.', "_");
+    let (seconds, body) = (core.clock.unix_ms() / 1_000, body(webhook.format(), event));
+    let signature =
+        signature(&webhook.secret, &id, seconds, &body).ok_or_else(|| permanent("the secret is invalid"))?;
+    let request = CLIENT
+        .as_ref()
+        .map_err(|error| permanent(error))?
+        .post(&webhook.url)
+        .header("content-type", "application/json")
+        .header("webhook-id", id)
+        .header("webhook-timestamp", seconds)
+        .header("webhook-signature", signature)
+        .body(body);
+    match request.send().await.map(|response| response.status()) {
+        Ok(status) if status.is_success() => Ok(()),
+        Ok(status) => Err(Failure {
+            message: format!("the receiver answered {status}"),
+            is_permanent: !matches!(status.as_u16(), 408 | 429 | 500..),
+        }),
+        Err(error) => Err(Failure { message: root_cause(error), is_permanent: false }),
+    }
+}
+
+fn is_due(delivery: &WebhookDelivery, now_ms: i64) -> bool {
+    let last_ms = delivery.last_attempt_time.as_ref().map_or(0, unix_ms);
+    delivery.attempts == 0 || now_ms - last_ms >= 500 << delivery.attempts.min(MAX_ATTEMPTS)
+}
+
+fn note_attempt(delivery: &mut WebhookDelivery, position: u64, result: Result<(), Failure>, now_ms: i64) {
+    delivery.last_attempt_time = Some(timestamp(now_ms));
+    delivery.attempts += 1;
+    match result {
+        Ok(()) => {
+            delivery.delivered += 1;
+            delivery.last_error.clear();
+        }
+        Err(failure) => {
+            delivery.last_error = failure.message;
+            if !failure.is_permanent && delivery.attempts < MAX_ATTEMPTS {
+                return;
+            }
+            delivery.failed += 1;
+        }
+    }
+    (delivery.position, delivery.attempts) = (position, 0);
+}
+
+/// Delivers until the webhook is deleted or this node stops leading.
+pub(super) async fn run(core: &Core, environment: &str, id: &str) {
+    // Events up to here are for other webhooks, and need not be read again.
+    let mut skipped = 0;
+    while core.replica.health().leads {
+        let pending = |state: &State| {
+            let webhook = state.stored::<Webhook>(environment, id)?;
+            let after = webhook.value.delivery.as_ref().map_or(0, |delivery| delivery.position).max(skipped);
+            let event = state
+                .webhook_events(environment, after)
+                .find(|(_, event)| wants(id, &webhook.value, &event.value));
+            skipped = event.as_ref().map_or(state.position(), |(position, _)| position - 1);
+            Some((webhook, event))
+        };
+        let Some((Stored { value: mut webhook, etag, .. }, event)) = core.replica.read(pending) else {
+            return;
+        };
+        let mut delivery = webhook.delivery.take().unwrap_or_default();
+        let Some((position, event)) = event.filter(|_| is_due(&delivery, core.log_time_ms())) else {
+            supervisor::sleep(INTERVAL / 2).await;
+            continue;
+        };
+        let result = Box::pin(send(core, &webhook, &event)).await;
+        if let Err(failure) = &result {
+            tracing::warn!(
+                webhook = webhook.name,
+                event = event.id,
+                error = failure.message,
+                "webhook delivery failed"
+            );
+        }
+        note_attempt(&mut delivery, position, result, core.log_time_ms());
+        webhook.delivery = Some(delivery);
+        if store::propose(&core.replica, TASK, put_record(environment, id, &webhook, &etag)).await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retries_back_off_and_end() {
+        let (mut delivery, mut attempts) = (WebhookDelivery::default(), Vec::new());
+        for second in 0..5_000 {
+            if delivery.position == 0 && is_due(&delivery, second * 1_000) {
+                let failure = Failure { message: "down".to_owned(), is_permanent: false };
+                note_attempt(&mut delivery, 7, Err(failure), second * 1_000);
+                attempts.push(second);
+            }
+        }
+        assert_eq!(attempts, [0, 1, 3, 7, 15, 31, 63, 127, 255, 511, 1_023, 2_047]);
+        assert_eq!((delivery.position, delivery.failed, delivery.attempts), (7, 1, 0));
+    }
+}

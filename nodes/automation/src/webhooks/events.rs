@@ -1,0 +1,227 @@
+//! Derives webhook events from decisions, incidents and the audit log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use featureops_core::{Core, offload, store};
+use featureops_decision::policy::ramp;
+use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
+use featureops_proto::v1::{
+    AuditRecord, Campaign, Decision, Incident, Webhook, WebhookCursor, WebhookEvent, incident, schedule,
+};
+use featureops_proto::{Collection, Name, id_of, unix_ms};
+use featureops_state::State;
+use featureops_state::learning::DAY_MS;
+use featureops_state::store::{CLUSTER, Stored, put_record};
+use tonic::Status;
+
+use super::{TASK, publish};
+use crate::campaigns;
+
+/// The types that a webhook can subscribe to.
+pub const TYPES: [&str; 22] = [
+    "campaign.create",
+    "campaign.end_round",
+    "campaign.pause",
+    "campaign.propose",
+    "campaign.resume",
+    "campaign.review",
+    "campaign.start_round",
+    "campaign.stop",
+    "decision.promote",
+    "decision.proposed",
+    "decision.protect",
+    "decision.reallocate",
+    "decision.resolved",
+    "decision.trip",
+    "digest.weekly",
+    "flag.resume",
+    "flag.trip",
+    "incident.opened",
+    "incident.resolved",
+    "rollout.failed",
+    "rollout.stage",
+    "rollout.started",
+];
+const CURSOR_ID: &str = "cluster";
+const AUDIT_BATCH: usize = 5_000;
+const WEEK_MS: i64 = 7 * DAY_MS;
+/// 1970-01-05.
+const FIRST_MONDAY_MS: i64 = 4 * DAY_MS;
+
+fn event(id: String, event_type: &str, flag: &str, resource: &str, summary: String) -> WebhookEvent {
+    WebhookEvent {
+        id,
+        r#type: event_type.to_owned(),
+        flag: flag.to_owned(),
+        resource: resource.to_owned(),
+        summary,
+        webhooks: Vec::new(),
+    }
+}
+
+fn number(decision: &Decision) -> u64 {
+    id_of(&decision.name, Collection::Decisions).parse().unwrap_or(0)
+}
+
+fn applied_type(decision: &Decision) -> &'static str {
+    match decision.action() {
+        Action::Trip => "decision.trip",
+        Action::Promote => "decision.promote",
+        _ if decision.guard.is_some() => "decision.protect",
+        _ if decision.policy == ramp::POLICY => "rollout.stage",
+        _ => "decision.reallocate",
+    }
+}
+
+fn of_decision(decision: &Decision) -> Option<WebhookEvent> {
+    let (event_type, stage) = match decision.status() {
+        DecisionStatus::Applied | DecisionStatus::Reverted => (applied_type(decision), "applied"),
+        // A bandit below A4 renews its proposal every minute.
+        DecisionStatus::Proposed if applied_type(decision) == "decision.reallocate" => {
+            ("decision.reallocate", "proposed")
+        }
+        DecisionStatus::Proposed => ("decision.proposed", "proposed"),
+        _ => return None,
+    };
+    let (number, flag) = (number(decision), id_of(&decision.flag, Collection::Flags));
+    let summary = format!("Decision {number} on {flag} was {stage}: {}", decision.reason);
+    Some(event(format!("decision-{number}-{stage}"), event_type, flag, &decision.name, summary))
+}
+
+fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>) -> Option<()> {
+    let (environment, id) = (record.resource.split('/').nth(1)?, record.resource.rsplit('/').next()?);
+    let (by, detail) = (&record.principal.as_ref()?.id, &record.detail);
+    let (event_type, flag, summary) = match record.action.as_str() {
+        "flag.trip" => ("flag.trip", id.to_owned(), format!("{by} tripped {id}. {detail}")),
+        "flag.resume" => ("flag.resume", id.to_owned(), format!("{by} resumed {id}. {detail}")),
+        "decision.resolve" => {
+            let decision = state.decision(environment, id.parse().ok()?)?;
+            if decision.status() == DecisionStatus::Applied {
+                events.extend(of_decision(&decision));
+            }
+            let (flag, status) =
+                (Name::parse(&decision.flag, Collection::Flags).ok()?.id, decision.status().as_str_name());
+            (
+                "decision.resolved",
+                flag.to_owned(),
+                format!("{by} {} decision {id} on {flag}.", status.to_lowercase()),
+            )
+        }
+        "schedule.execute" => {
+            let schedule = state.schedule(environment, id)?;
+            let (event_type, result) = match schedule.state() {
+                schedule::State::Done => ("rollout.stage", "was applied"),
+                _ => ("rollout.failed", "failed"),
+            };
+            let summary =
+                format!("Scheduled change {id} of {} {result}. {}", schedule.flag, schedule.description);
+            (event_type, schedule.flag, summary)
+        }
+        action if action.starts_with("campaign.") => (
+            action,
+            state.stored::<Campaign>(environment, id)?.value.flag,
+            format!("Campaign {id}: {detail}"),
+        ),
+        _ => return None,
+    };
+    events.push(event(format!("audit-{}", record.number), event_type, &flag, &record.resource, summary));
+    Some(())
+}
+
+fn of_incident(stored: &Stored<Incident>, since_ms: i64, events: &mut Vec<WebhookEvent>) {
+    let (id, found) = (&stored.id, &stored.value);
+    let flag = if found.flag.is_empty() { &found.detected_by } else { &found.flag };
+    let mut add = |stage: &str, text: &str| {
+        let summary = format!("Incident {id} was {stage}. {text}");
+        events.push(event(
+            format!("incident-{id}-{stage}"),
+            &format!("incident.{stage}"),
+            flag,
+            &found.name,
+            summary,
+        ));
+    };
+    if stored.create_ms >= since_ms {
+        add("opened", &found.summary);
+    }
+    if found.state() == incident::State::Resolved {
+        add("resolved", &found.resolution);
+    }
+}
+
+/// The events after the cursor, which moves past them. Nothing before `since_ms` is announced.
+fn collect(
+    state: &State,
+    cursor: &mut WebhookCursor,
+    since_ms: i64,
+    incidents_since_ms: i64,
+) -> Vec<WebhookEvent> {
+    let is_recent =
+        |time: Option<prost_types::Timestamp>| time.is_some_and(|time| unix_ms(&time) >= since_ms);
+    let seen = cursor.decision;
+    let decisions: Vec<_> = state
+        .newest_decisions(usize::MAX)
+        .take_while(|made| number(made) > seen && is_recent(made.time))
+        .collect();
+    cursor.decision = decisions.first().copied().map_or(seen, number);
+    let mut events: Vec<_> = decisions.into_iter().rev().filter_map(of_decision).collect();
+    for record in state.audit_from(cursor.audit_record + 1, AUDIT_BATCH) {
+        cursor.audit_record = record.number;
+        if record.refused.is_empty() && is_recent(record.time) {
+            of_audit(state, &record, &mut events);
+        }
+    }
+    for stored in state.incidents_since(incidents_since_ms.max(since_ms)) {
+        of_incident(&stored, since_ms, &mut events);
+    }
+    events
+}
+
+/// Queues all new events. Their ids make it safe to repeat after a failure.
+pub(super) async fn announce(
+    core: &Arc<Core>,
+    webhooks: &[Stored<Webhook>],
+    incidents_since_ms: &mut i64,
+) -> Result<(), Status> {
+    let replica = &core.replica;
+    let now_ms = replica.read(State::log_time_ms);
+    let since_ms =
+        webhooks.iter().map(|webhook| webhook.create_ms).min().unwrap_or(now_ms).max(now_ms - DAY_MS);
+    let saved = replica
+        .read(|state| state.stored::<WebhookCursor>(CLUSTER, CURSOR_ID))
+        .map(|stored| stored.value)
+        .unwrap_or_default();
+    let mut cursor = WebhookCursor { digest_week: (now_ms - FIRST_MONDAY_MS).div_euclid(WEEK_MS), ..saved };
+    let mut events = replica.read(|state| collect(state, &mut cursor, since_ms, *incidents_since_ms));
+    if cursor.digest_week > saved.digest_week {
+        let monday_ms = FIRST_MONDAY_MS + cursor.digest_week * WEEK_MS;
+        let environments: BTreeSet<String> = webhooks
+            .iter()
+            .filter(|webhook| webhook.create_ms < monday_ms)
+            .map(|webhook| webhook.environment.clone())
+            .collect();
+        for environment in environments {
+            let resource = format!("environments/{environment}");
+            let digest =
+                offload(core, move |core| Ok(campaigns::digest(&core.replica.copy(), &environment, WEEK_MS)))
+                    .await?;
+            events.push(event(
+                format!("digest-{}", cursor.digest_week),
+                "digest.weekly",
+                "",
+                &resource,
+                digest.summary.join("\n"),
+            ));
+        }
+    }
+    for event in events {
+        let environment = event.resource.split('/').nth(1).unwrap_or_default().to_owned();
+        publish(replica, &environment, event).await?;
+    }
+    *incidents_since_ms = now_ms;
+    if cursor != saved {
+        store::propose(replica, TASK, put_record(CLUSTER, CURSOR_ID, &cursor, "")).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,96 @@
+//! Outgoing webhooks. The leader turns changes into stored events and delivers them in order, at least once.
+//!
+//! Events and each webhook's progress are replicated, so a new leader continues where the last one stopped.
+
+mod delivery;
+mod events;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_actors::supervisor::{Supervisor, Task, TaskSet, sleep};
+use featureops_core::replication::replica::Replica;
+use featureops_core::{Core, store};
+use featureops_proto::v1::{Webhook, WebhookEvent};
+use featureops_state::State;
+use featureops_state::store::{ABSENT, put_record};
+use tonic::{Code, Status};
+
+pub use delivery::SECRET_PREFIX;
+pub use events::TYPES;
+
+const TASK: &str = "webhooks";
+const INTERVAL: Duration = Duration::from_secs(1);
+const MAX_SUMMARY_CHARACTERS: usize = 3_000;
+
+/// Whether a filter names an event type or its group.
+#[must_use]
+pub fn selects(filter: &str, event_type: &str) -> bool {
+    event_type.strip_prefix(filter).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+fn wants(id: &str, webhook: &Webhook, event: &WebhookEvent) -> bool {
+    let has_type = if webhook.events.is_empty() {
+        !matches!(event.r#type.as_str(), "decision.reallocate" | "ping")
+    } else {
+        webhook.events.iter().any(|filter| selects(filter, &event.r#type))
+    };
+    event.webhooks.iter().any(|named| named == id)
+        || (has_type && (webhook.flags.is_empty() || webhook.flags.contains(&event.flag)))
+}
+
+/// Queues an event, unless no webhook wants it or its id is queued already.
+///
+/// # Errors
+/// It was not stored, or the outcome is unknown. It is safe to repeat.
+pub async fn publish(replica: &Replica, environment: &str, mut event: WebhookEvent) -> Result<(), Status> {
+    let is_needed = |state: &State| {
+        state.stored::<WebhookEvent>(environment, &event.id).is_none()
+            && state
+                .stored_in::<Webhook>(environment, "")
+                .any(|webhook| wants(&webhook.id, &webhook.value, &event))
+    };
+    if !replica.read(is_needed) {
+        return Ok(());
+    }
+    event.summary = event.summary.chars().take(MAX_SUMMARY_CHARACTERS).collect();
+    match store::propose(replica, TASK, put_record(environment, &event.id, &event, ABSENT)).await {
+        Err(status) if status.code() != Code::Aborted => Err(status),
+        _ => Ok(()),
+    }
+}
+
+/// The task that queues events. Each webhook has a task of its own, so a slow receiver delays no other.
+pub(crate) fn task(core: &Arc<Core>, supervisor: &Supervisor) -> Task {
+    let shared = (Arc::clone(core), Arc::new(TaskSet::new(supervisor)));
+    let task = Task::with("webhook events", &shared, |(core, deliveries)| async move {
+        let mut incidents_since_ms = 0;
+        loop {
+            sleep(INTERVAL).await;
+            let leads = core.replica.health().leads;
+            let webhooks: Vec<_> =
+                core.replica.read(|state| state.all_stored::<Webhook>().filter(|_| leads).collect());
+            if !webhooks.is_empty()
+                && let Err(status) =
+                    Box::pin(events::announce(&core, &webhooks, &mut incidents_since_ms)).await
+            {
+                tracing::debug!(error = status.message(), "webhook events will be queued again");
+            }
+            let wanted = webhooks.into_iter().map(|webhook| (webhook.environment, webhook.id));
+            deliveries.reconcile(wanted.collect(), |key| {
+                Task::with(
+                    "webhook delivery",
+                    &(Arc::clone(&core), key.clone()),
+                    |(core, (environment, id))| async move {
+                        loop {
+                            delivery::run(&core, &environment, &id).await;
+                            sleep(INTERVAL).await;
+                        }
+                    },
+                )
+            });
+        }
+    });
+    // The weekly digest queues behind reports.
+    task.deadline(Duration::from_secs(300))
+}

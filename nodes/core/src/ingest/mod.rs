@@ -1,0 +1,11 @@
+//! Validates exposures and outcomes before they enter the log.
+
+pub mod anonymous;
+mod context;
+pub mod covariates;
+pub mod dimensions;
+pub mod exposures;
+pub mod fixed_point;
+pub mod validation;
+
+pub use context::context_exposure;

@@ -1,0 +1,29 @@
+//! The base of a featureops node: its replica, the write path, access control, event intake and the published snapshots.
+
+#![recursion_limit = "256"]
+
+pub mod access;
+mod concurrent;
+pub mod definition;
+pub mod draining;
+mod handle;
+pub mod ingest;
+pub mod limits;
+pub mod observation;
+pub mod page;
+pub mod paths;
+pub mod publish;
+pub mod refusal;
+pub mod replication;
+pub mod request;
+pub mod sent;
+mod start;
+mod start_error;
+pub mod store;
+pub mod streaming;
+mod thread_safety;
+pub mod usage;
+
+pub use handle::{AWAY, Core, ReplicaFacts, Write, offload};
+pub use start::{Caches, ESSENTIAL_TASKS};
+pub use start_error::StartError;

@@ -1,0 +1,134 @@
+//! What the front knows of a request by its path alone: whether it streams, brings or holds much, or rests on the cluster's state.
+
+use crate::replication::freshness::ABOUT_NODE;
+
+/// OFREP's server-sent events.
+pub const OFREP_EVENTS: &str = "/ofrep/v1/events";
+const CONSOLE_EVENTS: &str = "/console/events";
+
+/// The telemetry receivers: OTLP metrics, logs and traces over HTTP, Prometheus remote write, and OTLP over gRPC.
+pub const TELEMETRY: [&str; 7] = [
+    "/v1/metrics",
+    "/v1/logs",
+    "/v1/traces",
+    "/api/v1/write",
+    "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export",
+    "/opentelemetry.proto.collector.logs.v1.LogsService/Export",
+    "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
+];
+
+/// Methods whose answer may take as long as the caller wants: they stream, one way or both.
+const STREAMING: &[&str] = &[
+    "/featureops.v1.AdministrationService/TailAudit",
+    "/featureops.v1.BackupService/StreamBackup",
+    "/featureops.v1.EvaluationService/EvaluateStream",
+    "/featureops.v1.ExperimentService/WatchExperimentStatus",
+    "/featureops.v1.Insights/AnalyzeExperiment",
+    "/featureops.v1.FactService/StreamFacts",
+    "/grpc.health.v1.Health/Watch",
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+    "/flagd.evaluation.v1.Service/EventStream",
+    "/flagd.evaluation.v2.Service/EventStream",
+    "/flagd.sync.v1.FlagSyncService/SyncFlags",
+    OFREP_EVENTS,
+    CONSOLE_EVENTS,
+    "/featureops.v1.OverviewService/WatchRevision",
+];
+
+/// Those of them whose caller streams.
+pub const CALLER_STREAMS: &[&str] = &[
+    "/featureops.v1.EvaluationService/EvaluateStream",
+    STREAM_FACTS,
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
+
+/// Methods that bring much at once, and may wait while others go first.
+pub const BULK: &[&str] = &[
+    "/featureops.v1.EnvironmentService/ImportFlags",
+    "/featureops.v1.FactService/ReportExposures",
+    "/featureops.v1.FactService/ReportOutcomes",
+    "/featureops.v1.SegmentService/UpdateSegmentUnits",
+    "/featureops.v1.TrackingService/ReportActivity",
+    STREAM_FACTS,
+];
+
+/// Its answer takes as long as a backup does, and is worth nothing unless it is whole.
+pub const STREAM_BACKUP: &str = "/featureops.v1.BackupService/StreamBackup";
+
+/// Methods that hold more than their request: batches that wait for the log, and answers about all flags while they are made.
+pub const HOLDING: &[&str] = &[
+    STREAM_FACTS,
+    "/featureops.v1.EvaluationService/EvaluateAll",
+    "/flagd.evaluation.v1.Service/ResolveAll",
+    "/ofrep/v1/evaluate/flags",
+    "/ofrep/v1/evaluate/flags/",
+];
+const STREAM_FACTS: &str = "/featureops.v1.FactService/StreamFacts";
+
+/// A gRPC method's path: its service has a package.
+pub fn is_method(path: &str) -> bool {
+    path != "/openapi.json" && path.split('/').nth(1).is_some_and(|service| service.contains('.'))
+}
+
+/// Whether it streams, one way or both.
+pub fn streams(path: &str) -> bool {
+    STREAMING.contains(&path)
+}
+
+/// Whether an answer rests on the cluster's state, or lets in by its tokens: all but what is about this node, or lets it into a cluster.
+pub fn rests_on_state(path: &str) -> bool {
+    match path.strip_prefix("/featureops.v1.") {
+        Some(method) => !ABOUT_NODE.contains(&method),
+        None => {
+            is_telemetry(path) || ["/flagd.", "/ofrep/", "/v1/"].iter().any(|front| path.starts_with(front))
+        }
+    }
+}
+
+/// Whether it asks for flags or their answers, by any protocol.
+pub fn evaluates(path: &str) -> bool {
+    ["/featureops.v1.EvaluationService/", "/flagd.", "/ofrep/"].iter().any(|front| path.starts_with(front))
+}
+
+/// Whether a path is one of the telemetry receivers.
+#[must_use]
+pub fn is_telemetry(path: &str) -> bool {
+    TELEMETRY.contains(&path)
+}
+
+/// Whether the path belongs to the console.
+pub fn is_console(path: &str) -> bool {
+    path == "/console" || path.starts_with("/console/")
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use super::*;
+
+    #[test]
+    fn every_method_that_streams_is_known_to() {
+        let descriptors = prost_types::FileDescriptorSet::decode(featureops_proto::DESCRIPTORS).unwrap();
+        let (mut methods, mut about_node) = (0, 0);
+        for file in &descriptors.file {
+            for service in &file.service {
+                for method in &service.method {
+                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                    assert_eq!(
+                        streams(&path),
+                        method.client_streaming() || method.server_streaming(),
+                        "{path}"
+                    );
+                    assert_eq!(CALLER_STREAMS.contains(&path.as_str()), method.client_streaming(), "{path}");
+                    methods += 1;
+                    about_node += usize::from(!rests_on_state(&path));
+                }
+            }
+        }
+        assert!(methods > 30);
+        assert_eq!(about_node, ABOUT_NODE.len(), "each of them is a method");
+    }
+}

@@ -1,0 +1,326 @@
+//! The publisher: what was applied becomes what is evaluated.
+//!
+//! ```text
+//!   apply ── effects ──> Dirty (a set: repeats coalesce) ── every 10 ms, or sooner ──> read State, compile
+//!                                                                        for who waits   │
+//!                              evaluations <── load ── ArcSwap<Published> <── swap ──────┘
+//! ```
+//!
+//! Effects are hints to look again, so what is published is always State as it is then, never an effect's content: two
+//! changes of one flag cost one compilation. The position that is claimed is the one that came with the effects, not the
+//! one State has by now: State may be at an entry before the entry's effects are noted. Positions never go back. A start and a snapshot install mark everything
+//! dirty. A flag is compiled against its environment, so a change of that makes all its flags dirty; and whoever rests on a
+//! flag is dirty with it, as is who asks about a segment. The sink only fills a set and rings a bell: apply never waits for a compilation.
+
+mod reading;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, Guard};
+use featureops_actors::supervisor::idle;
+use featureops_evaluation::{CompiledFlag, Key, Snapshot};
+use featureops_proto::v1::{Experiment, Metric};
+use featureops_state::{Effect, State};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use crate::publish::fingerprint;
+use crate::publish::membership;
+use crate::publish::registry::Registry;
+
+/// Time between two publications for which nobody waits.
+pub const INTERVAL: Duration = Duration::from_millis(10);
+/// Shortest time between two publications; and the share of it that publishing may take, when writers wait for it.
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
+const PAUSE_PER_PUBLICATION: u32 = 3;
+/// Names marked dirty one by one; beyond it everything is read again, which is then cheaper too.
+const DIRTY_MAX: usize = 4_096;
+/// Flags read from State in one go, so that no read holds it for long.
+pub const READ_MAX: usize = 512;
+
+/// What evaluations and the door of facts read. Never changed once published.
+#[derive(Default)]
+pub struct Published {
+    /// The compiled flags.
+    pub snapshot: Snapshot,
+    /// What environments share; numbers, scales and arms.
+    pub registry: Registry,
+    /// Newest first.
+    pub receipt_keys: Arc<[Key]>,
+    /// Id of the key by which the cluster hashes units; absent until the cluster has an identity.
+    pub unit_key_id: Option<u64>,
+}
+
+#[derive(Default)]
+struct Dirty {
+    everything: bool,
+    environments: BTreeSet<String>,
+    flags: BTreeSet<(String, String)>,
+    segments: BTreeSet<membership::Id>,
+    metrics: BTreeSet<(String, String)>,
+    experiments: BTreeSet<u32>,
+    since: Option<Instant>,
+    /// The last entry whose effects are in here, and the log time after it.
+    position: u64,
+    log_time_ms: i64,
+}
+
+impl Dirty {
+    fn bound(&mut self) {
+        let named = self.environments.len() + self.flags.len() + self.segments.len();
+        if named + self.metrics.len() + self.experiments.len() > DIRTY_MAX {
+            let Self { since, position, log_time_ms, .. } = *self;
+            *self = Self { everything: true, since, position, log_time_ms, ..Self::default() };
+        }
+    }
+}
+
+/// What one look at State brought.
+#[derive(Default)]
+struct Seen {
+    flags: Vec<CompiledFlag>,
+    segments: Vec<membership::Read>,
+    metrics: Vec<Metric>,
+    experiments: Vec<Experiment>,
+    receipt_keys: Vec<Key>,
+    unit_key_id: Option<u64>,
+    position: u64,
+    log_time_ms: i64,
+}
+
+/// Reads of the committed state, as the publisher needs them.
+pub trait Source: Send + Sync + 'static {
+    /// Lends the state for one read.
+    fn with(&self, read: &mut dyn FnMut(&State));
+}
+
+/// The publisher of one node.
+pub struct Publisher {
+    current: ArcSwap<Published>,
+    dirty: Mutex<Dirty>,
+    bell: Notify,
+    /// Writers that wait for their position.
+    waiting: AtomicU64,
+    hurry: Notify,
+    position: watch::Sender<u64>,
+    /// Milliseconds from the first waiting effect to its publication, the last time.
+    lag_ms: AtomicU64,
+    publications: AtomicU64,
+    not_compiled: AtomicU64,
+}
+
+impl Default for Publisher {
+    fn default() -> Self {
+        Self {
+            current: ArcSwap::from_pointee(Published::default()),
+            dirty: Mutex::new(Dirty { everything: true, ..Dirty::default() }),
+            bell: Notify::new(),
+            waiting: AtomicU64::new(0),
+            hurry: Notify::new(),
+            position: watch::Sender::new(0),
+            lag_ms: AtomicU64::new(0),
+            publications: AtomicU64::new(0),
+            not_compiled: AtomicU64::new(0),
+        }
+    }
+}
+
+impl Publisher {
+    /// What is published now. One atomic load; held no longer than a request.
+    pub fn load(&self) -> Guard<Arc<Published>> {
+        self.current.load()
+    }
+
+    /// Marks what these effects name, and rings. Called by apply, for every entry in its order: never waits.
+    pub fn note(&self, position: u64, log_time_ms: i64, effects: &[Effect]) {
+        {
+            let mut dirty = self.dirty.lock();
+            dirty.position = dirty.position.max(position);
+            dirty.log_time_ms = dirty.log_time_ms.max(log_time_ms);
+            dirty.since.get_or_insert_with(Instant::now);
+            for effect in effects {
+                match effect {
+                    Effect::FlagChanged { environment, flag } => {
+                        dirty.flags.insert((environment.clone(), flag.clone()));
+                    }
+                    Effect::EnvironmentChanged { environment } => {
+                        dirty.environments.insert(environment.clone());
+                    }
+                    Effect::SegmentChanged { environment, segment } => {
+                        dirty.segments.insert((environment.clone(), segment.clone()));
+                    }
+                    Effect::MetricChanged { environment, metric } => {
+                        dirty.metrics.insert((environment.clone(), metric.clone()));
+                    }
+                    Effect::ExperimentChanged { number } => {
+                        dirty.experiments.insert(*number);
+                    }
+                    Effect::Initialized => dirty.everything = true,
+                    Effect::Ticked { .. }
+                    | Effect::Frozen { .. }
+                    | Effect::OwnerAssigned { .. }
+                    | Effect::DecisionChanged { .. }
+                    | Effect::AuditAppended { .. }
+                    | Effect::UnitErased { .. }
+                    | Effect::TokensChanged
+                    | Effect::LivenessChanged
+                    | Effect::OversightChanged { .. } => {}
+                }
+            }
+            dirty.bound();
+        }
+        self.bell.notify_one();
+    }
+
+    /// Everything is to be read again: a start, or a snapshot that was installed.
+    pub fn republish(&self) {
+        self.dirty.lock().everything = true;
+        self.bell.notify_one();
+    }
+
+    /// Waits until what is published covers `position`, or the time is over; says whether it does.
+    pub async fn reach(&self, position: u64, patience: Duration) -> bool {
+        let mut positions = self.position.subscribe();
+        if *positions.borrow() >= position {
+            return true;
+        }
+        let _waiting = Waiting::new(self);
+        self.bell.notify_one();
+        let reached = positions.wait_for(|published| *published >= position);
+        tokio::time::timeout(patience, reached).await.is_ok_and(|outcome| outcome.is_ok())
+    }
+
+    /// The published position, to be watched.
+    pub fn positions(&self) -> watch::Receiver<u64> {
+        self.position.subscribe()
+    }
+
+    /// Publishes until it is dropped.
+    pub async fn run(self: Arc<Self>, source: Arc<dyn Source>) {
+        loop {
+            idle(self.bell.notified()).await;
+            let began = Instant::now();
+            self.publish(source.as_ref());
+            self.pause(began.elapsed()).await;
+        }
+    }
+
+    /// Between two publications: long, unless somebody waits for the next one. Then a few times as long as the last one
+    /// took, so that a stream of writes leaves most of the processor to evaluations, however many flags there are.
+    async fn pause(&self, taken: Duration) {
+        let least = (taken * PAUSE_PER_PUBLICATION).clamp(INTERVAL_MIN, INTERVAL);
+        tokio::time::sleep(least).await;
+        if self.waiting.load(Ordering::Acquire) == 0 {
+            let _ = tokio::time::timeout(INTERVAL.saturating_sub(least), self.hurry.notified()).await;
+        }
+    }
+
+    /// Publishes once, whatever is dirty now.
+    pub fn publish(&self, source: &dyn Source) {
+        let dirty = std::mem::take(&mut *self.dirty.lock());
+        let before = self.current.load();
+        let mut registry = before.registry.clone();
+        let mut seen = if dirty.everything {
+            self.read_everything(source, &before.snapshot, &mut registry)
+        } else {
+            self.read_dirty(source, &before.snapshot, &dirty, &mut registry)
+        };
+        // Whoever reads everything holds all that State held when he began. Whoever reads what was noted holds no more
+        // than was noted: an entry that State has already applied may not have been noted yet.
+        if !dirty.everything {
+            (seen.position, seen.log_time_ms) = (dirty.position, dirty.log_time_ms);
+        }
+        // After the flags, so that no allocation is published without the users who enrolled before it.
+        if !seen.flags.is_empty() || seen.log_time_ms != before.snapshot.log_time_ms() {
+            source.with(&mut |state| registry.enrollments.refresh(state));
+        }
+        for metric in &seen.metrics {
+            registry.put_metric(metric);
+        }
+        for experiment in &seen.experiments {
+            registry.put_experiment(experiment);
+        }
+        let receipt_keys = if before.receipt_keys.as_ref() == seen.receipt_keys.as_slice() {
+            Arc::clone(&before.receipt_keys)
+        } else {
+            seen.receipt_keys.into()
+        };
+        let unit_key_id = seen.unit_key_id.unwrap_or_default();
+        let segments = seen.segments.into_iter().map(|read| membership::compiled(read, unit_key_id));
+        let under = before.snapshot.with_segments(segments);
+        fingerprint::settle(&mut seen.flags, &under, seen.position);
+        let snapshot = under.apply(seen.flags, seen.position, seen.log_time_ms);
+        let position = snapshot.position();
+        let unit_key_id = seen.unit_key_id;
+        self.current.store(Arc::new(Published { snapshot, registry, receipt_keys, unit_key_id }));
+        // At the start a node waits for its cluster, not for the processor.
+        if let Some(since) = dirty.since.filter(|_| self.publications() > 0) {
+            let lag = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+            self.lag_ms.store(lag, Ordering::Relaxed);
+        }
+        self.publications.fetch_add(1, Ordering::Relaxed);
+        // After the snapshot: who hears of a change and evaluates gets the new answer.
+        self.position.send_replace(position);
+    }
+
+    /// Milliseconds from effect to publication, the last time.
+    #[must_use]
+    pub fn lag_ms(&self) -> u64 {
+        self.lag_ms.load(Ordering::Relaxed)
+    }
+
+    /// Publications since the start.
+    #[must_use]
+    pub fn publications(&self) -> u64 {
+        self.publications.load(Ordering::Relaxed)
+    }
+
+    /// Compilations of committed flags that failed.
+    #[must_use]
+    pub fn not_compiled(&self) -> u64 {
+        self.not_compiled.load(Ordering::Relaxed)
+    }
+}
+
+/// One writer that waits, for as long as it does.
+struct Waiting<'a>(&'a Publisher);
+
+impl<'a> Waiting<'a> {
+    fn new(publisher: &'a Publisher) -> Self {
+        publisher.waiting.fetch_add(1, Ordering::AcqRel);
+        publisher.hurry.notify_one();
+        Self(publisher)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+/// Hands over what `read` gives, page by page of [`READ_MAX`].
+pub fn read_pages<T>(
+    source: &dyn Source,
+    read: impl Fn(&State, &str) -> Vec<T>,
+    id: impl Fn(&T) -> String,
+    mut take: impl FnMut(T),
+) {
+    let mut after = String::new();
+    loop {
+        let mut page = Vec::new();
+        source.with(&mut |state| page = read(state, &after));
+        let last = page.last().map(&id);
+        let full = page.len() >= READ_MAX;
+        page.into_iter().for_each(&mut take);
+        match last {
+            // The next page begins strictly later, so this ends.
+            Some(last) if full && last > after => after = last,
+            _ => return,
+        }
+    }
+}

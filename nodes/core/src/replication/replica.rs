@@ -1,0 +1,171 @@
+//! The replica: this node's copy of the state and its way into the log. Alone proposes and reads.
+//!
+//! Futures are boxed and never inlined, so that Raft's deep types are checked and compiled only here. Waiting for the log has
+//! its own deadline, so a supervised task does not count as hung meanwhile.
+
+use std::sync::Arc;
+
+use featureops_actors::supervisor::idle;
+use featureops_cluster::environment::BoxFuture;
+use featureops_cluster::{EffectSink, Environment, Health, Member, Options, ProposeError};
+use featureops_proto::log::{Batch, BatchReply, Reply, entry};
+use featureops_state::State;
+use tracing::Instrument as _;
+
+use crate::StartError;
+use crate::publish::publisher::Source;
+use crate::refusal::Failure;
+
+/// A handle to the replica; clones are the same replica.
+#[derive(Clone)]
+pub struct Replica(Member<State>);
+
+crate::thread_safe!(Replica { 0 });
+
+impl Replica {
+    /// The replica of a started member of the cluster.
+    #[must_use]
+    pub fn new(member: Member<State>) -> Self {
+        Self(member)
+    }
+
+    /// Starts a member of the cluster.
+    ///
+    /// # Errors
+    /// The disk or the peer listener could not be opened.
+    #[inline(never)]
+    pub fn start(
+        environment: Environment,
+        options: Options,
+        genesis: State,
+        sink: Arc<dyn EffectSink<State>>,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            Member::start(environment, options, genesis, sink).await.map(Self).map_err(StartError::new)
+        })
+    }
+
+    /// Proposes an encoded entry; answers once it is durable and applied here.
+    ///
+    /// # Errors
+    /// There was no answer.
+    #[inline(never)]
+    pub fn propose(&self, entry: Vec<u8>) -> BoxFuture<'_, Result<(u64, Reply), Failure>> {
+        Box::pin(async move { idle(self.0.propose(entry.into())).await.map_err(failure) })
+    }
+
+    /// The same as the leader, for what only a leader may say: never handed to another.
+    ///
+    /// # Errors
+    /// There was no answer, or this node does not lead.
+    #[inline(never)]
+    pub fn propose_here(&self, entry: Vec<u8>) -> BoxFuture<'_, Result<(u64, Reply), Failure>> {
+        Box::pin(async move { idle(self.0.propose_here(entry.into())).await.map_err(failure) })
+    }
+
+    /// Keeps a command out of the log while members may run a release that cannot decode it.
+    ///
+    /// # Errors
+    /// The cluster's feature level is too low for the command.
+    pub async fn check_feature_level(&self, command: &entry::Command) -> Result<(), tonic::Status> {
+        let check = || self.read(|state| state.check_feature_level_of(command));
+        if check().is_ok() {
+            return Ok(());
+        }
+        // This replica may not have applied a recent raise yet.
+        self.current().await?;
+        check().map_err(|error| crate::refusal::refused(&error))
+    }
+
+    /// Refuses as a write would be refused now.
+    ///
+    /// # Errors
+    /// That of the write.
+    pub fn accepts_writes(&self) -> Result<(), Failure> {
+        self.0.check().map_err(failure)
+    }
+
+    /// Records one producer's batch, together with those of others.
+    ///
+    /// # Errors
+    /// There was no answer.
+    #[inline(never)]
+    pub fn record(&self, batch: Batch) -> BoxFuture<'_, Result<BatchReply, Failure>> {
+        Box::pin(async move {
+            let span = tracing::debug_span!("record", events = batch.exposures.len() + batch.outcomes.len());
+            self.0.ingest(batch).instrument(span).await.map_err(failure)
+        })
+    }
+
+    /// Looks at the state. Applying waits meanwhile, so be short.
+    pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+        self.0.read(look)
+    }
+
+    /// A copy of the state as it is now, for a look that takes its time.
+    #[must_use]
+    pub fn copy(&self) -> State {
+        State::clone(&self.0.frozen())
+    }
+
+    /// Waits until the state here holds everything acknowledged anywhere before the call.
+    ///
+    /// # Errors
+    /// Nobody can say what that is: there is no leader with a majority.
+    #[inline(never)]
+    pub fn current(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move { idle(self.0.linearizable()).await.map(drop).map_err(failure) })
+    }
+
+    /// The member of the cluster behind it.
+    #[must_use]
+    pub fn member(&self) -> &Member<State> {
+        &self.0
+    }
+
+    /// How the log and the fold are.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        self.0.health()
+    }
+
+    /// Ends the replica in order: disk settled, folder unlocked.
+    #[inline(never)]
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.shutdown())
+    }
+}
+
+impl Source for Replica {
+    fn with(&self, read: &mut dyn FnMut(&State)) {
+        self.0.read(read);
+    }
+}
+
+pub fn failure(error: ProposeError) -> Failure {
+    match error {
+        ProposeError::NotLeader { leader: Some(leader) } => {
+            Failure::NotLeader(format!("node {leader} leads"))
+        }
+        ProposeError::NotLeader { leader: None } => Failure::NotLeader("no leader is known".to_owned()),
+        ProposeError::NoQuorum { why } => Failure::NotLeader(why),
+        ProposeError::Excluded { why } => Failure::Halted(why),
+        ProposeError::NotReady { why } => Failure::NotReady(why),
+        ProposeError::Unknown { why } => Failure::Unknown(why),
+        // The entry is in the log: never "nothing was written".
+        ProposeError::Violated(_) => Failure::Unknown(error.to_string()),
+        ProposeError::Overloaded { what, bound } => {
+            Failure::Overloaded(format!("{what} in flight are at their limit of {bound}"))
+        }
+        ProposeError::TooLarge { bytes, bytes_max } => {
+            Failure::TooLarge(format!("the command has {bytes} bytes, over the limit of {bytes_max}"))
+        }
+        ProposeError::Halted(halted) => Failure::Halted(halted.to_string()),
+        ProposeError::Waiting { why } => Failure::Halted(format!(
+            "this node rejects writes until its disk is writable ({why}); free up disk space and retry in \
+             a few seconds"
+        )),
+        ProposeError::ShuttingDown => Failure::Halted("this node is shutting down".to_owned()),
+        ProposeError::Stopped { why } => Failure::Halted(format!("this node stopped writing: {why}")),
+    }
+}

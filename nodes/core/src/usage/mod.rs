@@ -1,0 +1,168 @@
+//! Usage tracking: evaluations are counted in memory, and only their sums enter the log.
+
+mod counters;
+mod distinct;
+pub mod read;
+pub mod sample;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use featureops_actors::supervisor;
+use featureops_cluster::environment::Entropy;
+use featureops_evaluation::{Context, Evaluation};
+use featureops_proto::v1::{EvaluationError, LocalEvaluation};
+use featureops_state::learning::{DAY_MS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
+use tokio::sync::Mutex;
+
+use crate::Core;
+use crate::publish::view::View;
+use crate::refusal::clip;
+use crate::store::AggregateWriter;
+use counters::{Counters, Series};
+pub use distinct::daily_users;
+use sample::Samples;
+
+const FLUSH_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a read or a shutdown waits for this node's counts to reach the log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_KEY_BYTES: usize = 128;
+/// Kinds of client in the traffic aggregate.
+const SINGLE: &str = "single";
+const BULK: &str = "bulk";
+const IN_PROCESS: &str = "in-process";
+
+/// One node's unsent counts and its samples of contexts.
+pub struct Usage {
+    enabled: AtomicBool,
+    counters: Counters,
+    pub samples: Samples,
+    writers: Mutex<[AggregateWriter; 4]>,
+}
+
+impl Usage {
+    pub(crate) fn new(node: u64, entropy: &dyn Entropy) -> Self {
+        let writer = |kind| AggregateWriter::new(kind, node, entropy.next_u64());
+        Self {
+            enabled: AtomicBool::new(true),
+            counters: Counters::new(entropy.next_u64()),
+            samples: Samples::default(),
+            writers: Mutex::new([&USAGE, &UNKNOWN_KEYS, &TRAFFIC, &USERS].map(writer)),
+        }
+    }
+
+    /// Switches the tracking of single-flag evaluations, so that a benchmark can measure its cost.
+    pub fn set_enabled(&self, enabled: bool) {
+        self.enabled.store(enabled, Ordering::Relaxed);
+    }
+}
+
+/// Counts a request for one flag.
+pub fn evaluated(view: &View<'_>, key: &str, context: &Context<'_>, evaluation: &Evaluation<'_>) {
+    let usage = &view.host().usage;
+    if evaluation.error == Some(EvaluationError::FlagNotFound) {
+        unknown(view, key);
+    } else if usage.enabled.load(Ordering::Relaxed) {
+        let labels = [view.environment(), key, evaluation.variant.unwrap_or_default()];
+        usage.counters.add(Series::Flag, &labels, view.stamp_ms());
+        usage.samples.offer(view, Some(key), context);
+    }
+}
+
+/// Counts evaluations that an SDK answered locally.
+pub fn reported(view: &View<'_>, local: &LocalEvaluation, context: &Context<'_>) {
+    let Some(flag) = view.flag(&local.flag) else { return unknown(view, &local.flag) };
+    // Only defined variants become labels, so that a client cannot fill the table.
+    let variant = if flag.has_variant(&local.variant) { local.variant.as_str() } else { "" };
+    let (usage, labels) = (&view.host().usage, [view.environment(), &local.flag, variant]);
+    usage.counters.add_many(Series::Flag, &labels, view.stamp_ms(), local.count.max(1).into());
+    usage.samples.offer(view, Some(&local.flag), context);
+}
+
+/// Counts a request for an undefined or archived key.
+pub fn unknown(view: &View<'_>, key: &str) {
+    let bounded = |text: &str| if text.len() > MAX_KEY_BYTES { clip(text) } else { text.to_owned() };
+    view.host().usage.counters.add(
+        Series::Unknown,
+        &[&bounded(view.environment()), &bounded(key)],
+        view.stamp_ms(),
+    );
+}
+
+/// Counts a request for all flags, which does not show which of them the client reads.
+pub fn evaluated_all(view: &View<'_>, context: &Context<'_>) {
+    let usage = &view.host().usage;
+    if view.has_flags() {
+        usage.counters.add(Series::Traffic, &[view.environment(), BULK], view.stamp_ms());
+        usage.samples.offer(view, None, context);
+    }
+}
+
+/// Notes a client that fetches definitions and evaluates them itself.
+pub fn synced(core: &Core, environments: &[String]) {
+    for environment in environments {
+        core.usage.counters.add(Series::Traffic, &[environment, IN_PROCESS], core.log_time_ms());
+    }
+}
+
+/// Notes such a client every hour until it is dropped: a sync stream can be silent for months.
+pub async fn keep_synced(core: &Core, environments: Vec<String>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(3_600)).await;
+        synced(core, &environments);
+    }
+}
+
+/// Sends this node's counts to the log. What is not acknowledged in time is sent by a later call and counts once.
+pub async fn flush(core: &Core) {
+    let _ = tokio::time::timeout(FLUSH_TIMEOUT, send(core)).await;
+}
+
+async fn send(core: &Core) {
+    let mut writers = core.usage.writers.lock().await;
+    let [flags, unknown, traffic, users] = &mut *writers;
+    for (series, count) in core.usage.counters.drain() {
+        let values = [count.requests as f64, count.last_ms as f64];
+        let writer = match series {
+            Series::Flag => {
+                let environment = count.labels.first().cloned().unwrap_or_default();
+                traffic.add(vec![environment, SINGLE.to_owned()], count.last_ms, &values);
+                &mut *flags
+            }
+            Series::Unknown => &mut *unknown,
+            Series::Traffic => &mut *traffic,
+        };
+        writer.add(count.labels, count.last_ms, &values);
+    }
+    core.usage.samples.report_users(users);
+    if core.replica.health().leader.is_none()
+        || core.replica.read(|state| state.feature_level() < USAGE.level)
+    {
+        return;
+    }
+    for writer in writers.iter_mut() {
+        if let Err(status) = writer.flush(&core.replica).await {
+            tracing::debug!(error = status.message(), "usage counts will be sent again");
+        }
+    }
+}
+
+pub(crate) async fn keep_flushing(core: Arc<Core>) {
+    loop {
+        supervisor::sleep(FLUSH_INTERVAL).await;
+        send(&core).await;
+    }
+}
+
+pub(crate) async fn keep_samples_current(core: Arc<Core>) {
+    loop {
+        supervisor::sleep(Duration::from_secs(1)).await;
+        core.usage.samples.refresh(&core.replica);
+    }
+}
+
+/// Days since the Unix epoch.
+pub const fn day_of(time_ms: i64) -> i64 {
+    time_ms.div_euclid(DAY_MS)
+}

@@ -1,0 +1,275 @@
+//! Everything on one port: gRPC, gRPC-web, and the plain HTTP of operators and monitors.
+//!
+//! ```text
+//!   /featureops.v1.*/..  /grpc.*/..      gRPC (HTTP/2), gRPC-web and JSON (HTTP/1.1 too)
+//!   /openapi.json                        description of the JSON API
+//!   /console/..                          the web console (see `console`)
+//!   /livez  /readyz[?verbose]            for orchestrators
+//!   /metrics                             Prometheus text
+//!   /v1/alarms                           webhook of an outside monitor
+//!   /v1/{metrics,logs,traces}            OTLP, also over gRPC; /api/v1/write is Prometheus remote write
+//!   /flagd.*/..  /ofrep/v1/..            existing OpenFeature clients (see `fronts`)
+//! ```
+//!
+//! With `flagd_ports` what flagd serves is also where its clients look for it, and nothing else is there.
+
+use std::sync::{Arc, LazyLock};
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use tonic::server::NamedService;
+use tonic::service::Routes;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::{HealthReporter, HealthService};
+
+use crate::fronts::evaluation_v1::EvaluationV1;
+use crate::fronts::evaluation_v2::EvaluationV2;
+use crate::fronts::sync::Sync;
+use crate::host::Host;
+use crate::limits::SMALL_BYTES_MAX;
+use crate::observe::doctor;
+use crate::observe::exposition::exposition;
+use crate::services::administration::Administration;
+use crate::services::ask::Asks;
+use crate::services::backup::Backups;
+use crate::services::campaign::Campaigns;
+use crate::services::clock::Clocks;
+use crate::services::cluster::Clusters;
+use crate::services::connector::Connectors;
+use crate::services::decision::Decisions;
+use crate::services::environment::Environments;
+use crate::services::evaluation::Evaluations;
+use crate::services::experiment::Experiments;
+use crate::services::facts::Facts;
+use crate::services::flag::Flags;
+use crate::services::guardrail::Guardrails;
+use crate::services::health::Healths;
+use crate::services::impact::Impacts;
+use crate::services::incident::Incidents;
+use crate::services::insights::Analyses;
+use crate::services::layer::Layers;
+use crate::services::ledger::Ledgers;
+use crate::services::memory::Memories;
+use crate::services::metric::Metrics;
+use crate::services::model::Models;
+use crate::services::overview::Overviews;
+use crate::services::schedule::Schedules;
+use crate::services::segment::Segments;
+use crate::services::stale::StaleFlags;
+use crate::services::summary::Summaries;
+use crate::services::telemetry::Telemetries;
+use crate::services::token::Tokens;
+use crate::services::upgrade::Upgrades;
+use crate::services::uplift::Uplifts;
+use crate::services::usage::Usages;
+use crate::services::webhook::Webhooks;
+use crate::transport::middleware::Front;
+use crate::transport::routes::{flagd_ports, main_port};
+use featureops_api::flagd::evaluation::{v1, v2};
+use featureops_api::flagd::sync::v1::flag_sync_service_server::FlagSyncServiceServer;
+use featureops_api::rpc::administration_service_server::AdministrationServiceServer;
+use featureops_api::rpc::ask_service_server::AskServiceServer;
+use featureops_api::rpc::backup_service_server::BackupServiceServer;
+use featureops_api::rpc::campaign_service_server::CampaignServiceServer;
+use featureops_api::rpc::clock_service_server::ClockServiceServer;
+use featureops_api::rpc::cluster_service_server::ClusterServiceServer;
+use featureops_api::rpc::connector_service_server::ConnectorServiceServer;
+use featureops_api::rpc::decision_service_server::DecisionServiceServer;
+use featureops_api::rpc::environment_service_server::EnvironmentServiceServer;
+use featureops_api::rpc::evaluation_service_server::EvaluationServiceServer;
+use featureops_api::rpc::experiment_service_server::ExperimentServiceServer;
+use featureops_api::rpc::fact_service_server::FactServiceServer;
+use featureops_api::rpc::flag_service_server::FlagServiceServer;
+use featureops_api::rpc::guardrail_service_server::GuardrailServiceServer;
+use featureops_api::rpc::impact_service_server::ImpactServiceServer;
+use featureops_api::rpc::incident_service_server::IncidentServiceServer;
+use featureops_api::rpc::insights_server::InsightsServer;
+use featureops_api::rpc::layer_service_server::LayerServiceServer;
+use featureops_api::rpc::ledger_service_server::LedgerServiceServer;
+use featureops_api::rpc::memory_service_server::MemoryServiceServer;
+use featureops_api::rpc::metric_service_server::MetricServiceServer;
+use featureops_api::rpc::model_service_server::ModelServiceServer;
+use featureops_api::rpc::overview_service_server::OverviewServiceServer;
+use featureops_api::rpc::schedule_service_server::ScheduleServiceServer;
+use featureops_api::rpc::segment_service_server::SegmentServiceServer;
+use featureops_api::rpc::stale_flag_service_server::StaleFlagServiceServer;
+use featureops_api::rpc::summary_service_server::SummaryServiceServer;
+use featureops_api::rpc::telemetry_service_server::TelemetryServiceServer;
+use featureops_api::rpc::token_service_server::TokenServiceServer;
+use featureops_api::rpc::upgrade_service_server::UpgradeServiceServer;
+use featureops_api::rpc::uplift_service_server::UpliftServiceServer;
+use featureops_api::rpc::usage_service_server::UsageServiceServer;
+use featureops_api::rpc::variation_service_server::VariationServiceServer;
+use featureops_api::rpc::webhook_service_server::WebhookServiceServer;
+
+/// Names by which gRPC health is asked.
+const SERVICES: &[&str] = &[
+    "",
+    <EvaluationServiceServer<Evaluations> as NamedService>::NAME,
+    <FactServiceServer<Facts> as NamedService>::NAME,
+    <FlagServiceServer<Flags> as NamedService>::NAME,
+    <EnvironmentServiceServer<Environments> as NamedService>::NAME,
+    <AskServiceServer<Asks> as NamedService>::NAME,
+    <SegmentServiceServer<Segments> as NamedService>::NAME,
+    <MetricServiceServer<Metrics> as NamedService>::NAME,
+    <ExperimentServiceServer<Experiments> as NamedService>::NAME,
+    <CampaignServiceServer<Campaigns> as NamedService>::NAME,
+    <TelemetryServiceServer<Telemetries> as NamedService>::NAME,
+    <WebhookServiceServer<Webhooks> as NamedService>::NAME,
+    <LayerServiceServer<Layers> as NamedService>::NAME,
+    <LedgerServiceServer<Ledgers> as NamedService>::NAME,
+    <InsightsServer<Analyses> as NamedService>::NAME,
+    <MemoryServiceServer<Memories> as NamedService>::NAME,
+    <VariationServiceServer<Memories> as NamedService>::NAME,
+    <UpliftServiceServer<Uplifts> as NamedService>::NAME,
+    <SummaryServiceServer<Summaries> as NamedService>::NAME,
+    <GuardrailServiceServer<Guardrails> as NamedService>::NAME,
+    <IncidentServiceServer<Incidents> as NamedService>::NAME,
+    <DecisionServiceServer<Decisions> as NamedService>::NAME,
+    <UsageServiceServer<Usages> as NamedService>::NAME,
+    <ModelServiceServer<Models> as NamedService>::NAME,
+    <StaleFlagServiceServer<StaleFlags> as NamedService>::NAME,
+    <ImpactServiceServer<Impacts> as NamedService>::NAME,
+    <ScheduleServiceServer<Schedules> as NamedService>::NAME,
+    <AdministrationServiceServer<Administration> as NamedService>::NAME,
+    <TokenServiceServer<Tokens> as NamedService>::NAME,
+    <OverviewServiceServer<Overviews> as NamedService>::NAME,
+    <ClockServiceServer<Clocks> as NamedService>::NAME,
+    <ClusterServiceServer<Clusters> as NamedService>::NAME,
+    <ConnectorServiceServer<Connectors> as NamedService>::NAME,
+    <BackupServiceServer<Backups> as NamedService>::NAME,
+    <UpgradeServiceServer<Upgrades> as NamedService>::NAME,
+    <v1::service_server::ServiceServer<EvaluationV1> as NamedService>::NAME,
+    <v2::service_server::ServiceServer<EvaluationV2> as NamedService>::NAME,
+    <FlagSyncServiceServer<Sync> as NamedService>::NAME,
+];
+
+/// Tells gRPC health whether this node serves.
+pub async fn set_serving(health: &HealthReporter, serves: bool) {
+    use tonic_health::ServingStatus::{NotServing, Serving};
+    for service in SERVICES {
+        health.set_service_status(service, if serves { Serving } else { NotServing }).await;
+    }
+}
+
+/// The ways into a node.
+pub struct Ways {
+    /// Everything, on the main port.
+    pub main: Front,
+    /// flagd's ports, in the order of [`crate::fronts::settings::Ports::all`]: each what its clients look for there.
+    pub flagd: [Front; 4],
+}
+
+/// The ways into a node.
+///
+/// # Errors
+/// The descriptors of the API cannot be read.
+pub fn ways(host: &Arc<Host>, health: &HealthReporter) -> Result<Ways, String> {
+    let management = Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/readyz", get(readyz_as_flagd))
+        .route("/metrics", get(metrics))
+        .with_state(Arc::clone(host));
+    let flagd = flagd_ports(host, &Routes::new(alive(host, health)), management);
+    Ok(Ways { main: front(host, health)?, flagd })
+}
+
+/// What the API is made of, for whoever asks. Built once: it is the same of every node of a process, and takes longer than all else of a
+/// start.
+static REFLECTION: LazyLock<Result<Routes, String>> = LazyLock::new(|| {
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(featureops_proto::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(featureops_api::flagd::DESCRIPTORS)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+    };
+    let v1 = reflection().build_v1().map_err(|error| error.to_string())?;
+    let v1alpha = reflection().build_v1alpha().map_err(|error| error.to_string())?;
+    Ok(Routes::new(v1).add_service(v1alpha))
+});
+
+fn alive(host: &Arc<Host>, health: &HealthReporter) -> HealthServer<Healths> {
+    let statuses = HealthService::from_health_reporter(health.clone());
+    HealthServer::new(Healths { host: Arc::clone(host), statuses })
+}
+
+fn front(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, String> {
+    let bytes = host.limits.request_bytes;
+    // Only facts, flags, sets of flags and lists of units are large; nothing else has a reason to be.
+    let small = bytes.min(SMALL_BYTES_MAX);
+    let services = REFLECTION
+        .clone()?
+        .add_service(FlagServiceServer::new(Flags(host.clone())).max_decoding_message_size(bytes))
+        .add_service(
+            EnvironmentServiceServer::new(Environments(host.clone())).max_decoding_message_size(bytes),
+        )
+        .add_service(AskServiceServer::new(Asks(host.clone())).max_decoding_message_size(bytes))
+        .add_service(SegmentServiceServer::new(Segments(host.clone())).max_decoding_message_size(bytes))
+        .add_service(MetricServiceServer::new(Metrics(host.clone())).max_decoding_message_size(small))
+        .add_service(ExperimentServiceServer::new(Experiments(host.clone())).max_decoding_message_size(small))
+        .add_service(CampaignServiceServer::new(Campaigns(host.clone())).max_decoding_message_size(small))
+        .add_service(TelemetryServiceServer::new(Telemetries(host.clone())).max_decoding_message_size(small))
+        .add_service(WebhookServiceServer::new(Webhooks(host.clone())).max_decoding_message_size(small))
+        .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
+        .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
+        .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
+        .add_service(MemoryServiceServer::new(Memories(host.clone())).max_decoding_message_size(bytes))
+        .add_service(VariationServiceServer::new(Memories(host.clone())).max_decoding_message_size(small))
+        .add_service(UpliftServiceServer::new(Uplifts(host.clone())).max_decoding_message_size(small))
+        .add_service(SummaryServiceServer::new(Summaries(host.clone())).max_decoding_message_size(small))
+        .add_service(GuardrailServiceServer::new(Guardrails(host.clone())).max_decoding_message_size(small))
+        .add_service(IncidentServiceServer::new(Incidents(host.clone())).max_decoding_message_size(small))
+        .add_service(DecisionServiceServer::new(Decisions(host.clone())).max_decoding_message_size(small))
+        .add_service(UsageServiceServer::new(Usages(host.clone())).max_decoding_message_size(small))
+        .add_service(ModelServiceServer::new(Models(host.clone())).max_decoding_message_size(small))
+        .add_service(StaleFlagServiceServer::new(StaleFlags(host.clone())).max_decoding_message_size(bytes))
+        .add_service(ImpactServiceServer::new(Impacts(host.clone())).max_decoding_message_size(bytes))
+        .add_service(ScheduleServiceServer::new(Schedules(host.clone())).max_decoding_message_size(small))
+        .add_service(
+            AdministrationServiceServer::new(Administration(host.clone())).max_decoding_message_size(small),
+        )
+        .add_service(TokenServiceServer::new(Tokens(host.clone())).max_decoding_message_size(small))
+        .add_service(OverviewServiceServer::new(Overviews(host.clone())).max_decoding_message_size(small))
+        .add_service(ClockServiceServer::new(Clocks(host.clone())).max_decoding_message_size(small))
+        .add_service(ClusterServiceServer::new(Clusters(host.clone())).max_decoding_message_size(small))
+        .add_service(ConnectorServiceServer::new(Connectors(host.clone())).max_decoding_message_size(small))
+        .add_service(BackupServiceServer::new(Backups(host.clone())).max_decoding_message_size(small))
+        .add_service(UpgradeServiceServer::new(Upgrades(host.clone())).max_decoding_message_size(small))
+        .add_service(alive(host, health));
+    let plain = Router::new()
+        .route("/livez", get(|| async { "ok\n" }))
+        .route("/readyz", get(readyz))
+        .route("/metrics", get(metrics))
+        .with_state(Arc::clone(host));
+    Ok(main_port(host, services, plain))
+}
+
+async fn readyz(State(host): State<Arc<Host>>, uri: Uri) -> Response {
+    let health = doctor::examine(&host);
+    let status = if health.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let verbose = uri.query().is_some_and(|query| query.split('&').any(|part| part.starts_with("verbose")));
+    let mut text = String::new();
+    for check in &health.checks {
+        if verbose && check.ok {
+            text.push_str(&format!("[+] {}: {}\n", check.name, check.detail));
+        } else if !check.ok && (verbose || !health.ready) {
+            text.push_str(&format!("[-] {}: {}\n    fix: {}\n", check.name, check.detail, check.remedy));
+        }
+    }
+    text.push_str(if health.ready { "ready\n" } else { "not ready\n" });
+    (status, text).into_response()
+}
+
+/// As flagd says it.
+async fn readyz_as_flagd(State(host): State<Arc<Host>>) -> StatusCode {
+    if doctor::is_ready(&host) { StatusCode::OK } else { StatusCode::PRECONDITION_FAILED }
+}
+
+async fn metrics(State(host): State<Arc<Host>>) -> Response {
+    let text = exposition(&host);
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+}

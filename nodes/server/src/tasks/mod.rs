@@ -1,7 +1,0 @@
-//! Background work: owner actors, their placement, and schedules.
-
-pub mod owners;
-pub mod placement;
-pub mod schedules;
-pub mod summaries;
-pub mod vital;

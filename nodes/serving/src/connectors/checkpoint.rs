@@ -1,0 +1,169 @@
+//! Runs a connector while this node leads, and restarts it from its checkpoint after an error.
+//!
+//! Every write of the checkpoint carries the etag of the previous one, so a former leader cannot advance it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_actors::supervisor;
+use featureops_connectors::Result;
+use featureops_core::access::caller;
+use featureops_proto::log::{
+    Batch, ConnectorCheckpoint, Entry, IngestStream, Ingested, OutboxEntry, PutRecord, entry::Command, reply,
+};
+use featureops_proto::timestamp;
+use featureops_proto::v1::Connector;
+use featureops_state::State;
+use featureops_state::store::{ABSENT, CLUSTER, Resource as _, etag_at, record_name};
+use prost::Message as _;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::{Job, kafka_in, kafka_out, warehouse};
+use crate::host::Host;
+
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_ERROR_CHARS: usize = 500;
+
+/// A connector's checkpoint as last committed.
+pub struct Checkpoint {
+    host: Arc<Host>,
+    id: &'static str,
+    pub value: ConnectorCheckpoint,
+    etag: String,
+    saved_at: Instant,
+}
+
+impl Checkpoint {
+    /// Loads or creates the checkpoint and applies this node's settings to it.
+    async fn claim(host: &Arc<Host>, job: Job) -> Result<Self> {
+        let (id, settings) = (job.id(), &host.connectors.settings);
+        let stored = host.replica.read(|state| state.stored::<ConnectorCheckpoint>(CLUSTER, id));
+        let (value, etag) = stored.map_or_else(
+            || (ConnectorCheckpoint::default(), ABSENT.to_owned()),
+            |stored| (stored.value, stored.etag),
+        );
+        let mut checkpoint = Self { host: Arc::clone(host), id, value, etag, saved_at: Instant::now() };
+        let configure = |value: &mut ConnectorCheckpoint, status: &mut Connector| {
+            (status.id, status.target) = (id.to_owned(), job.target(settings));
+            value.outbox_bytes = match job {
+                Job::KafkaIn => 0,
+                Job::KafkaOut => kafka_out::OUTBOX_BYTES,
+                Job::Warehouse => settings.warehouse.buffer_bytes,
+            };
+        };
+        checkpoint.save(configure).await?;
+        Ok(checkpoint)
+    }
+
+    pub async fn save(
+        &mut self,
+        change: impl FnOnce(&mut ConnectorCheckpoint, &mut Connector),
+    ) -> Result<()> {
+        self.commit(Vec::new(), change).await.map(drop)
+    }
+
+    /// Stores a change and counts events in one log entry.
+    pub async fn commit(
+        &mut self,
+        batches: Vec<Batch>,
+        change: impl FnOnce(&mut ConnectorCheckpoint, &mut Connector),
+    ) -> Result<Ingested> {
+        let mut value = self.value.clone();
+        let mut status = value.status.take().unwrap_or_default();
+        change(&mut value, &mut status);
+        value.status = Some(status);
+        let name = record_name::<ConnectorCheckpoint>(CLUSTER, self.id);
+        let put = PutRecord { name, value: value.encode_to_vec(), etag: self.etag.clone() };
+        let command = if batches.is_empty() {
+            Command::PutRecord(put)
+        } else {
+            Command::IngestStream(IngestStream { batches, checkpoint: Some(put) })
+        };
+        let entry =
+            Entry { principal: Some(caller::system(self.id)), command: Some(command), ..Entry::default() };
+        let proposed = Box::pin(self.host.replica.propose_here(entry.encode_to_vec())).await;
+        let (position, answer) = proposed.map_err(|error| Status::from(error).message().to_owned())?;
+        let ingested = match answer.result {
+            Some(reply::Result::Refusal(error)) => return Err(error.message),
+            Some(reply::Result::Ingested(ingested)) => ingested,
+            _ => Ingested::default(),
+        };
+        (self.value, self.etag, self.saved_at) = (value, etag_at(position), Instant::now());
+        Ok(ingested)
+    }
+
+    /// Reports that the connector works, if that is news or a heartbeat is due.
+    pub async fn heartbeat(&mut self) -> Result<()> {
+        let is_healthy = self.value.status.as_ref().is_some_and(|status| status.healthy);
+        if is_healthy && self.saved_at.elapsed() < HEARTBEAT_INTERVAL {
+            return Ok(());
+        }
+        self.save(|_, status| status.healthy = true).await
+    }
+
+    /// Removes delivered entries from the outbox.
+    pub async fn acknowledge(&mut self, entries: &[Arc<OutboxEntry>]) -> Result<()> {
+        let last = entries.last().ok_or("the outbox was reset")?.sequence;
+        let records: u64 = entries.iter().map(|entry| entry.records).sum();
+        self.save(|value, status| {
+            value.delivered = last;
+            status.records += records;
+            status.healthy = true;
+        })
+        .await
+    }
+}
+
+pub fn note_error(host: &Host, status: &mut Connector, error: &str) {
+    status.last_error = error.chars().take(MAX_ERROR_CHARS).collect();
+    status.last_error_time = Some(timestamp(host.clock.unix_ms()));
+}
+
+pub(super) async fn run(host: Arc<Host>, job: Job) {
+    loop {
+        if may_run(&host) {
+            run_once(Arc::clone(&host), job).await;
+        }
+        supervisor::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn may_run(host: &Host) -> bool {
+    host.replica.health().leads
+        && host.accepts_writes().is_ok()
+        && host.replica.read(State::feature_level) >= ConnectorCheckpoint::LEVEL
+}
+
+async fn run_once(host: Arc<Host>, job: Job) {
+    let Ok(mut checkpoint) = Checkpoint::claim(&host, job).await else { return };
+    let work: featureops_cluster::environment::BoxFuture<'_, Result<()>> = match job {
+        Job::KafkaIn => Box::pin(kafka_in::run(&host, &mut checkpoint)),
+        Job::KafkaOut => Box::pin(kafka_out::run(&host, &mut checkpoint)),
+        Job::Warehouse => Box::pin(warehouse::run(&host, &mut checkpoint)),
+    };
+    let result = tokio::select! {
+        result = work => result,
+        () = deposed_or_reset(&host, job) => return,
+    };
+    let Err(error) = result else { return };
+    let fail = |_: &mut ConnectorCheckpoint, status: &mut Connector| {
+        if std::mem::take(&mut status.healthy) || status.last_error.is_empty() {
+            tracing::warn!(connector = job.id(), %error, "connector failed; retrying");
+        }
+        note_error(&host, status, &error);
+    };
+    if checkpoint.save(fail).await.is_ok() {
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn deposed_or_reset(host: &Host, job: Job) {
+    while may_run(host)
+        && host.replica.read(|state| state.stored::<ConnectorCheckpoint>(CLUSTER, job.id()).is_some())
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,139 @@
+//! Adds attributes from Redis to the context of a request whose flags use them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{Extensions, HeaderMap};
+use featureops_actors::supervisor;
+use featureops_automation::guard::outcomes::{Enricher, Guarded};
+use featureops_cluster::environment::BoxFuture;
+use featureops_connectors::features::{FeatureStore, Lookup};
+use featureops_core::publish::publisher::Published;
+use featureops_evaluation::limits::MAX_UNIT_BYTES;
+use featureops_evaluation::{CompiledFlag, Context};
+use featureops_proto::v1::Outcome;
+use featureops_text::json;
+use prost_types::Struct;
+use prost_types::value::Kind;
+
+use crate::fronts::selector::Scope;
+use crate::host::Host;
+
+/// Carries a failed lookup from the context to the answer's metadata.
+pub const STATUS_ATTRIBUTE: &str = "featureopsFeatureStore";
+const PING_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) async fn keep_connected(store: Arc<FeatureStore>) {
+    loop {
+        supervisor::sleep(PING_INTERVAL).await;
+        store.check_connection().await;
+    }
+}
+
+/// Where a request looks for its flags.
+#[derive(Clone, Copy)]
+pub enum Flags<'a> {
+    Environment(&'a str),
+    Scope(&'a Scope),
+}
+
+/// Completes a context for one flag, or for all if `key` is `None`. Attributes that it already has are kept.
+pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &mut Struct) {
+    let Some(store) = &host.connectors.features else { return };
+    let is_missing = |name: &str| store.provides(name) && !context.fields.contains_key(name);
+    if !any_uses(&host.publisher.load(), flags, key, &is_missing) {
+        return;
+    }
+    let Some(user) = Context::new(context).unit().filter(|user| user.len() <= MAX_UNIT_BYTES) else { return };
+    let (features, status) = match store.lookup(user).await {
+        Lookup::Fresh(features) => (features, None),
+        Lookup::Stale(features) => (features, Some("STALE")),
+        Lookup::Unavailable => (Arc::default(), Some("UNAVAILABLE")),
+    };
+    for (name, value) in features.iter() {
+        context.fields.entry(name.clone()).or_insert_with(|| json::value(value.clone()));
+    }
+    if let Some(status) = status {
+        context.fields.insert(STATUS_ATTRIBUTE.to_owned(), status.into());
+    }
+}
+
+/// The same for a flagd request, whose targeting key may come from a header.
+pub async fn enrich_flagd(
+    host: &Host,
+    headers: &HeaderMap,
+    extensions: &Extensions,
+    key: &str,
+    context: &mut Option<Struct>,
+) {
+    if host.connectors.features.is_some()
+        && let Ok(scope) = host.fronts.scope(headers, extensions, "")
+    {
+        let complete = host.fronts.overlay.over(context.take(), headers);
+        enrich(host, Flags::Scope(&scope), Some(key), context.insert(complete)).await;
+    }
+}
+
+impl Enricher for Host {
+    fn enrich<'a>(&'a self, batches: &'a mut [Guarded]) -> BoxFuture<'a, ()> {
+        Box::pin(enrich_guarded(self, batches))
+    }
+}
+
+/// The same for outcomes, whose flags the guardrails evaluate again.
+async fn enrich_guarded(host: &Host, batches: &mut [Guarded]) {
+    let Some(store) = &host.connectors.features else { return };
+    let mut outcomes: Vec<&mut Outcome> = Vec::new();
+    for batch in batches {
+        if batch.reads(host, &|name| store.provides(name)) {
+            outcomes.extend(batch.outcomes_mut().map(|(_, outcome)| outcome));
+        }
+    }
+    outcomes.retain(|outcome| outcome.unit.len() <= MAX_UNIT_BYTES);
+    let users: Vec<&str> = outcomes.iter().map(|outcome| outcome.unit.as_str()).collect();
+    store.prefetch(&users).await;
+    for outcome in outcomes {
+        tokio::task::coop::consume_budget().await;
+        for (name, value) in store.cached(&outcome.unit).unwrap_or_default().iter() {
+            outcome.attributes.entry(name.clone()).or_insert_with(|| json::value(value.clone()));
+        }
+    }
+}
+
+/// `STALE` or `UNAVAILABLE` if the lookup failed and this flag uses the feature store.
+pub fn degraded<'c>(host: &Host, environment: &str, key: &str, context: &Context<'c>) -> Option<&'c str> {
+    let store = host.connectors.features.as_ref()?;
+    let Some(Kind::StringValue(status)) = &context.attribute(STATUS_ATTRIBUTE)?.kind else { return None };
+    let is_known = matches!(status.as_str(), "STALE" | "UNAVAILABLE");
+    let flags = Flags::Environment(environment);
+    (is_known && any_uses(&host.publisher.load(), flags, Some(key), &|name| store.provides(name)))
+        .then_some(status.as_str())
+}
+
+pub(crate) fn is_configured(host: &Host) -> bool {
+    host.connectors.features.is_some()
+}
+
+fn any_uses(
+    published: &Published,
+    flags: Flags<'_>,
+    key: Option<&str>,
+    wanted: &dyn Fn(&str) -> bool,
+) -> bool {
+    let snapshot = &published.snapshot;
+    let declares = |number| {
+        published.registry.experiment_by_number(number).is_some_and(|found| found.attributes().any(wanted))
+    };
+    let uses = |flag: &CompiledFlag| snapshot.depends_on(flag, wanted, &declares);
+    match (flags, key) {
+        (Flags::Scope(scope), Some(key)) => scope.select(published).find(key).is_some_and(uses),
+        (Flags::Scope(scope), None) => scope.select(published).flags().into_values().any(uses),
+        (Flags::Environment(name), _) => {
+            let environment = name.strip_prefix("environments/").unwrap_or(name);
+            match key {
+                Some(key) => snapshot.get(environment, key).is_some_and(uses),
+                None => snapshot.flags(environment).any(uses),
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Runs the connectors. Redis is read by every node; Kafka and the warehouse are the leader's work.
+
+mod checkpoint;
+pub mod features;
+mod kafka_in;
+mod kafka_out;
+mod rows;
+mod translate;
+mod warehouse;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_actors::supervisor::Task;
+use featureops_connectors::features::FeatureStore;
+use featureops_connectors::warehouse::Destination;
+use featureops_connectors::{Result, Settings};
+use featureops_proto::log::ConnectorCheckpoint;
+use featureops_proto::v1::Connector;
+use featureops_proto::{check_id, timestamp};
+use featureops_state::State;
+use featureops_state::connectors::{KAFKA_IN, KAFKA_OUT, WAREHOUSE};
+use featureops_state::store::CLUSTER;
+
+use crate::host::Host;
+
+const REDIS: &str = "redis";
+/// A running connector writes its checkpoint more often than this.
+const ABANDONED_MS: i64 = 120_000;
+
+/// Client libraries retry for minutes before they report an error.
+const DEADLINE: Duration = Duration::from_secs(600);
+
+/// A connector that runs on the leader.
+#[derive(Clone, Copy)]
+enum Job {
+    KafkaIn,
+    KafkaOut,
+    Warehouse,
+}
+
+impl Job {
+    const ALL: [Self; 3] = [Self::KafkaIn, Self::KafkaOut, Self::Warehouse];
+
+    const fn id(self) -> &'static str {
+        match self {
+            Self::KafkaIn => KAFKA_IN,
+            Self::KafkaOut => KAFKA_OUT,
+            Self::Warehouse => WAREHOUSE,
+        }
+    }
+
+    /// Empty if the connector is not configured.
+    fn target(self, settings: &Settings) -> String {
+        match self {
+            Self::KafkaIn => settings.kafka.topics.join(","),
+            Self::KafkaOut => settings.kafka.publish_topic.clone(),
+            Self::Warehouse => settings.warehouse.url.clone(),
+        }
+    }
+}
+
+/// A node's configured connectors.
+pub struct Connectors {
+    settings: Settings,
+    features: Option<Arc<FeatureStore>>,
+    destination: Option<Destination>,
+}
+
+impl Connectors {
+    /// Fails for invalid settings, but not for an unreachable server.
+    pub async fn open(settings: &Settings) -> Result<Self> {
+        settings.kafka.check()?;
+        check_id(&settings.kafka.environment).map_err(|error| format!("kafka.environment: {error}"))?;
+        let destination = Destination::new(&settings.warehouse)?;
+        let features = FeatureStore::new(&settings.redis)?;
+        if let Some(store) = &features {
+            store.check_connection().await;
+        }
+        Ok(Self { settings: settings.clone(), features, destination })
+    }
+}
+
+/// One task for each configured connector.
+#[must_use]
+pub fn tasks(host: &Arc<Host>) -> Vec<Task> {
+    let configured = Job::ALL.into_iter().filter(|job| !job.target(&host.connectors.settings).is_empty());
+    let jobs = configured
+        .map(|job| Task::with(job.id(), host, move |host| checkpoint::run(host, job)).deadline(DEADLINE));
+    let redis =
+        host.connectors.features.iter().map(|store| Task::with(REDIS, store, features::keep_connected));
+    jobs.chain(redis).collect()
+}
+
+/// The connectors that are configured here or have run in this cluster.
+#[must_use]
+pub fn status(host: &Host) -> Vec<Connector> {
+    let jobs = Job::ALL
+        .into_iter()
+        .filter_map(|job| host.replica.read(|state| job_status(state, job, &host.connectors.settings)));
+    jobs.chain(host.connectors.features.as_deref().map(|store| redis_status(store, host.clock.unix_ms())))
+        .collect()
+}
+
+fn job_status(state: &State, job: Job, settings: &Settings) -> Option<Connector> {
+    let id = job.id();
+    let Some(stored) = state.stored::<ConnectorCheckpoint>(CLUSTER, id) else {
+        return Some(Connector {
+            id: id.to_owned(),
+            target: Some(job.target(settings)).filter(|target| !target.is_empty())?,
+            last_error: "not started; it needs feature level 4 and the same settings on the leader"
+                .to_owned(),
+            ..Connector::default()
+        });
+    };
+    let age_ms = |time_ms: i64| state.log_time_ms().saturating_sub(time_ms).max(0);
+    let mut status = stored.value.status?;
+    if age_ms(stored.update_ms) > ABANDONED_MS {
+        status.healthy = false;
+        status.last_error = format!(
+            "not running; configure it on the leader, or remove it with 'featureops connector reset {id}'"
+        );
+        status.last_error_time = Some(timestamp(stored.update_ms));
+    }
+    if let Some(outbox) = state.outbox(id) {
+        (status.lag_records, status.lost) = (outbox.records(), outbox.lost());
+        status.lag_seconds = outbox.entries().next().map_or(0, |entry| age_ms(entry.time_ms)) as f64 / 1e3;
+    }
+    Some(status)
+}
+
+fn redis_status(store: &FeatureStore, now_ms: i64) -> Connector {
+    let status = store.status();
+    let (error, age) = status.last_error.unzip();
+    Connector {
+        id: REDIS.to_owned(),
+        target: status.address,
+        healthy: status.connected,
+        last_error: error.unwrap_or_default(),
+        last_error_time: age.map(|age| timestamp(now_ms - age.as_millis() as i64)),
+        records: status.lookups,
+        failed: status.failed,
+        ..Connector::default()
+    }
+}
+
+/// Runs CPU-heavy work off the event loop.
+async fn compute<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+}

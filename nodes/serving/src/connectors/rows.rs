@@ -1,0 +1,240 @@
+//! The warehouse's tables: turns outbox entries into Parquet files.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use featureops_connectors::Result;
+use featureops_connectors::warehouse::Cell::{Integer, Number, Text, Time};
+use featureops_connectors::warehouse::{Table, date};
+use featureops_core::publish::registry::DECIMAL_SCALE_DEFAULT;
+use featureops_core::replication::replica::Replica;
+use featureops_proto::log::outbox_entry::Kind;
+use featureops_proto::log::{Batch, BatchReply, Entry, ExposureFact, Ingested, OutboxEntry, entry::Command};
+use featureops_proto::v1::{Decision, Experiment, ExperimentSummary, Verdict};
+use featureops_text::json::Json;
+use prost::Message;
+use serde_json::{Map, Value};
+
+use crate::transport::stored_json;
+
+const DAY_MS: i64 = 86_400_000;
+
+/// Paths and contents: one file per table and day of arrival.
+pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(String, Vec<u8>)>> {
+    let mut files = Vec::new();
+    for day in entries.chunk_by(|a, b| a.time_ms / DAY_MS == b.time_ms / DAY_MS) {
+        let (Some(first), Some(last)) = (day.first(), day.last()) else { continue };
+        let mut export = Export {
+            replica,
+            tables: BTreeMap::new(),
+            experiments: BTreeMap::new(),
+            metrics: BTreeMap::new(),
+        };
+        day.iter().try_for_each(|entry| export.add(entry))?;
+        let file = format!(
+            "date={}/{}-{}-{}.parquet",
+            date(first.time_ms),
+            first.time_ms,
+            first.sequence,
+            last.sequence
+        );
+        for (name, table) in export.tables {
+            files.push((format!("{name}/{file}"), table.encode()?));
+        }
+    }
+    Ok(files)
+}
+
+struct Export<'a> {
+    replica: &'a Replica,
+    tables: BTreeMap<&'static str, Table>,
+    experiments: BTreeMap<u32, Experiment>,
+    metrics: BTreeMap<u32, String>,
+}
+
+impl Export<'_> {
+    fn add(&mut self, entry: &OutboxEntry) -> Result<()> {
+        let (time, sequence) = (("time", Time(entry.time_ms)), ("sequence", Integer(entry.sequence)));
+        match entry.kind() {
+            Kind::Events => self.add_events(entry)?,
+            Kind::Decision => {
+                let decision: Decision = decode(&entry.value)?;
+                self.tables.entry("decisions").or_default().push(&[
+                    time,
+                    sequence,
+                    ("environment", Text(environment_of(&decision.name))),
+                    ("decision", Text(key_of(&decision.name))),
+                    ("flag", Text(key_of(&decision.flag))),
+                    ("experiment", Text(key_of(&decision.experiment))),
+                    ("action", Text(decision.action().as_str_name())),
+                    ("status", Text(decision.status().as_str_name())),
+                    ("data", Text(&stored_json("Decision", &entry.value)?.to_string())),
+                ]);
+            }
+            Kind::Summary => {
+                let summary: ExperimentSummary = decode(&entry.value)?;
+                self.tables.entry("summaries").or_default().push(&[
+                    time,
+                    sequence,
+                    ("environment", Text(environment_of(&summary.name))),
+                    ("experiment", Text(key_of(&summary.name))),
+                    ("status", Text(if summary.archived { "FINAL" } else { "PROVISIONAL" })),
+                    ("served_variant", Text(&summary.served_variant)),
+                    ("data", Text(&stored_json("ExperimentSummary", &entry.value)?.to_string())),
+                ]);
+            }
+            Kind::Gap => self.tables.entry("gaps").or_default().push(&[
+                time,
+                ("end_time", Time(entry.end_ms)),
+                ("lost", Integer(entry.lost)),
+            ]),
+            other => return Err(format!("cannot export a record of kind {other:?}")),
+        }
+        Ok(())
+    }
+
+    fn add_events(&mut self, entry: &OutboxEntry) -> Result<()> {
+        let batches = match decode::<Entry>(&entry.value)?.command {
+            Some(Command::Ingest(ingest)) => ingest.batches,
+            Some(Command::IngestStream(stream)) => stream.batches,
+            _ => return Err("the outbox holds a log entry without events".to_owned()),
+        };
+        let mut first_index = 0;
+        for (batch, reply) in batches.iter().zip(&decode::<Ingested>(&entry.reply)?.batches) {
+            if !reply.duplicate && reply.refusal.is_none() {
+                let applied = Applied { entry, batch, reply, first_index };
+                self.add_exposures(&applied);
+                self.add_outcomes(&applied);
+            }
+            first_index += (batch.exposures.len() + batch.outcomes.len() + batch.door.len()) as u64;
+        }
+        Ok(())
+    }
+
+    fn add_exposures(&mut self, applied: &Applied<'_>) {
+        for event in &applied.batch.exposures {
+            let experiment = experiment(&mut self.experiments, self.replica, event.experiment);
+            let served = event.context.as_ref().map_or(event.arm, |context| context.served);
+            let propensity = f64::from(event.propensity_basis_points) / 1e4;
+            self.tables.entry("exposures").or_default().push(&[
+                ("time", Time(applied.entry.time_ms)),
+                ("log_position", Integer(applied.reply.position)),
+                ("log_index", Integer(applied.first_index + u64::from(event.index))),
+                ("event_time", Time(applied.event_time_ms(event.minute))),
+                ("environment", Text(&applied.batch.environment)),
+                ("user_hash", Integer(event.unit_hash)),
+                ("verdict", Text(applied.verdict(event.index))),
+                ("experiment", Text(&experiment.name)),
+                ("arm", Text(variant(experiment, event.arm))),
+                ("variant", Text(variant(experiment, served))),
+                ("propensity", Number((propensity > 0.0).then_some(propensity))),
+                ("attributes", Text(&attributes(experiment, event))),
+            ]);
+        }
+    }
+
+    fn add_outcomes(&mut self, applied: &Applied<'_>) {
+        for event in &applied.batch.outcomes {
+            let metric = self.metrics.entry(event.metric).or_insert_with(|| {
+                self.replica.read(|state| state.metric_key(event.metric).unwrap_or_default().to_owned())
+            });
+            let (receipt_experiment, receipt_arm) = match &event.receipt {
+                Some(receipt) => {
+                    let experiment = experiment(&mut self.experiments, self.replica, receipt.experiment);
+                    (experiment.name.as_str(), variant(experiment, receipt.arm))
+                }
+                None => ("", ""),
+            };
+            let scale = applied.entry.scales.get(&event.metric).copied().unwrap_or(0);
+            self.tables.entry("outcomes").or_default().push(&[
+                ("time", Time(applied.entry.time_ms)),
+                ("log_position", Integer(applied.reply.position)),
+                ("log_index", Integer(applied.first_index + u64::from(event.index))),
+                ("event_time", Time(applied.event_time_ms(event.minute))),
+                ("environment", Text(&applied.batch.environment)),
+                ("user_hash", Integer(event.unit_hash)),
+                ("verdict", Text(applied.verdict(event.index))),
+                ("metric", Text(metric)),
+                ("value", Number(Some(unscaled(event.value, scale)))),
+                ("receipt_experiment", Text(receipt_experiment)),
+                ("receipt_arm", Text(receipt_arm)),
+            ]);
+        }
+    }
+}
+
+/// A batch and the state machine's reply.
+struct Applied<'a> {
+    entry: &'a OutboxEntry,
+    batch: &'a Batch,
+    reply: &'a BatchReply,
+    /// The number of events before it in the log entry.
+    first_index: u64,
+}
+
+impl Applied<'_> {
+    fn event_time_ms(&self, minute: u32) -> i64 {
+        60_000 * if minute == 0 { self.entry.time_ms / 60_000 } else { i64::from(minute) }
+    }
+
+    /// The reply lists only exceptions. A bad receipt is listed in addition to the event's own verdict.
+    fn verdict(&self, index: u32) -> &'static str {
+        let verdicts = &self.reply.verdicts;
+        let listed = verdicts.iter().skip(verdicts.partition_point(|event| event.index < index));
+        let mut own = listed.take_while(|event| event.index == index).map(|event| event.verdict());
+        own.find(|verdict| *verdict != Verdict::BadReceipt).unwrap_or(Verdict::Counted).as_str_name()
+    }
+}
+
+/// The experiment, with its key as its name.
+fn experiment<'a>(
+    cache: &'a mut BTreeMap<u32, Experiment>,
+    replica: &Replica,
+    number: u32,
+) -> &'a Experiment {
+    cache.entry(number).or_insert_with(|| {
+        let experiment = replica.read(|state| state.experiment_by_number(number)).unwrap_or_default();
+        Experiment { name: key_of(&experiment.name).to_owned(), ..experiment }
+    })
+}
+
+fn variant(experiment: &Experiment, arm: u32) -> &str {
+    experiment.arms.get(arm as usize).map_or("", |arm| &arm.variant)
+}
+
+/// The declared attributes as a JSON object, or empty if there are none.
+fn attributes(experiment: &Experiment, event: &ExposureFact) -> String {
+    let mut fields = Map::new();
+    for (bandit, context) in experiment.bandit.iter().zip(&event.context) {
+        let values = context.values.iter().map(|value| serde_json::to_value(Json(value)).unwrap_or_default());
+        fields.extend(bandit.attributes.iter().cloned().zip(values));
+    }
+    for (name, value) in experiment.dimensions.iter().zip(&event.dimensions) {
+        if !value.is_empty() {
+            fields.entry(name).or_insert_with(|| value.as_str().into());
+        }
+    }
+    for (covariate, reported) in experiment.covariates.iter().zip(&event.covariates) {
+        if let Some(value) = reported.value {
+            let scale = covariate.decimal_scale.unwrap_or(DECIMAL_SCALE_DEFAULT);
+            fields.insert(covariate.attribute.clone(), unscaled(value, scale).into());
+        }
+    }
+    if fields.is_empty() { String::new() } else { Value::Object(fields).to_string() }
+}
+
+fn unscaled(value: i64, scale: u32) -> f64 {
+    value as f64 / 10_u64.saturating_pow(scale) as f64
+}
+
+fn key_of(name: &str) -> &str {
+    name.rsplit('/').next().unwrap_or_default()
+}
+
+fn environment_of(name: &str) -> &str {
+    name.split('/').nth(1).unwrap_or_default()
+}
+
+fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M> {
+    M::decode(bytes).map_err(|error| format!("the outbox holds an invalid record: {error}"))
+}

@@ -1,0 +1,90 @@
+//! Tracks the clients that sync flags from this node, to warn when they receive a flag with an experiment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_proto::v1::{ExperimentStatus, HygieneFinding};
+use featureops_proto::{Collection, Name};
+use parking_lot::Mutex;
+
+use crate::fronts::selector::Scope;
+use crate::host::Host;
+
+pub const WARNING: &str = "in-process clients record no exposures, and assign other arms if their \
+    `fractional` version differs from the environment's; use the provider's rpc resolver, or wrap it in the \
+    featureops SDK, which reports exposures, and check `environment set --fractional`";
+
+/// Open sync streams by scope.
+#[derive(Default)]
+pub(crate) struct Clients(Mutex<BTreeMap<Scope, usize>>);
+
+/// Counts one stream until it is dropped.
+pub(crate) struct Stream<'a> {
+    host: &'a Host,
+    scope: Scope,
+    warned: BTreeSet<String>,
+}
+
+impl<'a> Stream<'a> {
+    pub(crate) fn open(host: &'a Host, scope: Scope) -> Self {
+        *host.fronts.documents.clients.0.lock().entry(scope.clone()).or_default() += 1;
+        Self { host, scope, warned: BTreeSet::new() }
+    }
+
+    /// Logs the experiments that this stream receives for the first time.
+    pub(crate) fn warn(&mut self) {
+        let flags = experiment_flags(self.host, &self.scope);
+        if let Some(flag) = flags.difference(&self.warned).next() {
+            tracing::warn!(
+                flag,
+                experiments = flags.len(),
+                "a client syncs a flag with an experiment: {WARNING}"
+            );
+        }
+        self.warned = flags;
+    }
+}
+
+impl Drop for Stream<'_> {
+    fn drop(&mut self) {
+        let mut open = self.host.fronts.documents.clients.0.lock();
+        if let Some((scope, count @ 2..)) = open.remove_entry(&self.scope) {
+            open.insert(scope, count - 1);
+        }
+    }
+}
+
+fn scopes(host: &Host) -> Vec<Scope> {
+    host.fronts.documents.clients.0.lock().keys().cloned().collect()
+}
+
+fn experiment_flags(host: &Host, scope: &Scope) -> BTreeSet<String> {
+    let published = host.publisher.load();
+    if published.registry.running() == 0 {
+        return BTreeSet::new();
+    }
+    let selection = scope.select(&published);
+    let flags = selection.environments().iter().flat_map(|environment| published.snapshot.flags(environment));
+    flags
+        .filter(|flag| flag.experiment().is_some())
+        .filter(|flag| {
+            selection.find(flag.key()).is_some_and(|seen| seen.environment() == flag.environment())
+        })
+        .map(|flag| Name::format(flag.environment(), Collection::Flags, flag.key()))
+        .collect()
+}
+
+/// Names of the flags with an experiment that any connected client syncs.
+pub fn synced_experiments(host: &Host) -> BTreeSet<String> {
+    scopes(host).iter().flat_map(|scope| experiment_flags(host, scope)).collect()
+}
+
+/// Adds the warning to the status of an experiment whose flag is synced.
+pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) -> ExperimentStatus {
+    let live = status.experiment.as_ref().filter(|experiment| experiment.end_time.is_none());
+    let name = live.map(|experiment| Name::format(environment, Collection::Flags, &experiment.flag));
+    if name.is_some_and(|name| synced_experiments(host).contains(&name)) {
+        let text = format!("a client syncs this flag: {WARNING}");
+        status.hygiene.push(HygieneFinding { id: "in_process_clients".to_owned(), text, blocks: false });
+    }
+    status
+}

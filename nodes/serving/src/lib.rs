@@ -1,0 +1,13 @@
+//! The request path of a featureops node: connections, evaluation, event intake, telemetry receivers and connectors.
+
+#![recursion_limit = "256"]
+
+pub mod alarms;
+pub mod connectors;
+pub mod fronts;
+pub mod host;
+pub mod services;
+pub mod spans;
+pub mod telemetry;
+pub mod transport;
+pub mod vital;

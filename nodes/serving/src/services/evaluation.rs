@@ -1,0 +1,271 @@
+//! Evaluation: one load of the published snapshot, one pure walk, one message.
+//!
+//! ```text
+//!   request ── load() ──> evaluate(snapshot, context, now) ──> + receipt (sealed) ──> response
+//!                                      └─ an arm was shown: imply the exposure (never waits)
+//! ```
+//!
+//! Total: what cannot be evaluated is an answer with an error in it, so that the caller's code default serves. No lock,
+//! no actor and no raft stands in its way; a node that is cut off or whose fold stopped goes on answering.
+
+use std::sync::Arc;
+
+use arc_swap::Guard;
+use featureops_core::access::grant::{Grant, check, granted};
+use featureops_core::publish::view::View;
+use featureops_core::refusal::{self, clip};
+use featureops_core::streaming::{Streamed, until_drain};
+use featureops_core::usage;
+use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
+use featureops_evaluation::{Context, Evaluation, evaluate, evaluate_all, explain};
+use featureops_proto::v1::{
+    EvaluateAllRequest, EvaluateAllResponse, EvaluateRequest, EvaluateResponse, EvaluationError,
+    ExplainRequest, ExplainResponse, Reason, ValueType,
+};
+use prost::Message as _;
+use prost_types::Struct;
+use tokio_stream::StreamExt as _;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::connectors::features::{self, Flags};
+use crate::host::Host;
+use crate::spans::EvaluationSpan;
+use crate::transport::slice::Walk;
+use featureops_api::rpc::evaluation_service_server::EvaluationService;
+
+/// Longest key of a flag, in bytes.
+const KEY_BYTES_MAX: usize = 128;
+
+/// The service.
+#[derive(Clone)]
+pub struct Evaluations(pub Arc<Host>);
+
+/// The answer as a message.
+fn response(
+    host: &Host,
+    view: &View<'_>,
+    flag: &str,
+    context: &Context<'_>,
+    evaluation: &Evaluation<'_>,
+) -> EvaluateResponse {
+    host.observation.evaluated(evaluation.reason);
+    EvaluateResponse {
+        receipt: view.receipt(context, evaluation).unwrap_or_default(),
+        error_message: match evaluation.error {
+            None => String::new(),
+            Some(error) => message(error, flag, view.environment()),
+        },
+        state_age_ms: view.state_age_ms(),
+        feature_store: features::degraded(host, view.environment(), flag, context)
+            .unwrap_or_default()
+            .to_owned(),
+        flag: echo(flag),
+        ..EvaluateResponse::from(evaluation)
+    }
+}
+
+/// The flag's key as it was asked for: whole as long as it can be one, so that a client finds its question; else shortened.
+fn echo(flag: &str) -> String {
+    if flag.len() <= KEY_BYTES_MAX { flag.to_owned() } else { clip(flag) }
+}
+
+/// What an evaluation reads of a context is bounded by the context's size, so the size is.
+fn bounded(context: Option<&Struct>) -> Result<(), Status> {
+    let bytes = context.map_or(0, Struct::encoded_len);
+    if bytes > MAX_CONTEXT_BYTES {
+        return Err(refusal::invalid(
+            "context",
+            bytes,
+            format!(
+                "bytes encoded, over the limit of {MAX_CONTEXT_BYTES}: send only the attributes that rules \
+                 use"
+            ),
+        ));
+    }
+    Ok(())
+}
+
+fn message(error: EvaluationError, flag: &str, environment: &str) -> String {
+    match error {
+        EvaluationError::FlagNotFound => {
+            format!("flag '{}' is not known in environment '{}'", echo(flag), clip(environment))
+        }
+        EvaluationError::TypeMismatch => format!("flag '{}' does not have the requested type", echo(flag)),
+        EvaluationError::ParseError => {
+            format!(
+                "flag '{}' cannot be evaluated: its targeting cannot be read, or takes too many steps",
+                echo(flag)
+            )
+        }
+        EvaluationError::NotReady => {
+            format!(
+                "flag '{}' uses a segment list, which this node cannot read without the cluster's unit \
+                 key; try another node, or run 'featureops doctor'",
+                echo(flag)
+            )
+        }
+        EvaluationError::General | EvaluationError::Unspecified => {
+            format!(
+                "flag '{}' cannot be evaluated: its targeting returned an unknown variant, or its \
+                 definition does not compile; 'featureops flag explain' says which",
+                echo(flag)
+            )
+        }
+    }
+}
+
+impl Evaluations {
+    /// The caller's context, completed from the feature store.
+    async fn attributes(
+        &self,
+        environment: &str,
+        flag: Option<&str>,
+        context: Option<Struct>,
+    ) -> Result<Struct, Status> {
+        bounded(context.as_ref())?;
+        let mut attributes = context.unwrap_or_default();
+        features::enrich(&self.0, Flags::Environment(environment), flag, &mut attributes).await;
+        Ok(attributes)
+    }
+
+    async fn evaluate(
+        &self,
+        request: &mut EvaluateRequest,
+        grant: Option<&Arc<Grant>>,
+    ) -> Result<EvaluateResponse, Status> {
+        let expected = validate(request, grant)?;
+        let attributes = request.context.get_or_insert_default();
+        features::enrich(&self.0, Flags::Environment(&request.environment), Some(&request.flag), attributes)
+            .await;
+        Ok(self.answer(request, expected))
+    }
+
+    fn answer(&self, request: &mut EvaluateRequest, expected: ValueType) -> EvaluateResponse {
+        let span = EvaluationSpan::start(&request.flag);
+        let published = self.0.publisher.load();
+        let view = View::new(&self.0, &published, &request.environment);
+        let context = view.context(request.context.get_or_insert_default());
+        let snapshot = &published.snapshot;
+        let evaluation = evaluate(snapshot, view.environment(), &request.flag, &context, view.now_ms())
+            .expecting(expected);
+        span.record(&evaluation);
+        usage::evaluated(&view, &request.flag, &context, &evaluation);
+        if !request.no_exposure {
+            view.expose(&context, &evaluation);
+        }
+        response(&self.0, &view, &request.flag, &context, &evaluation)
+    }
+}
+
+/// Checks the caller's scope and the request, and returns the expected type.
+fn validate(request: &EvaluateRequest, grant: Option<&Arc<Grant>>) -> Result<ValueType, Status> {
+    check(grant, &request.environment, &request.flag)?;
+    let expected = ValueType::try_from(request.expected_type).map_err(|_| {
+        refusal::invalid(
+            "expected_type",
+            request.expected_type,
+            "is not a value type; send BOOLEAN, STRING, NUMBER, OBJECT, or nothing for any",
+        )
+    })?;
+    bounded(request.context.as_ref())?;
+    Ok(expected)
+}
+
+/// In a stream, an invalid request gets an error as its answer, and the stream continues.
+fn rejected(flag: &str, status: &Status) -> EvaluateResponse {
+    EvaluateResponse {
+        reason: Reason::Error.into(),
+        error: EvaluationError::General.into(),
+        error_message: status.message().to_owned(),
+        flag: echo(flag),
+        ..EvaluateResponse::default()
+    }
+}
+
+#[tonic::async_trait]
+impl EvaluationService for Evaluations {
+    async fn evaluate(
+        &self,
+        request: Request<EvaluateRequest>,
+    ) -> Result<Response<EvaluateResponse>, Status> {
+        let (_, extensions, mut request) = request.into_parts();
+        Self::evaluate(self, &mut request, granted(&extensions)).await.map(Response::new)
+    }
+
+    async fn evaluate_all(
+        &self,
+        request: Request<EvaluateAllRequest>,
+    ) -> Result<Response<EvaluateAllResponse>, Status> {
+        let (_, extensions, mut request) = request.into_parts();
+        let grant = granted(&extensions);
+        check(grant, &request.environment, "")?;
+        let attributes = self.attributes(&request.environment, None, request.context.take()).await?;
+        // One snapshot for all flags, however long they take.
+        let published = Guard::into_inner(self.0.publisher.load());
+        let view = View::new(&self.0, &published, &request.environment);
+        let context = view.context(&attributes);
+        usage::evaluated_all(&view, &context);
+        let mut walk = Walk::new(&attributes, &extensions);
+        let mut evaluations = Vec::new();
+        for (flag, evaluation) in
+            evaluate_all(&published.snapshot, view.environment(), &context, view.now_ms())
+        {
+            if grant.is_some_and(|grant| !grant.covers_flag(flag.key())) {
+                continue;
+            }
+            if view.bulk_exposes(&evaluation) && !request.no_exposure {
+                view.expose(&context, &evaluation);
+            }
+            evaluations.push(response(&self.0, &view, flag.key(), &context, &evaluation));
+            walk.passed(flag, &evaluation).await?;
+        }
+        Ok(Response::new(EvaluateAllResponse { evaluations }))
+    }
+
+    type EvaluateStreamStream = Streamed<EvaluateResponse>;
+
+    async fn evaluate_stream(
+        &self,
+        request: Request<Streaming<EvaluateRequest>>,
+    ) -> Result<Response<Self::EvaluateStreamStream>, Status> {
+        let (service, grant) = (self.clone(), granted(request.extensions()).cloned());
+        // Without a feature store nothing waits, so no message needs a future.
+        if !features::is_configured(&self.0) {
+            let answers = request.into_inner().map(move |request| {
+                let mut request = request?;
+                Ok(match validate(&request, grant.as_ref()) {
+                    Ok(expected) => service.answer(&mut request, expected),
+                    Err(status) => rejected(&request.flag, &status),
+                })
+            });
+            return Ok(Response::new(until_drain(&self.0, answers, None)));
+        }
+        let answers = request.into_inner().then(move |request| {
+            let (service, grant) = (service.clone(), grant.clone());
+            async move {
+                let mut request = request?;
+                let answer = Self::evaluate(&service, &mut request, grant.as_ref()).await;
+                Ok(answer.unwrap_or_else(|status| rejected(&request.flag, &status)))
+            }
+        });
+        Ok(Response::new(until_drain(&self.0, answers, None)))
+    }
+
+    async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
+        let (_, extensions, mut request) = request.into_parts();
+        check(granted(&extensions), &request.environment, &request.flag)?;
+        let attributes =
+            self.attributes(&request.environment, Some(&request.flag), request.context.take()).await?;
+        let published = self.0.publisher.load();
+        let view = View::new(&self.0, &published, &request.environment);
+        let context = view.context(&attributes);
+        let explanation =
+            explain(&published.snapshot, view.environment(), &request.flag, &context, view.now_ms());
+        let evaluation = explanation.evaluation;
+        Ok(Response::new(ExplainResponse {
+            evaluation: Some(response(&self.0, &view, &request.flag, &context, &evaluation)),
+            bucket: evaluation.bucket.map(u32::from),
+            steps: explanation.steps,
+        }))
+    }
+}

@@ -1,0 +1,288 @@
+//! Facts: exposures and outcomes, by batch or by stream.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use featureops_core::access::grant::{check, granted};
+use featureops_core::ingest::validation::{Door, answer};
+use featureops_core::limits::STREAM_IN_FLIGHT_MAX;
+use featureops_core::refusal::{self, clip};
+use featureops_core::replication::freshness;
+use featureops_proto::log::Batch;
+use featureops_proto::v1::{
+    FactBatch, RefusedBatch, ReportExposuresRequest, ReportFactsResponse, ReportOutcomesRequest,
+    StreamFactsResponse, Verdict,
+};
+use prost::Message as _;
+use tokio::task::JoinSet;
+use tokio_stream::StreamExt as _;
+use tonic::{Request, Response, Status, Streaming};
+use tonic_types::StatusExt as _;
+
+use crate::host::Host;
+use crate::transport::budget::Account;
+use featureops_api::rpc::fact_service_server::FactService;
+
+/// Refused batches that a stream's answer names.
+const REFUSED_MAX: usize = 100;
+
+/// The service.
+#[derive(Clone)]
+pub struct Facts(pub Arc<Host>);
+
+impl Facts {
+    /// The batch as the log holds it, by what is published here; and how many values of covariates cannot be kept.
+    pub(crate) fn admit(&self, batch: &FactBatch) -> Result<(Batch, u64), Status> {
+        let host = &self.0;
+        let (published, unusable) = (host.publisher.load(), AtomicU64::new(0));
+        let door = Door {
+            published: &published,
+            unit_key: host.unit_key()?,
+            unusable: &unusable,
+            now_ms: host.plausible_time_ms(published.snapshot.log_time_ms()),
+        };
+        let mut admitted = door.admit(batch)?;
+        host.adjust_event_times(&mut admitted);
+        Ok((admitted, unusable.into_inner()))
+    }
+
+    /// Takes a batch to its verdicts.
+    ///
+    /// # Errors
+    /// The batch was refused as a whole, or there was no answer.
+    pub async fn take(&self, batch: FactBatch) -> Result<ReportFactsResponse, Status> {
+        self.take_with_id(batch, None).await
+    }
+
+    /// With an id, a batch that has no producer is deduplicated by that id.
+    pub(super) async fn take_with_id(
+        &self,
+        mut batch: FactBatch,
+        id: Option<u64>,
+    ) -> Result<ReportFactsResponse, Status> {
+        let host = &self.0;
+        host.accepts_writes()?;
+        let is_anonymous = batch.producer.is_empty() && batch.sequence == 0;
+        if is_anonymous {
+            // Placeholders for validation; the batch is numbered when it is recorded.
+            (batch.producer, batch.sequence) = ("anonymous".to_owned(), 1);
+        }
+        let (mut admitted, mut unusable) = self.admit(&batch)?;
+        // What this node does not know may have been set on another one a moment ago: no event is lost for that.
+        if names_unknown(&admitted) && Box::pin(freshness::publish(host)).await? {
+            (admitted, unusable) = self.admit(&batch)?;
+        }
+        host.observation.covariates_unusable.fetch_add(unusable, Ordering::Relaxed);
+        let events = batch.exposures.len() + batch.outcomes.len();
+        let guarded = host.guards.select(host, batch);
+        if let Some(id) = id {
+            (admitted.producer, admitted.sequence) = (String::new(), id | featureops_state::BATCH_ID_BIT);
+        }
+        // A batch of nothing is answered here, so that whoever sends such under ever new names takes no place from others.
+        let nothing = admitted.exposures.is_empty() && admitted.outcomes.is_empty();
+        let answered = nothing.then(|| host.replica.read(|state| state.unrecorded(&admitted))).flatten();
+        let reply = match answered {
+            Some(reply) => reply,
+            None if is_anonymous && id.is_none() => host.anonymous.record(host, admitted).await?,
+            None => host.replica.record(admitted).await?,
+        };
+        if let Some(refusal) = &reply.refusal {
+            return Err(refusal::refused(refusal));
+        }
+        let mut answered = answer(events, reply);
+        if let Some(guarded) = guarded {
+            guarded.acknowledge(&mut answered);
+            if !answered.duplicate {
+                host.guards.push(guarded);
+            }
+        }
+        if answered.duplicate {
+            host.observation.judged(Verdict::Duplicate.into(), events as u64);
+        } else {
+            host.observation.judged(Verdict::Counted.into(), u64::from(answered.counted));
+            for verdict in &answered.verdicts {
+                host.observation.judged(verdict.verdict, 1);
+            }
+        }
+        Ok(answered)
+    }
+}
+
+/// Whether a batch names what is not known here, or shows a receipt that no key here opens.
+fn names_unknown(admitted: &Batch) -> bool {
+    let unknown = [Verdict::UnknownExperiment, Verdict::UnknownVariant, Verdict::UnknownMetric];
+    admitted.door.iter().any(|door| unknown.contains(&door.verdict()))
+        || admitted.outcomes.iter().any(|outcome| outcome.bad_receipt)
+}
+
+#[tonic::async_trait]
+impl FactService for Facts {
+    async fn report_exposures(
+        &self,
+        request: Request<ReportExposuresRequest>,
+    ) -> Result<Response<ReportFactsResponse>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        check(granted(&extensions), &request.environment, "")?;
+        let ReportExposuresRequest { environment, producer, sequence, exposures } = request;
+        let batch = FactBatch { environment, producer, sequence, exposures, outcomes: Vec::new() };
+        self.take(batch).await.map(Response::new)
+    }
+
+    async fn report_outcomes(
+        &self,
+        request: Request<ReportOutcomesRequest>,
+    ) -> Result<Response<ReportFactsResponse>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        check(granted(&extensions), &request.environment, "")?;
+        let ReportOutcomesRequest { environment, producer, sequence, outcomes } = request;
+        if outcomes.is_empty() {
+            // Named here: of an empty batch the door cannot say which kind was meant.
+            return Err(refusal::invalid("outcomes", "", "is empty: send 1 to 4096 events"));
+        }
+        let batch = FactBatch { environment, producer, sequence, exposures: Vec::new(), outcomes };
+        self.take(batch).await.map(Response::new)
+    }
+
+    async fn stream_facts(
+        &self,
+        request: Request<Streaming<FactBatch>>,
+    ) -> Result<Response<StreamFactsResponse>, Status> {
+        let account = request.extensions().get::<Arc<Account>>().cloned();
+        let account =
+            account.ok_or_else(|| Status::internal("an event stream has no memory budget attached"))?;
+        let grant = granted(request.extensions()).cloned();
+        let mut batches = request.into_inner();
+        let mut total = Total::default();
+        let mut in_flight = JoinSet::new();
+        let mut drained = std::pin::pin!(self.0.drained());
+        loop {
+            let next = tokio::select! {
+                biased;
+                // What is in hand gets its answer from the log; what the client had yet to send it sends elsewhere.
+                () = drained.as_mut() => {
+                    total.unknown = Some(refusal::draining());
+                    break;
+                }
+                next = batches.next() => next,
+            };
+            let Some(batch) = next else { break };
+            // A broken stream has no answer: its batches are unknown, and dropping the set cancels only the waiting.
+            let batch = batch?;
+            while in_flight.len() >= STREAM_IN_FLIGHT_MAX {
+                total.join(in_flight.join_next().await);
+            }
+            total.batches += 1;
+            let (facts, producer, sequence) = (self.clone(), batch.producer.clone(), batch.sequence);
+            if let Err(beyond) = check(grant.as_ref(), &batch.environment, "") {
+                total.refuse(&producer, sequence, &beyond);
+                continue;
+            }
+            let held = loop {
+                match account.hold(batch.encoded_len()) {
+                    Err(_) if !in_flight.is_empty() => total.join(in_flight.join_next().await),
+                    held => break held,
+                }
+            };
+            let held = match held {
+                Ok(held) => held,
+                Err(full) => {
+                    total.refuse(&producer, sequence, &full.into());
+                    continue;
+                }
+            };
+            in_flight.spawn(async move {
+                let answer = facts.take(batch).await;
+                drop(held);
+                (producer, sequence, answer)
+            });
+        }
+        while let Some(joined) = in_flight.join_next().await {
+            total.join(Some(joined));
+        }
+        // One batch without an answer makes the whole stream's answer a lie; the client repeats what it has not seen.
+        match total.unknown {
+            Some(status) => Err(status),
+            None => Ok(Response::new(total.response())),
+        }
+    }
+}
+
+type Joined = Result<(String, u64, Result<ReportFactsResponse, Status>), tokio::task::JoinError>;
+
+/// What a stream came to.
+#[derive(Default)]
+struct Total {
+    position: String,
+    batches: u64,
+    counted: u64,
+    verdicts: BTreeMap<String, u64>,
+    refused: Vec<RefusedBatch>,
+    refused_batches: u64,
+    unknown: Option<Status>,
+}
+
+impl Total {
+    fn join(&mut self, joined: Option<Joined>) {
+        match joined {
+            None => {}
+            Some(Err(error)) => {
+                self.unknown = Some(Status::unknown(format!("a batch was not answered: {error}")))
+            }
+            Some(Ok((_, _, Ok(answered)))) => self.add(answered),
+            Some(Ok((producer, sequence, Err(status)))) => match status.code() {
+                tonic::Code::Unknown | tonic::Code::Unavailable | tonic::Code::DeadlineExceeded => {
+                    self.unknown = Some(status);
+                }
+                _ => self.refuse(&producer, sequence, &status),
+            },
+        }
+    }
+
+    fn add(&mut self, answered: ReportFactsResponse) {
+        // Hexadecimal without leading zeros: the longer is the later, then the greater.
+        let later = (answered.position.len(), &answered.position) > (self.position.len(), &self.position);
+        if later {
+            self.position.clone_from(&answered.position);
+        }
+        if !answered.duplicate {
+            self.counted += u64::from(answered.counted);
+            self.note(Verdict::Counted, u64::from(answered.counted));
+        } else {
+            self.note(Verdict::Duplicate, u64::from(answered.counted));
+        }
+        for verdict in answered.verdicts {
+            self.note(Verdict::try_from(verdict.verdict).unwrap_or_default(), 1);
+        }
+    }
+
+    fn note(&mut self, verdict: Verdict, events: u64) {
+        if events > 0 {
+            *self.verdicts.entry(verdict.as_str_name().to_owned()).or_default() += events;
+        }
+    }
+
+    fn refuse(&mut self, producer: &str, sequence: u64, status: &Status) {
+        self.refused_batches += 1;
+        if self.refused.len() < REFUSED_MAX {
+            let code = status.get_details_error_info().map(|info| info.reason).unwrap_or_default();
+            self.refused.push(RefusedBatch {
+                producer: clip(producer),
+                sequence,
+                code,
+                message: status.message().to_owned(),
+            });
+        }
+    }
+
+    fn response(self) -> StreamFactsResponse {
+        StreamFactsResponse {
+            position: self.position,
+            batches: self.batches,
+            counted: self.counted,
+            verdicts: self.verdicts,
+            refused: self.refused,
+            refused_batches: self.refused_batches,
+        }
+    }
+}

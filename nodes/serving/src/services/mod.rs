@@ -1,0 +1,5 @@
+//! The gRPC services that applications call: evaluations and events.
+
+pub mod evaluation;
+pub mod facts;
+pub mod tracking;

@@ -1,0 +1,99 @@
+//! Incoming telemetry: the receivers, and the task that moves their sums into the log.
+
+pub mod receivers;
+mod relay;
+pub mod report;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_actors::supervisor::{self, Task};
+use featureops_cluster::environment::Entropy;
+use featureops_core::store::AggregateWriter;
+use featureops_state::State;
+use featureops_state::telemetry::TOTALS;
+use featureops_telemetry::{Collector, KINDS, Measurement};
+use tokio::sync::{Mutex, Semaphore};
+
+use crate::host::Host;
+
+const FLUSHES_PER_PERIOD: u64 = 12;
+/// How long a read or a shutdown waits for this node's sums to reach the log.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One node's unsent telemetry.
+pub struct Telemetry {
+    collector: Collector,
+    /// Requests are decoded one at a time, so telemetry takes at most one core.
+    decoder: Arc<Semaphore>,
+    writers: Mutex<[AggregateWriter; 6]>,
+}
+
+impl Telemetry {
+    pub fn new(node: u64, entropy: &dyn Entropy) -> Self {
+        Self {
+            collector: Collector::default(),
+            decoder: Arc::new(Semaphore::new(1)),
+            writers: Mutex::new(KINDS.map(|kind| AggregateWriter::new(kind, node, entropy.next_u64()))),
+        }
+    }
+
+    /// Adds a measurement to the total over all traffic and to each of its variants.
+    pub fn record(&self, environment: &str, measurement: &Measurement<'_>) {
+        self.collector.record(environment, measurement);
+    }
+}
+
+/// Sends this node's sums to the log. What is not acknowledged in time is sent by a later call and counts once.
+pub async fn flush(host: &Host) {
+    let _ = tokio::time::timeout(FLUSH_TIMEOUT, Box::pin(send(host))).await;
+}
+
+async fn send(host: &Host) {
+    let mut writers = host.telemetry.writers.lock().await;
+    let mut lost = 0_usize;
+    for (writer, points) in writers.iter_mut().zip(host.telemetry.collector.drain()) {
+        for point in points {
+            lost += usize::from(!writer.add(point.labels, point.start_ms, &point.values));
+        }
+    }
+    if lost > 0 {
+        tracing::warn!(lost, "telemetry was dropped: the log is unavailable, or its labels are too long");
+    }
+    if host.replica.health().leader.is_none() || host.replica.read(State::feature_level) < TOTALS.level {
+        return;
+    }
+    for writer in writers.iter_mut() {
+        if let Err(status) = writer.flush(&host.replica).await {
+            tracing::debug!(error = status.message(), "telemetry will be sent again");
+        }
+    }
+}
+
+/// The task that moves the sums into the log.
+#[must_use]
+pub fn task(host: &Arc<Host>) -> Task {
+    Task::with("telemetry", host, run)
+}
+
+async fn run(host: Arc<Host>) {
+    let mut waited_ms = 0;
+    loop {
+        // Repeated, because the handler is lost when the data folder is reopened after a disk error.
+        host.replica.member().set_relay_handler(relay::handler(&host));
+        if relay::is_follower(&host) {
+            host.telemetry.collector.forget_cumulative(host.log_time_ms());
+        }
+        let period_ms = host.replica.read(State::telemetry_period_ms);
+        host.telemetry.collector.advance(host.log_time_ms(), period_ms);
+        let interval_ms = period_ms.unsigned_abs() / FLUSHES_PER_PERIOD;
+        if waited_ms >= interval_ms {
+            send(&host).await;
+            waited_ms = 0;
+        }
+        // A changed period takes effect within a second.
+        let pause_ms = interval_ms.clamp(250, 1_000);
+        supervisor::sleep(Duration::from_millis(pause_ms)).await;
+        waited_ms += pause_ms;
+    }
+}

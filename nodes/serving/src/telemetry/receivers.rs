@@ -1,0 +1,268 @@
+//! The routes for OTLP over gRPC and HTTP, and for Prometheus remote write.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::post;
+use bytes::{BufMut as _, Bytes};
+use featureops_core::access::grant::{Grant, granted};
+use featureops_core::paths::TELEMETRY;
+pub use featureops_core::paths::is_telemetry as owns;
+use featureops_core::refusal;
+use featureops_proto::ErrorCode;
+use featureops_state::telemetry::TOTALS;
+use featureops_telemetry::{Catalog, Compression, Error, Format, Receipt, Scope, Signal};
+use tokio::sync::oneshot;
+use tonic::codec::{EncodeBody, EncodeBuf, Encoder};
+use tonic::{Code, Status};
+
+use super::relay;
+use crate::alarms::webhook::plain;
+use crate::host::Host;
+use crate::transport::reply::{is_native_grpc, refused};
+
+/// What arrives at each of [`TELEMETRY`].
+const SIGNALS: [Signal; TELEMETRY.len()] = [
+    Signal::Metrics,
+    Signal::Logs,
+    Signal::Traces,
+    Signal::RemoteWrite,
+    Signal::Metrics,
+    Signal::Logs,
+    Signal::Traces,
+];
+const ENVIRONMENT_HEADER: &str = "featureops-environment";
+const PROTOBUF: &str = "application/x-protobuf";
+const JSON: &str = "application/json";
+/// A gRPC message starts with its compression flag and its length.
+const FRAME_HEADER_BYTES: usize = 5;
+
+pub(crate) fn routes(host: &Arc<Host>) -> Router {
+    let mut router = Router::new();
+    for (path, signal) in TELEMETRY.into_iter().zip(SIGNALS) {
+        let handler = move |State(host): State<Arc<Host>>, request: Request| async move {
+            if is_native_grpc(request.headers()) {
+                grpc_response(over_grpc(host, signal, request).await)
+            } else {
+                over_http(host, signal, request).await
+            }
+        };
+        router = router.route(path, post(handler));
+    }
+    router.with_state(Arc::clone(host))
+}
+
+/// Who sends, and for which environment.
+pub(super) struct Sender {
+    pub host: Arc<Host>,
+    /// The token's environments, if it is limited.
+    pub allowed: Option<Vec<String>>,
+    /// From the header or the token's scope.
+    pub environment: Option<String>,
+}
+
+impl Catalog for Sender {
+    fn has_environment(&self, environment: &str) -> bool {
+        self.allowed.as_ref().is_none_or(|allowed| allowed.iter().any(|own| own == environment))
+            && self.host.replica.read(|state| !state.flags(environment, "", 1, true).is_empty())
+    }
+
+    fn variants(&self, environment: &str, flag: &str) -> Option<Vec<String>> {
+        let flag = self.host.replica.read(|state| state.flag(environment, flag))?;
+        Some(flag.variants.into_keys().collect())
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or("?"))
+}
+
+impl Sender {
+    fn of(host: Arc<Host>, request: &Request) -> Result<Self, Status> {
+        let grant = granted(request.extensions()).cloned();
+        let environment = match (
+            text(request.headers(), ENVIRONMENT_HEADER),
+            grant.as_deref().and_then(Grant::environments),
+        ) {
+            (Some(named), _) => {
+                Some(featureops_core::request::environment(named, ENVIRONMENT_HEADER)?.to_owned())
+            }
+            (None, Some([only])) => Some(only.clone()),
+            (None, _) => None,
+        };
+        if let Some(grant) = &grant {
+            // Totals over all traffic can affect any flag's guardrails.
+            grant.check_all_flags()?;
+            environment.as_deref().map_or(Ok(()), |named| grant.check_environment(named))?;
+        }
+        host.accepts_writes()?;
+        if host.replica.health().leader.is_none() {
+            return Err(Status::unavailable("the cluster has no leader; send it again later"));
+        }
+        if host.replica.read(|state| state.feature_level() < TOTALS.level) {
+            let message = "telemetry needs feature level 4; see 'featureops upgrade plan'";
+            return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+        }
+        let allowed = grant.as_deref().and_then(Grant::environments).map(<[String]>::to_vec);
+        Ok(Self { host, allowed, environment })
+    }
+
+    async fn read(&self, body: Body) -> Result<Bytes, Status> {
+        let limit = self.host.limits.request_bytes;
+        axum::body::to_bytes(body, limit).await.map_err(|error| {
+            match Status::try_from_error(error.into_inner()) {
+                // The node's memory budget is used up, or the connection broke. Senders retry on this code.
+                Ok(status) => Status::unavailable(status.message()),
+                Err(_) => Status::out_of_range(format!(
+                    "the body is incomplete or exceeds {limit} bytes; send smaller batches"
+                )),
+            }
+        })
+    }
+
+    fn collect(&self, format: Format, body: &[u8]) -> Result<Receipt, Error> {
+        let settings = self.host.replica.read(featureops_state::State::telemetry_settings);
+        let scope = Scope {
+            now_ms: self.host.log_time_ms(),
+            environment: self.environment.as_deref().unwrap_or("production"),
+            is_environment_fixed: self.environment.is_some(),
+            segment_attributes: &settings.segment_attributes,
+            catalog: self,
+        };
+        let collector = &self.host.telemetry.collector;
+        collector.advance(scope.now_ms, i64::from(settings.period_seconds) * 1_000);
+        collector.receive(&scope, format, body)
+    }
+
+    /// Returns the body of the response.
+    async fn receive(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
+        if matches!(format.signal, Signal::Metrics | Signal::RemoteWrite) && relay::is_follower(&self.host) {
+            return relay::send(self, format, body.into()).await;
+        }
+        self.receive_here(format, body).await
+    }
+
+    pub(super) async fn receive_here(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
+        let permit = Arc::clone(&self.host.telemetry.decoder).acquire_owned().await;
+        let (compute, (reply, result)) = (Arc::clone(&self.host.compute), oneshot::channel());
+        let work = move || {
+            let _permit = permit;
+            let _ = reply.send(self.collect(format, &body));
+        };
+        compute.run(Box::new(work)).await;
+        let result = result.await.map_err(|_| Status::internal("decoding crashed; see the node's log"))?;
+        result.map(|receipt| format.response(&receipt)).map_err(|error| match error {
+            Error::TooLarge => Status::out_of_range(error.to_string()),
+            Error::Malformed(_) => refusal::coded(ErrorCode::InvalidArgument, &error),
+        })
+    }
+}
+
+fn compression(name: Option<&str>) -> Result<Compression, &'static str> {
+    match name {
+        None | Some("identity") => Ok(Compression::None),
+        Some("gzip") => Ok(Compression::Gzip),
+        Some("snappy") => Ok(Compression::Snappy),
+        Some(_) => Err("unsupported compression; use gzip, or snappy for remote write"),
+    }
+}
+
+/// A browser cannot send either content type across sites without asking first.
+fn http_format(signal: Signal, headers: &HeaderMap) -> Result<Format, &'static str> {
+    let content_type = text(headers, "content-type").unwrap_or_default();
+    let json = match content_type.split(';').next().map(str::trim) {
+        _ if content_type.contains("io.prometheus.write.v2") => {
+            return Err("use remote write 1.0 (prometheus.WriteRequest)");
+        }
+        Some(PROTOBUF) => false,
+        Some(JSON) if signal != Signal::RemoteWrite => true,
+        _ => return Err("send Content-Type: application/x-protobuf, or application/json for OTLP"),
+    };
+    Ok(Format { signal, json, compression: compression(text(headers, "content-encoding"))? })
+}
+
+async fn over_http(host: Arc<Host>, signal: Signal, request: Request) -> Response {
+    let format = match http_format(signal, request.headers()) {
+        Ok(format) => format,
+        Err(fix) => {
+            return refused(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "INVALID_ARGUMENT".to_owned(),
+                fix.to_owned(),
+            );
+        }
+    };
+    let received = async move {
+        let sender = Sender::of(host, &request)?;
+        let body = sender.read(request.into_body()).await?;
+        sender.receive(format, body).await
+    };
+    match received.await {
+        Ok(_) if signal == Signal::RemoteWrite => StatusCode::NO_CONTENT.into_response(),
+        Ok(body) => {
+            ([(header::CONTENT_TYPE, if format.json { JSON } else { PROTOBUF })], body).into_response()
+        }
+        Err(status) if status.code() == Code::OutOfRange => {
+            refused(StatusCode::PAYLOAD_TOO_LARGE, "TOO_LARGE".to_owned(), status.message().to_owned())
+        }
+        Err(status) => plain(&status),
+    }
+}
+
+/// Takes the message out of its frame here, so that it stays compressed while it waits for the decoder.
+async fn over_grpc(host: Arc<Host>, signal: Signal, request: Request) -> Result<Vec<u8>, Status> {
+    let declared = compression(text(request.headers(), "grpc-encoding")).map_err(Status::unimplemented)?;
+    let sender = Sender::of(host, &request)?;
+    let frame = sender.read(request.into_body()).await?;
+    let compression = match frame.split_first_chunk::<FRAME_HEADER_BYTES>() {
+        Some((&[flag, ref length @ ..], message))
+            if u32::from_be_bytes(*length) as usize == message.len() =>
+        {
+            if flag == 0 {
+                Compression::None
+            } else {
+                declared
+            }
+        }
+        _ => return Err(Status::invalid_argument("send exactly one gRPC message")),
+    };
+    let format = Format { signal, json: false, compression };
+    sender.receive(format, frame.slice(FRAME_HEADER_BYTES..)).await
+}
+
+/// Passes an encoded response through.
+struct Encoded;
+
+impl Encoder for Encoded {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+fn grpc_response(result: Result<Vec<u8>, Status>) -> Response {
+    match result {
+        Ok(message) => {
+            let body = EncodeBody::new_server(
+                Encoded,
+                tokio_stream::once(Ok(message)),
+                None,
+                Default::default(),
+                None,
+            );
+            ([(header::CONTENT_TYPE, "application/grpc")], Body::new(body)).into_response()
+        }
+        // Exporters would retry OUT_OF_RANGE.
+        Err(status) if status.code() == Code::OutOfRange => {
+            Status::resource_exhausted(status.message()).into_http()
+        }
+        Err(status) => status.into_http(),
+    }
+}

@@ -1,0 +1,37 @@
+//! The mount point of the web console. The server does not depend on the console: the binary sets `Host::console`.
+
+use std::path::PathBuf;
+use std::pin::Pin;
+
+use axum::http::{Method, Request, Response, Uri, header};
+use tonic::body::Body;
+
+use crate::transport::middleware::Front;
+
+/// The response to a console request.
+pub type Reply = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+/// Answers requests under `/console`. It reaches the API through [`Front::call_api`].
+pub type Handler = Box<dyn Fn(Request<Body>, Front) -> Reply + Send + Sync>;
+
+/// The `console.*` and `oidc.*` settings.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Settings {
+    pub disabled: bool,
+    pub url: String,
+    pub oidc_issuer: String,
+    pub oidc_client_id: String,
+    pub oidc_client_secret_file: Option<PathBuf>,
+    pub oidc_token_file: Option<PathBuf>,
+    pub oidc_roles: String,
+}
+
+/// Hands a browser's request for `/` to the console, which redirects it.
+pub(crate) fn claim_root<B>(request: &mut Request<B>) {
+    let accept = || request.headers().get(header::ACCEPT)?.to_str().ok();
+    if request.uri().path() == "/"
+        && request.method() == Method::GET
+        && accept().is_some_and(|accept| accept.contains("text/html"))
+    {
+        *request.uri_mut() = Uri::from_static("/console");
+    }
+}

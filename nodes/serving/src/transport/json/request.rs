@@ -1,0 +1,119 @@
+//! Reads a JSON request body and encodes it as a gRPC message.
+
+use axum::body::Body;
+use axum::http::{Request, header};
+use featureops_core::limits::{CONTEXT_OBJECTS_MAX, EVALUATION_BYTES_MAX, SYNC_BYTES_MAX};
+use featureops_core::paths::evaluates;
+use featureops_core::refusal;
+use prost::Message as _;
+use prost_reflect::{DeserializeOptions, DynamicMessage};
+use tokio_stream::StreamExt as _;
+use tonic::Status;
+
+use super::{Call, Framing, envelope};
+use crate::host::Host;
+
+/// Larger bodies are parsed off the event loop, one at a time.
+const INLINE_BYTES_MAX: usize = 64 << 10;
+/// A parsed value takes hundreds of bytes however short its text is, so a byte limit alone does not bound memory.
+const VALUES_MAX: usize = 100_000;
+
+impl Call {
+    /// Replaces the JSON body with its gRPC encoding.
+    ///
+    /// # Errors
+    /// The body is compressed, too large, incomplete, or not the method's request message.
+    pub async fn grpc_request(&self, host: &Host, request: Request<Body>) -> Result<Request<Body>, Status> {
+        let (parts, body) = request.into_parts();
+        let limit = match (self.is_native(), evaluates(parts.uri.path())) {
+            (true, false) => host.limits.request_bytes,
+            (true, true) => EVALUATION_BYTES_MAX,
+            (false, _) => SYNC_BYTES_MAX,
+        };
+        let bytes = read(body, limit.min(host.limits.request_bytes)).await?;
+        if parts.headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+            return Err(Status::unimplemented(
+                "content-encoding is not supported; send the body uncompressed",
+            ));
+        }
+        let message = if bytes.len() <= INLINE_BYTES_MAX {
+            self.encode(&bytes)?
+        } else {
+            let call = self.clone();
+            host.beside(move || call.encode(&bytes)).await??
+        };
+        Ok(Request::from_parts(parts, Body::from(message)))
+    }
+
+    fn encode(&self, body: &[u8]) -> Result<Vec<u8>, Status> {
+        let json = if self.framing == Framing::Envelopes { open_envelope(body)? } else { body };
+        let json =
+            if json.is_empty() { b"{}" } else { json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json) };
+        if count_values(json) > VALUES_MAX {
+            return Err(too_large(VALUES_MAX, "JSON values"));
+        }
+        // The codec checks the decoded size only after this parse, in which one object takes kilobytes.
+        if featureops_text::json::has_more_objects_than(json, CONTEXT_OBJECTS_MAX) {
+            return Err(too_large(CONTEXT_OBJECTS_MAX, "JSON objects"));
+        }
+        // Ignoring a misspelled `validateOnly` or `etag` would be dangerous. flagd's clients may be newer than this server.
+        let options = DeserializeOptions::new().deny_unknown_fields(self.is_native());
+        let mut parser = serde_json::Deserializer::from_slice(json);
+        let parsed = DynamicMessage::deserialize_with_options(self.method.input(), &mut parser, &options);
+        let message = parsed.and_then(|message| parser.end().map(|()| message)).map_err(|error| {
+            let cause: String = error.to_string().chars().take(300).collect();
+            refusal::invalid("body", "", format!("is not a valid {}: {cause}", self.method.input().name()))
+        })?;
+        Ok(envelope(0, &message.encode_to_vec()))
+    }
+}
+
+async fn read(body: Body, limit: usize) -> Result<Vec<u8>, Status> {
+    let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+    while let Some(chunk) = chunks.next().await {
+        let chunk = chunk.map_err(|error| Status::from_error(error.into_inner()))?;
+        if bytes.len() + chunk.len() > limit {
+            return Err(too_large(limit, "bytes"));
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes)
+}
+
+fn too_large(limit: usize, unit: &str) -> Status {
+    Status::out_of_range(format!("the request has more than {limit} {unit}; split it into smaller ones"))
+}
+
+fn open_envelope(body: &[u8]) -> Result<&[u8], Status> {
+    match body.split_first_chunk::<5>() {
+        Some(([0, length @ ..], json)) if u32::from_be_bytes(*length) as usize == json.len() => Ok(json),
+        _ => Err(refusal::invalid(
+            "body",
+            "",
+            "must be one envelope: a zero byte, a 4-byte big-endian length, then JSON",
+        )),
+    }
+}
+
+/// An upper bound on the number of array elements and object members, found without allocating.
+fn count_values(json: &[u8]) -> usize {
+    let (mut count, mut in_string, mut escaped) = (0, false, false);
+    for byte in json {
+        match byte {
+            _ if escaped => escaped = false,
+            b'\\' => escaped = true,
+            b'"' => in_string = !in_string,
+            b',' | b'[' | b'{' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn punctuation_in_strings_is_not_counted() {
+        assert_eq!(super::count_values(br#"{"document": "{\"a\": [1,2]}\\", "b": [1, 2]}"#), 4);
+    }
+}

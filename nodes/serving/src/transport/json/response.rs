@@ -1,0 +1,112 @@
+//! Rewrites a gRPC response as one JSON message or a stream of them.
+
+use std::convert::Infallible;
+
+use axum::http::{HeaderValue, Response, header};
+use featureops_core::replication::freshness::STALE;
+use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use serde_json::json;
+use tokio_stream::StreamExt as _;
+use tonic::body::Body;
+use tonic::codec::{DecodeBuf, Decoder};
+use tonic::{Code, Status, Streaming};
+
+use super::{CONNECT_JSON, Call, Framing, JSON_LINES, envelope, error};
+
+/// The flag of a Connect stream's last envelope.
+const END_OF_STREAM: u8 = 2;
+
+impl Call {
+    /// Converts the response. A stream is converted as the client reads it.
+    pub async fn json_response(self, grpc: Response<Body>) -> Response<Body> {
+        let (parts, body) = grpc.into_parts();
+        let failure = Status::from_header_map(&parts.headers).filter(|status| status.code() != Code::Ok);
+        let decoder = JsonDecoder(self.method.output());
+        let mut messages = Streaming::new_response(decoder, body, parts.status, None, Some(usize::MAX));
+        let mut response = match (self.framing, failure) {
+            // Connect reports every error of a stream in the body, with status 200.
+            (Framing::Envelopes, Some(status)) => {
+                self.framing.response(self.framing.end(Some(&status)).into())
+            }
+            (_, Some(status)) => error::response(&status),
+            (Framing::Unary, None) => match messages.message().await {
+                Ok(Some(json)) => self.framing.response(self.framing.frame(json).into()),
+                Ok(None) => error::response(&Status::internal("the method returned no message")),
+                Err(status) => error::response(&status),
+            },
+            (framing, None) => framing.stream(messages),
+        };
+        let (stale, _) = STALE;
+        if let Some(value) = parts.headers.get(&stale) {
+            response.headers_mut().insert(stale, value.clone());
+        }
+        response
+    }
+}
+
+impl Framing {
+    /// The last bytes of a stream.
+    pub fn end(self, failure: Option<&Status>) -> Vec<u8> {
+        let end = failure.map(|status| json!({ "error": error::to_json(status) }).to_string());
+        match self {
+            Self::Envelopes => envelope(END_OF_STREAM, end.as_deref().unwrap_or("{}").as_bytes()),
+            Self::Unary | Self::Lines => end.map(|end| self.frame(end.into_bytes())).unwrap_or_default(),
+        }
+    }
+
+    fn frame(self, mut json: Vec<u8>) -> Vec<u8> {
+        if self == Self::Envelopes {
+            return envelope(0, &json);
+        }
+        json.push(b'\n');
+        json
+    }
+
+    fn stream(self, messages: Streaming<Vec<u8>>) -> Response<Body> {
+        let mut failed = false;
+        let frames =
+            messages.map(Some).chain(tokio_stream::once(None)).map_while(move |message| match message {
+                _ if failed => None,
+                Some(Ok(json)) => Some(self.frame(json)),
+                Some(Err(status)) => {
+                    failed = true;
+                    Some(self.end(Some(&status)))
+                }
+                None => Some(self.end(None)),
+            });
+        let mut response = self.response(axum::body::Body::from_stream(frames.map(Ok::<_, Infallible>)));
+        // Lets `Outgoing` end the stream properly at a deadline or when its token is revoked.
+        response.extensions_mut().insert(self);
+        response
+    }
+
+    fn response(self, body: axum::body::Body) -> Response<Body> {
+        let media_type = match self {
+            Self::Unary => "application/json",
+            Self::Envelopes => CONNECT_JSON,
+            Self::Lines => JSON_LINES,
+        };
+        let mut response = Response::new(Body::new(body));
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+        response
+    }
+}
+
+/// Decodes protobuf messages of one type to JSON text.
+struct JsonDecoder(MessageDescriptor);
+
+impl Decoder for JsonDecoder {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
+        let failed =
+            |cause: String| Status::internal(format!("the response has no JSON form ({cause}); use gRPC"));
+        let message =
+            DynamicMessage::decode(self.0.clone(), bytes).map_err(|error| failed(error.to_string()))?;
+        let mut json = serde_json::Serializer::new(Vec::new());
+        let options = SerializeOptions::new().skip_default_fields(false);
+        message.serialize_with_options(&mut json, &options).map_err(|error| failed(error.to_string()))?;
+        Ok(Some(json.into_inner()))
+    }
+}

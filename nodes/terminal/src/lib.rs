@@ -1,0 +1,13 @@
+//! What all commands share: settings, the connection to a node, errors and output.
+//!
+//! This crate is internal to the command line; its items may change in any release.
+
+pub mod calls;
+pub mod client;
+pub mod failure;
+pub mod page;
+pub mod render;
+pub mod secrets;
+pub mod session;
+pub mod settings;
+pub mod table_args;

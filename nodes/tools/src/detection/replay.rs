@@ -1,0 +1,299 @@
+//! `guardrail replay`: what the live guardrail policy would have done during a recorded rollout.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use clap::Args;
+use featureops_detection::Moments;
+use featureops_guard::Measured;
+use featureops_guard::backtest::{self, Backtest, Step};
+use featureops_plot::charts::{Panel, lines};
+use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::{GuardAction, GuardArm, GuardReading, GuardRule};
+use featureops_text::nearest::suggestion;
+use serde_json::{Value, json};
+
+use super::frame::time_in;
+use super::{FileArgs, note_count, read_rows};
+use crate::analyze::print_value;
+use crate::failure::Failure;
+use crate::page::{Cell, Tone};
+use crate::render::digits;
+use crate::settings::Output;
+use crate::table_args::in_file;
+
+const COLUMNS: [&str; 6] = ["minute", "arm", "metric", "n", "sum", "sum_squares"];
+const MAX_ARMS: usize = 100;
+/// Metrics that a table row or the chart shows for a decision.
+const SHOWN_METRICS: usize = 3;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:
+  featureops guardrail replay rollout.csv --control off --higher conversion")]
+pub struct ReplayArgs {
+    /// A table with the columns minute, arm, metric, n, sum and sum_squares, or - for standard input.
+    file: PathBuf,
+    /// The arm that the others are compared with.
+    #[arg(long, value_name = "ARM")]
+    control: String,
+    /// A metric for which higher is better. Repeatable [default: lower is better].
+    #[arg(long, value_name = "METRIC", value_delimiter = ',')]
+    higher: Vec<String>,
+    /// The tolerated regression, in percent of the control mean.
+    #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = parse_margin)]
+    margin: f64,
+    /// Judge an arm only when it has this many observations in the last 60 minutes.
+    #[arg(long, value_name = "N", default_value_t = 30)]
+    min_count: u32,
+    #[command(flatten)]
+    files: FileArgs,
+}
+
+fn parse_margin(text: &str) -> Result<f64, &'static str> {
+    let share = text.trim_end_matches('%').parse::<f64>().ok().map(|percent| percent / 100.0);
+    share.filter(|share| (0.0..1.0).contains(share)).ok_or("expected a percentage from 0 to below 100")
+}
+
+/// Names with their indexes, in the order of first appearance.
+#[derive(Default)]
+struct Names(BTreeMap<String, usize>);
+
+impl Names {
+    fn intern(&mut self, name: &str) -> usize {
+        let next = self.0.len();
+        self.0.get(name).copied().unwrap_or_else(|| *self.0.entry(name.to_owned()).or_insert(next))
+    }
+
+    fn require(&self, kind: &str, name: &str) -> Result<usize, String> {
+        let known = || self.0.keys().map(String::as_str).take(MAX_ARMS).collect::<Vec<_>>();
+        self.0
+            .get(name)
+            .copied()
+            .ok_or_else(|| format!("has no {kind} '{name}'; {}", suggestion(name, &known())))
+    }
+}
+
+struct Minute {
+    label: String,
+    /// By (arm, metric).
+    cells: BTreeMap<(usize, usize), Moments>,
+}
+
+struct Recording {
+    arms: Names,
+    metrics: Names,
+    control: usize,
+    minutes: Vec<Minute>,
+}
+
+impl Recording {
+    fn read(args: &ReplayArgs) -> Result<Self, String> {
+        let mut table = args.files.open(&args.file, &COLUMNS)?;
+        let [minute, arm, metric, n, sum, squares] = COLUMNS.map(|name| table.column(name));
+        let [minute, arm, metric, n, sum, squares] = [minute?, arm?, metric?, n?, sum?, squares?];
+        let (mut arms, mut metrics, mut minutes) = (Names::default(), Names::default(), BTreeMap::new());
+        let (mut unusable, mut repeated) = (0, 0);
+        read_rows(&mut table, |row| {
+            if row.raw(arm).is_empty() || row.raw(metric).is_empty() {
+                return Err("the arm or the metric is empty".to_owned());
+            }
+            let key = (arms.intern(row.raw(arm)), metrics.intern(row.raw(metric)));
+            let number = |column| row.number(column).map(|number| number.unwrap_or(f64::NAN));
+            let moments = Moments { n: number(n)?, sum: number(sum)?, sum_squares: number(squares)? };
+            let time = (time_in(row, minute)? * 1e3).round() as i64;
+            let entry = minutes
+                .entry(time)
+                .or_insert_with(|| Minute { label: row.raw(minute).to_owned(), cells: BTreeMap::new() });
+            // The tolerance allows for rounded sums.
+            if !moments.is_usable() || moments.sum_squares < 0.99 * moments.sum * moments.mean() {
+                unusable += 1;
+            } else if entry.cells.insert(key, moments).is_some() {
+                repeated += 1;
+            }
+            Ok(())
+        })?;
+        note_count("rows skipped for missing values, n <= 0 or sum_squares below sum^2/n", unusable);
+        note_count("rows that replaced an earlier row of the same minute, arm and metric", repeated);
+        let control = arms.require("arm", &args.control)?;
+        for name in &args.higher {
+            metrics.require("metric", name)?;
+        }
+        if !(2..=MAX_ARMS).contains(&arms.0.len()) {
+            return Err(format!("needs 2 to {MAX_ARMS} arms, but has {}", arms.0.len()));
+        }
+        Ok(Self { arms, metrics, control, minutes: minutes.into_values().collect() })
+    }
+
+    fn label(&self, index: usize) -> &str {
+        self.minutes.get(index).map_or("", |minute| &minute.label)
+    }
+
+    /// A number if the file has one.
+    fn minute_json(&self, index: usize) -> Value {
+        self.label(index).parse().map_or_else(|_| self.label(index).into(), Value::Number)
+    }
+
+    fn means(&self, arm: &str, metric: &str) -> Vec<f64> {
+        let key = self.arms.0.get(arm).copied().zip(self.metrics.0.get(metric).copied());
+        self.minutes
+            .iter()
+            .map(|minute| key.and_then(|key| minute.cells.get(&key)).map_or(f64::NAN, Moments::mean))
+            .collect()
+    }
+}
+
+impl Recording {
+    /// Control first, each with its share of the observations.
+    fn guard_arms(&self) -> Vec<GuardArm> {
+        let mut counts = vec![0.0; self.arms.0.len()];
+        for ((arm, _), moments) in self.minutes.iter().flat_map(|minute| &minute.cells) {
+            counts.get_mut(*arm).into_iter().for_each(|count| *count += moments.n);
+        }
+        let total: f64 = counts.iter().sum();
+        let mut arms: Vec<_> = self.arms.0.iter().collect();
+        arms.sort_by_key(|(_, index)| **index != self.control);
+        let arm = |(name, index): (&String, &usize)| GuardArm {
+            variant: name.clone(),
+            basis_points: ((1e4 * counts.get(*index).unwrap_or(&0.0) / total) as u32).max(1),
+            users: 0,
+            adjustable: true,
+        };
+        arms.into_iter().map(arm).collect()
+    }
+
+    /// A metric as a telemetry guardrail would have received it.
+    fn measured(&self, name: &str, metric: usize, args: &ReplayArgs) -> Measured {
+        let series = |arm: usize| {
+            let cell = |(period, minute): (i64, &Minute)| {
+                let Moments { n, sum, sum_squares } = *minute.cells.get(&(arm, metric))?;
+                let clusters = vec![[n, sum]];
+                Some((
+                    period,
+                    featureops_guard::Cell {
+                        events: n,
+                        clusters,
+                        squares: sum_squares,
+                        ..Default::default()
+                    },
+                ))
+            };
+            (0..).zip(&self.minutes).filter_map(cell).collect()
+        };
+        let rule = GuardRule {
+            metric: name.to_owned(),
+            source: Source::Telemetry.into(),
+            statistic: "mean".to_owned(),
+            higher_is_better: Some(args.higher.iter().any(|higher| higher == name)),
+            limit_basis_points: (args.margin * 1e4).round() as u32,
+            minimum_events: args.min_count.into(),
+            ..GuardRule::default()
+        };
+        let values = self.arms.0.iter().map(|(variant, arm)| (variant.clone(), series(*arm))).collect();
+        Measured { rule, values, ..Measured::default() }
+    }
+}
+
+fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
+    let metrics = recording.metrics.0.iter().map(|(name, metric)| recording.measured(name, *metric, args));
+    let (metrics, arms) = (metrics.collect::<Vec<_>>(), recording.guard_arms());
+    for arm in arms.iter().skip(1) {
+        let events =
+            |measured: &Measured| Some(measured.compare(arms.first()?, arm)?.periods.first()?.events_since);
+        let unjudged = metrics
+            .iter()
+            .filter(|measured| events(measured).is_none_or(|events| events < args.min_count.max(30).into()));
+        note_count(&format!("metrics with too little data to judge '{}'", arm.variant), unjudged.count());
+    }
+    backtest::run(arms, &metrics, recording.minutes.len() as i64)
+}
+
+/// Removing one arm of several is that arm's rollback.
+fn action(step: &Step) -> &'static str {
+    match step.action {
+        GuardAction::Unspecified | GuardAction::Hold => "hold",
+        GuardAction::StepDown => "step_down",
+        GuardAction::RemoveArm | GuardAction::Rollback => "rollback",
+    }
+}
+
+fn metric(finding: &GuardReading) -> &str {
+    finding.rule.as_ref().map_or("", |rule| &rule.metric)
+}
+
+fn chart(recording: &Recording, control: &str, decisions: &[Step], risks: &[f64]) -> String {
+    let mut series = Vec::new();
+    if let Some(Step { variant: arm, findings, .. }) = decisions.iter().max_by_key(|decision| decision.action)
+    {
+        for metric in findings.iter().take(SHOWN_METRICS).map(metric) {
+            series.push((
+                format!("{metric} on {arm}"),
+                recording.means(arm, metric),
+                recording.means(control, metric),
+            ));
+        }
+    }
+    let mut panels: Vec<Panel<'_>> = series
+        .iter()
+        .map(|(name, values, reference)| Panel {
+            name,
+            values,
+            reference: Some((control, reference.as_slice())),
+        })
+        .collect();
+    panels.push(Panel { name: "probability of a breach within 15 minutes", values: risks, reference: None });
+    let labels: Vec<&str> = recording.minutes.iter().map(|minute| minute.label.as_str()).collect();
+    let marks: Vec<_> =
+        decisions.iter().map(|decision| (decision.period as usize, action(decision))).collect();
+    lines("Guardrail replay", &labels, &panels, &marks)
+}
+
+fn decision_json(recording: &Recording, decision: &Step) -> Value {
+    let Step { findings, breach_probability, catastrophic, .. } = decision;
+    let evidence = findings.iter().map(|finding| {
+        let onset = finding.onset_time.map_or(0, |time| time.seconds / 60);
+        json!({
+            "metric": metric(finding), "log_e": finding.log_evidence, "onset": recording.minute_json(onset as usize),
+            "control_mean": finding.expected, "treated_mean": finding.value,
+        })
+    });
+    json!({
+        "minute": recording.minute_json(decision.period as usize), "arm": decision.variant, "action": action(decision),
+        "metrics": findings.iter().map(metric).collect::<Vec<_>>(),
+        "breach_probability": breach_probability, "catastrophic": catastrophic, "evidence": evidence.collect::<Vec<_>>(),
+    })
+}
+
+fn decision_row(recording: &Recording, decision: &Step) -> Vec<Cell> {
+    let findings = &decision.findings;
+    let shown = findings.iter().take(SHOWN_METRICS).map(|finding| {
+        format!("{} {} vs {}", metric(finding), digits(finding.value, 3), digits(finding.expected, 3))
+    });
+    let more = (findings.len() > SHOWN_METRICS).then(|| format!("{} more", findings.len() - SHOWN_METRICS));
+    vec![
+        Cell::new(recording.label(decision.period as usize)),
+        Cell::new(&decision.variant),
+        Cell::new(action(decision)),
+        Cell::number(format!("{:.0}%", 100.0 * decision.breach_probability)),
+        Cell::new(shown.chain(more).collect::<Vec<_>>().join(", ")),
+    ]
+}
+
+pub fn run(output: Option<Output>, args: &ReplayArgs) -> Result<(), Failure> {
+    let recording = Recording::read(args).map_err(in_file(&args.file))?;
+    let Backtest { steps: decisions, risks, .. } = replay(&recording, args);
+    args.files.plot("replay.svg", || chart(&recording, &args.control, &decisions, &risks))?;
+    let listed: Vec<Value> = decisions.iter().map(|decision| decision_json(&recording, decision)).collect();
+    let (minutes, metrics) = (recording.minutes.len(), recording.metrics.0.len());
+    print_value(output, &json!({"decisions": listed, "minutes": minutes, "metrics": metrics}), |page| {
+        page.line(
+            Tone::Plain,
+            format!("Replayed {minutes} minutes of {metrics} metrics against '{}'.", args.control),
+        );
+        let rows = decisions.iter().map(|decision| decision_row(&recording, decision));
+        page.table(
+            &["MINUTE", "ARM", "ACTION", "BREACH RISK", "ARM VS CONTROL"],
+            rows.collect(),
+            "No action.",
+        );
+    })
+}

@@ -1,0 +1,18 @@
+//! The commands that loop over files or measure speed. They are optimized; the rest of the command line is not.
+//!
+//! This crate is internal to the command line; its items may change in any release.
+
+#![recursion_limit = "256"]
+
+pub mod analyze;
+pub mod bandit;
+pub mod bench;
+pub mod context_table;
+pub mod detection;
+pub mod facts;
+pub mod impact_users;
+pub mod replay;
+pub mod segment_units;
+pub mod uplift;
+
+use featureops_terminal::{calls, client, failure, page, render, session, settings, table_args};

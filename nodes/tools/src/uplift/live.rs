@@ -1,0 +1,121 @@
+//! `experiment uplift`: trains on an experiment's sampled users, and applies the targeting rules.
+
+use std::time::Duration;
+
+use clap::Args;
+use featureops_api::rpc::flag_service_client::FlagServiceClient;
+use featureops_api::rpc::uplift_service_client::UpliftServiceClient;
+use featureops_proto::v1::training_run::State;
+use featureops_proto::{Collection, v1};
+use tokio::time::Instant;
+
+use super::{ModelArgs, show};
+use crate::calls::save_flag;
+use crate::client::new_request_id;
+use crate::failure::Failure;
+use crate::page::Tone;
+use crate::render::key_of;
+use crate::session::{Session, progress};
+
+/// Longer than all attempts of a run together.
+const MAX_WAIT: Duration = Duration::from_secs(240);
+const TRAINING_OPTIONS: [&str; 5] = ["metric", "variant", "features", "groups", "cost"];
+
+#[derive(Debug, Args)]
+pub struct LiveArgs {
+    /// An experiment that declares dimensions.
+    experiment: String,
+    /// The outcome [default: the primary metric].
+    #[arg(long)]
+    metric: Option<String>,
+    #[command(flatten)]
+    model: ModelArgs,
+    /// Show the stored report instead of training.
+    #[arg(long, conflicts_with_all = TRAINING_OPTIONS)]
+    last: bool,
+    /// Append the stored report's rules to the flag's own. Stop the experiment first.
+    #[arg(long, conflicts_with_all = TRAINING_OPTIONS)]
+    apply: bool,
+}
+
+async fn fetch(session: &Session, name: &str) -> Result<v1::Uplift, Failure> {
+    let call = |channel, request| async move { UpliftServiceClient::new(channel).get_uplift(request).await };
+    session.client.read(v1::GetUpliftRequest { name: name.to_owned() }, call).await
+}
+
+async fn train(session: &Session, name: &str, options: v1::UpliftOptions) -> Result<v1::Uplift, Failure> {
+    let (id, deadline) = (new_request_id()?, Instant::now() + MAX_WAIT);
+    let request = v1::TrainUpliftRequest {
+        name: name.to_owned(),
+        options: Some(options),
+        request_id: id.clone(),
+        validate_only: false,
+    };
+    let call =
+        |channel, request| async move { UpliftServiceClient::new(channel).train_uplift(request).await };
+    let mut uplift = session.client.write(&id, request, call).await?;
+    progress("training …");
+    while Instant::now() < deadline {
+        let run = uplift.run.clone().unwrap_or_default();
+        match run.state() {
+            State::Promoted => return Ok(uplift),
+            State::Queued | State::Running => tokio::time::sleep(Duration::from_millis(200)).await,
+            _ => return Err(Failure::found(run.message)),
+        }
+        uplift = fetch(session, name).await?;
+    }
+    Err(Failure::found("training has not finished")
+        .note("check again with --last, and run 'featureops doctor'"))
+}
+
+async fn apply(session: &Session, uplift: &v1::Uplift, report: &v1::UpliftReport) -> Result<(), Failure> {
+    if report.rules.is_empty() {
+        return Err(Failure::found("there is no rule to apply").note(report.summary.clone()));
+    }
+    let parent = uplift.name.rsplit_once("/experiments/").unwrap_or_default().0;
+    let call = |channel, request| async move { FlagServiceClient::new(channel).get_flag(request).await };
+    let mut flag = session
+        .client
+        .read(v1::GetFlagRequest { name: format!("{parent}/flags/{}", uplift.flag) }, call)
+        .await?;
+    if flag.allocation.is_some() {
+        let failure =
+            Failure::usage("the rules would take all traffic from the experiment that runs on this flag");
+        return Err(
+            failure.note(format!("stop it first: featureops experiment stop {}", key_of(&uplift.name)))
+        );
+    }
+    // The experiment only saw users who passed the flag's own rules, so those keep precedence.
+    flag.rules.retain(|rule| !rule.id.starts_with("uplift-"));
+    flag.rules.extend_from_slice(&report.rules);
+    save_flag(session, flag).await
+}
+
+pub async fn run(session: &Session, args: LiveArgs) -> Result<(), Failure> {
+    let name = session.name(Collection::Experiments, &args.experiment)?;
+    let ModelArgs { variant, features, groups, cost, plot } = args.model;
+    let uplift = if args.last || args.apply {
+        fetch(session, &name).await?
+    } else {
+        let (variant, metric) = (variant.unwrap_or_default(), args.metric.unwrap_or_default());
+        Box::pin(train(session, &name, v1::UpliftOptions { variant, metric, groups, features, cost })).await?
+    };
+    let report =
+        uplift.report.as_ref().ok_or_else(|| Failure::found("no training run has produced a report yet"))?;
+    show::plot(report, plot.as_deref())?;
+    if args.apply {
+        Box::pin(apply(session, &uplift, report)).await?;
+    }
+    session.show(&uplift, |page| {
+        show::describe(page, report);
+        if !args.apply && !report.rules.is_empty() {
+            page.line(
+                Tone::Faint,
+                format!(
+                    "After stopping the experiment: featureops experiment uplift {} --apply",
+                    args.experiment
+                ),
+            );
+        }
+    })
+}
