@@ -30,6 +30,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} dropped exposures, which can block automatic decisions."
+      - alert: FeatureOpsTaskDown
+        expr: featureops_tasks_down > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A background task on {{ $labels.instance }}, possibly a guardrail, is not running. Run featureops doctor."
       - alert: FeatureOpsEvaluationErrors
         expr: sum by (job) (rate(featureops_evaluations_total{reason="ERROR"}[5m])) / sum by (job) (rate(featureops_evaluations_total[5m])) > 0.05
         for: 10m
