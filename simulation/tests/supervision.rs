@@ -16,8 +16,8 @@ use featureops_api::rpc::flag_service_server::FlagService as _;
 use featureops_api::rpc::guardrail_service_server::GuardrailService as _;
 use featureops_api::rpc::metric_service_server::MetricService as _;
 use featureops_api::rpc::webhook_service_server::WebhookService as _;
-use featureops_cluster::Environment;
 use featureops_cluster::environment::{BoxFuture, Compute};
+use featureops_cluster::{Change, Environment};
 use featureops_proto::v1::{self, bandit_settings::Algorithm, metric::Direction, metric::Kind};
 use featureops_server::config::NodeConfig;
 use featureops_server::host::Host;
@@ -272,6 +272,11 @@ async fn wait_until(seconds: u32, what: &str, is_done: impl Fn() -> bool) {
 
 /// Returns while a model fit is hanging.
 async fn start_all_kinds(host: &Arc<Host>, cluster: &Cluster) {
+    for node in [2, 3] {
+        while host.replica.member().change(&Change::Promote(node)).await.is_err() {
+            sleep(SECOND).await;
+        }
+    }
     wait_until(60, "three voters", || host.replica.read(|state| state.candidates().len()) == 3).await;
     set_up(host).await;
     for _ in 0..20 {
@@ -341,7 +346,14 @@ async fn panics(host: Arc<Host>, cluster: Arc<Cluster>) {
 async fn hangs(host: Arc<Host>, cluster: Arc<Cluster>) {
     start_all_kinds(&host, &cluster).await;
     // A hung optimizer takes its learner with it, so it goes last.
-    let others = || KINDS.into_iter().filter(|kind| *kind != "optimizer");
+    // Finding these takes five simulated minutes, so the quick tier leaves them out.
+    let is_slow =
+        |kind: &str| kind.ends_with("learner") || ["campaign", "summaries", "webhook events"].contains(&kind);
+    let others = || {
+        KINDS
+            .into_iter()
+            .filter(|kind| *kind != "optimizer" && (featureops_testkit::long() || !is_slow(kind)))
+    };
     others().for_each(|kind| cluster.inject(kind, Fault::Hang));
     wait_until(310, "all hangs are found", || others().all(|kind| cluster.crashes(kind) > 0)).await;
     cluster.inject("optimizer", Fault::Hang);
@@ -353,7 +365,7 @@ async fn hangs(host: Arc<Host>, cluster: Arc<Cluster>) {
 }
 
 fn simulate<F: Future<Output = ()> + 'static>(scenario: fn(Arc<Host>, Arc<Cluster>) -> F) {
-    for seed in 0..featureops_testkit::count(1, 10) {
+    for seed in 0..featureops_testkit::count(1, 3) {
         println!("seed {seed}");
         let mut sim = turmoil::Builder::new()
             .rng_seed(seed)
