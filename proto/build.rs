@@ -16,6 +16,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(files, ["."])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    let mut compact = descriptors.clone();
+    compact.file.iter_mut().for_each(|file| file.source_code_info = None);
+    std::fs::write(out.join("compact_descriptors.bin"), compact.encode_to_vec())?;
     let mut config = prost_build::Config::new();
     config.btree_map(["."]);
     config.enable_type_names();

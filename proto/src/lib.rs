@@ -37,6 +37,8 @@ pub use featureops::v1;
 
 /// The encoded `FileDescriptorSet` of all files, for reflection and for rendering messages as JSON.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+/// The same without comments and source locations, which take most of the time to decode.
+pub const COMPACT_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/compact_descriptors.bin"));
 
 /// Policy of the decisions that alarms of outside monitors make: the fold writes it, replay knows it by it.
 pub const ALARM_POLICY: &str = "alarm/1";

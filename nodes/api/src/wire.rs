@@ -42,7 +42,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
 
 impl Schema {
     fn new() -> Self {
-        let sets = [featureops_proto::DESCRIPTORS, crate::flagd::DESCRIPTORS];
+        let sets = [featureops_proto::COMPACT_DESCRIPTORS, crate::flagd::DESCRIPTORS];
         let files: Vec<_> =
             sets.into_iter().flat_map(FileDescriptorSet::decode).flat_map(|set| set.file).collect();
         let mut scopes: Vec<_> =

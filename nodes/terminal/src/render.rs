@@ -119,7 +119,7 @@ named!(
 
 fn descriptor(name: &str) -> Result<MessageDescriptor, Failure> {
     static POOL: OnceLock<Option<DescriptorPool>> = OnceLock::new();
-    POOL.get_or_init(|| DescriptorPool::decode(featureops_proto::DESCRIPTORS).ok())
+    POOL.get_or_init(|| DescriptorPool::decode(featureops_proto::COMPACT_DESCRIPTORS).ok())
         .as_ref()
         .and_then(|pool| pool.get_message_by_name(name))
         .ok_or_else(|| Failure::internal(format!("no descriptor of {name}")))

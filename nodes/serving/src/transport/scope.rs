@@ -59,7 +59,7 @@ fn whole(grant: &Grant) -> Status {
 
 /// The messages of the API.
 static MESSAGES: LazyLock<Option<DescriptorPool>> =
-    LazyLock::new(|| DescriptorPool::decode(featureops_proto::DESCRIPTORS).ok());
+    LazyLock::new(|| DescriptorPool::decode(featureops_proto::COMPACT_DESCRIPTORS).ok());
 
 /// The one message of a request, by the API's own description.
 fn decoded(path: &str, bytes: &[u8]) -> Result<DynamicMessage, Status> {
