@@ -174,8 +174,7 @@ mod tests {
 
     #[test]
     fn every_method_matches_the_protobuf_descriptors() {
-        let files =
-            prost_types::FileDescriptorSet::decode(featureops_proto::COMPACT_DESCRIPTORS).unwrap().file;
+        let files = prost_types::FileDescriptorSet::decode(featureops_proto::DESCRIPTORS).unwrap().file;
         for [path, request, response] in DECLARED {
             let (service, method) = path.split_once('/').unwrap();
             let service = files

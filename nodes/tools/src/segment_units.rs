@@ -63,7 +63,12 @@ pub enum Change {
     Remove,
 }
 
-pub async fn change(session: &Session, args: UnitsArgs, change: Change) -> Result<(), Failure> {
+#[inline(never)]
+pub fn change(session: &Session, args: UnitsArgs, change: Change) -> crate::Running<'_> {
+    Box::pin(apply_change(session, args, change))
+}
+
+async fn apply_change(session: &Session, args: UnitsArgs, change: Change) -> Result<(), Failure> {
     let id = args.write.request.id()?;
     if id.len() > REQUEST_ID_BYTES_MAX {
         return Err(Failure::usage(format!("--request-id has at most {REQUEST_ID_BYTES_MAX} bytes here")));

@@ -170,7 +170,12 @@ impl Plan {
     }
 }
 
-pub async fn run(output: Option<Output>, args: BenchArgs) -> Result<(), Failure> {
+#[inline(never)]
+pub fn run(output: Option<Output>, args: BenchArgs) -> crate::Running<'static> {
+    Box::pin(run_benchmarks(output, args))
+}
+
+async fn run_benchmarks(output: Option<Output>, args: BenchArgs) -> Result<(), Failure> {
     // What a served node pays for its log lines is paid here, too.
     let quiet = NodeConfig { log_filter: "error".to_owned(), ..NodeConfig::default() };
     let _telemetry = telemetry::install(&quiet).map_err(Failure::internal)?;

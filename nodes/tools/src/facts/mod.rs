@@ -96,7 +96,12 @@ pub struct SourceArgs {
     dry_run: bool,
 }
 
-pub async fn run_outcome(session: &Session, command: OutcomeCommand) -> Result<(), Failure> {
+#[inline(never)]
+pub fn run_outcome(session: &Session, command: OutcomeCommand) -> crate::Running<'_> {
+    Box::pin(send_outcomes(session, command))
+}
+
+async fn send_outcomes(session: &Session, command: OutcomeCommand) -> Result<(), Failure> {
     let OutcomeCommand::Send(args) = command;
     let spool = read(session, &args.source, OUTCOME_COLUMNS, |columns, row| {
         columns.outcome(row, args.metric.as_deref())
@@ -104,7 +109,12 @@ pub async fn run_outcome(session: &Session, command: OutcomeCommand) -> Result<(
     send(session, &args.source, spool, Facts::Outcomes).await
 }
 
-pub async fn run_exposure(session: &Session, command: ExposureCommand) -> Result<(), Failure> {
+#[inline(never)]
+pub fn run_exposure(session: &Session, command: ExposureCommand) -> crate::Running<'_> {
+    Box::pin(send_exposures(session, command))
+}
+
+async fn send_exposures(session: &Session, command: ExposureCommand) -> Result<(), Failure> {
     let ExposureCommand::Send(args) = command;
     let spool = read(session, &args.source, EXPOSURE_COLUMNS, |columns, row| {
         columns.exposure(row, args.experiment.as_deref())

@@ -103,7 +103,12 @@ const LATE_SECONDS_MAX: i64 = 72 * 3_600;
 /// How long the node's counts may take to show what it acknowledged.
 const SETTLE: Duration = Duration::from_secs(15);
 
-pub async fn run(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
+#[inline(never)]
+pub fn run(session: &Session, args: ReplayArgs) -> crate::Running<'_> {
+    Box::pin(replay_file(session, args))
+}
+
+async fn replay_file(session: &Session, args: ReplayArgs) -> Result<(), Failure> {
     if !(0.0..=1.0).contains(&args.repeat) {
         return Err(Failure::usage("--repeat must be a fraction from 0 to 1"));
     }
