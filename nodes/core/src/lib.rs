@@ -16,6 +16,7 @@ pub mod publish;
 pub mod refusal;
 pub mod replication;
 pub mod request;
+pub mod search;
 pub mod sent;
 mod start;
 mod start_error;

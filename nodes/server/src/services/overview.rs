@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_api::rpc::overview_service_server::OverviewService;
+use featureops_core::search;
 use featureops_decision::draft::{Draft, units_to_plan};
-use featureops_proto::log::FlagRecord;
-use featureops_proto::v1::list_flag_matches_request::Filter;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{self, allocation_history, decision};
 use featureops_proto::{Collection, environment_of, unix_ms};
@@ -82,11 +81,7 @@ impl OverviewService for Overviews {
         let scope = ["flag matches", environment, &query, filter.as_str_name()];
         let page = Page::of(request.page_size, &request.page_token, &scope)?;
         Ok(Response::new(self.0.replica.read(|state| {
-            let keys: Vec<&str> = state
-                .environment_flags(environment)
-                .filter(|record| record.flag.starts_with(prefix) && matches(record, filter, &words))
-                .map(|record| record.flag.as_str())
-                .collect();
+            let keys = search::flag_keys(state, environment, prefix, filter, &words);
             let remaining = keys.iter().filter(|key| **key > page.after.as_str());
             let (flags, next_page_token) = page
                 .cut(remaining.filter_map(|key| state.flag(environment, key)), |flag| {
@@ -206,20 +201,6 @@ fn overview(state: &State, environment: &str, prefix: &str, since_ms: i64) -> v1
         }
     }
     overview
-}
-
-fn matches(record: &FlagRecord, filter: Filter, words: &[&str]) -> bool {
-    let Some(flag) = &record.definition else { return false };
-    let passes = match filter {
-        Filter::Unspecified | Filter::Archived => true,
-        Filter::InExperiment => record.experiment != 0,
-        Filter::Tripped => record.trip.is_some(),
-        Filter::Disabled => flag.disabled,
-    };
-    let texts = || [&record.flag, &flag.description, &flag.owner].into_iter().chain(&flag.tags);
-    passes
-        && record.archived == (filter == Filter::Archived)
-        && words.iter().all(|word| texts().any(|text| text.to_lowercase().contains(*word)))
 }
 
 fn point(decision: &v1::Decision) -> allocation_history::Point {
