@@ -51,7 +51,11 @@ impl<'a> Automatic<'a> {
             "iterate" | "keep_running" => is_undecided && !is_early,
             other => other == decision,
         };
+        let has_ended = is_undecided && report.over && self.reading.is_some();
         if agrees {
+            if has_ended && tested.decision == "keep_running" && own.contrast.is_some() {
+                tested.decision = "iterate";
+            }
             if is_undecided && self.assessment.is_held(own.arm) {
                 tested.sentences.insert(0, say(own.reason.clone()));
             }
@@ -76,11 +80,7 @@ impl<'a> Automatic<'a> {
             )));
         }
         Headline {
-            decision: if is_undecided && report.over && self.reading.is_some() {
-                "iterate"
-            } else {
-                decision
-            },
+            decision: if has_ended { "iterate" } else { decision },
             sentences: vec![say(format!("{label}{}", own.reason))],
             notes,
             is_tested: false,

@@ -24,6 +24,8 @@ use crate::table_args::in_file;
 
 const COLUMNS: [&str; 6] = ["minute", "arm", "metric", "n", "sum", "sum_squares"];
 const MAX_ARMS: usize = 100;
+/// The sequential test needs three blocks of 30 observations to reject.
+const ROLLBACK_OBSERVATIONS: u32 = 90;
 /// Metrics that a table row or the chart shows for a decision.
 const SHOWN_METRICS: usize = 3;
 
@@ -42,9 +44,12 @@ pub struct ReplayArgs {
     /// The tolerated regression, in percent of the control mean.
     #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = parse_margin)]
     margin: f64,
-    /// Judge an arm only when it has this many observations in the last 60 minutes.
+    /// Judge an arm only when it has this many observations in the window.
     #[arg(long, value_name = "N", default_value_t = 30)]
     min_count: u32,
+    /// How many recent minutes are compared, as in `guardrail set`.
+    #[arg(long, value_name = "MINUTES", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    window: u32,
     #[command(flatten)]
     files: FileArgs,
 }
@@ -197,14 +202,20 @@ fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
     let metrics = recording.metrics.0.iter().map(|(name, metric)| recording.measured(name, *metric, args));
     let (metrics, arms) = (metrics.collect::<Vec<_>>(), recording.guard_arms());
     for arm in arms.iter().skip(1) {
-        let events =
-            |measured: &Measured| Some(measured.compare(arms.first()?, arm)?.periods.first()?.events_since);
-        let unjudged = metrics
-            .iter()
-            .filter(|measured| events(measured).is_none_or(|events| events < args.min_count.max(30).into()));
-        note_count(&format!("metrics with too little data to judge '{}'", arm.variant), unjudged.count());
+        let per_window = |measured: &Measured| {
+            let events = measured.compare(arms.first()?, arm)?.periods.first()?.events_since;
+            Some(events * (f64::from(args.window) / recording.minutes.len() as f64).min(1.0))
+        };
+        let needed = f64::from(args.min_count.max(ROLLBACK_OBSERVATIONS));
+        let sparse =
+            metrics.iter().filter(|measured| per_window(measured).is_none_or(|events| events < needed));
+        let what = format!(
+            "metrics with too little data to judge '{}' (a rollback needs about {needed} observations per --window)",
+            arm.variant
+        );
+        note_count(&what, sparse.count());
     }
-    backtest::run(arms, &metrics, recording.minutes.len() as i64)
+    backtest::run(arms, &metrics, recording.minutes.len() as i64, args.window.into())
 }
 
 /// Removing one arm of several is that arm's rollback.
