@@ -9,7 +9,7 @@
 //! transport. Nothing here starts a thread.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use featureops_actors::supervisor::{self, Handle, Task};
@@ -79,15 +79,16 @@ struct Sink {
     caches: Caches,
     bell: Arc<Bell>,
     schedules: Arc<schedules::Bell>,
-    owners: OnceLock<Owners>,
+    /// Weak, because the replica holds this sink. A cycle would keep a dropped node's peer port and folder open.
+    automation: OnceLock<Weak<Automation>>,
 }
 
 impl EffectSink<State> for Sink {
     fn applied(&self, state: &State, position: u64, effects: &[Effect]) {
         self.caches.applied(state, position, effects);
         self.schedules.note(state, effects);
-        if let Some(owners) = self.owners.get() {
-            owners.note(effects);
+        if let Some(automation) = self.automation.get().and_then(Weak::upgrade) {
+            automation.owners.note(effects);
         }
     }
 
@@ -159,7 +160,7 @@ impl Node {
             caches: Caches::new(config.node, &environment, Arc::clone(&access)),
             bell: Arc::clone(&bell),
             schedules: Arc::clone(&due),
-            owners: OnceLock::new(),
+            automation: OnceLock::new(),
         });
         // The cluster room hears nothing of it: it gets a transport.
         let between = between(&environment, peer_tls.as_ref());
@@ -267,7 +268,6 @@ impl Node {
                 return Err(StartError::new(error));
             }
         };
-        let _ = sink.owners.set(owners.clone());
 
         let host = Arc::new(Host {
             automation: Automation::new(core, owners.clone(), featureops_llm::Llm::new(config.llm.clone())),
@@ -286,6 +286,7 @@ impl Node {
             budget: Budget::new(config.limits.request_bytes_in_flight),
             vital: Arc::default(),
         });
+        let _ = sink.automation.set(Arc::downgrade(&host.automation));
         let health = HealthReporter::new();
         http::set_serving(&health, doctor::is_ready(&host)).await;
         let ways = match http::ways(&host, &health) {
