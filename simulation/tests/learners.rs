@@ -98,17 +98,18 @@ async fn scenario(host: &Arc<Host>, faults: &Mutex<Faults>, seed: u64) {
             v1::RollbackModelRequest { name: name.into(), to_version: Some(version), ..Default::default() };
         service.rollback_model(Request::new(request)).await.unwrap();
     };
-    let finished = async |state: State, words: &str| {
+    let ended = async |states: &[State], words: &str| {
         let before = served().model;
         while stored().last_run.unwrap().end_time.is_none() {
             assert_eq!(served().model, before);
             sleep(Duration::from_millis(200)).await;
         }
         let run = stored().last_run.unwrap();
-        assert!(run.state() == state && run.message.contains(words), "{run:?}");
-        assert_eq!(served().model != before, state == State::Promoted);
+        assert!(states.contains(&run.state()) && run.message.contains(words), "{run:?}");
+        assert_eq!(served().model != before, run.state() == State::Promoted);
         run
     };
+    let finished = async |state: State, words: &str| ended(&[state], words).await;
     sleep(Duration::from_secs(5)).await;
     queue(None).await;
     finished(State::Skipped, "at least 40").await;
@@ -136,7 +137,8 @@ async fn scenario(host: &Arc<Host>, faults: &Mutex<Faults>, seed: u64) {
         v1::CleanupDecision { features: vec![f64::NAN; example.features.len()], ..example.clone() };
     put(host, "test", &example.flag, &poisoned).await;
     queue(None).await;
-    finished(State::Kept, "Invalid records skipped: 1").await;
+    // Without that example the held-out set differs, so the challenger can win again.
+    ended(&[State::Kept, State::Promoted], "Invalid records skipped: 1").await;
     put(host, "test", &example.flag, &example).await;
 
     // A winning result that arrives after a rollback is discarded.
@@ -151,11 +153,19 @@ async fn scenario(host: &Arc<Host>, faults: &Mutex<Faults>, seed: u64) {
     queue(Some(Fault::PowerLoss)).await;
     assert_eq!(finished(State::Promoted, "").await.attempts, 2);
 
-    let mut corrupt = v1::Model { serving_version: 3, ..stored() };
+    let (good, bad) = (served().version, served().version + 1);
+    let mut corrupt = v1::Model { serving_version: bad, ..stored() };
     let digest = store::upload(&host.replica, "test", b"not a model").await.unwrap();
-    corrupt.versions.push(v1::ModelVersion { version: 3, replaced_version: 2, digest, ..Default::default() });
+    corrupt.versions.push(v1::ModelVersion {
+        version: bad,
+        replaced_version: good,
+        digest,
+        ..Default::default()
+    });
     put(host, CLUSTER, "stale", &corrupt).await;
-    assert!(served().version == 2 && served().notes.concat().contains("Version 3 is not used"));
+    assert!(
+        served().version == good && served().notes.concat().contains(&format!("Version {bad} is not used"))
+    );
 }
 
 #[test]
