@@ -142,7 +142,7 @@ impl Core {
         self.write_compiled(write, None, read).await
     }
 
-    /// As [`Core::write`], of a command that was compiled against what the fold then checks.
+    /// Like [`Core::write`], for a compiled command. The state machine checks that its inputs have not changed.
     ///
     /// # Errors
     /// As there; [`refusal::is_moved`] when that has changed since: compile it again.

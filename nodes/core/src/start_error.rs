@@ -1,6 +1,6 @@
 //! The error of a node that did not start.
 
-/// Why a node did not start: what failed, and the way out.
+/// Why a node did not start, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartError {
     /// What failed.
