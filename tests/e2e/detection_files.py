@@ -76,6 +76,31 @@ class DetectionFiles(unittest.TestCase):
         self.write("a.csv", "timestamp,value", [(1, 2), (2, "high")])
         self.assertIn("line 3", self.call("detect a.csv", 2))
 
+    def test_detect_reads_counters_units_and_range_queries(self) -> None:
+        def flagged(name: str) -> list[int]:
+            return [one["index"] for one in self.result(f"detect {name}")["anomalies"]]
+
+        times = [1_700_000_000 + 30 * index for index in range(200)]
+        values = [round(self.random.gauss(300, 10)) * (5 if index == 150 else 1) for index in range(200)]
+        totals = [sum(values[100 if index >= 100 else 0 : index + 1]) for index in range(200)]
+        self.write("a.csv", "time,jobs", list(zip(times, totals, strict=True)))
+        self.assertEqual(flagged("a.csv")[0], 150)
+        shown = [f"{value / 1000} s" if value >= 1000 else f"{value} ms" for value in values]
+        self.write("a.csv", "Time,p95", list(zip(times, shown, strict=True)))
+        self.assertEqual(flagged("a.csv")[0], 150)
+        series = {"metric": {"job": "api"}, "values": [[at, str(value)] for at, value in zip(times, values, strict=True)]}
+        (self.folder / "a.json").write_text(json.dumps({"data": {"resultType": "matrix", "result": [series]}}))
+        self.assertEqual(flagged("a.json")[0], 150)
+        self.write("a.csv", "time,p95", [(1, "3 ms"), (2, "4 MiB")])
+        self.assertIn("mixes units", self.call("detect a.csv", 2))
+
+    def test_rca_splits_rows_by_their_labels(self) -> None:
+        for name, slow in (("a.csv", 1), ("b.csv", 4)):
+            pods = {"pod-a": 20, "pod-b": 90 * slow, "pod-c": 400}
+            rows = [(time, pod, self.random.gauss(mean, 2)) for pod, mean in pods.items() for time in range(40)]
+            self.write(name, "time,pod,latency", rows)
+        self.assertEqual(self.result("rca --normal a.csv --anomalous b.csv")["ranking"][0]["metric"], "pod-b")
+
     def test_causal_separates_the_effect_from_a_shared_shock(self) -> None:
         rows = []
         for day in range(1, 32):

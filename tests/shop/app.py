@@ -7,12 +7,13 @@ import uuid
 from dataclasses import dataclass
 
 from featureops import FeatureOpsProvider
-from flask import Flask, abort, redirect, render_template, request, session
+from flask import Flask, Response, abort, g, redirect, render_template, request, session
 from flask.typing import ResponseReturnValue
 from openfeature import api
 from openfeature.contrib.hook.opentelemetry import TracingHook
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.track import TrackingEventDetails
+from prometheus_client import CONTENT_TYPE_LATEST, Counter, generate_latest
 
 
 @dataclass(frozen=True)
@@ -23,6 +24,7 @@ class Product:
 
 PRODUCTS = {"coffee": Product("House blend, 1 kg", 18), "grinder": Product("Burr grinder", 140)}
 SHIPPING = 6
+CHECKOUTS = Counter("shop_checkouts", "Checkouts by HTTP status", ["code", "feature_flag_address_check"])
 
 app = Flask(__name__)
 app.secret_key = os.environ["SHOP_SECRET_KEY"]
@@ -50,8 +52,22 @@ def total(items: list[str]) -> int:
 
 
 def check_postcode(postcode: str) -> None:
-    if flags.get_boolean_value("address-check", False, visitor()):
+    details = flags.get_boolean_details("address-check", False, visitor())
+    g.address_check = details.variant
+    if details.value:
         int(postcode)  # A deliberate bug for a guardrail to find: many postcodes have letters.
+
+
+@app.after_request
+def count_checkout(response: Response) -> Response:
+    if variant := g.get("address_check"):
+        CHECKOUTS.labels(response.status_code, variant).inc()
+    return response
+
+
+@app.get("/metrics")
+def metrics() -> Response:
+    return Response(generate_latest(), content_type=CONTENT_TYPE_LATEST)
 
 
 @app.get("/")

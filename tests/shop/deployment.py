@@ -113,8 +113,8 @@ class Deployment:
         self.spawn(node, [str(self.binary), "serve", *options.split()], self.clock)
 
     @contextmanager
-    def open_shop(self) -> Iterator[None]:
-        """Runs the shop as its README does. Afterwards the nodes have all of its events."""
+    def open_shop(self, **more: str) -> Iterator[None]:
+        """Runs the shop as its README does, with `more` variables. Afterwards the nodes have all of its events."""
         settings = {
             "SHOP_SECRET_KEY": self.secret_key,
             "SHOP_FLAGS_URL": f"http://{self.entry}",
@@ -124,7 +124,7 @@ class Deployment:
         }
         instrument = str(Path(sys.executable).with_name("opentelemetry-instrument"))
         flask = [sys.executable, "-m", "flask", "--app", str(Path(__file__).resolve().with_name("app.py"))]
-        self.spawn("shop", [instrument, *flask, "run", "--port", self.shop.split(":")[1]], settings | self.clock)
+        self.spawn("shop", [instrument, *flask, "run", "--port", self.shop.split(":")[1]], settings | more | self.clock)
         self.wait_until_serving("shop", self.shop, "/")
         yield
         self.processes["shop"].terminate()

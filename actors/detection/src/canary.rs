@@ -279,6 +279,11 @@ impl Canary {
         self.metrics.iter().filter(|metric| metric.comparisons > 0.0).count()
     }
 
+    /// The evidence against each metric, in the order in which they were added.
+    pub fn findings(&self) -> impl Iterator<Item = Finding> {
+        self.metrics.iter().map(Metric::finding)
+    }
+
     /// The inputs of the breach forecast; `None` until a guardrail has been compared.
     pub fn features(&self) -> Option<Features> {
         let mut peaks = None;

@@ -8,6 +8,25 @@ use crate::contrast::deviance;
 
 const WILDCARD: &str = "<*>";
 const MAX_TEMPLATE_BYTES: usize = 200;
+/// The value of a field whose name ends in one of these is masked.
+const SECRET_NAMES: [&str; 16] = [
+    "password",
+    "passwd",
+    "pwd",
+    "pass",
+    "passphrase",
+    "secret",
+    "token",
+    "key",
+    "credential",
+    "credentials",
+    "signature",
+    "session",
+    "auth",
+    "user",
+    "username",
+    "email",
+];
 /// The share of equal words from which Drain merges two templates.
 const SIMILARITY: f64 = 0.7;
 /// The accepted probability of reporting any template when none grew.
@@ -15,7 +34,7 @@ const ALPHA: f64 = 0.01;
 /// Smaller growth is not reported, however significant.
 const MIN_RATIO: f64 = 1.5;
 
-/// The first line, with numbers, identifiers and addresses masked, in at most 200 bytes.
+/// The first line, with numbers, identifiers, addresses and secrets masked, in at most 200 bytes.
 /// It keeps no state, so every node gives the same template.
 pub fn template(line: &str) -> String {
     let in_word = |each: char| {
@@ -34,10 +53,41 @@ pub fn template(line: &str) -> String {
         } else if !masked.ends_with(' ') {
             masked.push(' ');
         }
+        if let Some((separator, tail)) = secret_after(word, rest) {
+            masked.extend([separator, WILDCARD]);
+            rest = tail;
+        }
     }
     let end = (0..=MAX_TEMPLATE_BYTES).rfind(|end| masked.is_char_boundary(*end)).unwrap_or(0);
     masked.truncate(end);
     masked.trim().to_owned()
+}
+
+/// If `word` names a secret or a person and a value follows: the text before the value, and the text after it.
+fn secret_after<'a>(word: &str, rest: &'a str) -> Option<(&'a str, &'a str)> {
+    let name: String =
+        word.chars().filter(char::is_ascii_alphabetic).map(|each| each.to_ascii_lowercase()).collect();
+    if word == ":" && rest.starts_with("//") {
+        // The user and password of a URL.
+        let authority = rest.get(2..)?.split(|each: char| each == '/' || each.is_whitespace()).next()?;
+        return Some(("//", rest.get(2 + authority.rfind('@')?..)?));
+    }
+    let is_scheme = matches!(word, "Bearer" | "bearer" | "Basic");
+    let is_header = ["authorization", "cookie"].iter().any(|header| name.ends_with(header));
+    if !is_scheme && !is_header && !SECRET_NAMES.iter().any(|secret| name.ends_with(secret)) {
+        return None;
+    }
+    let value = rest.trim_start_matches([' ', '=', ':', '>', '"', '\'', '\\']);
+    let separator = rest.get(..rest.len() - value.len())?;
+    if value.is_empty() || !(separator.contains(['=', ':']) || is_scheme || word.starts_with("--")) {
+        return None;
+    }
+    let end = match separator.chars().last() {
+        Some(quote @ ('"' | '\'')) => value.find(quote),
+        _ if is_header => None,
+        _ => value.find(char::is_whitespace),
+    };
+    Some((separator, value.get(end.unwrap_or(value.len())..)?))
 }
 
 fn is_variable(word: &str) -> bool {
@@ -106,4 +156,23 @@ fn merge(totals: &BTreeMap<&str, (f64, f64)>) -> Vec<(String, (f64, f64))> {
         .into_iter()
         .filter_map(|(id, total)| Some((miner.cluster(id)?.template().to_owned(), total)))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_masked_and_the_words_around_them_stay() {
+        for (line, expected) in [
+            ("sign-in refused password=open!sesame retry", "sign-in refused password=<*> retry"),
+            (r#"body {"api_key": "two words", "plan": "pro"}"#, r#"body {"api_key": "<*>", "plan": "pro"}"#),
+            ("Authorization: Bearer abc.def sent", "Authorization: <*>"),
+            ("cannot reach postgres://app:p#ss@db/shop", "cannot reach postgres://<*><*>/shop"),
+            ("ran with --token hush now", "ran with --token <*> now"),
+            ("the token has expired", "the token has expired"),
+        ] {
+            assert_eq!(template(line), expected);
+        }
+    }
 }

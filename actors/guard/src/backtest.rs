@@ -2,11 +2,18 @@
 //!
 //! The recording does not react: after a step-down, the arm's later periods still have their recorded size.
 
-use featureops_detection::canary::next_stage;
-use featureops_proto::v1::{GuardAction, GuardArm, GuardInputs, GuardProgress, GuardReading};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
-use crate::policy::{self, HORIZON};
-use crate::{Measured, evidence};
+use featureops_proto::v1::guard_rule::OnMissing;
+use featureops_proto::v1::{
+    Decision, GuardAction, GuardArm, GuardInputs, GuardProgress, GuardReading, GuardRule,
+};
+
+use crate::judge::Verdict;
+use crate::protect::{self, Assessment};
+use crate::sources::{Observed, PAST_PERIODS, Situation, assemble};
+use crate::{ALL_TRAFFIC, Measured, Traffic};
 
 const PERIOD_MS: i64 = 60_000;
 /// A live guardrail checks several times per period, so it can step down and roll back on the same data.
@@ -23,6 +30,8 @@ pub struct Step {
     pub findings: Vec<GuardReading>,
     pub breach_probability: f64,
     pub catastrophic: bool,
+    /// It is only proposed.
+    pub needs_approval: bool,
 }
 
 /// The actions, and the highest probability of a breach in each period (NaN if nothing was compared).
@@ -31,112 +40,150 @@ pub struct Step {
 pub struct Backtest {
     pub steps: Vec<Step>,
     pub risks: Vec<f64>,
+    /// How long growth was held.
+    pub held_periods: u32,
 }
 
-fn recent(all: &Measured, last: i64, window: i64) -> Measured {
-    let cut = |(variant, series): (&String, &crate::Series)| {
-        (
-            variant.clone(),
-            series.range(last - window + 1..=last).map(|(period, cell)| (*period, cell.clone())).collect(),
-        )
+/// The traffic of the periods that a check sees.
+fn recent(all: &Traffic, periods: RangeInclusive<i64>) -> Traffic {
+    fn cut<T: Clone>(
+        all: &BTreeMap<String, BTreeMap<i64, T>>,
+        periods: &RangeInclusive<i64>,
+    ) -> BTreeMap<String, BTreeMap<i64, T>> {
+        let own = |series: &BTreeMap<i64, T>| {
+            series.range(periods.clone()).map(|(period, value)| (*period, value.clone())).collect()
+        };
+        all.iter().map(|(variant, series)| (variant.clone(), own(series))).collect()
+    }
+    let measured = Measured {
+        rule: all.measured.rule.clone(),
+        values: cut(&all.measured.values, &periods),
+        ..Measured::default()
     };
-    Measured { rule: all.rule.clone(), values: all.values.iter().map(cut).collect(), ..Measured::default() }
+    Traffic { measured, bins: cut(&all.bins, &periods), tails: cut(&all.tails, &periods) }
 }
 
 /// `arms` starts with control. Periods are numbered from 0, and each check compares the last `window` of them.
 #[must_use]
 pub fn run(arms: Vec<GuardArm>, metrics: &[Measured], periods: i64, window: i64) -> Backtest {
+    let observed = |measured: &Measured| {
+        // A recording ends, and may have gaps.
+        let rule = GuardRule { on_missing: OnMissing::Ignore.into(), ..measured.rule.clone() };
+        Observed {
+            split: Traffic { measured: measured.clone(), ..Traffic::default() },
+            ..Observed::new(&rule)
+        }
+    };
+    let served: Vec<String> = arms.iter().map(|arm| arm.variant.clone()).collect();
+    let situation = Situation { arms, randomized: served.clone(), served, ..Situation::default() };
+    play(situation, &metrics.iter().map(observed).collect::<Vec<_>>(), periods, window)
+}
+
+/// The same for any kind of release. The flag changed in period 0, and earlier periods are its past.
+pub(crate) fn play(mut situation: Situation, metrics: &[Observed], periods: i64, window: i64) -> Backtest {
     let mut inputs = GuardInputs {
         period_ms: PERIOD_MS,
-        arms,
+        arms: situation.arms.clone(),
         comparisons: metrics.len() as u32,
         progress: Some(GuardProgress::default()),
         grows: true,
         automatic: true,
+        reach_basis_points: 10_000,
         ..GuardInputs::default()
     };
     let mut backtest = Backtest::default();
     for period in 0..periods {
-        let served = |arm: &GuardArm| arm.basis_points > 0;
-        inputs.series = metrics
-            .iter()
-            .flat_map(|all| evidence::comparisons(&inputs.arms, &recent(all, period, window), served))
-            .collect();
-        let verdicts: Vec<_> =
-            inputs.arms.iter().skip(1).map(|arm| policy::judge(&inputs, &arm.variant)).collect();
-        backtest
-            .risks
-            .push(verdicts.iter().filter_map(|verdict| verdict.breach_probability).fold(f64::NAN, f64::max));
-        if verdicts.iter().all(|verdict| verdict.findings.is_empty()) {
-            continue;
+        (situation.first, situation.last, situation.period_ms) =
+            ((period - window + 1).max(0), period, PERIOD_MS);
+        (inputs.series, inputs.totals, inputs.coverage) = (Vec::new(), Vec::new(), Vec::new());
+        for all in metrics.iter().filter(|_| !situation.served.is_empty()) {
+            let [split, other] = [&all.split, &all.other]
+                .map(|traffic| recent(traffic, situation.first - PAST_PERIODS..=period));
+            let observed = Observed { split, other, ..Observed::new(&all.rule) };
+            let evidence = assemble(&observed, &|| observed.merged(|_| ALL_TRAFFIC), &situation);
+            inputs.series.extend(evidence.series);
+            inputs.totals.extend(evidence.totals.filter(|_| situation.randomized.is_empty()));
+            inputs.coverage.push(evidence.coverage);
         }
+        inputs.log_time_ms = (period + 1) * PERIOD_MS;
+        let mut assessment = protect::assess(&inputs);
+        backtest.risks.push(assessment.breach_probability().unwrap_or(f64::NAN));
         for check in 0..CHECKS_PER_PERIOD {
             inputs.log_time_ms = (period + 1) * PERIOD_MS + check * PERIOD_MS / CHECKS_PER_PERIOD;
-            while let Some(step) = decide(&inputs, period) {
-                backtest.steps.extend(other_arms(&inputs, &step));
-                apply(&mut inputs, &step);
-                backtest.steps.push(step);
+            while let Some(decision) = next(&inputs, &assessment) {
+                backtest.steps.extend(steps(&inputs, &assessment, &decision, period));
+                apply(&mut inputs, &mut situation, &decision);
+                assessment = protect::assess(&inputs);
             }
         }
+        backtest.held_periods +=
+            u32::from(inputs.progress.as_ref().is_some_and(|progress| progress.held_ms != 0));
     }
     backtest.steps.sort_by(|a, b| (a.period, &a.variant).cmp(&(b.period, &b.variant)));
     backtest
 }
 
-fn decide(inputs: &GuardInputs, period: i64) -> Option<Step> {
-    let decision = policy::decide(inputs.clone())?;
-    let guard = decision.guard?;
-    Some(Step {
-        period,
-        catastrophic: policy::judge(inputs, &decision.variant).catastrophic,
-        variant: decision.variant,
-        action: guard.action(),
-        breach_probability: guard.breach_probability.unwrap_or(f64::NAN),
-        findings: guard.findings,
-    })
+fn next(inputs: &GuardInputs, assessment: &Assessment) -> Option<Decision> {
+    let is_new = |decision: &Decision| {
+        !(inputs.proposal_pending && decision.guard.as_ref().is_some_and(|guard| guard.needs_approval))
+    };
+    protect::decide(inputs, assessment).into_iter().find(is_new)
 }
 
-/// A rollback names one arm, but ends all that are served.
-fn other_arms(inputs: &GuardInputs, step: &Step) -> Vec<Step> {
-    let is_ended = |arm: &&GuardArm| {
-        step.action == GuardAction::Rollback && arm.basis_points > 0 && arm.variant != step.variant
+/// One step for each arm that a decision affects. A rollback names one arm, but ends all that are served.
+fn steps(inputs: &GuardInputs, assessment: &Assessment, decision: &Decision, period: i64) -> Vec<Step> {
+    let Some(guard) = decision.guard.as_ref().filter(|guard| !guard.release) else { return Vec::new() };
+    let is_ended = |variant: &str| {
+        guard.action() == GuardAction::Rollback
+            && inputs.arms.iter().any(|arm| arm.variant == variant && arm.basis_points > 0)
     };
-    let own = |arm: &GuardArm| {
-        let verdict = policy::judge(inputs, &arm.variant);
-        Step {
-            variant: arm.variant.clone(),
-            catastrophic: verdict.catastrophic,
-            breach_probability: verdict.breach_probability.unwrap_or(f64::NAN),
-            findings: verdict.findings,
-            ..*step
-        }
+    let own =
+        assessment.verdicts.iter().filter(|(variant, _)| *variant == decision.variant || is_ended(variant));
+    let step = |(variant, verdict): &(String, Verdict)| Step {
+        period,
+        variant: variant.clone(),
+        action: guard.action(),
+        findings: if *variant == decision.variant {
+            guard.findings.clone()
+        } else {
+            verdict.harms.iter().filter(|harm| !harm.is_forecast).map(|harm| harm.reading.clone()).collect()
+        },
+        breach_probability: verdict.breach_probability.unwrap_or(f64::NAN),
+        catastrophic: verdict.harms.iter().any(|harm| harm.gross),
+        needs_approval: guard.needs_approval,
     };
-    inputs.arms.iter().skip(1).filter(is_ended).map(own).collect()
+    own.map(step).collect()
 }
 
 /// Changes the inputs as the state machine would change the flag.
-fn apply(inputs: &mut GuardInputs, step: &Step) {
-    let progress = inputs.progress.get_or_insert_default();
-    progress.hold_until_ms = inputs.log_time_ms + HORIZON * PERIOD_MS;
-    for arm in inputs.arms.iter_mut().skip(1) {
-        match step.action {
-            GuardAction::StepDown if arm.variant == step.variant => {
-                arm.basis_points = next_stage(arm.basis_points);
-                progress.step_down_ms.insert(arm.variant.clone(), inputs.log_time_ms);
-            }
-            GuardAction::RemoveArm if arm.variant == step.variant => arm.basis_points = 0,
-            GuardAction::Rollback => arm.basis_points = 0,
-            _ => {}
-        }
+fn apply(inputs: &mut GuardInputs, situation: &mut Situation, decision: &Decision) {
+    let Some(guard) = &decision.guard else { return };
+    if guard.needs_approval {
+        inputs.proposal_pending = true;
+        return;
     }
-    let is_served =
-        |variant: &str| inputs.arms.iter().any(|arm| arm.variant == variant && arm.basis_points > 0);
-    inputs.series.retain(|series| is_served(&series.variant));
+    let progress = inputs.progress.get_or_insert_default();
+    progress.action = if guard.release { 0 } else { progress.action.max(guard.action) };
+    progress.held_ms = if guard.action() == GuardAction::Hold { inputs.log_time_ms } else { 0 };
+    if guard.action() == GuardAction::StepDown {
+        progress.step_down_ms.insert(decision.variant.clone(), inputs.log_time_ms);
+    }
+    for (arm, share) in inputs.arms.iter_mut().zip(&decision.weights_after) {
+        arm.basis_points = *share;
+    }
+    let has_ended = |variant: &String| match guard.action() {
+        GuardAction::Rollback => true,
+        action => action == GuardAction::RemoveArm && *variant == decision.variant,
+    };
+    situation.served.retain(|variant| !has_ended(variant));
+    inputs.series.retain(|series| !has_ended(&series.variant));
+    if situation.served.is_empty() {
+        (inputs.totals, inputs.coverage) = (Vec::new(), Vec::new());
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use featureops_proto::v1::GuardRule;
     use featureops_proto::v1::guard_rule::Source;
 
     use super::*;

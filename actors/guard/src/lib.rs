@@ -4,15 +4,26 @@
 
 pub mod backtest;
 mod cell;
+mod compare;
+mod coverage;
+pub mod crossing;
 pub mod diagnosis;
 pub mod evidence;
+mod exact;
+pub mod judge;
 mod measure;
 pub mod policy;
+pub mod protect;
+mod shift;
+pub mod sources;
+pub mod suggest;
 mod sums;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod traffic;
 
 pub use cell::{Bucket, Cell};
 pub use measure::{ALL_TRAFFIC, Measured, Series, quantile_of};
 pub use sums::Weighted;
+pub use traffic::{Bin, Traffic};

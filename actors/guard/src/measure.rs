@@ -207,6 +207,7 @@ impl Measured {
                 control_since: self.statistic(&all_control),
                 treated_since: self.statistic(&all_treated),
                 events_since,
+                ..GuardPeriod::default()
             });
             let z = z_score(tested_as(&self.rule), &tested_control, &tested_treated);
             if z > user_z {
@@ -221,6 +222,7 @@ impl Measured {
             periods,
             user_z,
             user_z_from,
+            ..GuardSeries::default()
         })
     }
 

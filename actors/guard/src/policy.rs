@@ -1,4 +1,4 @@
-//! `guard/1`: chooses between holding, stepping down, removing an arm and rolling back.
+//! `guard/1`, the policy below feature level 5, and the record and replay that it shares with [`crate::protect`].
 
 use featureops_detection::baseline::{ALERT_LOG_E, Baseline};
 use featureops_detection::canary::{Action, Canary, MetricRule, Settings, contrast_log_e, next_stage};
@@ -11,16 +11,16 @@ use featureops_proto::v1::{
 use featureops_proto::{timestamp, unix_ms};
 
 use crate::measure::{is_breach, tested_as};
-use crate::text;
+use crate::{protect, text};
 
 /// Name and version in the records.
 pub const POLICY: &str = "guard/1";
-const ENGINE: &str = "detection/1";
+pub(crate) const ENGINE: &str = "detection/1";
 /// Periods between two step-downs, and after a flag's change in which a shift is attributed to it.
 pub const HORIZON: i64 = 15;
 /// Periods of history that a baseline uses.
 pub const HISTORY_PERIODS: i64 = 3 * 1_440;
-const MAX_FINDINGS: usize = 16;
+pub(crate) const MAX_FINDINGS: usize = 16;
 /// The sequential test takes periods to be independent, but users return. Harm must therefore also reach this many
 /// standard errors clustered by user: for a hold, and for less traffic.
 const USER_Z: (f64, f64) = (3.0, 3.5);
@@ -37,7 +37,7 @@ pub struct Verdict {
     pub breach_probability: Option<f64>,
 }
 
-fn moments(numbers: &[f64]) -> Moments {
+pub(crate) fn moments(numbers: &[f64]) -> Moments {
     match *numbers {
         [n, sum, sum_squares] => Moments { n, sum, sum_squares },
         _ => Moments::default(),
@@ -276,7 +276,12 @@ pub fn decide(mut inputs: GuardInputs) -> Option<Decision> {
 }
 
 fn record(inputs: GuardInputs) -> Option<Decision> {
-    let mut guard = choose(&inputs)?;
+    let guard = choose(&inputs)?;
+    render(inputs, guard, POLICY)
+}
+
+/// The record of a decision that has findings.
+pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision, policy: &str) -> Option<Decision> {
     let (action, finding) = (guard.action(), guard.findings.first()?.clone());
     let (mut weights_after, mut moved) = (vec![inputs.arms.first()?.basis_points], 0);
     let mut shares = (0, 0);
@@ -324,10 +329,11 @@ fn record(inputs: GuardInputs) -> Option<Decision> {
         ));
     }
     if guard.needs_approval {
-        narrative.push(sentence(
-            "The comparison is not randomized, so a person must approve.".to_owned(),
-            &["ln_evidence"],
-        ));
+        let text = match guard.caveat.as_str() {
+            "" => "The comparison is not randomized, so a person must approve.".to_owned(),
+            caveat => format!("A person must approve, because {caveat}."),
+        };
+        narrative.push(sentence(text, &["ln_evidence"]));
     }
     Some(Decision {
         action: if action == GuardAction::Rollback {
@@ -336,7 +342,7 @@ fn record(inputs: GuardInputs) -> Option<Decision> {
             decision::Action::Reallocate
         }
         .into(),
-        policy: POLICY.to_owned(),
+        policy: policy.to_owned(),
         engine: ENGINE.to_owned(),
         weights_after,
         traffic_moved_basis_points: moved.min(10_000),
@@ -363,7 +369,7 @@ pub fn repeats(new: &Decision, earlier: &Decision) -> bool {
         Status::Rejected => is_recent,
         _ => false,
     };
-    stands && old.action >= guard.action && earlier.variant == new.variant
+    stands && !guard.release && old.action >= guard.action && earlier.variant == new.variant
 }
 
 /// Recomputes a decision. What the state machine added is taken from the record.
@@ -371,11 +377,15 @@ pub fn repeats(new: &Decision, earlier: &Decision) -> bool {
 /// # Errors
 /// This build lacks the policy, or the record no longer holds its evidence.
 pub fn replay(recorded: &Decision) -> Result<Decision, String> {
-    if (recorded.policy.as_str(), recorded.engine.as_str()) != (POLICY, ENGINE) {
+    if ![POLICY, protect::POLICY].contains(&recorded.policy.as_str()) || recorded.engine != ENGINE {
         return Err(format!("this build has no policy {} on engine {}", recorded.policy, recorded.engine));
     }
-    let GuardDecision { inputs, rules_before, .. } = recorded.guard.clone().unwrap_or_default();
-    let new = inputs.and_then(record).ok_or("the record no longer holds evidence that leads to an action")?;
+    let mut guard = recorded.guard.clone().unwrap_or_default();
+    let (inputs, rules_before) = (guard.inputs.take(), std::mem::take(&mut guard.rules_before));
+    let recompute =
+        |inputs| if recorded.policy == POLICY { record(inputs) } else { protect::recompute(inputs, &guard) };
+    let new =
+        inputs.and_then(recompute).ok_or("the record no longer holds evidence that leads to an action")?;
     Ok(Decision {
         action: new.action,
         weights_after: new.weights_after,

@@ -1,7 +1,9 @@
 //! Reasons, summaries and next actions, rendered from numbers.
 
 use featureops_proto::v1::incident::{Recovery, State};
-use featureops_proto::v1::{GuardAction, GuardReading, GuardRule, Incident, IncidentSegment};
+use featureops_proto::v1::{
+    GuardAction, GuardCoverage, GuardEvidence, GuardReading, GuardRule, Incident, IncidentSegment,
+};
 
 /// A number rounded to significant digits.
 #[must_use]
@@ -12,12 +14,46 @@ pub fn digits(value: f64, significant: usize) -> String {
 /// As in `p99 latency` or `errors per requests`.
 #[must_use]
 pub fn rule(rule: &GuardRule) -> String {
-    match rule.statistic.as_str() {
+    let mut name = match rule.statistic.as_str() {
         _ if !rule.per.is_empty() => format!("{} per {}", rule.metric, rule.per),
         "" => rule.metric.clone(),
         "rate" => format!("{} rate", rule.metric),
         statistic => format!("{statistic} {}", rule.metric),
+    };
+    if !rule.error_statuses.is_empty() {
+        name = format!("{name} ({})", rule.error_statuses.join(", "));
     }
+    if rule.filters.is_empty() { name } else { format!("{name} where {}", rule.filters.join(" and ")) }
+}
+
+/// What a guardrail tolerates, as in `20%, at least 0.02` or `at most 0.01`.
+#[must_use]
+pub fn limit(rule: &GuardRule) -> String {
+    let basis_points =
+        if rule.limit_basis_points == 0 && rule.bound.is_none() { 500 } else { rule.limit_basis_points };
+    let parts = [
+        (basis_points > 0).then(|| format!("{}%", f64::from(basis_points) / 100.0)),
+        (rule.minimum_change > 0.0).then(|| format!("by at least {}", rule.minimum_change)),
+        rule.bound.map(|bound| format!("{} {bound}", if rule.higher_is_better() { "min" } else { "max" })),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+#[must_use]
+pub const fn evidence(evidence: GuardEvidence) -> &'static str {
+    match evidence {
+        GuardEvidence::Unspecified => "none",
+        GuardEvidence::Split => "randomized split",
+        GuardEvidence::Tagged => "tagged variants",
+        GuardEvidence::Totals => "before and after",
+        GuardEvidence::Limit => "absolute limit",
+    }
+}
+
+/// Why a guardrail cannot judge, as in `mean latency cannot be judged: variant 'on' has no events`.
+#[must_use]
+pub fn problem(coverage: &GuardCoverage) -> String {
+    format!("{} cannot be judged: {}", coverage.rule.as_ref().map(rule).unwrap_or_default(), coverage.detail)
 }
 
 /// The relative difference, as in `+136%`. Empty if nothing was expected.
@@ -36,6 +72,18 @@ pub fn finding(reading: &GuardReading) -> String {
         .map(|text| format!(" ({text})"))
         .unwrap_or_default();
     match reading.variant.as_str() {
+        "" if reading.evidence() == GuardEvidence::Limit => {
+            format!("{name} is {value} over all traffic, with a limit of {expected}")
+        }
+        variant if reading.evidence() == GuardEvidence::Limit => {
+            format!("{name} is {value} for variant '{variant}', with a limit of {expected}")
+        }
+        variant if !reading.reference.is_empty() => {
+            format!(
+                "{name} is {value} for variant '{variant}' and {expected} for {}{change}",
+                reading.reference
+            )
+        }
         "" => format!("{name} is {value} over all traffic against a baseline of {expected}{change}"),
         variant => format!("{name} is {value} for variant '{variant}' and {expected} for control{change}"),
     }
@@ -78,10 +126,23 @@ fn last_applied(incident: &Incident) -> Option<GuardAction> {
 pub fn describe(incident: &mut Incident) {
     let flag = &incident.flag;
     let mut parts = vec![match incident.findings.first() {
+        Some(first) if flag.is_empty() && first.evidence() == GuardEvidence::Limit => {
+            format!("The limit is also crossed without flag {}: {}", incident.detected_by, finding(first))
+        }
+        Some(first) if flag.is_empty() && incident.suspects.is_empty() => format!(
+            "The cause is not known: {}, and the metric does not say which variants were served",
+            finding(first)
+        ),
         Some(first) if flag.is_empty() => format!(
             "No flag is to blame: {}, and no variant that could be compared explains it",
             finding(first)
         ),
+        Some(first) if incident.variant.is_empty() && first.evidence() == GuardEvidence::Limit => {
+            format!("Flag {flag} crossed its limit: {}", finding(first))
+        }
+        Some(first) if first.evidence() == GuardEvidence::Tagged => {
+            format!("Flag {flag} is the likely cause: {}", finding(first))
+        }
         Some(first) if incident.variant.is_empty() => {
             format!("Flag {flag} changed just before the onset: {}", finding(first))
         }

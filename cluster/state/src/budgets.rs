@@ -13,6 +13,7 @@ pub const STARTING: Budgets = Budgets {
     sums: 32 << 20,
     experiment_crossed: 1 << 20,
     experiment_capped: 1 << 20,
+    store_bytes: 1 << 30,
 };
 /// The most that can be set: clusters count units in 32 bits, and memory is finite.
 pub const MOST: Budgets = Budgets {
@@ -22,6 +23,7 @@ pub const MOST: Budgets = Budgets {
     sums: 256 << 20,
     experiment_crossed: 16 << 20,
     experiment_capped: 16 << 20,
+    store_bytes: 64 << 30,
 };
 
 impl State {
@@ -36,6 +38,7 @@ impl State {
             sums: or(set.sums, STARTING.sums),
             experiment_crossed: or(set.experiment_crossed, STARTING.experiment_crossed),
             experiment_capped: or(set.experiment_capped, STARTING.experiment_capped),
+            store_bytes: or(set.store_bytes, STARTING.store_bytes),
         }
     }
 
@@ -48,6 +51,7 @@ impl State {
             sums: self.entries,
             etag: etag(&self.budgets.unwrap_or_default()),
             set: self.budgets,
+            store_bytes: self.store_usage().total(),
             ..BudgetsStatus::default()
         }
     }

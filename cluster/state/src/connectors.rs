@@ -29,6 +29,7 @@ impl Resource for ConnectorCheckpoint {
     const LEVEL: u32 = 4;
     const MAX_RECORDS: usize = 16;
     const MAX_BYTES: usize = 1 << 20;
+    const ESSENTIAL: bool = true;
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
         match change.new {

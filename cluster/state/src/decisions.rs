@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use featureops_proto::v1::Decision;
 use featureops_proto::v1::decision::Status;
+use prost::Message;
 
 use crate::State;
 use crate::state::{Key, key};
@@ -71,6 +72,29 @@ pub struct Decisions {
     by_flag: BTreeMap<Key, VecDeque<(u64, Arc<Decision>)>>,
     flag_of: BTreeMap<u64, Key>,
     last: u64,
+    /// An estimate of the memory that they take.
+    bytes: u64,
+}
+
+/// Only inputs are measured, because nothing changes them until they are dropped.
+fn bytes_of(decision: &Decision) -> u64 {
+    let guard = decision.guard.as_ref().and_then(|guard| guard.inputs.as_ref());
+    let inputs =
+        decision.inputs.as_ref().map_or(0, Message::encoded_len) + guard.map_or(0, Message::encoded_len);
+    (size_of::<Decision>() + 2 * inputs) as u64
+}
+
+/// Drops what only a replay needs, and returns the bytes that this frees.
+fn strip(decision: &mut Arc<Decision>) -> u64 {
+    let (before, decision) = (bytes_of(decision), Arc::make_mut(decision));
+    if let Some(inputs) = decision.guard.as_mut().and_then(|guard| guard.inputs.as_mut()) {
+        (inputs.series, inputs.baselines, inputs.totals) = (Vec::new(), Vec::new(), Vec::new());
+    }
+    if let Some(inputs) = &mut decision.inputs {
+        inputs.strata.clear();
+        crate::policies::drop_models(decision);
+    }
+    before.saturating_sub(bytes_of(decision))
 }
 
 impl Decisions {
@@ -93,26 +117,41 @@ impl Decisions {
 
     fn put(&mut self, flag: &Key, number: u64, decision: Decision) {
         let records = self.by_flag.entry(flag.clone()).or_default();
+        self.bytes += bytes_of(&decision);
         records.push_back((number, Arc::new(decision)));
         if records.len() > MAX_PER_FLAG
-            && let Some((gone, _)) = records.pop_front()
+            && let Some((gone, old)) = records.pop_front()
         {
             self.flag_of.remove(&gone);
+            self.bytes = self.bytes.saturating_sub(bytes_of(&old));
         }
         if let Some(at) = records.len().checked_sub(MAX_WITH_INPUTS + 1)
             && let Some((_, old)) = records.get_mut(at)
-            && let Some(inputs) = Arc::make_mut(old).guard.as_mut().and_then(|guard| guard.inputs.as_mut())
         {
-            (inputs.series, inputs.baselines) = (Vec::new(), Vec::new());
-        }
-        if let Some(at) = records.len().checked_sub(MAX_WITH_INPUTS + 1)
-            && let Some((_, old)) = records.get_mut(at)
-            && let Some(inputs) = &mut Arc::make_mut(old).inputs
-        {
-            inputs.strata.clear();
-            crate::policies::drop_models(Arc::make_mut(old));
+            self.bytes = self.bytes.saturating_sub(strip(old));
         }
         self.flag_of.insert(number, flag.clone());
+    }
+
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Drops the inputs of the oldest records until all take at most `bytes`. Each flag's newest keeps them. Returns how many lost theirs.
+    pub fn drop_inputs(&mut self, bytes: u64) -> usize {
+        let mut stripped = 0;
+        for (number, flag) in &self.flag_of {
+            let Some(records) = self.by_flag.get_mut(flag).filter(|_| self.bytes > bytes) else { break };
+            let at = records
+                .binary_search_by_key(number, |(own, _)| *own)
+                .ok()
+                .filter(|at| at + 1 < records.len());
+            let old =
+                at.and_then(|at| records.get_mut(at)).filter(|(_, old)| old.status() != Status::Proposed);
+            let freed = old.map_or(0, |(_, old)| strip(old));
+            (self.bytes, stripped) = (self.bytes.saturating_sub(freed), stripped + usize::from(freed > 0));
+        }
+        stripped
     }
 
     /// The record of a number.
@@ -154,6 +193,7 @@ impl Decisions {
 
     /// Restores one record; they come by flag, oldest first.
     pub fn restore(&mut self, flag: &Key, number: u64, decision: Decision) {
+        self.bytes += bytes_of(&decision);
         self.by_flag.entry(flag.clone()).or_default().push_back((number, Arc::new(decision)));
         self.flag_of.insert(number, flag.clone());
     }

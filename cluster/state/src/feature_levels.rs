@@ -59,7 +59,8 @@ pub const FEATURE_LEVELS: [(u32, &str); 5] = [
     (
         5,
         "verdicts rest on users whose attribution window is complete; each experiment has its own salt; manual weights and \
-         resumes start a new phase; drafts can be edited and discarded",
+         resumes start a new phase; drafts can be edited and discarded; guardrails work without a split and hold \
+         a rollout without data; the stores have a memory budget",
     ),
 ];
 
@@ -75,6 +76,9 @@ fn needed(kind: &C) -> u32 {
         C::SetAllocation(set) if set.new_users_only => PHASES_LEVEL,
         C::SetMetric(set) if set.metric.as_ref().is_some_and(|metric| metric.whole_experiment_window) => {
             PHASES_LEVEL
+        }
+        C::SetBudgets(set) if set.budgets.is_some_and(|budgets| budgets.store_bytes != 0) => {
+            crate::store::budget::BUDGET_LEVEL
         }
         C::RevokeLastToken(_) | C::ConfirmTime(_) => OPERATOR_LEVEL,
         C::ChangeCampaign(_) => STORE_LEVEL,

@@ -2,15 +2,23 @@
 
 mod logic;
 mod plan;
+pub(crate) mod ramps;
+pub mod rules;
+pub mod series;
+mod shape;
 pub mod shares;
+pub mod watches;
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::principal::Kind;
-use featureops_proto::v1::{Guard, GuardModel, GuardOwner, GuardRule, Incident, IncidentEvent, metric};
+use featureops_proto::v1::{
+    Guard, GuardHealth, GuardModel, GuardOwner, GuardRule, Incident, IncidentEvent, metric,
+};
 
 pub use plan::{GuardPlan, serves_alike};
+pub use shape::GuardShape;
 
 use crate::State;
 use crate::apply::refuse;
@@ -19,6 +27,12 @@ use crate::store::{AggregateKind, Change, Merge, Resource, Stored, WhenFull};
 
 /// The feature level that introduced guarded flags.
 pub const LEVEL: u32 = 4;
+/// The feature level of evidence without a split, holds that end by themselves, and reserved series.
+pub const EVIDENCE_LEVEL: u32 = 5;
+/// The policy whose holds last until its owner releases them.
+pub(crate) const RELEASING_POLICY: &str = "guard/2";
+/// Flags with guardrails of their own. From [`EVIDENCE_LEVEL`] on, archived ones do not count.
+const MAX_GUARDS: usize = 1_000;
 /// Users are hashed into this many groups. The spread between groups gives a variance that allows for repeated events.
 pub const CLUSTERS: usize = 32;
 pub const MAX_RULES: usize = 256;
@@ -116,14 +130,27 @@ fn check_rule(state: &State, environment: &str, at: usize, rule: &GuardRule) -> 
         let message = "a drop must be below 100%, and an increase at most 10,000%";
         return invalid("limit_basis_points", &rule.limit_basis_points.to_string(), message);
     }
+    if state.feature_level() >= EVIDENCE_LEVEL
+        && let Some((name, value, message)) = rules::fault(&resolved)
+    {
+        return invalid(name, &value, message);
+    }
     Ok(())
 }
 
 impl Resource for Guard {
     const COLLECTION: &'static str = "guards";
     const LEVEL: u32 = LEVEL;
-    const MAX_RECORDS: usize = 1_000;
+    const MAX_RECORDS: usize = 20 * MAX_GUARDS;
     const MAX_BYTES: usize = 64 << 10;
+    const AUDIT_NAME: &'static str = "guardrail";
+    const ESSENTIAL: bool = true;
+
+    fn audited(&self) -> Vec<String> {
+        let control = (!self.control.is_empty()).then(|| format!("control {}", self.control));
+        let window = (self.window_periods != 0).then(|| format!("window {}", self.window_periods));
+        self.rules.iter().map(rules::option_text).chain(control).chain(window).collect()
+    }
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
         let only_adds = change.old.is_none_or(|old| {
@@ -163,8 +190,26 @@ impl Resource for Guard {
             .rules
             .iter()
             .enumerate()
-            .try_for_each(|(at, rule)| check_rule(change.state, change.environment, at, rule))
+            .try_for_each(|(at, rule)| check_rule(change.state, change.environment, at, rule))?;
+        if change.old.is_none() && change.state.counted_guards() >= MAX_GUARDS {
+            let name = crate::store::record_name::<Self>(change.environment, change.id);
+            return refuse(
+                ErrorCode::LimitReached,
+                "name",
+                name,
+                format!("the limit of {MAX_GUARDS} guards is reached"),
+            );
+        }
+        Ok(())
     }
+}
+
+impl Resource for GuardHealth {
+    const COLLECTION: &'static str = "guard-health";
+    const LEVEL: u32 = EVIDENCE_LEVEL;
+    const MAX_RECORDS: usize = 16_384;
+    const MAX_BYTES: usize = 32 << 10;
+    const WHEN_FULL: WhenFull = WhenFull::DropOldest;
 }
 
 /// An owner whose record was dropped claims the flag again.
@@ -194,6 +239,11 @@ impl Resource for Incident {
     const MAX_RECORDS: usize = 1_000;
     const MAX_BYTES: usize = 128 << 10;
     const WHEN_FULL: WhenFull = WhenFull::DropOldest;
+    const AUDIT_NAME: &'static str = "incident";
+
+    fn audited(&self) -> Vec<String> {
+        vec![self.state().as_str_name().to_ascii_lowercase()]
+    }
 }
 
 impl Resource for IncidentEvent {
@@ -206,6 +256,19 @@ impl Resource for IncidentEvent {
 }
 
 impl State {
+    fn counted_guards(&self) -> usize {
+        let records =
+            self.store.tables.get(Guard::COLLECTION).into_iter().flat_map(|table| table.oldest_first());
+        let is_live = |environment: &str, flag: &str| {
+            self.flag_record(environment, flag).is_some_and(|flag| !flag.archived)
+        };
+        records
+            .filter(|record| {
+                self.feature_level() < EVIDENCE_LEVEL || is_live(&record.environment, &record.id)
+            })
+            .count()
+    }
+
     /// The incidents of all environments that were last written at or after a time, least recently written first.
     pub fn incidents_since(&self, update_ms: i64) -> impl Iterator<Item = Stored<Incident>> {
         let records =

@@ -78,4 +78,12 @@ impl Resource for v1::ContextSample {
     const LEVEL: u32 = 4;
     const MAX_RECORDS: usize = MAX_ENVIRONMENTS;
     const MAX_BYTES: usize = 4 << 10;
+    const AUDIT_NAME: &'static str = "impact.sample";
+
+    fn audited(&self) -> Vec<String> {
+        vec![
+            format!("attributes [{}]", self.attributes.join(",")),
+            if self.disabled { "off" } else { "on" }.to_owned(),
+        ]
+    }
 }

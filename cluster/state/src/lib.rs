@@ -58,6 +58,7 @@ mod schedules;
 mod segments;
 mod shares;
 mod snapshot;
+mod stages;
 mod state;
 mod sticky;
 pub mod store;

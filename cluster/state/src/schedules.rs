@@ -109,6 +109,11 @@ impl Schedules {
         gone
     }
 
+    /// Those that are over, newest first.
+    pub fn finished(&self) -> impl Iterator<Item = &ScheduleRecord> {
+        self.finished.iter().rev().filter_map(|(_, key)| self.records.get(key)).map(AsRef::as_ref)
+    }
+
     /// Those whose time has come, in the order of their times.
     fn due(&self, now_ms: i64) -> impl Iterator<Item = &ScheduleRecord> {
         let come = self.due.iter().take_while(move |(time_ms, _)| *time_ms <= now_ms);
@@ -168,12 +173,16 @@ impl State {
             .collect()
     }
 
-    /// Schedules whose time has come and whose environment is in no freeze window, in the order of their times.
+    /// Schedules that may run now, in the order of their times: those whose time has come, outside a freeze window. One that
+    /// may widen a rollout also waits for the flag's guardrails and for the stage before it.
     #[must_use]
     pub fn due_schedules(&self, limit: usize) -> Vec<Schedule> {
-        let due = self.schedules.due(self.clock.now_ms());
+        let (due, mut flags) = (self.schedules.due(self.clock.now_ms()), BTreeSet::new());
         due.filter(|record| self.frozen_until(&record.environment).is_none())
-            .filter(|record| self.guard_hold_ms(&flag_of(record)) == 0)
+            .filter(|record| {
+                let is_next = flags.insert(flag_of(record));
+                self.may_run(record, is_next)
+            })
             .take(limit)
             .map(message)
             .collect()

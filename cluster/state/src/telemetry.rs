@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::guards::series;
 use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::TelemetrySettings;
@@ -19,6 +20,17 @@ pub const ALL_TRAFFIC: &str = "";
 pub const SETTINGS_ID: &str = "cluster";
 /// Histogram buckets in one stored point.
 pub const BLOCK_BUCKETS: usize = 16;
+/// The results of points that were dropped in whole or in part.
+pub const DROPS: [&str; 8] = [
+    "over_limit",
+    "cluster_over_limit",
+    "flags_over_limit",
+    "lost",
+    "late",
+    "early",
+    "traces_over_limit",
+    "details_over_limit",
+];
 const MAX_SEGMENT_ATTRIBUTES: usize = 12;
 const DEFAULT_SEGMENTS: [&str; 10] = [
     "browser",
@@ -81,6 +93,15 @@ impl Resource for TelemetrySettings {
     const LEVEL: u32 = 4;
     const MAX_RECORDS: usize = 1;
     const MAX_BYTES: usize = 4 << 10;
+    const AUDIT_NAME: &'static str = "telemetry";
+    const ESSENTIAL: bool = true;
+
+    fn audited(&self) -> Vec<String> {
+        vec![
+            format!("period {}s", self.period_seconds),
+            format!("segments {}", self.segment_attributes.join(",")),
+        ]
+    }
 
     fn validate(change: &Change<'_, Self>) -> Result<(), Refusal> {
         let Some(Self { period_seconds, segment_attributes }) = change.new else { return Ok(()) };
@@ -201,6 +222,30 @@ impl State {
     #[must_use]
     pub fn telemetry_period_ms(&self) -> i64 {
         i64::from(self.telemetry_settings().period_seconds) * 1_000
+    }
+
+    /// The points that an environment lost in the last 15 minutes, for each of [`DROPS`], and those that it kept.
+    #[must_use]
+    pub fn telemetry_drops(&self, environment: &str) -> ([u64; DROPS.len()], u64) {
+        let since_ms = self.log_time_ms() - 15 * 60_000;
+        let received = self.aggregates(&RECEIVED, &[environment], since_ms);
+        let count = |result: &str| {
+            let own =
+                received.iter().filter(|point| point.labels.last().is_some_and(|label| label == result));
+            own.flat_map(|point| point.values).sum::<f64>() as u64
+        };
+        let kinds = [&TOTALS, &series::SUMS, &series::BY_USER, &series::BLOCKS, &series::RANGES];
+        let stored = || {
+            kinds
+                .iter()
+                .flat_map(|kind| self.full_periods(kind, environment, since_ms))
+                .map(|(_, points)| points)
+                .sum()
+        };
+        (
+            DROPS.map(|result| if result == "cluster_over_limit" { stored() } else { count(result) }),
+            count("accepted"),
+        )
     }
 
     /// Points of [`TOTALS`], [`SEGMENTS`] or [`HOURLY`], oldest first. `prefix` is a prefix of environment, flag, metric, variant.

@@ -11,6 +11,12 @@ impl Resource for Webhook {
     const LEVEL: u32 = 4;
     const MAX_RECORDS: usize = 64;
     const MAX_BYTES: usize = 16 << 10;
+    const AUDIT_NAME: &'static str = "webhook";
+    const ESSENTIAL: bool = true;
+
+    fn audited(&self) -> Vec<String> {
+        vec![format!("events [{}]", self.events.join(",")), format!("flags [{}]", self.flags.join(","))]
+    }
 }
 
 /// Events are written once, so their log positions give the order of delivery.
@@ -28,6 +34,7 @@ impl Resource for WebhookCursor {
     const LEVEL: u32 = 4;
     const MAX_RECORDS: usize = 1;
     const MAX_BYTES: usize = 1 << 10;
+    const ESSENTIAL: bool = true;
 }
 
 impl State {

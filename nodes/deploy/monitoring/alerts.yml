@@ -48,6 +48,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.connector }} is down. Run featureops connector list."
+      - alert: FeatureOpsGuardrailBlind
+        expr: max by (job, state) (featureops_guarded_flags_blind) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Guardrails cannot judge {{ $value }} flags. Run featureops guardrail list."
+      - alert: FeatureOpsTelemetryDropped
+        expr: max by (job) (featureops_telemetry_dropped_points{result=~"over_limit|cluster_over_limit|lost"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Telemetry is being dropped. Run featureops telemetry show."
       - alert: FeatureOpsConnectorLag
         expr: max by (job, connector) (featureops_connector_lag_seconds) > 900
         for: 5m

@@ -1,4 +1,4 @@
-//! A point's attributes, and what they say about flags and failures.
+//! A point's attributes, and what they say about flags and users.
 
 use std::borrow::Cow;
 
@@ -6,8 +6,7 @@ use crate::{clip, hash};
 
 const MAX_ATTRIBUTES: usize = 128;
 const MAX_BYTES: usize = 256;
-const HTTP_STATUS: [&str; 5] =
-    ["http.response.status_code", "http.status_code", "status_code", "code", "status"];
+const USER: [&str; 3] = ["feature_flag.context.id", "user.id", "enduser.id"];
 /// Names under `feature_flag.` that OpenTelemetry defines. All others are flag keys.
 const RESERVED: [&str; 12] = [
     "key",
@@ -71,11 +70,13 @@ impl<'a> Attributes<'a> {
         self.get("feature_flag.key").zip(variant).into_iter().chain(named).collect()
     }
 
-    /// Whether an HTTP status is a server error. `None` without one.
-    pub fn http_failure(&self) -> Option<bool> {
-        HTTP_STATUS.iter().filter_map(|name| self.get(name)).find_map(|status| match status.as_bytes() {
-            [class @ b'1'..=b'5', _, _] => Some(*class == b'5'),
-            _ => None,
-        })
+    /// The targeting key, or another id of the user.
+    pub fn user(&self) -> Option<&str> {
+        USER.iter().find_map(|name| self.get(name))
+    }
+
+    /// The value of the first of these attributes that is present.
+    pub fn first(&self, names: &[&str]) -> Option<&str> {
+        names.iter().find_map(|name| self.get(name))
     }
 }

@@ -38,10 +38,16 @@ pub struct Buffer {
     slots: BTreeMap<u64, BTreeMap<u64, i64>>,
     /// By kind, then by start of the period and series.
     pending: BTreeMap<&'static str, BTreeMap<(i64, u64), Pending>>,
+    /// Pending points by kind, then by environment.
+    counts: BTreeMap<&'static str, BTreeMap<u64, usize>>,
 }
 
 impl Value<'_> {
-    fn sums(self) -> [f64; 3] {
+    pub(crate) fn is_valid(self) -> bool {
+        self.sums().iter().all(|sum| sum.abs() <= MAX_MAGNITUDE)
+    }
+
+    pub(crate) fn sums(self) -> [f64; 3] {
         match self {
             Self::One(value) => [1.0, value, value * value],
             Self::Sums { n, sum, sum_squares } => [n, sum, sum_squares],
@@ -57,7 +63,7 @@ impl Value<'_> {
     }
 
     /// Counts by block of stored buckets. A sender's bucket is spread evenly over those that it overlaps.
-    fn blocks(self) -> BTreeMap<usize, [f64; BLOCK_BUCKETS]> {
+    pub(crate) fn blocks(self) -> BTreeMap<usize, [f64; BLOCK_BUCKETS]> {
         let mut blocks = BTreeMap::<usize, [f64; BLOCK_BUCKETS]>::new();
         let mut add = |bucket: usize, count: f64| {
             if let Some(total) =
@@ -108,7 +114,7 @@ impl Buffer {
         has_room
     }
 
-    fn add(&mut self, kind: &AggregateKind, labels: &[&str], time_ms: i64, values: &[f64]) -> bool {
+    pub fn add(&mut self, kind: &AggregateKind, labels: &[&str], time_ms: i64, values: &[f64]) -> bool {
         let start_ms = time_ms.saturating_sub(time_ms.rem_euclid(self.period_ms.max(kind.period_ms)));
         let series = hash(labels);
         let pending = self.pending.entry(kind.name).or_default();
@@ -116,9 +122,12 @@ impl Buffer {
             kind.merge(&mut point.values, values);
             return true;
         }
-        let has_room = pending.len() < 2 * kind.max_series
-            && self.admit(["series", kind.name, ""], series, kind.max_series);
+        let environment = labels.first().copied().unwrap_or_default();
+        let has_room = self.counts.entry(kind.name).or_default().get(&hash(environment))
+            < Some(&(2 * kind.max_series))
+            && self.admit(["series", kind.name, environment], series, kind.max_series);
         if has_room {
+            *self.counts.entry(kind.name).or_default().entry(hash(environment)).or_default() += 1;
             let labels = labels.iter().map(|&label| label.to_owned()).collect();
             let point = Pending { labels, start_ms, values: values.to_vec() };
             self.pending.entry(kind.name).or_default().insert((start_ms, series), point);
@@ -126,9 +135,20 @@ impl Buffer {
         has_room
     }
 
-    /// Limits the names that senders choose.
-    pub fn admit_metric(&mut self, environment: &str, metric: &str) -> bool {
-        self.admit(["metrics", environment, ""], hash(metric), MAX_METRICS)
+    /// Limits the names that senders choose. Names that carry a flag have their own room.
+    pub fn admit_metric(&mut self, environment: &str, metric: &str, is_flagged: bool) -> bool {
+        let mut admit =
+            |group: &str, limit: usize| self.admit(["metrics", environment, group], hash(metric), limit);
+        if is_flagged {
+            admit("flagged", MAX_METRICS) || admit("", 0)
+        } else {
+            admit("flagged", 0) || admit("", MAX_METRICS)
+        }
+    }
+
+    /// Limits the names that match a guardrail's `*`.
+    pub fn admit_match(&mut self, environment: &str, metric: &str) -> bool {
+        self.admit(["matches", environment, ""], hash(metric), MAX_METRICS)
     }
 
     fn segment_labels(&mut self, environment: &str, segment: &[(&str, &str)]) -> Vec<String> {
@@ -143,16 +163,24 @@ impl Buffer {
     }
 
     pub fn record(&mut self, environment: &str, measurement: &Measurement<'_>) -> Result<(), Dropped> {
+        let variants = [measurement.variants, &[(ALL_TRAFFIC, ALL_TRAFFIC)]].concat();
+        self.record_for(environment, &Measurement { variants: &variants, ..*measurement })
+    }
+
+    /// Adds a measurement to exactly its variants, among which all traffic may be.
+    pub fn record_for(&mut self, environment: &str, measurement: &Measurement<'_>) -> Result<(), Dropped> {
         let &Measurement { metric, time_ms, variants, segment, value } = measurement;
         let sums = value.sums();
-        if !sums.iter().all(|sum| sum.abs() <= MAX_MAGNITUDE) {
+        if !value.is_valid() {
             return Err(Dropped::Invalid);
         }
         let (segment, blocks) = (self.segment_labels(environment, segment), value.blocks());
-        self.add(&HOURLY, &[environment, ALL_TRAFFIC, metric, ALL_TRAFFIC], time_ms, &sums);
         let (mut has_totals, mut has_details) = (true, true);
-        for &(flag, variant) in variants.iter().chain(&[(ALL_TRAFFIC, ALL_TRAFFIC)]) {
+        for &(flag, variant) in variants {
             let series = [environment, flag, metric, variant];
+            if flag == ALL_TRAFFIC {
+                self.add(&HOURLY, &series, time_ms, &sums);
+            }
             has_totals &= self.add(&TOTALS, &series, time_ms, &sums);
             if !segment.is_empty() {
                 let labels: Vec<&str> =
@@ -185,7 +213,7 @@ impl Buffer {
         // Errors have their own slots, so that routine lines cannot crowd them out.
         let group = ["templates", environment, if is_error { "error" } else { "" }];
         let template = if self.admit(group, hash(template), MAX_TEMPLATES / 2) { template } else { OTHER };
-        for &(flag, variant) in variants.iter().chain(&[(ALL_TRAFFIC, ALL_TRAFFIC)]) {
+        for &(flag, variant) in variants {
             if !self.add(&LOGS, &[environment, flag, variant, template], time_ms, &[1.0]) {
                 self.count(environment, "details_over_limit", 1);
             }
@@ -196,7 +224,10 @@ impl Buffer {
         self.add(&RECEIVED, &[environment, result], self.now_ms, &[points as f64]);
     }
 
-    pub fn drain(&mut self) -> [Vec<Pending>; 6] {
-        KINDS.map(|kind| self.pending.remove(kind.name).unwrap_or_default().into_values().collect())
+    pub fn drain<const N: usize>(&mut self, kinds: [&AggregateKind; N]) -> [Vec<Pending>; N] {
+        kinds.map(|kind| {
+            self.counts.remove(kind.name);
+            self.pending.remove(kind.name).unwrap_or_default().into_values().collect()
+        })
     }
 }

@@ -4,12 +4,16 @@
 
 mod attributes;
 mod buffer;
+mod guarded;
 mod otlp;
 mod prometheus;
 mod session;
+mod status;
 mod streams;
+mod targets;
 #[cfg(test)]
 mod tests;
+mod traces;
 mod wire;
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -17,6 +21,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use parking_lot::Mutex;
 
 pub use buffer::{KINDS, Pending};
+pub use guarded::GUARDED_KINDS;
 pub use session::{Catalog, Receipt, Scope};
 pub use wire::{Compression, Error, Format, MAX_REQUEST_BYTES, Signal};
 
@@ -64,7 +69,7 @@ pub struct Measurement<'a> {
 pub struct Collector {
     /// Locked for one point at a time, so a large request does not delay [`Collector::record`].
     buffer: Mutex<buffer::Buffer>,
-    senders: Mutex<(streams::Streams, prometheus::Families)>,
+    senders: Mutex<(streams::Streams, prometheus::Families, traces::Traces)>,
 }
 
 impl Collector {
@@ -89,11 +94,11 @@ impl Collector {
         let body = format.decompress(body)?;
         // Decoding under the lock bounds memory to one decoded request.
         let mut senders = self.senders.lock();
-        let (streams, families) = &mut *senders;
+        let (streams, families, traces) = &mut *senders;
         if streams.expire(scope.now_ms) {
             families.expire(scope.now_ms);
         }
-        let mut session = session::Session::new(scope, &self.buffer, streams);
+        let mut session = session::Session::new(scope, &self.buffer, streams, traces);
         match format.signal {
             Signal::Metrics => otlp::metrics(&mut session, &format.decode_otlp(&body)?),
             Signal::Logs => otlp::logs(&mut session, &format.decode_otlp(&body)?, hash(&body)),
@@ -114,7 +119,18 @@ impl Collector {
     /// Takes the sums, in the order of [`KINDS`].
     #[must_use]
     pub fn drain(&self) -> [Vec<Pending>; 6] {
-        self.buffer.lock().drain()
+        self.buffer.lock().drain(KINDS)
+    }
+
+    /// Takes the sums that guardrails read, in the order of [`GUARDED_KINDS`].
+    #[must_use]
+    pub fn drain_guarded(&self) -> [Vec<Pending>; 4] {
+        self.buffer.lock().drain(GUARDED_KINDS)
+    }
+
+    /// Counts points that were lost after they had been accepted.
+    pub fn count_lost(&self, environment: &str, points: u64) {
+        self.buffer.lock().count(environment, "lost", points);
     }
 }
 

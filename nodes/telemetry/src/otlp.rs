@@ -13,6 +13,7 @@ use opentelemetry_proto::tonic::metrics::v1::{
     number_data_point,
 };
 use opentelemetry_proto::tonic::resource::v1::Resource;
+use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 
 use crate::attributes::Attributes;
@@ -185,7 +186,12 @@ pub fn logs(session: &mut Session<'_>, request: &ExportLogsServiceRequest, reque
                     .iter()
                     .any(|level| record.severity_text.eq_ignore_ascii_case(level));
             let body = line(record);
-            let data = Data::Log { id, line: body.as_deref().unwrap_or(&record.event_name), failed };
+            let data = Data::Log {
+                id,
+                trace: &record.trace_id,
+                line: body.as_deref().unwrap_or(&record.event_name),
+                failed,
+            };
             session.point("log", &attributes(&record.attributes, Some(&resource)), time_ns, data);
         }
     }
@@ -201,6 +207,9 @@ pub fn traces(session: &mut Session<'_>, request: &ExportTraceServiceRequest) {
             let data = match span.end_time_unix_nano.checked_sub(span.start_time_unix_nano) {
                 Some(duration_ns) if span.start_time_unix_nano != 0 => Data::Span {
                     id: hash(&(&span.trace_id, &span.span_id)),
+                    trace: &span.trace_id,
+                    is_request: matches!(span.kind(), SpanKind::Server | SpanKind::Consumer),
+                    is_root: span.parent_span_id.is_empty(),
                     duration_ms: duration_ns as f64 / 1e6,
                     failed: span.status.as_ref().is_some_and(|status| status.code() == StatusCode::Error),
                     events: &events,

@@ -132,7 +132,7 @@ impl Families {
             let part = series.part().map(|(family, part)| {
                 let id = hash(&(session.scope.environment, family, attributes.id));
                 touched.insert(id, (family, series));
-                (id, part)
+                (id, part, session.is_guarded(&attributes, family))
             });
             if !series.histograms.is_empty() {
                 session.point(name, &attributes, 0, Data::Unusable(Dropped::Unsupported));
@@ -141,7 +141,7 @@ impl Families {
             for &Sample { value, timestamp } in &series.samples {
                 let time_ns = timestamp.max(1).unsigned_abs().saturating_mul(1_000_000);
                 let data = match part {
-                    Some((id, part)) => match self.add(id, part, time_ns, value) {
+                    Some((id, part, is_guarded)) => match self.add(id, part, time_ns, value, is_guarded) {
                         Ok(()) => continue,
                         Err(reason) => Data::Unusable(reason),
                     },
@@ -160,8 +160,15 @@ impl Families {
         }
     }
 
-    fn add(&mut self, id: u64, part: Part, time_ns: u64, value: f64) -> Result<(), Dropped> {
-        if self.by_id.len() >= MAX_FAMILIES && !self.by_id.contains_key(&id) {
+    fn add(
+        &mut self,
+        id: u64,
+        part: Part,
+        time_ns: u64,
+        value: f64,
+        is_guarded: bool,
+    ) -> Result<(), Dropped> {
+        if self.by_id.len() >= MAX_FAMILIES * (1 + usize::from(is_guarded)) && !self.by_id.contains_key(&id) {
             return Err(Dropped::OverLimit);
         }
         let family = self.by_id.entry(id).or_default();
@@ -190,7 +197,7 @@ impl Families {
             self.waiting_samples -= scrape.len();
             let data = if let Some(reading) = complete(&scrape) {
                 // A wrong clock must not make later scrapes look like duplicates.
-                family.completed_ns = time_ns.min(family.seen_ms.unsigned_abs().saturating_mul(1_000_000));
+                family.completed_ns = time_ns.min(session.sender_now_ns());
                 Data::Histogram { reading, cumulative: true, min: None, max: None }
             } else {
                 if last_complete.is_none() {

@@ -1,24 +1,51 @@
 //! One request: finds each point's environment, variants and segment, records it, and counts the results.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use featureops_state::guards::rules;
+use featureops_state::guards::watches::Watch;
 use parking_lot::Mutex;
 
 use crate::attributes::Attributes;
 use crate::buffer::Buffer;
+use crate::guarded::{Part, Point, Tag};
 use crate::streams::{Reading, Streams};
-use crate::{Measurement, Value, clip, hash};
+use crate::traces::Traces;
+use crate::{Value, clip, hash, status};
 
 const MAX_LATE_MS: i64 = 10 * 60_000;
 const MAX_EARLY_MS: i64 = 60_000;
-const MAX_FLAGS: usize = 32;
+const MAX_FLAGS: usize = 128;
 const MAX_NAME_BYTES: usize = 160;
+/// Server spans also count under this name, whatever their own is.
+const SERVER_SPANS: &str = "server_spans";
 
 /// The flags and environments that the sender may report on.
 pub trait Catalog {
     fn has_environment(&self, environment: &str) -> bool;
     /// `None` if there is no such flag.
     fn variants(&self, environment: &str, flag: &str) -> Option<Vec<String>>;
+
+    /// What guardrails need of a metric.
+    fn watches(&self, _environment: &str, _metric: &str) -> Vec<Arc<Watch>> {
+        Vec::new()
+    }
+
+    /// Whether a split chose the variant for a request with these attributes. `None` if they do not tell.
+    fn is_split(
+        &self,
+        _environment: &str,
+        _served: (&str, &str),
+        _attribute: &dyn Fn(&str) -> Option<String>,
+    ) -> Option<bool> {
+        None
+    }
+
+    /// How far senders' clocks are ahead of [`Scope::now_ms`], while a jump of the clock is unconfirmed.
+    fn clock_lead_ms(&self) -> i64 {
+        0
+    }
 }
 
 /// What a request is received with.
@@ -46,6 +73,8 @@ pub enum Dropped {
     /// The first reading of a cumulative stream, or the first after a gap.
     Baseline,
     Duplicate,
+    /// Another Prometheus replica reports the same target.
+    Replica,
     Late,
     Early,
     Invalid,
@@ -60,6 +89,7 @@ impl Dropped {
         match self {
             Self::Baseline => "baseline",
             Self::Duplicate => "duplicate",
+            Self::Replica => "replica",
             Self::Late => "late",
             Self::Early => "early",
             Self::Invalid => "invalid",
@@ -74,10 +104,31 @@ impl Dropped {
 /// A decoded point of any protocol.
 pub enum Data<'a> {
     Gauge(f64),
-    Counter { reading: Reading, cumulative: bool },
-    Histogram { reading: Reading, cumulative: bool, min: Option<f64>, max: Option<f64> },
-    Span { id: u64, duration_ms: f64, failed: bool, events: &'a [Attributes<'a>] },
-    Log { id: u64, line: &'a str, failed: bool },
+    Counter {
+        reading: Reading,
+        cumulative: bool,
+    },
+    Histogram {
+        reading: Reading,
+        cumulative: bool,
+        min: Option<f64>,
+        max: Option<f64>,
+    },
+    Span {
+        id: u64,
+        trace: &'a [u8],
+        is_request: bool,
+        is_root: bool,
+        duration_ms: f64,
+        failed: bool,
+        events: &'a [Attributes<'a>],
+    },
+    Log {
+        id: u64,
+        trace: &'a [u8],
+        line: &'a str,
+        failed: bool,
+    },
     Unusable(Dropped),
 }
 
@@ -88,6 +139,9 @@ pub struct Session<'a> {
     pub scope: &'a Scope<'a>,
     buffer: &'a Mutex<Buffer>,
     streams: &'a mut Streams,
+    traces: &'a mut Traces,
+    watches: BTreeMap<u64, Vec<Arc<Watch>>>,
+    clock_lead_ms: i64,
     environments: BTreeMap<u64, bool>,
     flags: BTreeMap<u64, KnownFlag>,
     problems: BTreeMap<&'static str, u64>,
@@ -101,11 +155,19 @@ fn failures(n: f64, failed: bool) -> Value<'static> {
 }
 
 impl<'a> Session<'a> {
-    pub fn new(scope: &'a Scope<'a>, buffer: &'a Mutex<Buffer>, streams: &'a mut Streams) -> Self {
+    pub fn new(
+        scope: &'a Scope<'a>,
+        buffer: &'a Mutex<Buffer>,
+        streams: &'a mut Streams,
+        traces: &'a mut Traces,
+    ) -> Self {
         Self {
             scope,
             buffer,
             streams,
+            traces,
+            watches: BTreeMap::new(),
+            clock_lead_ms: scope.catalog.clock_lead_ms(),
             environments: BTreeMap::new(),
             flags: BTreeMap::new(),
             problems: BTreeMap::new(),
@@ -126,18 +188,48 @@ impl<'a> Session<'a> {
             .or_insert_with(|| self.scope.catalog.has_environment(environment))
     }
 
+    fn environment<'v>(&self, attributes: &'v Attributes<'_>) -> &'v str
+    where
+        'a: 'v,
+    {
+        attributes
+            .environment()
+            .filter(|_| !self.scope.is_environment_fixed)
+            .unwrap_or(self.scope.environment)
+    }
+
+    /// The present time on a sender's clock.
+    pub fn sender_now_ns(&self) -> u64 {
+        (self.scope.now_ms + self.clock_lead_ms).unsigned_abs().saturating_mul(1_000_000)
+    }
+
+    fn watches(&mut self, environment: &str, metric: &str) -> &[Arc<Watch>] {
+        self.watches
+            .entry(hash(&(environment, metric)))
+            .or_insert_with(|| self.scope.catalog.watches(environment, metric))
+    }
+
+    /// Whether a guardrail reads a metric, or its error rate.
+    pub fn is_guarded(&mut self, attributes: &Attributes<'_>, name: &str) -> bool {
+        let environment = self.environment(attributes);
+        ["", ".error"].iter().any(|suffix| !self.watches(environment, &format!("{name}{suffix}")).is_empty())
+    }
+
+    fn note(&mut self, environment: &str, problem: &'static str, count: u64) {
+        *self.problems.entry(problem).or_default() += count;
+        self.buffer.lock().count(environment, problem, count);
+    }
+
     /// Records a point. A time of 0 means now.
     pub fn point(&mut self, name: &str, attributes: &Attributes<'_>, time_ns: u64, data: Data<'_>) {
-        let scope = self.scope;
-        let named =
-            attributes.environment().filter(|_| !scope.is_environment_fixed).unwrap_or(scope.environment);
+        let (scope, named) = (self.scope, self.environment(attributes));
         let (environment, result) = if self.is_known(named) {
             (named, self.record(named, clip(name, MAX_NAME_BYTES), attributes, time_ns, data))
         } else {
             (scope.environment, Err(Dropped::UnknownEnvironment))
         };
         if let Err(reason) = result
-            && !matches!(reason, Dropped::Baseline | Dropped::Duplicate)
+            && !matches!(reason, Dropped::Baseline | Dropped::Duplicate | Dropped::Replica)
         {
             self.rejected += 1;
             *self.problems.entry(reason.as_str()).or_default() += 1;
@@ -147,10 +239,16 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// The flags and variants that exist. The first mention of a flag wins.
-    fn resolve<'v>(&mut self, environment: &str, named: &[(&str, &'v str)]) -> BTreeMap<String, &'v str> {
-        let (mut found, catalog) = (BTreeMap::new(), self.scope.catalog);
-        for &(flag, variant) in named {
+    /// Adds the flags that `source` names, if they and their variants exist. The first mention of a flag wins.
+    fn resolve(
+        &mut self,
+        environment: &str,
+        source: &Attributes<'_>,
+        request: &Attributes<'_>,
+        tags: &mut Vec<Tag>,
+    ) {
+        let catalog = self.scope.catalog;
+        for (flag, variant) in source.variants() {
             let known = self.flags.entry(hash(&(environment, flag))).or_insert_with(|| {
                 let spellings = [flag.to_owned(), flag.replace('_', "-"), flag.replace('_', ".")];
                 spellings
@@ -158,38 +256,177 @@ impl<'a> Session<'a> {
                     .find_map(|key| catalog.variants(environment, &key).map(|variants| (key, variants)))
             });
             match known.as_ref().filter(|(_, variants)| variants.iter().any(|own| own == variant)) {
-                Some(_) if found.len() >= MAX_FLAGS => break,
+                Some((key, _)) if tags.iter().any(|tag| tag.flag == *key) => {}
+                Some(_) if tags.len() >= MAX_FLAGS => self.note(environment, "flags_over_limit", 1),
                 Some((key, _)) => {
-                    found.entry(key.clone()).or_insert(variant);
+                    let attribute = |name: &str| {
+                        if name == "targetingKey" { source.user() } else { request.get(name) }
+                            .map(str::to_owned)
+                    };
+                    let reason =
+                        || source.first(&["feature_flag.result.reason", "feature_flag.evaluation.reason"]);
+                    let is_split = catalog.is_split(environment, (key, variant), &attribute);
+                    let is_split = is_split.unwrap_or_else(|| {
+                        reason().is_some_and(|reason| reason.eq_ignore_ascii_case("split"))
+                    });
+                    tags.push(Tag { flag: key.clone(), variant: variant.to_owned(), is_split });
                 }
-                None => {
-                    *self.problems.entry("unknown_variant").or_default() += 1;
-                    self.buffer.lock().count(environment, "unknown_variant", 1);
-                }
+                None => self.note(environment, "unknown_variant", 1),
             }
         }
-        found
     }
 
     /// Drops duplicates and turns cumulative readings into increases.
-    fn deduplicate(&mut self, stream: u64, time_ns: u64, data: &mut Data<'_>) -> Result<(), Dropped> {
+    fn deduplicate(
+        &mut self,
+        environment: &str,
+        name: &str,
+        attributes: &Attributes<'_>,
+        time_ns: u64,
+        data: &mut Data<'_>,
+    ) -> Result<(), Dropped> {
+        let (stream, owned_since_ns) =
+            (hash(&(environment, name, attributes.id)), self.streams.owned_since_ns);
         let id = match data {
             Data::Unusable(reason) => return Err(*reason),
-            Data::Gauge(value) => value.to_bits(),
+            Data::Gauge(value) => {
+                self.streams.targets.was_scraped(environment, name, attributes, time_ns, owned_since_ns);
+                self.streams.targets.elect(environment, name, attributes, time_ns)?;
+                value.to_bits()
+            }
             Data::Span { id, .. } | Data::Log { id, .. } => *id,
             Data::Counter { reading, cumulative } | Data::Histogram { reading, cumulative, .. } => {
                 if !reading.is_valid() || (*cumulative && time_ns == 0) {
                     return Err(Dropped::Invalid);
                 }
                 if *cumulative {
-                    *reading =
-                        self.streams.increase(stream, Reading { time_ns, ..std::mem::take(reading) })?;
+                    let is_guarded = self.is_guarded(attributes, name);
+                    let streams = &mut *self.streams;
+                    let is_scraped = reading.start_ns == 0;
+                    let was_scraped = is_scraped
+                        && streams.targets.was_scraped(
+                            environment,
+                            name,
+                            attributes,
+                            time_ns,
+                            owned_since_ns,
+                        );
+                    // Each replica's series is followed, so that another can take over without a gap in its values.
+                    let increase = streams.increase(
+                        stream,
+                        Reading { time_ns, ..std::mem::take(reading) },
+                        was_scraped,
+                        is_guarded,
+                    );
+                    if is_scraped {
+                        streams.targets.elect(environment, name, attributes, time_ns)?;
+                    }
+                    *reading = increase?;
                     return Ok(());
                 }
                 hash(&(reading.start_ns, reading.count.to_bits(), reading.sum.to_bits()))
             }
         };
         if time_ns == 0 { Ok(()) } else { self.streams.check_new(hash(&(stream, time_ns, id))) }
+    }
+
+    /// The cluster time of a point.
+    fn time_ms(&self, time_ns: u64) -> Result<i64, Dropped> {
+        let now_ms = self.scope.now_ms;
+        let time_ms = if time_ns == 0 { now_ms } else { (time_ns / 1_000_000) as i64 };
+        match time_ms - if time_ms > now_ms + MAX_EARLY_MS { self.clock_lead_ms } else { 0 } {
+            time_ms if time_ms < now_ms - MAX_LATE_MS => Err(Dropped::Late),
+            time_ms if time_ms > now_ms + MAX_EARLY_MS => Err(Dropped::Early),
+            time_ms => Ok(time_ms),
+        }
+    }
+
+    /// One metric of a point, with the watches that take it. `has_room`: its name has room in the totals.
+    fn part<'v>(
+        &mut self,
+        environment: &str,
+        metric: String,
+        value: Value<'v>,
+        has_room: bool,
+        attributes: &Attributes<'_>,
+    ) -> Part<'v> {
+        let buffer = self.buffer;
+        let matches =
+            |name: &str, pattern: &str| attributes.get(name).is_some_and(|own| rules::matches(pattern, own));
+        let watched = self
+            .watches(environment, &metric)
+            .iter()
+            .filter(|watch| rules::passes(&watch.rule.filters, matches));
+        let watched = watched
+            .filter(|watch| watch.is_named || buffer.lock().admit_match(environment, &metric))
+            .filter_map(|watch| {
+                let (statuses, [n, ..]) = (&watch.rule.error_statuses, value.sums());
+                let counted = || {
+                    status::http(attributes)
+                        .map(|own| failures(n, statuses.iter().any(|status| rules::matches(status, &own))))
+                };
+                Some((Arc::clone(watch), if statuses.is_empty() { value } else { counted()? }))
+            });
+        Part { watched: watched.collect(), value: has_room.then_some(value), metric }
+    }
+
+    /// Whether a metric's observations failed. `None` if its attributes do not tell, because a rate of 0 would hide failures.
+    fn has_failed(
+        &mut self,
+        environment: &str,
+        name: &str,
+        attributes: &Attributes<'_>,
+        time_ns: u64,
+    ) -> Option<bool> {
+        let (failure, is_error) = (status::failure(attributes), attributes.get("error.type").is_some());
+        // Only failed operations have `error.type`, so it gives a rate only for durations, which also count the others.
+        if !name.contains("duration") {
+            return failure;
+        }
+        let is_known = self.streams.has_error_types(hash(&(environment, name)), time_ns, is_error);
+        (failure.is_some() || is_known || status::reports_error_type(name))
+            .then_some(failure == Some(true) || is_error)
+    }
+
+    /// Writes a span or a log line. If it stands for a whole request, the other flags of its trace count for it too.
+    fn write_traced(
+        &mut self,
+        environment: &str,
+        id: &[u8],
+        point: Point<'static>,
+        mut tags: Vec<Tag>,
+        user: Option<u64>,
+        inherits: bool,
+    ) -> Result<(), Dropped> {
+        if id.iter().all(|byte| *byte == 0) || (tags.is_empty() && !inherits) {
+            return self.buffer.lock().write(environment, &point, &tags, user, true);
+        }
+        let forgotten = self.traces.rotate(self.scope.now_ms);
+        let (trace, mut buffer) =
+            (self.traces.get(hash(&(environment, id)), 1 + tags.len()), self.buffer.lock());
+        trace.user = trace.user.or(user);
+        let is_in = |tags: &[Tag], tag: &Tag| tags.iter().any(|own| own.flag == tag.flag);
+        let new = tags
+            .iter()
+            .filter(|tag| !is_in(&trace.tags, tag))
+            .take(MAX_FLAGS.saturating_sub(trace.tags.len()));
+        let new: Vec<Tag> = new.cloned().collect();
+        for (earlier, counted) in trace.points.iter().filter(|_| !new.is_empty()) {
+            let late: Vec<Tag> = new.iter().filter(|tag| !counted.contains(&tag.flag)).cloned().collect();
+            if buffer.write(environment, earlier, &late, trace.user, false).is_err() {
+                buffer.count(environment, "details_over_limit", 1);
+            }
+        }
+        trace.tags.extend(new);
+        let inherited: Vec<Tag> =
+            trace.tags.iter().filter(|tag| inherits && !is_in(&tags, tag)).cloned().collect();
+        tags.extend(inherited);
+        let result = buffer.write(environment, &point, &tags, user.or(trace.user), true);
+        let unkept = forgotten + u64::from(inherits && !trace.keep(point, &tags));
+        if unkept > 0 {
+            buffer.count(environment, "traces_over_limit", unkept);
+        }
+        result
     }
 
     fn record(
@@ -200,73 +437,90 @@ impl<'a> Session<'a> {
         time_ns: u64,
         mut data: Data<'_>,
     ) -> Result<(), Dropped> {
-        let now_ms = self.scope.now_ms;
-        let time_ms = if time_ns == 0 { now_ms } else { (time_ns / 1_000_000) as i64 };
-        if time_ms < now_ms - MAX_LATE_MS {
-            return Err(Dropped::Late);
-        } else if time_ms > now_ms + MAX_EARLY_MS {
-            return Err(Dropped::Early);
-        } else if name.is_empty() {
-            return Err(Dropped::Invalid);
-        } else if !matches!(data, Data::Log { .. } | Data::Unusable(_))
-            && !self.buffer.lock().admit_metric(environment, name)
-        {
+        let time_ms = self.time_ms(time_ns)?;
+        match data {
+            _ if name.is_empty() => return Err(Dropped::Invalid),
+            Data::Unusable(reason) => return Err(reason),
+            _ => {}
+        }
+        let (mut tags, events) =
+            (Vec::new(), if let Data::Span { events, .. } = data { events } else { &[] });
+        let sources = || events.iter().chain([attributes]);
+        sources().for_each(|source| self.resolve(environment, source, attributes, &mut tags));
+        let has_room = matches!(data, Data::Log { .. })
+            || self.buffer.lock().admit_metric(environment, name, !tags.is_empty());
+        // A span may still tell its trace's flags.
+        if !has_room && !matches!(data, Data::Span { .. }) && !self.is_guarded(attributes, name) {
             return Err(Dropped::OverLimit);
         }
-        self.deduplicate(hash(&(environment, name, attributes.id)), time_ns, &mut data)?;
+        self.deduplicate(environment, name, attributes, time_ns, &mut data)?;
 
-        let events = if let Data::Span { events, .. } = data { events } else { &[] };
-        let named: Vec<_> =
-            events.iter().flat_map(Attributes::variants).chain(attributes.variants()).collect();
-        let resolved = self.resolve(environment, &named);
-        let variants: Vec<(&str, &str)> =
-            resolved.iter().map(|(flag, variant)| (flag.as_str(), *variant)).collect();
+        let user = sources().find_map(Attributes::user).map(hash);
         let names = self.scope.segment_attributes.iter();
-        let segment: Vec<(&str, &str)> =
-            names.filter_map(|name| Some((name.as_str(), attributes.get(name)?))).collect();
-        let write = |suffix: &str, value: Value<'_>| {
-            let metric = format!("{name}{suffix}");
-            self.buffer.lock().record(
-                environment,
-                &Measurement { metric: &metric, time_ms, variants: &variants, segment: &segment, value },
-            )
-        };
-        // Only failed operations have `error.type`, so it gives a rate only for durations, which also count the others.
-        let failed = match attributes.http_failure() {
-            status if name.contains("duration") => {
-                Some(status == Some(true) || attributes.get("error.type").is_some())
-            }
-            status => status,
-        };
-        let write_failures =
-            |n: f64| failed.filter(|_| n > 0.0).map_or(Ok(()), |failed| write(".error", failures(n, failed)));
-        match data {
-            Data::Gauge(value) => write("", Value::One(value)),
-            Data::Counter { reading, .. } => {
-                write("", Value::Sums { n: 0.0, sum: reading.count, sum_squares: 0.0 })?;
-                write_failures(if name.contains("request") { reading.count } else { 0.0 })
-            }
-            Data::Histogram { reading, .. } if reading.count == 0.0 => Ok(()),
-            Data::Histogram { reading: Reading { count: n, sum, mut buckets, .. }, min, max, .. } => {
-                for bucket in &mut buckets {
-                    let open_end = max.unwrap_or(2.0 * bucket.lower.max(sum / n));
-                    let upper = if bucket.upper.is_finite() { bucket.upper } else { open_end };
-                    bucket.upper = max.map_or(upper, |max| upper.min(max));
-                    bucket.lower = min.map_or(bucket.lower, |min| bucket.lower.max(min)).min(bucket.upper);
+        let segment =
+            names.filter_map(|name| Some((name.clone(), attributes.get(name)?.to_owned()))).collect();
+        let mut point = Point { time_ms, segment, parts: Vec::new(), log: None };
+        let (value, requests) = match &mut data {
+            &mut Data::Span { trace, is_request, is_root, duration_ms, failed, .. } => {
+                let failed = failed || status::failure(attributes) == Some(true);
+                for (name, has_room) in
+                    [(name, has_room)].into_iter().chain(is_request.then_some((SERVER_SPANS, true)))
+                {
+                    for (suffix, value) in
+                        [(".duration", Value::One(duration_ms)), (".error", failures(1.0, failed))]
+                    {
+                        point.parts.push(self.part(
+                            environment,
+                            format!("{name}{suffix}"),
+                            value,
+                            has_room,
+                            attributes,
+                        ));
+                    }
                 }
-                write("", Value::Histogram { n, sum, buckets: &buckets })?;
-                write_failures(n)
+                self.write_traced(environment, trace, point, tags, user, is_request || is_root)?;
+                return if has_room { Ok(()) } else { Err(Dropped::OverLimit) };
             }
-            Data::Span { duration_ms, failed, .. } => {
-                write(".duration", Value::One(duration_ms))?;
-                write(".error", failures(1.0, failed))
+            &mut Data::Log { trace, line, failed, .. } => {
+                point.log = Some((featureops_detection::logs::template(line), failed));
+                point.parts.push(self.part(
+                    environment,
+                    format!("{name}.error"),
+                    failures(1.0, failed),
+                    true,
+                    attributes,
+                ));
+                return self.write_traced(environment, trace, point, tags, user, true);
             }
-            Data::Log { line, failed, .. } => {
-                let template = featureops_detection::logs::template(line);
-                self.buffer.lock().record_log(environment, &variants, time_ms, &template, failed);
-                write(".error", failures(1.0, failed))
+            Data::Unusable(reason) => return Err(*reason),
+            Data::Gauge(value) => (Value::One(*value), 0.0),
+            Data::Counter { reading, .. } => {
+                let requests = if status::counts_requests(name) { reading.count } else { 0.0 };
+                (Value::Sums { n: 0.0, sum: reading.count, sum_squares: 0.0 }, requests)
             }
-            Data::Unusable(reason) => Err(reason),
+            Data::Histogram { reading, .. } if reading.count == 0.0 => return Ok(()),
+            Data::Histogram { reading, min, max, .. } => {
+                reading.close_buckets(*min, *max);
+                (
+                    Value::Histogram { n: reading.count, sum: reading.sum, buckets: &reading.buckets },
+                    reading.count,
+                )
+            }
+        };
+        let mut parts = vec![self.part(environment, name.to_owned(), value, has_room, attributes)];
+        if let Some(failed) =
+            self.has_failed(environment, name, attributes, time_ns).filter(|_| requests > 0.0)
+        {
+            parts.push(self.part(
+                environment,
+                format!("{name}.error"),
+                failures(requests, failed),
+                has_room,
+                attributes,
+            ));
         }
+        let is_kept = has_room || parts.iter().any(|part| !part.watched.is_empty());
+        self.buffer.lock().write(environment, &Point { parts, ..point }, &tags, user, true)?;
+        if is_kept { Ok(()) } else { Err(Dropped::OverLimit) }
     }
 }

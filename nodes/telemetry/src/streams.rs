@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::session::Dropped;
+use crate::targets::Targets;
 use crate::{Bucket, IDLE_MS};
 
 const MAX_STREAMS: usize = 200_000;
@@ -10,7 +11,7 @@ const MAX_STREAMS: usize = 200_000;
 const MAX_BUCKETS: usize = 1_000_000;
 const RECENT_POINTS: usize = 200_000;
 /// An increase over a longer time cannot be placed in a period.
-const MAX_GAP_NS: u64 = 360_000_000_000;
+pub const MAX_GAP_NS: u64 = 360_000_000_000;
 /// The first value of a stream counts if the stream is at most this old.
 const NEW_STREAM_NS: u64 = 120_000_000_000;
 
@@ -52,6 +53,21 @@ impl Reading {
             })
     }
 
+    /// Gives the last bucket an upper bound, and narrows the outer buckets to the smallest and largest value.
+    pub fn close_buckets(&mut self, min: Option<f64>, max: Option<f64>) {
+        for bucket in &mut self.buckets {
+            let open_end = max.unwrap_or(2.0 * bucket.lower.max(self.sum / self.count));
+            let upper = if bucket.upper.is_finite() { bucket.upper } else { open_end };
+            bucket.upper = max.map_or(upper, |max| upper.min(max));
+            bucket.lower = min.map_or(bucket.lower, |min| bucket.lower.max(min)).min(bucket.upper);
+        }
+    }
+
+    /// False for a histogram whose last buckets have not arrived yet.
+    fn is_whole(&self) -> bool {
+        self.layout == 0 || self.buckets.iter().map(|bucket| bucket.count).sum::<f64>() == self.count
+    }
+
     /// The increase since an earlier reading. `None` if anything decreased.
     fn since(&self, earlier: &Self) -> Option<Self> {
         let mut increase =
@@ -73,7 +89,10 @@ pub struct Streams {
     older: BTreeSet<u64>,
     expired_minute: i64,
     /// Another node may have counted streams that started earlier.
-    owned_since_ns: u64,
+    pub owned_since_ns: u64,
+    pub targets: Targets,
+    /// When each metric first had `error.type` and no status.
+    error_types: BTreeMap<u64, u64>,
 }
 
 impl Streams {
@@ -82,6 +101,7 @@ impl Streams {
         let is_due = std::mem::replace(&mut self.expired_minute, now_ms / 60_000) != now_ms / 60_000;
         if is_due {
             self.last.retain(|_, reading| now_ms - ((reading.time_ns / 1_000_000) as i64) < IDLE_MS);
+            self.targets.expire(now_ms);
             self.buckets = self.last.values().map(|reading| reading.buckets.len()).sum();
         }
         is_due
@@ -89,6 +109,7 @@ impl Streams {
 
     pub fn forget_cumulative(&mut self, now_ms: i64) {
         self.last.clear();
+        self.targets = Targets::default();
         self.buckets = 0;
         self.owned_since_ns = now_ms.unsigned_abs().saturating_mul(1_000_000);
     }
@@ -105,8 +126,25 @@ impl Streams {
         }
     }
 
+    /// Whether a metric had `error.type` before this time, so that its absence now means success.
+    pub fn has_error_types(&mut self, metric: u64, time_ns: u64, is_error: bool) -> bool {
+        if is_error && self.error_types.len() < MAX_STREAMS {
+            self.error_types.entry(metric).or_insert(time_ns);
+        }
+        self.error_types.get(&metric).is_some_and(|first_ns| *first_ns < time_ns)
+    }
+
     /// Turns a cumulative reading into its increase. After a reset, that is the whole reading.
-    pub fn increase(&mut self, stream: u64, reading: Reading) -> Result<Reading, Dropped> {
+    ///
+    /// `was_scraped`: its target reported before, so an unknown series starts from zero. `is_guarded` series have extra room.
+    pub fn increase(
+        &mut self,
+        stream: u64,
+        reading: Reading,
+        was_scraped: bool,
+        is_guarded: bool,
+    ) -> Result<Reading, Dropped> {
+        let room = 1 + usize::from(is_guarded);
         // Processes that do not identify themselves still differ in their start time.
         let stream = crate::hash(&(stream, reading.start_ns));
         let last = self.last.get(&stream);
@@ -114,7 +152,7 @@ impl Streams {
         if last.is_some_and(|last| reading.time_ns <= last.time_ns) {
             return Err(Dropped::Duplicate);
         }
-        if buckets > MAX_BUCKETS || (last.is_none() && self.last.len() >= MAX_STREAMS) {
+        if buckets > room * MAX_BUCKETS || (last.is_none() && self.last.len() >= room * MAX_STREAMS) {
             return Err(Dropped::OverLimit);
         }
         self.buckets = buckets;
@@ -127,6 +165,7 @@ impl Streams {
             {
                 Ok(reading)
             }
+            None if was_scraped && reading.is_whole() => Ok(reading),
             _ => Err(Dropped::Baseline),
         }
     }

@@ -1,5 +1,7 @@
 //! Requests in, sums out.
 
+mod guarded;
+
 use std::io::Write as _;
 
 use featureops_state::telemetry::{BLOCK_BUCKETS, Histogram};

@@ -9,7 +9,7 @@ use opentelemetry_proto::tonic::collector::metrics::v1::{
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::Receipt;
 
@@ -79,6 +79,30 @@ fn elements(mut bytes: &[u8], depth: usize, record_depth: usize) -> usize {
     count
 }
 
+/// Protobuf's JSON leaves out empty lists and unset values, but the decoder requires them.
+fn fill_empty_values(node: &mut Value) {
+    match node {
+        Value::Array(items) => items.iter_mut().for_each(fill_empty_values),
+        Value::Object(fields) => {
+            for (name, field) in fields.iter_mut() {
+                match (name.as_str(), field.as_object().is_some_and(serde_json::Map::is_empty)) {
+                    ("arrayValue" | "kvlistValue", true) => *field = json!({"values": []}),
+                    ("value" | "body", true) => *field = json!({"stringValue": ""}),
+                    ("values", _) => {
+                        let items = field.as_array_mut().into_iter().flatten();
+                        items
+                            .filter(|item| **item == json!({}))
+                            .for_each(|item| *item = json!({"stringValue": ""}));
+                    }
+                    _ => {}
+                }
+                fill_empty_values(field);
+            }
+        }
+        _ => {}
+    }
+}
+
 impl Format {
     pub(crate) fn decompress(self, body: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
         let plain = match self.compression {
@@ -122,7 +146,11 @@ impl Format {
         } else if body.trim_ascii() == b"{}" {
             Ok(T::default())
         } else {
-            serde_json::from_slice(body).map_err(malformed)
+            serde_json::from_slice(body).or_else(|error| {
+                let mut document = serde_json::from_slice(body).map_err(malformed)?;
+                fill_empty_values(&mut document);
+                serde_json::from_str(&document.to_string()).map_err(|_| malformed(error))
+            })
         }
     }
 

@@ -58,7 +58,11 @@ pub fn digest<'a>(
 fn count(digest: &mut DecisionDigest, decision: &Decision) {
     // A guardrail's hold, step-down or removal is stored as a reallocation, but is not routine.
     let guard = decision.guard.as_ref().filter(|_| decision.action() == Action::Reallocate);
-    let action = guard.map_or(decision.action().as_str_name(), |guard| guard.action().as_str_name());
+    let action = match guard {
+        Some(guard) if guard.release => "release",
+        Some(guard) => guard.action().as_str_name(),
+        None => decision.action().as_str_name(),
+    };
     let (action, status) = (action.trim_start_matches("GUARD_ACTION_").to_lowercase(), decision.status());
     match status {
         Status::Applied => *digest.applied.entry(action.clone()).or_default() += 1,

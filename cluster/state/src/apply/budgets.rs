@@ -22,6 +22,7 @@ use crate::ledger::{Ledger, SHARDS};
 
 /// Experiments that an answer or a refusal names.
 const NAMED: usize = 16;
+const MIN_STORE_BYTES: u64 = 1 << 20;
 
 /// A thing the ledger did by itself, for the audit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +48,14 @@ impl State {
                 let message = format!("at most {most}; 0 is the starting value");
                 return refuse(ErrorCode::InvalidArgument, &format!("budgets.{field}"), value, message);
             }
+        }
+        if (1..MIN_STORE_BYTES).contains(&budgets.store_bytes) {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "budgets.store_bytes",
+                budgets.store_bytes,
+                "at least 1 MiB; 0 is the starting value",
+            );
         }
         check_etag(&c.etag, &etag(&self.budgets.unwrap_or_default()))?;
         let before = self.budgets.replace(budgets);
@@ -224,7 +233,7 @@ impl State {
     }
 }
 
-fn fields(budgets: &Budgets) -> [(&'static str, u64, u64); 6] {
+fn fields(budgets: &Budgets) -> [(&'static str, u64, u64); 7] {
     [
         ("experiment_units", budgets.experiment_units, MOST.experiment_units),
         ("units", budgets.units, MOST.units),
@@ -232,6 +241,7 @@ fn fields(budgets: &Budgets) -> [(&'static str, u64, u64); 6] {
         ("sums", budgets.sums, MOST.sums),
         ("experiment_crossed", budgets.experiment_crossed, MOST.experiment_crossed),
         ("experiment_capped", budgets.experiment_capped, MOST.experiment_capped),
+        ("store_bytes", budgets.store_bytes, MOST.store_bytes),
     ]
 }
 

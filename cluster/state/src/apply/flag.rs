@@ -135,6 +135,7 @@ impl State {
             return refuse(ErrorCode::WrongState, "flag.type", value, message);
         }
         self.check_serves_held(ctx, key, definition)?;
+        self.check_guarded_control(ctx, key, record, definition)?;
         let safe = |flag: &Flag| {
             let safe = flag.safe_variant.clone()?;
             let value = flag.variants.get(&safe).cloned();
@@ -203,7 +204,11 @@ impl State {
 
     /// A command from outside the loop wins: growth rests for a while and what was proposed is overtaken.
     pub(super) fn overrule(&mut self, ctx: &Context, key: &Key, effects: &mut Vec<Effect>) {
-        if self.guard_hold_ms(key) != 0 {
+        // An agent cannot remove a guardrail, so it cannot end its hold or discard its evidence either.
+        let is_agent = ctx.principal.kind() == featureops_proto::v1::principal::Kind::Agent;
+        if self.guard_hold_ms(key) != 0
+            && !(is_agent && self.feature_level() >= crate::guards::EVIDENCE_LEVEL)
+        {
             self.reset_guard(ctx, key);
         }
         self.cool_down(ctx, key);

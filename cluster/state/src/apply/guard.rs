@@ -3,7 +3,7 @@
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{
-    AutonomyLevel, Decision, Flag, GuardAction, GuardDecision, GuardProgress, Inverse,
+    AutonomyLevel, Decision, Flag, GuardAction, GuardDecision, GuardProgress, Inverse, Rule,
 };
 use featureops_proto::{Collection, ErrorCode, Name};
 use prost::Message as _;
@@ -13,7 +13,7 @@ use crate::State;
 use crate::allocation::{BUCKETS, move_exactly};
 use crate::effect::Effect;
 use crate::flags::Change;
-use crate::guards::{GuardPlan, shares};
+use crate::guards::{EVIDENCE_LEVEL, GuardPlan, RELEASING_POLICY, ramps, shares};
 use crate::learning::DAY_MS;
 use crate::optimizer::Cause;
 use crate::state::Key;
@@ -30,6 +30,15 @@ struct Step {
     weights: Vec<u32>,
     /// The flag's new definition, if it changes.
     definition: Option<Flag>,
+    hold: Hold,
+}
+
+/// What becomes of a hold that the owner ends.
+enum Hold {
+    Unchanged,
+    /// With the ramps that it pauses.
+    Begins(Vec<Rule>),
+    Ends,
 }
 
 fn stale<T>(decision: &Decision, message: &str) -> Result<T, Refusal> {
@@ -63,6 +72,8 @@ impl State {
             return refuse(ErrorCode::InvalidArgument, "decision", decision.encoded_len(), message);
         }
         let status = match plan.autonomy {
+            // The owner only undoes its own hold.
+            _ if matches!(step.hold, Hold::Ends) => Status::Applied,
             AutonomyLevel::Unspecified | AutonomyLevel::A0Off => {
                 return refuse(
                     ErrorCode::AutonomyTooLow,
@@ -125,6 +136,24 @@ impl State {
         }
         let action = decision.guard.as_ref().map(GuardDecision::action).unwrap_or_default();
         let mut weights: Vec<u32> = plan.arms.iter().map(|arm| arm.basis_points).collect();
+        let is_release = decision.guard.as_ref().is_some_and(|guard| guard.release);
+        if self.feature_level() >= EVIDENCE_LEVEL
+            && decision.policy == RELEASING_POLICY
+            && action <= GuardAction::Hold
+        {
+            let (progress, mut changed, now_ms) = (&plan.progress, current.clone(), self.log_time_ms());
+            let is_held = progress.held_ms != 0 || !progress.paused_ramps.is_empty();
+            let hold = if action == GuardAction::Hold {
+                Hold::Begins(ramps::pause(&mut changed, plan.control(), now_ms))
+            } else if is_release && is_held && progress.action() <= GuardAction::Hold {
+                changed = ramps::resumed(current, plan.control(), &progress.paused_ramps, now_ms);
+                Hold::Ends
+            } else {
+                return stale(decision, "the flag has no hold that its owner may end");
+            };
+            let definition = Some(changed).filter(|changed| changed != current);
+            return Ok((plan, Step { action, weights, definition, hold }));
+        }
         let definition = if action == GuardAction::Rollback {
             let safe_variant = Some(plan.control().to_owned());
             current.safe_variant.is_none().then(|| Flag { safe_variant, ..current.clone() })
@@ -150,7 +179,7 @@ impl State {
             let capped = shares::capped(current, &decision.variant, cap, plan.control(), self.log_time_ms())?;
             Some(capped).filter(|capped| capped != current)
         };
-        Ok((plan, Step { action, weights, definition }))
+        Ok((plan, Step { action, weights, definition, hold: Hold::Unchanged }))
     }
 
     fn take_guard_step(
@@ -172,6 +201,16 @@ impl State {
         let progress = record.guard.get_or_insert_default();
         progress.action = progress.action.max(step.action.into());
         progress.hold_until_ms = progress.hold_until_ms.max(ctx.now_ms.saturating_add(hold_ms));
+        match step.hold {
+            Hold::Unchanged => {}
+            Hold::Begins(ramps) => {
+                (progress.held_ms, progress.hold_until_ms) =
+                    (ctx.now_ms, ctx.now_ms.saturating_add(UNTIL_RELEASED_MS));
+                progress.paused_ramps.retain(|old| ramps.iter().all(|new| new.id != old.id));
+                progress.paused_ramps.extend(ramps);
+            }
+            Hold::Ends => super::guard_hold::end(progress),
+        }
         if step.action == GuardAction::StepDown {
             progress.step_down_ms.insert(variant, ctx.now_ms);
         }
@@ -187,7 +226,7 @@ impl State {
             }
             return self.carry_out(ctx, &flag, plan.experiment, number, Vec::new(), effects);
         }
-        let experiment = self.experiments.get(&plan.experiment).filter(|_| step.action != GuardAction::Hold);
+        let experiment = self.experiments.get(&plan.experiment).filter(|_| step.action > GuardAction::Hold);
         let runs = experiment.map(|record| record.runs.clone()).unwrap_or_default();
         if !runs.is_empty() {
             self.override_allocation(plan.experiment, move_exactly(&runs, &step.weights), effects);
@@ -199,7 +238,9 @@ impl State {
             decision.inverse.get_or_insert_default().runs = runs;
             decision.guard.get_or_insert_default().rules_before = rules_before;
         }
-        for older in self.decisions.proposed(&flag) {
+        for older in
+            self.decisions.proposed(&flag).into_iter().filter(|_| step.action != GuardAction::Unspecified)
+        {
             if self
                 .decisions
                 .get(older)
@@ -266,6 +307,12 @@ impl State {
                 "the flag changed since; revert the later decisions first, or set its shares by hand",
             );
         }
+        let is_hold = decision.guard.as_ref().is_some_and(|guard| guard.action() == GuardAction::Hold);
+        if self.feature_level() >= EVIDENCE_LEVEL && decision.policy == RELEASING_POLICY && is_hold {
+            self.end_guard_hold(ctx, flag, &decision.name, effects);
+            self.reset_guard(ctx, flag);
+            return Ok(());
+        }
         let runs = decision.inverse.as_ref().map(|inverse| inverse.runs.clone()).unwrap_or_default();
         if let Some(experiment) = self.experiments.get(&record.experiment).filter(|_| !runs.is_empty()) {
             self.check_bounds(experiment, &runs)?;
@@ -287,10 +334,10 @@ impl State {
         let has_progress = self.flags.get(flag).is_some_and(|record| record.guard.is_some());
         let is_guarded =
             has_progress || self.guard_plan(&flag.0, &flag.1).is_some_and(|plan| !plan.rules.is_empty());
+        let kept = self.hold_after_reset(ctx, flag);
         if is_guarded && let Some(record) = self.flag_mut(flag) {
             let last_decision = record.guard.as_ref().map_or(0, |progress| progress.last_decision);
-            record.guard =
-                Some(GuardProgress { last_decision, reset_ms: ctx.now_ms, ..GuardProgress::default() });
+            record.guard = Some(GuardProgress { last_decision, reset_ms: ctx.now_ms, ..kept });
         }
     }
 

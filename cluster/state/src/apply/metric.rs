@@ -7,7 +7,7 @@ use featureops_proto::v1::Metric;
 use featureops_proto::v1::metric::{Direction, Kind, LateRule};
 use featureops_proto::{Collection, ErrorCode};
 
-use super::{Outcome, done, refuse};
+use super::{Context, Outcome, done, refuse};
 use crate::State;
 use crate::effect::Effect;
 use crate::flags::{check_etag, parse};
@@ -22,6 +22,7 @@ const MAX_TEXT_BYTES: usize = 4_096;
 impl State {
     pub(super) fn set_metric(
         &mut self,
+        ctx: &Context,
         c: &SetMetric,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
@@ -30,6 +31,7 @@ impl State {
         };
         let id = parse(&metric.name, Collection::Metrics)?;
         self.check_metric(&id, metric)?;
+        self.check_guarded_metric(ctx, &id, metric)?;
         let definition = Metric { etag: String::new(), number: 0, ..metric.clone() };
         let (number, version) = match self.metrics.get(&id) {
             Some(record) => {

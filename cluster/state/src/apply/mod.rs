@@ -16,6 +16,7 @@ mod experiment_metrics;
 mod experiment_model;
 mod flag;
 mod guard;
+mod guard_hold;
 pub(crate) mod held;
 mod identity;
 mod ingest;
@@ -273,7 +274,8 @@ impl State {
         };
         let is_mismatch = code == ErrorCode::EtagMismatch.as_str();
         if !self.is_unaudited(command) {
-            self.record(&ctx, action, resource, detail, code, effects);
+            let named = self.record_action(&command.kind);
+            self.record(&ctx, named.as_deref().unwrap_or(action), resource, detail, code, effects);
         }
         // Whoever read again comes with another etag under the same id: this is no answer to keep, either.
         if !is_mismatch {
@@ -313,7 +315,7 @@ impl State {
             C::UpdateSegmentUnits(c) => self.update_segment_units(ctx, c, effects),
             C::ArchiveFlag(c) => self.archive_flag(ctx, c, effects),
             C::RevertFlag(c) => self.revert_flag(ctx, c, effects),
-            C::SetMetric(c) => self.set_metric(c, effects),
+            C::SetMetric(c) => self.set_metric(ctx, c, effects),
             C::CreateExperiment(c) => self.create_experiment(ctx, c, effects),
             C::UpdateExperiment(c) => self.update_experiment(ctx, c, effects),
             C::DiscardExperiment(c) => self.discard_experiment(c),
@@ -339,7 +341,9 @@ impl State {
             C::ExecuteSchedule(c) => self.execute_schedule(ctx, c, effects),
             C::EraseUnit(c) => self.erase_unit(ctx, c, effects),
             C::PutRecord(c) => self.put_record(ctx, c),
-            C::DeleteRecord(c) => self.delete_record(ctx, c),
+            C::DeleteRecord(c) => {
+                self.delete_record(ctx, c).inspect(|_| self.guard_removed(ctx, &c.name, effects))
+            }
             C::PutBlobChunk(c) => self.put_blob_chunk(ctx, c),
             C::AddAggregates(c) => self.add_aggregates(ctx, c),
             C::CreateToken(c) => self.create_token(ctx, c, effects),

@@ -36,10 +36,14 @@ impl State {
     fn time_moved(&mut self, tick: &Tick, before: i64, effects: &mut Vec<Effect>) {
         let now_ms = self.clock.now_ms();
         effects.push(Effect::Ticked { log_time_ms: now_ms });
+        let system = |id: &str| Context {
+            position: self.position,
+            now_ms,
+            principal: Principal { kind: principal::Kind::System as i32, id: id.to_owned(), verified: true },
+            owner: None,
+        };
+        let [ctx, guard, stores] = ["clock", "guard", "stores"].map(system);
         if tick.after_restart && before != 0 {
-            let principal =
-                Principal { kind: principal::Kind::System as i32, id: "clock".to_owned(), verified: true };
-            let ctx = Context { position: self.position, now_ms, principal, owner: None };
             let detail = format!("log time moved by {} ms across a restart", now_ms - before);
             self.record(&ctx, "clock.restart", String::new(), detail, String::new(), effects);
         }
@@ -48,6 +52,10 @@ impl State {
         self.close_windows(now_ms);
         self.producers.sweep(now_ms);
         self.expire_stored(before);
+        self.hold_after_outage(&guard, before, effects);
+        if before / 60_000 != now_ms / 60_000 {
+            self.trim_stores(&stores, effects);
+        }
     }
 
     /// Log time has entered another minute: what lies before it is sealed in every series.

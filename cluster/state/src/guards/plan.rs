@@ -107,7 +107,7 @@ impl State {
 
     pub(super) fn resolve_rule(&self, environment: &str, rule: &GuardRule) -> GuardRule {
         let mut rule = rule.clone();
-        if rule.limit_basis_points == 0 {
+        if rule.limit_basis_points == 0 && rule.bound.is_none() {
             rule.limit_basis_points = 500;
         }
         let metric = self.metric(environment, &rule.metric).filter(|_| rule.source() != Source::Telemetry);
@@ -179,13 +179,37 @@ impl State {
         change_ms.max(experiment.map_or(0, |record| record.start_ms.max(record.allocated_ms)))
     }
 
-    /// Up to 64 flags whose last such change lies between two times, with its time.
+    /// Whether a flag's last change can have altered anybody's value. Creating one without rules cannot.
+    fn changed_values(&self, environment: &str, flag: &str) -> bool {
+        let history = self.history(&key(environment, flag));
+        let is_plain = |flag: &Flag| {
+            flag.disabled
+                || (flag.rules.is_empty() && flag.targeting.is_empty() && flag.prerequisites.is_empty())
+        };
+        let value = |flag: &Flag| {
+            flag.default_variant
+                .as_ref()
+                .filter(|_| !flag.disabled)
+                .and_then(|name| flag.variants.get(name))
+                .cloned()
+        };
+        let mut definitions = history.newest_first().filter_map(|version| version.definition);
+        let Some(newest) = definitions.next() else { return true };
+        let older = definitions.find(|older| !serves_alike(&newest, older));
+        self.flag_record(environment, flag).is_some_and(|record| record.experiment != 0)
+            || !is_plain(&newest)
+            || older.is_some_and(|older| !is_plain(&older) || value(&older) != value(&newest))
+    }
+
+    /// Up to 64 flags whose last such change lies between two times and can have altered a value, with its time.
     #[must_use]
     pub fn flag_changes(&self, environment: &str, from_ms: i64, to_ms: i64) -> Vec<(String, i64)> {
         above(&self.flags, environment, "")
             .filter(|record| record.update_ms >= from_ms)
             .map(|record| (record.flag.clone(), self.flag_change_ms(environment, &record.flag)))
-            .filter(|(_, change_ms)| (from_ms..=to_ms).contains(change_ms))
+            .filter(|(flag, change_ms)| {
+                (from_ms..=to_ms).contains(change_ms) && self.changed_values(environment, flag)
+            })
             .take(64)
             .collect()
     }
@@ -217,8 +241,14 @@ impl State {
             None => self.plan_rules(&mut plan, definition, &guard)?,
         }
         for rule in guard.rules.iter().map(|rule| self.resolve_rule(environment, rule)) {
-            if !plan.rules.contains(&rule) {
-                plan.rules.push(rule);
+            // A relative and an absolute limit are tested apart.
+            let absolute =
+                rule.bound.map(|_| GuardRule { limit_basis_points: 0, minimum_change: 0.0, ..rule.clone() });
+            let relative = (rule.limit_basis_points != 0).then_some(GuardRule { bound: None, ..rule });
+            for rule in relative.into_iter().chain(absolute) {
+                if !plan.rules.contains(&rule) {
+                    plan.rules.push(rule);
+                }
             }
         }
         Some(plan)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::store::aggregates::Limit;
 use featureops_proto::log::{AggregatePoint, OutboxEntry, StoredBlob, StoredPeriod, StoredRecord};
 
 use super::{Section, SnapshotError, error, records, section};
@@ -96,7 +97,7 @@ impl Store {
                 if !kind.accepts(&point.labels, &point.values) {
                     return Err(error(&section.name, "a point is malformed"));
                 }
-                self.add_point(kind, period.start_ms, point);
+                self.add_point(kind, period.start_ms, point, Limit::None);
             }
         }
         Ok(())

@@ -25,6 +25,8 @@ pub const MAX_LABEL_BYTES: usize = 1_024;
 const MAX_LABELS: usize = 32;
 /// How far ahead of log time a point may be.
 const MAX_EARLY_MS: i64 = 300_000;
+/// The feature level from which one environment cannot use up another's limits.
+const PER_ENVIRONMENT_LEVEL: u32 = 5;
 
 /// How two values of a column are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +47,7 @@ pub struct AggregateKind {
     pub period_ms: i64,
     /// Number of periods kept, including the current one.
     pub periods: i64,
-    /// Maximum series in one period. Points of further series are dropped and counted.
+    /// Maximum series in one period; for telemetry and guardrails, per environment. Points of further series are dropped and counted.
     pub max_series: usize,
     /// Maximum points over all periods. Beyond it the oldest period is dropped early.
     pub max_points: usize,
@@ -80,6 +82,11 @@ impl AggregateKind {
         }
     }
 
+    /// Whether its limits hold for each environment, which is the first label.
+    pub(super) fn is_per_environment(&self) -> bool {
+        self.name.starts_with("telemetry") || self.name.starts_with("guard-")
+    }
+
     const fn oldest_period(&self, now_ms: i64) -> i64 {
         self.period_of(now_ms).saturating_sub((self.periods - 1) * self.period_ms)
     }
@@ -98,6 +105,29 @@ pub struct Point<'a> {
 pub struct Period {
     pub series: BTreeMap<Arc<[String]>, Box<[f64]>>,
     pub dropped: u64,
+    /// The number of series by first label.
+    by_environment: BTreeMap<String, usize>,
+}
+
+/// Which series count towards a kind's `max_series`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Limit {
+    Shared,
+    PerEnvironment,
+    /// For a snapshot, whose points were accepted before.
+    None,
+}
+
+impl Period {
+    fn is_full(&self, kind: &AggregateKind, environment: &str, limit: Limit) -> bool {
+        match limit {
+            Limit::Shared => self.series.len() >= kind.max_series,
+            Limit::PerEnvironment => {
+                self.by_environment.get(environment).is_some_and(|count| *count >= kind.max_series)
+            }
+            Limit::None => false,
+        }
+    }
 }
 
 impl Store {
@@ -105,14 +135,16 @@ impl Store {
         Arc::make_mut(self.aggregates.entry(kind.name).or_default().entry(start_ms).or_default())
     }
 
-    pub fn add_point(&mut self, kind: &AggregateKind, start_ms: i64, point: &AggregatePoint) {
-        let labels = point.labels.as_slice();
+    pub fn add_point(&mut self, kind: &AggregateKind, start_ms: i64, point: &AggregatePoint, limit: Limit) {
+        let (labels, environment) =
+            (point.labels.as_slice(), point.labels.first().map_or("", String::as_str));
         let period = self.period_mut(kind, start_ms);
         if let Some(totals) = period.series.get_mut(labels) {
             kind.merge(totals, &point.values);
-        } else if period.series.len() >= kind.max_series {
+        } else if period.is_full(kind, environment, limit) {
             period.dropped = period.dropped.saturating_add(1);
         } else {
+            *period.by_environment.entry(environment.to_owned()).or_default() += 1;
             let labels = self.previous_labels(kind, start_ms, labels).unwrap_or_else(|| labels.into());
             self.period_mut(kind, start_ms).series.insert(labels, point.values.as_slice().into());
         }
@@ -129,9 +161,32 @@ impl Store {
         previous.series.get_key_value(labels).map(|(labels, _)| Arc::clone(labels))
     }
 
-    fn limit_points(&mut self, kind: &AggregateKind) {
+    fn limit_points(&mut self, kind: &AggregateKind, limit: Limit) {
         let Some(periods) = self.aggregates.get_mut(kind.name) else { return };
         let mut points: usize = periods.values().map(|period| period.series.len()).sum();
+        // The environment with the most points loses its oldest.
+        while points > kind.max_points && limit == Limit::PerEnvironment {
+            let mut counts = BTreeMap::<&str, (usize, i64)>::new();
+            for (start_ms, period) in periods.iter() {
+                for (environment, count) in &period.by_environment {
+                    counts.entry(environment).or_insert((0, *start_ms)).0 += count;
+                }
+            }
+            let Some((environment, (_, start_ms))) = counts.into_iter().max_by_key(|(_, (count, _))| *count)
+            else {
+                break;
+            };
+            let environment = environment.to_owned();
+            let Some(period) = periods.get_mut(&start_ms) else { break };
+            if period.by_environment.len() == 1 {
+                points -= period.series.len();
+                periods.remove(&start_ms);
+            } else {
+                let period = Arc::make_mut(period);
+                points -= period.by_environment.remove(&environment).unwrap_or(0);
+                period.series.retain(|labels, _| labels.first().map_or("", String::as_str) != environment);
+            }
+        }
         while points > kind.max_points
             && let Some((_, oldest)) = periods.pop_first()
         {
@@ -176,6 +231,29 @@ impl State {
         periods.map(|(start_ms, period)| (*start_ms, period.dropped)).collect()
     }
 
+    fn limit_of(&self, kind: &AggregateKind) -> Limit {
+        if kind.is_per_environment() && self.feature_level() >= PER_ENVIRONMENT_LEVEL {
+            Limit::PerEnvironment
+        } else {
+            Limit::Shared
+        }
+    }
+
+    /// The periods since a time in which an environment lost points at `max_series`, with the points that all lost.
+    #[must_use]
+    pub fn full_periods(&self, kind: &AggregateKind, environment: &str, since_ms: i64) -> Vec<(i64, u64)> {
+        let periods = self
+            .store
+            .aggregates
+            .get(kind.name)
+            .into_iter()
+            .flat_map(|periods| periods.range(kind.period_of(since_ms)..));
+        let limit = self.limit_of(kind);
+        let full =
+            periods.filter(|(_, period)| period.dropped > 0 && period.is_full(kind, environment, limit));
+        full.map(|(start_ms, period)| (*start_ms, period.dropped)).collect()
+    }
+
     pub(crate) fn add_aggregates(
         &mut self,
         ctx: &Context,
@@ -205,10 +283,11 @@ impl State {
         }
         self.producers.remember(&batch.producer, batch.sequence, hash, &BatchReply::default(), ctx.now_ms);
         let retained = kind.oldest_period(ctx.now_ms)..=ctx.now_ms.saturating_add(MAX_EARLY_MS);
+        let limit = self.limit_of(kind);
         for point in batch.points.iter().filter(|point| retained.contains(&point.time_ms)) {
-            self.store.add_point(kind, kind.period_of(point.time_ms), point);
+            self.store.add_point(kind, kind.period_of(point.time_ms), point, limit);
         }
-        self.store.limit_points(kind);
+        self.store.limit_points(kind, limit);
         Ok(done(kind.name, 0, String::new()).into())
     }
 }

@@ -10,6 +10,7 @@
 
 pub(crate) mod aggregates;
 pub(crate) mod blobs;
+pub(crate) mod budget;
 pub(crate) mod kinds;
 pub(crate) mod records;
 mod resource;
@@ -25,6 +26,7 @@ use featureops_proto::v1::principal::Kind;
 
 pub use aggregates::{AggregateKind, MAX_BATCH_POINTS, MAX_LABEL_BYTES, Merge, Point};
 pub use blobs::{MAX_BLOB_BYTES, blob_digest, put_blob};
+pub use budget::StoreUsage;
 pub use records::etag_at;
 pub(crate) use resource::split_name;
 pub use resource::{

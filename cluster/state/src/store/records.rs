@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::budget::BUDGET_LEVEL;
 use featureops_proto::ErrorCode;
+use featureops_proto::log::entry::Command;
 use featureops_proto::log::{DeleteRecord, PutRecord, Refusal, StoredRecord};
 
 use super::Store;
@@ -16,12 +18,20 @@ use crate::state::{Key, key};
 
 /// Records of one collection that one tick may expire.
 const EXPIRED_PER_TICK: usize = 1_024;
+/// Bytes for a record's key, metadata and index entries.
+const RECORD_OVERHEAD: usize = 300;
 
 #[derive(Debug, Clone, Default)]
 pub struct Table {
     by_key: BTreeMap<Key, Arc<StoredRecord>>,
     /// An entry writes one record, so positions are unique.
     by_position: BTreeMap<u64, Arc<StoredRecord>>,
+    /// An estimate of the memory that it takes.
+    pub bytes: u64,
+}
+
+fn bytes_of(record: &StoredRecord) -> u64 {
+    (record.value.len() + RECORD_OVERHEAD) as u64
 }
 
 impl Table {
@@ -42,6 +52,7 @@ impl Table {
     pub fn insert(&mut self, record: StoredRecord) {
         let (id, record) = (key(&record.environment, &record.id), Arc::new(record));
         self.remove(&id);
+        self.bytes += bytes_of(&record);
         self.by_position.insert(record.position, Arc::clone(&record));
         self.by_key.insert(id, record);
     }
@@ -49,12 +60,14 @@ impl Table {
     fn remove(&mut self, id: &Key) {
         if let Some(record) = self.by_key.remove(id) {
             self.by_position.remove(&record.position);
+            self.bytes -= bytes_of(&record);
         }
     }
 
     fn remove_oldest(&mut self) {
         if let Some((_, record)) = self.by_position.pop_first() {
             self.by_key.remove(&key(&record.environment, &record.id));
+            self.bytes -= bytes_of(&record);
         }
     }
 }
@@ -154,6 +167,10 @@ impl State {
             let message = format!("the limit of {} {} is reached", kind.max_records, kind.collection);
             return refuse(ErrorCode::LimitReached, "name", &put.name, message);
         }
+        if old.is_none() && kind.when_full == WhenFull::Reject && !kind.essential {
+            self.check_record_budget(&put.name, put.value.len())?;
+        }
+        let changes = self.changes(kind, old, Some(&put.value));
         let record = StoredRecord {
             environment: id.0.clone(),
             id: id.1.clone(),
@@ -171,7 +188,11 @@ impl State {
         }
         table.insert(record);
         (kind.after_write)(self, &id.0, &id.1);
-        Ok(Outcome { detail: format!("version {}", done.version), done, touched: Vec::new() })
+        let detail = std::iter::once(format!("version {}", done.version))
+            .chain(changes)
+            .collect::<Vec<_>>()
+            .join("; ");
+        Ok(Outcome { detail, done, touched: Vec::new() })
     }
 
     pub(crate) fn delete_record(&mut self, ctx: &Context, delete: &DeleteRecord) -> Result<Outcome, Refusal> {
@@ -180,8 +201,35 @@ impl State {
             return refuse(ErrorCode::NotFound, "name", &delete.name, "does not exist");
         }
         self.check_record(ctx, kind, &id, &delete.etag, None)?;
+        let detail = self.changes(kind, self.store.get(kind.collection, &id), None).join("; ");
         self.store.table_mut(kind.collection).remove(&id);
-        Ok(done(&delete.name, 0, ABSENT.to_owned()).into())
+        Ok(Outcome { detail, ..done(&delete.name, 0, ABSENT.to_owned()).into() })
+    }
+
+    /// The settings that a write replaces and those that it brings, for the audit log.
+    fn changes(&self, kind: &RecordKind, old: Option<&StoredRecord>, new: Option<&[u8]>) -> Vec<String> {
+        if self.feature_level() < BUDGET_LEVEL {
+            return Vec::new();
+        }
+        let [old, new] = [old.map(|old| old.value.as_slice()), new]
+            .map(|value| value.map(kind.audited).unwrap_or_default());
+        let only = |label: &str, own: &[String], other: &[String]| {
+            let own: Vec<&str> =
+                own.iter().filter(|line| !other.contains(line)).map(String::as_str).collect();
+            (!own.is_empty()).then(|| format!("{label} {}", own.join(" and ")))
+        };
+        only("was", &old, &new).into_iter().chain(only("now", &new, &old)).collect()
+    }
+
+    /// The audit action of a command that writes a record.
+    pub(crate) fn record_action(&self, command: &Command) -> Option<String> {
+        let (name, verb) = match command {
+            Command::PutRecord(put) => (&put.name, "set"),
+            Command::DeleteRecord(delete) => (&delete.name, "remove"),
+            _ => return None,
+        };
+        let (kind, _) = self.locate_record(name).ok().filter(|_| self.feature_level() >= BUDGET_LEVEL)?;
+        Some(format!("{}.{verb}", kind.audit_name))
     }
 
     fn check_record(

@@ -30,6 +30,15 @@ pub trait Resource: Message + Default {
     const RETENTION_MS: Option<i64> = None;
     /// Whether the nodes' own writes are audited. Writes by people and agents always are.
     const AUDIT_SYSTEM_WRITES: bool = false;
+    /// The subject of its audit actions, as in `guardrail.set`.
+    const AUDIT_NAME: &'static str = Self::COLLECTION;
+    /// Whether a new one is accepted while records take their whole part of the stores' budget.
+    const ESSENTIAL: bool = false;
+
+    /// The settings whose changes the audit log shows. They must hold no secret.
+    fn audited(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Checks a write or a deletion. Runs on every replica, so it must be deterministic.
     ///
@@ -95,6 +104,9 @@ pub struct RecordKind {
     pub when_full: WhenFull,
     pub retention_ms: Option<i64>,
     pub audit_system_writes: bool,
+    pub audit_name: &'static str,
+    pub audited: fn(&[u8]) -> Vec<String>,
+    pub essential: bool,
     pub check: Check,
     pub after_write: fn(&mut State, &str, &str),
     pub decodes: fn(&[u8]) -> bool,
@@ -111,6 +123,9 @@ impl RecordKind {
             when_full: R::WHEN_FULL,
             retention_ms: R::RETENTION_MS,
             audit_system_writes: R::AUDIT_SYSTEM_WRITES,
+            audit_name: R::AUDIT_NAME,
+            audited: |bytes| R::decode(bytes).map(|value| value.audited()).unwrap_or_default(),
+            essential: R::ESSENTIAL,
             check: check::<R>,
             after_write: R::after_write,
             decodes: |bytes| R::decode(bytes).is_ok(),

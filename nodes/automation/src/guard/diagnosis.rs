@@ -16,8 +16,8 @@ use featureops_proto::v1::{
 use featureops_proto::{ALARM_POLICY, Collection, Name, timestamp};
 use featureops_state::{State, guards, telemetry};
 
-use super::outcomes::MAX_OTHER_FLAGS;
 use super::read::Window;
+use super::routes::MAX_OTHER_FLAGS;
 use crate::learning::millis;
 
 const MAX_RELATED: usize = 12;

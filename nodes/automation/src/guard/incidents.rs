@@ -10,7 +10,9 @@ use featureops_core::{Core, store};
 use featureops_guard::policy::HORIZON;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::incident::{Recovery, State as Phase};
-use featureops_proto::v1::{Decision, GuardAction, GuardReading, Incident, IncidentAction, IncidentEvent};
+use featureops_proto::v1::{
+    Decision, GuardAction, GuardEvidence, GuardReading, Incident, IncidentAction, IncidentEvent,
+};
 use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::State;
 use featureops_state::guards::LEVEL;
@@ -130,14 +132,17 @@ pub(super) async fn report_shift(
     let onset_time = findings.first().and_then(|first| first.onset_time);
     let new = core.replica.read(|state| {
         let period_ms = state.telemetry_period_ms();
+        // A limit stays crossed for as long as its cause lasts, and its onset moves with the window.
+        let is_limit = findings.iter().all(|finding| finding.evidence() == GuardEvidence::Limit);
+        let ongoing_ms = if is_limit { DAY_MS } else { 2 * HORIZON * period_ms };
         let covers = |old: &Incident| {
             let is_ongoing = old.state() == Phase::Open
                 && old.recovery() != Recovery::Recovered
                 && shares_metric(old, &findings);
             millis(onset_time) - millis(old.onset_time)
-                <= period_ms * if is_ongoing { 2 * HORIZON } else { SAME_ONSET }
+                <= if is_ongoing { ongoing_ms } else { SAME_ONSET * period_ms }
         };
-        let mut recent = state.incidents_since(millis(onset_time) - 2 * HORIZON * period_ms);
+        let mut recent = state.incidents_since(millis(onset_time) - ongoing_ms);
         // A decision that has just been made opens the incident itself, with the flag named.
         let mut decisions = state.flag_decisions(environment, flag).take(1);
         let is_decided =

@@ -2,12 +2,18 @@
 
 mod baselines;
 mod diagnosis;
+mod forecasts;
+pub mod health;
 pub mod incidents;
+mod inputs;
 pub mod outcomes;
 mod owner;
 mod read;
+mod reserved;
 mod reversals;
+mod routes;
 pub mod status;
+mod summing;
 
 use std::sync::Arc;
 

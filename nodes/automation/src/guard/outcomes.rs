@@ -1,4 +1,4 @@
-//! Sums the outcomes of guarded metrics by the variant that each user is served.
+//! Queues the outcomes of guarded metrics, and sends their sums to the log.
 //!
 //! Whole batches are dropped under overload, which affects all variants alike.
 
@@ -10,79 +10,37 @@ use arc_swap::ArcSwap;
 use featureops_actors::supervisor;
 use featureops_cluster::environment::BoxFuture;
 use featureops_core::Core;
-use featureops_core::ingest::dimensions;
+use featureops_core::access::grant::Grant;
 use featureops_core::publish::publisher::Published;
-use featureops_core::store::AggregateWriter;
-use featureops_evaluation::{Context, evaluate_flag, experiment_bucket, split_share};
-use featureops_guard::{ALL_TRAFFIC, Weighted, quantile_of};
-use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::metric::Kind;
-use featureops_proto::v1::{FactBatch, Outcome, Reason, ReportFactsResponse, Verdict};
+use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{FactBatch, Outcome, ReportFactsResponse, Verdict};
 use featureops_state::State;
-use featureops_state::guards::{BUCKETS, GuardPlan, OTHER_FLAGS, OUTCOMES, SEGMENTS, USERS};
-use featureops_state::store::AggregateKind;
-use featureops_state::telemetry::Histogram;
+use featureops_state::guards::watches::Watch;
 use parking_lot::Mutex;
 use prost::Message as _;
-use prost_types::Struct;
+
+use super::routes::{self, Routes};
+use super::summing::Writers;
 
 /// Batches wait between one and two ticks, so that their users' exposures reach the log first.
 const TICK: Duration = Duration::from_millis(400);
-const MAX_QUEUED_BYTES: usize = 4 << 20;
-/// Flags of an environment that are compared on metrics which they do not guard.
-pub(super) const MAX_OTHER_FLAGS: usize = 32;
-/// Stored buckets hold this many of the telemetry's, because each has sums for every group of users.
-pub(super) const BUCKET_WIDTH: usize = 2;
-const KINDS: [&AggregateKind; 5] = [&OUTCOMES, &BUCKETS, &USERS, &SEGMENTS, &OTHER_FLAGS];
-
-/// The flags that guard one metric, and whether each needs quantiles.
-type Guarding = BTreeMap<String, bool>;
-
-#[derive(Default)]
-struct Routes {
-    metrics: BTreeMap<String, Guarding>,
-    plans: BTreeMap<String, GuardPlan>,
-    others: Vec<String>,
-}
-
-fn routes(core: &Core) -> BTreeMap<String, Arc<Routes>> {
-    let plan_of =
-        |environment: &str, flag: &str| core.replica.read(|state| state.guard_plan(environment, flag));
-    let mut all = BTreeMap::<String, Routes>::new();
-    for plan in core
-        .replica
-        .read(State::guarded_flags)
-        .iter()
-        .filter_map(|(environment, flag)| plan_of(environment, flag))
-    {
-        let routes = all.entry(plan.environment.clone()).or_default();
-        for rule in plan.rules.iter().filter(|rule| rule.source() == Source::Outcomes) {
-            for metric in [&rule.metric, &rule.per].into_iter().filter(|metric| !metric.is_empty()) {
-                *routes.metrics.entry(metric.clone()).or_default().entry(plan.flag.clone()).or_default() |=
-                    quantile_of(rule).is_some();
-            }
-        }
-        routes.plans.insert(plan.flag.clone(), plan);
-    }
-    for (environment, routes) in &mut all {
-        routes.others = core.replica.read(|state| state.split_flags(environment, MAX_OTHER_FLAGS));
-        routes.plans.extend(
-            routes.others.iter().filter_map(|flag| Some((flag.clone(), plan_of(environment, flag)?))),
-        );
-    }
-    all.into_iter().map(|(environment, routes)| (environment, Arc::new(routes))).collect()
-}
+const MAX_QUEUED_BYTES: usize = 16 << 20;
+/// Milliseconds per guarded flag between two readings of the routes, two ticks, and two writes to the log.
+/// The work per round grows with the flags, so its share of a core does not.
+const PACE_MS: (u64, u64, u64) = (10, 4, 20);
 
 /// The guarded outcomes of one batch, with the flags as they were when it arrived.
 pub struct Guarded {
-    environment: String,
-    outcomes: Vec<Outcome>,
+    pub(super) environment: String,
+    pub(super) outcomes: Vec<Outcome>,
     /// Their places among the events of the batch.
     indices: Vec<u32>,
-    routes: Arc<Routes>,
-    published: Arc<Published>,
-    arrival_ms: i64,
+    pub(super) routes: Arc<Routes>,
+    pub(super) published: Arc<Published>,
+    pub(super) arrival_ms: i64,
+    /// The prefix of the flags for which its sender is trusted. `None` for a browser.
+    pub(super) trusted: Option<String>,
 }
 
 impl Guarded {
@@ -90,11 +48,22 @@ impl Guarded {
     pub fn reads(&self, core: &Core, wanted: &dyn Fn(&str) -> bool) -> bool {
         let snapshot = &self.published.snapshot;
         let segments = core.replica.read(|state| state.telemetry_settings().segment_attributes);
-        let evaluated = self.routes.plans.values().filter(|plan| plan.experiment == 0);
+        let evaluated =
+            self.routes.flags.values().map(|route| &route.plan).filter(|plan| plan.experiment == 0);
         segments.iter().any(|name| wanted(name.as_str()))
             || evaluated
                 .filter_map(|plan| snapshot.get(&plan.environment, &plan.flag))
                 .any(|flag| snapshot.depends_on(flag, wanted, &|_| false))
+    }
+
+    /// Notes who sent the batch. Every visitor can read a browser's token, and a token for some flags has no say over others.
+    #[must_use]
+    pub fn sent_by(self, grant: Option<&Grant>) -> Self {
+        let Some(grant) = grant else { return self };
+        Self {
+            trusted: (!grant.roles().contains(&Role::Browser)).then(|| grant.flag_prefix().to_owned()),
+            ..self
+        }
     }
 
     /// The outcomes, each with its index in the batch.
@@ -117,6 +86,15 @@ pub trait Enricher: Send + Sync {
     fn enrich<'a>(&'a self, batches: &'a mut [Guarded]) -> BoxFuture<'a, ()>;
 }
 
+/// Outcomes that a node could not sum since its start.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Lost {
+    pub outcomes: u64,
+    /// Log time of the last loss.
+    pub last_ms: i64,
+}
+
 /// One node's outcomes that are not summed yet.
 #[derive(Default)]
 pub struct GuardQueue {
@@ -125,27 +103,54 @@ pub struct GuardQueue {
     refresh_ms: Mutex<u64>,
     /// With their size in bytes.
     batches: Mutex<(Vec<Guarded>, usize)>,
+    lost: Mutex<Lost>,
 }
 
 impl GuardQueue {
+    fn flags(&self) -> u64 {
+        self.routes.load().values().map(|routes| routes.flags.len() as u64).sum()
+    }
+
+    /// Reads the guarded flags again, if that is due.
+    pub fn refresh(&self, core: &Core) {
+        let now_ms = core.clock.monotonic_ms();
+        if let Some(mut refresh_ms) = self.refresh_ms.try_lock().filter(|due| now_ms >= **due) {
+            self.routes.store(Arc::new(routes::read(core)));
+            *refresh_ms = now_ms + 50 + PACE_MS.0 * self.flags();
+        }
+    }
+
+    /// What guardrails need of a telemetry metric, as of the last [`Self::refresh`].
+    #[must_use]
+    pub fn watches(&self, environment: &str, metric: &str) -> Vec<Arc<Watch>> {
+        let routes = self.routes.load();
+        let own = routes.get(environment).filter(|routes| routes.is_reserved);
+        own.map(|routes| routes.watches.of(Source::Telemetry, metric)).unwrap_or_default()
+    }
+
+    /// Whether a split chose a flag's variant for a request with these attributes. `None` if they do not tell.
+    pub fn is_split(
+        &self,
+        core: &Core,
+        environment: &str,
+        (flag, variant): (&str, &str),
+        attribute: &dyn Fn(&str) -> Option<String>,
+    ) -> Option<bool> {
+        self.routes.load().get(environment)?.flags.get(flag)?.is_split(core, variant, attribute)
+    }
+
     /// Keeps the outcomes that a guardrail watches. Pass them to [`Self::push`] once the log has taken the batch for the first time.
     #[must_use]
     pub fn select(&self, core: &Core, batch: FactBatch) -> Option<Guarded> {
         let FactBatch { environment, exposures, outcomes, .. } = batch;
-        let now_ms = core.clock.monotonic_ms();
-        if let Some(mut refresh_ms) =
-            self.refresh_ms.try_lock().filter(|due| now_ms >= **due && !outcomes.is_empty())
-        {
-            let routes = routes(core);
-            *refresh_ms =
-                now_ms + 50 + routes.values().map(|routes| 2 * routes.plans.len() as u64).sum::<u64>();
-            self.routes.store(Arc::new(routes));
+        if !outcomes.is_empty() {
+            self.refresh(core);
         }
         let environment = environment.strip_prefix("environments/").unwrap_or(&environment);
         let routes = Arc::clone(self.routes.load().get(environment)?);
         let numbered = (exposures.len() as u32..).zip(outcomes);
         let (indices, outcomes): (Vec<_>, Vec<_>) = numbered
-            .filter(|(_, outcome)| !outcome.unit.is_empty() && routes.metrics.contains_key(&outcome.metric))
+            .filter(|(_, outcome)| !outcome.unit.is_empty() && routes.watches.has_outcome(&outcome.metric))
             .unzip();
         (!outcomes.is_empty()).then(|| Guarded {
             environment: environment.to_owned(),
@@ -154,6 +159,7 @@ impl GuardQueue {
             routes,
             published: Arc::clone(&core.publisher.load()),
             arrival_ms: core.log_time_ms(),
+            trusted: Some(String::new()),
         })
     }
 
@@ -163,154 +169,55 @@ impl GuardQueue {
         if queue.1 < MAX_QUEUED_BYTES {
             queue.0.push(batch);
             queue.1 += bytes;
+        } else {
+            self.lose(batch.outcomes.len() as u64, batch.arrival_ms);
         }
     }
-}
 
-/// An outcome and its user.
-struct Event<'a> {
-    context: Context<'a>,
-    unit_hash: u64,
-    time_ms: i64,
-    value: f64,
-}
-
-/// The variant that the user was assigned at random, and its probability.
-fn assigned<'a>(
-    core: &Core,
-    published: &'a Published,
-    plan: &'a GuardPlan,
-    event: &Event<'_>,
-) -> Option<(&'a str, f64)> {
-    let snapshot = &published.snapshot;
-    let flag = snapshot.get(&plan.environment, &plan.flag).filter(|_| plan.active && plan.has_control())?;
-    if plan.experiment != 0 {
-        let bucket = experiment_bucket(flag, &event.context)?;
-        let (arm, share) =
-            core.replica.read(|state| state.served_arm(plan.experiment, event.unit_hash, bucket))?;
-        return Some((plan.arms.get(arm)?.variant.as_str(), share));
-    }
-    if plan.fractional {
-        let evaluation = evaluate_flag(snapshot, flag, &event.context, event.time_ms);
-        return evaluation
-            .variant
-            .filter(|_| evaluation.reason == Reason::TargetingMatch)
-            .map(|variant| (variant, 1.0));
-    }
-    split_share(snapshot, flag, &event.context, event.time_ms, plan.control())
-}
-
-/// Kind, start of the period, and labels.
-type PointKey<'a> = (&'static str, i64, [&'a str; 4], Vec<String>);
-
-#[derive(Default)]
-struct Sums<'a>(BTreeMap<PointKey<'a>, Vec<f64>>);
-
-impl<'a> Sums<'a> {
-    fn point(
-        &mut self,
-        kind: &AggregateKind,
-        start_ms: i64,
-        series: [&'a str; 4],
-        more: Vec<String>,
-    ) -> &mut [f64] {
-        self.0.entry((kind.name, start_ms, series, more)).or_insert_with(|| vec![0.0; kind.columns.len()])
-    }
-}
-
-fn sum(core: &Core, batch: Guarded, writers: &mut [AggregateWriter]) {
-    let Guarded { environment, outcomes, routes, published, arrival_ms, .. } = batch;
-    let Some(key) = core.unit_key.get() else { return };
-    let (mut names, period_ms) = core
-        .replica
-        .read(|state| (state.telemetry_settings().segment_attributes, state.telemetry_period_ms()));
-    names.sort();
-    let mut sums = Sums::default();
-    for Outcome { metric, unit, value, event_time, attributes, .. } in outcomes {
-        let Some((metric, guarding)) = routes.metrics.get_key_value(&metric) else { continue };
-        let Some(entry) = published.registry.metric(&environment, metric) else { continue };
-        let Ok(counted) = entry.fixed_point(value) else { continue };
-        let labels = names
-            .iter()
-            .filter_map(|name| Some(format!("{name}={}", dimensions::text(Some(attributes.get(name)?)))));
-        let segment: Vec<String> = labels.collect();
-        let attributes = Struct { fields: attributes };
-        let event = Event {
-            context: Context::new(&attributes).with_targeting_key(&unit).with_unit_key(key),
-            unit_hash: key.hash(unit.as_bytes()),
-            time_ms: event_time.as_ref().map_or(arrival_ms, unix_ms).clamp(0, arrival_ms.max(0)),
-            value: if entry.kind == Kind::Mean { value.unwrap_or(1.0) } else { counted as f64 },
-        };
-        let start_ms = event.time_ms - event.time_ms % period_ms;
-        let served = |flag: &String| assigned(core, &published, routes.plans.get(flag)?, &event);
-        let all = (ALL_TRAFFIC, (ALL_TRAFFIC, 1.0), guarding.values().any(|quantiles| *quantiles));
-        let own =
-            guarding.iter().filter_map(|(flag, quantiles)| Some((flag.as_str(), served(flag)?, *quantiles)));
-        for (flag, (variant, share), quantiles) in own.chain([all]) {
-            let series = [environment.as_str(), flag, metric.as_str(), variant];
-            let weighted = Weighted::new(event.unit_hash, event.value, share);
-            weighted.add_clustered(sums.point(&OUTCOMES, start_ms, series, Vec::new()));
-            if quantiles {
-                let bucket = (Histogram::bucket_of(event.value) / BUCKET_WIDTH).to_string();
-                weighted.add_clustered(sums.point(&BUCKETS, start_ms, series, vec![bucket]));
-            }
-            if !segment.is_empty() {
-                SEGMENTS.merge(sums.point(&SEGMENTS, start_ms, series, segment.clone()), &weighted.moments());
-            }
-            weighted.add_user(sums.point(
-                &USERS,
-                arrival_ms,
-                [environment.as_str(), flag, variant, ""],
-                Vec::new(),
-            ));
+    fn lose(&self, outcomes: u64, now_ms: i64) {
+        let mut lost = self.lost.lock();
+        if now_ms / 60_000 != lost.last_ms / 60_000 {
+            tracing::warn!(
+                outcomes,
+                "guardrails miss outcomes: the node is overloaded or the log is unavailable"
+            );
         }
-        for flag in routes.others.iter().filter(|flag| !guarding.contains_key(*flag)) {
-            if let Some((variant, share)) = served(flag) {
-                let series = [environment.as_str(), flag.as_str(), metric.as_str(), variant];
-                Weighted::new(event.unit_hash, event.value, share).add_clustered(sums.point(
-                    &OTHER_FLAGS,
-                    start_ms,
-                    series,
-                    Vec::new(),
-                ));
-            }
-        }
+        *lost = Lost { outcomes: lost.outcomes + outcomes, last_ms: now_ms };
     }
-    for ((name, start_ms, series, more), values) in sums.0 {
-        if let Some((_, writer)) = KINDS.iter().zip(writers.iter_mut()).find(|(kind, _)| kind.name == name) {
-            writer.add(series.into_iter().map(str::to_owned).chain(more).collect(), start_ms, &values);
-        }
+
+    #[must_use]
+    pub fn lost(&self) -> Lost {
+        *self.lost.lock()
     }
 }
 
 /// Sums queued batches and sends the sums to the log, until it is dropped.
 pub(super) async fn run(automation: Arc<crate::Automation>, enricher: Arc<dyn Enricher>) {
-    let core = &automation.core;
-    let (mut waiting, mut writers, mut flush_ms) = (Vec::new(), Vec::new(), 0);
+    let (core, queue) = (&automation.core, &automation.guards);
+    let (mut waiting, mut writers, mut flush_ms) = (Vec::new(), None, 0);
     loop {
-        supervisor::sleep(TICK).await;
-        let (arrived, _) = std::mem::take(&mut *automation.guards.batches.lock());
+        supervisor::sleep(TICK.max(Duration::from_millis(PACE_MS.1 * queue.flags()))).await;
+        let (arrived, _) = std::mem::take(&mut *queue.batches.lock());
         let mut due: Vec<Guarded> = std::mem::replace(&mut waiting, arrived);
         if !due.is_empty() {
             enricher.enrich(&mut due).await;
-            if writers.is_empty() {
-                let node = core.replica.health().node;
-                writers.extend(KINDS.map(|kind| AggregateWriter::new(kind, node, core.entropy.next_u64())));
+            let mut own = writers.take().unwrap_or_else(|| Writers::new(core));
+            let (own, lost) = super::compute(core, move |core| {
+                let lost = own.sum(core, due);
+                (own, lost)
+            })
+            .await;
+            writers = Some(own);
+            if lost > 0 {
+                queue.lose(lost, core.log_time_ms());
             }
-            let summed = super::compute(core, move |core| {
-                due.into_iter().for_each(|batch| sum(core, batch, &mut writers));
-                writers
-            });
-            writers = summed.await;
         }
         let now_ms = core.clock.monotonic_ms();
-        if !writers.is_empty() && now_ms >= flush_ms {
-            flush_ms = now_ms + core.replica.read(State::telemetry_period_ms) as u64 / 20;
-            for writer in &mut writers {
-                if let Err(status) = writer.flush(&core.replica).await {
-                    tracing::debug!(error = status.message(), "guardrail sums will be sent again");
-                    break;
-                }
+        if let Some(writers) = writers.as_mut().filter(|writers| now_ms >= flush_ms || writers.is_filling()) {
+            let period_ms = core.replica.read(State::telemetry_period_ms) as u64;
+            flush_ms = now_ms + (PACE_MS.2 * queue.flags()).clamp(period_ms / 20, period_ms / 2);
+            if let Err(status) = writers.flush(core).await {
+                tracing::debug!(error = status.message(), "guardrail sums will be sent again");
             }
         }
     }

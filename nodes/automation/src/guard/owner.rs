@@ -1,81 +1,163 @@
-//! What the owner of a guarded flag does: claim the flag, compare its variants, and submit fenced decisions.
+//! What the owner of a guarded flag does: claim the flag, judge it when it has new data, and submit fenced decisions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use featureops_actors::guard::{FlagKey, Watch};
+use featureops_actors::supervisor::idle;
 use featureops_core::Core;
 use featureops_core::access::caller;
 use featureops_core::store::{self, AggregateWriter};
 use featureops_guard::policy::{self, HORIZON};
+use featureops_guard::protect;
 use featureops_proto::log::{Entry, OwnerStamp, SubmitDecision, entry};
-use featureops_proto::v1::{AutonomyLevel, Decision, GuardBaseline, GuardOwner, GuardReading};
+use featureops_proto::v1::{AutonomyLevel, Decision, GuardBaseline, GuardCoverage, GuardOwner, GuardReading};
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
-use featureops_state::guards::{GuardPlan, HISTORY};
+use featureops_state::guards::series::{BY_USER, FORECASTS};
+use featureops_state::guards::{GuardPlan, HISTORY, OUTCOMES};
 use featureops_state::store::{ABSENT, put_record};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use tonic::{Code, Status};
 
-use super::read::{self, Window};
-use super::{TASK, baselines, compute, incidents};
+use super::read::Window;
+use super::{TASK, baselines, compute, forecasts, health, incidents, inputs};
+use crate::learning::millis;
 use crate::tasks::placement::owns_flag;
+
+/// Flags that are judged at the same time.
+const WORKERS: usize = 2;
+/// Within a period, a flag is judged again after this many milliseconds per guarded flag at the earliest.
+const PACE_MS: u64 = 40;
+/// Periods for which a shift that follows the flag's change is left to the policy, whose decision opens the incident.
+const DECISION_PERIODS: i64 = 8;
+
+/// The period in which baselines were last checked, and whether each had shifted. Flags with the same guardrail share one.
+type Shifts = parking_lot::Mutex<(i64, BTreeMap<String, bool>)>;
 
 /// What the owners of one node share.
 pub struct Owners {
     core: Arc<Core>,
-    history: Mutex<Option<AggregateWriter>>,
+    workers: Semaphore,
+    owned: AtomicU64,
+    shifts: Arc<Shifts>,
+    /// For the history and the forecasts, with the period of their last write.
+    writers: Mutex<Option<([AggregateWriter; 2], i64)>>,
 }
 
-/// What one pass over a flag's baselines found.
+/// What an owner remembers between checks.
 #[derive(Default)]
-struct Scan {
-    shifted: Vec<(GuardBaseline, GuardReading)>,
-    /// Series id, time and value.
-    unsaved: Vec<(String, i64, f64)>,
+pub struct Seen {
+    plan: Option<Arc<GuardPlan>>,
+    complete: i64,
+    /// The events of the current period.
+    events: f64,
+    /// Log time of the last judgement.
+    judged_ms: i64,
+    forecasts: forecasts::Open,
 }
 
-fn scan(core: &Core, plan: &GuardPlan) -> Scan {
-    let window = Window::last(core, &plan.environment, baselines::RECENT_PERIODS);
-    let change_ms = core.replica.read(|state| state.flag_change_ms(&plan.environment, &plan.flag));
-    let mut scan = Scan::default();
-    for rule in window.rules(plan) {
-        let Some((baseline, unsaved)) = baselines::load(&window, &rule, change_ms.max(plan.reset_ms)) else {
-            continue;
-        };
+/// What one judgement of a flag found.
+#[derive(Default)]
+struct Judgement {
+    decision: Option<Decision>,
+    coverage: Vec<GuardCoverage>,
+    /// Metrics that are worse for a reason that no decision names.
+    shifted: Vec<GuardReading>,
+    /// Series id, time and value for the history.
+    unsaved: Vec<(String, i64, f64)>,
+    settled: Vec<(usize, bool)>,
+}
+
+/// The flag's guardrails whose metric has left its baseline over all traffic.
+fn scan(window: &Window<'_>, plan: &GuardPlan, shifts: &Shifts, found: &mut Judgement) -> Vec<GuardBaseline> {
+    let change_ms = window.core.replica.read(|state| state.flag_change_ms(&plan.environment, &plan.flag));
+    let mut shifted = Vec::new();
+    for rule in window.rules(plan).into_iter().filter(|rule| rule.bound.is_none()) {
         let id = baselines::series_id(&rule, window.period_ms);
-        scan.unsaved.extend(
+        let key =
+            format!("{} {id} {} {}", plan.environment, rule.limit_basis_points, rule.higher_is_better());
+        let known = {
+            let mut shifts = shifts.lock();
+            if shifts.0 != window.complete() {
+                *shifts = (window.complete(), BTreeMap::new());
+            }
+            shifts.1.get(&key).copied()
+        };
+        if known == Some(false) || shifted.len() >= 16 {
+            continue;
+        }
+        let loaded = baselines::load(window, &rule, change_ms.max(plan.reset_ms));
+        let reading =
+            loaded.as_ref().and_then(|(baseline, _)| policy::against_baseline(baseline, window.period_ms));
+        let reading = reading.filter(|reading| reading.onset_time.is_some());
+        shifts.lock().1.insert(key, reading.is_some());
+        let Some((baseline, unsaved)) = loaded else { continue };
+        found.unsaved.extend(
             unsaved.into_iter().map(|(period, value)| (id.clone(), period * window.period_ms, value)),
         );
-        let reading = policy::against_baseline(&baseline, window.period_ms)
-            .filter(|reading| reading.onset_time.is_some());
-        scan.shifted.extend(reading.map(|reading| (baseline, reading)));
+        if let Some(reading) =
+            reading.filter(|reading| (reading.value - reading.expected).abs() > rule.minimum_change)
+        {
+            found.shifted.push(reading);
+            shifted.push(baseline);
+        }
     }
-    scan.shifted.truncate(16);
-    scan
+    shifted
 }
 
-fn decide(core: &Core, plan: &GuardPlan, baselines: Vec<GuardBaseline>) -> Option<Decision> {
-    let mut inputs = read::inputs(core, plan);
-    if !baselines.is_empty() {
-        let from_ms = inputs.change_ms.max(plan.reset_ms) - HORIZON * inputs.period_ms;
-        let changes =
-            core.replica.read(|state| state.flag_changes(&plan.environment, from_ms, inputs.log_time_ms));
-        inputs.concurrent_changes = changes.iter().filter(|(flag, _)| *flag != plan.flag).count() as u32;
-        inputs.baselines = baselines;
-    }
-    let flag = Name::format(&plan.environment, Collection::Flags, &plan.flag);
-    let decision = Decision { flag, autonomy: plan.autonomy.into(), ..policy::decide(inputs)? };
-    let repeats = |state: &State| {
-        state.flag_decisions(&plan.environment, &plan.flag).any(|old| policy::repeats(&decision, old))
+fn judge(core: &Core, plan: &GuardPlan, shifts: &Shifts, open: &mut forecasts::Open) -> Judgement {
+    let (window, mut found) =
+        (Window::last(core, &plan.environment, baselines::RECENT_PERIODS), Judgement::default());
+    let baselines = scan(&window, plan, shifts, &mut found);
+    let decisions = if !plan.active {
+        Vec::new()
+    } else if window.is_reserved() {
+        let (mut inputs, assessment) = inputs::assess(core, plan, baselines);
+        found.settled = open.settle(&inputs);
+        let latest_ms = inputs.change_ms.max(plan.reset_ms).max(inputs.grown_ms) + HORIZON * window.period_ms;
+        let young_ms = window.now_ms - DECISION_PERIODS * window.period_ms;
+        let is_left = |shift: &GuardReading| {
+            (young_ms..=latest_ms).contains(&millis(shift.onset_time))
+                && inputs.totals.iter().any(|own| own.rule == shift.rule)
+        };
+        found.shifted.retain(|shift| !is_left(shift));
+        found.shifted.extend(assessment.shared_breaches());
+        let mut decisions = protect::decide(&inputs, &assessment);
+        if !decisions.is_empty() {
+            inputs::count_users(core, plan, &mut inputs);
+            decisions = protect::decide(&inputs, &assessment);
+        }
+        found.coverage = inputs.coverage;
+        decisions
+    } else {
+        policy::decide(inputs::of_splits(core, plan, baselines)).into_iter().collect()
     };
-    (!core.replica.read(repeats)).then_some(decision)
+    let flag = Name::format(&plan.environment, Collection::Flags, &plan.flag);
+    let is_due = |decision: &Decision| {
+        let repeats = |state: &State| {
+            state.flag_decisions(&plan.environment, &plan.flag).any(|old| policy::repeats(decision, old))
+        };
+        let is_release = decision.guard.as_ref().is_some_and(|guard| guard.release);
+        (plan.autonomy > AutonomyLevel::A0Off || is_release) && !core.replica.read(repeats)
+    };
+    let own = |decision| Decision { flag: flag.clone(), autonomy: plan.autonomy.into(), ..decision };
+    found.decision = decisions.into_iter().map(own).find(is_due);
+    found
 }
 
 impl Owners {
     pub fn new(core: &Arc<Core>) -> Self {
-        Self { core: Arc::clone(core), history: Mutex::new(None) }
+        Self {
+            core: Arc::clone(core),
+            workers: Semaphore::new(WORKERS),
+            owned: AtomicU64::new(0),
+            shifts: Arc::default(),
+            writers: Mutex::new(None),
+        }
     }
 
     /// This process's epoch. If another process owns the flag, claims it for the next check, which fences the other.
@@ -93,19 +175,7 @@ impl Owners {
     }
 
     /// An unanswered decision is not repeated: if it was applied, the sequence has moved on.
-    async fn act(
-        &self,
-        plan: &Arc<GuardPlan>,
-        epoch: u64,
-        baselines: Vec<GuardBaseline>,
-    ) -> Result<(), Status> {
-        if !plan.active || plan.autonomy <= AutonomyLevel::A0Off {
-            return Ok(());
-        }
-        let shared = Arc::clone(plan);
-        let Some(decision) = compute(&self.core, move |core| decide(core, &shared, baselines)).await else {
-            return Ok(());
-        };
+    async fn submit(&self, plan: &GuardPlan, epoch: u64, decision: Decision) -> Result<(), Status> {
         tracing::info!(flag = plan.flag, reason = decision.reason, "guardrail decision");
         let entry = Entry {
             principal: Some(caller::system(TASK)),
@@ -120,51 +190,99 @@ impl Owners {
         Box::pin(self.core.propose(&entry)).await.map(drop)
     }
 
-    async fn try_check(&self, flag: &FlagKey, scanned: &mut i64) -> Result<(), Status> {
+    /// Whether anything has happened since the last judgement: a period ended, the flag changed, or events with users arrived.
+    fn has_news(&self, plan: &GuardPlan, window: &Window<'_>, seen: &mut Seen) -> bool {
+        let (complete, since_ms) = (window.complete(), window.now_ms - seen.judged_ms);
+        // A rollback follows a step down after a quarter of a period.
+        let follows = |stepped_ms: &i64| {
+            (seen.judged_ms + 1..=window.now_ms).contains(&(stepped_ms + window.period_ms / 4))
+        };
+        let is_due = seen.plan.as_deref() != Some(plan)
+            || seen.complete != complete
+            || plan.progress.step_down_ms.values().any(follows);
+        if !is_due && since_ms < (PACE_MS * self.owned.load(Relaxed)) as i64 {
+            return false;
+        }
+        let events = self.core.replica.read(|state| {
+            let points =
+                |kind| state.aggregates(kind, &[&plan.environment, &plan.flag], complete * window.period_ms);
+            [&BY_USER, &OUTCOMES]
+                .into_iter()
+                .flat_map(points)
+                .filter_map(|point| point.values.first())
+                .sum::<f64>()
+        });
+        std::mem::replace(&mut seen.events, events) != events || is_due
+    }
+
+    /// Adds to the history and the settled forecasts, and writes both once a period.
+    async fn keep(&self, environment: &str, window: &Window<'_>, found: Judgement) -> Result<(), Status> {
+        let (core, mut writers) = (&self.core, idle(self.writers.lock()).await);
+        let (writers, written) = writers.get_or_insert_with(|| {
+            let node = core.replica.health().node;
+            ([&HISTORY, &FORECASTS].map(|kind| AggregateWriter::new(kind, node, core.entropy.next_u64())), 0)
+        });
+        let [history, forecasts] = writers;
+        for (id, time_ms, value) in found.unsaved {
+            history.add(vec![environment.to_owned(), id], time_ms, &[value]);
+        }
+        for (bin, crossed) in found.settled {
+            forecasts.add(
+                vec![environment.to_owned(), bin.to_string()],
+                window.now_ms,
+                &[1.0, f64::from(crossed)],
+            );
+        }
+        if std::mem::replace(written, window.complete()) != window.complete() {
+            Box::pin(history.flush(&core.replica)).await?;
+            Box::pin(forecasts.flush(&core.replica)).await?;
+        }
+        Ok(())
+    }
+
+    async fn try_check(&self, flag: &FlagKey, seen: &mut Seen) -> Result<(), Status> {
         let core = &self.core;
         let Some(epoch) = Box::pin(self.epoch(flag)).await? else { return Ok(()) };
-        let Some(plan) = core.replica.read(|state| state.guard_plan(&flag.0, &flag.1)).map(Arc::new) else {
-            return Ok(());
-        };
-        if plan.has_control() {
-            Box::pin(self.act(&plan, epoch, Vec::new())).await?;
-        }
-        let complete = Window::last(core, &flag.0, 0).complete();
-        if std::mem::replace(scanned, complete) == complete {
+        let plan = || core.replica.read(|state| state.guard_plan(&flag.0, &flag.1)).map(Arc::new);
+        if !plan().is_some_and(|plan| self.has_news(&plan, &Window::last(core, &flag.0, 0), seen)) {
             return Ok(());
         }
-        let shared = Arc::clone(&plan);
-        let Scan { shifted, unsaved } = compute(core, move |core| scan(core, &shared)).await;
-        if !shifted.is_empty() {
-            let (baselines, findings) = shifted.into_iter().unzip();
-            if !plan.has_control() {
-                Box::pin(self.act(&plan, epoch, baselines)).await?;
-            }
-            Box::pin(incidents::report_shift(core, flag, findings)).await?;
+        let worker = idle(self.workers.acquire()).await;
+        let (Some(plan), window) = (plan(), Window::last(core, &flag.0, 0)) else { return Ok(()) };
+        let (shared, shifts, mut open) =
+            (Arc::clone(&plan), Arc::clone(&self.shifts), std::mem::take(&mut seen.forecasts));
+        let (mut found, open) =
+            compute(core, move |core| (judge(core, &shared, &shifts, &mut open), open)).await;
+        drop(worker);
+        // Until this judgement has had its effect, the next check makes another.
+        (seen.plan, seen.complete, seen.judged_ms, seen.forecasts) =
+            (None, window.complete(), window.now_ms, open);
+        if let Some(decision) = found.decision.take() {
+            Box::pin(self.submit(&plan, epoch, decision)).await?;
         }
-        let mut writer = self.history.lock().await;
-        let writer = writer.get_or_insert_with(|| {
-            AggregateWriter::new(&HISTORY, core.replica.health().node, core.entropy.next_u64())
-        });
-        for (id, time_ms, value) in unsaved {
-            writer.add(vec![flag.0.clone(), id], time_ms, &[value]);
+        if window.is_reserved() {
+            Box::pin(health::save(core, &plan, &found.coverage)).await?;
         }
-        Box::pin(writer.flush(&core.replica)).await
+        if !found.shifted.is_empty() {
+            Box::pin(incidents::report_shift(core, flag, std::mem::take(&mut found.shifted))).await?;
+        }
+        seen.plan = Some(plan);
+        Box::pin(self.keep(&flag.0, &window, found)).await
     }
 }
 
 impl Watch for Owners {
-    /// The period up to which the baselines were checked.
-    type Cache = i64;
+    type Cache = Seen;
 
     fn flags(&self) -> BTreeSet<FlagKey> {
         let (mut flags, owns) = (self.core.replica.read(State::guarded_flags), owns_flag(&self.core));
         flags.retain(|(environment, flag)| self.core.replica.read(|state| owns(state, environment, flag)));
+        self.owned.store(flags.len() as u64, Relaxed);
         flags
     }
 
-    async fn check(&self, flag: &FlagKey, scanned: &mut i64) -> Duration {
-        match Box::pin(self.try_check(flag, scanned)).await {
+    async fn check(&self, flag: &FlagKey, seen: &mut Seen) -> Duration {
+        match Box::pin(self.try_check(flag, seen)).await {
             Err(status) if status.code() == Code::Internal => {
                 tracing::error!(flag = flag.1, error = status.message(), "guardrail check failed")
             }

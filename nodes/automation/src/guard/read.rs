@@ -1,18 +1,18 @@
-//! Reads stored outcomes and telemetry as the inputs of guardrails. The state is locked for one metric at a time.
+//! Reads stored outcomes and telemetry by variant, for incidents, baselines and `guard/1`. The state is locked for one metric at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::Core;
-use featureops_decision::distinct;
-use featureops_guard::policy::HORIZON;
+use featureops_guard::suggest::has_direction;
 use featureops_guard::{ALL_TRAFFIC, Bucket, Cell, Measured, Series, evidence, quantile_of};
+use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::{AutonomyLevel, GuardArm, GuardInputs, GuardRule};
 use featureops_state::State;
-use featureops_state::guards::{BUCKETS, GuardPlan, MAX_RULES, OTHER_FLAGS, OUTCOMES, USERS};
+use featureops_state::guards::{BUCKETS, EVIDENCE_LEVEL, GuardPlan, OTHER_FLAGS, OUTCOMES};
 use featureops_state::telemetry::{Histogram, TOTALS};
 
-use super::outcomes::BUCKET_WIDTH;
+use super::reserved::Senders;
+use super::summing::BUCKET_WIDTH;
 
 /// The periods of one environment from `first` on.
 #[derive(Clone, Copy)]
@@ -42,28 +42,12 @@ impl<'a> Window<'a> {
 
     /// A plan's guardrails, with each `*` replaced by the metrics that were received.
     pub fn rules(&self, plan: &GuardPlan) -> Vec<GuardRule> {
-        let (patterns, mut rules): (Vec<_>, Vec<_>) =
-            plan.rules.iter().cloned().partition(|rule| rule.metric.ends_with('*'));
-        if !patterns.is_empty() {
-            let since_ms = self.now_ms - HORIZON * self.period_ms;
-            let received: Vec<String> = self.core.replica.read(|state| {
-                let points = state.metric_points(&TOTALS, &[self.environment, ALL_TRAFFIC], since_ms);
-                // A plain counter has no known direction: more requests are no harm.
-                let names: BTreeSet<&str> =
-                    points.iter().filter(|point| point.n > 0.0).map(|point| point.metric).collect();
-                names.into_iter().map(str::to_owned).collect()
-            });
-            for pattern in patterns {
-                let matching =
-                    received.iter().filter(|name| name.starts_with(pattern.metric.trim_end_matches('*')));
-                let unnamed = matching.filter(|name| plan.rules.iter().all(|rule| rule.metric != **name));
-                let room = (2 * MAX_RULES).saturating_sub(rules.len());
-                rules.extend(
-                    unnamed.take(room).map(|name| GuardRule { metric: name.clone(), ..pattern.clone() }),
-                );
-            }
-        }
-        rules
+        self.core.replica.read(|state| state.guard_rules(plan, has_direction))
+    }
+
+    /// Whether the cluster has reserved series, and with them `guard/2`.
+    pub fn is_reserved(&self) -> bool {
+        self.core.replica.read(State::feature_level) >= EVIDENCE_LEVEL
     }
 
     fn outcomes(
@@ -150,6 +134,13 @@ impl<'a> Window<'a> {
 
     /// A guardrail's events by the variants of a flag, or over all traffic.
     pub fn measure(&self, flag: &str, rule: &GuardRule) -> Measured {
+        if self.is_reserved() {
+            let (observed, is_current) = self.observe(flag, rule, false, Senders::All);
+            let traffic = if observed.split.has_events(i64::MIN) { observed.split } else { observed.other };
+            if is_current && traffic.has_events(i64::MIN) || !rule.filters.is_empty() {
+                return traffic.into_measured(rule);
+            }
+        }
         let mut measured = Measured {
             rule: rule.clone(),
             values: self.by_variant(flag, rule, &rule.metric),
@@ -166,8 +157,9 @@ impl<'a> Window<'a> {
             (true, false) => &OUTCOMES,
             (false, false) => &TOTALS,
         };
-        let periods = self.core.replica.read(|state| state.aggregate_periods(kind));
-        for (start_ms, _) in periods.into_iter().filter(|(_, dropped)| *dropped > 0) {
+        let periods =
+            self.core.replica.read(|state| state.full_periods(kind, self.environment, self.since_ms()));
+        for (start_ms, _) in periods {
             for series in measured.values.values_mut().chain(measured.attempts.values_mut()) {
                 series.remove(&(start_ms / self.period_ms));
             }
@@ -187,43 +179,4 @@ impl<'a> Window<'a> {
         );
         Measured { steady_from, ..self.measure(&plan.flag, rule) }
     }
-}
-
-/// Distinct users with a guarded outcome in this hour and the last.
-fn recent_users(state: &State, series: [&str; 3]) -> f64 {
-    let mut ranks = vec![0.0; USERS.columns.len()];
-    state.aggregates(&USERS, &series, 0).iter().for_each(|point| USERS.merge(&mut ranks, point.values));
-    distinct::estimate(&ranks, ranks.len())
-}
-
-/// The comparisons of each variant with control. Baselines are left empty.
-pub fn inputs(core: &Core, plan: &GuardPlan) -> GuardInputs {
-    let mut window = Window::last(core, &plan.environment, plan.window_periods.into());
-    window.first = window.first.max(plan.reset_ms / window.period_ms + 1);
-    let rules = window.rules(plan);
-    let mut inputs = GuardInputs {
-        log_time_ms: window.now_ms,
-        period_ms: window.period_ms,
-        arms: plan.arms.clone(),
-        comparisons: rules.len() as u32,
-        progress: Some(plan.progress.clone()),
-        grows: plan.grows,
-        automatic: plan.autonomy >= AutonomyLevel::A3Guarded,
-        targeted: plan.targeted,
-        ..GuardInputs::default()
-    };
-    core.replica.read(|state| {
-        inputs.change_ms = state.flag_change_ms(&plan.environment, &plan.flag);
-        let all = featureops_core::usage::daily_users(state, &plan.environment)
-            .max(recent_users(state, [&plan.environment, ALL_TRAFFIC, ALL_TRAFFIC]));
-        evidence::count_users(&mut inputs, all, |variant| {
-            recent_users(state, [&plan.environment, &plan.flag, variant])
-        });
-    });
-    let judged = |arm: &GuardArm| (plan.fractional || arm.basis_points > 0) && arm.variant != plan.holdout;
-    for rule in rules.iter().filter(|_| plan.has_control()) {
-        let measured = window.measure_variants(plan, inputs.change_ms, rule);
-        inputs.series.extend(evidence::comparisons(&plan.arms, &measured, judged));
-    }
-    inputs
 }

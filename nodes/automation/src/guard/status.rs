@@ -1,16 +1,57 @@
 //! A guarded flag's status. Any node computes it from the same data as the owner.
 
+use std::collections::BTreeSet;
+
 use featureops_core::Core;
-use featureops_guard::{policy, text};
+use featureops_guard::{crossing, policy, protect, text};
+use featureops_proto::v1::decision::Status;
+use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::Source;
-use featureops_proto::v1::{Guard, GuardAction, GuardModel, GuardRule, GuardStatus};
-use featureops_proto::{Collection, Name};
+use featureops_proto::v1::{Guard, GuardAction, GuardCoverage, GuardModel, GuardRule, GuardStatus};
+use featureops_proto::{Collection, Name, id_of, timestamp};
 use featureops_state::State;
 use featureops_state::guards::GuardPlan;
 use featureops_state::store::{ABSENT, record_name};
 
-use super::baselines;
-use super::read::{self, Window};
+use super::read::Window;
+use super::{baselines, health, inputs};
+
+fn note(coverage: &GuardCoverage) -> String {
+    format!("{}.", text::problem(coverage))
+}
+
+/// What ends a state: an event, or an action by a person.
+fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
+    let mut decisions = state.flag_decisions(&plan.environment, &plan.flag);
+    let proposed = decisions.find(|old| old.status() == Status::Proposed && old.guard.is_some());
+    let (flag, last) = (&plan.flag, plan.progress.last_decision);
+    let growth =
+        if plan.progress.held_ms != 0 { "Growth is held, and resumes by itself" } else { "This ends" };
+    match (name, proposed.map(|decision| id_of(&decision.name, Collection::Decisions))) {
+        ("rolled_back", _) => {
+            format!("A person must resume the flag: featureops resume {flag} --reason TEXT")
+        }
+        (_, Some(number)) => {
+            format!("A person must approve or reject decision {number}: featureops decision show {number}")
+        }
+        ("stepped_down" | "arm_removed", _) => {
+            format!("Growth waits until a person sets the flag's shares or reverts decision {last}")
+        }
+        ("no_data", _) => format!(
+            "{growth} when data arrives. To do without a guardrail's data, set it again with missing=ignore"
+        ),
+        ("sample_mismatch", _) => format!(
+            "{growth} when the events match the split. To go on anyway, set the guardrail again with missing=ignore"
+        ),
+        ("held", _) if plan.progress.held_ms != 0 => {
+            format!("{growth} once no guardrail shows harm or a rising trend")
+        }
+        ("held", _) => {
+            format!("Growth resumes at {}", timestamp(plan.progress.hold_until_ms / 1_000 * 1_000))
+        }
+        _ => String::new(),
+    }
+}
 
 /// A flag's guardrails and state, without readings. `None` if it has no guardrails.
 pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
@@ -23,22 +64,29 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
         stored.map_or_else(|| (Guard::default(), ABSENT.to_owned()), |stored| (stored.value, stored.etag));
     let (owner_node, owner_epoch) =
         state.guard_owner(environment, flag).map_or((0, 0), |(owner, epoch)| (owner.value.node, epoch));
+    let problems = health::of_flag(state, &plan).map(|stored| stored.value.problems).unwrap_or_default();
     let name = match plan.progress.action() {
         _ if plan.tripped => "rolled_back",
         _ if !plan.active => "inactive",
         GuardAction::RemoveArm => "arm_removed",
         GuardAction::StepDown => "stepped_down",
-        _ if plan.progress.hold_until_ms > state.log_time_ms() => "held",
-        _ => "watching",
+        _ => match problems.first() {
+            Some(first) => health::state_name(first.problem()),
+            None if plan.progress.hold_until_ms > state.log_time_ms() => "held",
+            None => "watching",
+        },
     };
     let last = Some(plan.progress.last_decision).filter(|number| *number != 0);
     let status = GuardStatus {
         state: name.to_owned(),
+        next_step: next_step(state, &plan, name),
+        notes: problems.iter().map(note).collect(),
+        coverage: problems,
         owner_node,
         owner_epoch,
         autonomy: plan.autonomy.into(),
         control: plan.control().to_owned(),
-        experiment_rules: plan.experiment_rules,
+        experiment_rules: plan.experiment_rules.clone(),
         last_decision: last
             .map(|number| Name::format(environment, Collection::Decisions, number))
             .unwrap_or_default(),
@@ -64,7 +112,9 @@ fn missing(plan: &GuardPlan, rule: &GuardRule) -> String {
     format!("No recent data to compare for {}. {hint}", text::rule(rule))
 }
 
-fn model_note(rule: &GuardRule, model: &GuardModel) -> Option<String> {
+fn model_note(window: &Window<'_>, rule: &GuardRule) -> Option<String> {
+    let id = baselines::series_id(rule, window.period_ms);
+    let model = window.core.replica.read(|state| state.stored::<GuardModel>(window.environment, &id))?.value;
     let (name, lstm, seasonal) =
         (text::rule(rule), text::digits(model.lstm_error, 3), text::digits(model.baseline_error, 3));
     if !model.failure.is_empty() {
@@ -75,10 +125,47 @@ fn model_note(rule: &GuardRule, model: &GuardModel) -> Option<String> {
         .then(|| format!("{name} uses {used}. Backtest error: LSTM {lstm}, seasonal {seasonal}."))
 }
 
+fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &mut GuardStatus) {
+    let (inputs, assessment) = inputs::assess(window.core, plan, Vec::new());
+    status.readings = assessment.readings(&inputs);
+    status.breach_probability = assessment.breach_probability().filter(|_| plan.active);
+    status.forecast_examples = crossing::examples(&inputs.calibration) as u32;
+    let describe = |coverage: &GuardCoverage| match coverage.problem() {
+        Problem::Unspecified => {
+            format!("{}: {}.", coverage.rule.as_ref().map(text::rule).unwrap_or_default(), coverage.detail)
+        }
+        Problem::Waiting => format!("No recent data to compare yet: {}", note(coverage)),
+        _ => note(coverage),
+    };
+    let is_shown = |coverage: &&GuardCoverage| {
+        !coverage.detail.is_empty() && !plan.tripped && (plan.active || inputs.totals.is_empty())
+    };
+    status.notes = inputs.coverage.iter().filter(is_shown).map(describe).collect();
+    let caveats: BTreeSet<&str> =
+        inputs.series.iter().filter(|series| series.untrusted).map(|series| series.caveat.as_str()).collect();
+    status.notes.extend(caveats.into_iter().map(|caveat| {
+        format!("Some evidence can only propose, because {caveat}. The option trust-browsers lets it act.")
+    }));
+    status.notes.extend(inputs.totals.iter().filter_map(|totals| model_note(window, totals.rule.as_ref()?)));
+    // The owner records a problem at its next check. This answer should not contradict its own notes until then.
+    if let Some(blind) =
+        inputs.coverage.iter().find(|own| protect::is_blind(own)).filter(|_| status.state == "watching")
+    {
+        health::state_name(blind.problem()).clone_into(&mut status.state);
+        status.next_step = window.core.replica.read(|state| next_step(state, plan, &status.state));
+    }
+    status.coverage = inputs.coverage;
+}
+
 /// Adds the current readings.
 pub fn measure(core: &Core, environment: &str, flag: &str, status: &mut GuardStatus) {
     let Some(plan) = core.replica.read(|state| state.guard_plan(environment, flag)) else { return };
-    let inputs = read::inputs(core, &plan);
+    let window = Window::last(core, environment, baselines::RECENT_PERIODS);
+    if window.is_reserved() {
+        return measure_evidence(&window, &plan, status);
+    }
+    status.notes.push("Guardrails need a split and ignore missing data until the cluster is upgraded; see 'featureops upgrade plan'.".to_owned());
+    let inputs = inputs::of_splits(core, &plan, Vec::new());
     for arm in inputs.arms.iter().skip(1) {
         let verdict = policy::judge(&inputs, &arm.variant);
         if plan.active && verdict.breach_probability > status.breach_probability {
@@ -89,7 +176,6 @@ pub fn measure(core: &Core, environment: &str, flag: &str, status: &mut GuardSta
             status.readings.extend(finding.or_else(|| policy::reading(series, 0)));
         }
     }
-    let window = Window::last(core, environment, baselines::RECENT_PERIODS);
     let rules = window.rules(&plan);
     if !plan.has_control() {
         status.notes.push(
@@ -101,9 +187,7 @@ pub fn measure(core: &Core, environment: &str, flag: &str, status: &mut GuardSta
             status.readings.extend(
                 baseline.and_then(|(baseline, _)| policy::against_baseline(&baseline, window.period_ms)),
             );
-            let id = baselines::series_id(rule, window.period_ms);
-            let model = core.replica.read(|state| state.stored::<GuardModel>(environment, &id));
-            status.notes.extend(model.and_then(|model| model_note(rule, &model.value)));
+            status.notes.extend(model_note(&window, rule));
         }
     }
     for rule in &plan.rules {

@@ -95,6 +95,12 @@ fn merged(replica: &Replica, schedule: &Schedule) -> ExecuteSchedule {
     let Some(Action::Change(change)) = schedule.action.as_ref().filter(|_| !held.archived) else {
         return empty();
     };
+    if let Some(later) = replica.read(|state| state.overtaking_schedule(parsed.environment, parsed.id)) {
+        return ExecuteSchedule {
+            failure: format!("the later schedule {later} ran while this one waited"),
+            ..empty()
+        };
+    }
     if let Some(reason) = crate::tasks::precondition::violation(schedule, &held) {
         return ExecuteSchedule { failure: reason.to_owned(), ..empty() };
     }

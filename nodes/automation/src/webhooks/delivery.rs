@@ -78,8 +78,9 @@ async fn send(core: &Core, webhook: &Webhook, event: &Stored<WebhookEvent>) -> R
     if core.log_time_ms() - event.create_ms > DAY_MS {
         return Err(permanent("an event waited for more than a day"));
     }
-    // The specification keeps dots out of ids.
-    let id = format!("{}-{}", event.environment, event.id).replace('.', "_");
+    // A restored cluster counts its events again from its backup, under a new id. The specification keeps dots out of ids.
+    let cluster = core.replica.read(|state| state.cluster().to_owned());
+    let id = format!("{cluster}-{}-{}", event.environment, event.id).replace('.', "_");
     let (seconds, body) = (core.clock.unix_ms() / 1_000, body(webhook.format(), event));
     let signature =
         signature(&webhook.secret, &id, seconds, &body).ok_or_else(|| permanent("the secret is invalid"))?;

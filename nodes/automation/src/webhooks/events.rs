@@ -7,16 +7,19 @@ use featureops_core::{Core, offload, store};
 use featureops_decision::policy::ramp;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::{
-    AuditRecord, Campaign, Decision, Incident, Webhook, WebhookCursor, WebhookEvent, incident, schedule,
+    AuditRecord, Campaign, Decision, Guard, GuardHealth, Incident, Webhook, WebhookCursor, WebhookEvent,
+    incident, schedule,
 };
 use featureops_proto::{Collection, Name, id_of, unix_ms};
 use featureops_state::State;
 use featureops_state::learning::DAY_MS;
-use featureops_state::store::{CLUSTER, Stored, put_record};
+use featureops_state::store::{CLUSTER, Stored, put_record, record_name};
 use tonic::Status;
 
 use super::{TASK, publish};
 use crate::campaigns;
+use crate::guard::health;
+use crate::learning::record_id;
 
 /// The types that a webhook can subscribe to.
 pub const TYPES: [&str; 22] = [
@@ -43,6 +46,8 @@ pub const TYPES: [&str; 22] = [
     "rollout.stage",
     "rollout.started",
 ];
+/// Further types, from feature level 5 on.
+pub const GUARDRAIL_TYPES: &[&str] = &["guardrail.no_data", "guardrail.sample_mismatch"];
 const CURSOR_ID: &str = "cluster";
 const AUDIT_BATCH: usize = 5_000;
 const WEEK_MS: i64 = 7 * DAY_MS;
@@ -150,6 +155,14 @@ fn of_incident(stored: &Stored<Incident>, since_ms: i64, events: &mut Vec<Webhoo
     }
 }
 
+fn of_blind_guard(stored: &Stored<GuardHealth>) -> Option<WebhookEvent> {
+    let (flag, first) = (&stored.id, stored.value.problems.first()?);
+    let event_type = format!("guardrail.{}", health::state_name(first.problem()));
+    let id = format!("guard-{}", record_id(&format!("{event_type} {flag}"), stored.create_ms));
+    let summary = format!("A guardrail does not protect {flag}: {}.", featureops_guard::text::problem(first));
+    Some(event(id, &event_type, flag, &record_name::<Guard>(&stored.environment, flag), summary))
+}
+
 /// The events after the cursor, which moves past them. Nothing before `since_ms` is announced.
 fn collect(
     state: &State,
@@ -175,6 +188,10 @@ fn collect(
     for stored in state.incidents_since(incidents_since_ms.max(since_ms)) {
         of_incident(&stored, since_ms, &mut events);
     }
+    let blind = state
+        .all_stored::<GuardHealth>()
+        .filter(|stored| stored.update_ms >= incidents_since_ms.max(since_ms));
+    events.extend(blind.filter_map(|stored| of_blind_guard(&stored)));
     events
 }
 

@@ -15,6 +15,7 @@ pub fn headline(decision: &v1::Decision) -> String {
     match (decision.action(), decision.guard.as_ref().map(v1::GuardDecision::action)) {
         (Action::Trip, _) => format!("Roll back {flag}"),
         (Action::Promote, _) => format!("Ship {variant} on {flag}"),
+        (_, Some(GuardAction::Unspecified)) => format!("Resume the rollout of {flag}"),
         (_, Some(GuardAction::Hold)) => format!("Hold the rollout of {flag}"),
         (_, Some(GuardAction::StepDown)) => format!("Reduce the rollout of {flag}"),
         (_, Some(GuardAction::RemoveArm)) => format!("Remove {variant} from {flag}"),

@@ -14,7 +14,8 @@ pub async fn list(cx: &Context) -> Result<Page> {
         let link = html! { a.key href=(cx.url(&format!("flags/{}/guardrails", key_of(&guard.name)))) { (key_of(&guard.name)) } };
         let inherited = guard.status.iter().flat_map(|status| &status.experiment_rules);
         let metrics = html! { @for rule in guard.rules.iter().chain(inherited).take(8) { (ui::chip(&rule_name(rule))) " " } };
-        row![link, html! { @if let Some(status) = &guard.status { (ui::state(&status.state)) } }, metrics]
+        let state = html! { @if let Some(status) = &guard.status { (ui::state(&status.state)) (ui::bullets(&status.notes)) } };
+        row![link, state, metrics]
     });
     let empty = ui::empty(
         "No guarded flags yet",
@@ -34,11 +35,9 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
             (hidden("etag", &guard.etag)) (hidden("index", &index.to_string()))
             p { (rule_name(rule)) " will no longer protect this flag." }
         })) } };
-        let limit =
-            if rule.limit_basis_points == 0 { "5%".to_owned() } else { text::share(rule.limit_basis_points) };
         row![
             rule_name(rule),
-            limit,
+            limit(rule),
             if rule.hold_only { "Hold" } else { "Hold, reduce or roll back" },
             remove
         ]
@@ -52,6 +51,14 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
                 div.fields {
                     (cx.field("statistic", "Statistic").select([("", "Automatic"), ("mean", "Mean"), ("p50", "Median"), ("p95", "95th percentile"), ("p99", "99th percentile")]))
                     (cx.field("limit", "Tolerated harm (%)").kind("number").initial(5))
+                }
+                div.fields {
+                    (cx.field("change", "Smallest change that matters").kind("number").hint("In the metric's unit."))
+                    (cx.field("bound", "Absolute limit").kind("number").hint("In the metric's unit: 0.01 is a rate of 1%."))
+                }
+                div.fields {
+                    (cx.field("filter", "Only events where").example("http.route=/cart"))
+                    (cx.field("warm_up", "Warm-up (minutes)").kind("number"))
                 }
                 (cx.checkbox("hold", "on", "Only hold the rollout; never reduce traffic", false))
             })) } }
@@ -70,6 +77,13 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             statistic: cx.form.text("statistic"),
             // The API reads 0 as its default.
             limit_basis_points: cx.form.number("limit")?.map_or(0, |percent| basis_points(percent).max(1)),
+            minimum_change: cx.form.number("change")?.unwrap_or(0.0),
+            bound: cx.form.number("bound")?,
+            filters: Some(cx.form.text("filter")).filter(|filter| !filter.is_empty()).into_iter().collect(),
+            warm_up_seconds: cx
+                .form
+                .number("warm_up")?
+                .map_or(0, |minutes: f64| (60.0 * minutes).ceil() as u32),
             hold_only: cx.form.get("hold").is_some(),
             ..Default::default()
         }),
@@ -90,6 +104,7 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
         html! {
             dl.facts {
                 (fact("Status", ui::state(&status.state)))
+                @if !status.next_step.is_empty() { (fact("Next", &status.next_step)) }
                 @if let Some(chance) = status.breach_probability { (fact("Chance of a breach in 15 min", chart::meter(chance, &text::probability(chance)))) }
                 (fact("Compared with", ui::chip(&status.control)))
                 (fact("Autonomy", text::autonomy(status.autonomy)))
@@ -113,13 +128,14 @@ pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
             format(reading.value),
             format(reading.expected),
             text::lift((reading.value - reading.expected) / reading.expected.abs()),
+            evidence_name(reading.evidence()),
             match reading.onset_time {
                 Some(_) => html! { (ui::state("harm")) " " (cx.time(reading.onset_time)) },
                 None => ui::badge(Tone::Neutral, "No harm found"),
             },
         ]
     });
-    table(&["Metric", "Variant", "#Value", "#Expected", "#Change", "Result"], rows, "")
+    table(&["Metric", "Variant", "#Value", "#Expected", "#Change", "Evidence", "Result"], rows, "")
 }
 
 /// The first series that a decision rests on.
@@ -145,6 +161,12 @@ pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
                 if rule.statistic.starts_with('p') { ": share of events over the limit" } else { "" }
             )
         })
+    } else if let Some(totals) = inputs.totals.first() {
+        lines.line(
+            "All traffic",
+            totals.periods.iter().copied().map(seconds).zip(totals.values.iter().copied()),
+        );
+        totals.rule.as_ref().map(rule_name)
     } else if let Some(baseline) = inputs.baselines.first() {
         let times = baseline.periods.iter().copied().map(seconds);
         lines.line("Observed", times.clone().zip(baseline.values.iter().copied()));
@@ -159,9 +181,30 @@ pub fn evidence_chart(decision: &v1::GuardDecision) -> Markup {
 }
 
 fn rule_name(rule: &v1::GuardRule) -> String {
-    if rule.statistic.is_empty() {
-        rule.metric.clone()
-    } else {
-        format!("{} ({})", rule.metric, rule.statistic)
+    let details = std::iter::once(&rule.statistic).chain(&rule.filters).chain(&rule.error_statuses);
+    match details.filter(|detail| !detail.is_empty()).cloned().collect::<Vec<_>>().join(", ") {
+        details if details.is_empty() => rule.metric.clone(),
+        details => format!("{} ({details})", rule.metric),
+    }
+}
+
+fn limit(rule: &v1::GuardRule) -> String {
+    let basis_points =
+        if rule.limit_basis_points == 0 && rule.bound.is_none() { 500 } else { rule.limit_basis_points };
+    let parts = [
+        (basis_points > 0).then(|| text::share(basis_points)),
+        (rule.minimum_change > 0.0).then(|| format!("up to {} more", rule.minimum_change)),
+        rule.bound.map(|bound| format!("limit {bound}")),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+const fn evidence_name(evidence: v1::GuardEvidence) -> &'static str {
+    match evidence {
+        v1::GuardEvidence::Unspecified => "",
+        v1::GuardEvidence::Split => "Randomized split",
+        v1::GuardEvidence::Tagged => "Tagged variants",
+        v1::GuardEvidence::Totals => "Before and after",
+        v1::GuardEvidence::Limit => "Absolute limit",
     }
 }

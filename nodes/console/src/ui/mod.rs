@@ -52,7 +52,8 @@ pub fn state(name: &str) -> Markup {
     let tone = match label.as_str() {
         "Applied" | "Promoted" | "Healthy" | "Resolved" | "Recovered" | "Shipped" | "Low" => Tone::Good,
         "Running" | "Active" | "Watching" | "Queued" | "Leader" | "Safe to remove" => Tone::Info,
-        "Proposed" | "Paused" | "Held" | "Stepped down" | "Review" | "Medium" => Tone::Warning,
+        "Proposed" | "Paused" | "Held" | "Stepped down" | "No data" | "Sample mismatch" | "Review"
+        | "Medium" => Tone::Warning,
         "Tripped" | "Failed" | "Open" | "Harm" | "Rolled back" | "Arm removed" | "Not recovered" | "High" => {
             Tone::Bad
         }

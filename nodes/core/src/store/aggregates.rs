@@ -42,6 +42,12 @@ impl AggregateWriter {
         true
     }
 
+    /// Whether it holds half of what it can.
+    #[must_use]
+    pub fn is_filling(&self) -> bool {
+        self.pending.len() >= self.kind.max_series
+    }
+
     /// Sends all points. After an error or a cancellation, the next call resumes without counting any twice.
     ///
     /// # Errors

@@ -7,6 +7,7 @@
 mod around;
 mod certificates;
 mod connectors;
+mod guardrails;
 mod tasks;
 
 use std::sync::atomic::Ordering;
@@ -87,6 +88,7 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
         host.replica.read(|state| (state.ledger_usage(), *state.erasures(), state.shortened_histories()));
     findings.push(ledger_finding(&usage));
     findings.push(history_finding(shortened));
+    findings.extend(guardrails::findings(host));
     findings.extend(placement_finding(host));
     findings.push(access_finding(host));
     findings.extend(around::findings(host, &health, log_time_ms, members));

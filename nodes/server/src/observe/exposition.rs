@@ -2,10 +2,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::guard::health;
 use featureops_actors::supervisor::Standing;
 use featureops_proto::unix_ms;
+use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{Connector, Decision, decision};
 use featureops_state::State;
+use featureops_state::telemetry::DROPS;
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
@@ -92,6 +95,12 @@ pub fn exposition(host: &Host) -> String {
     if host.observe_process {
         metrics.gauge("process_resident_bytes", "resident memory of the process", doctor::resident_bytes());
     }
+    host.replica.read(|state| metrics.guardrails(state));
+    metrics.counter(
+        "guard_outcomes_lost",
+        "outcomes that this node could not sum for guardrails",
+        host.guards.lost().outcomes,
+    );
     metrics.connectors(&crate::connectors::status(host));
     metrics.text()
 }
@@ -131,6 +140,47 @@ impl Metrics {
             family.get_or_create(&[(label, of)]).inc_by(value);
         }
         self.0.register(name, help, family);
+    }
+
+    fn gauges(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &'static str,
+        values: impl IntoIterator<Item = (&'static str, u64)>,
+    ) {
+        let family = Family::<[(&str, &str); 1], Gauge>::default();
+        for (of, value) in values {
+            family.get_or_create(&[(label, of)]).inc_by(value.try_into().unwrap_or(i64::MAX));
+        }
+        self.0.register(name, help, family);
+    }
+
+    fn guardrails(&mut self, state: &State) {
+        self.gauge("guarded_flags", "flags with guardrails", state.guarded_flags().len());
+        let blind = health::blind_flags(state);
+        let problems = blind.iter().filter_map(|own| Some((own.value.problems.first()?.problem(), 1)));
+        let problems = problems.chain([(Problem::NoData, 0), (Problem::SampleMismatch, 0)]);
+        let help = "guarded flags that a guardrail cannot judge";
+        self.gauges(
+            "guarded_flags_blind",
+            help,
+            "state",
+            problems.map(|(problem, count)| (health::state_name(problem), count)),
+        );
+        let environments = state.environments_after("", usize::MAX);
+        let dropped =
+            environments.iter().flat_map(|name| DROPS.into_iter().zip(state.telemetry_drops(name).0));
+        let help = "telemetry points dropped in the last 15 minutes";
+        self.gauges(
+            "telemetry_dropped_points",
+            help,
+            "result",
+            dropped.chain(DROPS.map(|result| (result, 0))),
+        );
+        let usage = state.store_usage();
+        self.gauge("store_bytes", "estimated memory of records, telemetry and decisions", usage.total());
+        self.gauge("store_budget_bytes", "memory budget of records, telemetry and decisions", usage.budget);
     }
 
     fn connectors(&mut self, all: &[Connector]) {

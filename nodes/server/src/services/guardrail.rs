@@ -5,19 +5,22 @@ use std::sync::Arc;
 use featureops_api::rpc::guardrail_service_server::GuardrailService;
 pub use featureops_core::definition::guard as definition;
 use featureops_core::offload;
-use featureops_proto::environment_of;
+use featureops_core::replication::freshness;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::{
     DeleteGuardRequest, DeleteGuardResponse, GetGuardRequest, Guard, ListGuardsRequest, ListGuardsResponse,
     SetGuardRequest,
 };
+use featureops_proto::{ErrorCode, environment_of};
 use featureops_state::State;
+use featureops_state::guards::EVIDENCE_LEVEL;
+use featureops_state::guards::rules::is_extended;
 use featureops_state::store::{delete_record, parse_record_name, put_record};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::access::grant::{check, granted};
-use crate::guard::status;
+use crate::guard::{health, status};
 use crate::host::{Host, Write};
 use crate::refusal;
 use crate::services::page::Page;
@@ -44,9 +47,20 @@ pub fn set_command(request: &SetGuardRequest) -> Result<Command, Status> {
 #[tonic::async_trait]
 impl GuardrailService for Guardrails {
     async fn set_guard(&self, request: Request<SetGuardRequest>) -> Result<Response<Guard>, Status> {
-        let (from, request) = sent(request);
-        let (environment, flag) = parse(&required(request.guard.as_ref(), "guard")?.name)?;
+        let (from, mut request) = sent(request);
+        let guard = required(request.guard.take(), "guard")?;
+        let name = guard.name.clone();
+        let (environment, flag) = parse(&name)?;
         check(from.grant.as_ref(), environment, flag)?;
+        if guard.rules.iter().any(is_extended) && self.0.replica.read(State::feature_level) < EVIDENCE_LEVEL {
+            let message = format!(
+                "this guardrail's options need feature level {EVIDENCE_LEVEL}; see 'featureops upgrade plan'"
+            );
+            return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
+        }
+        // A metric that was just defined on another node decides the source.
+        Box::pin(freshness::publish(&self.0)).await.ok();
+        request.guard = Some(self.0.replica.read(|state| state.pinned_guard(environment, flag, guard)));
         let command = set_command(&request)?;
         let write = Write {
             from: &from,
@@ -83,8 +97,15 @@ impl GuardrailService for Guardrails {
                 && *flag > page.after
                 && granted(&extensions).is_none_or(|grant| grant.covers_flag(flag))
         });
+        let dropped = self.0.replica.read(|state| health::dropped_telemetry(state, environment));
         let guards = flags.filter_map(|(_, flag)| {
-            Some((self.0.replica.read(|state| status::describe(state, environment, &flag))?, flag))
+            let mut guard = self.0.replica.read(|state| status::describe(state, environment, &flag))?;
+            guard
+                .status
+                .as_mut()?
+                .notes
+                .extend(dropped.iter().map(|dropped| format!("In this environment, {dropped}.")));
+            Some((guard, flag))
         });
         let (guards, next_page_token) =
             page.cut_by(guards, |(_, flag)| flag.clone(), |(guard, _)| guard.encoded_len());

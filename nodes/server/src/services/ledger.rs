@@ -185,6 +185,9 @@ fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitRe
     let mut stays_until = vec![
         "merged sums, time series, event counters and recorded decisions remain; they do not identify units"
             .to_owned(),
+        "log templates from telemetry remain for 3 hours, and in incidents; they keep words such as names, but no numbers, \
+         email addresses or values of fields like password= and user="
+            .to_owned(),
         "the unit's data remains in the log until it is purged, and in snapshots until the next one; \
          featureops doctor shows each node's progress"
             .to_owned(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use featureops_core::access::grant::{check, granted};
+use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::ingest::validation::{Door, answer};
 use featureops_core::limits::STREAM_IN_FLIGHT_MAX;
 use featureops_core::refusal::{self, clip};
@@ -52,7 +52,7 @@ impl Facts {
     /// # Errors
     /// The batch was refused as a whole, or there was no answer.
     pub async fn take(&self, batch: FactBatch) -> Result<ReportFactsResponse, Status> {
-        self.take_with_id(batch, None).await
+        self.take_with_id(batch, None, None).await
     }
 
     /// With an id, a batch that has no producer is deduplicated by that id.
@@ -60,6 +60,7 @@ impl Facts {
         &self,
         mut batch: FactBatch,
         id: Option<u64>,
+        grant: Option<&Arc<Grant>>,
     ) -> Result<ReportFactsResponse, Status> {
         let host = &self.0;
         host.accepts_writes()?;
@@ -75,7 +76,7 @@ impl Facts {
         }
         host.observation.covariates_unusable.fetch_add(unusable, Ordering::Relaxed);
         let events = batch.exposures.len() + batch.outcomes.len();
-        let guarded = host.guards.select(host, batch);
+        let guarded = host.guards.select(host, batch).map(|guarded| guarded.sent_by(grant.map(Arc::as_ref)));
         if let Some(id) = id {
             (admitted.producer, admitted.sequence) = (String::new(), id | featureops_state::BATCH_ID_BIT);
         }
@@ -141,7 +142,7 @@ impl FactService for Facts {
             return Err(refusal::invalid("outcomes", "", "is empty: send 1 to 4096 events"));
         }
         let batch = FactBatch { environment, producer, sequence, exposures: Vec::new(), outcomes };
-        self.take(batch).await.map(Response::new)
+        self.take_with_id(batch, None, granted(&extensions)).await.map(Response::new)
     }
 
     async fn stream_facts(
@@ -191,8 +192,9 @@ impl FactService for Facts {
                     continue;
                 }
             };
+            let grant = grant.clone();
             in_flight.spawn(async move {
-                let answer = facts.take(batch).await;
+                let answer = facts.take_with_id(batch, None, grant.as_ref()).await;
                 drop(held);
                 (producer, sequence, answer)
             });

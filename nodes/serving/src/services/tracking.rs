@@ -137,7 +137,8 @@ impl TrackingService for Tracking {
                 ..FactBatch::default()
             };
             let facts = Facts(Arc::clone(&self.0));
-            let answer = Box::pin(facts.take_with_id(batch, Some(xxh3_64(batch_id.as_bytes())))).await?;
+            let answer =
+                Box::pin(facts.take_with_id(batch, Some(xxh3_64(batch_id.as_bytes())), grant)).await?;
             if answer.duplicate {
                 return Ok(Response::new(ReportActivityResponse { duplicate: true, ..response }));
             }

@@ -5,6 +5,7 @@ mod relay;
 pub mod report;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use featureops_actors::supervisor::{self, Task};
@@ -12,7 +13,7 @@ use featureops_cluster::environment::Entropy;
 use featureops_core::store::AggregateWriter;
 use featureops_state::State;
 use featureops_state::telemetry::TOTALS;
-use featureops_telemetry::{Collector, KINDS, Measurement};
+use featureops_telemetry::{Collector, GUARDED_KINDS, KINDS, Measurement};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::host::Host;
@@ -26,15 +27,21 @@ pub struct Telemetry {
     collector: Collector,
     /// Requests are decoded one at a time, so telemetry takes at most one core.
     decoder: Arc<Semaphore>,
-    writers: Mutex<[AggregateWriter; 6]>,
+    /// For the guarded kinds, then the others.
+    writers: Mutex<Vec<AggregateWriter>>,
+    warned_minute: AtomicI64,
 }
 
 impl Telemetry {
     pub fn new(node: u64, entropy: &dyn Entropy) -> Self {
+        let kinds = GUARDED_KINDS.into_iter().chain(KINDS);
         Self {
             collector: Collector::default(),
             decoder: Arc::new(Semaphore::new(1)),
-            writers: Mutex::new(KINDS.map(|kind| AggregateWriter::new(kind, node, entropy.next_u64()))),
+            writers: Mutex::new(
+                kinds.map(|kind| AggregateWriter::new(kind, node, entropy.next_u64())).collect(),
+            ),
+            warned_minute: AtomicI64::new(0),
         }
     }
 
@@ -51,10 +58,16 @@ pub async fn flush(host: &Host) {
 
 async fn send(host: &Host) {
     let mut writers = host.telemetry.writers.lock().await;
-    let mut lost = 0_usize;
-    for (writer, points) in writers.iter_mut().zip(host.telemetry.collector.drain()) {
+    let (collector, mut lost) = (&host.telemetry.collector, 0_usize);
+    for (writer, points) in
+        writers.iter_mut().zip(collector.drain_guarded().into_iter().chain(collector.drain()))
+    {
         for point in points {
-            lost += usize::from(!writer.add(point.labels, point.start_ms, &point.values));
+            let environment = point.labels.first().cloned().unwrap_or_default();
+            if !writer.add(point.labels, point.start_ms, &point.values) {
+                collector.count_lost(&environment, 1);
+                lost += 1;
+            }
         }
     }
     if lost > 0 {
@@ -77,12 +90,17 @@ pub fn task(host: &Arc<Host>) -> Task {
 }
 
 async fn run(host: Arc<Host>) {
-    let mut waited_ms = 0;
+    let (mut waited_ms, mut is_new) = (0, true);
     loop {
         // Repeated, because the handler is lost when the data folder is reopened after a disk error.
         host.replica.member().set_relay_handler(relay::handler(&host));
-        if relay::is_follower(&host) {
-            host.telemetry.collector.forget_cumulative(host.log_time_ms());
+        // A process before this one may have counted the series that it is about to see.
+        let has_predecessor = std::mem::take(&mut is_new)
+            && host.replica.read(|state| !state.aggregate_periods(&TOTALS).is_empty());
+        if has_predecessor || relay::is_follower(&host) {
+            host.telemetry
+                .collector
+                .forget_cumulative(host.log_time_ms().max(host.clock.unix_ms() * i64::from(has_predecessor)));
         }
         let period_ms = host.replica.read(State::telemetry_period_ms);
         host.telemetry.collector.advance(host.log_time_ms(), period_ms);

@@ -1,6 +1,7 @@
 //! The routes for OTLP over gRPC and HTTP, and for Prometheus remote write.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use axum::Router;
 use axum::body::Body;
@@ -14,6 +15,7 @@ use featureops_core::paths::TELEMETRY;
 pub use featureops_core::paths::is_telemetry as owns;
 use featureops_core::refusal;
 use featureops_proto::ErrorCode;
+use featureops_state::guards::watches::Watch;
 use featureops_state::telemetry::TOTALS;
 use featureops_telemetry::{Catalog, Compression, Error, Format, Receipt, Scope, Signal};
 use tokio::sync::oneshot;
@@ -75,6 +77,23 @@ impl Catalog for Sender {
         let flag = self.host.replica.read(|state| state.flag(environment, flag))?;
         Some(flag.variants.into_keys().collect())
     }
+
+    fn watches(&self, environment: &str, metric: &str) -> Vec<Arc<Watch>> {
+        self.host.guards.watches(environment, metric)
+    }
+
+    fn is_split(
+        &self,
+        environment: &str,
+        served: (&str, &str),
+        attribute: &dyn Fn(&str) -> Option<String>,
+    ) -> Option<bool> {
+        self.host.guards.is_split(&self.host, environment, served, attribute)
+    }
+
+    fn clock_lead_ms(&self) -> i64 {
+        self.host.unconfirmed_time_ms().map_or(0, |unix_ms| unix_ms - self.host.log_time_ms())
+    }
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -135,7 +154,19 @@ impl Sender {
         };
         let collector = &self.host.telemetry.collector;
         collector.advance(scope.now_ms, i64::from(settings.period_seconds) * 1_000);
-        collector.receive(&scope, format, body)
+        self.host.guards.refresh(&self.host);
+        let receipt = collector.receive(&scope, format, body)?;
+        // Remote write cannot tell its sender.
+        let minute = scope.now_ms / 60_000;
+        if receipt.warning.contains("over_limit")
+            && self.host.telemetry.warned_minute.swap(minute, Relaxed) != minute
+        {
+            tracing::warn!(
+                points = receipt.warning,
+                "telemetry was dropped; see 'featureops telemetry show'"
+            );
+        }
+        Ok(receipt)
     }
 
     /// Returns the body of the response.

@@ -61,9 +61,8 @@ pub fn report(state: &State, environment: &str, request: &GetTelemetryRequest) -
             *points.entry(result.clone()).or_default() += count as u64;
         }
     }
-    let periods = state.aggregate_periods(&TOTALS).into_iter();
     let dropped: u64 =
-        periods.filter(|(start_ms, _)| *start_ms >= since_ms).map(|(_, dropped)| dropped).sum();
+        state.full_periods(&TOTALS, environment, since_ms).iter().map(|(_, dropped)| dropped).sum();
     points.extend((dropped > 0).then(|| ("cluster_over_limit".to_owned(), dropped)));
     TelemetryReport {
         period_seconds,

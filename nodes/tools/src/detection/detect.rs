@@ -8,7 +8,7 @@ use featureops_lstm::Model;
 use featureops_plot::charts::{Panel, lines};
 use serde_json::json;
 
-use super::frame::{Frame, MIN_UNIX_TIME};
+use super::frame::{Column, Frame, MIN_UNIX_TIME, Time};
 use super::{FileArgs, SHOWN_ROWS, note_count};
 use crate::analyze::print_value;
 use crate::failure::Failure;
@@ -21,6 +21,8 @@ use crate::table_args::in_file;
 const DAY_SECONDS: f64 = 86_400.0;
 /// The sampling interval is taken from this many rows. They always score 0, so this is no look-ahead.
 const INTERVAL_ROWS: usize = 16;
+/// A counter is recognized by this many rows, which also score 0.
+const COUNTER_ROWS: usize = 50;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
@@ -40,6 +42,9 @@ pub struct DetectArgs {
     /// Train an LSTM on this many leading points, and use it for the rest if it wins its backtest.
     #[arg(long, value_name = "POINTS")]
     lstm: Option<usize>,
+    /// Score a running counter's values, not its increases.
+    #[arg(long)]
+    raw: bool,
     #[command(flatten)]
     files: FileArgs,
 }
@@ -50,6 +55,38 @@ fn interval(frame: &Frame) -> Option<f64> {
         pairs.map(|(earlier, later)| later.value - earlier.value).filter(|gap| *gap > 0.0).collect();
     gaps.sort_by(f64::total_cmp);
     gaps.get(gaps.len() / 2).copied()
+}
+
+/// Whether a series only grows, apart from one restart. One that rarely grows also needs a counter's name.
+fn is_counter(column: &Column) -> bool {
+    let values: Vec<f64> =
+        column.values.iter().copied().take(COUNTER_ROWS).filter(|value| value.is_finite()).collect();
+    let steps = || values.iter().zip(values.iter().skip(1));
+    let falls: Vec<bool> = steps()
+        .filter(|(before, after)| after < before)
+        .map(|(before, after)| *after < before / 2.0)
+        .collect();
+    let name = column.name.split('{').next().unwrap_or_default();
+    let is_named = ["_total", "_count", "_sum"].iter().any(|end| name.ends_with(end));
+    let grows = is_named || 2 * steps().filter(|(before, after)| after > before).count() > values.len();
+    values.len() >= COUNTER_ROWS / 2
+        && grows
+        && matches!(falls.as_slice(), [] | [true])
+        && values.iter().all(|value| *value >= 0.0)
+}
+
+/// The increase per interval. It is unknown at the start and across a restart.
+fn increases(frame: &Frame, values: &[f64]) -> Vec<f64> {
+    let (interval, mut last) = (interval(frame).unwrap_or(1.0), None);
+    let increase = |(time, value): (&Time, &f64)| {
+        let earlier = if value.is_finite() { last.replace((time.value, *value)) } else { None };
+        let earlier =
+            earlier.filter(|(earlier_time, earlier)| earlier <= value && *earlier_time < time.value);
+        earlier.map_or(f64::NAN, |(earlier_time, earlier)| {
+            (value - earlier) * interval / (time.value - earlier_time)
+        })
+    };
+    frame.times.iter().zip(values).map(increase).collect()
 }
 
 fn train(values: &[f64], points: usize, season: usize) -> Result<Option<Model>, String> {
@@ -96,19 +133,27 @@ pub fn run(output: Option<Output>, args: &DetectArgs) -> Result<(), Failure> {
         "rows without a value, which score 0",
         column.values.iter().filter(|value| value.is_nan()).count(),
     );
-    let (readings, forecaster) = score(&frame, &column.values, args).map_err(invalid)?;
+    let is_counter = !args.raw && is_counter(column);
+    if is_counter {
+        progress(&format!(
+            "note: '{}' is a running counter, so its increases are scored; --raw scores its values",
+            column.name
+        ));
+    }
+    let values = &if is_counter { increases(&frame, &column.values) } else { column.values.clone() };
+    let (readings, forecaster) = score(&frame, values, args).map_err(invalid)?;
 
     args.files.plot("detect.svg", || {
         let (expected, scores): (Vec<f64>, Vec<f64>) =
             readings.iter().map(|reading| (reading.expected, reading.score)).unzip();
         let panels = [
-            Panel { name: &column.name, values: &column.values, reference: Some(("expected", &expected)) },
+            Panel { name: &column.name, values, reference: Some(("expected", &expected)) },
             Panel { name: "anomaly score", values: &scores, reference: None },
         ];
         lines("Anomaly detection", &frame.labels(), &panels, &[])
     })?;
 
-    let mut points: Vec<_> = frame.times.iter().zip(&column.values).zip(&readings).collect();
+    let mut points: Vec<_> = frame.times.iter().zip(values).zip(&readings).collect();
     points.sort_by_key(|((time, _), _)| time.row);
     let scores: Vec<f64> = points.iter().map(|(_, reading)| reading.score).collect();
     points.retain(|(_, reading)| reading.score >= ALERT_SCORE);

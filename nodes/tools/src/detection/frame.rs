@@ -1,12 +1,12 @@
-//! Reads a table with one series per column.
+//! Reads a table with one series per column, or with one row per series and time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use featureops_datafile::{Row, Table, same_name, values};
 use featureops_text::nearest::suggestion;
 
-use super::{FileArgs, read_rows};
+use super::{FileArgs, MAX_CELLS, range_query, read_rows, units};
 use crate::session::progress;
 
 const TIME_NAMES: [&str; 14] = [
@@ -55,9 +55,34 @@ pub struct Column {
     pub values: Vec<f64>,
     /// About the first cell that is not a number.
     error: Option<String>,
+    /// The unit of its numbers other than zero. Empty for plain ones.
+    unit: Option<String>,
+    /// The cells that are not numbers, by row.
+    labels: BTreeMap<usize, String>,
 }
 
 impl Column {
+    fn push(&mut self, row: Row<'_>, index: usize) {
+        let plain = row.number(index).map(|value| value.map(|value| (value, String::new())));
+        let value = match plain.or_else(|message| units::parse(row.raw(index)).map(Some).ok_or(message)) {
+            Ok(Some((value, unit)))
+                if value != 0.0 && *self.unit.get_or_insert_with(|| unit.clone()) != unit =>
+            {
+                self.error.get_or_insert_with(|| {
+                    row.error(&format!("column '{}' mixes units that cannot be converted", self.name))
+                });
+                f64::NAN
+            }
+            Ok(value) => value.map_or(f64::NAN, |(value, _)| value),
+            Err(message) => {
+                self.error.get_or_insert_with(|| row.error(&message));
+                self.labels.insert(self.values.len(), row.raw(index).to_owned());
+                f64::NAN
+            }
+        };
+        self.values.push(value);
+    }
+
     fn has_numbers(&self) -> bool {
         self.values.iter().any(|value| value.is_finite())
     }
@@ -85,7 +110,7 @@ pub struct Frame {
 
 impl Frame {
     pub fn read(path: &Path, args: &FileArgs, time: Option<&str>) -> Result<Self, String> {
-        let mut table = args.open(path, time.as_slice())?;
+        let mut table = range_query::open(path, &args.options(time.as_slice()))?;
         let mut time = time.map(|name| table.column(name)).transpose()?.or_else(|| named_time(&table));
         let mut frame = Self::default();
         read_rows(&mut table, |row| {
@@ -121,14 +146,79 @@ impl Frame {
         for column in &mut frame.columns {
             column.values =
                 frame.times.iter().filter_map(|time| column.values.get(time.row).copied()).collect();
+            if let Some(unit) = column.unit.as_ref().filter(|unit| !unit.is_empty()) {
+                progress(&format!("note: the values of '{}' are read in {unit}", column.name));
+            }
         }
-        Ok(frame)
+        frame.split_by_labels()
+    }
+
+    /// Makes one column per combination of labels, if rows repeat their times because each holds another series.
+    fn split_by_labels(self) -> Result<Self, String> {
+        let (labels, numeric): (Vec<&Column>, Vec<&Column>) =
+            self.columns.iter().partition(|column| !column.has_numbers());
+        let mut times: Vec<&Time> = self.times.iter().collect();
+        times.dedup_by_key(|time| time.value);
+        if 3 * times.len() > 2 * self.times.len() {
+            return Ok(self);
+        }
+        let key = |time: &Time| {
+            labels
+                .iter()
+                .filter_map(|column| column.labels.get(&time.row))
+                .cloned()
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        let keys: Vec<String> = self.times.iter().map(key).collect();
+        let series: BTreeSet<&String> = keys.iter().collect();
+        let distinct: BTreeSet<_> =
+            keys.iter().zip(&self.times).map(|(key, time)| (key, time.value.to_bits())).collect();
+        if 3 * distinct.len() <= 2 * self.times.len() {
+            progress(
+                "note: several rows have the same time and labels, and are read as one series; a label must not be a plain number",
+            );
+        }
+        if series.len() == 1 || 3 * distinct.len() <= 2 * self.times.len() {
+            return Ok(self);
+        } else if series.len() * numeric.len() * times.len() > MAX_CELLS {
+            return Err(format!(
+                "has {} series, too many for its length; aggregate it or choose a shorter period",
+                series.len()
+            ));
+        }
+        let mut columns = BTreeMap::new();
+        for column in &numeric {
+            for ((key, time), value) in keys.iter().zip(&self.times).zip(&column.checked()?.values) {
+                let name = if numeric.len() == 1 { key.clone() } else { format!("{key} {}", column.name) };
+                let values = columns.entry(name).or_insert_with(|| vec![f64::NAN; times.len()]);
+                values
+                    .get_mut(times.partition_point(|own| own.value < time.value))
+                    .into_iter()
+                    .for_each(|own| *own = *value);
+            }
+        }
+        progress(&format!("note: split into {} series by the text columns", columns.len()));
+        Ok(Self {
+            times: times
+                .iter()
+                .enumerate()
+                .map(|(row, time)| Time { value: time.value, label: time.label.clone(), row })
+                .collect(),
+            columns: columns
+                .into_iter()
+                .map(|(name, values)| Column { name, values, ..Column::default() })
+                .collect(),
+        })
     }
 
     /// Takes a row without any number or time as a further header row, as pandas writes for nested columns.
     fn extend_header(&mut self, row: Row<'_>) -> bool {
-        let is_data =
-            |column| matches!(row.number(column), Ok(Some(_))) || parse_time(row.raw(column)).is_ok();
+        let is_data = |column| {
+            matches!(row.number(column), Ok(Some(_)))
+                || parse_time(row.raw(column)).is_ok()
+                || units::parse(row.raw(column)).is_some()
+        };
         if self.columns.len() < 3
             || (0..self.columns.len()).any(is_data)
             || (0..self.columns.len()).all(|column| row.text(column).is_none())
@@ -151,11 +241,7 @@ impl Frame {
             None => Time { value: position as f64, label: position.to_string(), row: position },
         });
         for (index, column) in self.columns.iter_mut().enumerate().filter(|(index, _)| Some(*index) != time) {
-            let value = row.number(index).unwrap_or_else(|message| {
-                column.error.get_or_insert_with(|| row.error(&message));
-                None
-            });
-            column.values.push(value.unwrap_or(f64::NAN));
+            column.push(row, index);
         }
         Ok(())
     }

@@ -5,8 +5,10 @@ pub mod detect;
 mod frame;
 mod graph;
 pub mod localize;
+mod range_query;
 pub mod rca;
 pub mod replay;
+mod units;
 
 use std::path::{Path, PathBuf};
 
@@ -35,8 +37,12 @@ struct FileArgs {
 
 impl FileArgs {
     fn open(&self, path: &Path, expected: &[&str]) -> Result<Table, String> {
+        Table::open(path, &self.options(expected))
+    }
+
+    fn options(&self, expected: &[&str]) -> Options {
         let expected = expected.iter().map(|name| (*name).to_owned()).collect();
-        Table::open(path, &Options { expected, repeated_names: true, ..self.table.options() })
+        Options { expected, repeated_names: true, ..self.table.options() }
     }
 
     fn plot(&self, name: &str, draw: impl FnOnce() -> String) -> Result<(), Failure> {

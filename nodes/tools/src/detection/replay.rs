@@ -24,8 +24,8 @@ use crate::table_args::in_file;
 
 const COLUMNS: [&str; 6] = ["minute", "arm", "metric", "n", "sum", "sum_squares"];
 const MAX_ARMS: usize = 100;
-/// The sequential test needs three blocks of 30 observations to reject.
-const ROLLBACK_OBSERVATIONS: u32 = 90;
+/// Fewer observations per window rarely support a rollback, even for gross harm.
+const ROLLBACK_OBSERVATIONS: u32 = 12;
 /// Metrics that a table row or the chart shows for a decision.
 const SHOWN_METRICS: usize = 3;
 

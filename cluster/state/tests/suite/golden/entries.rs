@@ -527,6 +527,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                     sums: 1_000_000,
                     experiment_crossed: 10_000,
                     experiment_capped: 0,
+                    store_bytes: 0,
                 }),
                 thin: true,
                 etag: text("b0123456789abcdef"),

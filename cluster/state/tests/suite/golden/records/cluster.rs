@@ -37,6 +37,7 @@ pub fn budgets() -> v1::Budgets {
         sums: 1_000_000,
         experiment_crossed: 10_000,
         experiment_capped: 0,
+        store_bytes: 0,
     }
 }
 

@@ -1,5 +1,9 @@
 //! Seeded traffic from returning users, through measurement and policy.
 
+mod cases;
+mod rates;
+mod world;
+
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::incident::Recovery;
 use featureops_proto::v1::{Decision, GuardAction, GuardArm, GuardBaseline, GuardInputs, GuardRule};

@@ -1,0 +1,108 @@
+//! Tells whether a guardrail has the data to judge a variant.
+
+use featureops_proto::v1::GuardRule;
+use featureops_proto::v1::guard_coverage::Problem;
+
+use crate::sources::Situation;
+use crate::traffic::Side;
+
+/// Periods without data after which it counts as missing.
+pub const GRACE_PERIODS: i64 = 5;
+/// Events in the window below which a guardrail has too little data, and from which it has enough again.
+const ENOUGH_EVENTS: (f64, f64) = (5.0, 10.0);
+/// A silence counts if this many events were expected during it.
+const SILENT_EVENTS: f64 = 12.0;
+/// Below this share a variant may grow on few events, or a ramp could never start.
+const SMALL_SHARE: f64 = 0.05;
+/// A variant's odds of an event may differ from its odds in the split by this factor. Variants change how often users call.
+const MAX_ODDS_FACTOR: f64 = 2.5;
+/// More events than expected also need this absolute difference, because one busy client can dominate a small variant.
+const MAX_EXTRA_SHARE: f64 = 0.25;
+const MIN_EXPECTED_EVENTS: f64 = 50.0;
+
+/// Why a guardrail cannot judge.
+pub type Gap = (Problem, String);
+
+/// The periods since a side's data stopped, if that is not by chance.
+fn silence(side: &Side, situation: &Situation) -> Option<i64> {
+    let recent: Vec<i64> = side.cells.keys().rev().take(10).copied().collect();
+    let (last, first) = (*recent.first()?, *recent.last()?);
+    let pause = recent
+        .iter()
+        .zip(recent.iter().skip(1))
+        .map(|(later, earlier)| later - earlier - 1)
+        .max()
+        .unwrap_or(0);
+    let (silent, rate) = (situation.last - last, side.events(first..) / (last - first + 1) as f64);
+    (silent >= GRACE_PERIODS.max(3 * pause) && rate * silent as f64 >= SILENT_EVENTS).then_some(silent)
+}
+
+/// Checks that a side has enough recent events. `name` is its subject in a sentence.
+pub fn presence(rule: &GuardRule, name: &str, side: &Side, situation: &Situation) -> Option<Gap> {
+    let events = side.events(situation.first..);
+    let enough =
+        if situation.was_blind { ENOUGH_EVENTS.1 } else { ENOUGH_EVENTS.0 }.max(rule.minimum_events as f64);
+    let detail = match silence(side, situation) {
+        _ if events <= 0.0 => format!("{name} has no events"),
+        Some(periods) => format!("{name} has had no events for {periods} periods"),
+        None if events < enough => {
+            format!(
+                "{name} has {events:.0} of the {enough:.0} events needed; raise its share or the guardrail's --window"
+            )
+        }
+        None => return None,
+    };
+    Some((Problem::NoData, detail))
+}
+
+/// Whether a variant's few events are explained by a small share of plentiful traffic.
+pub fn is_starting(
+    rule: &GuardRule,
+    [reference, treated]: [&Side; 2],
+    share: f64,
+    situation: &Situation,
+) -> bool {
+    // The share may have grown during the window, so only the last periods tell how many events to expect.
+    let expected = reference.events(situation.last - GRACE_PERIODS + 1..) * share / (1.0 - share);
+    rule.minimum_events == 0
+        && share < SMALL_SHARE
+        && expected < SILENT_EVENTS
+        && silence(treated, situation).is_none()
+}
+
+/// Compares a variant's share of recent events with its share of the split. Also says whether events are missing.
+pub fn sample_ratio(
+    variant: &str,
+    peers: &[&str],
+    sides: [&Side; 2],
+    situation: &Situation,
+) -> Option<(Gap, bool)> {
+    let periods =
+        (situation.last - GRACE_PERIODS + 1).max(situation.steady_from).max(situation.first)..=situation.last;
+    let (mut own, mut all, mut expected, mut equal, mut count) = (0.0, 0.0, 0.0, 0, 0);
+    for period in periods.filter(|_| situation.checks_ratio) {
+        let [reference, treated] = sides.map(|side| side.events(period..=period));
+        let weight = |name: &str| f64::from(situation.share(name, period));
+        let share =
+            weight(variant) / (weight(variant) + peers.iter().map(|peer| weight(peer)).sum::<f64>()).max(1.0);
+        own += treated;
+        all += reference + treated;
+        expected += share * (reference + treated);
+        (equal, count) = (equal + u32::from(reference == treated), count + 1);
+    }
+    // A gauge has one sample per variant, whatever the shares.
+    if count < 3 || 2 * equal > count {
+        return None;
+    }
+    let factor = own / (all - own).max(0.5) / (expected / (all - expected).max(0.5));
+    let is_missing = factor < 1.0 / MAX_ODDS_FACTOR && expected >= MIN_EXPECTED_EVENTS;
+    let is_extra = factor > MAX_ODDS_FACTOR
+        && own - expected >= MAX_EXTRA_SHARE * all
+        && all - expected >= MIN_EXPECTED_EVENTS;
+    let detail = format!(
+        "variant '{variant}' has {:.1}% of the events, but {:.1}% of the split; check that every service reports every variant",
+        100.0 * own / all,
+        100.0 * expected / all
+    );
+    (is_missing || is_extra).then_some(((Problem::SampleMismatch, detail), is_missing))
+}

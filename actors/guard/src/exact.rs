@@ -1,0 +1,156 @@
+//! An exact sequential test for two failure rates, which needs no minimum of traffic.
+//!
+//! Given a block's failures in both arms, the variant's part of them follows Fisher's noncentral hypergeometric
+//! distribution. The likelihood ratio of two odds ratios is then an e-value whatever the common rate is, and so is its
+//! product over blocks. Shared outages and changing shares therefore cause no false alarms.
+
+/// Events and failures of control, then of the variant.
+pub type Counts = [f64; 4];
+
+/// The alternatives, as multiples of the tolerated odds ratio.
+const EFFECTS: [f64; 4] = [2.0, 6.0, 20.0, 300.0];
+/// Periods are joined until control has this many events, because a tiny table holds little evidence.
+const BLOCK_EVENTS: f64 = 20.0;
+/// Larger tables are scaled down. The test for means takes over there.
+const MAX_FAILURES: f64 = 60.0;
+/// The prior weight of harm from the first period on. The rest is spread over an hour of later starts.
+const FIRST_START: f64 = 0.5;
+const LATER_START: f64 = 0.5 / 60.0;
+/// Without user ids, failures are first assumed to come in groups of this size, with the weight of this many observations.
+const PRIOR_DISPERSION: (f64, f64) = (1.5, 3.0);
+const MAX_DISPERSION_TERM: f64 = 12.0;
+
+/// The log probability of the variant's failures, given the margins and an odds ratio.
+pub fn log_probability([control, control_failures, treated, failures]: Counts, odds_ratio: f64) -> f64 {
+    let all = control_failures + failures;
+    let (mut count, last) = ((all - control).max(0.0), all.min(treated));
+    let (mut weight, mut total, mut shift, mut observed) = (1.0, 1.0, 0.0, 0.0);
+    while count < last {
+        weight *=
+            odds_ratio * (treated - count) * (all - count) / ((count + 1.0) * (control - all + count + 1.0));
+        count += 1.0;
+        total += weight;
+        if count == failures {
+            observed = libm::log(weight.max(f64::MIN_POSITIVE)) + shift;
+        }
+        if total > 1e150 {
+            shift += libm::log(total);
+            (weight, total) = (weight / total, 1.0);
+        }
+    }
+    observed - libm::log(total) - shift
+}
+
+/// One table's log likelihood ratio for each alternative.
+fn log_ratios(counts: Counts, tolerated: f64) -> [f64; 4] {
+    let [_, control_failures, _, failures] = counts;
+    let scale = (MAX_FAILURES / (control_failures + failures)).min(1.0);
+    let table = counts.map(|count| (count * scale).round());
+    if control_failures + failures < 0.5 {
+        return [0.0; 4];
+    }
+    let null = log_probability(table, tolerated);
+    EFFECTS.map(|effect| log_probability(table, tolerated * effect) - null)
+}
+
+pub fn log_mean_exp(values: &[f64]) -> f64 {
+    let largest = values.iter().copied().fold(f64::MIN, f64::max);
+    largest
+        + libm::log(values.iter().map(|value| libm::exp(value - largest)).sum::<f64>() / values.len() as f64)
+}
+
+pub fn add(left: Counts, right: Counts) -> Counts {
+    let ([a, b, c, d], [e, f, g, h]) = (left, right);
+    [a + e, b + f, c + g, d + h]
+}
+
+/// The odds ratio between control's failure rate and the worst that `tolerated` allows beside it.
+fn tolerated_odds([control, failures, ..]: Counts, tolerated: impl Fn(f64) -> f64) -> f64 {
+    let odds = |rate: f64| rate / (1.0 - rate).max(1e-9);
+    let rate = (failures + 0.5) / (control + 1.0);
+    (odds(tolerated(rate).min(1.0)) / odds(rate)).max(1.0)
+}
+
+/// The log e-value of one table.
+pub fn log_evidence(counts: Counts, tolerated: impl Fn(f64) -> f64, dispersion: f64) -> f64 {
+    log_mean_exp(&log_ratios(counts, tolerated_odds(counts, tolerated)).map(|ratio| ratio / dispersion))
+}
+
+/// Averages the log evidence since each period over the start of the harm. Also returns the likeliest start.
+pub fn over_starts(since: impl Iterator<Item = (usize, f64)>) -> Option<(f64, usize)> {
+    let weigh =
+        |(at, log_e): (usize, f64)| (at, log_e + libm::log(if at == 0 { FIRST_START } else { LATER_START }));
+    let (starts, weighted): (Vec<usize>, Vec<f64>) = since.map(weigh).unzip();
+    let (start, _) = starts.into_iter().zip(&weighted).max_by(|a, b| a.1.total_cmp(b.1))?;
+    Some((log_mean_exp(&weighted) + libm::log(weighted.len() as f64), start))
+}
+
+/// The log e-value of consecutive periods, and the index of the onset.
+pub fn sequential(
+    periods: &[Counts],
+    tolerated: impl Fn(f64) -> f64,
+    dispersion: f64,
+) -> Option<(f64, usize)> {
+    let odds = tolerated_odds(periods.iter().copied().fold([0.0; 4], add), tolerated);
+    let (mut closed, mut block) = ([0.0; 4], [0.0; 4]);
+    over_starts(periods.iter().enumerate().rev().map(|(at, counts)| {
+        block = add(block, *counts);
+        let since = add(closed, log_ratios(block, odds));
+        if matches!(block, [control, ..] if control >= BLOCK_EVENTS) {
+            (closed, block) = (since, [0.0; 4]);
+        }
+        (at, log_mean_exp(&since.map(|ratio| ratio / dispersion)))
+    }))
+}
+
+/// How many failures come together, from each arm's events and failures by period.
+///
+/// Pearson's statistic for two consecutive periods estimates that. Only falling rates are used, so that the onset of
+/// real harm does not pass for noise.
+pub fn dispersion<'a>(arms: impl IntoIterator<Item = &'a [[f64; 2]]>) -> f64 {
+    let (prior, mut weight) = PRIOR_DISPERSION;
+    let mut total = prior * weight;
+    for pair in arms.into_iter().flat_map(|periods| periods.windows(2)) {
+        let &[[earlier, earlier_failures], [later, later_failures]] = pair else { continue };
+        let fall = earlier_failures / earlier - later_failures / later;
+        let rate = (earlier_failures + later_failures) / (earlier + later);
+        if fall >= 0.0 && rate > 0.0 && rate < 1.0 {
+            let statistic = fall * fall / (rate * (1.0 - rate) * (1.0 / earlier + 1.0 / later));
+            total += statistic.min(MAX_DISPERSION_TERM);
+            weight += 1.0;
+        }
+    }
+    (total / weight).max(1.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probabilities_match_the_noncentral_hypergeometric_distribution() {
+        // scipy.stats.nchypergeom_fisher(60, 6, 5, odds).pmf(4)
+        for (odds, expected) in [(1.0, 1.4831058e-04), (20.0, 2.2829094e-01)] {
+            let probability = libm::exp(log_probability([54.0, 1.0, 6.0, 4.0], odds));
+            assert!((probability / expected - 1.0).abs() < 1e-6, "{probability}");
+        }
+    }
+
+    #[test]
+    fn evidence_has_a_mean_of_one_without_harm() {
+        let table = |failures: u8| [40.0, f64::from(7 - failures), 10.0, f64::from(failures)];
+        let term = |failures| {
+            libm::exp(log_probability(table(failures), 1.0) + log_evidence(table(failures), |rate| rate, 1.0))
+        };
+        assert!(((0..=7).map(term).sum::<f64>() - 1.0).abs() < 1e-9);
+    }
+
+    #[test]
+    fn retries_raise_the_dispersion_but_the_onset_of_harm_does_not() {
+        let of = |failures: &dyn Fn(u32) -> f64| {
+            dispersion([(0..60).map(|period| [100.0, failures(period)]).collect::<Vec<_>>().as_slice()])
+        };
+        assert!(of(&|period| if period % 3 == 0 { 4.0 } else { 0.0 }) > 3.5);
+        assert!(of(&|period| if period >= 50 { 60.0 } else { 0.0 }) <= 1.5);
+    }
+}

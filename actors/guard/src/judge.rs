@@ -1,0 +1,359 @@
+//! Tests one variant's comparisons for harm, and says how far the evidence reaches.
+//!
+//! Each comparison takes the strongest of the tests that suit it. The e-BH procedure then controls false discoveries over all
+//! of a flag's guardrails and variants.
+
+use featureops_detection::Moments;
+use featureops_detection::canary::{Canary, MetricRule, Settings};
+use featureops_proto::timestamp;
+use featureops_proto::v1::{
+    GuardAction, GuardEvidence, GuardInputs, GuardPeriod, GuardReading, GuardRule, GuardSeries,
+};
+
+use crate::compare::{excess, failure_rate, sign, tested_as, tolerance};
+use crate::crossing::{self, Forecast};
+use crate::{exact, policy};
+
+/// False discovery rates per hour for a rollback and a step down.
+const ALPHAS: [(GuardAction, f64); 2] = [(GuardAction::Rollback, 0.01), (GuardAction::StepDown, 0.05)];
+/// Standard errors clustered by user that the test of means also needs, and that are enough by themselves.
+const USER_Z: (f64, f64) = (3.5, 7.0);
+/// The log evidence of harm that is beyond doubt.
+const CERTAIN: f64 = 30.0;
+/// Evidence is discounted with the time since the flag's change, by at most this much, so that false alarms do not add up over weeks.
+const MAX_AGE_DISCOUNT: f64 = 8.0;
+/// Log evidence charged to the exact test, because a rate gets the better of two tests.
+const SECOND_TEST_COST: f64 = 1.0;
+/// The failures that show a total failure: by distinct users, or by requests if users are not known.
+const TOTAL_FAILURE: (f64, f64) = (4.0, 8.0);
+/// With fewer events per period, means are also compared by a sign test.
+const SPARSE_EVENTS: f64 = 10.0;
+/// A mean that is worse for at most this many periods may only be warming up.
+const BLIP_PERIODS: usize = 3;
+/// A mean this much worse than expected is gross harm.
+const GROSS_MARGIN: f64 = 0.5;
+/// Probabilities of a rising trend crossing the limit: to keep a hold, to hold, and to step down.
+const RISING: (f64, f64, f64) = (0.3, 0.7, 0.95);
+/// The part of the limit that must be used up for a forecast to hold, and to step down.
+const FORECAST_LEVELS: (f64, f64) = (0.3, 0.6);
+
+/// One guardrail's evidence against a variant.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Harm {
+    pub reading: GuardReading,
+    /// The strongest action that the evidence supports.
+    pub action: GuardAction,
+    /// Why a person must approve it. Empty if nobody must.
+    pub caveat: String,
+    /// It is so large that smaller steps are pointless.
+    pub gross: bool,
+    /// The limit is not crossed yet.
+    pub is_forecast: bool,
+    pub untrusted: bool,
+}
+
+impl Harm {
+    pub(crate) fn rollback(reading: GuardReading, caveat: &str, untrusted: bool) -> Self {
+        let is_hold = reading.rule.as_ref().is_some_and(|rule| rule.hold_only);
+        let action = if is_hold { GuardAction::Hold } else { GuardAction::Rollback };
+        Self { reading, action, caveat: caveat.to_owned(), gross: true, is_forecast: false, untrusted }
+    }
+}
+
+/// What is known against one variant.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Verdict {
+    /// Strongest first.
+    pub harms: Vec<Harm>,
+    /// Absolute limits that control is beyond as well.
+    pub shared: Vec<GuardReading>,
+    /// The highest probability that a metric is beyond its limit within 15 periods.
+    pub breach_probability: Option<f64>,
+    /// A trend is too weak for a new hold, but strong enough to keep one.
+    pub is_rising: bool,
+}
+
+/// A failure rate 25 points and five times worse than expected, or another metric at least 50% worse.
+pub(crate) fn is_gross(rule: &GuardRule, is_rate: bool, margin: f64, value: f64, expected: f64) -> bool {
+    if !is_rate {
+        return excess(rule, GROSS_MARGIN.max(2.0 * margin), value, expected) > 0.0;
+    }
+    let [failed, usual] = [value, expected].map(|rate| failure_rate(rule, rate));
+    failed - usual >= 0.25 && (failed >= 5.0 * usual || 1.0 - usual >= 5.0 * (1.0 - failed))
+}
+
+/// Whether harm, given per period in units of the limit, is more than a blip or a fading cold start.
+///
+/// `failed` is the failure rate of a rate. `is_prompt` shortens the wait for a mean by one period.
+pub(crate) fn has_lasted(harm: &[f64], failed: Option<f64>, gross: bool, is_prompt: bool) -> bool {
+    let typical = harm.iter().sum::<f64>() / harm.len() as f64;
+    let is_bad = |own: &&f64| **own > (typical / 3.0).max(1.0);
+    let (bad, latest) = (harm.iter().filter(is_bad).count(), harm.last().copied().unwrap_or(0.0));
+    // Evidence from a blip stays in the window long after it.
+    let rest = harm.get(BLIP_PERIODS..).filter(|rest| rest.len() > BLIP_PERIODS);
+    if rest.is_some_and(|rest| rest.iter().sum::<f64>() / (rest.len() as f64) < (typical / 2.0).max(1.0)) {
+        return false;
+    }
+    match failed {
+        Some(failed) => {
+            let needed = if gross { 1 + usize::from(failed < 0.8) } else { 3 };
+            bad >= needed && harm.iter().rev().take(2).any(|own| is_bad(&own))
+        }
+        None => {
+            let is_fading = rest.is_none() && harm.iter().any(|own| *own > 2.0 * latest);
+            bad > BLIP_PERIODS - usize::from(is_prompt) && is_bad(&&latest) && !is_fading
+        }
+    }
+}
+
+fn counts(series: &GuardSeries) -> Option<Vec<exact::Counts>> {
+    series.periods.iter().map(|period| period.counts.as_slice().try_into().ok()).collect()
+}
+
+/// The index from which nearly every request of the variant failed while control was healthy.
+fn total_failure(counts: &[exact::Counts], knows_users: bool) -> Option<usize> {
+    let [all, all_failures, ..] = counts.iter().copied().fold([0.0; 4], exact::add);
+    let usual = (all_failures + 0.5) / (all + 1.0);
+    let mut since = [0.0; 4];
+    counts.iter().enumerate().rev().find_map(|(at, period)| {
+        since = exact::add(since, *period);
+        let [control, control_failures, treated, failures] = since;
+        // Without ids, half of the failures may be retries.
+        let (needed, independent) =
+            if knows_users { (TOTAL_FAILURE.0, failures) } else { (TOTAL_FAILURE.1, failures / 2.0) };
+        let is_total =
+            failures >= needed && failures >= 0.85 * treated && libm::pow(usual, independent) <= 1e-4;
+        (is_total && control >= 4.0 && control_failures <= 0.25 * control).then_some(at)
+    })
+}
+
+/// Bets that each period is grossly worse. Without harm, at most half of the periods are worse at all.
+fn sign_test(series: &GuardSeries) -> Option<(f64, usize)> {
+    let is_sparse = series.periods.first()?.events_since < SPARSE_EVENTS * series.periods.len() as f64;
+    let bar = if series.margin > 0.0 {
+        (GROSS_MARGIN / series.margin.max(0.01)).max(1.0)
+    } else {
+        1.0 + GROSS_MARGIN
+    };
+    let mut log_e = 0.0;
+    exact::over_starts(series.periods.iter().enumerate().rev().filter(|_| is_sparse).map(|(at, period)| {
+        log_e += libm::log(if period.harm > bar { 1.8 } else { 0.2 });
+        (at, log_e)
+    }))
+}
+
+/// The log evidence and the onset of each series, by the sequential test of means.
+fn test_means(own: &[&GuardSeries]) -> Vec<(f64, i64)> {
+    let mut canary = Canary::new(Settings::default());
+    let mut observations: Vec<(usize, &GuardPeriod)> = Vec::new();
+    for series in own {
+        let rule = series.rule.as_ref().zip(series.periods.first());
+        let rule = rule.map_or_else(MetricRule::default, |(rule, first)| {
+            tested_as(rule, series.margin, first.control_since)
+        });
+        let metric = canary.add_metric("", rule);
+        observations.extend(series.periods.iter().map(|period| (metric, period)));
+    }
+    // In time order, because each metric's noise is also learned from the others.
+    observations.sort_by_key(|(_, period)| period.period);
+    for (metric, period) in observations {
+        let [control, treated]: [Moments; 2] =
+            [&period.control, &period.treated].map(|sums| policy::moments(sums));
+        canary.observe(metric, period.period, control, treated);
+    }
+    canary.findings().map(|finding| (finding.log_e, finding.onset)).collect()
+}
+
+/// A series' values from a period on.
+#[must_use]
+pub fn reading(series: &GuardSeries, from: i64) -> Option<GuardReading> {
+    let reading = policy::reading(series, from)?;
+    Some(GuardReading { evidence: series.evidence, reference: series.reference.clone(), ..reading })
+}
+
+/// A series' harm since an onset, if it is beyond the limit. The action is what it would allow with enough evidence.
+fn harm_since(
+    inputs: &GuardInputs,
+    series: &GuardSeries,
+    log_evidence: f64,
+    onset: i64,
+    is_total: bool,
+) -> Option<Harm> {
+    let (rule, reading) = (series.rule.as_ref()?, reading(series, onset)?);
+    let is_rate = !series.periods.first()?.counts.is_empty();
+    let gross = is_total || is_gross(rule, is_rate, series.margin, reading.value, reading.expected);
+    let is_enough = series.periods.first()?.events_since >= rule.minimum_events as f64;
+    let counts = is_enough && series.unusable.is_empty() && (!series.gross_only || (gross && is_rate));
+    if !counts || excess(rule, series.margin, reading.value, reading.expected) <= 0.0 {
+        return None;
+    }
+    let since = series.periods.iter().filter(|period| period.period >= onset);
+    let harm: Vec<f64> = match crate::quantile_of(rule) {
+        // The share of events beyond the limit, relative to control's share beyond its own quantile.
+        Some(q) => {
+            let share = |sums: &[f64]| policy::moments(sums).mean();
+            since.map(|period| share(&period.treated) / share(&period.control).max(q.min(1.0 - q))).collect()
+        }
+        None => since.map(|period| period.harm).collect(),
+    };
+    let failed = is_rate.then(|| failure_rate(rule, reading.value));
+    let is_outcome = rule.source() == featureops_proto::v1::guard_rule::Source::Outcomes;
+    let has_lasted = is_total || has_lasted(&harm, failed, gross, is_outcome);
+    // Harm that has passed holds nothing.
+    let bar = (harm.iter().sum::<f64>() / (3 * harm.len()) as f64).max(1.0);
+    if !has_lasted && (harm.len() < BLIP_PERIODS || harm.iter().rev().take(2).any(|own| *own <= bar)) {
+        return None;
+    }
+    let caveat =
+        if series.caveat.is_empty() && !gross { &series.caveat_unless_gross } else { &series.caveat };
+    Some(Harm {
+        reading: GuardReading {
+            onset_time: Some(timestamp(onset.saturating_mul(inputs.period_ms))),
+            log_evidence,
+            ..reading
+        },
+        action: if has_lasted && !rule.hold_only { GuardAction::Rollback } else { GuardAction::Hold },
+        caveat: caveat.clone(),
+        gross: gross && is_rate,
+        is_forecast: false,
+        untrusted: series.untrusted,
+    })
+}
+
+/// The harm that the strongest suitable test finds.
+fn strongest(
+    inputs: &GuardInputs,
+    series: &GuardSeries,
+    of_means: (f64, i64),
+    comparisons: f64,
+) -> Option<Harm> {
+    let rule = series.rule.as_ref()?;
+    let period_at = |(log_e, at): (f64, usize)| Some((log_e, series.periods.get(at)?.period));
+    // Each doubling of the comparisons halves the tail probability allowed to each.
+    let reaches =
+        |z: f64| series.user_z.map(|own| own >= (z * z + 2.0 * libm::log2(comparisons).floor()).sqrt());
+    let mut tests = Vec::new();
+    if reaches(USER_Z.0) != Some(false) {
+        tests.push(of_means);
+    }
+    if reaches(USER_Z.1) == Some(true) {
+        tests.push((CERTAIN, series.user_z_from));
+    }
+    if let Some(counts) = counts(series) {
+        let is_total = |at: &usize| {
+            series.periods.get(*at).is_some_and(|period| failure_rate(rule, period.treated_since) >= 0.85)
+        };
+        let total = total_failure(&counts, series.user_z.is_some()).filter(is_total);
+        let total =
+            total.and_then(|at| harm_since(inputs, series, CERTAIN, series.periods.get(at)?.period, true));
+        if total.is_some() {
+            return total;
+        }
+        let tolerated = |failed: f64| failed + tolerance(rule, series.margin, failure_rate(rule, failed));
+        let exact = exact::sequential(&counts, tolerated, series.dispersion.max(1.0));
+        tests.extend(exact.map(|(log_e, at)| (log_e - SECOND_TEST_COST, at)).and_then(period_at));
+    } else if reaches(USER_Z.0) != Some(false) {
+        tests.extend(sign_test(series).and_then(period_at));
+    }
+    let reset_ms = inputs.progress.as_ref().map_or(0, |progress| progress.reset_ms);
+    let age =
+        (inputs.log_time_ms - inputs.change_ms.max(reset_ms)).max(0) as f64 / inputs.period_ms.max(1) as f64;
+    let discount = (2.0 * libm::log((age + 60.0) / 120.0)).clamp(0.0, MAX_AGE_DISCOUNT);
+    let harms = tests.into_iter().filter(|(log_e, _)| log_e - discount > 1.0);
+    let harms = harms.filter_map(|(log_e, onset)| harm_since(inputs, series, log_e - discount, onset, false));
+    let weight =
+        |harm: &Harm| (harm.reading.log_evidence >= libm::log(comparisons / 0.01)).then_some(harm.action);
+    harms.max_by(|a, b| {
+        weight(a).cmp(&weight(b)).then(a.reading.log_evidence.total_cmp(&b.reading.log_evidence))
+    })
+}
+
+/// The action that a rising trend calls for before its limit is crossed.
+fn predicted(
+    inputs: &GuardInputs,
+    series: &GuardSeries,
+    forecast: Forecast,
+    comparisons: f64,
+) -> Option<Harm> {
+    let (rule, last) = (series.rule.as_ref()?, series.periods.last()?);
+    // With many comparisons, some trend always looks likely.
+    let rising = forecast.rising / (forecast.rising + (1.0 - forecast.rising) * comparisons);
+    let may_reduce =
+        series.evidence() == GuardEvidence::Split && !rule.hold_only && series.caveat_unless_gross.is_empty();
+    let action = if may_reduce && rising >= RISING.2 && forecast.level >= FORECAST_LEVELS.1 {
+        GuardAction::StepDown
+    } else if rising >= RISING.1 && forecast.level >= FORECAST_LEVELS.0 {
+        GuardAction::Hold
+    } else {
+        return None;
+    };
+    let reading = reading(series, last.period - 2)?;
+    let is_worse = rule.bound.is_some() || sign(rule) * (reading.value - reading.expected) > 0.0;
+    let is_usable =
+        !series.gross_only && !series.untrusted && !series.shared_breach && series.unusable.is_empty();
+    // A few users can make a trend, and an absolute limit has no control to tell that by.
+    let is_usable = is_usable && (rule.bound.is_some() || series.recent_user_z.is_none_or(|z| z >= USER_Z.0));
+    let onset_time = Some(timestamp((last.period - 2).saturating_mul(inputs.period_ms)));
+    let is_enough = series.periods.first()?.events_since >= rule.minimum_events as f64;
+    (is_worse && is_usable && is_enough).then(|| Harm {
+        reading: GuardReading { onset_time, ..reading },
+        action,
+        is_forecast: true,
+        ..Harm::default()
+    })
+}
+
+/// Tests a variant. The empty name stands for all traffic under an absolute limit.
+#[must_use]
+pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
+    let own: Vec<&GuardSeries> = inputs.series.iter().filter(|series| series.variant == variant).collect();
+    let comparisons =
+        (inputs.comparisons.max(1) as usize * inputs.arms.len().saturating_sub(1).max(1)) as f64;
+    let mut verdict = Verdict::default();
+    let mut found: Vec<(Harm, bool)> = Vec::new();
+    let now = inputs.log_time_ms / inputs.period_ms.max(1);
+    for (series, of_means) in own.iter().zip(test_means(&own)) {
+        found.extend(
+            strongest(inputs, series, of_means, comparisons).map(|harm| (harm, series.shared_breach)),
+        );
+        let is_current = series.periods.last().is_some_and(|last| now - last.period <= 3);
+        let Some(forecast) = crossing::forecast(&series.periods).filter(|_| is_current && !series.gross_only)
+        else {
+            continue;
+        };
+        let forecast = forecast.calibrated(&inputs.calibration);
+        verdict.breach_probability =
+            Some(forecast.probability.max(verdict.breach_probability.unwrap_or(0.0)));
+        verdict.is_rising |=
+            forecast.rising >= RISING.0 && !series.untrusted && series.recent_user_z.is_none_or(|z| z >= 2.0);
+        verdict.harms.extend(predicted(inputs, series, forecast, comparisons));
+    }
+    found.sort_by(|(a, _), (b, _)| b.reading.log_evidence.total_cmp(&a.reading.log_evidence));
+    // e-BH rejects the k largest e-values, for the largest k whose e-value reaches m / (α k).
+    let rejected = ALPHAS.map(|(action, alpha)| {
+        let passes = |(at, (harm, _)): (usize, &(Harm, bool))| {
+            harm.reading.log_evidence >= libm::log(comparisons / (alpha * (at + 1) as f64))
+        };
+        (action, found.iter().enumerate().rposition(passes))
+    });
+    for (at, (harm, is_shared)) in found.into_iter().enumerate() {
+        let Some((action, _)) = rejected.into_iter().find(|(_, last)| Some(at) <= *last) else { break };
+        if is_shared {
+            verdict.shared.extend(
+                (harm.action == GuardAction::Rollback && action == GuardAction::Rollback)
+                    .then_some(harm.reading),
+            );
+        } else {
+            verdict.harms.push(Harm { action: harm.action.min(action), ..harm });
+        }
+    }
+    if verdict.harms.iter().any(|harm| harm.action == GuardAction::Rollback) {
+        verdict.breach_probability = Some(1.0);
+    }
+    verdict
+        .harms
+        .sort_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty(), !harm.is_forecast)));
+    verdict
+}

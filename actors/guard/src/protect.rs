@@ -1,0 +1,319 @@
+//! `guard/2`: turns verdicts and missing data into holds, releases, step-downs, removals and rollbacks.
+
+use featureops_detection::canary::next_stage;
+use featureops_proto::unix_ms;
+use featureops_proto::v1::guard_coverage::Problem;
+use featureops_proto::v1::guard_rule::OnMissing;
+use featureops_proto::v1::{
+    Decision, GuardAction, GuardArm, GuardBaseline, GuardCoverage, GuardDecision, GuardEvidence, GuardInputs,
+    GuardProgress, GuardReading, GuardSeries, Sentence, decision,
+};
+use prost::Message as _;
+
+use crate::coverage::GRACE_PERIODS;
+use crate::judge::{Harm, Verdict, judge};
+use crate::policy::{self, ENGINE, HORIZON, MAX_FINDINGS};
+use crate::{ALL_TRAFFIC, shift, text};
+
+/// Name and version in the records.
+pub const POLICY: &str = "guard/2";
+/// A record keeps at most this many series, of at most this size together.
+const MAX_SERIES: (usize, usize) = (24, 600 << 10);
+
+/// All verdicts on a flag.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Assessment {
+    /// By variant. The empty name stands for all traffic.
+    pub verdicts: Vec<(String, Verdict)>,
+}
+
+fn against_baseline(inputs: &GuardInputs, baseline: &GuardBaseline) -> Option<Harm> {
+    let reading = policy::against_baseline(baseline, inputs.period_ms)?;
+    let onset_ms = unix_ms(reading.onset_time.as_ref()?);
+    let change_ms = inputs.change_ms.max(inputs.progress.as_ref().map_or(0, |progress| progress.reset_ms));
+    let blamed =
+        change_ms + 1 - inputs.period_ms..=change_ms.max(inputs.grown_ms) + HORIZON * inputs.period_ms;
+    // The totals catch abrupt and gross shifts. A seasonal baseline adds subtle ones, which a person must confirm.
+    let has_lasted = inputs.log_time_ms - onset_ms >= (GRACE_PERIODS + 1) * inputs.period_ms;
+    let reading = GuardReading { evidence: GuardEvidence::Totals.into(), ..reading };
+    (blamed.contains(&onset_ms) && has_lasted && !baseline.ambiguous)
+        .then(|| Harm::rollback(reading, "only timing links the shift to the flag", false))
+}
+
+/// Judges each variant, and all traffic.
+#[must_use]
+pub fn assess(inputs: &GuardInputs) -> Assessment {
+    let variants = inputs.arms.iter().skip(1).map(|arm| (arm.variant.clone(), judge(inputs, &arm.variant)));
+    let mut all = judge(inputs, ALL_TRAFFIC);
+    all.harms.extend(inputs.totals.iter().filter_map(|totals| shift::find(inputs, totals)));
+    all.harms.extend(inputs.baselines.iter().filter_map(|baseline| against_baseline(inputs, baseline)));
+    all.harms.sort_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty())));
+    Assessment { verdicts: variants.chain([(ALL_TRAFFIC.to_owned(), all)]).collect() }
+}
+
+impl Assessment {
+    fn harms(&self) -> impl Iterator<Item = &Harm> {
+        self.verdicts.iter().flat_map(|(_, verdict)| &verdict.harms)
+    }
+
+    /// The highest probability that a metric is beyond its limit within 15 periods.
+    #[must_use]
+    pub fn breach_probability(&self) -> Option<f64> {
+        self.verdicts.iter().filter_map(|(_, verdict)| verdict.breach_probability).reduce(f64::max)
+    }
+
+    /// Absolute limits that are crossed whatever the flag serves.
+    #[must_use]
+    pub fn shared_breaches(&self) -> Vec<GuardReading> {
+        self.verdicts.iter().flat_map(|(_, verdict)| verdict.shared.clone()).take(MAX_FINDINGS).collect()
+    }
+
+    /// One reading per comparison: since the onset of harm if there is any, otherwise over the window.
+    #[must_use]
+    pub fn readings(&self, inputs: &GuardInputs) -> Vec<GuardReading> {
+        let compared = inputs.series.iter().filter_map(|series| crate::judge::reading(series, 0));
+        let calm = compared.chain(inputs.totals.iter().filter_map(|totals| shift::reading(inputs, totals)));
+        let shared = self.verdicts.iter().flat_map(|(_, verdict)| &verdict.shared);
+        let worse: Vec<_> =
+            self.harms().filter(|harm| !harm.is_forecast).map(|harm| &harm.reading).chain(shared).collect();
+        let own = |calm: GuardReading| {
+            let is_same = |found: &&&GuardReading| {
+                (&found.rule, &found.variant, found.evidence) == (&calm.rule, &calm.variant, calm.evidence)
+            };
+            worse.iter().find(is_same).map(|found| (*found).clone()).unwrap_or(calm)
+        };
+        calm.map(own).collect()
+    }
+}
+
+/// Whether a guardrail's lack of data matters.
+#[must_use]
+pub fn is_blind(coverage: &GuardCoverage) -> bool {
+    matches!(coverage.problem(), Problem::NoData | Problem::SampleMismatch)
+        && on_missing(coverage) != OnMissing::Ignore
+}
+
+fn on_missing(coverage: &GuardCoverage) -> OnMissing {
+    coverage.rule.as_ref().map(|rule| rule.on_missing()).unwrap_or_default()
+}
+
+/// How to reduce a variant's traffic. `others_healthy`: another treatment is served and shows no harm.
+fn reduction(
+    inputs: &GuardInputs,
+    arm: Option<&GuardArm>,
+    harm: &Harm,
+    others_healthy: bool,
+) -> Option<GuardAction> {
+    let Some(arm) = arm else {
+        return (harm.action == GuardAction::Rollback).then_some(GuardAction::Rollback);
+    };
+    let stepped = inputs.progress.as_ref().and_then(|progress| progress.step_down_ms.get(&arm.variant));
+    let stepped_ms = stepped.map(|time_ms| inputs.log_time_ms - time_ms);
+    // Lowering a split does not help users whom a fixed rule serves.
+    let can_step = arm.adjustable
+        && harm.reading.evidence() != GuardEvidence::Tagged
+        && next_stage(arm.basis_points) < arm.basis_points
+        && stepped_ms.is_none_or(|ms| ms >= HORIZON * inputs.period_ms);
+    // A proposal goes straight to the strongest action, since nobody may be there to approve the first step.
+    let gradual = inputs.automatic && !harm.gross && harm.caveat.is_empty();
+    match harm.action {
+        GuardAction::Rollback if gradual && can_step && stepped_ms.is_none() => Some(GuardAction::StepDown),
+        // Late reports get a quarter of a period to correct the picture.
+        GuardAction::Rollback if gradual && stepped_ms.is_some_and(|ms| ms < inputs.period_ms / 4) => None,
+        GuardAction::Rollback if arm.adjustable && others_healthy => Some(GuardAction::RemoveArm),
+        GuardAction::Rollback => Some(GuardAction::Rollback),
+        GuardAction::StepDown if can_step && harm.caveat.is_empty() => Some(GuardAction::StepDown),
+        _ => None,
+    }
+}
+
+fn of_harm(verdict: &Verdict, lead: &Harm, action: GuardAction) -> GuardDecision {
+    let supports = |harm: &&Harm| {
+        !std::ptr::eq(*harm, lead)
+            && harm.action >= lead.action.min(GuardAction::StepDown)
+            && harm.reading.rule != lead.reading.rule
+    };
+    let findings = std::iter::once(lead).chain(verdict.harms.iter().filter(supports));
+    let caveat = if action == GuardAction::Hold { String::new() } else { lead.caveat.clone() };
+    GuardDecision {
+        action: action.into(),
+        findings: findings.take(MAX_FINDINGS).map(|harm| harm.reading.clone()).collect(),
+        breach_probability: verdict.breach_probability,
+        needs_approval: !caveat.is_empty(),
+        caveat,
+        ..GuardDecision::default()
+    }
+}
+
+/// The strongest reduction of traffic. One that needs no approval comes first.
+fn reduce(inputs: &GuardInputs, assessment: &Assessment) -> Option<GuardDecision> {
+    let arm_of = |variant: &str| inputs.arms.iter().skip(1).find(|arm| arm.variant == variant);
+    let healthy = assessment.verdicts.iter().any(|(variant, verdict)| {
+        arm_of(variant).is_some_and(|arm| arm.basis_points > 0)
+            && verdict.harms.iter().all(|harm| harm.action < GuardAction::Rollback)
+    });
+    let all = assessment.verdicts.iter().flat_map(|(variant, verdict)| {
+        let own = move |harm| Some((reduction(inputs, arm_of(variant), harm, healthy)?, verdict, harm));
+        verdict.harms.iter().filter_map(own)
+    });
+    let (action, verdict, harm) =
+        all.min_by_key(|(action, _, harm)| std::cmp::Reverse((harm.caveat.is_empty(), *action)))?;
+    Some(of_harm(verdict, harm, action))
+}
+
+/// Whether the guard stops growth until it, or a person, decides otherwise.
+#[must_use]
+pub fn is_held(progress: &GuardProgress) -> bool {
+    progress.held_ms != 0 || progress.action() > GuardAction::Hold
+}
+
+/// A decision, and its reason if it rests on no reading.
+type Step = (GuardDecision, String);
+
+fn without_findings(action: GuardAction, coverage: &GuardCoverage) -> Step {
+    let reason = format!("{}: {}", text::step(action, "", (0, 0)), text::problem(coverage));
+    (GuardDecision { action: action.into(), ..GuardDecision::default() }, reason)
+}
+
+fn hold_or_release(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step> {
+    let progress = inputs.progress.clone().unwrap_or_default();
+    let harmed = assessment
+        .verdicts
+        .iter()
+        .find_map(|(_, verdict)| Some((verdict, verdict.harms.iter().find(|harm| !harm.untrusted)?)));
+    let blind = inputs.coverage.iter().find(|coverage| is_blind(coverage));
+    if !is_held(&progress) {
+        let can_grow = inputs.grows || !progress.paused_ramps.is_empty();
+        if let Some((verdict, harm)) = harmed.filter(|_| can_grow) {
+            return Some((of_harm(verdict, harm, GuardAction::Hold), String::new()));
+        } else if let Some(coverage) = blind.filter(|_| can_grow || inputs.promotes) {
+            return Some(without_findings(GuardAction::Hold, coverage));
+        }
+    }
+    let is_waiting = |coverage: &GuardCoverage| {
+        coverage.problem() == Problem::Waiting && on_missing(coverage) != OnMissing::Ignore
+    };
+    let is_clear = harmed.is_none()
+        && blind.is_none()
+        && !inputs.proposal_pending
+        && !inputs.coverage.iter().any(is_waiting)
+        && assessment.verdicts.iter().all(|(_, verdict)| !verdict.is_rising);
+    let is_due = (progress.held_ms != 0 || !progress.paused_ramps.is_empty())
+        && progress.action() <= GuardAction::Hold
+        && inputs.log_time_ms - progress.held_ms >= GRACE_PERIODS * inputs.period_ms;
+    let reason = "Resume the rollout: its guardrails have data and show no harm";
+    (is_clear && is_due)
+        .then(|| (GuardDecision { release: true, ..GuardDecision::default() }, reason.to_owned()))
+}
+
+/// What to do, most important first. A hold follows a reduction that may have to wait for a person.
+fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
+    let opted_in = |coverage: &&GuardCoverage| {
+        coverage.problem() == Problem::NoData && on_missing(coverage) == OnMissing::RollBack
+    };
+    let missing = || Some(without_findings(GuardAction::Rollback, inputs.coverage.iter().find(opted_in)?));
+    let reduction = reduce(inputs, assessment).map(|guard| (guard, String::new())).or_else(missing);
+    let is_final = inputs.automatic && reduction.as_ref().is_some_and(|(guard, _)| !guard.needs_approval);
+    let is_proposed = reduction.is_some();
+    let next = hold_or_release(inputs, assessment)
+        .filter(|(guard, _)| if guard.release { !is_proposed } else { !is_final });
+    reduction.into_iter().chain(next).collect()
+}
+
+fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
+    if !guard.findings.is_empty() {
+        return policy::render(inputs, guard, POLICY);
+    }
+    let is_rollback = guard.action() == GuardAction::Rollback;
+    let before: Vec<u32> = inputs.arms.iter().map(|arm| arm.basis_points).collect();
+    let after = (0..before.len()).map(|at| if at == 0 { 10_000 } else { 0 });
+    Some(Decision {
+        action: if is_rollback { decision::Action::Trip } else { decision::Action::Reallocate }.into(),
+        policy: POLICY.to_owned(),
+        engine: ENGINE.to_owned(),
+        traffic_moved_basis_points: if is_rollback {
+            before.iter().skip(1).sum::<u32>().min(10_000)
+        } else {
+            0
+        },
+        weights_after: if is_rollback { after.collect() } else { before },
+        narrative: vec![Sentence { text: format!("{reason}."), numbers: Vec::new() }],
+        reason,
+        guard: Some(GuardDecision { inputs: Some(inputs), ..guard }),
+        ..Decision::default()
+    })
+}
+
+fn kind(guard: &GuardDecision) -> (i32, bool) {
+    (guard.action, guard.release)
+}
+
+/// The decision of one kind that the inputs call for.
+pub(crate) fn recompute(inputs: GuardInputs, like: &GuardDecision) -> Option<Decision> {
+    let step = steps(&inputs, &assess(&inputs)).into_iter().find(|(guard, _)| kind(guard) == kind(like))?;
+    record(inputs, step)
+}
+
+/// The inputs without what a decision does not rest on. `others`: keep some healthy series, which show the noise between arms.
+fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardInputs {
+    let is_named = |rule: &_| guard.findings.iter().any(|finding| finding.rule == *rule);
+    let mut order: Vec<(usize, &GuardSeries)> = inputs.series.iter().enumerate().collect();
+    order.sort_by_key(|(_, series)| {
+        let own = guard
+            .findings
+            .iter()
+            .position(|finding| (&finding.rule, &finding.variant) == (&series.rule, &series.variant));
+        (own.unwrap_or(usize::MAX), !is_named(&series.rule))
+    });
+    let mut bytes = 0;
+    order.retain(|(_, series)| {
+        bytes += series.encoded_len();
+        bytes <= MAX_SERIES.1 && !guard.findings.is_empty() && (others || is_named(&series.rule))
+    });
+    order.truncate(MAX_SERIES.0);
+    order.sort_by_key(|(at, _)| *at);
+    let problems = inputs.coverage.iter().filter(|coverage| is_blind(coverage));
+    let mut problems: Vec<GuardCoverage> = problems.cloned().collect();
+    problems.sort_by_key(|coverage| {
+        on_missing(coverage) != OnMissing::RollBack && guard.action() == GuardAction::Rollback
+    });
+    problems.truncate(MAX_FINDINGS);
+    GuardInputs {
+        series: order.into_iter().map(|(_, series)| series.clone()).collect(),
+        totals: inputs.totals.iter().filter(|totals| is_named(&totals.rule)).cloned().collect(),
+        baselines: inputs
+            .baselines
+            .iter()
+            .filter(|baseline| is_named(&baseline.rule))
+            .take(4)
+            .cloned()
+            .collect(),
+        coverage: problems,
+        arms: inputs.arms.clone(),
+        progress: inputs.progress.clone(),
+        calibration: inputs.calibration.clone(),
+        ..*inputs
+    }
+}
+
+/// The decisions that an assessment calls for, most important first.
+///
+/// Each is made again from only the inputs that its record keeps, so it replays exactly.
+#[must_use]
+pub fn decide(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Decision> {
+    let decide = |(guard, reason): Step| {
+        let is_hold = guard.action() == GuardAction::Hold;
+        let again = |others: bool| recompute(trimmed(inputs, &guard, others), &guard);
+        // Without the other series, the evidence can fall short of the action. The strongest that it still supports is taken.
+        let weaker = || {
+            let inputs = trimmed(inputs, &guard, true);
+            let step = steps(&inputs, &assess(&inputs))
+                .into_iter()
+                .find(|(own, _)| own.action < guard.action && !own.release)?;
+            record(inputs, step).filter(|_| !is_hold && reason.is_empty())
+        };
+        again(true).or_else(|| again(false)).or_else(weaker)
+    };
+    steps(inputs, assessment).into_iter().filter_map(decide).collect()
+}

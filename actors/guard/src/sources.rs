@@ -1,0 +1,467 @@
+//! Chooses the best evidence that a guardrail has: a randomized split, tagged variants, totals, or an absolute limit.
+
+use std::collections::BTreeMap;
+
+use featureops_proto::v1::guard_coverage::Problem;
+use featureops_proto::v1::guard_rule::Source;
+use featureops_proto::v1::{GuardArm, GuardCoverage, GuardEvidence, GuardRule, GuardSeries, GuardTotals};
+
+use crate::compare::{at_limit, compare, excess, sign};
+use crate::coverage::{self, GRACE_PERIODS, Gap};
+use crate::measure::limit;
+use crate::policy::HORIZON;
+use crate::traffic::Side;
+use crate::{ALL_TRAFFIC, Cell, Series, Traffic, quantile_of, shift};
+
+/// Periods before the window that show how things were.
+pub const PAST_PERIODS: i64 = 30;
+/// Events that a past needs to count.
+const MIN_PAST_EVENTS: f64 = 30.0;
+/// Added to the limit when a difference predates the flag, because it is only estimated.
+const PAST_MARGIN: f64 = 0.25;
+const NOT_RANDOMIZED: &str = "rules serve the variants to different users";
+
+/// What a flag serves, and which periods count.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Situation {
+    /// Control first.
+    pub arms: Vec<GuardArm>,
+    /// The variants that some users get now.
+    pub served: Vec<String>,
+    /// Those of them that are assigned at random.
+    pub randomized: Vec<String>,
+    /// A variant that is served on purpose and is not judged.
+    pub holdout: String,
+    /// The first period of the window, and the last complete one.
+    pub first: i64,
+    pub last: i64,
+    pub period_ms: i64,
+    /// The period in which the flag last changed or was resumed.
+    pub change: i64,
+    /// The period from which data could be expected.
+    pub expected_from: i64,
+    /// The first period whose shares are known.
+    pub steady_from: i64,
+    /// The arms' shares by period, while they change.
+    pub shares: BTreeMap<i64, Vec<u32>>,
+    /// All randomized users have the same shares, so events should too.
+    pub checks_ratio: bool,
+    /// A guardrail lacked data at the last check.
+    pub was_blind: bool,
+}
+
+impl Situation {
+    pub(crate) fn share(&self, variant: &str, period: i64) -> u32 {
+        let Some((at, arm)) = self.arms.iter().enumerate().find(|(_, arm)| arm.variant == variant) else {
+            return 0;
+        };
+        self.shares.get(&period).and_then(|shares| shares.get(at)).copied().unwrap_or(arm.basis_points)
+    }
+
+    fn control(&self) -> &str {
+        self.arms.first().map_or("", |arm| &arm.variant)
+    }
+
+    /// Control if it is among the variants, otherwise all but `variant`.
+    fn peers<'a>(&self, among: &'a [String], variant: &str) -> Vec<&'a str> {
+        let has_control = among.iter().any(|name| name == self.control());
+        let is_peer = |name: &&str| if has_control { *name == self.control() } else { *name != variant };
+        among.iter().map(String::as_str).filter(is_peer).collect()
+    }
+}
+
+/// A guardrail's events that name a variant of the flag.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Observed {
+    pub rule: GuardRule,
+    /// From users whom a split assigned.
+    pub split: Traffic,
+    /// From all others, and from users of whom that is not known.
+    pub other: Traffic,
+    /// Earlier periods only show how things were.
+    pub comparable_from: i64,
+}
+
+impl Observed {
+    /// Without events.
+    #[must_use]
+    pub fn new(rule: &GuardRule) -> Self {
+        Self {
+            rule: rule.clone(),
+            split: Traffic::new(rule),
+            other: Traffic::new(rule),
+            comparable_from: i64::MIN,
+        }
+    }
+
+    /// All of its events. `rename` gives the variant that they count for.
+    #[must_use]
+    pub fn merged(&self, rename: impl Fn(&str) -> &str + Copy) -> Traffic {
+        let mut all = Traffic::new(&self.rule);
+        all.merge(&self.split, rename);
+        all.merge(&self.other, rename);
+        all
+    }
+}
+
+/// What the policy needs to know about one guardrail.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Evidence {
+    pub series: Vec<GuardSeries>,
+    pub totals: Option<GuardTotals>,
+    pub coverage: GuardCoverage,
+}
+
+impl Evidence {
+    /// Marks evidence that anybody could have forged.
+    pub fn distrust(&mut self, caveat: &str) {
+        for series in &mut self.series {
+            (series.caveat, series.untrusted) = (caveat.to_owned(), true);
+        }
+        if let Some(totals) = &mut self.totals {
+            (totals.caveat, totals.untrusted) = (caveat.to_owned(), true);
+        }
+    }
+}
+
+struct Assembler<'a> {
+    observed: &'a Observed,
+    rule: &'a GuardRule,
+    situation: &'a Situation,
+    first: i64,
+    /// Only occurrences are reported, so they are compared per share of traffic.
+    is_count: bool,
+}
+
+impl Assembler<'_> {
+    /// A counter's increases as the number of events if the variant had all traffic.
+    fn counts(&self, increases: &Series, variant: &str) -> Series {
+        let cell = |(&period, cell): (&i64, &Cell)| {
+            let (events, [_, increase]) = (f64::from(self.situation.share(variant, period)), cell.total());
+            let sum = increase * 1e4;
+            let squares = sum.abs() * 1e4 + sum * sum / events;
+            (events > 0.0)
+                .then(|| (period, Cell { events, clusters: vec![[events, sum]], squares, ..Cell::default() }))
+        };
+        increases.iter().filter_map(cell).collect()
+    }
+
+    fn side(&self, traffic: &[&Traffic], variants: &[&str]) -> Side {
+        let mut side = Side::default();
+        for (traffic, &variant) in
+            traffic.iter().flat_map(|traffic| variants.iter().map(move |name| (traffic, name)))
+        {
+            let mut cells = match traffic.measured.values.get(variant) {
+                _ if variant == ALL_TRAFFIC => traffic.measured.series(variant, 10_000),
+                Some(increases) if self.is_count && self.rule.source() != Source::Outcomes => {
+                    self.counts(increases, variant)
+                }
+                _ => traffic.measured.series(variant, self.situation.share(variant, i64::MAX)),
+            };
+            if quantile_of(self.rule).is_some() {
+                cells.retain(|period, _| {
+                    traffic.bins.get(variant).is_some_and(|bins| bins.contains_key(period))
+                });
+            }
+            side.add(traffic, variant, cells);
+        }
+        side.without_heavy_users()
+    }
+
+    /// The periods in which a side warms up, if it had no events just before the flag's change.
+    fn warm_up(&self, side: &Side, is_total: bool) -> std::ops::Range<i64> {
+        let Situation { change, first, period_ms, .. } = *self.situation;
+        let from = change.max(first - PAST_PERIODS + GRACE_PERIODS);
+        let is_cold = if is_total { from == change } else { side.events(from - GRACE_PERIODS..from) <= 0.0 };
+        let periods =
+            (u64::from(self.rule.warm_up_seconds) * 1_000).div_ceil(period_ms.max(1).unsigned_abs()) as i64;
+        // The first period is partial, so it does not count towards the time.
+        match side.cells.range(from..).next() {
+            Some((&start, _)) if is_cold && periods > 0 => start..start + periods + 1,
+            _ => 0..0,
+        }
+    }
+
+    /// The first period that counts for a side.
+    fn first_of(&self, side: &Side, is_total: bool) -> i64 {
+        // Outcomes are weighted by the share of their time, so only a count of good ones needs steady shares.
+        let is_weighted = self.rule.source() == Source::Outcomes && !self.rule.higher_is_better();
+        let steady_from = if self.is_count && !is_weighted { self.situation.steady_from } else { i64::MIN };
+        let warm_up = self.warm_up(side, is_total);
+        self.first.max(steady_from).max(if warm_up.is_empty() { i64::MIN } else { warm_up.end })
+    }
+
+    fn series(
+        &self,
+        variant: &str,
+        peers: &[&str],
+        sides: [&Side; 2],
+        margin: f64,
+        evidence: GuardEvidence,
+    ) -> Option<GuardSeries> {
+        let [_, treated] = sides;
+        let is_rate = !self.is_count && sides.iter().all(|side| side.is_rate(self.rule));
+        let mut series =
+            compare(self.rule, sides, self.first_of(treated, variant == ALL_TRAFFIC), margin, is_rate)?;
+        if self.is_count {
+            self.count_occurrences(&mut series, variant);
+        }
+        let reference = if peers == [self.situation.control()] { String::new() } else { peers.join(", ") };
+        Some(GuardSeries { variant: variant.to_owned(), reference, evidence: evidence.into(), ..series })
+    }
+
+    /// The cells of a count stand for shares of traffic, so its events are counted apart.
+    fn count_occurrences(&self, series: &mut GuardSeries, variant: &str) {
+        let own =
+            [&self.observed.split, &self.observed.other].map(|traffic| traffic.measured.values.get(variant));
+        let mut events = 0.0;
+        for row in series.periods.iter_mut().rev() {
+            events += own
+                .iter()
+                .flatten()
+                .filter_map(|cells| cells.get(&row.period))
+                .map(|cell| cell.events)
+                .sum::<f64>();
+            row.events_since = events;
+        }
+    }
+
+    /// How much worse than its reference a variant's users were anyway, relative to the reference. Also whether the past
+    /// confirms that the difference is new.
+    fn prior_difference(&self, [reference, treated]: [&Side; 2]) -> (Option<f64>, bool) {
+        let (rule, first, change) = (self.rule, self.first, self.situation.change);
+        let relative = |value: f64, expected: f64| {
+            sign(rule) * (value - expected) / expected.abs().max(f64::MIN_POSITIVE)
+        };
+        let own_past = change.min(first)..first;
+        if treated.events(own_past.clone()) >= MIN_PAST_EVENTS
+            && let [Some(expected), Some(value)] =
+                [reference, treated].map(|side| side.statistic(rule, own_past.clone()))
+        {
+            let errors = [reference, treated].map(|side| side.pooled(own_past.clone()).variance());
+            let slack = 2.0 * errors.iter().sum::<f64>().sqrt() / expected.abs().max(f64::MIN_POSITIVE);
+            return (Some((relative(value, expected) + slack).clamp(0.0, 1e3)), true);
+        }
+        // Before the change, the variant's users were part of the reference. If they were always worse, the total has not moved.
+        let mut before = reference.pooled(..change);
+        before.add(&treated.pooled(..change));
+        let [control, own] = [reference, treated].map(|side| side.pooled(first.max(change + 1)..));
+        if before.events < MIN_PAST_EVENTS || own.events <= 0.0 || control.events <= 0.0 {
+            return (None, false);
+        }
+        let whole = own.events / (own.events + control.events) * sign(rule) * (own.mean() - control.mean());
+        let old = sign(rule) * (before.mean() - control.mean());
+        let error = (before.variance() + control.variance()).sqrt();
+        if whole > 0.0 && old >= (whole / 2.0).max(3.0 * error) {
+            let difference = relative(own.mean(), control.mean()) * (old / whole).clamp(1.0, 2.0);
+            return (Some(difference.min(1e3)), false);
+        }
+        (None, old + 3.0 * error < whole / 2.0)
+    }
+
+    fn tagged(&self, variant: &str, peers: &[&str], sides: [&Side; 2]) -> Option<GuardSeries> {
+        let (prior, is_new) = self.prior_difference(sides);
+        let margin =
+            prior.map_or(limit(self.rule), |prior| prior + (1.0 + prior) * limit(self.rule).max(PAST_MARGIN));
+        let mut series = self.series(variant, peers, sides, margin, GuardEvidence::Tagged)?;
+        NOT_RANDOMIZED.clone_into(&mut series.caveat_unless_gross);
+        // Some regions are simply slower, but no group of users simply fails.
+        if !is_new && series.periods.iter().all(|row| row.counts.is_empty()) {
+            NOT_RANDOMIZED.clone_into(&mut series.caveat);
+        }
+        Some(series)
+    }
+
+    /// Adds a variant's comparisons, and returns what is missing.
+    fn judge(&self, variant: &str, found: &mut Vec<GuardSeries>) -> Option<Gap> {
+        let (Observed { split, other, .. }, situation) = (self.observed, self.situation);
+        let name = format!("variant '{variant}'");
+        let present = |peers: &[&str], sides: [&Side; 2], share: f64| {
+            let [reference, treated] = sides;
+            let peers = format!("variant '{}'", peers.join("' or '"));
+            let own = coverage::presence(self.rule, &name, treated, situation);
+            own.filter(|_| !coverage::is_starting(self.rule, sides, share, situation)).or_else(|| {
+                let gap = coverage::presence(self.rule, &peers, reference, situation);
+                gap.filter(|_| {
+                    !coverage::is_starting(self.rule, [treated, reference], 1.0 - share, situation)
+                })
+            })
+        };
+        let is_randomized = situation.randomized.iter().any(|own| own == variant);
+        let share = Some(situation.share(variant, i64::MAX)).filter(|share| is_randomized && *share > 0);
+        let share = share.map_or(0.5, |share| f64::from(share) / 1e4);
+        let mut gap = None;
+        let is_split = is_randomized && split.has_events(self.first);
+        if is_split {
+            let peers = situation.peers(&situation.randomized, variant);
+            let sides = [&self.side(&[split], &peers), &self.side(&[split], &[variant])];
+            let mismatch =
+                coverage::sample_ratio(variant, &peers, sides, situation).filter(|_| !self.is_count);
+            let mut series = self.series(variant, &peers, sides, limit(self.rule), GuardEvidence::Split);
+            if let (Some(series), Some((_, true))) = (&mut series, &mismatch) {
+                "some of the variant's events are missing".clone_into(&mut series.caveat_unless_gross);
+            }
+            // Outcomes that report only failures are silent while all is well.
+            let is_quiet = self.is_count && self.rule.source() == Source::Outcomes && series.is_some();
+            found.extend(series);
+            gap = present(&peers, sides, share).filter(|_| !is_quiet).or(mismatch.map(|(gap, _)| gap));
+            if !other.has_events(self.first) {
+                return gap;
+            }
+        }
+        if self.is_count {
+            let detail =
+                "a count cannot be compared without a split; add per=METRIC, or report successes as 0";
+            return if is_split { gap } else { Some((Problem::NoData, detail.to_owned())) };
+        }
+        let peers = situation.peers(&situation.served, variant);
+        let own: &[&Traffic] = if is_split { &[other] } else { &[split, other] };
+        let sides = [&self.side(&[split, other], &peers), &self.side(own, &[variant])];
+        let series = self.tagged(variant, &peers, sides);
+        found.extend(series.map(|series| GuardSeries { gross_only: is_split, ..series }));
+        if is_split { gap } else { present(&peers, sides, share) }
+    }
+
+    fn against_limit(
+        &self,
+        bound: f64,
+        variant: &str,
+        treated: &Side,
+        reference: &Side,
+    ) -> Option<GuardSeries> {
+        let (rule, Situation { change, last, .. }) = (self.rule, self.situation);
+        let is_rate = !self.is_count && treated.is_rate(rule);
+        let sides = [&at_limit(rule, bound, treated, is_rate), treated];
+        let mut series = self.series(variant, &[], sides, 0.0, GuardEvidence::Limit)?;
+        let breaches = |value: Option<f64>| value.is_some_and(|value| excess(rule, 0.0, value, bound) > 0.0);
+        series.shared_breach = if variant != ALL_TRAFFIC && reference.events(last - GRACE_PERIODS..) > 0.0 {
+            [*last, last - GRACE_PERIODS, self.first]
+                .into_iter()
+                .any(|from| breaches(reference.statistic(rule, from..)))
+        } else {
+            breaches(reference.statistic(rule, change - GRACE_PERIODS..*change))
+        };
+        Some(series)
+    }
+
+    /// The totals of the flag's own traffic if that has a past, otherwise those of all traffic.
+    fn totals(&self, all: &dyn Fn() -> Traffic) -> (Option<GuardTotals>, Option<Gap>) {
+        let (rule, situation) = (self.rule, self.situation);
+        let has_past = |side: &Side| side.cells.range(..situation.change).count() >= shift::MIN_PAST_PERIODS;
+        let mut side = self.side(&[&self.observed.merged(|_| ALL_TRAFFIC)], &[ALL_TRAFFIC]);
+        let mut is_count = self.is_count;
+        // Outcomes are all attributed, and weighted by variant.
+        if rule.source() == Source::Outcomes
+            || !has_past(&side)
+            || side.events(situation.last - GRACE_PERIODS..) <= 0.0
+        {
+            let all = all();
+            (side, is_count) = (self.side(&[&all], &[ALL_TRAFFIC]), all.measured.is_count());
+        }
+        let is_quiet = is_count && side.events(situation.first..) > 0.0;
+        let gap =
+            coverage::presence(rule, "the metric", &side, situation).filter(|_| !is_quiet).or_else(|| {
+                let detail =
+                    "the metric has no data from before the flag's change; add an absolute limit with max=";
+                (!has_past(&side) && situation.last < situation.change + HORIZON)
+                    .then(|| (Problem::NoData, detail.to_owned()))
+            });
+        let warm_up = self.warm_up(&side, true);
+        side.cells.retain(|period, _| !warm_up.contains(period));
+        (shift::totals(rule, &side, is_count), gap)
+    }
+}
+
+/// Builds a guardrail's evidence. `all` gives the totals over all traffic, and is called only if they are needed.
+#[must_use]
+pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situation) -> Evidence {
+    let (rule, Observed { split, other, .. }) = (&observed.rule, observed);
+    let is_tagged = split.has_events(situation.first) || other.has_events(situation.first);
+    let is_count = is_tagged && split.measured.is_count() && other.measured.is_count();
+    let first = situation.first.max(observed.comparable_from);
+    let assembler = Assembler { observed, rule, situation, first, is_count };
+    let judged =
+        situation.served.iter().filter(|name| *name != situation.control() && **name != situation.holdout);
+    let (mut found, mut gaps) = (Evidence::default(), Vec::new());
+    let mut evidence = GuardEvidence::Limit;
+    match rule.bound {
+        Some(bound) if is_tagged && !is_count => {
+            let control = assembler.side(&[split, other], &[situation.control()]);
+            for variant in judged {
+                let side = assembler.side(&[split, other], &[variant]);
+                found.series.extend(assembler.against_limit(bound, variant, &side, &control));
+                let share = f64::from(situation.share(variant, i64::MAX)) / 1e4;
+                let is_starting = share > 0.0
+                    && control.events(first..) > 0.0
+                    && coverage::is_starting(rule, [&control, &side], share, situation);
+                let gap = coverage::presence(rule, &format!("variant '{variant}'"), &side, situation);
+                gaps.push((variant.as_str(), gap.filter(|_| !is_starting)));
+            }
+        }
+        Some(bound) => {
+            let all = all();
+            let assembler = Assembler { is_count: false, ..assembler };
+            let side = assembler.side(&[&all], &[ALL_TRAFFIC]);
+            let detail =
+                "an absolute limit needs a rate or a value; add per=METRIC, or report successes as 0";
+            if all.has_events(first) && all.measured.is_count() {
+                gaps.push((ALL_TRAFFIC, Some((Problem::NoData, detail.to_owned()))));
+            } else {
+                found.series.extend(assembler.against_limit(bound, ALL_TRAFFIC, &side, &side));
+                gaps.push((ALL_TRAFFIC, coverage::presence(rule, "the metric", &side, situation)));
+            }
+        }
+        None => {
+            if is_tagged && situation.served.len() > 1 {
+                gaps.extend(
+                    judged.map(|variant| (variant.as_str(), assembler.judge(variant, &mut found.series))),
+                );
+            }
+            let best = found.series.iter().map(GuardSeries::evidence).min();
+            evidence = best.unwrap_or(if split.has_events(first) && !gaps.is_empty() {
+                GuardEvidence::Split
+            } else {
+                GuardEvidence::Totals
+            });
+            if gaps
+                .iter()
+                .all(|(_, gap)| gap.as_ref().is_some_and(|(problem, _)| *problem == Problem::NoData))
+            {
+                let (totals, gap) = assembler.totals(all);
+                found.totals = totals;
+                if gaps.is_empty() {
+                    gaps.push((ALL_TRAFFIC, gap));
+                }
+            }
+        }
+    }
+    // A variant for a few testers may be idle. Every variant of a split must report.
+    let is_required = |variant: &str| situation.randomized.iter().any(|own| own == variant);
+    let none_reports = gaps.iter().all(|(_, gap)| gap.is_some());
+    let gap =
+        gaps.into_iter().find_map(|(variant, gap)| gap.filter(|_| none_reports || is_required(variant)));
+    let (mut problem, mut detail) = gap.unwrap_or_default();
+    if problem == Problem::NoData && situation.last < situation.expected_from + GRACE_PERIODS - 1 {
+        problem = Problem::Waiting;
+    }
+    if let Some(series) = found.series.iter().find(|series| detail.is_empty() && !series.unusable.is_empty())
+    {
+        detail.clone_from(&series.unusable);
+    }
+    if matches!(problem, Problem::NoData | Problem::Waiting)
+        && found.series.is_empty()
+        && found.totals.is_none()
+    {
+        evidence = GuardEvidence::Unspecified;
+    }
+    found.coverage = GuardCoverage {
+        rule: Some(rule.clone()),
+        evidence: evidence.into(),
+        problem: problem.into(),
+        detail,
+    };
+    found
+}

@@ -1,0 +1,101 @@
+//! Proposes guardrails from the names of the series that carry a flag, and knows the units of common ones.
+
+use featureops_proto::v1::GuardRule;
+use featureops_proto::v1::guard_rule::Source;
+
+/// The series over all server spans, whatever their names.
+const SERVER_SPANS: &str = "server_spans.";
+/// Guardrails of each kind that are proposed.
+const MAX_OF_KIND: usize = 3;
+const LATENCY_LIMIT_BASIS_POINTS: u32 = 2_000;
+const MIN_LATENCY_CHANGE_SECONDS: f64 = 0.02;
+/// Durations that OpenTelemetry's conventions give in seconds, and those that older versions gave in milliseconds.
+const IN_SECONDS: [&str; 6] = [
+    "http.server.request.duration",
+    "http.client.request.duration",
+    "db.client.operation.duration",
+    "messaging.process.duration",
+    "rpc.server.call.duration",
+    "rpc.client.call.duration",
+];
+const IN_MILLISECONDS: [&str; 5] = [
+    "http.server.duration",
+    "http.client.duration",
+    "rpc.server.duration",
+    "rpc.client.duration",
+    "server_spans.duration",
+];
+
+/// The unit of a duration in seconds, if its name tells it.
+#[must_use]
+pub fn seconds_per_unit(metric: &str) -> Option<f64> {
+    let is_span = metric.contains([' ', '/']) && metric.ends_with(".duration");
+    if IN_MILLISECONDS.contains(&metric)
+        || is_span
+        || ["_milliseconds", "_ms", ".ms"].iter().any(|end| metric.ends_with(end))
+    {
+        Some(0.001)
+    } else {
+        (IN_SECONDS.contains(&metric) || metric.ends_with("_seconds")).then_some(1.0)
+    }
+}
+
+/// Whether a metric has a worse direction that a `*` may assume. Larger bodies and more open requests are no harm.
+#[must_use]
+pub fn has_direction(metric: &str) -> bool {
+    let is_volume = |word: &str| {
+        matches!(word, "size" | "bytes" | "length" | "active" | "flight" | "inflight" | "open" | "per")
+    };
+    metric.ends_with(".error") || !metric.split(['.', '_']).any(is_volume)
+}
+
+/// Error and latency guardrails for the busiest series. `series` gives names and numbers of events.
+#[must_use]
+pub fn guardrails(series: &[(String, f64)]) -> Vec<GuardRule> {
+    let mut series: Vec<&(String, f64)> = series.iter().filter(|(_, events)| *events > 0.0).collect();
+    series.sort_by(|a, b| b.1.total_cmp(&a.1));
+    // The series over all server spans covers the single ones, and also routes that have had no traffic yet.
+    if series.iter().any(|(name, _)| name.starts_with(SERVER_SPANS)) {
+        series.retain(|(name, _)| name.starts_with(SERVER_SPANS));
+    }
+    let rule = |name: &str| GuardRule {
+        metric: name.to_owned(),
+        source: Source::Telemetry.into(),
+        ..GuardRule::default()
+    };
+    let names = || series.iter().map(|(name, _)| name.as_str());
+    let is_latency = |name: &&str| {
+        !name.ends_with(".error")
+            && (name.contains("duration") || name.contains("latency") || seconds_per_unit(name).is_some())
+    };
+    let latencies = names().filter(is_latency).map(|name| GuardRule {
+        limit_basis_points: LATENCY_LIMIT_BASIS_POINTS,
+        minimum_change: seconds_per_unit(name)
+            .map_or(0.0, |unit| (1e3 * MIN_LATENCY_CHANGE_SECONDS / unit).round() / 1e3),
+        ..rule(name)
+    });
+    let errors = names()
+        .filter(|name| name.ends_with(".error") && has_direction(name.trim_end_matches(".error")))
+        .map(rule);
+    errors.take(MAX_OF_KIND).chain(latencies.take(MAX_OF_KIND)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_and_latency_are_proposed_in_their_own_unit() {
+        let proposed = |names: &[&str]| {
+            let series: Vec<_> = names.iter().map(|name| ((*name).to_owned(), 10.0)).collect();
+            guardrails(&series).into_iter().map(|rule| (rule.metric, rule.minimum_change)).collect::<Vec<_>>()
+        };
+        let metrics = ["api_seconds", "api_seconds.error", "api_body_bytes", "api_body_bytes.error"];
+        assert_eq!(proposed(&metrics), [("api_seconds.error".into(), 0.0), ("api_seconds".into(), 0.02)]);
+        let spans = ["GET /a.error", "server_spans.duration", "server_spans.error"];
+        assert_eq!(
+            proposed(&spans),
+            [("server_spans.error".into(), 0.0), ("server_spans.duration".into(), 20.0)]
+        );
+    }
+}

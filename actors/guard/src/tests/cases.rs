@@ -1,0 +1,201 @@
+//! `guard/2` on each kind of release and evidence.
+
+use featureops_proto::v1::{GuardAction, GuardEvidence, GuardRule};
+
+use super::world::{Dice, Request, World, errors, first, latency};
+
+/// The first action other than a hold, whether it is only proposed, and its evidence.
+fn outcome(world: &World, minutes: i64) -> Option<(GuardAction, bool, GuardEvidence)> {
+    let step = world
+        .play(minutes)
+        .steps
+        .into_iter()
+        .rfind(|step| step.action > GuardAction::Hold && !step.findings.is_empty())?;
+    Some((step.action, step.needs_approval, step.findings[0].evidence()))
+}
+
+/// Fills a world from 30 minutes before the change. `traffic` gives variant, requests, failure rate and latency.
+fn filled(mut world: World, traffic: impl Fn(i64) -> Vec<(&'static str, f64, f64, f64)>) -> World {
+    let mut dice = Dice::new(7);
+    for minute in -30..100 {
+        for (variant, rate, failing, ms) in traffic(minute) {
+            world.serve(&mut dice, minute, variant, rate, failing, ms);
+        }
+    }
+    world
+}
+
+/// A rule serves `on` to a tenth of the users, whose failure rate and latency are given before and after it.
+fn targeted(rule: GuardRule, before: Option<(f64, f64)>, after: (f64, f64)) -> World {
+    filled(World::new(&[("off", 0), ("on", 0)], &[rule], false), |minute| match before {
+        _ if minute >= 0 => vec![("off", 450.0, 0.01, 50.0), ("on", 50.0, after.0, after.1)],
+        Some((failing, ms)) => vec![("off", 450.0, 0.01, 50.0), ("off", 50.0, failing, ms)],
+        None => Vec::new(),
+    })
+}
+
+fn switch(rule: GuardRule, after: impl Fn(i64) -> (f64, f64)) -> World {
+    filled(World::new(&[("off", 0), ("on", 10_000)], &[rule], false), |minute| {
+        vec![if minute < 0 {
+            ("off", 200.0, 0.01, 50.0)
+        } else {
+            ("on", 200.0, after(minute).0, after(minute).1)
+        }]
+    })
+}
+
+fn split(rule: GuardRule, on: impl Fn(i64) -> (f64, f64), off: (f64, f64)) -> World {
+    filled(World::split(0.25, &[rule], false), |minute| {
+        let both = [("off", 600.0, off.0, off.1), ("on", 200.0, on(minute).0, on(minute).1)];
+        both.into_iter().filter(|_| minute >= 0).collect()
+    })
+}
+
+#[test]
+fn a_targeted_rule_is_rolled_back_on_gross_harm_and_otherwise_proposed() {
+    let [acts, proposes] =
+        [false, true].map(|proposed| Some((GuardAction::Rollback, proposed, GuardEvidence::Tagged)));
+    assert_eq!(outcome(&targeted(errors(), None, (0.9, 50.0)), 2), acts);
+    assert_eq!(outcome(&targeted(errors(), None, (0.1, 50.0)), 20), proposes);
+    assert_eq!(outcome(&targeted(latency("mean"), Some((0.01, 50.0)), (0.01, 200.0)), 10), acts);
+    assert_eq!(outcome(&targeted(latency("mean"), None, (0.01, 200.0)), 10), proposes);
+}
+
+#[test]
+fn users_who_were_slower_or_failed_more_anyway_are_no_harm() {
+    assert_eq!(outcome(&targeted(latency("mean"), Some((0.01, 200.0)), (0.01, 200.0)), 100), None);
+    assert_eq!(outcome(&targeted(errors(), Some((0.3, 50.0)), (0.3, 50.0)), 100), None);
+}
+
+#[test]
+fn a_switch_is_judged_by_the_time_before_it() {
+    let [acts, proposes] =
+        [false, true].map(|proposed| Some((GuardAction::Rollback, proposed, GuardEvidence::Totals)));
+    assert_eq!(outcome(&switch(errors(), |_| (1.0, 50.0)), 1), acts);
+    assert_eq!(outcome(&switch(errors(), |_| (0.08, 50.0)), 10), proposes);
+    assert_eq!(outcome(&switch(latency("p95"), |_| (0.01, 150.0)), 5), acts);
+    assert_eq!(
+        outcome(&switch(latency("mean"), |minute| (0.01, if minute < 2 { 400.0 } else { 50.0 })), 30),
+        None
+    );
+    assert_eq!(outcome(&switch(errors(), |minute| (if minute < 40 { 0.01 } else { 1.0 }, 50.0)), 50), None);
+}
+
+#[test]
+fn traffic_of_a_fixed_rule_neither_condemns_nor_hides_a_split() {
+    let with_fixed = |split_ms: f64, failed: bool, ms: f64| {
+        let mut world =
+            split(if failed { errors() } else { latency("mean") }, |_| (0.01, split_ms), (0.01, 50.0));
+        for (minute, user) in (0..20).flat_map(|minute| (0..400).map(move |user| (minute, user))) {
+            world.add(
+                minute,
+                Request { variant: "on", user, failed, ms: ms + user as f64 / 100.0, fixed: true },
+            );
+        }
+        outcome(&world, 20).map(|(_, proposed, evidence)| (proposed, evidence))
+    };
+    assert_eq!(with_fixed(50.0, false, 200.0), None);
+    assert_eq!(with_fixed(100.0, false, 5.0), Some((false, GuardEvidence::Split)));
+    assert_eq!(with_fixed(50.0, true, 50.0), Some((false, GuardEvidence::Tagged)));
+}
+
+#[test]
+fn variants_are_compared_with_each_other_if_control_is_not_served() {
+    let world = World::new(&[("a", 0), ("b", 5_000), ("c", 5_000)], &[errors()], false);
+    let world = filled(world, |_| vec![("b", 50.0, 0.01, 50.0), ("c", 50.0, 0.7, 50.0)]);
+    let steps = world.play(5).steps;
+    assert_eq!(
+        steps.iter().map(|step| (step.variant.as_str(), step.action)).collect::<Vec<_>>(),
+        [("c", GuardAction::RemoveArm)]
+    );
+}
+
+#[test]
+fn an_absolute_limit_acts_unless_control_is_beyond_it_too() {
+    let limited =
+        |rule: GuardRule, bound: f64| GuardRule { bound: Some(bound), limit_basis_points: 0, ..rule };
+    let acts = Some((GuardAction::Rollback, false, GuardEvidence::Limit));
+    assert_eq!(outcome(&split(limited(errors(), 0.02), |_| (0.06, 50.0), (0.01, 50.0)), 15), acts);
+    assert_eq!(outcome(&split(limited(errors(), 0.02), |_| (0.06, 50.0), (0.06, 50.0)), 15), None);
+    assert_eq!(outcome(&split(limited(errors(), 0.02), |_| (0.012, 50.0), (0.002, 50.0)), 60), None);
+    assert_eq!(outcome(&split(limited(latency("p95"), 150.0), |_| (0.01, 120.0), (0.01, 50.0)), 15), acts);
+    assert_eq!(outcome(&split(limited(latency("mean"), 150.0), |_| (0.01, 200.0), (0.01, 50.0)), 15), acts);
+    assert_eq!(outcome(&split(limited(latency("mean"), 150.0), |_| (0.01, 120.0), (0.01, 50.0)), 60), None);
+}
+
+#[test]
+fn a_minimum_change_and_a_warm_up_excuse_small_and_early_harm() {
+    let at_least = GuardRule { minimum_change: 20.0, ..latency("mean") };
+    assert!(outcome(&split(latency("mean"), |_| (0.01, 4.0), (0.01, 2.0)), 20).is_some());
+    assert_eq!(outcome(&split(at_least, |_| (0.01, 4.0), (0.01, 2.0)), 20), None);
+    let warm = GuardRule { warm_up_seconds: 600, ..latency("mean") };
+    let cold_until = |end: i64| move |minute: i64| (0.01, if minute < end { 300.0 } else { 50.0 });
+    assert!(outcome(&split(latency("mean"), cold_until(10), (0.01, 50.0)), 30).is_some());
+    assert_eq!(outcome(&split(warm.clone(), cold_until(10), (0.01, 50.0)), 30), None);
+    assert!(outcome(&split(warm, cold_until(30), (0.01, 50.0)), 30).is_some());
+}
+
+#[test]
+fn the_unit_of_a_latency_changes_nothing() {
+    let steps = |unit: f64| {
+        let world = split(
+            latency("mean"),
+            |minute| (0.01, unit * if minute == 0 || minute > 20 { 400.0 } else { 50.0 }),
+            (0.01, unit * 50.0),
+        );
+        world.play(30).steps.iter().map(|step| (step.period, step.action)).collect::<Vec<_>>()
+    };
+    assert!(steps(1.0).first().is_some_and(|(period, _)| *period > 20));
+    assert_eq!(steps(1.0), steps(0.001));
+}
+
+#[test]
+fn a_quantile_acts_only_on_what_its_buckets_or_its_mean_prove() {
+    let with_latency = |ms: f64| {
+        let mut world = World::split(0.5, &[latency("p90")], false);
+        world.bounds = &[0.0, 10.0, 100.0, 1_000.0, 1e4];
+        outcome(&filled(world, |_| vec![("off", 900.0, 0.0, 57.0), ("on", 900.0, 0.0, ms)]), 20)
+    };
+    assert_eq!(with_latency(64.0), None);
+    assert!(with_latency(110.0).is_some());
+}
+
+#[test]
+fn one_value_per_period_is_enough_for_gross_harm() {
+    let mut world = World::split(0.1, &[latency("mean")], false);
+    for (minute, (variant, ms)) in
+        (0..30).flat_map(|minute| [("off", 40.0), ("on", 400.0)].map(|own| (minute, own)))
+    {
+        world.add(
+            minute,
+            Request { variant, user: 0, failed: false, ms: ms + (minute % 5) as f64, fixed: false },
+        );
+    }
+    assert!(first(&world.play(30), GuardAction::Rollback).is_some_and(|minutes| minutes <= 12));
+}
+
+#[test]
+fn missing_and_lopsided_data_hold_growth_until_it_is_back() {
+    for rate_in_gap in [0.0, 30.0] {
+        let world = filled(World::split(0.25, &[errors()], false), |minute| {
+            vec![
+                ("off", 600.0, 0.01, 50.0),
+                ("on", if (10..30).contains(&minute) { rate_in_gap } else { 200.0 }, 0.01, 50.0),
+            ]
+        });
+        let result = world.play(60);
+        assert_eq!(result.steps.iter().map(|step| step.action).collect::<Vec<_>>(), [GuardAction::Hold]);
+        assert!(
+            (12..=15).contains(&result.steps[0].period) && (15..=20).contains(&result.held_periods),
+            "{result:?}"
+        );
+    }
+}
+
+#[test]
+fn a_ramp_may_start_on_a_share_that_brings_almost_no_events() {
+    let world = filled(World::split(0.001, &[errors()], false), |_| {
+        vec![("off", 50.0, 0.01, 50.0), ("on", 0.05, 0.01, 50.0)]
+    });
+    assert_eq!(world.play(60).held_periods, 0);
+}

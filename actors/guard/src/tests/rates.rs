@@ -1,0 +1,208 @@
+//! False alarms, detection and delay of `guard/2` over many seeded rollouts. `FEATUREOPS_LONG=1` runs 400 of each kind.
+
+use featureops_proto::v1::GuardAction;
+
+use super::world::{Dice, Request, World, errors, first, latency};
+use crate::backtest::Backtest;
+
+/// A hold counts as a stall if it takes this many minutes of a two-hour rollout.
+const STALL_MINUTES: u32 = 30;
+
+/// The policy's constants were chosen on seeds below 100.
+fn runs(short: u64) -> std::ops::Range<u64> {
+    1_000..1_000 + if featureops_testkit::long() { 400 } else { short }
+}
+
+fn percentile(mut values: Vec<i64>, share: f64) -> i64 {
+    values.sort_unstable();
+    values[((values.len() - 1) as f64 * share) as usize]
+}
+
+const NUISANCES: [&str; 7] =
+    ["calm", "bots", "heavy tenant", "retries", "restarts", "cold start", "slow drift"];
+
+/// A split with guardrails on errors, mean latency and p99. `harm` gives the variant's added failure rate and latency factor.
+fn rollout(
+    seed: u64,
+    nuisance: &str,
+    minutes: i64,
+    traffic: &[f64],
+    harm: impl Fn(i64) -> (f64, f64),
+) -> Backtest {
+    let mut dice = Dice::new(seed);
+    let (rate, share, failing) =
+        (dice.pick(traffic), dice.pick(&[0.1, 0.25, 0.5]), dice.pick(&[0.002, 0.01, 0.03]));
+    // Without ids, a client that always fails cannot be told from many users who sometimes do.
+    let knows_users = matches!(nuisance, "bots" | "heavy tenant") || dice.uniform() < 0.3;
+    let mut world = World::split(share, &[errors(), latency("mean"), latency("p99")], knows_users);
+    world.tail_ms = 127.0;
+    let specials: Vec<u64> = (0..dice.pick(&[1, 1, 2, 3])).map(|_| dice.user()).collect();
+    let (tenant_variant, tenant_factor) = (dice.pick(&["on", "on", "off"]), dice.pick(&[0.3, 2.0, 4.0]));
+    let (bot_rate, bot_start) = (dice.between(2.0, 60.0), dice.pick(&[0, 0, 17, 40]));
+    let (cold_factor, cold_minutes, phase) =
+        (dice.between(2.0, 9.0), dice.between(0.5, 3.0), dice.between(0.0, 6.3));
+    let (mut wander, mut restart) = (0.0, -9);
+    for minute in 0..minutes {
+        let (mut load, mut shared_failing, mut shared_ms, mut own_ms) = (1.0, failing, 50.0, 1.0);
+        match nuisance {
+            "restarts" => {
+                restart = if dice.uniform() < 0.04 { minute } else { restart };
+                (load, shared_failing, shared_ms) = match minute - restart {
+                    0 => (0.0, 0.0, 0.0),
+                    1 => (0.6, 0.2, 200.0),
+                    2 => (1.3, failing, 80.0),
+                    _ => (load, shared_failing, shared_ms),
+                };
+            }
+            "cold start" => own_ms += (cold_factor - 1.0) * (cold_minutes - minute as f64).clamp(0.0, 1.0),
+            "slow drift" => {
+                let wave = (minute as f64 / 25.0 + phase).sin();
+                (load, shared_failing, shared_ms) =
+                    (1.0 + 0.4 * wave, failing * (1.0 + 0.6 * wave), 50.0 * (1.0 + 0.3 * wave));
+                wander = 0.95 * wander + 0.01 * dice.normal();
+                own_ms += wander;
+            }
+            _ => {}
+        }
+        let (more_failing, slower) = harm(minute);
+        for (variant, part, more_failing, factor) in
+            [("off", 1.0 - share, 0.0, 1.0), ("on", share, more_failing, own_ms * slower)]
+        {
+            for _ in 0..dice.poisson(rate * load * part) {
+                let (user, failed) = (dice.user(), dice.uniform() < shared_failing + more_failing);
+                let attempts = if failed && nuisance == "retries" { dice.pick(&[2, 3, 4]) } else { 1 };
+                for _ in 0..attempts {
+                    let ms = shared_ms * factor * (0.4 * dice.normal()).exp();
+                    world.add(minute, Request { variant, user, failed, ms, fixed: false });
+                }
+            }
+            if nuisance == "heavy tenant" && variant == tenant_variant {
+                for _ in 0..dice.poisson(0.3 * rate * part) {
+                    let failed = dice.uniform() < failing * tenant_factor + more_failing;
+                    let ms = 50.0 * tenant_factor * factor * (0.4 * dice.normal()).exp();
+                    world.add(minute, Request { variant, user: specials[0], failed, ms, fixed: false });
+                }
+            }
+        }
+        for &user in specials.iter().filter(|_| nuisance == "bots" && minute >= bot_start) {
+            for _ in 0..dice.poisson(bot_rate.min(0.5 * rate * share) / specials.len() as f64) {
+                world.add(minute, Request { variant: "on", user, failed: true, ms: 400.0, fixed: false });
+            }
+        }
+    }
+    world.play(minutes)
+}
+
+#[test]
+fn at_most_five_percent_of_harmless_rollouts_lose_traffic_or_stall() {
+    let (mut all, mut failed) = (0, 0);
+    for nuisance in NUISANCES {
+        let results: Vec<_> =
+            runs(3).map(|seed| rollout(seed, nuisance, 120, &[60.0, 200.0, 600.0], |_| (0.0, 1.0))).collect();
+        let count = |test: &dyn Fn(&Backtest) -> bool| results.iter().filter(|result| test(result)).count();
+        let lost = |result: &Backtest| first(result, GuardAction::StepDown).is_some();
+        let bad = count(&|result| lost(result) || result.held_periods > STALL_MINUTES);
+        println!(
+            "{nuisance}: of {}, {} lost traffic, {} stalled, {} were held for a while",
+            results.len(),
+            count(&lost),
+            bad - count(&lost),
+            count(&|result| result.held_periods > 0)
+        );
+        assert!(!featureops_testkit::long() || bad * 20 <= results.len(), "{nuisance}");
+        (all, failed) = (all + results.len(), failed + bad);
+    }
+    assert!(failed * 20 <= all);
+}
+
+#[test]
+fn at_least_95_percent_of_harmful_rollouts_lose_traffic() {
+    for (name, harm) in [
+        ("10 points more errors", (0.1, 1.0)),
+        ("50% slower", (0.0, 1.5)),
+        ("three times slower", (0.0, 3.0)),
+    ] {
+        let delay = |seed: u64| {
+            let (onset, nuisance) = (seed as i64 % 3 * 15, NUISANCES[seed as usize % NUISANCES.len()]);
+            let result = rollout(seed, nuisance, onset + 60, &[200.0, 600.0], |minute| {
+                if minute >= onset { harm } else { (0.0, 1.0) }
+            });
+            Some(first(&result, GuardAction::StepDown)? - onset).filter(|delay| *delay > 0)
+        };
+        let (all, delays): (usize, Vec<i64>) = (runs(7).count(), runs(7).filter_map(delay).collect());
+        println!(
+            "{name}: {} of {all} caught, median {} minutes, p90 {}",
+            delays.len(),
+            percentile(delays.clone(), 0.5),
+            percentile(delays.clone(), 0.9)
+        );
+        assert!(delays.len() * 100 >= all * 95, "{name}");
+    }
+}
+
+#[test]
+fn twenty_percent_errors_at_six_requests_a_minute_are_rolled_back_within_eight_minutes() {
+    for knows_users in [false, true] {
+        let minutes = |seed: u64| {
+            let (mut dice, mut world) = (Dice::new(seed), World::split(0.1, &[errors()], knows_users));
+            for minute in 0..40 {
+                world.serve(&mut dice, minute, "off", 54.0, 0.01, 50.0);
+                world.serve(&mut dice, minute, "on", 6.0, 0.2, 50.0);
+            }
+            first(&world.play(40), GuardAction::Rollback).unwrap_or(99)
+        };
+        let all: Vec<i64> = runs(41).map(minutes).collect();
+        println!(
+            "users known: {knows_users}; median {} minutes, p90 {}",
+            percentile(all.clone(), 0.5),
+            percentile(all.clone(), 0.9)
+        );
+        assert!(percentile(all, 0.5) <= 8);
+    }
+}
+
+#[test]
+fn a_total_failure_is_stopped_within_two_minutes_or_ten_requests() {
+    let mut late = 0;
+    for seed in runs(40) {
+        let mut dice = Dice::new(seed);
+        let (rate, share, onset) =
+            (dice.pick(&[4.0, 20.0, 600.0]), dice.pick(&[0.1, 0.5]), dice.pick(&[0, 25]));
+        let (mut world, mut requests, mut deadline) =
+            (World::split(share, &[errors()], seed % 2 == 0), 0, None);
+        for minute in 0..onset + 60 {
+            world.serve(&mut dice, minute, "off", rate * (1.0 - share), 0.01, 50.0);
+            let count = dice.poisson(rate * share);
+            for _ in 0..count {
+                let (user, failed) = (dice.user(), minute >= onset || dice.uniform() < 0.01);
+                world.add(minute, Request { variant: "on", user, failed, ms: 50.0, fixed: false });
+            }
+            requests += if minute >= onset { count } else { 0 };
+            deadline = deadline.or((requests >= 10).then_some((minute + 1).max(onset + 2)));
+        }
+        let stopped = first(&world.play(onset + 60), GuardAction::Rollback);
+        late +=
+            usize::from(deadline.is_some_and(|deadline| stopped.is_none_or(|stopped| stopped > deadline)));
+    }
+    println!("{late} of {} total failures were stopped late", runs(40).count());
+    assert!(late * 50 <= runs(40).count());
+}
+
+#[test]
+fn at_least_half_of_gradual_degradations_are_held_before_they_cross_the_limit() {
+    let (mut all, mut early) = (0, 0);
+    for slope in [0.005, 0.01, 0.02, 0.03] {
+        let is_early = |seed: &u64| {
+            let onset = *seed as i64 % 2 * 20;
+            let crossing = onset + (0.2_f64 / slope).ceil() as i64;
+            let result = rollout(*seed, "calm", crossing, &[600.0, 2_000.0], |minute| {
+                (0.0, 1.0 + slope * (minute - onset).max(0) as f64)
+            });
+            first(&result, GuardAction::Hold).is_some_and(|minute| minute > onset)
+        };
+        let count = runs(6).filter(is_early).count();
+        println!("{}% a minute: {count} of {} held before the crossing", slope * 100.0, runs(6).count());
+        (all, early) = (all + runs(6).count(), early + count);
+    }
+    assert!(2 * early >= all);
+}

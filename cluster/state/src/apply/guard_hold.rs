@@ -1,0 +1,107 @@
+//! Holds that no decision begins or ends: after an outage, a person's edit, or the removal of the guardrails.
+
+use featureops_proto::v1::{Guard, GuardAction, GuardProgress};
+
+use super::{Context, flag_changed, flag_name};
+use crate::State;
+use crate::effect::Effect;
+use crate::flags::Change;
+use crate::guards::{EVIDENCE_LEVEL, ramps};
+use crate::state::{Key, key};
+use crate::store::parse_record_name;
+
+/// Periods that an owner needs to notice missing data and hold a flag.
+const NOTICE_PERIODS: i64 = 7;
+/// A jump of log time counts as an outage from this many periods, and this many milliseconds, on.
+const OUTAGE: (i64, i64) = (5, 10_000);
+
+pub(super) fn end(progress: &mut GuardProgress) {
+    (progress.action, progress.hold_until_ms, progress.held_ms) = (0, 0, 0);
+    progress.paused_ramps.clear();
+}
+
+impl State {
+    /// Ends a hold and lets its paused ramps go on.
+    pub(super) fn end_guard_hold(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        decision: &str,
+        effects: &mut Vec<Effect>,
+    ) {
+        let plan =
+            self.guard_plan(&flag.0, &flag.1).filter(|plan| plan.progress.action() <= GuardAction::Hold);
+        let (Some(plan), Some(record)) = (plan, self.flag_mut(flag)) else { return };
+        record.guard.iter_mut().for_each(end);
+        let resumed = record
+            .definition
+            .as_ref()
+            .map(|old| ramps::resumed(old, plan.control(), &plan.progress.paused_ramps, ctx.now_ms));
+        if resumed != record.definition {
+            self.define(flag, resumed);
+            self.change_flag(ctx, flag, Change::Set, decision);
+        }
+        effects.push(flag_changed(flag));
+    }
+
+    /// Nobody would release the hold of a flag whose last guardrail was just removed.
+    pub(super) fn guard_removed(&mut self, ctx: &Context, name: &str, effects: &mut Vec<Effect>) {
+        let Ok((environment, flag)) = parse_record_name::<Guard>(name) else { return };
+        let is_left_held = self.guard_plan(environment, flag).is_some_and(|plan| {
+            plan.rules.is_empty() && (plan.progress.held_ms != 0 || !plan.progress.paused_ramps.is_empty())
+        });
+        if is_left_held {
+            self.end_guard_hold(ctx, &key(environment, flag), "", effects);
+        }
+    }
+
+    /// What survives a person's change: ramps that they left paused, and the time that the owner needs to look again.
+    pub(super) fn hold_after_reset(&self, ctx: &Context, flag: &Key) -> GuardProgress {
+        let definition = self.flags.get(flag).and_then(|record| record.definition.as_ref());
+        let (Some(plan), Some(definition)) = (self.guard_plan(&flag.0, &flag.1), definition) else {
+            return GuardProgress::default();
+        };
+        let notice_ms = ctx.now_ms.saturating_add(NOTICE_PERIODS * self.telemetry_period_ms());
+        let lacks_data = self.stored::<featureops_proto::v1::GuardHealth>(&flag.0, &flag.1).is_some();
+        GuardProgress {
+            paused_ramps: ramps::resumable(definition, plan.control(), &plan.progress.paused_ramps),
+            hold_until_ms: if lacks_data { plan.progress.hold_until_ms.min(notice_ms) } else { 0 },
+            ..GuardProgress::default()
+        }
+    }
+
+    /// No guardrail watched while the cluster was down, so guarded rollouts go on from where they were, once data can be back.
+    pub(super) fn hold_after_outage(&mut self, ctx: &Context, before_ms: i64, effects: &mut Vec<Effect>) {
+        let gap_ms = ctx.now_ms - before_ms;
+        if self.feature_level() < EVIDENCE_LEVEL || before_ms == 0 || gap_ms < OUTAGE.1 {
+            return;
+        }
+        let period_ms = self.telemetry_period_ms();
+        let start_ms = ctx.now_ms.saturating_add(NOTICE_PERIODS * period_ms);
+        for flag in self.guarded_flags().into_iter().filter(|_| gap_ms >= OUTAGE.0 * period_ms) {
+            let definition = self.flags.get(&flag).and_then(|record| record.definition.clone());
+            let (Some(plan), Some(mut definition)) = (self.guard_plan(&flag.0, &flag.1), definition) else {
+                continue;
+            };
+            let paused = ramps::pause(&mut definition, plan.control(), before_ms);
+            if self.schedules.pending_of(&flag) > 0
+                && let Some(record) = self.flag_mut(&flag)
+            {
+                let progress = record.guard.get_or_insert_default();
+                progress.hold_until_ms = progress.hold_until_ms.max(start_ms);
+            }
+            let resumed = Some(ramps::resumed(&definition, plan.control(), &paused, start_ms));
+            if !paused.is_empty() && self.flags.get(&flag).is_some_and(|record| record.definition != resumed)
+            {
+                self.define(&flag, resumed);
+                self.change_flag(ctx, &flag, Change::Set, "");
+                effects.push(flag_changed(&flag));
+                let detail = format!(
+                    "its ramp is postponed, because no guardrail watched it for {} s",
+                    gap_ms / 1_000
+                );
+                self.record(ctx, "flag.set", flag_name(&flag), detail, String::new(), effects);
+            }
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! A guardrail's options: their limits, their text form, and what keeps them from changing by a side door.
+
+use featureops_proto::ErrorCode;
+use featureops_proto::log::{FlagRecord, Refusal};
+use featureops_proto::v1::guard_rule::{OnMissing, Source};
+use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{Flag, Guard, GuardRule, Metric};
+
+use super::EVIDENCE_LEVEL;
+use crate::State;
+use crate::apply::{Context, refuse};
+use crate::state::{Key, key};
+
+const MAX_FILTERS: usize = 8;
+/// Filters and statuses become part of a stored series' name.
+const MAX_SELECTOR_BYTES: usize = 256;
+const MAX_WARM_UP_SECONDS: u32 = 3_600;
+
+/// A filter's attribute, whether it must be equal, and the value.
+#[must_use]
+pub fn parse_filter(filter: &str) -> Option<(&str, bool, &str)> {
+    let (name, value) = filter.split_once('=')?;
+    let (name, is_equal) = name.strip_suffix('!').map_or((name, true), |name| (name, false));
+    (!name.is_empty() && !value.is_empty()).then_some((name, is_equal, value))
+}
+
+/// Whether a value matches a pattern that ends in `*`, a class of statuses such as `4xx`, or a plain value.
+#[must_use]
+pub fn matches(pattern: &str, value: &str) -> bool {
+    match (pattern.strip_suffix('*'), pattern.strip_suffix("xx")) {
+        (Some(stem), _) => value.starts_with(stem),
+        (_, Some(class)) if class.len() == 1 && value.len() == 3 => value.starts_with(class),
+        _ => pattern == value,
+    }
+}
+
+/// Whether an event passes all filters. `get` tells whether its attribute of some name matches a pattern.
+pub fn passes(filters: &[String], get: impl Fn(&str, &str) -> bool) -> bool {
+    filters
+        .iter()
+        .filter_map(|filter| parse_filter(filter))
+        .all(|(name, is_equal, pattern)| get(name, pattern) == is_equal)
+}
+
+/// Whether a rule uses an option that needs [`EVIDENCE_LEVEL`].
+#[must_use]
+pub fn is_extended(rule: &GuardRule) -> bool {
+    rule.bound.is_some()
+        || rule.minimum_change != 0.0
+        || rule.filters.len() + rule.error_statuses.len() > 0
+        || rule.warm_up_seconds > 0
+        || rule.on_missing != 0
+        || rule.trust_browsers
+}
+
+/// The field, value and fix of the first invalid option.
+pub(super) fn fault(rule: &GuardRule) -> Option<(&'static str, String, &'static str)> {
+    let is_share = rule.metric.ends_with(".error") && rule.per.is_empty();
+    let is_status = |status: &String| {
+        matches!(status.as_bytes(), [b'1'..=b'5', b'x', b'x'] | [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'])
+    };
+    let bound = rule.bound.unwrap_or(0.5);
+    let faults = [
+        (!(bound > 0.0 && bound < 1e18), "bound", bound.to_string(), "must be a number above 0"),
+        (
+            is_share && bound >= 1.0,
+            "bound",
+            bound.to_string(),
+            "an error rate is below 1; write max=1% or max=0.01",
+        ),
+        (
+            rule.bound.is_some() && rule.metric.ends_with('*'),
+            "bound",
+            rule.metric.clone(),
+            "needs one metric, not a pattern",
+        ),
+        (
+            !(0.0..1e18).contains(&rule.minimum_change),
+            "minimum_change",
+            rule.minimum_change.to_string(),
+            "must be 0 or more",
+        ),
+        (
+            rule.filters.len() > MAX_FILTERS
+                || rule.filters.iter().any(|filter| parse_filter(filter).is_none())
+                || super::series::selector(rule).len() > MAX_SELECTOR_BYTES,
+            "filters",
+            rule.filters.join(","),
+            "give at most 8 filters of the form NAME=VALUE or NAME!=VALUE, in 256 bytes",
+        ),
+        (
+            !rule.error_statuses.is_empty()
+                && (!is_share
+                    || rule.source() != Source::Telemetry
+                    || !rule.error_statuses.iter().all(is_status)),
+            "error_statuses",
+            rule.error_statuses.join(","),
+            "give HTTP statuses such as 4xx or 429, for a telemetry rate whose name ends in .error",
+        ),
+        (
+            rule.warm_up_seconds > MAX_WARM_UP_SECONDS,
+            "warm_up_seconds",
+            rule.warm_up_seconds.to_string(),
+            "at most one hour",
+        ),
+        (
+            OnMissing::try_from(rule.on_missing).is_err(),
+            "on_missing",
+            rule.on_missing.to_string(),
+            "use IGNORE or ROLL_BACK, or leave it out",
+        ),
+    ];
+    faults.into_iter().find(|(is_fault, ..)| *is_fault).map(|(_, field, value, fix)| (field, value, fix))
+}
+
+/// A rule as `guardrail set --metric` takes it.
+#[must_use]
+pub fn option_text(rule: &GuardRule) -> String {
+    let given = |is_set: bool, text: String| is_set.then_some(text);
+    let options = [
+        given(!rule.statistic.is_empty(), rule.statistic.clone()),
+        given(!rule.per.is_empty(), format!("per={}", rule.per)),
+        given(rule.limit_basis_points != 0, format!("limit={}%", f64::from(rule.limit_basis_points) / 100.0)),
+        rule.bound.map(|bound| format!("{}={bound}", if rule.higher_is_better() { "min" } else { "max" })),
+        given(rule.minimum_change != 0.0, format!("min-change={}", rule.minimum_change)),
+        given(rule.minimum_events != 0, format!("minimum={}", rule.minimum_events)),
+        given(!rule.error_statuses.is_empty(), format!("errors={}", rule.error_statuses.join("+"))),
+        given(rule.warm_up_seconds != 0, format!("warm-up={}s", rule.warm_up_seconds)),
+        given(rule.on_missing() == OnMissing::Ignore, "missing=ignore".to_owned()),
+        given(rule.on_missing() == OnMissing::RollBack, "missing=roll-back".to_owned()),
+        rule.higher_is_better.map(|higher| if higher { "higher" } else { "lower" }.to_owned()),
+        given(rule.source() != Source::Unspecified, rule.source().as_str_name().to_ascii_lowercase()),
+        given(rule.hold_only, "hold-only".to_owned()),
+        given(rule.trust_browsers, "trust-browsers".to_owned()),
+    ];
+    let filters = rule.filters.iter().map(|filter| format!("where={filter}"));
+    match options.into_iter().flatten().chain(filters).collect::<Vec<_>>().join(",") {
+        options if options.is_empty() => rule.metric.clone(),
+        options => format!("{}:{options}", rule.metric),
+    }
+}
+
+/// What a guardrail on a metric depends on.
+fn meaning(metric: &Metric) -> impl PartialEq {
+    (metric.kind, metric.direction, metric.decimal_scale, metric.cap, &metric.numerator, &metric.denominator)
+}
+
+impl State {
+    /// Stores the source and direction that each new rule has now, so that a later metric cannot change them.
+    #[must_use]
+    pub fn pinned_guard(&self, environment: &str, flag: &str, mut guard: Guard) -> Guard {
+        let stored =
+            self.stored::<Guard>(environment, flag).map(|stored| stored.value.rules).unwrap_or_default();
+        for rule in guard.rules.iter_mut().filter(|rule| !stored.contains(rule)) {
+            let resolved = self.resolve_rule(environment, rule);
+            (rule.source, rule.higher_is_better) = (resolved.source, resolved.higher_is_better);
+        }
+        guard
+    }
+
+    fn require_operator(&self, ctx: &Context, flag: &Key, field: &str, what: &str) -> Result<(), Refusal> {
+        if ctx.is_human() && self.may(&ctx.principal, Role::Operate, flag) {
+            return Ok(());
+        }
+        let message = format!(
+            "the guardrails of flag {} depend on {what}; changing it takes a person with the role operate",
+            flag.1
+        );
+        refuse(ErrorCode::NotPermitted, field, ctx.caller(), message)
+    }
+
+    /// Whoever may not remove a guardrail may not change the metric under it.
+    pub(crate) fn check_guarded_metric(&self, ctx: &Context, id: &Key, new: &Metric) -> Result<(), Refusal> {
+        let (environment, name) = id;
+        let old = self.metric(environment, name);
+        if self.feature_level() < EVIDENCE_LEVEL
+            || old.as_ref().is_some_and(|old| meaning(old) == meaning(new))
+        {
+            return Ok(());
+        }
+        let reads = |rule: &GuardRule| {
+            let resolved = self.resolve_rule(environment, rule);
+            rule.source() != Source::Telemetry
+                && [&rule.metric, &resolved.metric, &resolved.per].contains(&name)
+        };
+        for guard in
+            self.stored_in::<Guard>(environment, "").filter(|guard| guard.value.rules.iter().any(reads))
+        {
+            if self.flag_record(environment, &guard.id).is_none_or(|flag| flag.archived) {
+                continue;
+            }
+            if old.is_none()
+                && guard
+                    .value
+                    .rules
+                    .iter()
+                    .any(|rule| rule.metric == *name && rule.source() == Source::Unspecified)
+            {
+                let message = format!(
+                    "flag {0} guards telemetry of this name, and would read outcomes instead; choose another name, or first run \
+                     'featureops guardrail set {0} --metric {name}:telemetry'",
+                    guard.id
+                );
+                return refuse(ErrorCode::WrongState, "metric", &new.name, message);
+            }
+            self.require_operator(
+                ctx,
+                &key(environment, &guard.id),
+                "metric",
+                "this metric's kind and direction",
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Nor may they change what the guardrail compares with and rolls back to.
+    pub(crate) fn check_guarded_control(
+        &self,
+        ctx: &Context,
+        id: &Key,
+        record: &FlagRecord,
+        new: &Flag,
+    ) -> Result<(), Refusal> {
+        let guard = self.stored::<Guard>(&id.0, &id.1).filter(|_| self.feature_level() >= EVIDENCE_LEVEL);
+        let (Some(guard), Some(old)) = (guard, &record.definition) else { return Ok(()) };
+        let control = |flag: &Flag| {
+            let name = flag.safe_variant.as_ref().unwrap_or(&guard.value.control);
+            (name.clone(), flag.variants.get(name).cloned())
+        };
+        if control(old) == control(new) {
+            Ok(())
+        } else {
+            self.require_operator(ctx, id, "flag.safe_variant", "its safe variant")
+        }
+    }
+}

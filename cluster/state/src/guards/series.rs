@@ -1,0 +1,85 @@
+//! The series that guardrails read. Only a guardrail can add one, so other telemetry cannot crowd them out.
+//!
+//! Their labels start with environment, flag, series name, variant and class. Totals over all traffic have no flag or variant.
+
+use featureops_proto::v1::GuardRule;
+use featureops_proto::v1::guard_rule::Source;
+
+use super::{CLUSTERS, EVIDENCE_LEVEL};
+use crate::learning::DAY_MS;
+use crate::store::{AggregateKind, Merge};
+use crate::telemetry::BLOCK_BUCKETS;
+
+/// The class of events whose variant a split chose.
+pub const SPLIT: &str = "split";
+/// The class of all other events.
+pub const OTHER: &str = "";
+
+/// Count, sum and sum of squares of telemetry.
+pub const SUMS: AggregateKind = AggregateKind {
+    name: "guard-sums",
+    level: EVIDENCE_LEVEL,
+    columns: &[Merge::Sum; 3],
+    period_ms: 1_000,
+    periods: 7 * 3_600,
+    max_series: 30_000,
+    max_points: 800_000,
+};
+/// Events of known users: their number, then a count and a sum for each group of users.
+pub const BY_USER: AggregateKind = AggregateKind {
+    name: "guard-by-user",
+    columns: &[Merge::Sum; 1 + 2 * CLUSTERS],
+    max_points: 500_000,
+    ..SUMS
+};
+/// Counts of single values, with a block of histogram buckets as a further label.
+pub const BLOCKS: AggregateKind =
+    AggregateKind { name: "guard-blocks", columns: &[Merge::Sum; BLOCK_BUCKETS], ..SUMS };
+/// Counts of a sender's wide buckets, with their lower and upper bound as further labels.
+pub const RANGES: AggregateKind = AggregateKind {
+    name: "guard-ranges",
+    columns: &[Merge::Sum],
+    max_series: 50_000,
+    max_points: 1_500_000,
+    ..SUMS
+};
+/// Forecasts, and how many came true, by environment and tenth of the probability range.
+pub const FORECASTS: AggregateKind = AggregateKind {
+    name: "guard-forecasts",
+    columns: &[Merge::Sum; 2],
+    period_ms: DAY_MS,
+    periods: 180,
+    max_series: 10,
+    max_points: 100_000,
+    ..SUMS
+};
+
+/// What sets a rule's events apart from the others of its metric. Empty without filters.
+#[must_use]
+pub fn selector(rule: &GuardRule) -> String {
+    match (rule.filters.join(","), rule.error_statuses.join(",")) {
+        (filters, statuses) if filters.is_empty() && statuses.is_empty() => filters,
+        (filters, statuses) => format!("{{{filters}}}{statuses}"),
+    }
+}
+
+/// The name under which a rule's metric, or its denominator, is stored.
+#[must_use]
+pub fn name(rule: &GuardRule, metric: &str) -> String {
+    let source = if rule.source() == Source::Outcomes { "outcome " } else { "" };
+    format!("{source}{metric}{}", selector(rule))
+}
+
+/// The name of the series that counts which users are in the tail of a rule's quantile.
+#[must_use]
+pub fn tail_name(rule: &GuardRule, metric: &str) -> String {
+    let (side, point) =
+        (if rule.higher_is_better() { '<' } else { '>' }, rule.bound.map(|bound| format!("{bound:e}")));
+    format!("{} {side}{}", name(rule, metric), point.as_ref().unwrap_or(&rule.statistic))
+}
+
+/// The name for outcomes that anybody could have sent.
+#[must_use]
+pub fn untrusted(name: &str) -> String {
+    format!("untrusted {name}")
+}

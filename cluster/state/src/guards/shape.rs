@@ -1,0 +1,128 @@
+//! How a guarded flag is released: which variants it serves, to whom at random, and since when.
+
+use std::collections::BTreeSet;
+
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Flag, Guard, GuardOwner, Rule};
+
+use super::{GuardPlan, shares};
+use crate::State;
+use crate::allocation::BUCKETS;
+
+/// What decides the evidence that a flag's guardrails can have.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct GuardShape {
+    /// The variants that some users get now.
+    pub served: Vec<String>,
+    /// Those of them that are assigned at random.
+    pub randomized: Vec<String>,
+    /// Every user is in one and the same split.
+    pub all_split: bool,
+    /// All of its splits have the same shares, so their events can be pooled.
+    pub one_split: bool,
+    /// The largest share of traffic that may get something other than control.
+    pub reach_basis_points: u32,
+    /// When a timed ramp last grew, or 0.
+    pub grown_ms: i64,
+    /// From when data can be expected: the flag's last change, its guardrails' or their owner's.
+    pub expected_ms: i64,
+}
+
+/// The rules that can match: those up to the first without conditions.
+fn reachable(flag: &Flag) -> &[Rule] {
+    let last = flag.rules.iter().position(|rule| rule.conditions.is_empty());
+    last.and_then(|last| flag.rules.get(..=last)).unwrap_or(&flag.rules)
+}
+
+impl GuardShape {
+    fn add_rules(&mut self, flag: &Flag, plan: &GuardPlan, now_ms: i64) {
+        let (mut served, mut randomized, mut splits) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let rules = reachable(flag);
+        for rule in rules {
+            let mut weights = shares::weights(flag, rule, plan.control(), now_ms);
+            weights.retain(|entry| entry.weight_basis_points > 0);
+            let control = match &rule.serve {
+                Some(Serve::Variant(variant)) => {
+                    served.insert(variant.clone());
+                    BUCKETS * u32::from(variant == plan.control())
+                }
+                _ => shares::share(&weights, plan.control()),
+            };
+            self.reach_basis_points = self.reach_basis_points.max(BUCKETS.saturating_sub(control));
+            let names: BTreeSet<String> = weights.iter().map(|entry| entry.variant.clone()).collect();
+            if names.len() > 1 {
+                splits.push(weights);
+                randomized.extend(names.clone());
+            }
+            served.extend(names);
+        }
+        for rule in rules.iter().chain(&plan.progress.paused_ramps) {
+            let Some(Serve::Ramp(ramp)) = &rule.serve else { continue };
+            let [start_ms, end_ms] = [ramp.start_time, ramp.end_time]
+                .map(|time| time.map_or(0, |time| time.seconds.saturating_mul(1_000)));
+            let is_paused = plan.progress.paused_ramps.contains(rule);
+            if start_ms <= now_ms {
+                self.grown_ms = self.grown_ms.max(if is_paused { start_ms } else { end_ms.min(now_ms) });
+                self.expected_ms =
+                    self.expected_ms.max(if ramp.start_basis_points == 0 { start_ms } else { 0 });
+            }
+        }
+        if !flag.prerequisites.is_empty() || rules.last().is_none_or(|rule| !rule.conditions.is_empty()) {
+            let default = flag.default_variant.as_deref().unwrap_or(plan.control());
+            served.insert(default.to_owned());
+            self.reach_basis_points =
+                self.reach_basis_points.max(BUCKETS * u32::from(default != plan.control()));
+        }
+        splits.dedup();
+        self.one_split = splits.len() == 1;
+        self.all_split = self.one_split && !plan.targeted && rules.len() == 1;
+        (self.served, self.randomized) = (Vec::from_iter(served), Vec::from_iter(randomized));
+    }
+}
+
+impl State {
+    /// How the plan's flag is released now.
+    #[must_use]
+    pub fn guard_shape(&self, plan: &GuardPlan) -> GuardShape {
+        let (environment, key) = (plan.environment.as_str(), plan.flag.as_str());
+        let mut shape = GuardShape::default();
+        let Some(flag) = self.flag_record(environment, key).and_then(|record| record.definition.as_ref())
+        else {
+            return shape;
+        };
+        if plan.experiment == 0 && flag.targeting.is_empty() {
+            shape.add_rules(flag, plan, self.log_time_ms());
+            shape.served.retain(|variant| plan.arms.iter().any(|arm| arm.variant == *variant));
+        } else {
+            let served = plan.arms.iter().filter(|arm| plan.experiment == 0 || arm.basis_points > 0);
+            shape.served = served.map(|arm| arm.variant.clone()).collect();
+            if (plan.experiment != 0 || plan.fractional) && shape.served.len() > 1 {
+                shape.randomized.clone_from(&shape.served);
+            }
+            (shape.all_split, shape.reach_basis_points) =
+                (!shape.randomized.is_empty() && !plan.targeted, BUCKETS);
+        }
+        let created_ms = self.stored::<Guard>(environment, key).map_or(0, |guard| guard.update_ms);
+        let claimed_ms = self.stored::<GuardOwner>(environment, key).map_or(0, |owner| owner.update_ms);
+        let times = [self.flag_change_ms(environment, key), plan.reset_ms, created_ms, claimed_ms];
+        shape.expected_ms = times.into_iter().fold(shape.expected_ms, i64::max);
+        shape
+    }
+
+    /// The shares that the flag's present rules gave the plan's arms at a time.
+    #[must_use]
+    pub fn guard_shares(&self, plan: &GuardPlan, time_ms: i64) -> Vec<u32> {
+        let flag =
+            self.flag_record(&plan.environment, &plan.flag).and_then(|record| record.definition.as_ref());
+        let splits: Vec<_> = flag
+            .iter()
+            .flat_map(|flag| {
+                flag.rules.iter().map(|rule| shares::weights(flag, rule, plan.control(), time_ms))
+            })
+            .collect();
+        let share =
+            |variant: &str| splits.iter().map(|weights| shares::share(weights, variant)).max().unwrap_or(0);
+        plan.arms.iter().map(|arm| share(&arm.variant)).collect()
+    }
+}

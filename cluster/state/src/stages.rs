@@ -1,0 +1,126 @@
+//! The pace of scheduled changes that widen a rollout. They keep their order and their spacing when they are late.
+
+use featureops_proto::log::ScheduleRecord;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::schedule::{Action, State as Phase};
+use featureops_proto::v1::{Flag, Rule, ScheduledChange};
+
+use crate::State;
+use crate::allocation::BUCKETS;
+use crate::guards::shares;
+use crate::schedules::{flag_of, time_ms};
+use crate::state::key;
+
+/// A stage that ran at most this late does not delay the next.
+const ON_TIME_MS: i64 = 5_000;
+/// The fields that decide what a flag serves.
+const SERVING_FIELDS: [&str; 8] = [
+    "rules",
+    "targeting",
+    "default_variant",
+    "variants",
+    "prerequisites",
+    "forced",
+    "disabled",
+    "safe_variant",
+];
+
+fn change_of(record: &ScheduleRecord) -> Option<&ScheduledChange> {
+    match record.definition.as_ref()?.action.as_ref()? {
+        Action::Change(change) => Some(change),
+        Action::Archive(_) => None,
+    }
+}
+
+fn writes(change: &ScheduledChange, field: &str) -> bool {
+    let paths = change.update_mask.as_ref().map_or(&[][..], |mask| &mask.paths);
+    paths.is_empty() || paths.iter().any(|path| path == "*" || path.split('.').next() == Some(field))
+}
+
+/// Whether a schedule changes what its flag serves.
+fn serves(record: &ScheduleRecord) -> bool {
+    change_of(record).is_none_or(|change| SERVING_FIELDS.iter().any(|field| writes(change, field)))
+}
+
+/// The largest share that a rule ever gives to anything but `safe`.
+fn reach(flag: &Flag, rule: &Rule, safe: &str) -> u32 {
+    match &rule.serve {
+        Some(Serve::Variant(variant)) if variant == safe => 0,
+        Some(Serve::Variant(_)) | None => BUCKETS,
+        _ => BUCKETS.saturating_sub(
+            [0, i64::MAX]
+                .map(|time_ms| shares::share(&shares::weights(flag, rule, safe, time_ms), safe))
+                .into_iter()
+                .min()
+                .unwrap_or(0),
+        ),
+    }
+}
+
+/// Whether a change may give more users something other than `safe`. In doubt it may.
+fn widens(old: &Flag, change: &ScheduledChange, safe: &str) -> bool {
+    let Some(written) = &change.flag else { return false };
+    let from = |field: &str| if writes(change, field) { written } else { old };
+    let (rules, default) = (&from("rules").rules, from("default_variant").default_variant.as_deref());
+    let is_safe = default.is_none_or(|default| default == safe);
+    let keeps_safe = from("safe_variant").safe_variant == old.safe_variant
+        && from("variants").variants.get(safe) == old.variants.get(safe);
+    let is_off = is_safe
+        && from("targeting").targeting.is_empty()
+        && rules.iter().all(|rule| reach(old, rule, safe) == 0);
+    if from("disabled").disabled || (is_off && keeps_safe) {
+        return false;
+    }
+    let shrinks = |(new, before): (&Rule, &Rule)| {
+        new == before
+            || (new.conditions == before.conditions && reach(old, new, safe) < reach(old, before, safe))
+    };
+    let is_narrower = keeps_safe
+        && !old.disabled
+        && (is_safe || default == old.default_variant.as_deref())
+        && from("variants").variants == old.variants
+        && from("targeting").targeting == old.targeting
+        && from("prerequisites").prerequisites == old.prerequisites
+        && rules.len() == old.rules.len()
+        && rules.iter().zip(&old.rules).all(shrinks);
+    !is_narrower
+}
+
+impl State {
+    fn is_stage(&self, record: &ScheduleRecord) -> bool {
+        let flag = flag_of(record);
+        let definition = self.flags.get(&flag).and_then(|flag| flag.definition.as_ref());
+        let (Some(change), Some(definition), Some(plan)) =
+            (change_of(record), definition, self.guard_plan(&flag.0, &flag.1))
+        else {
+            return false;
+        };
+        serves(record) && widens(definition, change, plan.control())
+    }
+
+    /// The changes of the same flag that ran while this one was pending, newest first.
+    fn ran_meanwhile<'a>(&'a self, record: &'a ScheduleRecord) -> impl Iterator<Item = &'a ScheduleRecord> {
+        let flag = flag_of(record);
+        let done = self.schedules.finished().take_while(|old| old.finish_ms >= record.create_ms);
+        done.filter(move |old| old.state() == Phase::Done && flag_of(old) == flag && serves(old))
+    }
+
+    /// Whether a schedule whose time has come may run. `is_next`: no earlier one of its flag waits.
+    pub(crate) fn may_run(&self, record: &ScheduleRecord, is_next: bool) -> bool {
+        let is_overtaken = || self.ran_meanwhile(record).any(|old| time_ms(old) > time_ms(record));
+        let lateness_ms = || self.ran_meanwhile(record).next().map_or(0, |old| old.finish_ms - time_ms(old));
+        let is_spaced = || {
+            lateness_ms() <= ON_TIME_MS || self.log_time_ms() >= time_ms(record).saturating_add(lateness_ms())
+        };
+        !self.is_stage(record)
+            || is_overtaken()
+            || (is_next && self.guard_hold_ms(&flag_of(record)) == 0 && is_spaced())
+    }
+
+    /// The id of a later schedule of the same flag that ran while this one waited. Running this one now would undo it.
+    #[must_use]
+    pub fn overtaking_schedule(&self, environment: &str, schedule: &str) -> Option<String> {
+        let record = self.schedules.get(&key(environment, schedule)).filter(|record| serves(record))?;
+        self.ran_meanwhile(record).find(|old| time_ms(old) > time_ms(record)).map(|old| old.schedule.clone())
+    }
+}

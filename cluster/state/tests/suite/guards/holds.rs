@@ -1,0 +1,158 @@
+//! Holds that the owner ends, outages, and the pace of scheduled stages.
+
+use featureops_proto::v1::schedule::Action;
+
+use super::*;
+
+const MINUTE_MS: i64 = 60_000;
+
+/// From 0 to 100% in 100 minutes, now at 20%.
+fn ramping() -> Driver {
+    let [start_time, end_time] = [-20, 80].map(|minutes| Some(timestamp(START_MS + minutes * MINUTE_MS)));
+    let mut driver =
+        serving(Serve::Ramp(v1::Ramp { variant: "on".into(), start_time, end_time, ..Default::default() }));
+    driver.raise(5);
+    driver
+}
+
+fn pass(driver: &mut Driver, minutes: i64) {
+    (0..minutes).for_each(|_| driver.tick(MINUTE_MS));
+}
+
+fn hold_or_release(driver: &mut Driver, release: bool) -> Reply {
+    let (stamp, mut decision) =
+        proposal(driver, if release { GuardAction::Unspecified } else { GuardAction::Hold }, 0);
+    (decision.policy, decision.variant) = ("guard/2".into(), String::new());
+    decision.guard.as_mut().unwrap().release = release;
+    driver.submit(stamp, decision)
+}
+
+fn edit(driver: &mut Driver, by: v1::Principal, change: impl Fn(&mut v1::Flag)) {
+    let mut flag = driver.state.flag("production", "checkout").unwrap();
+    change(&mut flag);
+    done(driver.command_as(by, Command::SetFlag(log::SetFlag { flag: Some(flag), etag: String::new() })));
+}
+
+#[test]
+fn a_held_ramp_goes_on_from_where_it_stopped_however_the_hold_ends() {
+    let endings: [fn(&mut Driver, &str); 4] = [
+        |driver, _| drop(done(hold_or_release(driver, true))),
+        |driver, hold| drop(driver.done(resolve(hold, Resolution::Revert))),
+        |driver, _| drop(driver.done(delete_record::<v1::Guard>("production", "checkout", ""))),
+        |driver, _| {
+            edit(driver, crate::driver::human("ana"), |flag| {
+                drop(flag.forced.insert("tester".into(), "on".into()))
+            });
+            done(hold_or_release(driver, true));
+        },
+    ];
+    for end in endings {
+        let mut driver = ramping();
+        let hold = done(hold_or_release(&mut driver, false)).decision;
+        pass(&mut driver, 200);
+        driver.state = State::from_sections(&driver.state.sections()).unwrap();
+        assert_eq!(shares(&driver), [8_000, 2_000]);
+        end(&mut driver, &hold);
+        pass(&mut driver, 10);
+        assert_eq!((shares(&driver), plan(&driver).progress.hold_until_ms), (vec![7_000, 3_000], 0));
+    }
+}
+
+#[test]
+fn the_owner_cannot_release_a_step_down_and_an_agents_edit_ends_no_hold() {
+    let mut driver = ramping();
+    assert_eq!(refusal(hold_or_release(&mut driver, true)).code, "STALE_DECISION");
+    done(hold_or_release(&mut driver, false));
+    edit(&mut driver, agent(), |flag| drop(flag.forced.insert("tester".into(), "on".into())));
+    assert!(plan(&driver).progress.held_ms > 0);
+    done(act(&mut driver, GuardAction::StepDown, 1_000));
+    assert_eq!(refusal(hold_or_release(&mut driver, true)).code, "STALE_DECISION");
+}
+
+#[test]
+fn a_guarded_ramp_does_not_grow_while_the_cluster_is_down() {
+    let mut driver = ramping();
+    driver.tick(3 * 24 * 60 * MINUTE_MS);
+    assert_eq!(shares(&driver), [8_000, 2_000]);
+    pass(&mut driver, 17);
+    assert_eq!(shares(&driver), [7_000, 3_000]);
+}
+
+/// Schedules a split of this many percent.
+fn stage(driver: &mut Driver, percent: u32, minutes: i64) {
+    let variants = [("off", 100 - percent), ("on", percent)].map(|(variant, percent)| v1::WeightedVariant {
+        variant: variant.into(),
+        weight_basis_points: 100 * percent,
+    });
+    let serve = Some(Serve::Split(v1::Split { variants: variants.into(), ..Default::default() }));
+    let flag = Some(v1::Flag {
+        rules: vec![v1::Rule { id: "all".into(), conditions: Vec::new(), serve }],
+        ..Default::default()
+    });
+    let update_mask = Some(prost_types::FieldMask { paths: vec!["rules".into()] });
+    let schedule = v1::Schedule {
+        name: format!("environments/production/schedules/to-{percent}"),
+        flag: "checkout".into(),
+        time: Some(timestamp(driver.now_ms + minutes * MINUTE_MS)),
+        action: Some(Action::Change(v1::ScheduledChange { flag, update_mask })),
+        ..Default::default()
+    };
+    driver.done(Command::CreateSchedule(log::CreateSchedule { schedule: Some(schedule) }));
+}
+
+/// Runs the schedules as the leader would, and returns the minutes at which the share changed, with the new share.
+fn run_schedules(driver: &mut Driver, minutes: i64) -> Vec<(i64, u32)> {
+    let mut changes = Vec::new();
+    for minute in 0..minutes {
+        for schedule in driver.state.due_schedules(9) {
+            let (held, Some(Action::Change(change))) =
+                (driver.state.flag("production", "checkout").unwrap(), schedule.action)
+            else {
+                panic!()
+            };
+            let failure = driver
+                .state
+                .overtaking_schedule("production", schedule.name.rsplit('/').next().unwrap())
+                .unwrap_or_default();
+            let (etag, environment_etag) = (held.etag.clone(), driver.state.environment("production").etag);
+            let flag = Some(v1::Flag { rules: change.flag.unwrap().rules, ..held });
+            let execution =
+                log::ExecuteSchedule { name: schedule.name, etag, environment_etag, flag, failure };
+            if done(driver.command_as(system(), Command::ExecuteSchedule(execution))).took_effect {
+                changes.push((minute, shares(driver).get(1).copied().unwrap_or(0)));
+            }
+        }
+        driver.tick(MINUTE_MS);
+    }
+    changes
+}
+
+#[test]
+fn overdue_stages_keep_their_spacing() {
+    let mut driver = at_25_percent();
+    driver.raise(5);
+    [(40, 10), (70, 30), (100, 60)]
+        .into_iter()
+        .for_each(|(percent, minutes)| stage(&mut driver, percent, minutes));
+    driver.tick(3 * 24 * 60 * MINUTE_MS);
+    assert_eq!(run_schedules(&mut driver, 90), [(7, 4_000), (27, 7_000), (57, 10_000)]);
+}
+
+#[test]
+fn a_hold_delays_growth_but_not_a_scheduled_switch_off_which_nothing_undoes() {
+    let mut driver = at_25_percent();
+    driver.raise(5);
+    [(50, 10), (0, 20)].into_iter().for_each(|(percent, minutes)| stage(&mut driver, percent, minutes));
+    done(hold_or_release(&mut driver, false));
+    assert_eq!(run_schedules(&mut driver, 40), [(20, 0)]);
+    assert_eq!(driver.state.schedule("production", "to-50").unwrap().state(), v1::schedule::State::Failed);
+}
+
+#[test]
+fn a_new_flag_without_rules_is_no_change_that_could_explain_harm() {
+    let mut driver = at_25_percent();
+    driver
+        .done(Command::SetFlag(log::SetFlag { flag: Some(boolean_flag("unrelated")), etag: String::new() }));
+    let changes = driver.state.flag_changes("production", 0, i64::MAX);
+    assert_eq!(changes.iter().map(|(flag, _)| flag.as_str()).collect::<Vec<_>>(), ["checkout"]);
+}

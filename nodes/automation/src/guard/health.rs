@@ -1,0 +1,179 @@
+//! Guardrails that cannot judge their flag: why, and the record by which listings, `doctor` and webhooks learn of it.
+
+use std::collections::BTreeSet;
+
+use featureops_core::{Core, store};
+use featureops_guard::policy::HORIZON;
+use featureops_guard::protect::is_blind;
+use featureops_guard::{ALL_TRAFFIC, suggest};
+use featureops_proto::v1::guard_coverage::Problem;
+use featureops_proto::v1::guard_rule::{OnMissing, Source};
+use featureops_proto::v1::{GuardCoverage, GuardEvidence, GuardHealth, GuardRule};
+use featureops_state::State;
+use featureops_state::guards::{GuardPlan, rules};
+use featureops_state::store::{ABSENT, Stored, delete_record, put_record};
+use featureops_state::telemetry::{DROPS, TOTALS};
+use tonic::Status;
+
+use super::TASK;
+
+const MAX_PROBLEMS: usize = 8;
+
+/// The name of a problem in states, events and metrics.
+#[must_use]
+pub const fn state_name(problem: Problem) -> &'static str {
+    if matches!(problem, Problem::SampleMismatch) { "sample_mismatch" } else { "no_data" }
+}
+
+/// The first of a flag's problems as text.
+#[must_use]
+pub fn summary(health: &GuardHealth) -> Option<String> {
+    health.problems.first().map(featureops_guard::text::problem)
+}
+
+/// The problems of a flag that is guarded and serves more than control.
+#[must_use]
+pub fn of_flag(state: &State, plan: &GuardPlan) -> Option<Stored<GuardHealth>> {
+    state.stored(&plan.environment, &plan.flag).filter(|_| plan.active && !plan.rules.is_empty())
+}
+
+/// The flags of all environments whose guardrails cannot judge them.
+#[must_use]
+pub fn blind_flags(state: &State) -> Vec<Stored<GuardHealth>> {
+    let own =
+        |stored: Stored<GuardHealth>| of_flag(state, &state.guard_plan(&stored.environment, &stored.id)?);
+    state.all_stored::<GuardHealth>().filter_map(own).collect()
+}
+
+/// An environment's dropped telemetry as text, if it can leave a guardrail without data.
+#[must_use]
+pub fn dropped_telemetry(state: &State, environment: &str) -> Option<String> {
+    let (counts, accepted) = state.telemetry_drops(environment);
+    // A few late points are normal, and details only describe an incident.
+    let matters = |(result, count): &(&str, u64)| match *result {
+        "late" | "early" => *count > accepted / 10,
+        result => *count > 0 && result != "details_over_limit",
+    };
+    let parts: Vec<String> = DROPS
+        .into_iter()
+        .zip(counts)
+        .filter(matters)
+        .map(|(result, count)| format!("{count} {result}"))
+        .collect();
+    (!parts.is_empty())
+        .then(|| format!("telemetry points were dropped in the last 15 minutes ({})", parts.join(", ")))
+}
+
+/// Lets missing data pass where it is expected.
+pub(super) fn excuse(plan: &GuardPlan, all: &mut [GuardCoverage]) {
+    let reporting: Vec<GuardRule> = all
+        .iter()
+        .filter(|own| own.problem() == Problem::Unspecified)
+        .filter_map(|own| own.rule.clone())
+        .collect();
+    for coverage in
+        all.iter_mut().filter(|own| own.problem() == Problem::NoData || own.problem() == Problem::Waiting)
+    {
+        let Some(rule) = &mut coverage.rule else { continue };
+        // An experiment has no option to say that its metric reports only failures, of which there may be none.
+        let may_be_quiet = plan.experiment_rules.contains(rule)
+            && (rule.statistic == "rate" && rule.per.is_empty() && !rule.higher_is_better())
+            && coverage.evidence == i32::from(GuardEvidence::Unspecified);
+        // A pattern also matches rare routes. It has data while any of its metrics does.
+        let is_sibling = |stem: &str| {
+            rule.metric.starts_with(stem) && reporting.iter().any(|other| other.metric.starts_with(stem))
+        };
+        let is_match = !plan.rules.contains(rule)
+            && plan.rules.iter().filter_map(|own| own.metric.strip_suffix('*')).any(is_sibling);
+        if may_be_quiet || is_match {
+            rule.set_on_missing(OnMissing::Ignore);
+        }
+    }
+}
+
+fn telemetry_hint(state: &State, plan: &GuardPlan, rule: &GuardRule) -> String {
+    let (environment, flag) = (plan.environment.as_str(), plan.flag.as_str());
+    if let Some(dropped) = dropped_telemetry(state, environment) {
+        return format!("{dropped}; see 'featureops telemetry show'");
+    }
+    let since_ms = state.log_time_ms() - 4 * HORIZON * state.telemetry_period_ms();
+    let is_received =
+        |flag: &str| !state.aggregates(&TOTALS, &[environment, flag, &rule.metric], since_ms).is_empty();
+    if !is_received(ALL_TRAFFIC) && state.metric(environment, &rule.metric).is_some() {
+        return "it reads telemetry, but a metric of this name is defined now; set it again to read that metric's outcomes".to_owned();
+    } else if is_received(flag) && rule.filters.is_empty() {
+        return "check that the services and their collector are sending".to_owned();
+    } else if is_received(flag) {
+        return "check its filters, and that the services and their collector are sending".to_owned();
+    }
+    let names: BTreeSet<&str> = state
+        .metric_points(&TOTALS, &[environment, flag], since_ms)
+        .iter()
+        .map(|point| point.metric)
+        .collect();
+    let suggested =
+        suggest::guardrails(&names.into_iter().map(|name| (name.to_owned(), 1.0)).collect::<Vec<_>>());
+    match suggested.first() {
+        Some(first) => format!(
+            "other series carry this flag, as in: featureops guardrail set {flag} --metric '{}'",
+            rules::option_text(first)
+        ),
+        None => format!(
+            "check its name with 'featureops telemetry show', and add the attribute feature_flag.{flag}"
+        ),
+    }
+}
+
+/// Adds the likely fix to a problem of missing data.
+pub(super) fn add_hint(state: &State, plan: &GuardPlan, coverage: &mut GuardCoverage) {
+    let Some(rule) = coverage.rule.as_ref().filter(|_| !coverage.detail.contains(';')) else { return };
+    let hint = match rule.source() {
+        Source::Outcomes if plan.experiment != 0 => "only outcomes of enrolled users count".to_owned(),
+        Source::Outcomes if rule.statistic == "rate" && rule.per.is_empty() => {
+            "send its outcomes with the targeting key, and report successes as 0".to_owned()
+        }
+        Source::Outcomes => {
+            "send its outcomes with the targeting key and the attributes that the flag's rules read"
+                .to_owned()
+        }
+        _ => telemetry_hint(state, plan, rule),
+    };
+    coverage.detail = format!("{}; {hint}", coverage.detail);
+}
+
+/// Stores a flag's problems if they have changed. While data may still come, the last ones stand.
+pub(super) async fn save(core: &Core, plan: &GuardPlan, coverage: &[GuardCoverage]) -> Result<(), Status> {
+    let (environment, flag) = (&plan.environment, &plan.flag);
+    let problems: Vec<GuardCoverage> =
+        coverage.iter().filter(|own| is_blind(own)).take(MAX_PROBLEMS).cloned().collect();
+    let kinds =
+        |all: &[GuardCoverage]| all.iter().map(|own| (own.rule.clone(), own.problem)).collect::<Vec<_>>();
+    let is_waiting = |old: &GuardCoverage| {
+        coverage.iter().any(|new| new.rule == old.rule && new.problem() == Problem::Waiting)
+    };
+    let command = match core.replica.read(|state| state.stored::<GuardHealth>(environment, flag)) {
+        None if problems.is_empty() => return Ok(()),
+        Some(old)
+            if kinds(&old.value.problems) == kinds(&problems)
+                || old.value.problems.iter().any(is_waiting) =>
+        {
+            return Ok(());
+        }
+        Some(old) if problems.is_empty() => delete_record::<GuardHealth>(environment, flag, &old.etag),
+        old => {
+            tracing::warn!(
+                environment,
+                flag,
+                problem = problems.first().map(featureops_guard::text::problem),
+                "a guardrail cannot judge its flag"
+            );
+            put_record(
+                environment,
+                flag,
+                &GuardHealth { problems },
+                old.as_ref().map_or(ABSENT, |old| &old.etag),
+            )
+        }
+    };
+    store::propose(&core.replica, TASK, command).await.map(drop)
+}

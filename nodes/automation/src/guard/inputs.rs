@@ -1,0 +1,190 @@
+//! Gathers everything that a guard decision is computed from.
+
+use featureops_core::Core;
+use featureops_decision::distinct;
+use featureops_guard::policy::HORIZON;
+use featureops_guard::protect::{self, Assessment};
+use featureops_guard::sources::{self, Evidence, PAST_PERIODS, Situation};
+use featureops_guard::{ALL_TRAFFIC, evidence};
+use featureops_proto::v1::decision::Status;
+use featureops_proto::v1::guard_coverage::Problem;
+use featureops_proto::v1::{
+    AutonomyLevel, GuardAction, GuardArm, GuardBaseline, GuardHealth, GuardInputs, GuardRule,
+};
+use featureops_state::State;
+use featureops_state::guards::{GuardPlan, GuardShape, USERS};
+
+use super::read::Window;
+use super::reserved::Senders;
+use super::{forecasts, health};
+use crate::learning::millis;
+
+/// Distinct users with a guarded outcome in this hour and the last.
+fn recent_users(state: &State, series: [&str; 3]) -> f64 {
+    let mut ranks = vec![0.0; USERS.columns.len()];
+    state.aggregates(&USERS, &series, 0).iter().for_each(|point| USERS.merge(&mut ranks, point.values));
+    distinct::estimate(&ranks, ranks.len())
+}
+
+/// Sets each arm's recent users. Only a decision needs them.
+pub fn count_users(core: &Core, plan: &GuardPlan, inputs: &mut GuardInputs) {
+    core.replica.read(|state| {
+        let all = featureops_core::usage::daily_users(state, &plan.environment)
+            .max(recent_users(state, [&plan.environment, ALL_TRAFFIC, ALL_TRAFFIC]));
+        evidence::count_users(inputs, all, |variant| {
+            recent_users(state, [&plan.environment, &plan.flag, variant])
+        });
+    });
+}
+
+/// The other flags that changed from 15 periods before a time on.
+fn concurrent_changes(core: &Core, plan: &GuardPlan, inputs: &GuardInputs, time_ms: i64) -> u32 {
+    let from_ms = time_ms - HORIZON * inputs.period_ms;
+    let changes =
+        core.replica.read(|state| state.flag_changes(&plan.environment, from_ms, inputs.log_time_ms));
+    changes.iter().filter(|(flag, _)| *flag != plan.flag).count() as u32
+}
+
+/// The window, its guardrails, and the inputs without any series.
+fn begin<'a>(core: &'a Core, plan: &'a GuardPlan) -> (Window<'a>, Vec<GuardRule>, GuardInputs) {
+    let mut window = Window::last(core, &plan.environment, plan.window_periods.into());
+    window.first = window.first.max(plan.reset_ms / window.period_ms + 1);
+    let rules = window.rules(plan);
+    let inputs = GuardInputs {
+        log_time_ms: window.now_ms,
+        period_ms: window.period_ms,
+        arms: plan.arms.clone(),
+        comparisons: rules.len() as u32,
+        progress: Some(plan.progress.clone()),
+        grows: plan.grows,
+        automatic: plan.autonomy >= AutonomyLevel::A3Guarded,
+        targeted: plan.targeted,
+        change_ms: core.replica.read(|state| state.flag_change_ms(&plan.environment, &plan.flag)),
+        ..GuardInputs::default()
+    };
+    (window, rules, inputs)
+}
+
+/// The inputs of `guard/1`, which decides below feature level 5.
+pub fn of_splits(core: &Core, plan: &GuardPlan, baselines: Vec<GuardBaseline>) -> GuardInputs {
+    let (window, rules, mut inputs) = begin(core, plan);
+    count_users(core, plan, &mut inputs);
+    let judged = |arm: &GuardArm| (plan.fractional || arm.basis_points > 0) && arm.variant != plan.holdout;
+    for rule in rules.iter().filter(|_| plan.has_control()) {
+        let measured = window.measure_variants(plan, inputs.change_ms, rule);
+        inputs.series.extend(evidence::comparisons(&plan.arms, &measured, judged));
+    }
+    if !baselines.is_empty() && !plan.has_control() {
+        inputs.concurrent_changes =
+            concurrent_changes(core, plan, &inputs, inputs.change_ms.max(plan.reset_ms));
+        inputs.baselines = baselines;
+    }
+    inputs
+}
+
+fn situation(
+    state: &State,
+    window: &Window<'_>,
+    plan: &GuardPlan,
+    shape: &GuardShape,
+    change_ms: i64,
+) -> Situation {
+    let (period_ms, progress, mut situation) = (window.period_ms, &plan.progress, Situation::default());
+    (situation.arms, situation.holdout) = (plan.arms.clone(), plan.holdout.clone());
+    (situation.served, situation.randomized) = (shape.served.clone(), shape.randomized.clone());
+    (situation.first, situation.last, situation.period_ms) = (window.first, window.complete(), period_ms);
+    situation.change = change_ms.max(plan.reset_ms) / period_ms;
+    situation.expected_from = shape.expected_ms / period_ms;
+    situation.checks_ratio = shape.one_split;
+    situation.was_blind = state.stored::<GuardHealth>(&plan.environment, &plan.flag).is_some();
+    // A pause or its end rewrites the rules, which then no longer tell the earlier shares.
+    let acted = state
+        .flag_decisions(&plan.environment, &plan.flag)
+        .find(|decision| decision.status() == Status::Applied);
+    let moved_ms =
+        progress.step_down_ms.values().copied().chain(acted.map(|decision| millis(decision.time))).max();
+    let is_known = plan.experiment == 0 || !plan.targeted;
+    situation.steady_from =
+        if is_known { change_ms.max(moved_ms.unwrap_or(0)) / period_ms + 1 } else { i64::MAX };
+    if shape.grown_ms > 0 && plan.experiment == 0 {
+        let shares = |period: i64| (period, state.guard_shares(plan, period * period_ms + period_ms / 2));
+        situation.shares = (window.first.max(situation.steady_from)..=situation.last).map(shares).collect();
+    }
+    situation
+}
+
+fn evidence_of(
+    window: &Window<'_>,
+    plan: &GuardPlan,
+    shape: &GuardShape,
+    situation: &Situation,
+    rule: &GuardRule,
+) -> Vec<Evidence> {
+    let assemble = |senders: Senders| {
+        let (observed, is_current) = window.observe(&plan.flag, rule, shape.all_split, senders);
+        let mut evidence = sources::assemble(&observed, &|| window.all_traffic(rule, senders), situation);
+        // General telemetry names no users, so it would condemn a flag for a bot that the next events reveal.
+        for series in evidence.series.iter_mut().filter(|_| !is_current) {
+            "no event has arrived since the guardrail was set".clone_into(&mut series.unusable);
+        }
+        evidence
+    };
+    if rule.trust_browsers || !window.has_untrusted(&plan.flag, rule) {
+        return vec![assemble(if rule.trust_browsers { Senders::All } else { Senders::Trusted })];
+    }
+    let mut all = assemble(Senders::All);
+    all.distrust("anybody could have sent some of these outcomes: their token is a browser's, or limited to other flags");
+    vec![assemble(Senders::Trusted), all]
+}
+
+/// The inputs of `guard/2`, and what it makes of them.
+pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>) -> (GuardInputs, Assessment) {
+    let (window, rules, mut inputs) = begin(core, plan);
+    let (shape, situation) = core.replica.read(|state| {
+        let shape = state.guard_shape(plan);
+        let mut decisions = state
+            .flag_decisions(&plan.environment, &plan.flag)
+            .filter(|old| old.status() == Status::Proposed);
+        inputs.proposal_pending =
+            decisions.any(|old| old.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold));
+        inputs.calibration = forecasts::calibration(state, &plan.environment);
+        let situation = situation(state, &window, plan, &shape, inputs.change_ms);
+        (shape, situation)
+    });
+    (inputs.grown_ms, inputs.reach_basis_points) = (shape.grown_ms, shape.reach_basis_points);
+    inputs.promotes = plan.experiment != 0;
+    let read = Window { first: window.first - PAST_PERIODS, ..window };
+    for rule in &rules {
+        let mut coverage = None;
+        for evidence in evidence_of(&read, plan, &shape, &situation, rule) {
+            inputs.series.extend(evidence.series);
+            inputs.totals.extend(evidence.totals);
+            coverage = Some(evidence.coverage);
+        }
+        inputs.coverage.extend(coverage);
+    }
+    health::excuse(plan, &mut inputs.coverage);
+    for coverage in
+        inputs.coverage.iter_mut().filter(|own| matches!(own.problem(), Problem::NoData | Problem::Waiting))
+    {
+        core.replica.read(|state| health::add_hint(state, plan, coverage));
+    }
+    let is_uncontrolled = |rule: &Option<GuardRule>| {
+        inputs.totals.iter().any(|totals| totals.rule == *rule)
+            && rule.as_ref().is_some_and(|rule| featureops_guard::quantile_of(rule).is_none())
+    };
+    baselines.retain(|baseline| is_uncontrolled(&baseline.rule));
+    inputs.baselines = baselines;
+    let assessment = protect::assess(&inputs);
+    let shifts = assessment
+        .verdicts
+        .iter()
+        .filter(|(variant, _)| variant == ALL_TRAFFIC)
+        .flat_map(|(_, verdict)| &verdict.harms);
+    let Some(onset_ms) = shifts.map(|harm| millis(harm.reading.onset_time)).min() else {
+        return (inputs, assessment);
+    };
+    inputs.concurrent_changes = concurrent_changes(core, plan, &inputs, onset_ms);
+    let assessment = protect::assess(&inputs);
+    (inputs, assessment)
+}

@@ -1,0 +1,300 @@
+//! Reads the series that a guardrail has reserved. General telemetry supplies the time before it was set.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_guard::sources::Observed;
+use featureops_guard::{ALL_TRAFFIC, Bin, Cell, Series, Traffic, quantile_of};
+use featureops_proto::v1::GuardRule;
+use featureops_proto::v1::guard_rule::Source;
+use featureops_state::State;
+use featureops_state::guards::CLUSTERS;
+use featureops_state::guards::series::{self, BLOCKS, BY_USER, RANGES, SPLIT, SUMS};
+use featureops_state::store::{AggregateKind, Point};
+use featureops_state::telemetry::{self, BLOCK_BUCKETS, Histogram, TOTALS};
+
+use super::read::Window;
+
+/// Telemetry is compared by user if this share of its events names one.
+const KNOWN_USERS: f64 = 0.8;
+
+/// Whose outcomes are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Senders {
+    Trusted,
+    All,
+}
+
+fn slot<'a, T: Default>(
+    all: &'a mut BTreeMap<String, BTreeMap<i64, T>>,
+    variant: &str,
+    period: i64,
+) -> Option<&'a mut T> {
+    if !all.contains_key(variant) {
+        all.insert(variant.to_owned(), BTreeMap::new());
+    }
+    Some(all.get_mut(variant)?.entry(period).or_default())
+}
+
+fn add_cell(all: &mut BTreeMap<String, Series>, variant: &str, period: i64, cell: Cell) {
+    match slot(all, variant, period) {
+        Some(own) if own.clusters.is_empty() => *own = cell,
+        own => own.into_iter().for_each(|own| own.add(&cell)),
+    }
+}
+
+fn of_sums(values: &[f64]) -> Cell {
+    let &[n, sum, squares] = values else { return Cell::default() };
+    Cell { events: if n > 0.0 { n } else { sum }, clusters: vec![[n, sum]], squares, ..Cell::default() }
+}
+
+fn of_users(values: &[f64]) -> Cell {
+    let Some((events, groups)) = values.split_first() else { return Cell::default() };
+    Cell { events: *events, clusters: groups.as_chunks::<2>().0.to_vec(), ..Cell::default() }
+}
+
+/// The bins of a point whose labels end in a block of buckets, or in two bounds.
+fn add_bins(bins: &mut Vec<Bin>, labels: &[String], values: &[f64]) -> Option<()> {
+    if let ([.., lower, upper], &[count]) = (labels, values) {
+        bins.push(Bin::new(lower.parse().ok()?, upper.parse().ok()?, count));
+        return Some(());
+    }
+    let counts = (usize::from(labels.last()?.parse::<u16>().ok()?) * BLOCK_BUCKETS..).zip(values);
+    bins.extend(counts.filter(|(_, count)| **count > 0.0).map(|(bucket, count)| {
+        let (lower, upper) = Histogram::bounds(bucket);
+        Bin::new(lower, upper, *count)
+    }));
+    Some(())
+}
+
+struct Reader<'a> {
+    window: &'a Window<'a>,
+    state: &'a State,
+    flag: &'a str,
+    rule: &'a GuardRule,
+    /// Periods after this one, and these, are left out.
+    last: i64,
+    skipped: BTreeSet<i64>,
+    observed: Observed,
+}
+
+impl<'a> Reader<'a> {
+    fn points(&self, kind: &AggregateKind, name: &str) -> Vec<Point<'a>> {
+        self.state.aggregates(kind, &[self.window.environment, self.flag, name], self.window.since_ms())
+    }
+
+    /// Visits points with the traffic of their class, their variant and their period. `is_split`: the class of points without one.
+    fn each(
+        &mut self,
+        points: &[Point<'_>],
+        is_split: Option<bool>,
+        visit: impl Fn(&mut Traffic, &str, i64, &Point<'_>),
+    ) {
+        for point in points {
+            let (period, [_, _, _, variant, rest @ ..]) =
+                (point.start_ms / self.window.period_ms, point.labels)
+            else {
+                continue;
+            };
+            let is_split = is_split.unwrap_or_else(|| rest.first().is_some_and(|class| class == SPLIT));
+            if period <= self.last && !self.skipped.contains(&period) {
+                visit(
+                    if is_split { &mut self.observed.split } else { &mut self.observed.other },
+                    variant,
+                    period,
+                    point,
+                );
+            }
+        }
+    }
+
+    fn cells(
+        &mut self,
+        points: &[Point<'_>],
+        is_split: Option<bool>,
+        is_attempts: bool,
+        cell: impl Fn(&[f64]) -> Cell,
+    ) {
+        self.each(points, is_split, |Traffic { measured, .. }, variant, period, point| {
+            add_cell(
+                if is_attempts { &mut measured.attempts } else { &mut measured.values },
+                variant,
+                period,
+                cell(point.values),
+            );
+        });
+    }
+
+    fn bins(&mut self, points: &[Point<'_>], is_split: Option<bool>) {
+        self.each(points, is_split, |traffic, variant, period, point| {
+            slot(&mut traffic.bins, variant, period)
+                .and_then(|bins| add_bins(bins, point.labels, point.values));
+        });
+    }
+
+    /// Adds the histograms and the tail that a quantile needs.
+    fn quantile(&mut self, name: &str, tail: &str) {
+        if quantile_of(self.rule).is_some() {
+            [&BLOCKS, &RANGES].into_iter().for_each(|kind| self.bins(&self.points(kind, name), None));
+            self.each(&self.points(&BY_USER, tail), None, |traffic, variant, period, point| {
+                add_cell(&mut traffic.tails, variant, period, of_users(point.values));
+            });
+        }
+    }
+
+    fn metrics(&self) -> impl Iterator<Item = (&'a str, bool)> + use<'a> {
+        [(self.rule.metric.as_str(), false), (self.rule.per.as_str(), true)]
+            .into_iter()
+            .filter(|(metric, _)| !metric.is_empty())
+    }
+
+    fn outcomes(&mut self, senders: Senders) {
+        // Outcomes of all variants arrive together, so their current period can already be compared.
+        if self.flag != ALL_TRAFFIC {
+            self.last = i64::MAX;
+        }
+        for is_trusted in [true].into_iter().chain((senders == Senders::All).then_some(false)) {
+            let own = |name: String| if is_trusted { name } else { series::untrusted(&name) };
+            for (metric, is_attempts) in self.metrics() {
+                self.cells(
+                    &self.points(&BY_USER, &own(series::name(self.rule, metric))),
+                    None,
+                    is_attempts,
+                    of_users,
+                );
+            }
+            let (rule, metric) = (self.rule, &self.rule.metric);
+            self.quantile(&own(series::name(rule, metric)), &own(series::tail_name(rule, metric)));
+        }
+    }
+
+    /// Returns whether any reserved series has data.
+    fn telemetry(&mut self, all_split: bool) -> bool {
+        let (rule, name) = (self.rule, series::name(self.rule, &self.rule.metric));
+        let (sums, by_user) = (self.points(&SUMS, &name), self.points(&BY_USER, &name));
+        let attempts =
+            if rule.per.is_empty() { Vec::new() } else { self.points(&SUMS, &series::name(rule, &rule.per)) };
+        let events =
+            |points: &[Point<'_>]| points.iter().filter_map(|point| point.values.first()).sum::<f64>();
+        let knows_users =
+            rule.per.is_empty() && !by_user.is_empty() && events(&by_user) >= KNOWN_USERS * events(&sums);
+        let first_ms = sums.first().into_iter().chain(attempts.first()).map(|point| point.start_ms).min();
+        if knows_users {
+            // Each span tells by itself whether it failed, so the current period is no distorted picture.
+            self.last = if rule.metric.ends_with(".error") { i64::MAX } else { self.last };
+            self.observed.comparable_from =
+                first_ms.map_or(i64::MAX, |first_ms| first_ms / self.window.period_ms);
+            self.cells(&by_user, None, false, of_users);
+        } else {
+            self.cells(&sums, None, false, of_sums);
+            self.cells(&attempts, None, true, of_sums);
+        }
+        self.quantile(&name, &series::tail_name(rule, &rule.metric));
+        if series::selector(rule).is_empty()
+            && first_ms.is_none_or(|first_ms| first_ms > self.window.since_ms())
+        {
+            self.earlier(first_ms.unwrap_or(i64::MAX), all_split, knows_users);
+        }
+        self.fill_counter(all_split);
+        first_ms.is_some()
+    }
+
+    /// Adds general telemetry from before a time.
+    fn earlier(&mut self, until_ms: i64, all_split: bool, knows_users: bool) {
+        let full = [&TOTALS, &telemetry::BUCKETS]
+            .map(|kind| self.state.full_periods(kind, self.window.environment, self.window.since_ms()));
+        let points = |this: &Self, kind, metric: &str| {
+            let mut points = this.points(kind, metric);
+            points.retain(|point| {
+                point.start_ms < until_ms
+                    && full.iter().flatten().all(|(start_ms, _)| *start_ms != point.start_ms)
+            });
+            points
+        };
+        let cell = |values: &[f64]| {
+            let cell = of_sums(values);
+            let spread =
+                cell.clusters.iter().flat_map(|group| [group.map(|sum| sum / CLUSTERS as f64); CLUSTERS]);
+            if knows_users { Cell { clusters: spread.collect(), ..cell } } else { cell }
+        };
+        for (metric, is_attempts) in self.metrics() {
+            self.cells(&points(self, &TOTALS, metric), Some(all_split), is_attempts, cell);
+        }
+        if quantile_of(self.rule).is_some() {
+            self.bins(&points(self, &telemetry::BUCKETS, &self.rule.metric), Some(all_split));
+        }
+    }
+
+    /// A counter of errors is absent until it is raised. It is zero for a variant that reports other series.
+    fn fill_counter(&mut self, all_split: bool) {
+        let Observed { split, other, .. } = &self.observed;
+        let is_split = all_split || split.has_events(i64::MIN);
+        let own = if is_split { split } else { other };
+        if self.flag == ALL_TRAFFIC
+            || self.rule.higher_is_better()
+            || !own.has_events(i64::MIN)
+            || !own.measured.is_count()
+        {
+            return;
+        }
+        for kind in [&TOTALS, &SUMS] {
+            let points =
+                self.state.aggregates(kind, &[self.window.environment, self.flag], self.window.since_ms());
+            self.cells(&points, Some(is_split), false, |_| of_sums(&[0.0; 3]));
+        }
+    }
+}
+
+impl Window<'_> {
+    /// A guardrail's events by the variants of a flag, and whether any arrived since it was set.
+    ///
+    /// `all_split`: every user of the flag is in its split.
+    pub fn observe(
+        &self,
+        flag: &str,
+        rule: &GuardRule,
+        all_split: bool,
+        senders: Senders,
+    ) -> (Observed, bool) {
+        self.core.replica.read(|state| {
+            // Quantiles, ratios and counts read an absent series as zero, which is wrong for a period that hit its limit.
+            let full = [&SUMS, &BY_USER, &BLOCKS, &RANGES]
+                .into_iter()
+                .flat_map(|kind| state.full_periods(kind, self.environment, self.since_ms()));
+            let skipped = full
+                .filter(|_| quantile_of(rule).is_some() || rule.statistic == "rate")
+                .map(|(start_ms, _)| start_ms / self.period_ms);
+            let mut reader = Reader {
+                window: self,
+                state,
+                flag,
+                rule,
+                last: self.complete(),
+                skipped: skipped.collect(),
+                observed: Observed::new(rule),
+            };
+            if rule.source() != Source::Outcomes {
+                let is_current = reader.telemetry(all_split);
+                return (reader.observed, is_current);
+            }
+            reader.outcomes(senders);
+            (reader.observed, true)
+        })
+    }
+
+    /// A guardrail's events over all traffic.
+    pub fn all_traffic(&self, rule: &GuardRule, senders: Senders) -> Traffic {
+        self.observe(ALL_TRAFFIC, rule, false, senders).0.other
+    }
+
+    /// Whether a guardrail has outcomes from senders that are not trusted.
+    pub fn has_untrusted(&self, flag: &str, rule: &GuardRule) -> bool {
+        let has = |state: &State, flag: &str, metric: &str| {
+            let name = series::untrusted(&series::name(rule, metric));
+            !state.aggregates(&BY_USER, &[self.environment, flag, &name], self.since_ms()).is_empty()
+        };
+        rule.source() == Source::Outcomes
+            && self.core.replica.read(|state| {
+                [&rule.metric, &rule.per].iter().any(|metric| !metric.is_empty() && has(state, flag, metric))
+            })
+    }
+}

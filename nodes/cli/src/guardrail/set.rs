@@ -1,0 +1,153 @@
+//! `guardrail set`: adds guardrails, and proposes some from the series that carry the flag.
+
+use std::collections::BTreeMap;
+
+use featureops_api::rpc::telemetry_service_client::TelemetryServiceClient;
+use featureops_guard::{suggest, text};
+use featureops_proto::v1;
+use featureops_proto::v1::guard_rule::Source;
+use featureops_state::guards::rules::{matches, option_text};
+
+use super::options::RuleArg;
+use super::{SetArgs, get, name, store};
+use crate::failure::{Failure, present};
+use crate::page::{Cell, Page, Tone};
+use crate::render::count_text;
+use crate::session::{Session, progress};
+
+/// Series that are listed.
+const MAX_LISTED: usize = 20;
+
+/// The series of the last hour that carry a flag, with their numbers of events, busiest first.
+async fn tagged_series(session: &Session, flag: &str) -> Result<Vec<(String, f64)>, Failure> {
+    let request = v1::GetTelemetryRequest {
+        parent: session.parent(),
+        flag: flag.to_owned(),
+        window_seconds: 3_600,
+        ..Default::default()
+    };
+    let call =
+        |channel, request| async move { TelemetryServiceClient::new(channel).get_telemetry(request).await };
+    let report: v1::TelemetryReport = session.client.read(request, call).await?;
+    let mut events = BTreeMap::<String, f64>::new();
+    for series in report.series {
+        *events.entry(series.metric).or_default() += series.count;
+    }
+    let mut series = Vec::from_iter(events);
+    series.sort_by(|a, b| b.1.total_cmp(&a.1));
+    Ok(series)
+}
+
+fn show_series(page: &mut Page, flag: &str, series: &[(String, f64)]) {
+    page.heading(&format!("Series that carry {flag}"));
+    let events =
+        |events: f64| if events > 0.0 { count_text(events.round() as u64) } else { "counter".to_owned() };
+    let rows = series
+        .iter()
+        .take(MAX_LISTED)
+        .map(|(name, count)| vec![Cell::new(name), Cell::number(events(*count))]);
+    page.table(&["METRIC", "EVENTS"], rows.collect(), "");
+    if series.len() > MAX_LISTED {
+        page.line(
+            Tone::Plain,
+            format!("{} more: featureops telemetry show --flag {flag}", series.len() - MAX_LISTED),
+        );
+    }
+    let proposed = suggest::guardrails(series);
+    if !proposed.is_empty() {
+        page.heading("Proposed guardrails");
+        proposed.iter().for_each(|rule| page.line(Tone::Plain, option_text(rule)));
+        page.line(Tone::Plain, format!("To add them: featureops guardrail set {flag} --suggested"));
+    }
+}
+
+/// The rule in its metric's unit, and whether it reads telemetry.
+async fn resolved(session: &Session, arg: RuleArg) -> Result<(v1::GuardRule, bool), Failure> {
+    let rule = &arg.rule;
+    let mut defined = None;
+    for name in [&rule.per, &rule.metric]
+        .into_iter()
+        .filter(|name| !name.is_empty() && rule.source() != Source::Telemetry)
+    {
+        let fetched = present(crate::metric::fetch(session, name).await);
+        // A misspelled metric is a valid telemetry name.
+        if matches!(fetched, Ok(None)) && rule.source() == Source::Unspecified {
+            progress(&format!(
+                "note: '{name}' is not a defined metric, so the guardrail reads telemetry of that name; if it is misspelled, see \
+                 'featureops metric list'"
+            ));
+        }
+        defined = fetched.ok().flatten();
+    }
+    let unit = match defined.as_ref().map(|metric| metric.unit.as_str()) {
+        Some("ms" | "millisecond" | "milliseconds") => Some(0.001),
+        Some("s" | "second" | "seconds") => Some(1.0),
+        _ => suggest::seconds_per_unit(&rule.metric),
+    };
+    if unit.is_none() && arg.has_durations() {
+        let message = format!(
+            "the unit of '{}' is not known; write the amount as a plain number in the metric's own unit",
+            rule.metric
+        );
+        return Err(Failure::usage(message));
+    }
+    Ok((arg.in_unit(unit.unwrap_or(1.0)), defined.is_none()))
+}
+
+/// Whether a new rule takes an old one's place. An absolute limit stands beside a relative one on the same metric.
+fn replaces(new: &v1::GuardRule, old: &v1::GuardRule) -> bool {
+    let is_absolute = |rule: &v1::GuardRule| rule.bound.is_some() && rule.limit_basis_points == 0;
+    let overlaps = (!is_absolute(new) && !is_absolute(old)) || (new.bound.is_some() && old.bound.is_some());
+    text::rule(new) == text::rule(old) && overlaps
+}
+
+pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
+    let flag = &args.flag;
+    let new = v1::Guard { name: name(session, flag)?, etag: "r0".to_owned(), ..v1::Guard::default() };
+    let mut guard = present(get(session, flag).await)?.unwrap_or(new);
+    let (mut rules, mut of_telemetry) = (Vec::new(), Vec::new());
+    for arg in args.metric {
+        let (rule, is_telemetry) = resolved(session, arg).await?;
+        of_telemetry.extend(is_telemetry.then(|| rule.metric.clone()));
+        rules.push(rule);
+    }
+    let changes_settings =
+        !guard.rules.is_empty() && !args.replace && (args.control.is_some() || args.window.is_some());
+    if args.suggested || (rules.is_empty() && !changes_settings) {
+        let series = tagged_series(session, flag).await?;
+        let proposed = suggest::guardrails(&series);
+        if series.is_empty() || (args.suggested && proposed.is_empty()) {
+            return Err(Failure::usage(format!(
+                "no error or latency series of the last hour carries {flag}; name a metric with --metric"
+            ))
+            .note("add OpenFeature's OpenTelemetry hook, or the attribute feature_flag.KEY to a metric"));
+        } else if !args.suggested {
+            let proposal = v1::Guard { name: guard.name, rules: proposed, ..v1::Guard::default() };
+            return session.show(&proposal, |page| {
+                page.line(Tone::Plain, "Nothing was changed.");
+                show_series(page, flag, &series);
+            });
+        }
+        let added: Vec<_> =
+            proposed.into_iter().filter(|own| rules.iter().all(|given| !replaces(given, own))).collect();
+        rules.extend(added);
+    }
+    guard.rules.retain(|old| !args.replace && rules.iter().all(|rule| !replaces(rule, old)));
+    guard.rules.extend(rules);
+    guard.control = args.control.unwrap_or(guard.control);
+    guard.window_periods = args.window.unwrap_or(guard.window_periods);
+    let series = if of_telemetry.is_empty() {
+        Vec::new()
+    } else {
+        tagged_series(session, flag).await.unwrap_or_default()
+    };
+    of_telemetry.retain(|metric| !series.is_empty() && series.iter().all(|(name, _)| !matches(metric, name)));
+    store(session, guard, &args.write, |page| {
+        if !of_telemetry.is_empty() {
+            let names = of_telemetry.join(", ");
+            page.line(Tone::Warn, format!("No series of {names} carries {flag}, so only totals before and after a change can be compared."));
+            show_series(page, flag, &series);
+        }
+    })
+    .await
+}

@@ -1,0 +1,87 @@
+//! Prints a flag's guardrails, their evidence and their readings.
+
+use featureops_guard::text;
+use featureops_proto::v1;
+use featureops_text::format::key_of;
+use featureops_text::span::moment_text;
+
+use crate::autonomy::level_text;
+use crate::page::{Cell, Page, Tone};
+
+pub fn readings(page: &mut Page, heading: &str, readings: &[v1::GuardReading]) {
+    let row = |reading: &v1::GuardReading| {
+        vec![
+            Cell::new(reading.rule.as_ref().map(text::rule).unwrap_or_default()),
+            Cell::new(if reading.variant.is_empty() { "all traffic" } else { &reading.variant }),
+            Cell::number(text::digits(reading.value, 3)),
+            Cell::number(text::digits(reading.expected, 3)),
+            Cell::number(text::change(reading)),
+            Cell::new(if reading.evidence == 0 { "" } else { text::evidence(reading.evidence()) }),
+            Cell::new(reading.onset_time.map(|time| moment_text(Some(&time))).unwrap_or_default())
+                .tone(Tone::Bad),
+        ]
+    };
+    if !readings.is_empty() {
+        page.heading(heading);
+        page.table(
+            &["METRIC", "VARIANT", "VALUE", "EXPECTED", "CHANGE", "EVIDENCE", "WORSE SINCE"],
+            readings.iter().map(row).collect(),
+            "",
+        );
+    }
+}
+
+/// The evidence of a rule as it was set. A pattern, a ratio, or two kinds of limit stand for several.
+fn evidence(rule: &v1::GuardRule, status: &v1::GuardStatus) -> String {
+    let is_own = |own: &v1::GuardRule| {
+        let is_metric = own.metric == rule.metric
+            || rule.metric.strip_suffix('*').is_some_and(|stem| own.metric.starts_with(stem));
+        is_metric
+            && own.filters == rule.filters
+            && (rule.statistic.is_empty() || own.statistic == rule.statistic)
+    };
+    let own = status.coverage.iter().filter(|coverage| coverage.rule.as_ref().is_some_and(is_own));
+    let kinds: std::collections::BTreeSet<_> =
+        own.map(|coverage| text::evidence(coverage.evidence())).collect();
+    Vec::from_iter(kinds).join(", ")
+}
+
+pub fn describe(page: &mut Page, guard: &v1::Guard) {
+    let status = guard.status.clone().unwrap_or_default();
+    let owner =
+        (status.owner_node != 0).then(|| format!("node {}, epoch {}", status.owner_node, status.owner_epoch));
+    let risk = status.breach_probability.map(|probability| {
+        let learned = Some(status.forecast_examples).filter(|examples| *examples > 0);
+        let learned = learned.map(|examples| format!(", calibrated on {examples} earlier forecasts"));
+        format!("{:.0}% within 15 periods{}", probability * 100.0, learned.unwrap_or_default())
+    });
+    page.facts([
+        ("state", status.state.replace('_', " ")),
+        ("next", status.next_step.clone()),
+        ("control", status.control.clone()),
+        ("autonomy", level_text(status.autonomy()).to_owned()),
+        ("owner", owner.unwrap_or_default()),
+        ("breach forecast", risk.unwrap_or_default()),
+        ("last decision", key_of(&status.last_decision).to_owned()),
+    ]);
+    let row = |rule: &v1::GuardRule, from: &str| {
+        vec![
+            Cell::new(text::rule(rule)),
+            Cell::number(text::limit(rule)),
+            Cell::new(if rule.hold_only { "hold" } else { "roll back" }),
+            Cell::new(from),
+            Cell::new(evidence(rule, &status)),
+        ]
+    };
+    let rows = guard
+        .rules
+        .iter()
+        .map(|rule| row(rule, "flag"))
+        .chain(status.experiment_rules.iter().map(|rule| row(rule, "experiment")));
+    page.heading("Guardrails");
+    page.table(&["METRIC", "LIMIT", "ACTION", "SET ON", "EVIDENCE"], rows.collect(), "");
+    readings(page, "Readings", &status.readings);
+    for note in &status.notes {
+        page.line(Tone::Warn, note);
+    }
+}

@@ -1,0 +1,74 @@
+//! Opens a table, or the JSON answer to a Prometheus range query as one.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::path::Path;
+
+use featureops_datafile::{Options, Table, reading};
+use serde_json::{Map, Value};
+
+/// The bytes in which an answer shows its `data` field.
+const HEAD_BYTES: u64 = 256;
+const MAX_BYTES: u64 = 1 << 30;
+
+/// As Prometheus writes it: `up{job="shop"}`.
+fn series_name(labels: &Map<String, Value>) -> String {
+    let pairs: Vec<String> = labels
+        .iter()
+        .filter(|(name, _)| *name != "__name__")
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    match (labels.get("__name__").and_then(Value::as_str), pairs.is_empty()) {
+        (name, true) => name.unwrap_or("value").to_owned(),
+        (name, false) => format!("{}{{{}}}", name.unwrap_or_default(), pairs.join(",")),
+    }
+}
+
+/// The answer as CSV with one column per series. `None` if the bytes are something else.
+fn to_csv(bytes: &[u8]) -> Option<Result<String, String>> {
+    let answer: Value =
+        serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)).ok()?;
+    let data = answer.get("data")?;
+    if data.get("resultType")? != "matrix" {
+        return Some(Err("is the answer to an instant query; save one from /api/v1/query_range".to_owned()));
+    }
+    let all = data.get("result")?.as_array()?;
+    let (mut text, mut rows) = ("timestamp".to_owned(), BTreeMap::<i64, Vec<&str>>::new());
+    for (column, series) in all.iter().enumerate() {
+        text += &format!(",\"{}\"", series_name(series.get("metric")?.as_object()?).replace('"', "\"\""));
+        for sample in series.get("values").and_then(Value::as_array).into_iter().flatten() {
+            let (time_ms, value) =
+                ((1e3 * sample.get(0)?.as_f64()?).round() as i64, sample.get(1)?.as_str()?);
+            let row = rows.entry(time_ms).or_insert_with(|| vec![""; all.len()]);
+            *row.get_mut(column)? = if value.parse::<f64>().is_ok_and(f64::is_finite) { value } else { "" };
+        }
+    }
+    for (time_ms, row) in &rows {
+        text += &format!("\n{},{}", *time_ms as f64 / 1e3, row.join(","));
+    }
+    Some(if rows.is_empty() {
+        Err("is the answer to a query that matched no samples".to_owned())
+    } else {
+        Ok(text)
+    })
+}
+
+pub fn open(path: &Path, options: &Options) -> Result<Table, String> {
+    // A pipe can be read only once.
+    let (is_pipe, mut source, mut head) = (!path.is_file(), reading::open(path)?, Vec::new());
+    let is_read = source.by_ref().take(HEAD_BYTES).read_to_end(&mut head).is_ok();
+    let may_be_answer = String::from_utf8_lossy(&head).contains("\"data\"");
+    if !is_read || (!is_pipe && !may_be_answer) {
+        return Table::open(path, options);
+    }
+    let bytes = reading::read_within(
+        head.as_slice().chain(source),
+        MAX_BYTES,
+        "aggregate it or choose a shorter period",
+    )?;
+    match may_be_answer.then(|| to_csv(&bytes)).flatten() {
+        Some(text) => Table::from_bytes(text?, &Options::default()),
+        None if is_pipe => Table::from_bytes(bytes, options),
+        None => Table::open(path, options),
+    }
+}

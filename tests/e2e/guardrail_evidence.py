@@ -1,0 +1,281 @@
+"""Guardrails on one node under each kind of release and telemetry. A period of one second stands for a minute.
+
+python tests/e2e/guardrail_evidence.py target/debug/featureops [SCENARIO ...]
+"""
+
+import json
+import os
+import random
+import subprocess
+import sys
+import threading
+import time
+import urllib.request
+from collections.abc import Callable
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+from local_cluster import LocalCluster, spawn, wait_for
+
+BOOLEAN = "--type boolean --variant on=true --variant off=false --default off --safe off"
+SPLIT = "always -> split on=30%,off=70%"
+RNG = random.Random(1)
+Json = dict[str, Any]
+
+
+def pairs(labels: dict[str, str]) -> list[Json]:
+    return [{"key": key, "value": {"stringValue": value}} for key, value in labels.items()]
+
+
+def calls(variant: str, count: int, failing: float = 0.01, seconds: float = 0.04, **labels: str) -> list[Json]:
+    """One period of a request histogram, without buckets."""
+    failed = sum(RNG.random() < failing for _ in range(count))
+    labels |= {"feature_flag.f": variant} if variant else {}
+    points = [
+        {"attributes": pairs({"code": code, **labels}), "count": n, "sum": n * seconds * RNG.uniform(0.97, 1.03)}
+        for code, n in (("200", count - failed), ("503", failed))
+    ]
+    return [{"name": "api_seconds", "histogram": {"aggregationTemporality": 1, "dataPoints": points}}]
+
+
+def counter(name: str, variant: str, increase: int) -> list[Json]:
+    point = {"attributes": pairs({"feature_flag.f": variant}), "asInt": increase}
+    return [{"name": name, "sum": {"aggregationTemporality": 1, "isMonotonic": True, "dataPoints": [point]}}]
+
+
+def requests(variant: str, count: int, failing: float = 0.01, user: str = "") -> list[Json]:
+    """Server spans, each with a child that evaluates the flag."""
+    spans = []
+    for _ in range(count):
+        trace, root = RNG.randbytes(16).hex(), RNG.randbytes(8).hex()
+        flag = {"feature_flag.key": "f", "feature_flag.result.variant": variant, "feature_flag.context.id": user or root}
+        event = {"name": "feature_flag.evaluation", "attributes": pairs(flag)}
+        status = {"code": 2 if RNG.random() < failing else 0}
+        spans.append({"traceId": trace, "spanId": root, "name": "GET /", "kind": 2, "status": status})
+        child = {"traceId": trace, "spanId": RNG.randbytes(8).hex(), "parentSpanId": root, "name": "pick"}
+        spans.append(child | {"events": [event]})
+    return spans
+
+
+def stamp(seconds: float) -> str:
+    return datetime.fromtimestamp(int(time.time() + seconds), UTC).isoformat()
+
+
+class Flag:
+    """The flag `f` in an environment of its own."""
+
+    def __init__(self, cluster: LocalCluster, environment: str, guardrail: str) -> None:
+        self.cluster, self.environment, self.sent = cluster, environment, 0
+        self.run(f"flag set f {BOOLEAN}")
+        self.run(f"guardrail set f --metric '{guardrail}'")
+
+    def run(self, line: str) -> str:
+        return self.cluster.run(f"--environment {self.environment} {line}")
+
+    def serve(self, *rules: str) -> None:
+        self.run("flag set f --update " + " ".join(f"--rule '{rule}'" for rule in rules))
+
+    def call(self, method: str, body: Json) -> Any:
+        status, answer = self.cluster.post(f"/featureops.v1.{method}", body)
+        assert status == 200, answer
+        return answer
+
+    def listed(self, kind: str) -> list[Json]:
+        answer = self.call(f"{kind}Service/List{kind}s", {"parent": f"environments/{self.environment}"})
+        return list(reversed(answer.get(f"{kind.lower()}s", [])))
+
+    def status(self) -> Any:
+        return self.call("GuardrailService/GetGuard", {"name": f"environments/{self.environment}/guards/f"})["status"]
+
+    def rule(self) -> Any:
+        return self.call("FlagService/GetFlag", {"name": f"environments/{self.environment}/flags/f"})["rules"][0]
+
+    def rollback(self) -> str:
+        """The status of its rollback, or nothing."""
+        return next((one["status"] for one in self.listed("Decision") if one["action"] == "TRIP"), "")
+
+    def send(self, items: list[Json], second: int) -> None:
+        spans, metrics = ([one for one in items if ("traceId" in one) == kind] for kind in (True, False))
+        now = str(second * 10**9)
+        for span in spans:
+            span |= {"startTimeUnixNano": now, "endTimeUnixNano": now}
+        for metric in metrics:
+            for point in metric.get("histogram", metric.get("sum"))["dataPoints"]:
+                point["timeUnixNano"] = now
+        headers = {"featureops-environment": self.environment}
+        if spans:
+            self.cluster.post("/v1/traces", {"resourceSpans": [{"scopeSpans": [{"spans": spans}]}]}, headers)
+        if metrics:
+            self.cluster.post("/v1/metrics", {"resourceMetrics": [{"scopeMetrics": [{"metrics": metrics}]}]}, headers)
+
+    def keep_up(self, traffic: Callable[[], list[Json]]) -> None:
+        """Sends the periods that have begun since the last call."""
+        now = int(time.time())
+        for second in range(max(self.sent + 1, now - 3) if self.sent else now, now + 1):
+            self.send(traffic(), second)
+        self.sent = now
+
+
+def releases(cluster: LocalCluster, _: ExitStack) -> None:
+    """Harm is found on the best evidence, and what only looks like harm is left alone."""
+    errors, latency, fixed = "api_seconds.error", "api_seconds:limit=25%", 'plan = "pro" -> on'
+    # Rules, guardrail, traffic, and the status of the rollback that must follow.
+    cases: dict[str, tuple[list[str], str, Callable[[], list[Json]], str]] = {
+        "targeted": ([fixed], errors, lambda: calls("on", 20, 0.9) + calls("off", 300), "APPLIED"),
+        "switch": (["always -> on"], errors, lambda: calls("on", 200, 0.7), "APPLIED"),
+        "untagged": ([SPLIT], errors, lambda: calls("", 200, 0.15), "PROPOSED"),
+        "hidden": (
+            [fixed, SPLIT],
+            latency,
+            lambda: calls("on", 400, seconds=0.005, plan="pro")
+            + calls("on", 150, seconds=0.12, plan="free")
+            + calls("off", 350, plan="free"),
+            "APPLIED",
+        ),
+        "slow-plan": (
+            [fixed, SPLIT],
+            latency,
+            lambda: calls("on", 200, seconds=0.2, plan="pro") + calls("on", 90, plan="free") + calls("off", 210, plan="free"),
+            "",
+        ),
+        "child-span": ([SPLIT], "server_spans.error", lambda: requests("on", 9, 0.5) + requests("off", 21), "APPLIED"),
+        "bot": (
+            [SPLIT],
+            "server_spans.error",
+            lambda: requests("on", 9, 0) + requests("off", 21, 0) + requests("on", 9, 1, "crawler"),
+            "",
+        ),
+        "new-counter": ([SPLIT], "panics", lambda: counter("panics", "on", 25) + calls("on", 30) + calls("off", 70), "APPLIED"),
+        "one-route": (
+            [SPLIT],
+            f"{errors}:where=route=/pay,errors=4xx",
+            lambda: calls("on", 30, 0, route="/pay", code="429") + calls("off", 70, route="/pay") + calls("on", 90, route="/"),
+            "APPLIED",
+        ),
+        "limit": ([SPLIT], "api_seconds:max=100ms", lambda: calls("on", 90, seconds=0.3) + calls("off", 210), "APPLIED"),
+        "shared-limit": ([SPLIT], f"{errors}:max=5%", lambda: calls("on", 90, 0.3) + calls("off", 210, 0.3), ""),
+    }
+    flags = {name: Flag(cluster, name, guardrail) for name, (_, guardrail, _, _) in cases.items()}
+    traffic: dict[str, Callable[[], list[Json]]] = {}
+
+    def step() -> None:
+        for name, own in traffic.items():
+            flags[name].keep_up(own)
+        time.sleep(0.2)
+
+    flags["switch"].run(f"flag set unrelated {BOOLEAN}")
+    for name, (rules, _, own, _) in cases.items():
+        if name in ("switch", "untagged"):
+            for second in range(int(time.time()) - 20, int(time.time())):
+                flags[name].send(calls("off" if name == "switch" else "", 200), second)
+        flags[name].serve(*rules)
+        traffic[name] = own
+        step()
+    end = time.monotonic() + 15
+    for name, (_, _, _, expected) in cases.items():
+        flag = flags[name]
+        if expected:
+            wait_for(f"the incident of {name}", lambda f=flag: f.rollback() and f.listed("Incident"), step)
+            assert flag.rollback() == expected and flag.listed("Incident")[0]["flag"] == "f", name
+            assert all(cluster.read(f"decision replay {one['name']}")["same"] for one in flag.listed("Decision")), name
+        else:
+            wait_for("the time to pass", lambda: time.monotonic() > end, step)
+            assert not [one for one in flag.listed("Decision") if "has no events" not in one["reason"]], name
+    wait_for("an incident without a flag", lambda: flags["shared-limit"].listed("Incident"), step)
+    assert "also crossed without flag f" in flags["shared-limit"].listed("Incident")[0]["summary"]
+    assert "randomized split" in flags["slow-plan"].run("guardrail get f")
+    assert "server_spans.duration:limit=20%,min-change=20" in flags["bot"].run("guardrail set f")
+    assert "Series that carry f" in flags["bot"].run("guardrail set f --metric 'http.*'")
+
+
+def missing_data(cluster: LocalCluster, stack: ExitStack) -> None:
+    """A ramp without data is held, reported everywhere, and goes on with the data. An outage does not advance it."""
+    received: list[tuple[str, str]] = []
+
+    class Receiver(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            event = json.loads(self.rfile.read(int(self.headers["content-length"])))
+            received.append((event["type"], self.headers["webhook-id"]))
+            self.send_response(204)
+            self.end_headers()
+
+        def log_message(self, *_: Any) -> None:
+            pass
+
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    flag = Flag(cluster, "production", "api_seconds.error")
+    flag.run(f"webhook create ops --url http://127.0.0.1:{server.server_port}/")
+    flag.serve(f'always -> ramp on from 25% at "{stamp(0)}" to 100% at "{stamp(1_000)}" else off')
+    wait_for("the hold", lambda: "split" in flag.rule() and "guardrail.no_data" in dict(received))
+    assert dict(received)["guardrail.no_data"].startswith(cluster.read("cluster status")["cluster"])
+    assert flag.status()["state"] == "no_data" and "no data" in flag.run("guardrail list")
+    doctor = subprocess.run([cluster.binary, "--server", cluster.address, "doctor"], capture_output=True, text=True)
+    assert "api_seconds.error cannot be judged" in " ".join(doctor.stdout.split()), doctor.stdout
+    with urllib.request.urlopen(f"http://{cluster.address}/metrics") as page:
+        assert b'featureops_guarded_flags_blind{state="no_data"} 1' in page.read()
+
+    def step() -> None:
+        flag.keep_up(lambda: calls("on", 60, 0) + calls("off", 170, 0))
+        time.sleep(0.2)
+
+    flag.send([one | {"name": f"GET /orders/{n}"} for n, one in enumerate(requests("on", 1_100))], int(time.time()))
+    wait_for("the release", lambda: "ramp" in flag.rule() and flag.status()["state"] == "watching", step)
+    assert "over_limit" in flag.run("guardrail list")
+
+    address, process = cluster.nodes[1]
+    end, command = flag.rule()["ramp"]["endTime"], [str(part) for part in process.args]
+    process.kill()
+    process.wait()
+    time.sleep(11)
+    cluster.nodes[1] = (address, spawn(stack, command, cluster.folder))
+    cluster.run("flag list", attempts=60)
+    wait_for("the ramp to be postponed", lambda: flag.rule().get("ramp", {}).get("endTime", end) > end)
+
+
+def browsers(cluster: LocalCluster, _: ExitStack) -> None:
+    """Outcomes from a browser's token only propose, unless the guardrail trusts them."""
+    cluster.run("metric set crash --kind proportion --direction lower")
+    flag = Flag(cluster, "production", "crash")
+    flag.serve(SPLIT)
+    time.sleep(0.5)
+    served = {
+        user: cluster.post("/ofrep/v1/evaluate/flags/f", {"context": {"targetingKey": user}})[1]["variant"]
+        for user in map(str, range(200))
+    }
+    admin = cluster.read("token create root --role admin")["secret"]
+    os.environ["FEATUREOPS_TOKEN"] = admin
+    headers = {"authorization": "Bearer " + cluster.read("token create page --role browser")["secret"]}
+
+    def step() -> None:
+        outcomes = [{"metric": "crash", "unit": user, "value": int(own == "on")} for user, own in served.items()]
+        body = {"environment": "production", "batchId": RNG.randbytes(16).hex(), "outcomes": outcomes}
+        assert cluster.post("/featureops.v1.TrackingService/ReportActivity", body, headers)[0] == 200
+        time.sleep(0.5)
+
+    def statuses() -> list[str]:
+        return [one["status"] for one in cluster.read("decision list").get("decisions", [])]
+
+    try:
+        wait_for("a proposal", statuses, step)
+        assert statuses() == ["PROPOSED"]
+        cluster.run("guardrail set f --metric crash:trust-browsers")
+        wait_for("the rollback", lambda: "APPLIED" in statuses(), step)
+    finally:
+        del os.environ["FEATUREOPS_TOKEN"]
+
+
+def main(binary: str, names: list[str]) -> None:
+    scenarios = {scenario.__name__: scenario for scenario in (releases, missing_data, browsers)}
+    for name in names or scenarios:
+        with ExitStack() as stack:
+            cluster = LocalCluster(binary, stack)
+            cluster.run("telemetry configure --period 1s")
+            scenarios[name](cluster, stack)
+        print(f"{name}: passed")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], sys.argv[2:])
