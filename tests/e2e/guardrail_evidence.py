@@ -50,7 +50,11 @@ def requests(variant: str, count: int, failing: float = 0.01, user: str = "") ->
     spans = []
     for _ in range(count):
         trace, root = RNG.randbytes(16).hex(), RNG.randbytes(8).hex()
-        flag = {"feature_flag.key": "f", "feature_flag.result.variant": variant, "feature_flag.context.id": user or root}
+        flag = {
+            "feature_flag.key": "f",
+            "feature_flag.result.variant": variant,
+            "feature_flag.context.id": user or root,
+        }
         event = {"name": "feature_flag.evaluation", "attributes": pairs(flag)}
         status = {"code": 2 if RNG.random() < failing else 0}
         spans.append({"traceId": trace, "spanId": root, "name": "GET /", "kind": 2, "status": status})
@@ -129,15 +133,21 @@ def releases(cluster: LocalCluster, _: ExitStack) -> None:
         "hidden": (
             [fixed, SPLIT],
             latency,
-            lambda: calls("on", 400, seconds=0.005, plan="pro")
-            + calls("on", 150, seconds=0.12, plan="free")
-            + calls("off", 350, plan="free"),
+            lambda: (
+                calls("on", 400, seconds=0.005, plan="pro")
+                + calls("on", 150, seconds=0.12, plan="free")
+                + calls("off", 350, plan="free")
+            ),
             "APPLIED",
         ),
         "slow-plan": (
             [fixed, SPLIT],
             latency,
-            lambda: calls("on", 200, seconds=0.2, plan="pro") + calls("on", 90, plan="free") + calls("off", 210, plan="free"),
+            lambda: (
+                calls("on", 200, seconds=0.2, plan="pro")
+                + calls("on", 90, plan="free")
+                + calls("off", 210, plan="free")
+            ),
             "",
         ),
         "child-span": ([SPLIT], "server_spans.error", lambda: requests("on", 9, 0.5) + requests("off", 21), "APPLIED"),
@@ -147,14 +157,28 @@ def releases(cluster: LocalCluster, _: ExitStack) -> None:
             lambda: requests("on", 9, 0) + requests("off", 21, 0) + requests("on", 9, 1, "crawler"),
             "",
         ),
-        "new-counter": ([SPLIT], "panics", lambda: counter("panics", "on", 25) + calls("on", 30) + calls("off", 70), "APPLIED"),
+        "new-counter": (
+            [SPLIT],
+            "panics",
+            lambda: counter("panics", "on", 25) + calls("on", 30) + calls("off", 70),
+            "APPLIED",
+        ),
         "one-route": (
             [SPLIT],
             f"{errors}:where=route=/pay,errors=4xx",
-            lambda: calls("on", 30, 0, route="/pay", code="429") + calls("off", 70, route="/pay") + calls("on", 90, route="/"),
+            lambda: (
+                calls("on", 30, 0, route="/pay", code="429")
+                + calls("off", 70, route="/pay")
+                + calls("on", 90, route="/")
+            ),
             "APPLIED",
         ),
-        "limit": ([SPLIT], "api_seconds:max=100ms", lambda: calls("on", 90, seconds=0.3) + calls("off", 210), "APPLIED"),
+        "limit": (
+            [SPLIT],
+            "api_seconds:max=100ms",
+            lambda: calls("on", 90, seconds=0.3) + calls("off", 210),
+            "APPLIED",
+        ),
         "shared-limit": ([SPLIT], f"{errors}:max=5%", lambda: calls("on", 90, 0.3) + calls("off", 210, 0.3), ""),
     }
     flags = {name: Flag(cluster, name, guardrail) for name, (_, guardrail, _, _) in cases.items()}
@@ -212,7 +236,8 @@ def missing_data(cluster: LocalCluster, stack: ExitStack) -> None:
     wait_for("the hold", lambda: "split" in flag.rule() and "guardrail.no_data" in dict(received))
     assert dict(received)["guardrail.no_data"].startswith(cluster.read("cluster status")["cluster"])
     assert flag.status()["state"] == "no_data" and "no data" in flag.run("guardrail list")
-    doctor = subprocess.run([cluster.binary, "--server", cluster.address, "doctor"], capture_output=True, text=True)
+    command = [cluster.binary, "--server", cluster.address, "doctor"]
+    doctor = subprocess.run(command, capture_output=True, text=True, check=False)
     assert "api_seconds.error cannot be judged" in " ".join(doctor.stdout.split()), doctor.stdout
     with urllib.request.urlopen(f"http://{cluster.address}/metrics") as page:
         assert b'featureops_guarded_flags_blind{state="no_data"} 1' in page.read()

@@ -63,7 +63,8 @@ class Rollout:
     def ramp_without(self, collector: str) -> None:
         """The variant `plain` is harmless, so only the collector's end can hold its ramp."""
         start, end = ((datetime.now(UTC) + timedelta(hours=hours)).isoformat(timespec="seconds") for hours in (0, 1))
-        self.run(f"""flag set {FLAG} --update --rule 'always -> ramp plain from 40% at "{start}" to 100% at "{end}" else off'""")
+        rule = f'always -> ramp plain from 40% at "{start}" to 100% at "{end}" else off'
+        self.run(f"flag set {FLAG} --update --rule '{rule}'")
         self.visit_for(8)
         assert "ramp" in self.flag()["rules"][0]
         self.deployment.kill(collector)
@@ -74,8 +75,8 @@ class Rollout:
 
 def start_collector(deployment: Deployment, address: str) -> None:
     """HAProxy stands in for an OpenTelemetry collector: it forwards OTLP, and can be stopped."""
-    (deployment.folder / "collector.cfg").write_text(HAPROXY.format(address=address) + f"  server node {deployment.entry}
-")
+    config = HAPROXY.format(address=address) + f"  server node {deployment.entry}\n"
+    (deployment.folder / "collector.cfg").write_text(config)
     deployment.spawn("collector", ["haproxy", "-db", "-f", "collector.cfg"], {})
 
 
@@ -83,7 +84,9 @@ def start_prometheus(deployment: Deployment, address: str) -> None:
     config = {
         "global": {"scrape_interval": "1s"},
         "scrape_configs": [{"job_name": "shop", "static_configs": [{"targets": [deployment.shop]}]}],
-        "remote_write": [{"url": f"http://{deployment.entry}/api/v1/write", "queue_config": {"batch_send_deadline": "200ms"}}],
+        "remote_write": [
+            {"url": f"http://{deployment.entry}/api/v1/write", "queue_config": {"batch_send_deadline": "200ms"}}
+        ],
     }
     (deployment.folder / "prometheus.yml").write_text(json.dumps(config))
     options = f"--config.file=prometheus.yml --storage.tsdb.path=tsdb --web.listen-address={address}"

@@ -80,13 +80,17 @@ class Load:
         split = {"variants": [{"variant": name, "weightBasisPoints": 5_000} for name in ("on", "off")]}
         definition = {"name": f"environments/production/flags/{flag}", "type": "VALUE_TYPE_BOOLEAN"}
         served = {"variants": {"on": True, "off": False}, "rules": [{"id": "all", "split": split}]}
-        self.node.call("FlagService/SetFlag", flag=definition | served | {"defaultVariant": "off", "safeVariant": "off"})
+        self.node.call(
+            "FlagService/SetFlag", flag=definition | served | {"defaultVariant": "off", "safeVariant": "off"}
+        )
 
     def guard(self, flag: str) -> None:
         errors = "errors" if self.source == "outcomes" else "latency.error"
         rules: list[Json] = [{"metric": errors}, {"metric": "query", "limitBasisPoints": 2_000}]
         rules.append({"metric": "latency", "statistic": "p99", "limitBasisPoints": 2_000})
-        self.node.call("GuardrailService/SetGuard", guard={"name": f"environments/production/guards/{flag}", "rules": rules})
+        self.node.call(
+            "GuardrailService/SetGuard", guard={"name": f"environments/production/guards/{flag}", "rules": rules}
+        )
 
     def send_outcomes(self, count: int, second: float) -> None:
         outcomes, moment = [], datetime.fromtimestamp(second, UTC).isoformat()
@@ -173,7 +177,9 @@ def run(load: Load, minutes: int) -> None:
             load.slow_users.add(user)
     start = time.monotonic()
     load.run_until(lambda: "f0" in load.reduced() or time.monotonic() - start > 600)
-    print(f"after {time.monotonic() - start:.0f} s with f0 slow, these flags have lost traffic: {sorted(load.reduced())}")
+    print(
+        f"after {time.monotonic() - start:.0f} s with f0 slow, these flags have lost traffic: {sorted(load.reduced())}"
+    )
 
 
 def main() -> None:

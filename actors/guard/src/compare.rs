@@ -12,6 +12,8 @@ use crate::{Cell, exact, quantile_of};
 const LIMIT_WEIGHT: f64 = 1_000.0;
 /// A quantile's trend is followed only if its bin is at most this wide. Otherwise the mean's is.
 const NARROW_BIN: f64 = 1.3;
+/// Control is sparse below this many events per period.
+const SPARSE_EVENTS: f64 = 5.0;
 /// Periods over which a quantile's recent harm is checked against its bins.
 const RECENT_PERIODS: i64 = 5;
 
@@ -132,7 +134,7 @@ fn quantile_variance(histogram: &Histogram, q: f64) -> f64 {
     ((histogram.quantile(q + step) - histogram.quantile(q - step)) / (2.0 * step)).powi(2) * q * (1.0 - q)
 }
 
-/// The periods from `first` on in which both sides have events. `None` if there are none.
+/// The periods from `first` on that can be compared. `None` if there are none.
 pub fn compare(
     rule: &GuardRule,
     sides: [&Side; 2],
@@ -156,9 +158,12 @@ pub fn compare(
         GuardSeries { rule: Some(rule.clone()), margin, dispersion: 1.0, ..GuardSeries::default() };
     let (mut control_since, mut treated_since, mut distinct) =
         (Since::default(), Since::default(), Distinct::default());
+    // At a few requests per period, control is often idle by chance. The variant's failures in those periods still count.
+    let is_sparse = pooled.events < SPARSE_EVENTS * reference.cells.range(first..).count() as f64;
+    let idle = (is_rate && is_sparse).then(Cell::default);
     let (mut user_z, mut recent_z) = (0.0, 0.0_f64);
     for (&period, own) in treated.cells.range(first..).rev() {
-        let Some(control) = reference.cells.get(&period) else { continue };
+        let Some(control) = reference.cells.get(&period).or(idle.as_ref()) else { continue };
         let [control_bins, own_bins] =
             sides.map(|side| side.bins.get(&period).map_or(&[][..], Vec::as_slice));
         let numbers = |cell: &Cell| {
@@ -172,6 +177,9 @@ pub fn compare(
             events_since: treated_since.cell.events,
             ..GuardPeriod::default()
         };
+        if control_since.cell.events <= 0.0 {
+            row.control_since = expected;
+        }
         (row.control, row.treated) = match quantile {
             None => (numbers(control), numbers(own)),
             Some(q) => {
@@ -188,7 +196,7 @@ pub fn compare(
             row.counts = [total(groups(rule, control)), own].concat();
         }
 
-        let inverse = 1.0 / control.events + 1.0 / own.events;
+        let inverse = 1.0 / control.events.max(1.0) + 1.0 / own.events;
         let (base, value, variance) = match followed {
             Some((q, variance)) => (
                 Histogram::of(control_bins).quantile(q),
@@ -196,7 +204,7 @@ pub fn compare(
                 variance * inverse,
             ),
             None if is_rate => (
-                control.mean(),
+                if control.events > 0.0 { control.mean() } else { expected },
                 own.mean(),
                 (control.variance() + own.variance()).max(failing * (1.0 - failing) * inverse),
             ),

@@ -1,5 +1,6 @@
 //! Tells whether a guardrail has the data to judge a variant.
 
+use crate::measure::MIN_GROUPS;
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_coverage::Problem;
 
@@ -10,6 +11,8 @@ use crate::traffic::Side;
 pub const GRACE_PERIODS: i64 = 5;
 /// Events in the window below which a guardrail has too little data, and from which it has enough again.
 const ENOUGH_EVENTS: (f64, f64) = (5.0, 10.0);
+/// Groups of users without which a rate, or a mean, cannot be judged.
+const ENOUGH_USERS: (usize, usize) = (4, MIN_GROUPS);
 /// A silence counts if this many events were expected during it.
 const SILENT_EVENTS: f64 = 12.0;
 /// Below this share a variant may grow on few events, or a ramp could never start.
@@ -37,6 +40,12 @@ fn silence(side: &Side, situation: &Situation) -> Option<i64> {
     (silent >= GRACE_PERIODS.max(3 * pause) && rate * silent as f64 >= SILENT_EVENTS).then_some(silent)
 }
 
+/// The number of users that a side needs, if it has fewer.
+fn few_users(rule: &GuardRule, side: &Side, situation: &Situation) -> Option<usize> {
+    let needed = if side.is_rate(rule) { ENOUGH_USERS.0 } else { ENOUGH_USERS.1 };
+    (side.knows_users() && side.pooled(situation.first..).groups() < needed).then_some(needed)
+}
+
 /// Checks that a side has enough recent events. `name` is its subject in a sentence.
 pub fn presence(rule: &GuardRule, name: &str, side: &Side, situation: &Situation) -> Option<Gap> {
     let events = side.events(situation.first..);
@@ -50,7 +59,9 @@ pub fn presence(rule: &GuardRule, name: &str, side: &Side, situation: &Situation
                 "{name} has {events:.0} of the {enough:.0} events needed; raise its share or the guardrail's --window"
             )
         }
-        None => return None,
+        None => few_users(rule, side, situation).map(|needed| {
+            format!("the events of {name} come from fewer than {needed} users; check that each user has a targeting key of their own")
+        })?,
     };
     Some((Problem::NoData, detail))
 }

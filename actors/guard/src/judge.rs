@@ -125,7 +125,9 @@ fn total_failure(counts: &[exact::Counts], knows_users: bool) -> Option<usize> {
             if knows_users { (TOTAL_FAILURE.0, failures) } else { (TOTAL_FAILURE.1, failures / 2.0) };
         let is_total =
             failures >= needed && failures >= 0.85 * treated && libm::pow(usual, independent) <= 1e-4;
-        (is_total && control >= 4.0 && control_failures <= 0.25 * control).then_some(at)
+        // Control's successes would be unlikely if it shared the variant's fault.
+        let shared = libm::pow((treated - failures + 0.5) / (treated + 1.0), control - control_failures);
+        (is_total && shared <= 0.05 && control_failures <= 0.25 * control).then_some(at)
     })
 }
 

@@ -12,7 +12,7 @@ use crate::Cell;
 /// The variant name of the series over all traffic.
 pub const ALL_TRAFFIC: &str = "";
 /// Fewer groups of users give no usable variance.
-const MIN_GROUPS: usize = 8;
+pub(crate) const MIN_GROUPS: usize = 8;
 
 /// Cells by period.
 pub type Series = BTreeMap<i64, Cell>;

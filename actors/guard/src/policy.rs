@@ -366,7 +366,10 @@ pub fn repeats(new: &Decision, earlier: &Decision) -> bool {
     let stands = match earlier.status() {
         Status::Proposed => !applies,
         Status::Shadow => is_recent && new.autonomy == earlier.autonomy,
-        Status::Rejected => is_recent,
+        // `guard/2` has rejected findings among its inputs, and still acts on other harm.
+        Status::Rejected => {
+            is_recent && (new.policy == POLICY || guard.findings.len() + old.findings.len() == 0)
+        }
         _ => false,
     };
     stands && !guard.release && old.action >= guard.action && earlier.variant == new.variant

@@ -41,6 +41,13 @@ fn against_baseline(inputs: &GuardInputs, baseline: &GuardBaseline) -> Option<Ha
         .then(|| Harm::rollback(reading, "only timing links the shift to the flag", false))
 }
 
+/// A rejection covers its metric and variant, until the harm has doubled.
+fn is_excused(reading: &GuardReading, rejected: &GuardReading) -> bool {
+    let harm = |own: &GuardReading| (own.value - own.expected).abs();
+    (&reading.rule, &reading.variant) == (&rejected.rule, &rejected.variant)
+        && harm(reading) <= 2.0 * harm(rejected)
+}
+
 /// Judges each variant, and all traffic.
 #[must_use]
 pub fn assess(inputs: &GuardInputs) -> Assessment {
@@ -49,7 +56,13 @@ pub fn assess(inputs: &GuardInputs) -> Assessment {
     all.harms.extend(inputs.totals.iter().filter_map(|totals| shift::find(inputs, totals)));
     all.harms.extend(inputs.baselines.iter().filter_map(|baseline| against_baseline(inputs, baseline)));
     all.harms.sort_by_key(|harm| std::cmp::Reverse((harm.action, harm.caveat.is_empty())));
-    Assessment { verdicts: variants.chain([(ALL_TRAFFIC.to_owned(), all)]).collect() }
+    let mut verdicts: Vec<_> = variants.chain([(ALL_TRAFFIC.to_owned(), all)]).collect();
+    for (_, verdict) in &mut verdicts {
+        verdict
+            .harms
+            .retain(|harm| !inputs.rejected.iter().any(|rejected| is_excused(&harm.reading, rejected)));
+    }
+    Assessment { verdicts }
 }
 
 impl Assessment {
@@ -92,6 +105,10 @@ impl Assessment {
 pub fn is_blind(coverage: &GuardCoverage) -> bool {
     matches!(coverage.problem(), Problem::NoData | Problem::SampleMismatch)
         && on_missing(coverage) != OnMissing::Ignore
+}
+
+fn holds_growth(coverage: &GuardCoverage) -> bool {
+    is_blind(coverage) || coverage.problem() == Problem::WarmingUp
 }
 
 fn on_missing(coverage: &GuardCoverage) -> OnMissing {
@@ -182,7 +199,7 @@ fn hold_or_release(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step
         .verdicts
         .iter()
         .find_map(|(_, verdict)| Some((verdict, verdict.harms.iter().find(|harm| !harm.untrusted)?)));
-    let blind = inputs.coverage.iter().find(|coverage| is_blind(coverage));
+    let blind = inputs.coverage.iter().find(|coverage| holds_growth(coverage));
     if !is_held(&progress) {
         let can_grow = inputs.grows || !progress.paused_ramps.is_empty();
         if let Some((verdict, harm)) = harmed.filter(|_| can_grow) {
@@ -273,7 +290,7 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
     });
     order.truncate(MAX_SERIES.0);
     order.sort_by_key(|(at, _)| *at);
-    let problems = inputs.coverage.iter().filter(|coverage| is_blind(coverage));
+    let problems = inputs.coverage.iter().filter(|coverage| holds_growth(coverage));
     let mut problems: Vec<GuardCoverage> = problems.cloned().collect();
     problems.sort_by_key(|coverage| {
         on_missing(coverage) != OnMissing::RollBack && guard.action() == GuardAction::Rollback
@@ -293,6 +310,7 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
         arms: inputs.arms.clone(),
         progress: inputs.progress.clone(),
         calibration: inputs.calibration.clone(),
+        rejected: inputs.rejected.clone(),
         ..*inputs
     }
 }

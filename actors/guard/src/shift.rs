@@ -132,6 +132,14 @@ fn change_ms(inputs: &GuardInputs) -> i64 {
     inputs.change_ms.max(inputs.progress.as_ref().map_or(0, |progress| progress.reset_ms))
 }
 
+/// Whether an onset lies within 15 periods after a time. Periods without data, or of a warm-up, do not count.
+fn follows(inputs: &GuardInputs, totals: &GuardTotals, time_ms: i64, onset_ms: i64) -> bool {
+    let [from, onset] = [time_ms, onset_ms].map(|time_ms| time_ms / inputs.period_ms.max(1));
+    let is_known = totals.periods.first().is_some_and(|first| *first <= from);
+    let between = totals.periods.iter().filter(|period| (from..onset).contains(period)).count() as i64;
+    onset >= from && if is_known { between } else { onset - from } <= HORIZON
+}
+
 /// The totals since the flag's change, or else of the last periods, against the time before.
 pub fn reading(inputs: &GuardInputs, totals: &GuardTotals) -> Option<GuardReading> {
     let (points, change) = (points(totals), change_ms(inputs) / inputs.period_ms.max(1));
@@ -141,10 +149,9 @@ pub fn reading(inputs: &GuardInputs, totals: &GuardTotals) -> Option<GuardReadin
 }
 
 /// Why a shift cannot be blamed on the flag without a person. Empty if it can.
-pub fn caveat(inputs: &GuardInputs, reading: &GuardReading, is_rate: bool, onset_ms: i64) -> &'static str {
-    let Some(rule) = &reading.rule else { return "" };
-    let follows =
-        |time_ms: i64| (1 - inputs.period_ms..=HORIZON * inputs.period_ms).contains(&(onset_ms - time_ms));
+fn caveat(inputs: &GuardInputs, totals: &GuardTotals, reading: &GuardReading, onset_ms: i64) -> &'static str {
+    let (Some(rule), is_rate) = (&reading.rule, totals.is_rate) else { return "" };
+    let follows = |time_ms: i64| follows(inputs, totals, time_ms, onset_ms);
     let has_ended = inputs.grown_ms < inputs.log_time_ms - inputs.period_ms;
     let reach = f64::from(inputs.reach_basis_points) / 1e4;
     let follows_step = follows(change_ms(inputs)) || (has_ended && follows(inputs.grown_ms));
@@ -164,13 +171,12 @@ pub fn caveat(inputs: &GuardInputs, reading: &GuardReading, is_rate: bool, onset
 /// The clearest shift that began with the flag's change or growth.
 pub fn find(inputs: &GuardInputs, totals: &GuardTotals) -> Option<Harm> {
     let (rule, points, period_ms) = (totals.rule.as_ref()?, points(totals), inputs.period_ms.max(1));
-    let onsets = change_ms(inputs) / period_ms..=change_ms(inputs).max(inputs.grown_ms) / period_ms + HORIZON;
     if *totals.periods.last()? < inputs.log_time_ms / period_ms - HORIZON {
         return None;
     }
     let candidates = totals.periods.iter().zip(&totals.widespread).enumerate().skip(MIN_PAST_PERIODS);
     let shifts = candidates
-        .filter(|(_, (period, widespread))| *period >= onsets.start() && **widespread)
+        .filter(|(_, (period, widespread))| **period >= change_ms(inputs) / period_ms && **widespread)
         .filter_map(|(at, (period, _))| {
             let (past, since) = split(&points, at)?;
             let log_evidence = test(rule, totals.is_rate, past, since)?;
@@ -185,10 +191,11 @@ pub fn find(inputs: &GuardInputs, totals: &GuardTotals) -> Option<Harm> {
         |reading: &GuardReading| excess(rule, 0.0, reading.value, reading.expected) * reading.events.sqrt();
     let reading = shifts.max_by(|a, b| clarity(a).total_cmp(&clarity(b)))?;
     let onset_ms = reading.onset_time.as_ref().map_or(0, featureops_proto::unix_ms);
-    if !onsets.contains(&(onset_ms / period_ms)) {
+    let latest_ms = change_ms(inputs).max(inputs.grown_ms);
+    if onset_ms > latest_ms && !follows(inputs, totals, latest_ms, onset_ms) {
         return None;
     }
-    let own = caveat(inputs, &reading, totals.is_rate, onset_ms);
+    let own = caveat(inputs, totals, &reading, onset_ms);
     let caveat = if totals.caveat.is_empty() { own } else { &totals.caveat };
     Some(Harm::rollback(reading, caveat, totals.untrusted))
 }

@@ -1,6 +1,7 @@
 //! Chooses the best evidence that a guardrail has: a randomized split, tagged variants, totals, or an absolute limit.
 
 use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
 
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::Source;
@@ -19,6 +20,10 @@ pub const PAST_PERIODS: i64 = 30;
 const MIN_PAST_EVENTS: f64 = 30.0;
 /// Added to the limit when a difference predates the flag, because it is only estimated.
 const PAST_MARGIN: f64 = 0.25;
+/// A failure rate that cannot serve as a baseline.
+const FAILING_RATE: f64 = 0.25;
+/// Where control is beyond an absolute limit too, a variant may be this much worse than control: higher, or lower.
+const SHARED_BREACH_BASIS_POINTS: (u32, u32) = (10_000, 5_000);
 const NOT_RANDOMIZED: &str = "rules serve the variants to different users";
 
 /// What a flag serves, and which periods count.
@@ -47,6 +52,8 @@ pub struct Situation {
     pub shares: BTreeMap<i64, Vec<u32>>,
     /// All randomized users have the same shares, so events should too.
     pub checks_ratio: bool,
+    /// Periods with harm that the guard has already acted on. They are no past to compare with.
+    pub explained: Vec<RangeInclusive<i64>>,
     /// A guardrail lacked data at the last check.
     pub was_blind: bool,
 }
@@ -134,6 +141,8 @@ struct Assembler<'a> {
     first: i64,
     /// Only occurrences are reported, so they are compared per share of traffic.
     is_count: bool,
+    /// The first period after the latest warm-up of any side so far.
+    warm_from: &'a std::cell::Cell<i64>,
 }
 
 impl Assembler<'_> {
@@ -166,13 +175,19 @@ impl Assembler<'_> {
                     traffic.bins.get(variant).is_some_and(|bins| bins.contains_key(period))
                 });
             }
+            let is_past = |period: &i64| {
+                variant == ALL_TRAFFIC && self.rule.bound.is_none() || *period < self.situation.first
+            };
+            cells.retain(|period, _| {
+                !is_past(period) || self.situation.explained.iter().all(|own| !own.contains(period))
+            });
             side.add(traffic, variant, cells);
         }
         side.without_heavy_users()
     }
 
     /// The periods in which a side warms up, if it had no events just before the flag's change.
-    fn warm_up(&self, side: &Side, is_total: bool) -> std::ops::Range<i64> {
+    fn warm_up(&self, side: &Side, is_total: bool) -> Range<i64> {
         let Situation { change, first, period_ms, .. } = *self.situation;
         let from = change.max(first - PAST_PERIODS + GRACE_PERIODS);
         let is_cold = if is_total { from == change } else { side.events(from - GRACE_PERIODS..from) <= 0.0 };
@@ -180,7 +195,10 @@ impl Assembler<'_> {
             (u64::from(self.rule.warm_up_seconds) * 1_000).div_ceil(period_ms.max(1).unsigned_abs()) as i64;
         // The first period is partial, so it does not count towards the time.
         match side.cells.range(from..).next() {
-            Some((&start, _)) if is_cold && periods > 0 => start..start + periods + 1,
+            Some((&start, _)) if is_cold && periods > 0 => {
+                self.warm_from.set(self.warm_from.get().max(start + periods + 1));
+                start..start + periods + 1
+            }
             _ => 0..0,
         }
     }
@@ -236,20 +254,33 @@ impl Assembler<'_> {
         let relative = |value: f64, expected: f64| {
             sign(rule) * (value - expected) / expected.abs().max(f64::MIN_POSITIVE)
         };
-        let own_past = change.min(first)..first;
-        if treated.events(own_past.clone()) >= MIN_PAST_EVENTS
+        // A resume discards the evidence before it, which may be the very harm that stopped the flag.
+        let is_resumed = first == change + 1;
+        let own_past = || treated.cells.keys().next().map_or(first, |start| first.min(*start))..first;
+        let is_long = |periods: usize| periods >= GRACE_PERIODS as usize;
+        if !is_resumed
+            && is_long(treated.cells.range(own_past()).count())
+            && treated.events(own_past()) >= MIN_PAST_EVENTS
             && let [Some(expected), Some(value)] =
-                [reference, treated].map(|side| side.statistic(rule, own_past.clone()))
+                [reference, treated].map(|side| side.statistic(rule, own_past()))
         {
-            let errors = [reference, treated].map(|side| side.pooled(own_past.clone()).variance());
+            let errors = [reference, treated].map(|side| side.pooled(own_past()).variance());
             let slack = 2.0 * errors.iter().sum::<f64>().sqrt() / expected.abs().max(f64::MIN_POSITIVE);
             return (Some((relative(value, expected) + slack).clamp(0.0, 1e3)), true);
         }
         // Before the change, the variant's users were part of the reference. If they were always worse, the total has not moved.
-        let mut before = reference.pooled(..change);
-        before.add(&treated.pooled(..change));
+        let mut served = treated.cells.range(..change).map(|(period, _)| *period);
+        let (start, end) =
+            (served.next().unwrap_or(change), served.next_back().filter(|_| is_resumed).unwrap_or(change));
+        let unserved =
+            || reference.cells.range(..change).filter(|(period, _)| **period < start || **period > end);
+        let before = Cell::pooled(unserved().map(|(_, cell)| cell));
         let [control, own] = [reference, treated].map(|side| side.pooled(first.max(change + 1)..));
-        if before.events < MIN_PAST_EVENTS || own.events <= 0.0 || control.events <= 0.0 {
+        if !is_long(unserved().count())
+            || before.events < MIN_PAST_EVENTS
+            || own.events <= 0.0
+            || control.events <= 0.0
+        {
             return (None, false);
         }
         let whole = own.events / (own.events + control.events) * sign(rule) * (own.mean() - control.mean());
@@ -322,7 +353,15 @@ impl Assembler<'_> {
         let sides = [&self.side(&[split, other], &peers), &self.side(own, &[variant])];
         let series = self.tagged(variant, &peers, sides);
         found.extend(series.map(|series| GuardSeries { gross_only: is_split, ..series }));
-        if is_split { gap } else { present(&peers, sides, share) }
+        let [_, treated] = sides;
+        if is_split {
+            gap
+        } else if is_randomized || coverage::presence(self.rule, &name, treated, situation).is_some() {
+            present(&peers, sides, share)
+        } else {
+            // A rule may keep only a few idle users on control. The totals are the evidence then.
+            present(&peers, sides, share).map(|_| (Problem::Unspecified, String::new()))
+        }
     }
 
     fn against_limit(
@@ -366,12 +405,37 @@ impl Assembler<'_> {
             coverage::presence(rule, "the metric", &side, situation).filter(|_| !is_quiet).or_else(|| {
                 let detail =
                     "the metric has no data from before the flag's change; add an absolute limit with max=";
-                (!has_past(&side) && situation.last < situation.change + HORIZON)
+                // A metric becomes its own past, unless it has been failing for as long as it is known.
+                let is_failing = |cell: &Cell| !rule.higher_is_better() && cell.mean() >= FAILING_RATE;
+                let early = Cell::pooled(side.cells.values().take(GRACE_PERIODS as usize));
+                let never_worked = !is_count
+                    && side.is_rate(rule)
+                    && is_failing(&early)
+                    && is_failing(&side.pooled(situation.last - GRACE_PERIODS..));
+                (!has_past(&side) && (situation.last < situation.change + HORIZON || never_worked))
                     .then(|| (Problem::NoData, detail.to_owned()))
             });
         let warm_up = self.warm_up(&side, true);
         side.cells.retain(|period, _| !warm_up.contains(period));
         (shift::totals(rule, &side, is_count), gap)
+    }
+}
+
+/// What limits a guardrail that has data. Empty if nothing does.
+fn remark(observed: &Observed, found: &Evidence, situation: &Situation, is_tagged: bool) -> String {
+    let Observed { rule, split, other, .. } = observed;
+    if let Some(series) = found.series.iter().find(|series| !series.unusable.is_empty()) {
+        series.unusable.clone()
+    } else if !is_tagged && found.totals.is_some() && situation.served.len() > 1 {
+        "its events do not name the flag, so only a large shift right after a change or growth is blamed on it".to_owned()
+    } else if is_tagged
+        && !rule.per.is_empty()
+        && split.measured.values.is_empty()
+        && other.measured.values.is_empty()
+    {
+        format!("no {} has been reported, so it counts as 0; check that name", rule.metric)
+    } else {
+        String::new()
     }
 }
 
@@ -382,7 +446,8 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
     let is_tagged = split.has_events(situation.first) || other.has_events(situation.first);
     let is_count = is_tagged && split.measured.is_count() && other.measured.is_count();
     let first = situation.first.max(observed.comparable_from);
-    let assembler = Assembler { observed, rule, situation, first, is_count };
+    let warm_from = &std::cell::Cell::new(i64::MIN);
+    let assembler = Assembler { observed, rule, situation, first, is_count, warm_from };
     let judged =
         situation.served.iter().filter(|name| *name != situation.control() && **name != situation.holdout);
     let (mut found, mut gaps) = (Evidence::default(), Vec::new());
@@ -393,6 +458,12 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
             for variant in judged {
                 let side = assembler.side(&[split, other], &[variant]);
                 found.series.extend(assembler.against_limit(bound, variant, &side, &control));
+                if found.series.last().is_some_and(|series| series.shared_breach) {
+                    let (higher, lower) = SHARED_BREACH_BASIS_POINTS;
+                    let limit_basis_points = if rule.higher_is_better() { lower } else { higher };
+                    let rule = &GuardRule { bound: None, limit_basis_points, ..rule.clone() };
+                    Assembler { rule, ..assembler }.judge(variant, &mut found.series);
+                }
                 let share = f64::from(situation.share(variant, i64::MAX)) / 1e4;
                 let is_starting = share > 0.0
                     && control.events(first..) > 0.0
@@ -426,14 +497,25 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
             } else {
                 GuardEvidence::Totals
             });
-            if gaps
-                .iter()
-                .all(|(_, gap)| gap.as_ref().is_some_and(|(problem, _)| *problem == Problem::NoData))
+            // A wider segment or a prerequisite can leave control without users, with no change to the rules.
+            let is_current = |series: &GuardSeries| {
+                series.periods.last().is_some_and(|last| last.period >= situation.last)
+            };
+            let is_stale = situation.randomized.is_empty() && !found.series.iter().any(is_current);
+            if is_stale
+                || gaps.iter().all(|(_, gap)| {
+                    gap.as_ref().is_some_and(|(problem, _)| *problem != Problem::SampleMismatch)
+                })
             {
                 let (totals, gap) = assembler.totals(all);
                 found.totals = totals;
-                if gaps.is_empty() {
-                    gaps.push((ALL_TRAFFIC, gap));
+                if gaps.is_empty()
+                    || gaps
+                        .iter()
+                        .flat_map(|(_, gap)| gap)
+                        .any(|(problem, _)| *problem == Problem::Unspecified)
+                {
+                    (gaps, evidence) = (vec![(ALL_TRAFFIC, gap)], GuardEvidence::Totals);
                 }
             }
         }
@@ -447,9 +529,18 @@ pub fn assemble(observed: &Observed, all: &dyn Fn() -> Traffic, situation: &Situ
     if problem == Problem::NoData && situation.last < situation.expected_from + GRACE_PERIODS - 1 {
         problem = Problem::Waiting;
     }
-    if let Some(series) = found.series.iter().find(|series| detail.is_empty() && !series.unusable.is_empty())
+    if problem == Problem::Unspecified && situation.last < warm_from.get() {
+        let periods = warm_from.get() - situation.last;
+        (problem, detail) = (Problem::WarmingUp, format!("it warms up for {periods} more periods"));
+    } else if problem != Problem::Unspecified
+        && is_tagged
+        && quantile_of(rule).is_some()
+        && split.bins.len() + other.bins.len() == 0
     {
-        detail.clone_from(&series.unusable);
+        "its events have no histogram buckets; guard the mean instead".clone_into(&mut detail);
+    }
+    if detail.is_empty() {
+        detail = remark(observed, &found, situation, is_tagged);
     }
     if matches!(problem, Problem::NoData | Problem::Waiting)
         && found.series.is_empty()

@@ -125,6 +125,13 @@ fn check_condition(
 }
 
 impl State {
+    /// When any segment that a flag asks about, however indirectly, last changed. 0 without segments.
+    pub(crate) fn segments_update_ms(&self, environment: &str, definition: &Flag) -> i64 {
+        let names = self.segments_asked(environment, [definition]);
+        let records = names.iter().filter_map(|name| self.segments.get(&key(environment, name)));
+        records.map(|record| record.update_ms).max().unwrap_or(0)
+    }
+
     /// Refuses a flag that asks about a segment that is not there.
     pub(crate) fn check_segments_of_flag(&self, environment: &str, definition: &Flag) -> Result<(), Refusal> {
         for (at, rule) in definition.rules.iter().enumerate() {

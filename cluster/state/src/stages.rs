@@ -42,13 +42,13 @@ fn serves(record: &ScheduleRecord) -> bool {
     change_of(record).is_none_or(|change| SERVING_FIELDS.iter().any(|field| writes(change, field)))
 }
 
-/// The largest share that a rule ever gives to anything but `safe`.
-fn reach(flag: &Flag, rule: &Rule, safe: &str) -> u32 {
+/// The largest share that a rule gives to anything but `safe`, at either time.
+fn reach(flag: &Flag, rule: &Rule, safe: &str, times_ms: [i64; 2]) -> u32 {
     match &rule.serve {
         Some(Serve::Variant(variant)) if variant == safe => 0,
         Some(Serve::Variant(_)) | None => BUCKETS,
         _ => BUCKETS.saturating_sub(
-            [0, i64::MAX]
+            times_ms
                 .map(|time_ms| shares::share(&shares::weights(flag, rule, safe, time_ms), safe))
                 .into_iter()
                 .min()
@@ -57,23 +57,23 @@ fn reach(flag: &Flag, rule: &Rule, safe: &str) -> u32 {
     }
 }
 
-/// Whether a change may give more users something other than `safe`. In doubt it may.
-fn widens(old: &Flag, change: &ScheduledChange, safe: &str) -> bool {
+/// Whether a change may give something other than `safe` to more users than get it now. In doubt it may.
+pub(crate) fn widens(old: &Flag, change: &ScheduledChange, safe: &str, now_ms: i64) -> bool {
+    let peak = |rule: &Rule| reach(old, rule, safe, [now_ms, i64::MAX]);
     let Some(written) = &change.flag else { return false };
     let from = |field: &str| if writes(change, field) { written } else { old };
     let (rules, default) = (&from("rules").rules, from("default_variant").default_variant.as_deref());
     let is_safe = default.is_none_or(|default| default == safe);
     let keeps_safe = from("safe_variant").safe_variant == old.safe_variant
         && from("variants").variants.get(safe) == old.variants.get(safe);
-    let is_off = is_safe
-        && from("targeting").targeting.is_empty()
-        && rules.iter().all(|rule| reach(old, rule, safe) == 0);
+    let is_off =
+        is_safe && from("targeting").targeting.is_empty() && rules.iter().all(|rule| peak(rule) == 0);
     if from("disabled").disabled || (is_off && keeps_safe) {
         return false;
     }
     let shrinks = |(new, before): (&Rule, &Rule)| {
         new == before
-            || (new.conditions == before.conditions && reach(old, new, safe) < reach(old, before, safe))
+            || (new.conditions == before.conditions && peak(new) < reach(old, before, safe, [now_ms; 2]))
     };
     let is_narrower = keeps_safe
         && !old.disabled
@@ -95,7 +95,7 @@ impl State {
         else {
             return false;
         };
-        serves(record) && widens(definition, change, plan.control())
+        serves(record) && widens(definition, change, plan.control(), self.log_time_ms())
     }
 
     /// The changes of the same flag that ran while this one was pending, newest first.

@@ -66,6 +66,10 @@ impl Backend for Local {
         self.0.host().log_time_ms()
     }
 
+    fn token_time_ms(&self) -> i64 {
+        self.0.host().unconfirmed_time_ms().unwrap_or_else(|| self.now_ms())
+    }
+
     fn shared_secret(&self) -> Option<Vec<u8>> {
         self.0.host().keys.bytes().ok().flatten().map(Vec::from)
     }

@@ -22,6 +22,7 @@ pub struct Context {
     /// For the forms of this page.
     pub csrf: String,
     pub now_ms: i64,
+    pub token_time_ms: i64,
 }
 
 /// The result of a form.

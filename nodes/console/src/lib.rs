@@ -32,6 +32,10 @@ pub trait Backend: Send + Sync {
     fn call(&self, request: Request<Body>) -> Reply;
     /// The cluster's time in Unix milliseconds.
     fn now_ms(&self) -> i64;
+    /// The time by which tokens expire. It is ahead of the cluster's while a jump of the clock is unconfirmed.
+    fn token_time_ms(&self) -> i64 {
+        self.now_ms()
+    }
     /// A secret that all nodes share, from which the cookie key is derived. Without it, sessions are valid in this process only.
     fn shared_secret(&self) -> Option<Vec<u8>>;
 }

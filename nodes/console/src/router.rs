@@ -93,6 +93,7 @@ async fn route(
     };
     let mut cx = Context {
         now_ms: backend.now_ms(),
+        token_time_ms: backend.token_time_ms(),
         api: Api { backend, token: session.token.clone() },
         caller: v1::Caller::default(),
         environment: form.text("env"),

@@ -1,8 +1,9 @@
 //! `guard/2` on each kind of release and evidence.
 
-use featureops_proto::v1::{GuardAction, GuardEvidence, GuardRule};
+use featureops_proto::v1::{GuardAction, GuardEvidence, GuardInputs, GuardReading, GuardRule};
 
 use super::world::{Dice, Request, World, errors, first, latency};
+use crate::protect;
 
 /// The first action other than a hold, whether it is only proposed, and its evidence.
 fn outcome(world: &World, minutes: i64) -> Option<(GuardAction, bool, GuardEvidence)> {
@@ -198,4 +199,111 @@ fn a_ramp_may_start_on_a_share_that_brings_almost_no_events() {
         vec![("off", 50.0, 0.01, 50.0), ("on", 0.05, 0.01, 50.0)]
     });
     assert_eq!(world.play(60).held_periods, 0);
+}
+
+#[test]
+fn events_of_two_users_hold_growth_and_an_idle_exception_does_not() {
+    let mut world = World::split(0.5, &[errors()], true);
+    for (minute, user) in (0..20).flat_map(|minute| (0..80).map(move |request| (minute, request % 2))) {
+        world.add(
+            minute,
+            Request {
+                variant: ["off", "on"][user as usize],
+                user,
+                failed: user == 1,
+                ms: 50.0,
+                fixed: false,
+            },
+        );
+    }
+    assert_eq!(world.play(20).steps.iter().map(|step| step.action).collect::<Vec<_>>(), [GuardAction::Hold]);
+
+    let nearly_all = |failing: f64| {
+        filled(World::new(&[("off", 0), ("on", 0)], &[errors()], false), |minute| {
+            vec![if minute < 0 { ("off", 200.0, 0.01, 50.0) } else { ("on", 200.0, failing, 50.0) }]
+        })
+    };
+    assert_eq!(nearly_all(0.01).play(90).held_periods, 0);
+    assert_eq!(outcome(&nearly_all(1.0), 2), Some((GuardAction::Rollback, false, GuardEvidence::Totals)));
+}
+
+#[test]
+fn a_switch_that_fails_after_a_long_warm_up_is_rolled_back() {
+    let rule = GuardRule { warm_up_seconds: 1_200, ..errors() };
+    assert_eq!(first(&switch(rule, |_| (1.0, 50.0)).play(30), GuardAction::Rollback), Some(22));
+}
+
+#[test]
+fn harm_that_only_shows_after_a_gap_in_the_data_is_still_blamed_on_the_switch() {
+    let world =
+        filled(World::new(&[("off", 0), ("on", 10_000)], &[errors()], false), |minute| match minute {
+            ..0 => vec![("off", 200.0, 0.01, 50.0)],
+            0..25 => Vec::new(),
+            _ => vec![("on", 200.0, 0.9, 50.0)],
+        });
+    assert_eq!(first(&world.play(30), GuardAction::Rollback), Some(26));
+}
+
+#[test]
+fn a_resume_does_not_make_the_harm_that_stopped_a_flag_its_past() {
+    for shares in [[("off", 0), ("on", 0)], [("off", 0), ("on", 10_000)]] {
+        let mut world = filled(World::new(&shares, &[latency("mean")], false), |minute| {
+            let is_served = minute >= -1 || (-14..-4).contains(&minute);
+            let rest = ("off", if is_served && shares[1].1 > 0 { 0.0 } else { 400.0 }, 0.0, 50.0);
+            vec![rest, if is_served { ("on", 100.0, 0.0, 250.0) } else { ("off", 100.0, 0.0, 50.0) }]
+        });
+        (world.situation.change, world.situation.explained) = (-1, vec![-14..=-4, -1..=-1]);
+        assert!(first(&world.play(10), GuardAction::Rollback).is_some(), "{shares:?}");
+    }
+}
+
+#[test]
+fn a_variant_far_worse_than_a_control_that_is_over_the_limit_is_rolled_back() {
+    let rule = GuardRule { bound: Some(40.0), limit_basis_points: 0, ..latency("mean") };
+    assert_eq!(
+        outcome(&split(rule, |_| (0.01, 900.0), (0.01, 50.0)), 10),
+        Some((GuardAction::Rollback, false, GuardEvidence::Split))
+    );
+}
+
+#[test]
+fn growth_waits_for_a_warm_up_and_for_a_metric_that_has_never_worked() {
+    let warm = split(GuardRule { warm_up_seconds: 1_200, ..errors() }, |_| (0.01, 50.0), (0.01, 50.0));
+    assert!((20..=23).contains(&warm.play(60).held_periods));
+    let without_past = |failing: f64| {
+        let world = World::new(&[("off", 0), ("on", 10_000)], &[errors()], false);
+        filled(world, |minute| vec![("on", if minute < 0 { 0.0 } else { 200.0 }, failing, 50.0)])
+            .play(100)
+            .held_periods
+    };
+    assert!(without_past(0.01) < 15 && without_past(0.6) > 90);
+}
+
+#[test]
+fn a_rejection_covers_only_its_metric_until_the_harm_doubles() {
+    let world = split(errors(), |_| (0.3, 50.0), (0.01, 50.0));
+    let mut situation = world.situation.clone();
+    (situation.last, situation.period_ms) = (59, 60_000);
+    let series = crate::sources::assemble(&world.metrics[0], &Default::default, &situation).series;
+    let acts = |rule: GuardRule, value: f64| {
+        let rejected = vec![GuardReading {
+            rule: Some(rule),
+            variant: "on".into(),
+            value,
+            expected: 0.01,
+            ..GuardReading::default()
+        }];
+        let inputs = GuardInputs {
+            arms: situation.arms.clone(),
+            series: series.clone(),
+            rejected,
+            period_ms: 60_000,
+            ..GuardInputs::default()
+        };
+        !protect::decide(&inputs, &protect::assess(&inputs)).is_empty()
+    };
+    assert_eq!(
+        [acts(errors(), 0.25), acts(errors(), 0.08), acts(latency("mean"), 0.25)],
+        [false, true, true]
+    );
 }

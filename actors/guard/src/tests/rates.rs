@@ -8,9 +8,9 @@ use crate::backtest::Backtest;
 /// A hold counts as a stall if it takes this many minutes of a two-hour rollout.
 const STALL_MINUTES: u32 = 30;
 
-/// The policy's constants were chosen on seeds below 100.
+/// The policy's constants were chosen on seeds below 2,000.
 fn runs(short: u64) -> std::ops::Range<u64> {
-    1_000..1_000 + if featureops_testkit::long() { 400 } else { short }
+    2_000..2_000 + if featureops_testkit::long() { 400 } else { short }
 }
 
 fn percentile(mut values: Vec<i64>, share: f64) -> i64 {
@@ -167,7 +167,7 @@ fn a_total_failure_is_stopped_within_two_minutes_or_ten_requests() {
     for seed in runs(40) {
         let mut dice = Dice::new(seed);
         let (rate, share, onset) =
-            (dice.pick(&[4.0, 20.0, 600.0]), dice.pick(&[0.1, 0.5]), dice.pick(&[0, 25]));
+            (dice.pick(&[4.0, 20.0, 600.0]), dice.pick(&[0.1, 0.5, 0.75]), dice.pick(&[0, 25]));
         let (mut world, mut requests, mut deadline) =
             (World::split(share, &[errors()], seed % 2 == 0), 0, None);
         for minute in 0..onset + 60 {
@@ -192,16 +192,22 @@ fn a_total_failure_is_stopped_within_two_minutes_or_ten_requests() {
 fn at_least_half_of_gradual_degradations_are_held_before_they_cross_the_limit() {
     let (mut all, mut early) = (0, 0);
     for slope in [0.005, 0.01, 0.02, 0.03] {
-        let is_early = |seed: &u64| {
-            let onset = *seed as i64 % 2 * 20;
+        let actions = |seed: u64| {
+            let onset = seed as i64 % 2 * 20;
             let crossing = onset + (0.2_f64 / slope).ceil() as i64;
-            let result = rollout(*seed, "calm", crossing, &[600.0, 2_000.0], |minute| {
+            let result = rollout(seed, "calm", crossing, &[600.0, 2_000.0], |minute| {
                 (0.0, 1.0 + slope * (minute - onset).max(0) as f64)
             });
-            first(&result, GuardAction::Hold).is_some_and(|minute| minute > onset)
+            [GuardAction::Hold, GuardAction::StepDown]
+                .map(|action| first(&result, action).is_some_and(|minute| minute > onset))
         };
-        let count = runs(6).filter(is_early).count();
-        println!("{}% a minute: {count} of {} held before the crossing", slope * 100.0, runs(6).count());
+        let results: Vec<_> = runs(6).map(actions).collect();
+        let [count, reduced] = [0, 1].map(|at| results.iter().filter(|own| own[at]).count());
+        println!(
+            "{}% a minute: of {}, {count} held and {reduced} stepped down before the crossing",
+            slope * 100.0,
+            results.len()
+        );
         (all, early) = (all + runs(6).count(), early + count);
     }
     assert!(2 * early >= all);

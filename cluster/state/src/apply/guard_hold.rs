@@ -63,9 +63,17 @@ impl State {
         };
         let notice_ms = ctx.now_ms.saturating_add(NOTICE_PERIODS * self.telemetry_period_ms());
         let lacks_data = self.stored::<featureops_proto::v1::GuardHealth>(&flag.0, &flag.1).is_some();
+        // A stage that came due during a rollback must not run before the resumed flag has been looked at.
+        let was_stopped =
+            plan.progress.action() == GuardAction::Rollback || plan.progress.reset_ms == ctx.now_ms;
+        let has_stages = self.feature_level() >= EVIDENCE_LEVEL && self.schedules.pending_of(flag) > 0;
         GuardProgress {
             paused_ramps: ramps::resumable(definition, plan.control(), &plan.progress.paused_ramps),
-            hold_until_ms: if lacks_data { plan.progress.hold_until_ms.min(notice_ms) } else { 0 },
+            hold_until_ms: if lacks_data || (was_stopped && has_stages) {
+                plan.progress.hold_until_ms.min(notice_ms)
+            } else {
+                0
+            },
             ..GuardProgress::default()
         }
     }
@@ -79,23 +87,15 @@ impl State {
         let period_ms = self.telemetry_period_ms();
         let start_ms = ctx.now_ms.saturating_add(NOTICE_PERIODS * period_ms);
         for flag in self.guarded_flags().into_iter().filter(|_| gap_ms >= OUTAGE.0 * period_ms) {
-            let definition = self.flags.get(&flag).and_then(|record| record.definition.clone());
-            let (Some(plan), Some(mut definition)) = (self.guard_plan(&flag.0, &flag.1), definition) else {
-                continue;
-            };
-            let paused = ramps::pause(&mut definition, plan.control(), before_ms);
             if self.schedules.pending_of(&flag) > 0
                 && let Some(record) = self.flag_mut(&flag)
             {
                 let progress = record.guard.get_or_insert_default();
                 progress.hold_until_ms = progress.hold_until_ms.max(start_ms);
             }
-            let resumed = Some(ramps::resumed(&definition, plan.control(), &paused, start_ms));
-            if !paused.is_empty() && self.flags.get(&flag).is_some_and(|record| record.definition != resumed)
-            {
-                self.define(&flag, resumed);
-                self.change_flag(ctx, &flag, Change::Set, "");
-                effects.push(flag_changed(&flag));
+            // A tripped flag's ramps are postponed when it is resumed.
+            let is_tripped = self.flags.get(&flag).is_some_and(|record| record.trip.is_some());
+            if !is_tripped && self.postpone_ramps(ctx, &flag, (before_ms, start_ms), "", effects) {
                 let detail = format!(
                     "its ramp is postponed, because no guardrail watched it for {} s",
                     gap_ms / 1_000
@@ -103,5 +103,34 @@ impl State {
                 self.record(ctx, "flag.set", flag_name(&flag), detail, String::new(), effects);
             }
         }
+    }
+
+    /// Makes a guarded flag's timed ramps stand still between two times. Returns whether that changed any.
+    pub(super) fn postpone_ramps(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        (from_ms, until_ms): (i64, i64),
+        decision: &str,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let plan = self
+            .guard_plan(&flag.0, &flag.1)
+            .filter(|plan| !plan.rules.is_empty() && self.feature_level() >= EVIDENCE_LEVEL);
+        let (Some(plan), Some(before)) =
+            (plan, self.flags.get(flag).and_then(|record| record.definition.as_ref()))
+        else {
+            return false;
+        };
+        let mut stopped = before.clone();
+        let paused = ramps::pause(&mut stopped, plan.control(), from_ms);
+        let after = ramps::resumed(&stopped, plan.control(), &paused, until_ms);
+        if after == *before {
+            return false;
+        }
+        self.define(flag, Some(after));
+        self.change_flag(ctx, flag, Change::Set, decision);
+        effects.push(flag_changed(flag));
+        true
     }
 }

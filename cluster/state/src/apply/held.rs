@@ -10,11 +10,13 @@
 //! another answer of what the flag rests on would go around every one. So every path that writes asks here.
 
 use featureops_proto::log::Refusal;
+use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::{Environment, Flag};
 
 use super::Context;
 use crate::State;
 use crate::flags::above;
+use crate::guards::EVIDENCE_LEVEL;
 use crate::state::Key;
 
 impl State {
@@ -69,6 +71,14 @@ impl State {
             return Ok(());
         }
         let asking = self.flags_asking(&segment.0, &segment.1);
+        let is_held = |flag: &&String| self.guard_hold_ms(&(segment.0.clone(), (*flag).clone())) != 0;
+        if ctx.principal.kind() == Kind::Agent
+            && self.feature_level() >= EVIDENCE_LEVEL
+            && let Some(flag) = asking.iter().find(is_held)
+        {
+            return ctx
+                .require_human(&format!("changing a segment of flag {flag} while a guardrail holds it"));
+        }
         let found = asking.iter().find_map(|flag| Some((flag, self.held_over(&segment.0, flag)?)));
         match found {
             None => Ok(()),

@@ -197,8 +197,9 @@ impl State {
             }
             effects.push(Effect::ExperimentChanged { number });
         }
-        if let Some(record) = self.flag_mut(key) {
-            record.trip = None;
+        let trip = self.flag_mut(key).and_then(|record| record.trip.take());
+        if let Some(time) = trip.and_then(|trip| trip.time) {
+            self.postpone_ramps(ctx, key, (featureops_proto::unix_ms(&time), ctx.now_ms), decision, effects);
         }
         self.reset_guard(ctx, key);
         self.change_flag(ctx, key, Change::Other("resume"), decision);

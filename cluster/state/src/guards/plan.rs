@@ -159,9 +159,23 @@ impl State {
         found.iter().take(limit).map(|record| record.flag.clone()).collect()
     }
 
-    /// When something other than a decision last changed what a flag serves. A new description does not count.
+    /// When something other than a decision last changed what a flag serves: an edit of the flag, of its segments or of its
+    /// prerequisites. A new description does not count.
     #[must_use]
     pub fn flag_change_ms(&self, environment: &str, flag: &str) -> i64 {
+        let (mut flags, mut seen, mut change_ms) = (vec![flag], BTreeSet::new(), 0);
+        while let Some(flag) = flags.pop() {
+            let record = self.flag_record(environment, flag).filter(|_| seen.insert(flag));
+            let Some(definition) = record.and_then(|record| record.definition.as_ref()) else { continue };
+            change_ms = change_ms
+                .max(self.edit_ms(environment, flag))
+                .max(self.segments_update_ms(environment, definition));
+            flags.extend(definition.prerequisites.iter().map(|prerequisite| prerequisite.flag.as_str()));
+        }
+        change_ms
+    }
+
+    fn edit_ms(&self, environment: &str, flag: &str) -> i64 {
         let history = self.history(&key(environment, flag));
         let mut versions = history.newest_first().filter(|version| version.definition.is_some()).peekable();
         let mut change_ms = 0;

@@ -3,8 +3,9 @@
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::guard_rule::{OnMissing, Source};
+use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{Flag, Guard, GuardRule, Metric};
+use featureops_proto::v1::{Flag, Guard, GuardRule, Metric, ScheduledChange};
 
 use super::EVIDENCE_LEVEL;
 use crate::State;
@@ -213,7 +214,7 @@ impl State {
         Ok(())
     }
 
-    /// Nor may they change what the guardrail compares with and rolls back to.
+    /// Nor may they change what the guardrail compares with and rolls back to, or widen a rollout that it holds.
     pub(crate) fn check_guarded_control(
         &self,
         ctx: &Context,
@@ -223,6 +224,18 @@ impl State {
     ) -> Result<(), Refusal> {
         let guard = self.stored::<Guard>(&id.0, &id.1).filter(|_| self.feature_level() >= EVIDENCE_LEVEL);
         let (Some(guard), Some(old)) = (guard, &record.definition) else { return Ok(()) };
+        let change = || ScheduledChange { flag: Some(new.clone()), update_mask: None };
+        let safe = old.safe_variant.as_ref().unwrap_or(&guard.value.control);
+        if ctx.principal.kind() == Kind::Agent
+            && self.guard_hold_ms(id) != 0
+            && crate::stages::widens(old, &change(), safe, ctx.now_ms)
+        {
+            let message = format!(
+                "a guardrail holds this flag, so only a person may widen it; see 'featureops guardrail get {}'",
+                id.1
+            );
+            return refuse(ErrorCode::NotPermitted, "flag.rules", ctx.caller(), message);
+        }
         let control = |flag: &Flag| {
             let name = flag.safe_variant.as_ref().unwrap_or(&guard.value.control);
             (name.clone(), flag.variants.get(name).cloned())

@@ -23,24 +23,28 @@ pub const SUMS: AggregateKind = AggregateKind {
     period_ms: 1_000,
     periods: 7 * 3_600,
     max_series: 30_000,
-    max_points: 800_000,
+    max_points: 600_000,
 };
 /// Events of known users: their number, then a count and a sum for each group of users.
 pub const BY_USER: AggregateKind = AggregateKind {
     name: "guard-by-user",
     columns: &[Merge::Sum; 1 + 2 * CLUSTERS],
-    max_points: 500_000,
+    max_points: 360_000,
     ..SUMS
 };
 /// Counts of single values, with a block of histogram buckets as a further label.
-pub const BLOCKS: AggregateKind =
-    AggregateKind { name: "guard-blocks", columns: &[Merge::Sum; BLOCK_BUCKETS], ..SUMS };
+pub const BLOCKS: AggregateKind = AggregateKind {
+    name: "guard-blocks",
+    columns: &[Merge::Sum; BLOCK_BUCKETS],
+    max_points: 450_000,
+    ..SUMS
+};
 /// Counts of a sender's wide buckets, with their lower and upper bound as further labels.
 pub const RANGES: AggregateKind = AggregateKind {
     name: "guard-ranges",
     columns: &[Merge::Sum],
     max_series: 50_000,
-    max_points: 1_500_000,
+    max_points: 900_000,
     ..SUMS
 };
 /// Forecasts, and how many came true, by environment and tenth of the probability range.

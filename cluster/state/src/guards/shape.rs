@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::unix_ms;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Guard, GuardOwner, Rule};
 
@@ -25,7 +26,7 @@ pub struct GuardShape {
     pub reach_basis_points: u32,
     /// When a timed ramp last grew, or 0.
     pub grown_ms: i64,
-    /// From when data can be expected: the flag's last change, its guardrails' or their owner's.
+    /// From when data can be expected: since these variants, guardrails and owner have been in place.
     pub expected_ms: i64,
 }
 
@@ -81,7 +82,36 @@ impl GuardShape {
     }
 }
 
+/// The variants that a definition may serve.
+fn named(flag: &Flag) -> BTreeSet<String> {
+    let own = |rule: &Rule| match &rule.serve {
+        Some(Serve::Variant(variant)) => vec![variant.clone()],
+        Some(Serve::Ramp(ramp)) => vec![ramp.variant.clone(), ramp.otherwise.clone()],
+        _ => shares::weights(flag, rule, "", 0)
+            .into_iter()
+            .filter(|own| own.weight_basis_points > 0)
+            .map(|own| own.variant)
+            .collect(),
+    };
+    let logic = flag.variants.keys().filter(|_| !flag.targeting.is_empty());
+    let all = flag.rules.iter().flat_map(own).chain(flag.default_variant.iter().chain(logic).cloned());
+    all.filter(|variant| !flag.disabled && !variant.is_empty()).collect()
+}
+
 impl State {
+    /// Since when a flag has served all of its present variants. A stage that only widens a rollout does not restart the wait for data.
+    fn served_since_ms(&self, plan: &GuardPlan) -> i64 {
+        if let Some(experiment) = self.experiments.get(&plan.experiment) {
+            return experiment.start_ms;
+        }
+        let history = self.history(&crate::state::key(&plan.environment, &plan.flag));
+        let mut versions =
+            history.newest_first().filter_map(|version| Some((named(&version.definition?), version.time?)));
+        let Some((present, time)) = versions.next() else { return 0 };
+        let oldest = versions.take_while(|(older, _)| older.is_superset(&present)).last();
+        unix_ms(&oldest.map_or(time, |(_, time)| time))
+    }
+
     /// How the plan's flag is released now.
     #[must_use]
     pub fn guard_shape(&self, plan: &GuardPlan) -> GuardShape {
@@ -105,7 +135,7 @@ impl State {
         }
         let created_ms = self.stored::<Guard>(environment, key).map_or(0, |guard| guard.update_ms);
         let claimed_ms = self.stored::<GuardOwner>(environment, key).map_or(0, |owner| owner.update_ms);
-        let times = [self.flag_change_ms(environment, key), plan.reset_ms, created_ms, claimed_ms];
+        let times = [self.served_since_ms(plan), plan.reset_ms, created_ms, claimed_ms];
         shape.expected_ms = times.into_iter().fold(shape.expected_ms, i64::max);
         shape
     }

@@ -12,6 +12,7 @@ use crate::store::{MAX_BLOB_BYTES, Store, blob_digest};
 const UNKNOWN_KIND: &str = "this build does not know this kind of data; start a newer release";
 
 impl Store {
+    /// Adds all but the aggregates, which are large and are written one period at a time.
     pub(super) fn write_sections(&self, sections: &mut Vec<Section>) {
         for (collection, table) in &self.tables {
             if table.oldest_first().next().is_some() {
@@ -28,17 +29,29 @@ impl Store {
         for (digest, blob) in &self.blobs {
             sections.push(section(&format!("blobs/{digest}"), [blob.as_ref()]));
         }
-        for (kind, periods) in &self.aggregates {
-            for (&start_ms, period) in periods {
-                let points = period.series.iter().map(|(labels, values)| AggregatePoint {
-                    labels: labels.to_vec(),
-                    time_ms: 0,
-                    values: values.to_vec(),
-                });
-                let stored = StoredPeriod { start_ms, points: points.collect(), dropped: period.dropped };
-                sections.push(section(&format!("aggregates/{kind}/{start_ms:015}"), [&stored]));
-            }
-        }
+    }
+
+    /// The section name, kind and start of every stored period, sorted by name.
+    pub(super) fn period_sections(&self) -> Vec<(String, &'static str, i64)> {
+        let periods = self
+            .aggregates
+            .iter()
+            .flat_map(|(kind, periods)| periods.keys().map(move |start_ms| (*kind, *start_ms)));
+        let mut all: Vec<_> = periods
+            .map(|(kind, start_ms)| (format!("aggregates/{kind}/{start_ms:015}"), kind, start_ms))
+            .collect();
+        all.sort();
+        all
+    }
+
+    pub(super) fn period_section(&self, name: &str, kind: &str, start_ms: i64) -> Option<Section> {
+        let period = self.aggregates.get(kind)?.get(&start_ms)?;
+        let points = period.series.iter().map(|(labels, values)| AggregatePoint {
+            labels: labels.to_vec(),
+            time_ms: 0,
+            values: values.to_vec(),
+        });
+        Some(section(name, [&StoredPeriod { start_ms, points: points.collect(), dropped: period.dropped }]))
     }
 
     pub(super) fn from_sections(sections: &[Section]) -> Result<Self, SnapshotError> {

@@ -33,6 +33,8 @@ impl SectionDigest {
 /// How far one state's sections were given.
 pub struct SectionStream {
     others: Peekable<std::vec::IntoIter<Section>>,
+    /// Name, kind and start of the aggregates' periods.
+    periods: Peekable<std::vec::IntoIter<(String, &'static str, i64)>>,
     /// Experiment and number of the next shard that holds anything.
     shard: Option<(u32, usize)>,
 }
@@ -42,11 +44,22 @@ impl SectionStream {
     #[must_use]
     pub fn of(state: &State) -> Self {
         let others = state.sections_beside_shards().into_iter().peekable();
-        Self { others, shard: shard_from(state, 0, 0) }
+        Self {
+            others,
+            periods: state.store.period_sections().into_iter().peekable(),
+            shard: shard_from(state, 0, 0),
+        }
     }
 
     /// The next section; `None` after the last. `state` is the one that the stream was made of, unchanged.
     pub fn next(&mut self, state: &State) -> Option<Section> {
+        // Their names sort before those of shards.
+        if let Some((name, ..)) = self.periods.peek() {
+            return self.others.next_if(|section| section.name < *name).or_else(|| {
+                let (name, kind, start_ms) = self.periods.next()?;
+                state.store.period_section(&name, kind, start_ms)
+            });
+        }
         let Some((number, at)) = self.shard else { return self.others.next() };
         let name = format!("ledger/{number:010}/{at:03}");
         if let Some(before) = self.others.next_if(|section| section.name < name) {

@@ -1,5 +1,7 @@
 //! Gathers everything that a guard decision is computed from.
 
+use std::ops::RangeInclusive;
+
 use featureops_core::Core;
 use featureops_decision::distinct;
 use featureops_guard::policy::HORIZON;
@@ -11,13 +13,18 @@ use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
     AutonomyLevel, GuardAction, GuardArm, GuardBaseline, GuardHealth, GuardInputs, GuardRule,
 };
+use featureops_proto::v1::{Decision, GuardReading};
 use featureops_state::State;
 use featureops_state::guards::{GuardPlan, GuardShape, USERS};
+use featureops_state::learning::HOUR_MS;
 
 use super::read::Window;
 use super::reserved::Senders;
 use super::{forecasts, health};
 use crate::learning::millis;
+
+/// A flag's newest decisions that are looked at.
+const MAX_DECISIONS: usize = 16;
 
 /// Distinct users with a guarded outcome in this hour and the last.
 fn recent_users(state: &State, series: [&str; 3]) -> f64 {
@@ -82,6 +89,38 @@ pub fn of_splits(core: &Core, plan: &GuardPlan, baselines: Vec<GuardBaseline>) -
     inputs
 }
 
+fn findings(decision: &Decision) -> &[GuardReading] {
+    decision.guard.as_ref().map_or(&[], |guard| &guard.findings)
+}
+
+/// The periods from the onset of each recent harm until its variant was no longer served.
+fn explained(state: &State, window: &Window<'_>, plan: &GuardPlan) -> Vec<RangeInclusive<i64>> {
+    let ended = state.flag_decisions(&plan.environment, &plan.flag).take(MAX_DECISIONS).filter(|old| {
+        matches!(old.status(), Status::Applied | Status::Reverted)
+            && old.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::StepDown)
+    });
+    let periods = |old: &Decision| {
+        let end = old.resolve_time.filter(|_| old.status() == Status::Applied).or(old.time);
+        Some(millis(findings(old).first()?.onset_time) / window.period_ms..=millis(end) / window.period_ms)
+    };
+    let reset = plan.reset_ms / window.period_ms;
+    // The period of a resume holds traffic from both sides of it.
+    ended
+        .filter_map(periods)
+        .chain([reset..=reset])
+        .filter(|own| *own.end() >= window.first - PAST_PERIODS)
+        .collect()
+}
+
+/// The findings of the proposals that were rejected since the flag's change, within the last hour.
+fn rejected(state: &State, plan: &GuardPlan, change_ms: i64) -> Vec<GuardReading> {
+    let since_ms = change_ms.max(state.log_time_ms() - HOUR_MS);
+    let recent = state.flag_decisions(&plan.environment, &plan.flag).take(MAX_DECISIONS);
+    let rejected = recent
+        .filter(|old| old.status() == Status::Rejected && millis(old.resolve_time.or(old.time)) >= since_ms);
+    rejected.flat_map(findings).cloned().collect()
+}
+
 fn situation(
     state: &State,
     window: &Window<'_>,
@@ -95,6 +134,7 @@ fn situation(
     (situation.first, situation.last, situation.period_ms) = (window.first, window.complete(), period_ms);
     situation.change = change_ms.max(plan.reset_ms) / period_ms;
     situation.expected_from = shape.expected_ms / period_ms;
+    situation.explained = explained(state, window, plan);
     situation.checks_ratio = shape.one_split;
     situation.was_blind = state.stored::<GuardHealth>(&plan.environment, &plan.flag).is_some();
     // A pause or its end rewrites the rules, which then no longer tell the earlier shares.
@@ -137,16 +177,23 @@ fn evidence_of(
     vec![assemble(Senders::Trusted), all]
 }
 
-/// The inputs of `guard/2`, and what it makes of them.
-pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>) -> (GuardInputs, Assessment) {
+/// The inputs of `guard/2`, and what it makes of them. Data is not expected from before `resumed_ms`.
+pub fn assess(
+    core: &Core,
+    plan: &GuardPlan,
+    mut baselines: Vec<GuardBaseline>,
+    resumed_ms: i64,
+) -> (GuardInputs, Assessment) {
     let (window, rules, mut inputs) = begin(core, plan);
     let (shape, situation) = core.replica.read(|state| {
-        let shape = state.guard_shape(plan);
+        let mut shape = state.guard_shape(plan);
+        shape.expected_ms = shape.expected_ms.max(resumed_ms);
         let mut decisions = state
             .flag_decisions(&plan.environment, &plan.flag)
             .filter(|old| old.status() == Status::Proposed);
         inputs.proposal_pending =
             decisions.any(|old| old.guard.as_ref().is_some_and(|guard| guard.action() > GuardAction::Hold));
+        inputs.rejected = rejected(state, plan, inputs.change_ms);
         inputs.calibration = forecasts::calibration(state, &plan.environment);
         let situation = situation(state, &window, plan, &shape, inputs.change_ms);
         (shape, situation)
@@ -173,7 +220,8 @@ pub fn assess(core: &Core, plan: &GuardPlan, mut baselines: Vec<GuardBaseline>) 
         inputs.totals.iter().any(|totals| totals.rule == *rule)
             && rule.as_ref().is_some_and(|rule| featureops_guard::quantile_of(rule).is_none())
     };
-    baselines.retain(|baseline| is_uncontrolled(&baseline.rule));
+    let is_clean = situation.explained.iter().all(|periods| *periods.end() < window.first);
+    baselines.retain(|baseline| is_clean && is_uncontrolled(&baseline.rule));
     inputs.baselines = baselines;
     let assessment = protect::assess(&inputs);
     let shifts = assessment

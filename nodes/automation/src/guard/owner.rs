@@ -57,6 +57,8 @@ pub struct Seen {
     events: f64,
     /// Log time of the last judgement.
     judged_ms: i64,
+    /// When judging began again after log time had jumped. No data could arrive during the jump.
+    resumed_ms: i64,
     forecasts: forecasts::Open,
 }
 
@@ -70,6 +72,20 @@ struct Judgement {
     /// Series id, time and value for the history.
     unsaved: Vec<(String, i64, f64)>,
     settled: Vec<(usize, bool)>,
+}
+
+/// A timed ramp's shares move every second, which is no news.
+fn is_unchanged(old: &GuardPlan, new: &GuardPlan) -> bool {
+    (old.flag_version, &old.rules, &old.progress, old.autonomy, old.window_periods, old.active, old.grows)
+        == (
+            new.flag_version,
+            &new.rules,
+            &new.progress,
+            new.autonomy,
+            new.window_periods,
+            new.active,
+            new.grows,
+        )
 }
 
 /// The flag's guardrails whose metric has left its baseline over all traffic.
@@ -109,14 +125,20 @@ fn scan(window: &Window<'_>, plan: &GuardPlan, shifts: &Shifts, found: &mut Judg
     shifted
 }
 
-fn judge(core: &Core, plan: &GuardPlan, shifts: &Shifts, open: &mut forecasts::Open) -> Judgement {
+fn judge(
+    core: &Core,
+    plan: &GuardPlan,
+    shifts: &Shifts,
+    open: &mut forecasts::Open,
+    resumed_ms: i64,
+) -> Judgement {
     let (window, mut found) =
         (Window::last(core, &plan.environment, baselines::RECENT_PERIODS), Judgement::default());
     let baselines = scan(&window, plan, shifts, &mut found);
     let decisions = if !plan.active {
         Vec::new()
     } else if window.is_reserved() {
-        let (mut inputs, assessment) = inputs::assess(core, plan, baselines);
+        let (mut inputs, assessment) = inputs::assess(core, plan, baselines, resumed_ms);
         found.settled = open.settle(&inputs);
         let latest_ms = inputs.change_ms.max(plan.reset_ms).max(inputs.grown_ms) + HORIZON * window.period_ms;
         let young_ms = window.now_ms - DECISION_PERIODS * window.period_ms;
@@ -197,7 +219,7 @@ impl Owners {
         let follows = |stepped_ms: &i64| {
             (seen.judged_ms + 1..=window.now_ms).contains(&(stepped_ms + window.period_ms / 4))
         };
-        let is_due = seen.plan.as_deref() != Some(plan)
+        let is_due = !seen.plan.as_deref().is_some_and(|old| is_unchanged(old, plan))
             || seen.complete != complete
             || plan.progress.step_down_ms.values().any(follows);
         if !is_due && since_ms < (PACE_MS * self.owned.load(Relaxed)) as i64 {
@@ -249,10 +271,14 @@ impl Owners {
         }
         let worker = idle(self.workers.acquire()).await;
         let (Some(plan), window) = (plan(), Window::last(core, &flag.0, 0)) else { return Ok(()) };
+        if seen.judged_ms != 0 && window.now_ms - seen.judged_ms > (HORIZON * window.period_ms).max(60_000) {
+            seen.resumed_ms = window.now_ms;
+        }
+        let resumed_ms = seen.resumed_ms;
         let (shared, shifts, mut open) =
             (Arc::clone(&plan), Arc::clone(&self.shifts), std::mem::take(&mut seen.forecasts));
         let (mut found, open) =
-            compute(core, move |core| (judge(core, &shared, &shifts, &mut open), open)).await;
+            compute(core, move |core| (judge(core, &shared, &shifts, &mut open, resumed_ms), open)).await;
         drop(worker);
         // Until this judgement has had its effect, the next check makes another.
         (seen.plan, seen.complete, seen.judged_ms, seen.forecasts) =

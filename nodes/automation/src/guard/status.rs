@@ -20,19 +20,33 @@ fn note(coverage: &GuardCoverage) -> String {
     format!("{}.", text::problem(coverage))
 }
 
+/// The number and action of the strongest guard decision that waits for a person.
+fn proposal<'a>(state: &'a State, plan: &GuardPlan) -> Option<(&'a str, GuardAction)> {
+    let proposed =
+        state.flag_decisions(&plan.environment, &plan.flag).filter(|old| old.status() == Status::Proposed);
+    let own = proposed
+        .filter_map(|old| Some((id_of(&old.name, Collection::Decisions), old.guard.as_ref()?.action())));
+    own.max_by_key(|(_, action)| *action)
+}
+
 /// What ends a state: an event, or an action by a person.
 fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
-    let mut decisions = state.flag_decisions(&plan.environment, &plan.flag);
-    let proposed = decisions.find(|old| old.status() == Status::Proposed && old.guard.is_some());
     let (flag, last) = (&plan.flag, plan.progress.last_decision);
     let growth =
         if plan.progress.held_ms != 0 { "Growth is held, and resumes by itself" } else { "This ends" };
-    match (name, proposed.map(|decision| id_of(&decision.name, Collection::Decisions))) {
+    match (name, proposal(state, plan)) {
         ("rolled_back", _) => {
             format!("A person must resume the flag: featureops resume {flag} --reason TEXT")
         }
-        (_, Some(number)) => {
-            format!("A person must approve or reject decision {number}: featureops decision show {number}")
+        (_, Some((number, _))) => {
+            let grows = if plan.grows && plan.progress.held_ms == 0 {
+                ". The rollout keeps growing until then"
+            } else {
+                ""
+            };
+            format!(
+                "A person must approve or reject decision {number} (featureops decision show {number}){grows}"
+            )
         }
         ("stepped_down" | "arm_removed", _) => {
             format!("Growth waits until a person sets the flag's shares or reverts decision {last}")
@@ -44,7 +58,7 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str) -> String {
             "{growth} when the events match the split. To go on anyway, set the guardrail again with missing=ignore"
         ),
         ("held", _) if plan.progress.held_ms != 0 => {
-            format!("{growth} once no guardrail shows harm or a rising trend")
+            format!("{growth} once every guardrail has warmed up and shows neither harm nor a rising trend")
         }
         ("held", _) => {
             format!("Growth resumes at {}", timestamp(plan.progress.hold_until_ms / 1_000 * 1_000))
@@ -70,6 +84,7 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
         _ if !plan.active => "inactive",
         GuardAction::RemoveArm => "arm_removed",
         GuardAction::StepDown => "stepped_down",
+        _ if proposal(state, &plan).is_some_and(|(_, action)| action > GuardAction::Hold) => "proposed",
         _ => match problems.first() {
             Some(first) => health::state_name(first.problem()),
             None if plan.progress.hold_until_ms > state.log_time_ms() => "held",
@@ -126,7 +141,7 @@ fn model_note(window: &Window<'_>, rule: &GuardRule) -> Option<String> {
 }
 
 fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &mut GuardStatus) {
-    let (inputs, assessment) = inputs::assess(window.core, plan, Vec::new());
+    let (inputs, assessment) = inputs::assess(window.core, plan, Vec::new(), 0);
     status.readings = assessment.readings(&inputs);
     status.breach_probability = assessment.breach_probability().filter(|_| plan.active);
     status.forecast_examples = crossing::examples(&inputs.calibration) as u32;
@@ -154,6 +169,10 @@ fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &mut GuardSta
         health::state_name(blind.problem()).clone_into(&mut status.state);
         status.next_step = window.core.replica.read(|state| next_step(state, plan, &status.state));
     }
+    let muted = inputs.rejected.iter().map(text::finding);
+    status.notes.extend(muted.map(|finding| {
+        format!("A proposal was rejected, so for an hour only twice this harm draws an action: {finding}.")
+    }));
     status.coverage = inputs.coverage;
 }
 

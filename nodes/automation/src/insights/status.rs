@@ -204,7 +204,13 @@ fn blocked(view: &ExperimentView, assessment: Option<&Assessment>) -> Vec<String
             reasons.push(format!("autonomy is {code}; traffic increases automatically only at A4 or A5"));
         }
     }
-    if view.cool_down_until_ms > 0 {
+    // A cool-down takes at most 30 days, and a guardrail's hold has no set end.
+    if view.cool_down_until_ms - view.inputs.log_time_ms > 31 * featureops_state::learning::DAY_MS {
+        reasons.push(format!(
+            "a guardrail holds the flag; see 'featureops guardrail get {}'",
+            view.experiment.flag
+        ));
+    } else if view.cool_down_until_ms > 0 {
         reasons.push("cool-down after a manual change".to_owned());
     }
     if view.frozen_until_ms > 0 {

@@ -141,7 +141,7 @@ impl Provider {
         let token = v1::Token {
             name: format!("tokens/{}", identity.token_id()),
             roles: roles.into_iter().map(i32::from).collect(),
-            expire_time: Some(timestamp(cx.now_ms.saturating_add(Session::SECONDS * 1_000))),
+            expire_time: Some(timestamp(cx.token_time_ms.saturating_add(Session::SECONDS * 1_000))),
             description: "Console single sign-on".to_owned(),
             ..Default::default()
         };

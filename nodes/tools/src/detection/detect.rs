@@ -21,8 +21,8 @@ use crate::table_args::in_file;
 const DAY_SECONDS: f64 = 86_400.0;
 /// The sampling interval is taken from this many rows. They always score 0, so this is no look-ahead.
 const INTERVAL_ROWS: usize = 16;
-/// A counter is recognized by this many rows, which also score 0.
-const COUNTER_ROWS: usize = 50;
+/// The rows that are used only for learning. A counter is recognized by them, so that is no look-ahead either.
+const LEARNING_ROWS: usize = 50;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
@@ -60,7 +60,7 @@ fn interval(frame: &Frame) -> Option<f64> {
 /// Whether a series only grows, apart from one restart. One that rarely grows also needs a counter's name.
 fn is_counter(column: &Column) -> bool {
     let values: Vec<f64> =
-        column.values.iter().copied().take(COUNTER_ROWS).filter(|value| value.is_finite()).collect();
+        column.values.iter().copied().take(LEARNING_ROWS).filter(|value| value.is_finite()).collect();
     let steps = || values.iter().zip(values.iter().skip(1));
     let falls: Vec<bool> = steps()
         .filter(|(before, after)| after < before)
@@ -69,7 +69,7 @@ fn is_counter(column: &Column) -> bool {
     let name = column.name.split('{').next().unwrap_or_default();
     let is_named = ["_total", "_count", "_sum"].iter().any(|end| name.ends_with(end));
     let grows = is_named || 2 * steps().filter(|(before, after)| after > before).count() > values.len();
-    values.len() >= COUNTER_ROWS / 2
+    values.len() >= LEARNING_ROWS / 2
         && grows
         && matches!(falls.as_slice(), [] | [true])
         && values.iter().all(|value| *value >= 0.0)
@@ -178,7 +178,11 @@ pub fn run(output: Option<Output>, args: &DetectArgs) -> Result<(), Failure> {
         page.table(
             &["TIME", "VALUE", "EXPECTED", "SCORE"],
             rows.collect(),
-            "No anomalies. The first 50 points are used only for learning.",
+            if scores.len() > LEARNING_ROWS {
+                "No anomalies. The first 50 points are used only for learning."
+            } else {
+                "Too few points to tell: the first 50 are used only for learning."
+            },
         );
     })
 }

@@ -112,6 +112,13 @@ pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
         if ranking.iter().all(|cause| cause.onset.is_none()) {
             page.line(Tone::Plain, "No metric shifted by three standard deviations.");
         }
+        if !pairs.is_empty() {
+            let names: Vec<&str> = pairs.keys().copied().take(SHOWN_ROWS).collect();
+            page.line(
+                Tone::Warn,
+                format!("Not compared, because one file lacks their values: {}.", names.join(", ")),
+            );
+        }
         let rows = top().map(|cause| {
             vec![
                 Cell::new(&cause.metric),

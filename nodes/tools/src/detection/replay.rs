@@ -214,6 +214,17 @@ fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
             arm.variant
         );
         note_count(&what, sparse.count());
+        let has = |measured: &Measured, variant: &str, minute: &i64| {
+            measured.values.get(variant).is_some_and(|own| own.contains_key(minute))
+        };
+        let lacks = |minute: &i64| {
+            metrics.iter().any(|own| has(own, &args.control, minute) && !has(own, &arm.variant, minute))
+        };
+        let what = format!(
+            "minutes that are not judged in full, because '{}' lacks a metric that control has",
+            arm.variant
+        );
+        note_count(&what, (0..recording.minutes.len() as i64).filter(lacks).count());
     }
     backtest::run(arms, &metrics, recording.minutes.len() as i64, args.window.into())
 }

@@ -156,3 +156,72 @@ fn a_new_flag_without_rules_is_no_change_that_could_explain_harm() {
     let changes = driver.state.flag_changes("production", 0, i64::MAX);
     assert_eq!(changes.iter().map(|(flag, _)| flag.as_str()).collect::<Vec<_>>(), ["checkout"]);
 }
+
+#[test]
+fn a_further_stage_does_not_restart_the_wait_for_data() {
+    let mut driver = at_25_percent();
+    driver.raise(5);
+    let expected_ms = |driver: &Driver| driver.state.guard_shape(&plan(driver)).expected_ms;
+    let before = expected_ms(&driver);
+    stage(&mut driver, 50, 2);
+    assert_eq!((run_schedules(&mut driver, 4), expected_ms(&driver)), (vec![(2, 5_000)], before));
+}
+
+#[test]
+fn a_ramp_and_its_stages_stand_still_during_a_rollback() {
+    let mut driver = ramping();
+    stage(&mut driver, 90, 30);
+    done(act(&mut driver, GuardAction::Rollback, 0));
+    pass(&mut driver, 200);
+    driver.done(Command::ResumeFlag(log::ResumeFlag { name: FLAG.into(), reason: "fixed".into() }));
+    assert_eq!(shares(&driver), [8_000, 2_000]);
+    assert_eq!(run_schedules(&mut driver, 10), [(7, 9_000)]);
+}
+
+#[test]
+fn an_agent_may_narrow_a_held_rollout_but_not_widen_it() {
+    let mut driver = at_25_percent();
+    driver.raise(5);
+    done(hold_or_release(&mut driver, false));
+    let mut serve = |variant: &str| {
+        let mut flag = driver.state.flag("production", "checkout").unwrap();
+        flag.rules[0].serve = Some(Serve::Variant(variant.into()));
+        driver.command_as(agent(), Command::SetFlag(log::SetFlag { flag: Some(flag), etag: String::new() }))
+    };
+    assert_eq!(refusal(serve("on")).code, "NOT_PERMITTED");
+    done(serve("off"));
+}
+
+#[test]
+fn a_change_of_a_prerequisite_is_a_change_of_the_flag() {
+    let mut driver = at_25_percent();
+    let set = |driver: &mut Driver, default: &str| {
+        let flag = Some(v1::Flag { default_variant: Some(default.into()), ..boolean_flag("parent") });
+        driver.done(Command::SetFlag(log::SetFlag { flag, etag: String::new() }));
+    };
+    set(&mut driver, "off");
+    let prerequisite = v1::Prerequisite { flag: "parent".into(), variants: vec!["on".into()] };
+    edit(&mut driver, agent(), |flag| flag.prerequisites = vec![prerequisite.clone()]);
+    pass(&mut driver, 90);
+    set(&mut driver, "on");
+    assert_eq!(driver.state.flag_change_ms("production", "checkout"), driver.now_ms);
+}
+
+#[test]
+fn an_agent_cannot_widen_a_held_flag_through_its_segment() {
+    let name = "environments/production/segments/testers";
+    let add = |unit: u64| {
+        let (name, add) = (name.to_owned(), vec![unit]);
+        Command::UpdateSegmentUnits(log::UpdateSegmentUnits { name, unit_key_id: 7, add, remove: Vec::new() })
+    };
+    let mut driver = ramping();
+    let segment = Some(v1::Segment { name: name.into(), ..Default::default() });
+    driver.done(Command::SetSegment(log::SetSegment { segment, etag: String::new() }));
+    let operator = v1::condition::Operator::InSegment.into();
+    let condition = v1::Condition { operator, values: vec!["testers".into()], ..Default::default() };
+    edit(&mut driver, agent(), |flag| flag.rules[0].conditions = vec![condition.clone()]);
+    done(driver.command_as(agent(), add(1)));
+    done(hold_or_release(&mut driver, false));
+    assert_eq!(refusal(driver.command_as(agent(), add(2))).code, "NOT_PERMITTED");
+    done(driver.command_as(crate::driver::human("ana"), add(2)));
+}
