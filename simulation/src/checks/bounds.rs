@@ -53,6 +53,8 @@ pub fn is_explained(plan: &Plan, check: &Check) -> bool {
         }
         // Somebody left ledgers no room: they are nearly full, and take exposures no more.
         "ledger" | "exposures" => plan.brim.is_some(),
+        // The shop's traffic ends before the nodes are examined.
+        "guardrails" => plan.has_shop() && check.detail.contains("no events"),
         // The longest sync is told for a while.
         "disk sync" => met(|fault| {
             matches!(
