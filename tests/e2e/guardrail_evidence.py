@@ -292,8 +292,43 @@ def browsers(cluster: LocalCluster, _: ExitStack) -> None:
         del os.environ["FEATUREOPS_TOKEN"]
 
 
+def browsers_in_experiments(cluster: LocalCluster, _: ExitStack) -> None:
+    """The same holds for an experiment's per-user guardrails. A service's outcomes trip it as before."""
+    os.environ["FEATUREOPS_TOKEN"] = cluster.read("token create root --role admin")["secret"]
+    try:
+        cluster.run("metric set sale --kind proportion")
+        browser = cluster.read("token create page --role browser")["secret"]
+        cases = (("a", browser, "", "PROPOSED"), ("b", browser, ",trust-browsers", "APPLIED"))
+        for key, token, option, expected in (*cases, ("c", os.environ["FEATUREOPS_TOKEN"], "", "APPLIED")):
+            headers = {"authorization": f"Bearer {token}"}
+            cluster.run(f"metric set crash-{key} --kind proportion --direction lower")
+            cluster.run(f"flag set {key} {BOOLEAN}")
+            arms = "--arm off --arm on --established on --policy fixed --primary-metric sale"
+            cluster.run(f"experiment create {key} --flag {key} {arms} --guardrail crash-{key}:per-user{option}")
+            cluster.run(f"experiment start {key}")
+            contexts = [{"context": {"targetingKey": str(user)}} for user in range(600)]
+            served = [cluster.post(f"/ofrep/v1/evaluate/flags/{key}", one, headers)[1]["variant"] for one in contexts]
+            crashed = [user for user, own in enumerate(served) if RNG.random() < (0.9 if own == "on" else 0.1)]
+            outcomes = [{"metric": f"crash-{key}", "unit": str(user)} for user in crashed]
+            body = {"environment": "production", "batchId": RNG.randbytes(16).hex(), "outcomes": outcomes}
+            assert cluster.post("/featureops.v1.TrackingService/ReportActivity", body, headers)[0] == 200
+
+            def trips(key: str = key) -> list[str]:
+                decisions = cluster.read(f"decision list --flag {key}").get("decisions", [])
+                return [one["status"] for one in decisions if one["action"] == "TRIP"]
+
+            wait_for(f"a decision on {key}", trips)
+            state = cluster.read(f"experiment get {key}")["state"]
+            assert (trips(), state) == ([expected], "RUNNING" if expected == "PROPOSED" else "TRIPPED"), key
+        (proposal,) = cluster.read("decision list --flag a --status proposed")["decisions"]
+        cluster.run(f"decision approve {proposal['name']}")
+        assert cluster.read("experiment get a")["state"] == "TRIPPED"
+    finally:
+        del os.environ["FEATUREOPS_TOKEN"]
+
+
 def main(binary: str, names: list[str]) -> None:
-    scenarios = {scenario.__name__: scenario for scenario in (releases, missing_data, browsers)}
+    scenarios = {one.__name__: one for one in (releases, missing_data, browsers, browsers_in_experiments)}
     for name in names or scenarios:
         with ExitStack() as stack:
             cluster = LocalCluster(binary, stack)

@@ -1,5 +1,6 @@
-"""A small coffee shop with three feature flags."""
+"""A small coffee shop with four feature flags."""
 
+import hashlib
 import os
 import signal
 import sys
@@ -36,10 +37,17 @@ signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # A normal exit sends the 
 
 
 def visitor() -> EvaluationContext:
-    """The targeting key lives in the session cookie and stays the same after sign-in."""
+    """The targeting key is the session cookie's id, and after sign-in the user's. `anonymousId` links the two."""
     session.permanent = True
     key = session.setdefault("visitor", uuid.uuid4().hex)
-    return EvaluationContext(key, {"signedIn": "email" in session})
+    if "email" not in session:
+        return EvaluationContext(key, {"signedIn": False})
+    user = hashlib.sha256(session["email"].encode()).hexdigest()
+    return EvaluationContext(user, {"signedIn": True, "anonymousId": key})
+
+
+def must_sign_in() -> bool:
+    return "email" not in session and flags.get_boolean_value("sign-in-first", False, visitor())
 
 
 def shipping(items: list[str]) -> int:
@@ -96,7 +104,8 @@ def add_to_cart() -> ResponseReturnValue:
 @app.get("/cart")
 def cart() -> str:
     items = session.get("cart", [])
-    return render_template("cart.html", products=[PRODUCTS[item] for item in items], total=total(items))
+    products = [PRODUCTS[item] for item in items]
+    return render_template("cart.html", products=products, total=total(items), must_sign_in=must_sign_in())
 
 
 @app.post("/sign-in")
@@ -107,7 +116,7 @@ def sign_in() -> ResponseReturnValue:
 
 @app.post("/checkout")
 def checkout() -> ResponseReturnValue:
-    if not session.get("cart"):
+    if not session.get("cart") or must_sign_in():
         return redirect("/cart")
     try:
         check_postcode(request.form["postcode"])

@@ -128,6 +128,24 @@ def smoke(deployment: Deployment, seed: int) -> list[bool]:
     ]
 
 
+def check_sign_in(deployment: Deployment, seed: int) -> bool:
+    """Everyone with a cart buys, under a user id if the variant asks for a sign-in. That must read as no effect."""
+    flag, traffic = "sign-in-first", Traffic(deployment.shop, seed + 1)
+    deployment.run(f"flag set {flag} --type boolean --variant on=true --variant off=false --default off --safe off")
+    for other in (HARMFUL, SOONER, WINNER):
+        deployment.run(f"experiment stop {other}")
+    arms = "--arm off --arm on --established on --policy fixed"
+    deployment.run(f"experiment create {flag} --flag {flag} {arms} --primary-metric purchase")
+    deployment.run(f"experiment start {flag}")
+    with deployment.open_shop():
+        traffic.run_day(0, {"coffee": 300})
+    buyers = Counter(one.had_to_sign_in for one in traffic.visitors if one.order_days)
+    reading = read(deployment, flag)
+    means = reading.result()["status means"]
+    passed = all(reading.users) and reading.users == [buyers[False], buyers[True]] and means == [1, 1]
+    return report("sign-in", passed, f"{buyers[False]}/{buyers[True]} buyers; {reading}")
+
+
 class Scenario:
     def __init__(self, deployment: Deployment, seed: int) -> None:
         self.deployment = deployment
@@ -256,13 +274,15 @@ class Scenario:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path, help="the featureops binary")
-    parser.add_argument("--smoke", action="store_true", help="only check evaluation, tracking and telemetry")
+    parser.add_argument("--smoke", action="store_true", help="only check evaluation, tracking, telemetry and sign-in")
     parser.add_argument("--seed", type=int, default=1, help="seed of the visitors' behavior")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with deploy(options.binary, size=1 if options.smoke else 3) as deployment:
         start_experiments(deployment)
         results = smoke(deployment, options.seed) if options.smoke else Scenario(deployment, options.seed).run()
+        if options.smoke:
+            results.append(check_sign_in(deployment, options.seed))
     if not all(results):
         sys.exit(f"{results.count(False)} of {len(results)} checks failed with --seed {options.seed}")
 

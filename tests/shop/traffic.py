@@ -39,6 +39,7 @@ class Visitor:
     reluctance: float
     cookies: SimpleCookie = field(default_factory=SimpleCookie)
     first_offer: str = ""
+    had_to_sign_in: bool = False
     order_days: list[int] = field(default_factory=list)
 
 
@@ -97,7 +98,8 @@ class Traffic:
 
     def buy(self, visitor: Visitor) -> bool:
         cart = self.load(visitor, "/cart", item=visitor.product)
-        if "Sign in" in cart and visitor.rng.random() < SIGN_IN_RATE:
+        visitor.had_to_sign_in |= "Please sign in" in cart
+        if "Sign in" in cart and (visitor.rng.random() < SIGN_IN_RATE or "Please sign in" in cart):
             self.load(visitor, "/sign-in", email=f"{visitor.rng.getrandbits(32):x}@example.com")
         return "Thank you" in self.load(visitor, "/checkout", postcode=visitor.rng.choice(POSTCODES))
 

@@ -250,9 +250,41 @@ pub fn findings(inputs: &v1::DecisionInputs) -> Result<Vec<Harm>, InputError> {
     Ok(found)
 }
 
-/// The record of a trip, if the findings call for one.
+/// The inputs without what untrusted senders added to guardrails. `None` if they added nothing.
+fn trusted(inputs: &v1::DecisionInputs) -> Option<v1::DecisionInputs> {
+    inputs.strata.iter().flat_map(|cohort| &cohort.arms).find(|cell| !cell.untrusted.is_empty())?;
+    // Products with covariates cannot be taken apart by sender.
+    let mut own = v1::DecisionInputs { covariates: Vec::new(), ..inputs.clone() };
+    let read = |value: Option<v1::Int128>| value.map_or(0, |value| value.get());
+    for cell in own.strata.iter_mut().flat_map(|cohort| &mut cohort.arms) {
+        let units = i128::from(cell.units).max(1);
+        for (slot, added) in cell.slots.iter_mut().zip(&cell.untrusted) {
+            // Erasure and thinning take users out of the moments, but not out of `untrusted`.
+            let least = read(slot.sum).min(0);
+            let sum = read(slot.sum).saturating_sub(read(added.sum)).max(least);
+            let squares = read(slot.squares).saturating_sub(read(added.squares));
+            let fewest_squares = sum.saturating_mul(sum).saturating_add(units - 1) / units;
+            (slot.sum, slot.squares) =
+                (Some(v1::Int128::new(sum)), Some(v1::Int128::new(squares.max(fewest_squares))));
+        }
+    }
+    Some(own)
+}
+
+/// The record of a trip, if the findings call for one. It needs approval unless trusted events alone show the harm.
 #[must_use]
 pub fn trip(inputs: &v1::DecisionInputs, findings: &[Harm]) -> Option<v1::Decision> {
+    let Some(trusted) = trusted(inputs) else { return trip_record(inputs, findings) };
+    trip_record(inputs, &self::findings(&trusted).unwrap_or_default()).or_else(|| {
+        let mut proposal = trip_record(inputs, findings)?;
+        let text = "It shows only with events from a browser's token, or from one that is limited to other flags, so a \
+                    person must approve the rollback. The guardrail option trust-browsers makes it automatic.";
+        proposal.narrative.push(sentence(text.to_owned(), &["limit"]));
+        Some(v1::Decision { needs_approval: true, ..proposal })
+    })
+}
+
+fn trip_record(inputs: &v1::DecisionInputs, findings: &[Harm]) -> Option<v1::Decision> {
     let found = findings.iter().find(|found| found.trips())?;
     let variant = variant(inputs, found.arm);
     let (harm, evidence) = (format!("harm.{variant}"), format!("ln_evidence.{variant}"));

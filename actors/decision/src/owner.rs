@@ -332,6 +332,8 @@ impl Owner {
     /// A trip as the level of protection allows; `None` when nothing is to be submitted.
     fn protect(&self, view: &FrozenView, decision: v1::Decision) -> Option<v1::Decision> {
         let status = status_of(view.protection, AutonomyLevel::A3Guarded)?;
+        let status =
+            if status == Status::Applied && decision.needs_approval { Status::Proposed } else { status };
         if status != Status::Applied
             && self.is_repeated(view, &decision, &[Status::Proposed, Status::Shadow, Status::Rejected])
         {

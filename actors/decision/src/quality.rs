@@ -17,6 +17,9 @@ const EVENTS_MIN: f64 = 100.0;
 /// Unmatched events block from this share of an arm's events on, if the arms differ at this level.
 const UNMATCHED_SHARE: f64 = 0.02;
 const UNMATCHED_ALPHA: f64 = 0.001;
+/// Later users of shared devices, as a share of all units, from which they are reported and from which they block.
+const SHARED_SHARE: f64 = 0.02;
+const SHARED_SHARE_BLOCKS: f64 = 0.25;
 const OUTSIDE_WINDOW_SHARE: f64 = 1.0 / 3.0;
 const NO_EXPOSURE_SHARE: f64 = 0.15;
 const AHEAD_SHARE: f64 = 0.2;
@@ -85,13 +88,18 @@ fn finding(id: &'static str, blocks: bool, text: String) -> Finding {
 #[must_use]
 pub fn block(inputs: &v1::DecisionInputs) -> Option<Finding> {
     let primary = metric_of(inputs, v1::Role::Primary).ok()?;
-    unmatched(inputs, primary).into_iter().chain(per_event(inputs, primary)).find(|own| own.blocks)
+    unmatched(inputs, primary)
+        .into_iter()
+        .chain(links(inputs, primary))
+        .chain(per_event(inputs, primary))
+        .find(|own| own.blocks)
 }
 
 /// All findings. `verdicts` counts events by what became of them.
 pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, u64>) -> Vec<Finding> {
     let mut found =
         Vec::from_iter(metric_of(inputs, v1::Role::Primary).ok().and_then(|own| unmatched(inputs, own)));
+    found.extend(metric_of(inputs, v1::Role::Primary).into_iter().flat_map(|own| links(inputs, own)));
     for metric in &inputs.metrics {
         found.extend(per_event(inputs, metric).into_iter().chain(dominated(inputs, metric)));
     }
@@ -120,14 +128,14 @@ pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, 
         (of("NO_EXPOSURE"), of("NO_EXPOSURE") + counted),
         NO_EXPOSURE_SHARE,
         "came from keys that never saw the experiment. That is normal if only some users reach the flag. If the key \
-         changes at sign-in, the result is biased; send events under the key that evaluated the flag",
+         changes at sign-in, the result is biased; send the earlier key as the attribute anonymousId",
     );
     say(
         "ahead_of_exposure",
         (counts(inputs).map_or(0.0, |counts| counts.ahead_of_exposure as f64), counted),
         AHEAD_SHARE,
-        "arrived seconds before their user's exposure and were counted, because times are compared to the minute. If \
-         they happened before the user saw the flag, they say nothing about it; evaluate the flag earlier",
+        "arrived seconds before their user's exposure and were counted, because they have no time of their own. If \
+         they happened before the user saw the flag, they say nothing about it; send each event's time, or evaluate the flag earlier",
     );
     found
 }
@@ -136,22 +144,65 @@ pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, 
 fn unmatched(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Option<Finding> {
     let lost = &counts(inputs).filter(|counts| counts.unmatched.iter().any(|lost| *lost > 0))?.unmatched;
     let counted: Vec<u64> = totals(inputs, primary).iter().map(|own| own.events as u64).collect();
-    let share = |(lost, counted): (&u64, &u64)| *lost as f64 / (*lost as f64 + *counted as f64).max(1.0);
-    let shares: Vec<f64> = lost.iter().zip(&counted).map(share).collect();
+    let (by_arm, most, blocks) = shares_by_arm(inputs, lost, &counted);
+    let text = format!(
+        "some {} events came with a receipt that was issued to another user key, and were not counted ({}). This \
+         happens when the key changes at sign-in; send the earlier key as the attribute anonymousId",
+        primary.metric, by_arm
+    );
+    (most > UNMATCHED_SHARE).then(|| finding("unmatched", blocks, text))
+}
+
+/// Links that leave in doubt which arm an event belongs to.
+fn links(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Vec<Finding> {
+    let Some(counts) = counts(inputs) else { return Vec::new() };
+    let mut found = Vec::new();
+    if counts.lost_links > 0 {
+        let text = format!(
+            "{} links found no room, so their users' events may not count; run the experiment on fewer users",
+            counts.lost_links
+        );
+        found.push(finding("lost_links", true, text));
+    }
+    let (shared, units) = (counts.shared_device_users as f64, inputs.exposed_units as f64);
+    if shared > SHARED_SHARE * units {
+        let text = format!(
+            "{shared} users signed in on a device that was linked to another user, so they got its variant and count \
+             as one. Send a separate anonymousId for each visitor, and renew it at sign-out"
+        );
+        found.push(finding(
+            "shared_devices",
+            shared >= EVENTS_MIN && shared > SHARED_SHARE_BLOCKS * units,
+            text,
+        ));
+    }
+    let all: Vec<u64> = totals(inputs, primary).iter().map(|own| own.events as u64).collect();
+    let clear: Vec<u64> =
+        all.iter().zip(&counts.conflicts).map(|(all, doubtful)| all.saturating_sub(*doubtful)).collect();
+    let (by_arm, most, differs) = shares_by_arm(inputs, &counts.conflicts, &clear);
+    if most > UNMATCHED_SHARE {
+        let text = format!(
+            "some {} events came under a user id that was seen in several arms or on a shared device ({by_arm}), so \
+             their arm is uncertain; send the anonymousId or the randomization attribute with them",
+            primary.metric
+        );
+        found.push(finding("link_conflicts", differs, text));
+    }
+    found
+}
+
+/// The doubtful events' share in each arm as text, the largest share, and whether the arms differ.
+fn shares_by_arm(inputs: &v1::DecisionInputs, doubtful: &[u64], others: &[u64]) -> (String, f64, bool) {
+    let share = |(own, others): (&u64, &u64)| *own as f64 / (*own as f64 + *others as f64).max(1.0);
+    let shares: Vec<f64> = doubtful.iter().zip(others).map(share).collect();
     let (least, most) = shares.iter().fold((1.0, 0.0), |(least, most), own| (own.min(least), own.max(most)));
-    let blocks =
-        most - least > UNMATCHED_SHARE && same_shares(lost, &counted).is_some_and(|p| p < UNMATCHED_ALPHA);
+    let differs =
+        most - least > UNMATCHED_SHARE && same_shares(doubtful, others).is_some_and(|p| p < UNMATCHED_ALPHA);
     let by_arm = shares
         .iter()
         .enumerate()
         .map(|(arm, share)| format!("{:.0}% on {}", 100.0 * share, variant(inputs, arm)));
-    let text = format!(
-        "some {} events came with a receipt that was issued to another user key, and were not counted ({}). This \
-         happens when the key changes at sign-in; send events under the key that evaluated the flag",
-        primary.metric,
-        by_arm.collect::<Vec<_>>().join(", ")
-    );
-    (most > UNMATCHED_SHARE).then(|| finding("unmatched", blocks, text))
+    (by_arm.collect::<Vec<_>>().join(", "), most, differs)
 }
 
 /// A mean adds up each user's values. For a metric such as latency, people expect the mean per event.
@@ -184,7 +235,7 @@ fn per_event(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Fi
             && change < limit
     });
     let name = &metric.metric;
-    let fix = "To compare events, use a ratio of this metric to a count of them; to confirm that totals are meant, give it a --cap";
+    let fix = "To compare events, use a metric with --kind event-mean; to confirm that totals are meant, give it a --cap";
     match conflict {
         Some((arm, own)) => {
             let why = if own.events < EVENTS_MIN {

@@ -21,6 +21,9 @@ use crate::prior::is_win;
 use crate::text::{mentions, slug, spaced, stems};
 use crate::{Error, MAX_TEXT_BYTES, Memory, require};
 
+/// Stands in for an experiment's key when observed figures come from stored events.
+pub const FROM_HISTORY: &str = "the event history";
+
 /// Control and treatment under the default cap on new variants.
 const SHARES: [f64; 2] = [0.8, 0.2];
 const DEFAULT_EFFECT: f64 = 0.05;
@@ -295,7 +298,10 @@ impl Plan<'_> {
         );
         note(
             !observed.experiment.is_empty(),
-            &format!("Observed figures come from experiment {}.", observed.experiment),
+            &match observed.experiment.as_str() {
+                FROM_HISTORY => format!("Observed figures come from {FROM_HISTORY}."),
+                key => format!("Observed figures come from experiment {key}."),
+            },
         );
         note(
             self.effect.is_some() && request.minimum_effect == 0.0,
@@ -378,6 +384,19 @@ pub fn design(
     memory: &Memory,
     environment: &Environment,
 ) -> Result<GoalDesign, Error> {
+    design_with_funnel(request, memory, environment, &Vec::new)
+}
+
+/// The same with the steps that users really took, and the share who reach each. `steps` is asked after the metric was observed.
+///
+/// # Errors
+/// As for [`design`].
+pub fn design_with_funnel(
+    request: &DesignExperimentRequest,
+    memory: &Memory,
+    environment: &Environment,
+    steps: &dyn Fn() -> Vec<(String, f64)>,
+) -> Result<GoalDesign, Error> {
     let metrics = environment.metrics;
     check(request, metrics)?;
     let subject = Some(subject(&request.goal))
@@ -396,6 +415,7 @@ pub fn design(
     let metric = existing.unwrap_or(&proposed);
     let observed = (environment.observe)(key(metric)).unwrap_or_default();
     let baseline = stated_baseline(request, metric)?.or_else(|| observed.baselines.get(key(metric)).copied());
+    let steps = steps();
     let plan = Plan {
         request,
         memory,
@@ -407,7 +427,10 @@ pub fn design(
             .or_else(|| typical_win(memory, key(metric)))
             .or(baseline.map(|_| DEFAULT_EFFECT)),
         guardrails: guardrails(memory, metrics, key(metric)),
-        funnel: funnel(&request.funnel, metrics, metric, &observed),
+        funnel: match steps.as_slice() {
+            [] => funnel(&request.funnel, metrics, metric, &observed),
+            steps => steps.iter().map(|(step, share)| (step.as_str(), *share)).collect(),
+        },
     };
 
     let patterns = promising_patterns(memory, &subject, key(metric));

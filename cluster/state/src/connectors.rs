@@ -105,7 +105,7 @@ impl Outbox {
         self.header.lost = self.header.lost.saturating_add(entry.records);
     }
 
-    fn append(&mut self, entry: OutboxEntry) {
+    pub(crate) fn append(&mut self, entry: OutboxEntry) {
         self.header.last_sequence = self.header.last_sequence.saturating_add(1);
         self.restore(OutboxEntry { sequence: self.header.last_sequence, ..entry });
     }
@@ -116,7 +116,7 @@ impl Outbox {
         self.entries.push_back(Arc::new(entry));
     }
 
-    fn acknowledge(&mut self, delivered: u64) {
+    pub(crate) fn acknowledge(&mut self, delivered: u64) {
         let count = self.entries.partition_point(|entry| entry.sequence <= delivered);
         for entry in self.entries.drain(..count) {
             self.bytes -= size(&entry);
@@ -167,11 +167,14 @@ impl State {
 
     /// Queues the decisions, incidents, summaries and audit records that the current log entry wrote.
     pub(crate) fn queue_changes(&mut self, effects: &[Effect]) {
-        if self.store.outboxes.is_empty() {
+        if self.store.outboxes.keys().all(|id| id == crate::history::HISTORY) {
             return;
         }
         let mut outboxes = std::mem::take(&mut self.store.outboxes);
-        outboxes.retain(|id, _| self.store.get(ConnectorCheckpoint::COLLECTION, &key(CLUSTER, id)).is_some());
+        outboxes.retain(|id, _| {
+            id == crate::history::HISTORY
+                || self.store.get(ConnectorCheckpoint::COLLECTION, &key(CLUSTER, id)).is_some()
+        });
         self.store.outboxes = outboxes;
 
         let mut decisions = BTreeSet::new();
@@ -204,7 +207,7 @@ impl State {
         }
     }
 
-    fn outbox_entry(&self, kind: Kind, value: Vec<u8>) -> OutboxEntry {
+    pub(crate) fn outbox_entry(&self, kind: Kind, value: Vec<u8>) -> OutboxEntry {
         OutboxEntry {
             time_ms: self.log_time_ms(),
             kind: kind.into(),
@@ -214,7 +217,7 @@ impl State {
         }
     }
 
-    fn queue(&mut self, connector: &str, entry: OutboxEntry) {
+    pub(crate) fn queue(&mut self, connector: &str, entry: OutboxEntry) {
         if let Some(outbox) = self.store.outboxes.get_mut(connector) {
             outbox.offer(entry);
         }

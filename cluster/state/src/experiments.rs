@@ -111,6 +111,9 @@ pub fn shape_of(record: &ExperimentRecord) -> Shape {
     let arms = record.definition.as_ref().map_or(0, |d| d.arms.len());
     let mut shape = Shape { arms, ..Shape::default() };
     for slot in &record.slots {
+        if slot.start_minutes > 0 {
+            shape.starts.push((shape.slots.len(), slot.start_minutes));
+        }
         shape.slot(slot.metric, slot.kind(), if slot.cap == 0 { NO_CAP } else { slot.cap });
     }
     for _ in record.definition.iter().flat_map(|definition| &definition.covariates) {

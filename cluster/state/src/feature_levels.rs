@@ -14,7 +14,7 @@
 
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{RaiseLevel, Refusal};
-use featureops_proto::v1::{Token, token::Role};
+use featureops_proto::v1::{Metric, Token, token::Role};
 use featureops_proto::{ErrorCode, log};
 
 use crate::State;
@@ -60,7 +60,8 @@ pub const FEATURE_LEVELS: [(u32, &str); 5] = [
         5,
         "verdicts rest on users whose attribution window is complete; each experiment has its own salt; manual weights and \
          resumes start a new phase; drafts can be edited and discarded; guardrails work without a split and hold \
-         a rollout without data; the stores have a memory budget",
+         a rollout without data; the stores have a memory budget; links between user ids, randomization by an attribute, metric \
+         definitions and the event history",
     ),
 ];
 
@@ -76,6 +77,19 @@ fn needed(kind: &C) -> u32 {
         C::SetAllocation(set) if set.new_users_only => PHASES_LEVEL,
         C::SetMetric(set) if set.metric.as_ref().is_some_and(|metric| metric.whole_experiment_window) => {
             PHASES_LEVEL
+        }
+        C::SetMetric(set)
+            if set.metric.iter().any(|metric| metric.event_definition() != Metric::default()) =>
+        {
+            crate::history::LEVEL
+        }
+        C::CreateExperiment(create)
+            if create.experiment.iter().any(|own| {
+                !own.unit_attribute.is_empty()
+                    || own.guardrails.iter().any(|guardrail| guardrail.trust_browsers)
+            }) =>
+        {
+            crate::history::LEVEL
         }
         C::SetBudgets(set) if set.budgets.is_some_and(|budgets| budgets.store_bytes != 0) => {
             crate::store::budget::BUDGET_LEVEL

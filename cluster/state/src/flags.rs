@@ -162,6 +162,7 @@ impl State {
             weights_basis_points: weights_of(&record.runs, definition.arms.len()),
             variants: definition.arms.iter().map(|arm| arm.variant.clone()).collect(),
             experiment_number: number,
+            unit_attribute: definition.unit_attribute.clone(),
             layer: definition.layer.clone(),
             slots: record.layer_slots.clone(),
             holdouts: self.holdouts_of(record),

@@ -30,9 +30,9 @@ impl State {
         above(&self.metrics, environment, after).take(limit).map(|record| message(record)).collect()
     }
 
-    /// A metric by its number.
+    /// A metric by its number, or by that of its counter.
     pub(crate) fn metric_by_number(&self, number: u32) -> Option<&MetricRecord> {
-        self.metrics.get(self.metric_keys.get(&number)?).map(AsRef::as_ref)
+        self.metrics.get(self.metric_keys.get(&(number & !crate::ledger::COUNTER_BIT))?).map(AsRef::as_ref)
     }
 }
 

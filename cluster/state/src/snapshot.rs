@@ -1,6 +1,7 @@
 //! The state at rest: named sections, each the same bytes on every replica, so that a digest over them compares states
 //! and a chunk that did not change need not be sent again.
 
+mod intake;
 mod ledger;
 mod ledger_parts;
 mod shards;
@@ -138,6 +139,7 @@ impl State {
             }
         }
         self.ledger_parts(&mut sections);
+        self.intake_sections(&mut sections);
         self.store.write_sections(&mut sections);
         sections.sort_by(|a, b| a.name.cmp(&b.name));
         sections
@@ -258,6 +260,10 @@ impl State {
                 since_ms: held.since_ms,
                 position: held.position,
                 joined: held.joined,
+                second: held.second as u8,
+                anonymous: held.anonymous_hash,
+                group: held.group_hash,
+                untrusted: held.untrusted,
             });
         }
         let audit = records::<AuditRecord>(find("audit")?)?;
@@ -281,6 +287,7 @@ impl State {
         state.budgets = header.budgets;
         state.restore_clusters(sections)?;
         state.restore_ledger_parts(sections)?;
+        state.restore_intake(sections)?;
         state.store = crate::store::Store::from_sections(sections)?;
         state.derive();
         Ok(state)
@@ -373,5 +380,9 @@ fn held_record(held: &Held) -> HeldRecord {
         since_ms: held.since_ms,
         position: held.position,
         joined: held.joined,
+        second: held.second.into(),
+        anonymous_hash: held.anonymous,
+        group_hash: held.group,
+        untrusted: held.untrusted,
     }
 }

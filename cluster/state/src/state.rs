@@ -126,6 +126,12 @@ pub struct State {
     pub(crate) happened: Vec<Happened>,
     pub(crate) producers: Producers,
     pub(crate) waiting: Waiting,
+    pub(crate) devices: crate::apply::linking::Devices,
+    pub(crate) message_ids: crate::apply::linking::MessageIds,
+    /// By environment.
+    pub(crate) catalogs: BTreeMap<String, Arc<crate::catalog::Catalog>>,
+    /// What the current entry adds to the history; empty between entries.
+    pub(crate) journal: Vec<featureops_proto::log::HistoryIdentity>,
     pub(crate) requests: Requests,
     pub(crate) audit: Audit,
     pub(crate) decisions: Decisions,

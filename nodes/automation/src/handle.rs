@@ -24,9 +24,11 @@ pub struct Automation {
     pub llm: Llm,
     /// Search indexes and priors over past experiments.
     pub memory: memory::Cache,
+    /// The event history.
+    pub history: Arc<crate::history::History>,
 }
 
-featureops_core::thread_safe! { Automation { core, guards, owners, llm, memory } }
+featureops_core::thread_safe! { Automation { core, guards, owners, llm, memory, history } }
 
 // The target is the `Arc`, so that `&Arc<Automation>` coerces to both `&Arc<Core>` and `&Core`.
 impl Deref for Automation {
@@ -47,7 +49,14 @@ impl AsRef<Core> for Automation {
 impl Automation {
     #[must_use]
     pub fn new(core: Arc<Core>, owners: Owners, llm: Llm) -> Arc<Self> {
-        Arc::new(Self { core, guards: GuardQueue::default(), owners, llm, memory: memory::Cache::default() })
+        Arc::new(Self {
+            core,
+            guards: GuardQueue::default(),
+            owners,
+            llm,
+            memory: memory::Cache::default(),
+            history: Arc::default(),
+        })
     }
 
     /// The tasks to run under [`Owners::supervisor`].
@@ -71,7 +80,7 @@ impl Automation {
             })
         }));
         tasks.extend(guard::tasks(self, enricher));
-        tasks.extend(learning::training::tasks(&self.core));
+        tasks.extend(learning::training::tasks(&self.core, &self.history));
         tasks
     }
 }

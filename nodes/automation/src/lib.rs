@@ -7,6 +7,7 @@ pub mod campaigns;
 mod fits;
 pub mod guard;
 mod handle;
+pub mod history;
 pub mod insights;
 pub mod learning;
 pub mod memory;

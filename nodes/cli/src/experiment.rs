@@ -88,6 +88,8 @@ pub enum ExperimentCommand {
     Uplift(crate::uplift::live::LiveArgs),
     /// Analyze the results and recommend whether to ship.
     Analyze(analyze::AnalyzeArgs),
+    /// Compute any metric from the event history, with filters and breakdowns. Also works after the end.
+    Query(Box<crate::query::QueryArgs>),
     /// Show a metric by minute or hour.
     Series(series::SeriesArgs),
     /// Break a sample of units down by the experiment's dimensions.
@@ -182,6 +184,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
         ExperimentCommand::Uplift(args) => Box::pin(crate::uplift::live::run(session, args)).await,
         ExperimentCommand::Summary(command) => summary::run(session, command).await,
         ExperimentCommand::Analyze(args) => analyze::run(session, args).await,
+        ExperimentCommand::Query(args) => Box::pin(crate::query::run(session, Experiments, *args)).await,
         ExperimentCommand::Series(args) => series::series(session, args).await,
         ExperimentCommand::Sample(args) => series::sample(session, args).await,
         ExperimentCommand::LayerShare { key, share, change } => {
@@ -262,6 +265,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("hypothesis", experiment.hypothesis.clone()),
         ("primary metric", experiment.primary_metric.clone()),
         ("secondary", experiment.secondary_metrics.join(", ")),
+        ("randomized by", experiment.unit_attribute.clone()),
         ("dimensions", experiment.dimensions.join(", ")),
         (
             "covariates",

@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Experiments", &["experiment", "design", "layer", "holdout", "campaign", "variation", "memory"]),
     (
         "Metrics and integrations",
-        &["metric", "exposure", "outcome", "replay", "telemetry", "connector", "webhook"],
+        &["metric", "event", "history", "exposure", "outcome", "replay", "telemetry", "connector", "webhook"],
     ),
     (
         "Safety and approvals",

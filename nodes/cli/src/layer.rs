@@ -64,6 +64,8 @@ pub enum HoldoutCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
+    /// Compare held-out users with all others, from the event history.
+    Query(Box<crate::query::QueryArgs>),
     /// Delete an unused holdout.
     Delete {
         key: String,
@@ -221,6 +223,9 @@ async fn set(
 
 pub async fn run_holdout(session: &Session, command: HoldoutCommand) -> Result<(), Failure> {
     match command {
+        HoldoutCommand::Query(args) => {
+            Box::pin(crate::query::run(session, featureops_proto::Collection::Holdouts, *args)).await
+        }
         HoldoutCommand::Get { key } => {
             let holdout = fetch_holdout(session, &key).await?;
             session.show(&holdout, |page| describe_holdout(page, &holdout))

@@ -29,11 +29,13 @@ mod demo;
 mod design;
 mod doctor;
 mod environment;
+mod event;
 mod experiment;
 mod files;
 mod flag;
 mod guardrail;
 mod help;
+mod history;
 mod impact;
 mod incident;
 mod layer;
@@ -42,6 +44,7 @@ mod mcp;
 mod memory;
 mod metric;
 mod model;
+mod query;
 mod reference;
 mod schedule;
 mod segment;
@@ -142,7 +145,13 @@ enum Command {
     /// Send decisions, incidents and rollout stages to Slack or any URL.
     #[command(subcommand)]
     Webhook(webhook::WebhookCommand),
-    /// Erase a user's data.
+    /// See which events arrive, and why some do not count.
+    #[command(subcommand)]
+    Event(event::EventCommand),
+    /// Keep events for the questions that come later.
+    #[command(subcommand)]
+    History(history::HistoryCommand),
+    /// Erase a user's data, or compute the hash that stands for a user.
     #[command(subcommand)]
     Unit(unit::UnitCommand),
     /// Send exposure events.
@@ -319,6 +328,8 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Campaign(command) => Box::pin(campaign::run(&session, command)).await,
         Command::Telemetry(command) => Box::pin(telemetry::run(&session, command)).await,
         Command::Webhook(command) => Box::pin(webhook::run(&session, command)).await,
+        Command::Event(command) => Box::pin(event::run(&session, command)).await,
+        Command::History(command) => Box::pin(history::run(&session, command)).await,
         Command::Unit(command) => unit::run(&session, command).await,
         Command::Exposure(command) => facts::run_exposure(&session, command).await,
         Command::Outcome(command) => facts::run_outcome(&session, command).await,

@@ -6,8 +6,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use featureops_proto::Collection::Metrics;
 use featureops_proto::v1;
+use featureops_proto::v1::metric::Aggregation;
 pub use featureops_terminal::calls::metric as fetch;
 pub use featureops_terminal::calls::set_metric as write;
+use featureops_text::rule::describe_clause;
 
 use super::failure::Failure;
 use super::listing::{MAX_LISTED, listed};
@@ -51,6 +53,56 @@ impl Kind {
     }
 }
 
+/// What `--kind` takes: a [`Kind`], or one with an aggregation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Shape {
+    /// Share of units with at least one event that is not zero.
+    Proportion,
+    /// Sum of a unit's values, per unit, such as revenue per user.
+    Mean,
+    /// Sum of the numerator over sum of the denominator.
+    Ratio,
+    /// Number of a unit's events, per unit.
+    Count,
+    /// Mean value of an event, such as latency per page.
+    EventMean,
+    /// A quantile of the events' values, with --quantile. Read it with `experiment query`.
+    Quantile,
+    /// Share of units who take every --step in order. Read it with `experiment query`.
+    Funnel,
+    /// Share of units with an event between --window-start and --window.
+    Retention,
+}
+
+impl Shape {
+    const fn parts(self) -> (Kind, Aggregation) {
+        match self {
+            Self::Proportion => (Kind::Proportion, Aggregation::Unspecified),
+            Self::Mean => (Kind::Mean, Aggregation::Unspecified),
+            Self::Ratio => (Kind::Ratio, Aggregation::Unspecified),
+            Self::Count => (Kind::Count, Aggregation::Unspecified),
+            Self::EventMean => (Kind::Mean, Aggregation::EventMean),
+            Self::Quantile => (Kind::Mean, Aggregation::Quantile),
+            Self::Funnel => (Kind::Proportion, Aggregation::Funnel),
+            Self::Retention => (Kind::Proportion, Aggregation::Retention),
+        }
+    }
+}
+
+fn parse_quantile(text: &str) -> Result<f64, String> {
+    render::parse_fraction(
+        &text.strip_prefix('p').map_or_else(|| text.to_owned(), |percent| format!("{percent}%")),
+    )
+}
+
+fn kind_text(metric: &v1::Metric) -> String {
+    match metric.aggregation() {
+        Aggregation::Unspecified => word_of(metric.kind().as_str_name(), "KIND_"),
+        Aggregation::Quantile => format!("quantile {}", metric.quantile),
+        other => other.as_str_name().to_lowercase().replace('_', "-"),
+    }
+}
+
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum Direction {
     Higher,
@@ -77,13 +129,38 @@ fn parse_window(text: &str) -> Result<Window, String> {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops metric set purchase --kind proportion
+  featureops metric set book-revenue --event 'Order Completed' --where 'category = \"books\"' --value total
+  featureops metric set page-time --kind event-mean --event page-load --value ms --direction lower
+  featureops metric set checkout --step 'Cart Viewed' --step 'Order Completed'
+  featureops metric set week-two --kind retention --event visit --window-start 7d --window 14d")]
 pub struct SetArgs {
     key: String,
     /// The whole definition as JSON or YAML; `-` reads standard input.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["kind", "direction", "scale", "window", "late_limit", "late_rule", "description", "unit", "numerator", "denominator", "cap"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["kind", "direction", "scale", "window", "late_limit", "late_rule", "description", "unit", "numerator", "denominator", "cap", "event", "filter", "value", "quantile", "step", "window_start"])]
     file: Option<PathBuf>,
+    /// [default: mean with --value, proportion with --event, funnel with --step]
     #[arg(long, value_enum)]
-    kind: Option<Kind>,
+    kind: Option<Shape>,
+    /// The name of the event to read [default: the metric's key].
+    #[arg(long, value_name = "NAME")]
+    event: Option<String>,
+    /// Only events whose properties meet this rule, such as 'category = "books"'. Repeatable.
+    #[arg(long = "where", value_name = "RULE")]
+    filter: Vec<String>,
+    /// The property that holds the number, with dots for nested ones [default: the event's value].
+    #[arg(long, value_name = "PROPERTY")]
+    value: Option<String>,
+    /// For a quantile: its level, such as 0.95 or p95.
+    #[arg(long, value_name = "LEVEL", value_parser = parse_quantile)]
+    quantile: Option<f64>,
+    /// For a funnel: an event's name or a metric's key. Give 2 to 8, in order.
+    #[arg(long, value_name = "EVENT")]
+    step: Vec<String>,
+    /// For retention: the time after the first exposure from which events count, such as 7d.
+    #[arg(long, value_name = "SPAN", value_parser = parse_span)]
+    window_start: Option<Duration>,
     /// Whether higher or lower values are better.
     #[arg(long, value_enum, default_value = "higher")]
     direction: Direction,
@@ -147,7 +224,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             .map(|metric| {
                 vec![
                     Cell::new(key_of(&metric.name)),
-                    Cell::new(word_of(metric.kind().as_str_name(), "KIND_")),
+                    Cell::new(kind_text(metric)),
                     Cell::new(word_of(metric.direction().as_str_name(), "DIRECTION_")),
                     Cell::new(window_text(metric)),
                     Cell::new(&metric.unit),
@@ -169,7 +246,19 @@ fn describe(page: &mut Page, metric: &v1::Metric) {
     };
     page.facts([
         ("name", metric.name.clone()),
-        ("kind", word_of(metric.kind().as_str_name(), "KIND_")),
+        ("kind", kind_text(metric)),
+        ("event", metric.event.clone()),
+        ("where", if metric.filter.is_empty() { String::new() } else { describe_clause(&metric.filter) }),
+        ("value", metric.value_property.clone()),
+        ("steps", metric.steps.join(", then ")),
+        (
+            "window start",
+            if metric.window_start_seconds == 0 {
+                String::new()
+            } else {
+                span_text(metric.window_start_seconds)
+            },
+        ),
         ("parts", parts),
         ("cap", metric.cap.map(|cap| format!("{} a unit", render::number_text(cap))).unwrap_or_default()),
         ("direction", word_of(metric.direction().as_str_name(), "DIRECTION_")),
@@ -219,7 +308,16 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
 }
 
 fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
-    let Some(kind) = args.kind else {
+    let implied = [
+        (!args.step.is_empty(), Shape::Funnel),
+        (args.quantile.is_some(), Shape::Quantile),
+        (args.window_start.is_some(), Shape::Retention),
+        (args.value.is_some(), Shape::Mean),
+        (args.event.is_some(), Shape::Proportion),
+    ];
+    let shape =
+        args.kind.or_else(|| implied.into_iter().find_map(|(applies, shape)| applies.then_some(shape)));
+    let Some((kind, aggregation)) = shape.map(Shape::parts) else {
         return Err(Failure::usage("a definition needs --kind proportion|mean|ratio|count, or --file"));
     };
     if (kind == Kind::Ratio) != (args.numerator.is_some() && args.denominator.is_some()) {
@@ -253,6 +351,13 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
         cap: args.cap,
         numerator: args.numerator.clone().unwrap_or_default(),
         denominator: args.denominator.clone().unwrap_or_default(),
+        event: args.event.clone().unwrap_or_default(),
+        filter: crate::query::conditions("--where", &args.filter)?,
+        value_property: args.value.clone().unwrap_or_default(),
+        aggregation: aggregation.into(),
+        quantile: args.quantile.unwrap_or_default(),
+        steps: args.step.clone(),
+        window_start_seconds: seconds(args.window_start),
         ..v1::Metric::default()
     })
 }

@@ -131,6 +131,10 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
         );
         config.limits.connections = room;
     }
+    let is_new = std::fs::read_dir(&config.data).map_or(true, |mut entries| {
+        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+    });
+    let keeps_history = is_new && config.peer_listen.is_none() && config.join.is_empty();
     let environment = Environment::production(&config.data);
     let clock = Arc::clone(&environment.clock);
     let data = config.data.display().to_string();
@@ -141,6 +145,9 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
         }
         () = signals.next() => return Ok(()),
     };
+    if keeps_history && let Err(error) = node.enable_history().await {
+        tracing::warn!(%error, "the event history is off; turn it on with: featureops history set --on");
+    }
     crate::console::mount(&node, console);
     if exports {
         telemetry::export(node.observation());

@@ -1,7 +1,8 @@
-//! Clients for Kafka, Redis and a Parquet warehouse.
+//! Clients for Kafka, Redis, ClickHouse and a Parquet warehouse.
 //!
 //! Asynchronous calls return boxed futures, so that the client libraries are compiled here and not in the server.
 
+pub mod clickhouse;
 pub mod features;
 pub mod kafka;
 pub mod settings;

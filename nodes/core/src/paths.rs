@@ -17,6 +17,26 @@ pub const TELEMETRY: [&str; 7] = [
     "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
 ];
 
+/// Segment's HTTP tracking API. Its libraries use the long forms, and browsers the short ones.
+pub const SEGMENT: [&str; 15] = [
+    "/v1/batch",
+    "/v1/track",
+    "/v1/identify",
+    "/v1/alias",
+    "/v1/page",
+    "/v1/screen",
+    "/v1/group",
+    "/v1/import",
+    "/v1/b",
+    "/v1/t",
+    "/v1/i",
+    "/v1/a",
+    "/v1/p",
+    "/v1/s",
+    "/v1/g",
+];
+const STREAM_QUERY: &str = "/featureops.v1.HistoryService/StreamQuery";
+
 /// Methods whose answer may take as long as the caller wants: they stream, one way or both.
 const STREAMING: &[&str] = &[
     "/featureops.v1.AdministrationService/TailAudit",
@@ -25,6 +45,7 @@ const STREAMING: &[&str] = &[
     "/featureops.v1.ExperimentService/WatchExperimentStatus",
     "/featureops.v1.Insights/AnalyzeExperiment",
     "/featureops.v1.FactService/StreamFacts",
+    STREAM_QUERY,
     "/grpc.health.v1.Health/Watch",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
@@ -40,6 +61,7 @@ const STREAMING: &[&str] = &[
 pub const CALLER_STREAMS: &[&str] = &[
     "/featureops.v1.EvaluationService/EvaluateStream",
     STREAM_FACTS,
+    STREAM_QUERY,
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
@@ -51,6 +73,7 @@ pub const BULK: &[&str] = &[
     "/featureops.v1.FactService/ReportOutcomes",
     "/featureops.v1.SegmentService/UpdateSegmentUnits",
     "/featureops.v1.TrackingService/ReportActivity",
+    "/v1/batch",
     STREAM_FACTS,
 ];
 
@@ -96,6 +119,12 @@ pub fn evaluates(path: &str) -> bool {
 #[must_use]
 pub fn is_telemetry(path: &str) -> bool {
     TELEMETRY.contains(&path)
+}
+
+/// Whether a path belongs to Segment's API.
+#[must_use]
+pub fn is_segment(path: &str) -> bool {
+    SEGMENT.contains(&path.strip_suffix('/').unwrap_or(path))
 }
 
 /// Whether the path belongs to the console.

@@ -101,6 +101,7 @@ meant! {
     ResolveIncidentRequest {}
     RecordIncidentEventRequest {}
     SetBudgetsRequest { etag }
+    SetHistoryRequest { etag }
     SetOversightRequest { etag; oversight: |one| v1::Oversight { etag: String::new(), ..one } }
     SetFlagAutonomyRequest {}
     ArchiveFlagRequest { etag }

@@ -501,6 +501,7 @@ fn allocation(given: &v1::Allocation, variants: &[Variant], generation: Generati
         allocation_version: given.allocation_version,
         placement: Placement::of(given, generation)?,
         salt: crate::salt::Salt::of(given)?,
+        unit_attribute: Some(given.unit_attribute.as_str()).filter(|name| !name.is_empty()).map(Box::from),
         stretches: stretches.into(),
         arms: arms.into(),
         model: given.model.clone().map(Box::new),

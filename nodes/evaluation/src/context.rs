@@ -75,6 +75,27 @@ impl<'c> Context<'c> {
         sticky.arm(experiment, self.unit_hash()?.1, bucket)
     }
 
+    /// The same with an attribute's value as the unit. Without a value there is no unit.
+    pub(crate) fn of_attribute<'v>(&self, attribute: &str, value: &'v str) -> Context<'v>
+    where
+        'c: 'v,
+    {
+        let hashed = self.unit_key.map(|key| (key.id(), key.hash_attribute(attribute, value)));
+        Context { targeting_key: Some(value), receipt: None, hashed: OnceLock::from(hashed), ..self.clone() }
+    }
+
+    /// The anonymous id, if it is enrolled.
+    pub(crate) fn enrolled_device(&self, experiment: u32, generation: u32) -> Option<crate::Id<'c>> {
+        let (sticky, key) = (self.sticky?, self.unit_key?);
+        self.anonymous_id()
+            .filter(|id| sticky.is_enrolled(experiment, generation, key.hash(id.as_str().as_bytes())))
+    }
+
+    /// The arm of the unit that the targeting key is linked to.
+    pub(crate) fn linked_arm(&self, experiment: u32) -> Option<u16> {
+        self.sticky.filter(|sticky| sticky.has_links(experiment))?.linked_arm(experiment, self.unit_hash()?.1)
+    }
+
     /// The arm whose variant a contextual bandit first served the user.
     pub(crate) fn sticky_variant(&self, experiment: u32) -> Option<u16> {
         self.sticky.filter(|sticky| sticky.covers(experiment))?.served(experiment, self.unit_hash()?.1)
@@ -160,14 +181,7 @@ impl<'c> Context<'c> {
             return Seen::Text(key);
         }
         let value = if path.is_one_key { self.field(&path.text) } else { self.descend(&path.text) };
-        match value.map(|value| &value.kind) {
-            None | Some(None | Some(Kind::NullValue(_))) => Seen::Missing,
-            Some(Some(Kind::BoolValue(value))) => Seen::Boolean(*value),
-            Some(Some(Kind::NumberValue(value))) => Seen::Number(*value),
-            Some(Some(Kind::StringValue(value))) => Seen::Text(value),
-            Some(Some(Kind::ListValue(list))) => Seen::List(&list.values),
-            Some(Some(Kind::StructValue(_))) => Seen::Object,
-        }
+        Seen::of(value)
     }
 
     fn descend(&self, path: &str) -> Option<&'c Value> {
@@ -208,7 +222,19 @@ pub(crate) enum Seen<'c> {
     Object,
 }
 
-impl Seen<'_> {
+impl<'c> Seen<'c> {
+    #[inline]
+    pub(crate) fn of(value: Option<&'c Value>) -> Self {
+        match value.map(|value| &value.kind) {
+            None | Some(None | Some(Kind::NullValue(_))) => Seen::Missing,
+            Some(Some(Kind::BoolValue(value))) => Seen::Boolean(*value),
+            Some(Some(Kind::NumberValue(value))) => Seen::Number(*value),
+            Some(Some(Kind::StringValue(value))) => Seen::Text(value),
+            Some(Some(Kind::ListValue(list))) => Seen::List(&list.values),
+            Some(Some(Kind::StructValue(_))) => Seen::Object,
+        }
+    }
+
     /// For explanations: the caller's own value, cut to 80 characters.
     pub(crate) fn describe(&self) -> String {
         match self {

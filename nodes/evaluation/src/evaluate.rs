@@ -21,6 +21,7 @@
 //! "No value" tells the caller to use its code default. The walk is written once and told to a [`Trace`]; evaluation
 //! passes one that hears nothing, so what [`crate::explain`] shows is what was done.
 
+use crate::identity::Id;
 use featureops_proto::v1::{self, EvaluationError, Reason, ValueType};
 use prost_types::Value;
 
@@ -101,7 +102,10 @@ pub fn evaluate_flag<'s>(
 /// The user's bucket in the flag's experiment, which may have its own salt. `None` without a targeting key.
 #[must_use]
 pub fn experiment_bucket(flag: &CompiledFlag, context: &Context<'_>) -> Option<u16> {
-    find_experiment_bucket(flag, context, &mut Untraced)
+    match flag.unit_attribute() {
+        Some(attribute) => Id::of(context.attribute(attribute)).map(|id| flag.experiment_bucket(id.as_str())),
+        None => find_experiment_bucket(flag, context, &mut Untraced),
+    }
 }
 
 /// The user's bucket under a flag. `None` without a targeting key.
@@ -302,24 +306,62 @@ pub(crate) fn after_prerequisites<'s>(
             Decision::Nothing => {}
         }
     }
-    if let Some(allocation) = flag.allocation.as_ref().filter(|_| counts(context, trace)) {
-        if let Some(evaluation) = honour_receipt(flag, allocation, context, trace) {
-            return evaluation;
+    match flag.allocation.as_ref().filter(|_| counts(context, trace)) {
+        Some(allocation) => allocate(flag, allocation, context, trace),
+        None => serve_default(flag, trace),
+    }
+}
+
+/// The arm of the receipt, else of the enrolled anonymous id, else of the user's earliest identity, else of their bucket.
+fn allocate<'s>(
+    flag: &'s CompiledFlag,
+    allocation: &Allocation,
+    context: &Context<'_>,
+    trace: &mut impl Trace,
+) -> Evaluation<'s> {
+    if let Some(attribute) = &allocation.unit_attribute {
+        let id = Id::of(context.attribute(attribute));
+        trace.step(|| {
+            let fix = if id.is_some() { "" } else { ", which must be text or a whole number in the context" };
+            step("unit", format!("the experiment is randomized by {attribute}{fix}"), id.is_some())
+        });
+        return match id {
+            Some(id) => by_bucket(flag, allocation, &context.of_attribute(attribute, id.as_str()), trace),
+            None => serve_default(flag, trace),
+        };
+    }
+    if let Some(evaluation) = honour_receipt(flag, allocation, context, trace) {
+        return evaluation;
+    }
+    if let Some(device) = context.enrolled_device(allocation.experiment, allocation.generation) {
+        trace.step(|| step("link", "the anonymousId is enrolled, so it chooses the arm", true));
+        return by_bucket(flag, allocation, &context.clone().with_targeting_key(device.as_str()), trace);
+    }
+    let has_traffic =
+        |arm: &u16| allocation.arms.get(usize::from(*arm)).is_some_and(|own| own.weight_basis_points > 0);
+    if let Some(arm) = context.linked_arm(allocation.experiment).filter(has_traffic) {
+        trace.step(|| step("link", "the user keeps the arm of an id that they are linked to", true));
+        return serve_arm(flag, allocation, arm, None, context, trace);
+    }
+    by_bucket(flag, allocation, context, trace)
+}
+
+fn by_bucket<'s>(
+    flag: &'s CompiledFlag,
+    allocation: &Allocation,
+    context: &Context<'_>,
+    trace: &mut impl Trace,
+) -> Evaluation<'s> {
+    if admits(allocation, context, trace)
+        && let Some(bucket) = find_experiment_bucket(flag, context, trace)
+        && let Some(arm) = target_of(&allocation.stretches, bucket)
+    {
+        let enrolled = context.sticky_arm(allocation.experiment, bucket);
+        if enrolled.is_some() {
+            trace.step(|| step("sticky", "the user is already enrolled and keeps their arm", true));
         }
-        if admits(allocation, context, trace)
-            && let Some(bucket) = find_experiment_bucket(flag, context, trace)
-            && let Some(arm) = target_of(&allocation.stretches, bucket)
-        {
-            let enrolled = context.sticky_arm(allocation.experiment, bucket);
-            if enrolled.is_some() {
-                trace.step(|| step("sticky", "the user is already enrolled and keeps their arm", true));
-            }
-            let arm = enrolled.unwrap_or(arm);
-            return Evaluation {
-                bucket: Some(bucket),
-                ..serve_arm(flag, allocation, arm, None, context, trace)
-            };
-        }
+        let arm = enrolled.unwrap_or(arm);
+        return Evaluation { bucket: Some(bucket), ..serve_arm(flag, allocation, arm, None, context, trace) };
     }
     serve_default(flag, trace)
 }

@@ -16,6 +16,9 @@ pub(crate) trait Trace {
 
     /// A step within a targeting rule. A rule may iterate, and nobody reads more than some.
     fn detail(&mut self, step: impl FnOnce() -> ExplainStep);
+
+    /// A holdout kept the user out of an experiment.
+    fn held_out(&mut self) {}
 }
 
 /// Hears nothing.

@@ -122,6 +122,8 @@ pub(crate) struct Allocation {
     pub(crate) placement: Option<Box<Placement>>,
     /// Absent if the experiment uses the flag's own buckets.
     pub(crate) salt: Option<Box<crate::salt::Salt>>,
+    /// Absent if the targeting key is the unit.
+    pub(crate) unit_attribute: Option<Box<str>>,
     /// Stretches of buckets to arms.
     pub(crate) stretches: Box<[Stretch]>,
     pub(crate) arms: Box<[Arm]>,

@@ -46,6 +46,7 @@ impl<'a> Search<'a> {
         }
         flag.targeting.as_ref().is_some_and(|program| program.reads(self.attribute))
             || flag.allocation.as_ref().is_some_and(|allocation| (self.experiment)(allocation.experiment))
+            || flag.unit_attribute().is_some_and(self.attribute)
             || self.conditions(&flag.attributes, &flag.conditions)
             || flag.prerequisites.iter().any(|needed| {
                 self.flags.insert(&needed.flag)

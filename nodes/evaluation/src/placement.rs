@@ -123,8 +123,22 @@ impl Placement {
                     format!("slot {slot} of 10,000, of which {} are held out: {verdict}", holdout.end);
                 step(format!("holdout {}", holdout.id), finding, !held)
             });
+            if held {
+                trace.held_out();
+            }
             !held
         })
+    }
+
+    pub(crate) fn has_holdouts(&self) -> bool {
+        !self.holdouts.is_empty()
+    }
+
+    /// The holdout that holds the unit, if no other does.
+    pub(crate) fn sole_holdout(&self, unit: &str) -> Option<&str> {
+        let mut holding =
+            self.holdouts.iter().filter(|holdout| self.slot(&holdout.hashed, unit) < holdout.end);
+        holding.next().filter(|_| holding.next().is_none()).map(|holdout| holdout.id.as_ref())
     }
 
     fn slot(&self, hashed: &str, unit: &str) -> u16 {

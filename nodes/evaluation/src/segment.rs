@@ -253,7 +253,7 @@ impl<'s, 'c> Asking<'s, 'c> {
         self.is_blind
     }
 
-    fn contains(&mut self, id: &str, trace: &mut impl Trace) -> bool {
+    pub(crate) fn contains(&mut self, id: &str, trace: &mut impl Trace) -> bool {
         let say = |trace: &mut _, finding: &str| {
             Trace::step(trace, || step(format!("segment {id}"), finding, false));
             false

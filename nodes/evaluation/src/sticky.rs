@@ -15,4 +15,19 @@ pub trait StickyArms: Debug + Sync + RefUnwindSafe {
     fn served(&self, _experiment: u32, _unit_hash: u64) -> Option<u16> {
         None
     }
+
+    /// Whether any id counts for another unit than itself.
+    fn has_links(&self, _experiment: u32) -> bool {
+        false
+    }
+
+    /// Whether the unit itself is enrolled.
+    fn is_enrolled(&self, _experiment: u32, _generation: u32, _unit_hash: u64) -> bool {
+        false
+    }
+
+    /// The arm of the other unit that an id is linked to.
+    fn linked_arm(&self, _experiment: u32, _hash: u64) -> Option<u16> {
+        None
+    }
 }

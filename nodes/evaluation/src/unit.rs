@@ -34,6 +34,15 @@ impl UnitKey {
         hasher.finish()
     }
 
+    /// The hash of an attribute's value as a unit. It differs from that of a user with the same id.
+    #[must_use]
+    pub fn hash_attribute(&self, attribute: &str, value: &str) -> u64 {
+        let mut hasher = SipHasher24::new_with_key(&self.0);
+        // No text holds this byte.
+        [attribute.as_bytes(), &[0xff], value.as_bytes()].iter().for_each(|part| hasher.write(part));
+        hasher.finish()
+    }
+
     /// The key's id, safe to show. The 128-bit form of the hash, so that it is no unit's hash.
     #[must_use]
     pub fn id(&self) -> u64 {

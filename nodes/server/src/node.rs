@@ -19,6 +19,7 @@ use featureops_cluster::{EffectSink, Environment, Health, JoinToken, Options, Pe
 pub use featureops_core::StartError;
 use featureops_core::{Caches, Core};
 use featureops_evaluation::UnitKey;
+use featureops_serving::history;
 use featureops_state::{Effect, State};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
@@ -277,6 +278,7 @@ impl Node {
             exports_traces: config.otlp_endpoint.is_some(),
             fronts: Fronts::new(config.fronts.clone()),
             connectors,
+            history_store: history::Store::new(config.data.clone(), config.connectors.warehouse.clone()),
             tls,
             peer_tls,
             advertised: peer_address.map(|_| advertised),
@@ -287,6 +289,7 @@ impl Node {
             vital: Arc::default(),
         });
         let _ = sink.automation.set(Arc::downgrade(&host.automation));
+        let _ = host.history.files.set(Arc::<history::Store>::clone(&host.history_store));
         let health = HealthReporter::new();
         http::set_serving(&health, doctor::is_ready(&host)).await;
         let ways = match http::ways(&host, &health) {
@@ -311,6 +314,14 @@ impl Node {
         let serving = serving.collect();
         tracing::info!(address = %address, "serving");
         Ok(Self { host, address, peer_address, flagd_addresses, health, drain, serving, tasks })
+    }
+
+    /// Turns the event history on, unless it was ever set. `featureops serve` does this for a new single node.
+    ///
+    /// # Errors
+    /// The log did not take the setting.
+    pub async fn enable_history(&self) -> Result<(), StartError> {
+        history::enable(&self.host).await.map_err(StartError::new)
     }
 
     /// Where the node listens.
@@ -409,6 +420,7 @@ impl Node {
 /// The background tasks of the server and the request path.
 fn own_tasks(host: &Arc<Host>, health: &HealthReporter) -> Vec<Task> {
     let mut tasks = connectors::tasks(host);
+    tasks.extend(history::tasks(host));
     tasks.push(crate::telemetry::task(host));
     tasks.push(Task::with("readiness", &(Arc::clone(host), health.clone()), |(host, health)| {
         follow_readiness(host, health)

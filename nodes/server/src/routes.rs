@@ -8,6 +8,7 @@
 //!   /metrics                             Prometheus text
 //!   /v1/alarms                           webhook of an outside monitor
 //!   /v1/{metrics,logs,traces}            OTLP, also over gRPC; /api/v1/write is Prometheus remote write
+//!   /v1/{batch,track,identify,..}        Segment's tracking API
 //!   /flagd.*/..  /ofrep/v1/..            existing OpenFeature clients (see `fronts`)
 //! ```
 //!
@@ -15,11 +16,13 @@
 
 use std::sync::{Arc, LazyLock};
 
+use crate::services::history::Histories;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use featureops_api::rpc::history_service_server::HistoryServiceServer;
 use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
@@ -121,6 +124,7 @@ const SERVICES: &[&str] = &[
     <WebhookServiceServer<Webhooks> as NamedService>::NAME,
     <LayerServiceServer<Layers> as NamedService>::NAME,
     <LedgerServiceServer<Ledgers> as NamedService>::NAME,
+    <HistoryServiceServer<Histories> as NamedService>::NAME,
     <InsightsServer<Analyses> as NamedService>::NAME,
     <MemoryServiceServer<Memories> as NamedService>::NAME,
     <VariationServiceServer<Memories> as NamedService>::NAME,
@@ -216,6 +220,7 @@ fn front(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, String> {
         .add_service(WebhookServiceServer::new(Webhooks(host.clone())).max_decoding_message_size(small))
         .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
+        .add_service(HistoryServiceServer::new(Histories(host.clone())).max_decoding_message_size(bytes))
         .add_service(InsightsServer::new(Analyses::new(host.clone())).max_decoding_message_size(small))
         .add_service(MemoryServiceServer::new(Memories(host.clone())).max_decoding_message_size(bytes))
         .add_service(VariationServiceServer::new(Memories(host.clone())).max_decoding_message_size(small))

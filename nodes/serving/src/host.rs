@@ -29,6 +29,8 @@ pub struct Host {
     pub fronts: Fronts,
     /// Kafka, Redis and the warehouse.
     pub connectors: crate::connectors::Connectors,
+    /// The places that hold the event history.
+    pub history_store: Arc<crate::history::Store>,
     /// Certificates of the listeners; absent: plain text.
     pub tls: Option<Arc<Tls>>,
     /// Certificates between nodes; absent: plain text, on loopback.
@@ -48,7 +50,7 @@ pub struct Host {
 }
 
 featureops_core::thread_safe! { Host {
-    automation, console, telemetry, observe_process, exports_traces, fronts, connectors, tls, peer_tls,
+    automation, console, telemetry, observe_process, exports_traces, fronts, connectors, history_store, tls, peer_tls,
     advertised, loopback_only, snapshot_every_entries, backups, budget, vital
 }}
 

@@ -5,6 +5,7 @@
 pub mod alarms;
 pub mod connectors;
 pub mod fronts;
+pub mod history;
 pub mod host;
 pub mod services;
 pub mod spans;

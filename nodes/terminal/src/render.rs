@@ -30,6 +30,11 @@ macro_rules! named {
 named!(
     AskResponse,
     AuditRecord,
+    History,
+    QueryResult,
+    ListEventsResponse,
+    TailEventsResponse,
+    RecentEvent,
     BackupManifest,
     BackupManifests,
     UpgradePlan,

@@ -128,6 +128,7 @@ impl Eraser {
         }
         self.request = self.request.saturating_add(1);
         let request = v1::EraseUnitRequest {
+            attribute: String::new(),
             parent: "environments/-".to_owned(),
             unit: unit_name(unit),
             request_id: format!("eraser-{}", self.request),

@@ -166,6 +166,7 @@ impl Operator {
                 arms: ARMS.iter().enumerate().map(arm).collect(),
                 primary_metric: converted(flag),
                 guardrails: vec![v1::Guardrail {
+                    trust_browsers: false,
                     metric: errors(flag),
                     limit_basis_points: 500,
                     // Low enough for a small world to reach it.

@@ -57,6 +57,7 @@ const LAYERS: &[(&str, Names, &[Names])] = &[
             "nodes/connectors",
             "nodes/console",
             "nodes/datafile",
+            "nodes/history",
             "nodes/llm",
             "nodes/mcp",
         ],

@@ -129,7 +129,9 @@ pub fn retirement(evidence: &Evidence<'_>) -> Result<Option<v1::Decision>, Input
         let text = format!("{name} ({values}) now serves control's value. {}", harm.text);
         narrative.push(sentence(text, &["limit", "ln_evidence_min"]));
     }
-    let Some(trip) = harm::trip(inputs, &assessment.harms) else { return Ok(None) };
+    let Some(trip) = harm::trip(inputs, &assessment.harms).filter(|trip| !trip.needs_approval) else {
+        return Ok(None);
+    };
     proposal.reason = format!("retire {}: {}", trip.variant, trip.reason);
     let weights = bandit::bounded(inputs, assessment, &proposal.shares)?;
     let decision = evidence.record(proposal, weights, state)?;

@@ -201,7 +201,7 @@ impl State {
             );
         }
         let level = self.effective_level(&flag, class);
-        let approval = self.check_ramp(record, decision)?;
+        let approval = self.check_ramp(record, decision)? || decision.needs_approval;
         let status = if class == ActionClass::Promote && self.is_confirmed(record, &decision.variant) {
             Some(Status::Applied)
         } else {

@@ -181,8 +181,11 @@ impl State {
             stored.layer_slots = slots;
             stored.allocation_version = 1;
             stored.owner = Some(OwnerRecord::default());
-            stored.generations =
-                vec![GenerationRecord { opened_position: ctx.position, opened_ms: ctx.now_ms, closed_ms: 0 }];
+            stored.generations = vec![GenerationRecord {
+                opened_position: ctx.position,
+                opened_ms: ctx.now_ms,
+                ..GenerationRecord::default()
+            }];
         }
         self.ramp_allocated(record.number);
         self.start_optimizer(record.number);
@@ -306,7 +309,8 @@ impl State {
         let has_phases = crate::optimizer::has_phases(record);
         // A trip has ended follow-up already.
         if let Some(generation) = record.generations.last_mut().filter(|g| g.closed_ms == 0 || !has_phases) {
-            generation.closed_ms = now;
+            (generation.closed_ms, generation.closed_position) =
+                (now, if has_phases { ctx.position } else { 0 });
         }
         let slots: Vec<u32> = record.slots.iter().map(|slot| slot.metric).collect();
         let mut counts_until_ms = Vec::with_capacity(slots.len());

@@ -79,6 +79,22 @@ impl State {
         if Policy::try_from(given.policy).is_err() {
             return bad("experiment.policy", given.policy.to_string(), "THOMPSON, FIXED or RAMP");
         }
+        let attribute = given.unit_attribute.as_str();
+        if attribute.len() > 64
+            || attribute.contains('.')
+            || ["targetingKey", "anonymousId"].contains(&attribute)
+        {
+            let message = "must be a top-level context attribute of at most 64 bytes, such as accountId";
+            return bad("experiment.unit_attribute", attribute.to_owned(), message);
+        }
+        if !attribute.is_empty() && crate::policies::is_contextual(given) {
+            let message = "a contextual bandit chooses for each user, so it cannot keep an account together";
+            return bad("experiment.unit_attribute", attribute.to_owned(), message);
+        }
+        if !attribute.is_empty() && !given.layer.is_empty() {
+            let message = "a layer divides users, which would split an account; leave out the layer";
+            return bad("experiment.unit_attribute", attribute.to_owned(), message);
+        }
         ramps::check(given)?;
         crate::dimensions::check(given)?;
         crate::covariates::check(given)?;

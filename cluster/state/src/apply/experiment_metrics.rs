@@ -2,17 +2,20 @@
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{Refusal, SlotRecord};
-use featureops_proto::v1::metric::{Direction, Kind};
+use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
 use featureops_proto::v1::{Experiment, MetricInput, Role};
 
 use super::refuse;
 use crate::State;
-use crate::ledger::{MAX_PRODUCTS, NO_CAP, Shape};
+use crate::ledger::{COUNTER_BIT, MAX_PRODUCTS, NO_CAP, Shape};
 use crate::metrics::{cap, scale};
 use crate::state::{Key, key};
 
 impl State {
     pub(super) fn kind_of(&self, metric: u32) -> Kind {
+        if metric & COUNTER_BIT != 0 {
+            return Kind::Count;
+        }
         self.metric_by_number(metric)
             .and_then(|m| m.definition.as_ref())
             .map_or(Kind::Unspecified, |m| m.kind())
@@ -31,6 +34,10 @@ impl State {
                 metric: *metric,
                 kind: self.kind_of(*metric) as i32,
                 cap: self.cap_of(*metric).unwrap_or(0),
+                start_minutes: self
+                    .metric_by_number(*metric)
+                    .and_then(|record| record.definition.as_ref())
+                    .map_or(0, |definition| (definition.window_start_seconds / 60) as u32),
             })
             .collect()
     }
@@ -75,6 +82,14 @@ impl State {
                 );
                 return refuse(ErrorCode::InvalidArgument, &field, metric, message);
             }
+            if definition.needs_history() {
+                let is_judged = role != Role::Secondary || !given.secondary_metrics.contains(metric);
+                if is_judged {
+                    let message = "funnels and quantiles are computed from the history, which moves no traffic; make it a secondary metric and read it with 'featureops experiment query'";
+                    return refuse(ErrorCode::InvalidArgument, &field, metric, message);
+                }
+                continue;
+            }
             let mut input = MetricInput {
                 metric: metric.clone(),
                 kind: definition.kind,
@@ -89,7 +104,11 @@ impl State {
                 let mut part = |name: &str| {
                     let part = self.metrics.get(&key(&id.0, name))?;
                     let kind = part.definition.as_ref()?.kind();
-                    Some((shape.slot(part.number, kind, NO_CAP)?, part.definition.as_ref().map_or(0, scale)))
+                    let mut slot = shape.slot(part.number, kind, NO_CAP)?;
+                    if kind == Kind::Proportion {
+                        slot = shape.slot(part.number | COUNTER_BIT, Kind::Count, NO_CAP)?;
+                    }
+                    Some((slot, part.definition.as_ref().map_or(0, scale)))
                 };
                 let (numerator, a) = part(&definition.numerator).ok_or_else(full)?;
                 let (denominator, b) = part(&definition.denominator).ok_or_else(full)?;
@@ -103,6 +122,13 @@ impl State {
                 input.capped = cap.is_some();
                 let slot = shape.slot(record.number, definition.kind(), cap.unwrap_or(NO_CAP));
                 input.slot = slot.ok_or_else(full)? as u32;
+                if definition.aggregation() == Aggregation::EventMean {
+                    let events =
+                        shape.slot(record.number | COUNTER_BIT, Kind::Count, NO_CAP).ok_or_else(full)?;
+                    input.set_kind(Kind::Ratio);
+                    input.denominator_slot = events as u32;
+                    input.pair = shape.pair(input.slot as usize, events) as u32;
+                }
             }
             inputs.push(input);
         }

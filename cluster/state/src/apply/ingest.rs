@@ -7,13 +7,16 @@
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{
-    Batch, BatchReply, DoorVerdict, ExposureFact, Ingest, Ingested, OutcomeFact, Refusal,
+    Batch, BatchReply, ExperimentRecord, ExposureFact, HistoryIdentity, Ingest, Ingested, OutcomeFact,
+    Refusal,
 };
-use featureops_proto::v1::Verdict;
 use featureops_proto::v1::experiment::State as Phase;
+use featureops_proto::v1::{Role, Verdict};
 
+use super::linking::Units;
+use super::replies::{Verdicts, completed, sent_events};
 use crate::State;
-use crate::ledger::Exposed;
+use crate::ledger::{Enrolled, Exposed, Held, Occurrence};
 use crate::metrics::{MAX_LATE_SECONDS, window_minutes};
 use crate::optimizer::{follow_up_end_ms, has_phases, phase_start_ms};
 use crate::producers::Admission;
@@ -34,16 +37,44 @@ pub(super) fn is_after(fact: &OutcomeFact, end_ms: i64) -> bool {
         || i64::from(fact.minute) * 60_000 + i64::from(fact.millisecond) > end_ms.saturating_add(TICK_MS)
 }
 
-/// Of a batch's events, by their index.
-pub(super) type Verdicts = Vec<(u32, Verdict)>;
+impl Held {
+    fn is_after(&self, end_ms: i64) -> bool {
+        let own_ms = i64::from(self.minute) * 60_000 + i64::from(self.second.saturating_sub(1)) * 1_000;
+        self.since_ms >= end_ms && (self.second == 0 || own_ms > end_ms.saturating_add(TICK_MS))
+    }
+}
+
+/// The second of an event's own time, from 1.
+pub(super) fn second_of(fact: &OutcomeFact) -> u8 {
+    if fact.minute == 0 { 0 } else { (fact.millisecond / 1_000).min(59) as u8 + 1 }
+}
+
+/// Whether the batch's sender may trip the experiment's flag.
+pub(super) fn is_trusted(batch: &Batch, record: &ExperimentRecord) -> bool {
+    !batch.from_browser
+        && record.definition.as_ref().is_some_and(|own| own.flag.starts_with(&batch.flag_prefix))
+}
+
+/// Whether the slot feeds a guardrail that acts only on trusted events.
+pub(super) fn is_guarded(record: &ExperimentRecord, slot: usize) -> bool {
+    let metric_of = |slot: usize| record.slots.get(slot).map(|own| own.metric & !crate::ledger::COUNTER_BIT);
+    let mut guardrails = record.metrics.iter().filter(|input| input.role() == Role::Guardrail);
+    guardrails.any(|input| {
+        let denominator =
+            (input.kind() == featureops_proto::v1::metric::Kind::Ratio).then_some(input.denominator_slot);
+        let mut declared = record.definition.iter().flat_map(|own| &own.guardrails);
+        denominator.into_iter().chain([input.slot]).any(|own| metric_of(own as usize) == metric_of(slot))
+            && !declared.any(|own| own.metric == input.metric && own.trust_browsers)
+    })
+}
 
 impl State {
-    pub(super) fn ingest(&mut self, ingest: &Ingest) -> Ingested {
+    pub(super) fn ingest(&mut self, ingest: &mut Ingest) -> Ingested {
         // Admission first, over all batches: one entry may hold the same batch twice.
         let mut replies: Vec<BatchReply> = Vec::with_capacity(ingest.batches.len());
         let mut verdicts: Vec<Option<Verdicts>> = Vec::with_capacity(ingest.batches.len());
         let mut repeats = Vec::new();
-        for batch in &ingest.batches {
+        for batch in &mut ingest.batches {
             let (reply, list) = match self.admission(batch) {
                 Admission::New => {
                     for lost in &batch.lost {
@@ -51,10 +82,7 @@ impl State {
                             ledger.lose(lost.count);
                         }
                     }
-                    let mut list = Vec::with_capacity(batch.exposures.len() + batch.outcomes.len());
-                    for fact in &batch.exposures {
-                        list.push((fact.index, self.exposure(batch, fact)));
-                    }
+                    let list = self.exposures(batch);
                     // Marked as seen now, so that its repeat in this entry is one; the reply is completed below.
                     self.producers.remember(
                         &batch.producer,
@@ -80,7 +108,9 @@ impl State {
         for ((batch, reply), list) in ingest.batches.iter().zip(&mut replies).zip(verdicts) {
             let Some(list) = list else { continue };
             *reply = completed(self.position, batch, list);
+            let parts = std::mem::take(&mut reply.parts);
             self.producers.complete(&batch.producer, batch.sequence, reply);
+            reply.parts = parts;
         }
         // A repeat within this entry was looked up before its first was complete.
         for at in repeats {
@@ -98,7 +128,10 @@ impl State {
     /// count, so it takes no place in the log or among the producers, and a repeat is judged anew. `None`: propose it.
     #[must_use]
     pub fn unrecorded(&self, batch: &Batch) -> Option<BatchReply> {
-        let empty = batch.exposures.is_empty() && batch.outcomes.is_empty() && batch.lost.is_empty();
+        let is_kept =
+            !batch.links.is_empty() || batch.events.iter().flat_map(|log| &log.users).any(|user| *user != 0);
+        let empty =
+            batch.exposures.is_empty() && batch.outcomes.is_empty() && batch.lost.is_empty() && !is_kept;
         let begun = self.clock.now_ms() != 0 && self.initialized;
         if !empty || !begun || self.producers.knows(&batch.producer) {
             return None;
@@ -128,11 +161,29 @@ impl State {
                 message,
             );
         }
-        if batch.exposures.len() + batch.outcomes.len() + batch.door.len() > MAX_EVENTS {
-            let events = batch.exposures.len() + batch.outcomes.len() + batch.door.len();
+        if let Some(events) = self.too_many_events(batch) {
             return refuse(ErrorCode::InvalidArgument, "events", events.to_string(), "at most 4,096 a batch");
         }
         self.producers.admit(&batch.producer, batch.sequence, batch.content_hash)
+    }
+
+    pub(super) fn too_many_events(&self, batch: &Batch) -> Option<usize> {
+        let events = if self.feature_level() >= crate::history::LEVEL {
+            sent_events(batch) as usize
+        } else {
+            batch.exposures.len() + batch.outcomes.len() + batch.door.len()
+        };
+        (events > MAX_EVENTS).then_some(events)
+    }
+
+    /// Applies all of a batch but its outcomes.
+    pub(super) fn exposures(&mut self, batch: &mut Batch) -> Verdicts {
+        self.drop_repeated_messages(batch);
+        let mut list = Vec::with_capacity(batch.exposures.len() + batch.outcomes.len());
+        // A link may spare an exposure its enrollment. One that comes too early is applied when the device enrolls.
+        self.apply_links(batch);
+        list.extend(batch.exposures.iter().map(|fact| (fact.index, self.exposure(batch, fact))));
+        list
     }
 
     /// The verdict on an event's time in unix minutes; 0 means now.
@@ -148,7 +199,7 @@ impl State {
         if i64::from(minute) < oldest { Err(Verdict::Late) } else { Ok(minute) }
     }
 
-    pub(super) fn exposure(&mut self, batch: &Batch, fact: &ExposureFact) -> Verdict {
+    fn exposure(&mut self, batch: &Batch, fact: &ExposureFact) -> Verdict {
         let verdict = self.try_exposure(batch, fact);
         if let Some(ledger) = self.ledgers.get_mut(&fact.experiment) {
             ledger.count(verdict);
@@ -173,6 +224,7 @@ impl State {
         if fact.arm as usize >= arms {
             return Verdict::UnknownVariant;
         }
+        let units = Units::of(record);
         let is_later_phase =
             self.ledgers.get(&fact.experiment).is_some_and(|ledger| !ledger.phases.is_empty());
         let phase_minute = (phase_start_ms(record) / 60_000) as u32;
@@ -180,31 +232,59 @@ impl State {
             // It was served under the previous phase's weights, and that phase is frozen.
             Ok(minute) if is_later_phase && minute < phase_minute && fact.generation == 0 => Verdict::Late,
             Ok(minute) => {
-                let told: Vec<Option<i64>> = fact.covariates.iter().map(|told| told.value).collect();
-                let (arm, generation) = (fact.arm as u8, current as u8);
+                let unit = self.unit_of_exposure(units, fact);
                 let verdict =
-                    self.expose(fact.experiment, arm, generation, fact.unit_hash, minute, None, &told);
-                if let Some(ledger) = self.ledgers.get_mut(&fact.experiment) {
-                    ledger.sample.describe(fact.unit_hash, &fact.dimensions);
+                    self.expose(fact.experiment, (fact.arm as u8, current as u8), unit, minute, Some(fact));
+                if let Some(ledger) =
+                    self.ledgers.get_mut(&fact.experiment).filter(|_| unit == fact.unit_hash)
+                {
+                    ledger.sample.describe(unit, &fact.dimensions);
                     ledger.log_context(fact);
                 }
+                self.link_exposure(&batch.environment, units, fact, verdict);
                 verdict
             }
             Err(verdict) => verdict,
         }
     }
 
-    /// Records an exposure and meets the outcomes that waited for it. `told`: the unit's covariates.
-    #[allow(clippy::too_many_arguments)]
+    fn unit_of_exposure(&self, units: Units, fact: &ExposureFact) -> u64 {
+        let (user, anonymous) = (fact.unit_hash, fact.anonymous_hash);
+        let Some(ledger) = self.ledgers.get(&fact.experiment) else { return user };
+        if units != Units::ByLinks || units.are_plain(ledger, anonymous != 0) {
+            return user;
+        }
+        // A device that was thinned out may have chosen the variant, so its user must not enroll in its place.
+        let is_thinned = anonymous != 0 && !ledger.keeps(anonymous);
+        ledger.unit_of(user, anonymous).unwrap_or(if is_thinned { anonymous } else { user })
+    }
+
+    fn link_exposure(&mut self, environment: &str, units: Units, fact: &ExposureFact, verdict: Verdict) {
+        let (number, unit) = (fact.experiment, fact.unit_hash);
+        let is_member = matches!(units, Units::ByAttribute(_));
+        let user = if is_member { fact.user_hash } else { unit };
+        if units == Units::ByKey || user == 0 {
+            return;
+        }
+        if is_member {
+            self.link_in(number, |ledger| ledger.row(unit).and_then(|_| ledger.link_user(user, unit)));
+        }
+        if verdict == Verdict::Counted || is_member {
+            self.link_earlier_user(environment, number, user);
+        }
+        if fact.anonymous_hash != 0 {
+            self.link_in(number, |ledger| ledger.link(fact.anonymous_hash, user));
+        }
+    }
+
+    /// Records an exposure and counts the outcomes that waited for it. Without `fact`, only a receipt tells of it.
     fn expose(
         &mut self,
         number: u32,
-        arm: u8,
-        generation: u8,
+        (arm, generation): (u8, u8),
         unit: u64,
-        unix_minute: u32,
-        marked: Option<i64>,
-        told: &[Option<i64>],
+        own_minute: u32,
+        fact: Option<&ExposureFact>,
     ) -> Verdict {
         if !self.make_room(number, unit, arm) {
             return match self.ledgers.get_mut(&number) {
@@ -215,23 +295,63 @@ impl State {
                 None => Verdict::NotRunning,
             };
         }
+        let now_ms = self.clock.now_ms();
         let Some(ledger) = self.ledgers.get_mut(&number) else { return Verdict::NotRunning };
         // A row ahead of log time would fall into a cohort that has not started yet.
         let unix_minute =
-            if ledger.first_exposure { unix_minute.min(self.clock.minute()) } else { unix_minute };
-        let minute = ledger.minute(unix_minute);
-        let exposed = ledger.expose(unit, arm, generation, minute, marked);
+            if ledger.first_exposure { own_minute.min(self.clock.minute()) } else { own_minute };
+        let exposed = ledger.expose(
+            unit,
+            arm,
+            generation,
+            ledger.minute(unix_minute),
+            fact.is_none().then_some(now_ms),
+        );
+        // Experiments that were started below feature level 5 keep order to the minute.
+        let second = fact.filter(|fact| fact.second != 0 && ledger.counts.is_some()).map(|fact| {
+            if fact.minute == unix_minute {
+                (fact.second - 1).min(59) as u8
+            } else {
+                ((now_ms % 60_000 - EXPOSURE_DELAY_MS).max(0) / 1_000) as u8
+            }
+        });
+        if let (Exposed::New, Some(second)) = (exposed, second) {
+            ledger.identity.recent.insert(unit, Enrolled { second, arm });
+        }
         let sums = ledger.entries;
-        ledger.tell(unit, exposed, told);
+        let told: Vec<Option<i64>> =
+            fact.iter().flat_map(|fact| &fact.covariates).map(|told| told.value).collect();
+        ledger.tell(unit, exposed, &told);
         let held = ledger.entries;
         self.sums_changed(number, sums, held);
+        if matches!(exposed, Exposed::New | Exposed::Found | Exposed::Thinned) && self.records_history() {
+            let identity = HistoryIdentity {
+                experiment: number,
+                phase: self.history_phase(number),
+                arm: arm.into(),
+                allocation_version: self
+                    .experiments
+                    .get(&number)
+                    .map_or(0, |record| record.allocation_version),
+                user_hash: fact
+                    .map_or(unit, |fact| if fact.user_hash == 0 { fact.unit_hash } else { fact.user_hash }),
+                unit_hash: unit,
+                time_ms: i64::from(unix_minute) * 60_000 + i64::from(second.unwrap_or(0)) * 1_000,
+                attributes: fact.map(|fact| fact.attributes.clone()).unwrap_or_default(),
+                ..HistoryIdentity::default()
+            };
+            self.journal.push(identity);
+        }
         match exposed {
             Exposed::New => {
                 self.rows += 1;
-                if marked.is_none() {
+                if fact.is_some() {
                     self.count_share(number, arm, unix_minute);
                 }
-                self.join_waiting(number, unit);
+                self.join_waiting(number, unit, unit, true);
+                if let Some(user) = fact.map(|fact| fact.user_hash).filter(|user| *user != 0) {
+                    self.join_waiting(number, user, unit, true);
+                }
                 Verdict::Counted
             }
             Exposed::Crossed(_) => Verdict::Counted,
@@ -242,15 +362,33 @@ impl State {
     }
 
     /// An outcome joins what was running when it came, never what started while it waited: minutes cannot tell those apart,
-    /// places in the log can.
-    fn join_waiting(&mut self, number: u32, unit: u64) {
-        let Some(record) = self.experiments.get(&number) else { return };
+    /// places in the log can. The outcomes wait under `id`, and count for `unit`, which has just enrolled or was just linked.
+    pub(super) fn join_waiting(&mut self, number: u32, id: u64, unit: u64, has_enrolled: bool) {
+        if !self.waiting.has(id) {
+            return;
+        }
+        let Some(record) = self.experiments.get(&number).cloned() else { return };
+        let (record, units) = (record.as_ref(), Units::of(&record));
         let started = if has_phases(record) { record.generations.last() } else { record.generations.first() };
         let Some(started) = started.map(|generation| generation.opened_position) else { return };
         let mut ahead = 0;
         let mut waiting = std::mem::take(&mut self.waiting);
-        waiting.meet(unit, |held| {
-            if held.position < started {
+        waiting.meet(id, |held| {
+            let is_enrolled =
+                |hash| self.ledgers.get(&number).is_some_and(|ledger| ledger.row(hash).is_some());
+            // What an event names itself decides before any link, and was tried when it arrived.
+            let is_due = match units {
+                Units::ByAttribute(_) if held.group != 0 => has_enrolled && held.group == unit,
+                Units::ByAttribute(_) => !has_enrolled,
+                Units::ByLinks if held.anonymous != 0 && is_enrolled(held.anonymous) => {
+                    held.anonymous == unit
+                }
+                Units::ByLinks | Units::ByKey => true,
+            };
+            if held.position < started
+                || !is_due
+                || follow_up_end_ms(record).is_some_and(|end_ms| held.is_after(end_ms))
+            {
                 return false;
             }
             let routes = self.routes.get(&held.metric).map(Vec::as_slice).unwrap_or_default();
@@ -261,8 +399,9 @@ impl State {
                 .metric_by_number(held.metric)
                 .and_then(|m| m.definition.as_ref())
                 .map_or(0, window_minutes);
-            let counted =
-                self.attribute(route, held.unit, held.value, held.minute, window) == Verdict::Counted;
+            let untrusted = held.untrusted && is_guarded(record, route.slot);
+            let at = Occurrence { minute: held.minute, second: held.second, window, untrusted };
+            let counted = self.attribute(route, unit, held.value, at) == Verdict::Counted;
             ahead += u64::from(counted && self.clock.now_ms() - held.since_ms >= EXPOSURE_DELAY_MS);
             counted
         });
@@ -282,12 +421,18 @@ impl State {
             receipt.generation as usize == record.generations.len() && follow_up_end_ms(record).is_none();
         let slot = record.slots.iter().position(|slot| slot.metric == fact.metric).filter(|_| is_current);
         if let (Some(slot), Some(ledger)) = (slot, self.ledgers.get_mut(&receipt.experiment)) {
-            ledger.count_unmatched(fact.unit_hash, slot, receipt.arm);
+            ledger.count_unmatched(Units::of(record).find(ledger, fact, &[]), slot, receipt.arm);
         }
     }
 
     /// An outcome whose receipt says which experiment and arm it belongs to: its event and window in minutes.
-    pub(super) fn by_receipt(&mut self, fact: &OutcomeFact, minute: u32, window: u32) -> Verdict {
+    pub(super) fn by_receipt(
+        &mut self,
+        batch: &Batch,
+        fact: &OutcomeFact,
+        minute: u32,
+        window: u32,
+    ) -> Verdict {
         let Some(receipt) = &fact.receipt else { return Verdict::BadReceipt };
         let (number, arm, generation, exposed_minute) =
             (receipt.experiment, receipt.arm, receipt.generation, receipt.minute);
@@ -300,6 +445,9 @@ impl State {
             return Verdict::Unused;
         };
         let route = Route { experiment: number, slot };
+        let untrusted = !is_trusted(batch, record) && is_guarded(record, slot);
+        let at = Occurrence { minute, second: second_of(fact), window, untrusted };
+        let unit = self.unit_of_receipt(record, fact, arm);
         let routes = self.routes.get(&fact.metric).map(Vec::as_slice).unwrap_or_default();
         if !routes.iter().any(|live| live.experiment == number) {
             return self.counted(number, Verdict::NotRunning);
@@ -313,8 +461,8 @@ impl State {
         }
         if has_phases(record) && generation as usize != record.generations.len() {
             // The receipt's phase is frozen. The event can only count for a user who has enrolled again.
-            return match self.ledgers.get(&number).and_then(|ledger| ledger.row(fact.unit_hash)) {
-                Some(_) => self.attribute(route, fact.unit_hash, fact.value, minute, window),
+            return match self.ledgers.get(&number).and_then(|ledger| ledger.row(unit)) {
+                Some(_) => self.attribute(route, unit, fact.value, at),
                 None => self.counted(number, Verdict::ExpiredReceipt),
             };
         }
@@ -323,69 +471,60 @@ impl State {
         if given_in.closed_ms != 0 && i64::from(minute) > closed_minute + i64::from(window) {
             return self.counted(number, Verdict::ExpiredReceipt);
         }
-        if self.ledgers.get(&number).is_some_and(|ledger| !ledger.keeps(fact.unit_hash)) {
+        if self.ledgers.get(&number).is_some_and(|ledger| !ledger.keeps(unit)) {
             return self.counted(number, Verdict::Thinned);
         }
-        let now_ms = self.clock.now_ms();
-        let row = self.ledgers.get(&number).and_then(|ledger| ledger.row(fact.unit_hash));
+        let row = self.ledgers.get(&number).and_then(|ledger| ledger.row(unit));
         let exposed = self.ledgers.get(&number).map_or(0, |ledger| ledger.minute(exposed_minute));
         match row {
             None => {
-                let verdict = self.expose(
-                    number,
-                    arm as u8,
-                    generation as u8,
-                    fact.unit_hash,
-                    exposed_minute,
-                    Some(now_ms),
-                    &[],
-                );
+                let verdict = self.expose(number, (arm as u8, generation as u8), unit, exposed_minute, None);
                 if verdict != Verdict::Counted {
                     return self.counted(number, verdict);
                 }
             }
             Some(row) if u32::from(row.arm) != arm && crate::optimizer::applies(record) => {
                 // Notes the switch; the outcome counts for the first arm.
-                self.expose(
-                    number,
-                    arm as u8,
-                    generation as u8,
-                    fact.unit_hash,
-                    exposed_minute,
-                    Some(now_ms),
-                    &[],
-                );
+                self.expose(number, (arm as u8, generation as u8), unit, exposed_minute, None);
             }
             Some(row) if u32::from(row.arm) != arm => {
                 // A later receipt of another arm is news of a crossing; an older one speaks of a stay that is over.
                 if exposed <= row.minute {
                     return self.counted(number, Verdict::OutsideWindow);
                 }
-                let verdict = self.expose(
-                    number,
-                    arm as u8,
-                    generation as u8,
-                    fact.unit_hash,
-                    exposed_minute,
-                    Some(now_ms),
-                    &[],
-                );
+                let verdict = self.expose(number, (arm as u8, generation as u8), unit, exposed_minute, None);
                 if verdict != Verdict::Counted {
                     return self.counted(number, verdict);
                 }
             }
             Some(_) => {}
         }
-        self.attribute(route, fact.unit_hash, fact.value, minute, window)
+        self.attribute(route, unit, fact.value, at)
     }
 
-    fn attribute(&mut self, route: Route, unit: u64, value: i64, unix_minute: u32, window: u32) -> Verdict {
+    /// The identity that chose the receipt's arm, else the one that evaluation would use now.
+    fn unit_of_receipt(&self, record: &ExperimentRecord, fact: &OutcomeFact, arm: u32) -> u64 {
+        let (user, units) = (fact.unit_hash, Units::of(record));
+        let Some(ledger) = self.ledgers.get(&record.number) else { return user };
+        if units.are_plain(ledger, fact.anonymous_hash != 0) {
+            return user;
+        }
+        let in_arm = |unit: &u64| ledger.row(*unit).is_some_and(|row| u32::from(row.arm) == arm);
+        let candidates = [units.named(ledger, fact, &[]), ledger.resolve(user), Some(user)];
+        candidates.into_iter().flatten().find(in_arm).unwrap_or_else(|| units.find(ledger, fact, &[]))
+    }
+
+    fn attribute(&mut self, route: Route, unit: u64, value: i64, at: Occurrence) -> Verdict {
         let capped_most = self.budgets().experiment_capped;
         let Some(ledger) = self.ledgers.get_mut(&route.experiment) else { return Verdict::NotRunning };
         let sums = ledger.entries;
         ledger.capped_most = capped_most;
         let mut left = Vec::new();
-        let verdict = ledger.outcome_in_room(unit, route.slot, value, (unix_minute, window), &mut left);
+        let verdict = match ledger.row(unit) {
+            _ if !ledger.keeps(unit) => Verdict::Thinned,
+            Some(row) => ledger.measure((row, unit), (route.slot, value), at, &mut left),
+            None => Verdict::NoExposure,
+        };
         ledger.count(verdict);
         let held = ledger.entries;
         self.sums_changed(route.experiment, sums, held);
@@ -416,24 +555,4 @@ impl State {
             }
         }
     }
-}
-
-pub(super) fn completed(position: u64, batch: &Batch, list: Verdicts) -> BatchReply {
-    let counted = list.iter().filter(|(_, verdict)| *verdict == Verdict::Counted).count() as u32;
-    let mut verdicts: Vec<DoorVerdict> = list
-        .into_iter()
-        .filter(|(_, verdict)| *verdict != Verdict::Counted)
-        .map(|(index, verdict)| DoorVerdict { index, verdict: verdict as i32 })
-        .chain(batch.door.iter().copied())
-        .collect();
-    // A forged receipt is said even when the event then counted by its unit.
-    verdicts.extend(
-        batch
-            .outcomes
-            .iter()
-            .filter(|fact| fact.bad_receipt)
-            .map(|fact| DoorVerdict { index: fact.index, verdict: Verdict::BadReceipt as i32 }),
-    );
-    verdicts.sort_by_key(|verdict| (verdict.index, verdict.verdict));
-    BatchReply { position, counted, verdicts, duplicate: false, refusal: None }
 }

@@ -16,9 +16,11 @@ use std::collections::BTreeMap;
 use featureops_proto::log::{Batch, OutcomeFact};
 use featureops_proto::v1::Verdict;
 
-use super::ingest::{Verdicts, is_after};
+use super::ingest::{is_after, is_guarded, is_trusted, second_of};
+use super::linking::{Units, groups_of};
+use super::replies::Verdicts;
 use crate::State;
-use crate::ledger::{Event, Held};
+use crate::ledger::{Event, Held, Occurrence};
 use crate::metrics::{late_limit_ms, window_minutes};
 use crate::optimizer::follow_up_end_ms;
 
@@ -35,9 +37,16 @@ const AHEAD: usize = 16;
 struct Joining<'a> {
     /// Which batch it came in.
     batch: usize,
+    sent: &'a Batch,
     fact: &'a OutcomeFact,
     minute: u32,
     window: u32,
+}
+
+impl Joining<'_> {
+    fn is_limited(&self) -> bool {
+        self.sent.from_browser || !self.sent.flag_prefix.is_empty()
+    }
 }
 
 /// Where experiments that share a metric differ: that it counted in one of them, then what went wrong, the worst first, and last that
@@ -49,7 +58,7 @@ const fn severity(verdict: Verdict) -> u8 {
         Verdict::SumOverflow => 5,
         Verdict::CrossedTwice => 4,
         Verdict::OutsideWindow => 3,
-        Verdict::BeforeExposure => 2,
+        Verdict::BeforeExposure | Verdict::BeforeWindow => 2,
         Verdict::Thinned => 0,
         _ => 1,
     }
@@ -75,6 +84,10 @@ enum Next<'a> {
 struct Events {
     /// Magnitude of all values together.
     magnitude: u64,
+    /// Some event has an anonymous id.
+    has_anonymous: bool,
+    /// Some sender may not trip every flag.
+    has_untrusted: bool,
     /// As the log has them.
     in_order: Vec<Event>,
     /// Where many experiments use them: by shard and hash, each unit's in their order.
@@ -89,6 +102,7 @@ impl Events {
             unit: joining.fact.unit_hash,
             value: joining.fact.value,
             minute: joining.minute,
+            second: second_of(joining.fact),
             window: joining.window,
             metric: metrics.binary_search(&joining.fact.metric).map_or(u32::MAX, |at| at as u32),
             place,
@@ -101,7 +115,14 @@ impl Events {
             events
         });
         let by_unit = many.then(Vec::new);
-        Self { magnitude: magnitudes.fold(0, u64::saturating_add), in_order, in_table_order, by_unit }
+        Self {
+            magnitude: magnitudes.fold(0, u64::saturating_add),
+            has_anonymous: run.iter().any(|own| own.fact.anonymous_hash != 0),
+            has_untrusted: run.iter().any(Joining::is_limited),
+            in_order,
+            in_table_order,
+            by_unit,
+        }
     }
 
     /// For who takes them one by one.
@@ -123,7 +144,8 @@ impl State {
         let of = |at: &usize| batches.get(*at).map_or(&[][..], |batch| &batch.outcomes);
         let mut run = Vec::with_capacity(counting.iter().map(|at| of(at).len()).sum());
         for (batch, fact) in counting.iter().flat_map(|at| of(at).iter().map(move |fact| (*at, fact))) {
-            let verdict = match self.outcome(batch, fact) {
+            let Some(sent) = batches.get(batch) else { continue };
+            let verdict = match self.outcome(batch, sent, fact) {
                 Next::Joins(joining) => {
                     run.push(joining);
                     continue;
@@ -132,7 +154,7 @@ impl State {
                 Next::HasReceipt { minute, window } => {
                     // It may record an exposure, which what comes behind it sees and what comes before it does not.
                     self.join(&mut run, verdicts);
-                    self.by_receipt(fact, minute, window)
+                    self.by_receipt(sent, fact, minute, window)
                 }
             };
             judge(verdicts, batch, fact, verdict);
@@ -140,7 +162,7 @@ impl State {
         self.join(&mut run, verdicts);
     }
 
-    fn outcome<'a>(&mut self, batch: usize, fact: &'a OutcomeFact) -> Next<'a> {
+    fn outcome<'a>(&mut self, batch: usize, sent: &'a Batch, fact: &'a OutcomeFact) -> Next<'a> {
         let Some(metric) = self.metric_by_number(fact.metric).and_then(|m| m.definition.as_ref()) else {
             return Next::Decided(Verdict::UnknownMetric);
         };
@@ -159,7 +181,7 @@ impl State {
             self.count_unjoined(fact.metric, Verdict::BadReceipt);
             self.count_unmatched(fact);
         }
-        Next::Joins(Joining { batch, fact, minute, window })
+        Next::Joins(Joining { batch, sent, fact, minute, window })
     }
 
     /// Works a run off and leaves it empty.
@@ -217,7 +239,10 @@ impl State {
             }
         };
         let (capped_most, mut left) = (self.budgets().experiment_capped, Vec::new());
-        let end_ms = self.experiments.get(&experiment).and_then(|record| follow_up_end_ms(record));
+        let record = self.experiments.get(&experiment).map(AsRef::as_ref);
+        let (end_ms, units) = (record.and_then(follow_up_end_ms), record.map_or(Units::ByKey, Units::of));
+        let has_untrusted = events.has_untrusted
+            && record.is_some_and(|record| slots.iter().flatten().any(|slot| is_guarded(record, *slot)));
         let is_past_end = |event: &Event| {
             end_ms.is_some_and(|end_ms| {
                 run.get(event.place as usize).is_some_and(|own| is_after(own.fact, end_ms))
@@ -231,7 +256,10 @@ impl State {
         };
         ledger.capped_most = capped_most;
         let sums = ledger.entries;
+        let is_plain = units.are_plain(ledger, events.has_anonymous);
         if let Some(in_table_order) = &events.in_table_order
+            && is_plain
+            && !has_untrusted
             && end_ms.is_none()
             && ledger.commutes(slots, events.magnitude)
         {
@@ -248,20 +276,37 @@ impl State {
                     }
                 }
                 let Some(slot) = slot_of(event) else { continue };
-                let times = (event.minute, event.window);
-                let mut verdict = if is_past_end(event) {
+                let own = (!is_plain || has_untrusted).then(|| run.get(event.place as usize)).flatten();
+                let mut unit = event.unit;
+                if let Some(own) = own.filter(|_| !is_plain) {
+                    unit = units.find(ledger, own.fact, &own.sent.groups);
+                    if slot == 0
+                        && !is_past_end(event)
+                        && units.named(ledger, own.fact, &own.sent.groups).is_none()
+                    {
+                        ledger.count_conflict(event.unit);
+                    }
+                }
+                let untrusted = has_untrusted
+                    && own.zip(record).is_some_and(|(own, record)| {
+                        !is_trusted(own.sent, record) && is_guarded(record, slot)
+                    });
+                let at = Occurrence {
+                    minute: event.minute,
+                    second: event.second,
+                    window: event.window,
+                    untrusted,
+                };
+                let verdict = if is_past_end(event) {
                     Verdict::NotRunning
-                } else if !ledger.keeps(event.unit) {
+                } else if !ledger.keeps(unit) {
                     Verdict::Thinned
-                } else if let Some(row) = ledger.row(event.unit) {
-                    ledger.outcome_of(row, event.unit, slot, event.value, times.0, times.1)
+                } else if let Some(row) = ledger.row(unit) {
+                    ledger.measure((row, unit), (slot, event.value), at, &mut left)
                 } else {
                     judge(event.place, None);
                     continue;
                 };
-                if verdict == Verdict::NoRoom {
-                    verdict = ledger.outcome_in_room(event.unit, slot, event.value, times, &mut left);
-                }
                 if verdict == Verdict::Counted {
                     counted += 1;
                 } else {
@@ -308,6 +353,11 @@ impl State {
             since_ms: self.clock.now_ms(),
             position: self.position,
             joined,
+            // Below feature level 5, snapshots do not hold it.
+            second: if joining.sent.events.is_some() { second_of(joining.fact) } else { 0 },
+            anonymous: joining.fact.anonymous_hash,
+            group: groups_of(joining.fact, &joining.sent.groups).next().map_or(0, |group| group.hash),
+            untrusted: joining.is_limited(),
         };
         if let Some(gone) = self.waiting.hold(held)
             && !gone.joined

@@ -31,6 +31,7 @@ impl State {
         };
         let id = parse(&metric.name, Collection::Metrics)?;
         self.check_metric(&id, metric)?;
+        self.check_event_definition(&id, metric)?;
         self.check_guarded_metric(ctx, &id, metric)?;
         let definition = Metric { etag: String::new(), number: 0, ..metric.clone() };
         let (number, version) = match self.metrics.get(&id) {
@@ -135,11 +136,17 @@ impl State {
             [("metric.numerator", &metric.numerator), ("metric.denominator", &metric.denominator)]
         {
             let known = self.metrics.get(&key(&id.0, part)).and_then(|m| m.definition.as_ref());
-            if !known.is_some_and(|m| matches!(m.kind(), Kind::Mean | Kind::Count)) {
+            let takes_shares = self.feature_level() >= crate::history::LEVEL;
+            let is_total = |m: &Metric| match m.kind() {
+                Kind::Mean | Kind::Count => m.aggregation == 0,
+                kind => takes_shares && kind == Kind::Proportion && !m.needs_history(),
+            };
+            if !known.is_some_and(is_total) {
+                let kinds = if takes_shares { "MEAN, COUNT or PROPORTION" } else { "MEAN or COUNT" };
                 return bad(
                     field,
                     part.clone(),
-                    "must be the key of a MEAN or COUNT metric of this environment",
+                    &format!("must be the key of a {kinds} metric of this environment"),
                 );
             }
             if known.is_some_and(|m| m.cap.is_some()) {
@@ -175,7 +182,12 @@ impl State {
             && now.late_rule == next.late_rule
             && cap(now) == cap(next)
             && now.numerator == next.numerator
-            && now.denominator == next.denominator;
+            && now.denominator == next.denominator
+            && now.event_definition() == next.event_definition();
+        if used && now.event_definition() != next.event_definition() {
+            let message = "an experiment counts it, so what it reads is fixed; define another metric and use 'featureops experiment query'";
+            return refuse(ErrorCode::WrongState, "metric", &next.name, message);
+        }
         if used && !same {
             let message = "an experiment counts it: kind, direction, scale, cap, window, late rule and parts are fixed; define another metric";
             return refuse(ErrorCode::WrongState, "metric", &next.name, message);

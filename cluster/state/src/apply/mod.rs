@@ -23,12 +23,15 @@ mod ingest;
 mod joining;
 mod layer;
 mod level;
+pub(crate) mod linking;
 mod liveness;
 mod members;
 mod metric;
+mod metric_definition;
 mod oversight;
 mod owner;
 mod phase;
+mod replies;
 mod schedule;
 mod segment;
 mod skip;
@@ -154,18 +157,20 @@ impl State {
                 self.record_happened(effects);
                 answered(Done::default())
             }
-            entry::Command::Ingest(ingest) => {
+            entry::Command::Ingest(mut ingest) => {
                 self.position = position;
-                let ingested = self.ingest(&ingest);
+                let ingested = self.ingest(&mut ingest);
                 self.queue_events(entry, &ingest.batches, &ingested);
+                self.record_events(ingest.batches, &ingested);
                 self.fold_heaviest();
                 self.record_happened(effects);
                 Reply { result: Some(reply::Result::Ingested(ingested)) }
             }
-            entry::Command::IngestStream(stream) => {
+            entry::Command::IngestStream(mut stream) => {
                 self.position = position;
-                self.ingest_stream(command.principal, &stream).map_or_else(refused, |ingested| {
+                self.ingest_stream(command.principal, &mut stream).map_or_else(refused, |ingested| {
                     self.queue_events(entry, &stream.batches, &ingested);
+                    self.record_events(stream.batches, &ingested);
                     self.fold_heaviest();
                     self.record_happened(effects);
                     Reply { result: Some(reply::Result::Ingested(ingested)) }

@@ -79,8 +79,11 @@ impl State {
             self.close_phase(ctx, number, &opening);
         }
         if let Some(record) = self.experiment_mut(number) {
-            let opened =
-                GenerationRecord { opened_position: ctx.position, opened_ms: ctx.now_ms, closed_ms: 0 };
+            let opened = GenerationRecord {
+                opened_position: ctx.position,
+                opened_ms: ctx.now_ms,
+                ..GenerationRecord::default()
+            };
             record.generations.push(opened);
             record.allocation_version = 1;
             record.human_allocation_version = 1;
@@ -115,7 +118,7 @@ impl State {
     fn close_phase(&mut self, ctx: &Context, number: u32, opening: &Opening) {
         let open = self.experiment_mut(number).and_then(|record| record.generations.last_mut());
         if let Some(generation) = open.filter(|generation| generation.closed_ms == 0) {
-            generation.closed_ms = ctx.now_ms;
+            (generation.closed_ms, generation.closed_position) = (ctx.now_ms, ctx.position);
         }
         let (Some(record), Some(old)) = (self.experiments.get(&number), self.ledgers.get(&number)) else {
             return;

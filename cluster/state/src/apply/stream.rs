@@ -1,10 +1,10 @@
 //! Events read from Kafka. They count only if their offsets are stored, which a stale or repeated commit cannot do.
 
 use featureops_proto::ErrorCode;
-use featureops_proto::log::{Batch, IngestStream, Ingested, Refusal};
+use featureops_proto::log::{IngestStream, Ingested, Refusal};
 use featureops_proto::v1::Principal;
 
-use super::ingest::{MAX_EVENTS, Verdicts, completed};
+use super::replies::completed;
 use super::{Context, refuse};
 use crate::State;
 
@@ -12,14 +12,13 @@ impl State {
     pub(super) fn ingest_stream(
         &mut self,
         principal: Principal,
-        stream: &IngestStream,
+        stream: &mut IngestStream,
     ) -> Result<Ingested, Refusal> {
         let Some(checkpoint) = stream.checkpoint.as_ref().filter(|put| !put.etag.is_empty()) else {
             return refuse(ErrorCode::InvalidArgument, "checkpoint", "", "is required, with an etag");
         };
         for batch in &stream.batches {
-            let events = batch.exposures.len() + batch.outcomes.len() + batch.door.len();
-            if events > MAX_EVENTS {
+            if let Some(events) = self.too_many_events(batch) {
                 return refuse(ErrorCode::InvalidArgument, "events", events, "at most 4,096 per batch");
             }
             if batch.unit_key_id != self.unit_key_id {
@@ -30,10 +29,8 @@ impl State {
         let ctx = Context { position: self.position, now_ms: self.log_time_ms(), principal, owner: None };
         self.put_record(&ctx, checkpoint)?;
 
-        let expose = |batch: &Batch| -> Option<Verdicts> {
-            Some(batch.exposures.iter().map(|event| (event.index, self.exposure(batch, event))).collect())
-        };
-        let mut verdicts: Vec<_> = stream.batches.iter().map(expose).collect();
+        let mut verdicts: Vec<_> =
+            stream.batches.iter_mut().map(|batch| Some(self.exposures(batch))).collect();
         self.outcomes(&stream.batches, &mut verdicts);
         let judged = stream.batches.iter().zip(verdicts.into_iter().flatten());
         Ok(Ingested { batches: judged.map(|(batch, list)| completed(self.position, batch, list)).collect() })

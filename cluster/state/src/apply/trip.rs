@@ -151,8 +151,9 @@ impl State {
             experiment.paused_before_trip = experiment.state() == Phase::Paused;
             experiment.state = Phase::Tripped as i32;
             experiment.version += 1;
+            let position = if crate::optimizer::has_phases(experiment) { ctx.position } else { 0 };
             if let Some(generation) = experiment.generations.last_mut() {
-                generation.closed_ms = ctx.now_ms;
+                (generation.closed_ms, generation.closed_position) = (ctx.now_ms, position);
             }
             effects.push(Effect::ExperimentChanged { number });
         }

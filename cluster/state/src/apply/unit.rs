@@ -41,7 +41,9 @@ impl State {
             let message = format!("the cluster hashes units with the key {wanted:016x}");
             return refuse(ErrorCode::WrongUnitKey, "unit_key_id", given, message);
         }
+        self.check_room_for_erasure()?;
         let unit = c.unit_hash;
+        let mut ids = std::collections::BTreeSet::from([unit]);
         let covers = |environment: &str| only.as_deref().is_none_or(|only| only == environment);
         let mut erased = UnitErased { position: ctx.position, ..UnitErased::default() };
         let mut touched = Vec::new();
@@ -49,32 +51,44 @@ impl State {
             if !self.experiments.get(number).is_some_and(|record| covers(&record.environment)) {
                 continue;
             }
-            let sums = ledger.entries;
-            let gone = ledger.erase(unit);
-            if gone == crate::ledger::Erased::default() {
-                continue;
+            let (sums, (devices, mut found)) = (ledger.entries, ledger.unlink(unit));
+            for id in devices.iter().copied().chain([unit]) {
+                let gone = ledger.erase(id);
+                found |= gone != crate::ledger::Erased::default();
+                self.rows = self.rows.saturating_sub(u64::from(gone.stays > 0));
+                erased.stays += gone.stays;
+                erased.sums += gone.sums;
+                erased.marks += gone.marks;
+                erased.sampled += u32::from(gone.sampled);
             }
-            self.rows = self.rows.saturating_sub(u64::from(gone.stays > 0));
-            self.entries = self.entries.saturating_sub(sums - ledger.entries);
-            erased.experiments += 1;
-            erased.stays += gone.stays;
-            erased.sums += gone.sums;
-            erased.marks += gone.marks;
-            erased.sampled += u32::from(gone.sampled);
-            touched.push(*number);
+            ids.extend(devices);
+            if found {
+                self.entries = self.entries.saturating_sub(sums - ledger.entries);
+                erased.experiments += 1;
+                touched.push(*number);
+            }
         }
         let mut waiting = std::mem::take(&mut self.waiting);
-        erased.waiting = waiting.forget(unit, |held| {
-            self.metric_keys.get(&held.metric).is_none_or(|(environment, _)| covers(environment))
-        });
+        for id in &ids {
+            erased.waiting += waiting.forget(*id, |held| {
+                self.metric_keys.get(&held.metric).is_none_or(|(environment, _)| covers(environment))
+            });
+        }
         self.waiting = waiting;
+        for (environment, catalog) in self.catalogs.iter_mut().filter(|(environment, _)| covers(environment))
+        {
+            ids.iter().for_each(|id| Arc::make_mut(catalog).forget(*id));
+            self.devices.retain(|key, _| !ids.contains(&super::linking::scoped(environment, key)));
+        }
+        self.devices.retain(|_, user| user != unit);
+        erased.history = self.erase_from_history(only.as_deref(), unit);
         erased.segments = self.take_off_lists(ctx, unit, covers, effects)?;
         let took_effect = erased.experiments + erased.waiting + erased.segments > 0;
         self.erasures.count += u64::from(took_effect);
         // The entry that asks for it has the hash, too, whoever it found.
         self.erasures.position = ctx.position;
         self.erasures.time_ms = ctx.now_ms;
-        effects.push(Effect::UnitErased { unit });
+        effects.extend(ids.into_iter().map(|unit| Effect::UnitErased { unit }));
         let detail = format!(
             "{} experiments, {} stays, {} sums, {} marks, {} sampled, {} waiting outcomes, {} segments",
             erased.experiments,

@@ -292,6 +292,7 @@ impl State {
             statistic: guardrail.statistic.clone(),
             limit_basis_points: guardrail.limit_basis_points,
             minimum_events: guardrail.minimum_units,
+            trust_browsers: guardrail.trust_browsers,
             ..GuardRule::default()
         });
         plan.experiment_rules = rules.map(|rule| self.resolve_rule(&record.environment, &rule)).collect();

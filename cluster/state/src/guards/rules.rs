@@ -143,7 +143,15 @@ pub fn option_text(rule: &GuardRule) -> String {
 
 /// What a guardrail on a metric depends on.
 fn meaning(metric: &Metric) -> impl PartialEq {
-    (metric.kind, metric.direction, metric.decimal_scale, metric.cap, &metric.numerator, &metric.denominator)
+    (
+        metric.kind,
+        metric.direction,
+        metric.decimal_scale,
+        metric.cap,
+        &metric.numerator,
+        &metric.denominator,
+        metric.event_definition(),
+    )
 }
 
 impl State {

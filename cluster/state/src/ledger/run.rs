@@ -40,6 +40,8 @@ pub struct Event {
     pub value: i64,
     /// Its time, in unix minutes.
     pub minute: u32,
+    /// Within the minute, from 1. 0: unknown.
+    pub second: u8,
     /// The metric's window, in minutes.
     pub window: u32,
     /// Which of the run's metrics it is of.
@@ -63,6 +65,10 @@ impl Ledger {
         let capped = |kind: Option<&(u32, SlotKind)>| kind.is_none_or(|(_, kind)| kind.is_capped());
         magnitude < CALM_SUM
             && !slots.iter().flatten().any(|slot| self.monitor.watches(*slot))
+            && slots
+                .iter()
+                .flatten()
+                .all(|slot| self.shape.counter_of(*slot).is_none() && self.shape.start_minutes(*slot) == 0)
             && !kinds.into_iter().any(capped)
             && self.clusters.are_below(CALM_SUM)
             && self.strata.all().iter().flat_map(|stratum| &stratum.cells).all(is_calm)
@@ -151,6 +157,7 @@ impl Ledger {
             series,
             sample,
             entries,
+            identity,
             counts: counters,
             ..
         } = self;
@@ -171,6 +178,9 @@ impl Ledger {
             let twice = || shard.side.get(&hash).is_some_and(|side| side.twice);
             let minute = timely(*base_minute, row, twice, event.minute, event.window);
             let verdict = minute.and_then(|minute| {
+                if identity.precedes(row, event.unit, minute, event.second) {
+                    return Err(Verdict::BeforeExposure);
+                }
                 let (_, kind) = shape.slots.get(slot).ok_or(Verdict::UnknownMetric)?;
                 let (value, converts) = match *kind {
                     SlotKind::Seen { bit } => {

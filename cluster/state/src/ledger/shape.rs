@@ -10,6 +10,9 @@ pub const MAX_SUMS: usize = 16;
 pub const MAX_COVARIATES: usize = 4;
 /// Most pairs that a covariate, or the square of a metric beside one, is in.
 pub const MAX_PRODUCTS: usize = 64;
+/// Added to a metric's number for the slot that counts its events, or for a proportion its converted units. A ratio needs both
+/// of its parts as sums.
+pub const COUNTER_BIT: u32 = 1 << 31;
 /// Of a slot without a cap.
 pub const NO_CAP: i64 = i64::MAX;
 
@@ -55,6 +58,10 @@ pub struct Shape {
     pub covariates: usize,
     /// Pairs of slots whose cross products are kept.
     pub pairs: Vec<(usize, usize)>,
+    /// Slots of retention metrics, with the minutes after the exposure from which events count.
+    pub starts: Vec<(usize, u32)>,
+    /// Slots that have a counter, with its slot.
+    pub counters: Vec<(usize, usize)>,
 }
 
 impl Shape {
@@ -71,8 +78,18 @@ impl Shape {
             Kind::Count if sums < MAX_SUMS => SlotKind::Sum { table: sums as u8, counts: true, cap },
             _ => return None,
         };
+        let counted = self.slots.iter().position(|(number, _)| *number | COUNTER_BIT == metric);
+        self.counters.extend(counted.map(|counted| (counted, self.slots.len())));
         self.slots.push((metric, slot));
         Some(self.slots.len() - 1)
+    }
+
+    pub fn start_minutes(&self, slot: usize) -> u32 {
+        self.starts.iter().find(|(own, _)| *own == slot).map_or(0, |(_, minutes)| *minutes)
+    }
+
+    pub fn counter_of(&self, slot: usize) -> Option<usize> {
+        self.counters.iter().find(|(own, _)| *own == slot).map(|(_, counter)| *counter)
     }
 
     /// Adds a covariate's slot, behind those of all metrics.

@@ -32,6 +32,7 @@ pub struct Cell {
     /// As in [`v1::ArmMoments`].
     pub primary_events: u64,
     pub primary_by_age: Vec<u64>,
+    pub untrusted: Vec<(i128, i128)>,
 }
 
 /// What the moments of clusters need beside their sums.
@@ -236,7 +237,9 @@ impl Cell {
             *into = into.saturating_add(*from);
         }
         // Bounded: a sum stays below 2^57 a unit and there are at most 2^28 units (`budgets::MOST`); squares are checked when added.
-        for (into, from) in self.slots.iter_mut().zip(&other.slots) {
+        self.untrusted.resize(self.untrusted.len().max(other.untrusted.len()), (0, 0));
+        let untrusted = self.untrusted.iter_mut().zip(&other.untrusted);
+        for (into, from) in self.slots.iter_mut().zip(&other.slots).chain(untrusted) {
             into.0 = into.0.saturating_add(from.0);
             into.1 = into.1.saturating_add(from.1);
         }
@@ -252,6 +255,15 @@ impl Cell {
             units: self.units,
             primary_events: self.primary_events,
             primary_by_age: self.primary_by_age.clone(),
+            untrusted: self
+                .untrusted
+                .iter()
+                .map(|(sum, squares)| v1::SlotMoments {
+                    sum: Some(v1::Int128::new(*sum)),
+                    squares: Some(v1::Int128::new(*squares)),
+                    with_units: None,
+                })
+                .collect(),
             slots: self
                 .slots
                 .iter()
@@ -275,6 +287,11 @@ impl Cell {
             units: message.units,
             primary_events: message.primary_events,
             primary_by_age: message.primary_by_age.clone(),
+            untrusted: message
+                .untrusted
+                .iter()
+                .map(|slot| (value(&slot.sum), value(&slot.squares)))
+                .collect(),
             slots: message.slots.iter().map(|slot| (value(&slot.sum), value(&slot.squares))).collect(),
             cross: message.cross.iter().map(v1::Int128::get).collect(),
             folded: folded.then(|| {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::identity::Identity;
 use featureops_proto::log::PhaseRecord;
 use featureops_proto::v1::{EventCounts, Verdict};
 
@@ -85,6 +86,8 @@ pub struct Ledger {
     pub series: Series,
     /// Who the units are.
     pub sample: Sample,
+    /// Links, and the latest enrollments.
+    pub identity: Identity,
     /// Units recorded.
     pub rows: u64,
     /// Sums held of single units, but for those of capped metrics.
@@ -139,6 +142,7 @@ impl Ledger {
             clusters: Arc::new(Clusters::new(&shape)),
             series: Series::default(),
             sample: Sample::default(),
+            identity: Identity::default(),
             rows: 0,
             entries: 0,
             capped: 0,
@@ -177,6 +181,7 @@ impl Ledger {
         self.series = Series::default();
         self.monitor = Monitor::default();
         self.sample = Sample::default();
+        self.identity = Identity::default();
         self.previous_arms.release();
     }
 
@@ -364,11 +369,12 @@ impl Ledger {
             return Verdict::Thinned;
         }
         let Some(row) = self.row(unit) else { return Verdict::NoExposure };
-        self.outcome_of(row, unit, slot, value, unix_minute, window)
+        self.monitor_event(row, unit, slot, value, unix_minute);
+        self.add_outcome(row, unit, slot, value, unix_minute, window)
     }
 
     /// Adds an outcome of the unit whose row that is.
-    pub fn outcome_of(
+    pub(super) fn add_outcome(
         &mut self,
         row: Row,
         unit: u64,
@@ -377,7 +383,6 @@ impl Ledger {
         unix_minute: u32,
         window: u32,
     ) -> Verdict {
-        self.monitor_event(row, unit, slot, value, unix_minute);
         let twice = || self.side(unit).is_some_and(|side| side.twice);
         let minute = match timely(self.base_minute, row, twice, unix_minute, window) {
             Ok(minute) => minute,
@@ -468,8 +473,12 @@ impl Ledger {
             .iter()
             .map(|s| s.rows.bytes() + s.entries.iter().map(Entries::bytes).sum::<usize>() + s.side.len() * 40)
             .sum();
-        (shards + self.strata.bytes() + self.clusters.bytes() + self.series.bytes() + self.sample.bytes())
-            as u64
+        (shards
+            + self.strata.bytes()
+            + self.clusters.bytes()
+            + self.series.bytes()
+            + self.sample.bytes()
+            + self.identity.bytes()) as u64
     }
 }
 

@@ -10,7 +10,7 @@ pub const HELD_MS: i64 = 60_000;
 const IN_FLIGHT_MS: i64 = 5_000;
 
 /// An outcome of a unit that no experiment holds yet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Held {
     /// Hash of the unit.
     pub unit: u64,
@@ -26,6 +26,13 @@ pub struct Held {
     pub position: u64,
     /// It was counted in at least one experiment since.
     pub joined: bool,
+    /// Within the minute, from 1. 0: unknown.
+    pub second: u8,
+    /// The event's anonymous id and randomization attribute. 0: none.
+    pub anonymous: u64,
+    pub group: u64,
+    /// Its sender may not trip every flag.
+    pub untrusted: bool,
 }
 
 /// What waits, oldest first, with an index by unit.
@@ -45,6 +52,11 @@ impl Waiting {
     /// Oldest first.
     pub fn held(&self) -> impl Iterator<Item = &Held> {
         self.held.values()
+    }
+
+    /// Whether the unit has outcomes waiting.
+    pub fn has(&self, unit: u64) -> bool {
+        self.by_unit.contains_key(&unit)
     }
 
     /// Less than half full.
@@ -134,7 +146,7 @@ mod tests {
     use super::*;
 
     fn held(unit: u64, since_ms: i64) -> Held {
-        Held { unit, metric: 1, value: 1, minute: 1, since_ms, position: 1, joined: false }
+        Held { unit, metric: 1, value: 1, minute: 1, since_ms, position: 1, ..Held::default() }
     }
 
     #[test]

@@ -27,6 +27,9 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::log::ConnectorCheckpoint>(),
     RecordKind::of::<featureops_proto::v1::StaleReport>(),
     RecordKind::of::<featureops_proto::v1::ContextSample>(),
+    RecordKind::of::<featureops_proto::v1::HistorySettings>(),
+    RecordKind::of::<featureops_proto::log::HistoryPart>(),
+    RecordKind::of::<featureops_proto::log::HistoryProgress>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]

@@ -12,6 +12,8 @@ use featureops_cluster::environment::BoxFuture;
 use featureops_core::Core;
 use featureops_core::access::grant::Grant;
 use featureops_core::publish::publisher::Published;
+use featureops_evaluation::events::{Reading, nested};
+use featureops_proto::log::event_log::Source as EventSource;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{FactBatch, Outcome, ReportFactsResponse, Verdict};
@@ -69,6 +71,15 @@ impl Guarded {
     /// The outcomes, each with its index in the batch.
     pub fn outcomes_mut(&mut self) -> impl Iterator<Item = (u32, &mut Outcome)> {
         self.indices.iter().copied().zip(&mut self.outcomes)
+    }
+
+    /// Leaves out the events whose message id the log had seen before.
+    pub fn drop_duplicates(&mut self, duplicates: &[u32]) {
+        if !duplicates.is_empty() {
+            let all = std::mem::take(&mut self.indices).into_iter().zip(std::mem::take(&mut self.outcomes));
+            (self.indices, self.outcomes) =
+                all.filter(|(index, _)| duplicates.binary_search(index).is_err()).unzip();
+        }
     }
 
     /// Reports the outcomes that only a guardrail uses as counted.
@@ -142,22 +153,53 @@ impl GuardQueue {
     /// Keeps the outcomes that a guardrail watches. Pass them to [`Self::push`] once the log has taken the batch for the first time.
     #[must_use]
     pub fn select(&self, core: &Core, batch: FactBatch) -> Option<Guarded> {
+        self.select_from(core, batch, EventSource::Api)
+    }
+
+    /// The same for events of any source. An event becomes one outcome for each watched metric that reads it.
+    #[must_use]
+    pub fn select_from(&self, core: &Core, batch: FactBatch, source: EventSource) -> Option<Guarded> {
         let FactBatch { environment, exposures, outcomes, .. } = batch;
         if !outcomes.is_empty() {
             self.refresh(core);
         }
         let environment = environment.strip_prefix("environments/").unwrap_or(&environment);
         let routes = Arc::clone(self.routes.load().get(environment)?);
-        let numbered = (exposures.len() as u32..).zip(outcomes);
-        let (indices, outcomes): (Vec<_>, Vec<_>) = numbered
-            .filter(|(_, outcome)| !outcome.unit.is_empty() && routes.watches.has_outcome(&outcome.metric))
-            .unzip();
+        let published = Arc::clone(&core.publisher.load());
+        let intake = published.registry.intake();
+        let source = if intake.is_available() { source } else { EventSource::Api };
+        let definitions = intake.definitions(environment)?;
+        let (mut indices, mut selected) = (Vec::new(), Vec::new());
+        for (index, event) in
+            (exposures.len() as u32..).zip(outcomes).filter(|(_, event)| !event.unit.is_empty())
+        {
+            match definitions.readers(&event.metric) {
+                [only] if only.reader.is_plain() && source == EventSource::Api => {
+                    selected.extend(routes.watches.has_outcome(&only.key).then_some(event));
+                }
+                readers => {
+                    for metric in readers.iter().filter(|metric| routes.watches.has_outcome(&metric.key)) {
+                        if let Reading::Value(value) =
+                            metric.reader.read(source, event.value, &|name| nested(&event.attributes, name))
+                        {
+                            selected.push(Outcome {
+                                metric: metric.key.clone(),
+                                value: Some(value),
+                                ..event.clone()
+                            });
+                        }
+                    }
+                }
+            }
+            indices.resize(selected.len(), index);
+        }
+        let outcomes = selected;
         (!outcomes.is_empty()).then(|| Guarded {
             environment: environment.to_owned(),
             outcomes,
             indices,
             routes,
-            published: Arc::clone(&core.publisher.load()),
+            published,
             arrival_ms: core.log_time_ms(),
             trusted: Some(String::new()),
         })

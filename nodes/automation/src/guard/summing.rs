@@ -7,7 +7,7 @@ use featureops_core::Core;
 use featureops_core::ingest::dimensions;
 use featureops_core::publish::publisher::Published;
 use featureops_core::store::AggregateWriter;
-use featureops_evaluation::{CompiledFlag, Context, evaluate_flag, experiment_bucket, split_share};
+use featureops_evaluation::{CompiledFlag, Context, Id, evaluate_flag, experiment_bucket, split_share};
 use featureops_guard::{ALL_TRAFFIC, Weighted};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::guard_rule::Source;
@@ -41,30 +41,45 @@ struct Event<'a> {
     segment: Vec<String>,
 }
 
-/// The user's variant, and its probability if a split chose it.
+/// The user's variant, its probability if a split chose it, and the unit that was randomized.
 fn assigned<'a>(
     core: &Core,
     published: &'a Published,
     flag: &'a CompiledFlag,
     route: &'a Route,
     event: &Event<'_>,
-) -> Option<(&'a str, Option<f64>)> {
+) -> Option<(&'a str, Option<f64>, u64)> {
     let (snapshot, plan) = (&published.snapshot, &route.plan);
     if plan.experiment != 0 {
-        let bucket = experiment_bucket(flag, &event.context)?;
-        let (arm, share) =
-            core.replica.read(|state| state.served_arm(plan.experiment, event.unit_hash, bucket))?;
-        return Some((plan.arms.get(arm)?.variant.as_str(), Some(share)));
+        let (key, context) = (core.unit_key.get()?, &event.context);
+        let group = flag
+            .unit_attribute()
+            .and_then(|name| Some(key.hash_attribute(name, Id::of(context.attribute(name))?.as_str())));
+        let device = context.anonymous_id();
+        let anonymous = device.map_or(0, |id| key.hash(id.as_str().as_bytes()));
+        return core.replica.read(|state| {
+            let unit = state.unit_in(plan.experiment, event.unit_hash, anonymous, group);
+            let bucket = match device {
+                _ if unit == event.unit_hash || group.is_some() => experiment_bucket(flag, context)?,
+                Some(id) if unit == anonymous => {
+                    experiment_bucket(flag, &Context::empty().with_targeting_key(id.as_str()))?
+                }
+                _ => state.bucket_in_first_arm(plan.experiment, unit)?,
+            };
+            let (arm, share) = state.served_arm(plan.experiment, unit, bucket)?;
+            Some((plan.arms.get(arm)?.variant.as_str(), Some(share), unit))
+        });
     }
     if let Some((variant, share)) =
         split_share(snapshot, flag, &event.context, event.time_ms, route.reference())
     {
-        return Some((variant, Some(share)));
+        return Some((variant, Some(share), event.unit_hash));
     }
     let evaluation = evaluate_flag(snapshot, flag, &event.context, event.time_ms);
     Some((
         evaluation.variant?,
         (plan.fractional && evaluation.reason == Reason::TargetingMatch).then_some(1.0),
+        event.unit_hash,
     ))
 }
 
@@ -85,16 +100,15 @@ impl<'a> Sums<'a> {
         Self { by_user, tails, histogram: BTreeMap::new(), users, segments: BTreeMap::new() }
     }
 
-    fn add(&mut self, event: &'a Event<'_>, share: f64, need: &Need, is_reserved: bool) {
-        let (weighted, bucket) =
-            (Weighted::new(event.unit_hash, event.value, share), Histogram::bucket_of(event.value));
+    fn add(&mut self, (event, unit): (&'a Event<'_>, u64), share: f64, need: &Need, is_reserved: bool) {
+        let (weighted, bucket) = (Weighted::new(unit, event.value, share), Histogram::bucket_of(event.value));
         weighted.add_clustered(&mut self.by_user);
         weighted.add_user(&mut self.users);
         if !event.segment.is_empty() {
             SEGMENTS.merge(self.segments.entry(&event.segment).or_default(), &weighted.moments());
         }
         for (tail, sums) in need.tails.iter().zip(&mut self.tails) {
-            Weighted::new(event.unit_hash, f64::from(tail.contains(event.value)), share).add_clustered(sums);
+            Weighted::new(unit, f64::from(tail.contains(event.value)), share).add_clustered(sums);
         }
         if need.histogram && is_reserved {
             let counts =
@@ -137,15 +151,15 @@ impl<'a> Summing<'a> {
             let compiled = published.snapshot.get(self.environment, flag);
             for &event in events {
                 let served = match route.zip(compiled) {
-                    _ if flag == ALL_TRAFFIC => Some((ALL_TRAFFIC, None)),
+                    _ if flag == ALL_TRAFFIC => Some((ALL_TRAFFIC, None, event.unit_hash)),
                     found => found
                         .and_then(|(route, compiled)| assigned(self.core, published, compiled, route, event)),
                 };
-                let Some((variant, share)) = served else { continue };
+                let Some((variant, share, unit)) = served else { continue };
                 let sums = all
                     .entry((variant, share.is_some(), is_trusted, event.start_ms))
                     .or_insert_with(|| Sums::new(need));
-                sums.add(event, share.unwrap_or(1.0), need, self.routes.is_reserved);
+                sums.add((event, unit), share.unwrap_or(1.0), need, self.routes.is_reserved);
             }
         }
         all

@@ -33,7 +33,8 @@ use featureops_proto::log::PhaseRecord;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 use featureops_proto::v1::metric::Kind as MetricKind;
 use featureops_proto::v1::{
-    AnalyzeExperimentRequest, DecisionInputs, ExperimentAnalysis, MetricInput, Role, experiment,
+    AnalyzeExperimentRequest, DecisionInputs, ExperimentAnalysis, MetricInput, Role, SegmentSearch,
+    experiment,
 };
 use featureops_state::{ExperimentView, State, strata_digest};
 use tonic::Status;
@@ -173,6 +174,21 @@ impl Material {
         Print::of_view(&self.view)
     }
 
+    pub(crate) fn view(&self) -> &ExperimentView {
+        &self.view
+    }
+
+    /// Searches the history for segments, if the ledger has no sample and the history has the experiment. It blocks.
+    #[must_use]
+    pub fn segments_in_history(
+        &self,
+        automation: &crate::Automation,
+        state: &State,
+        question: &Question,
+    ) -> Option<SegmentSearch> {
+        segments::search_history(automation, state, &self.view, question, &self.traffic)
+    }
+
     /// Whether nothing more is to come.
     #[must_use]
     pub fn is_over(&self) -> bool {
@@ -200,7 +216,7 @@ impl Material {
     }
 
     /// Everything that is wrong with the data, or that a reader must know about them.
-    fn findings(&self) -> Vec<Finding> {
+    pub(crate) fn findings(&self) -> Vec<Finding> {
         let mut findings = self.look.findings(&self.view);
         findings.extend(phases::moved(&self.view, self.moved_users));
         findings.extend(windows::incomplete(&self.view, &self.windows));

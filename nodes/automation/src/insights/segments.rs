@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Automation;
+use crate::history::samples;
 use featureops_core::ingest::fixed_point::one;
 use featureops_decision::analysis::segments::{Dimension, Finding, Search, Units, discover, linearise};
 use featureops_proto::v1::condition::Operator;
@@ -31,14 +33,76 @@ pub fn search(state: &State, view: &ExperimentView, question: &Question, traffic
     let dimensions = &view.experiment.dimensions;
     if dimensions.is_empty() {
         return unavailable(
-            "the experiment declares no dimensions, so it keeps no sample; set them at creation with \
-             --dimension",
+            "the experiment declares no dimensions, and the event history was off at its start; set them at \
+             creation with --dimension, or see 'featureops history set'",
         );
     }
     let Ok(name) = Name::parse(&view.experiment.name, Collection::Experiments) else {
         return unavailable("the experiment's name cannot be read");
     };
-    let rows = Rows::of(state, name, metric, dimensions.len());
+    let sum = |sums: &[i64], slot: u32, scale: u32| {
+        sums.get(slot as usize).copied().unwrap_or_default() as f64 / one(scale)
+    };
+    let users = state.sampled_units(name.environment, name.id).map(|(unit, values, stay)| {
+        let above = sum(&stay.sums, metric.slot, metric.decimal_scale);
+        (
+            unit,
+            stay.arm,
+            values,
+            above,
+            sum(&stay.sums, metric.denominator_slot, metric.denominator_decimal_scale),
+        )
+    });
+    let rows = Rows::of(users, dimensions.len(), metric.kind() == Kind::Ratio);
+    search_rows((&rows, dimensions), metric, view, question, traffic)
+}
+
+/// The same among the attributes that the history keeps. `None` if the ledger has a sample, or the history lacks the experiment.
+pub fn search_history(
+    automation: &Automation,
+    state: &State,
+    view: &ExperimentView,
+    question: &Question,
+    traffic: &Traffic,
+) -> Option<SegmentSearch> {
+    let name = Name::parse(&view.experiment.name, Collection::Experiments).ok()?;
+    let has_sample = !view.experiment.dimensions.is_empty()
+        && state.sampled_units(name.environment, name.id).next().is_some();
+    if has_sample || !samples::covers(state, &view.experiment) {
+        return None;
+    }
+    let metric = view.inputs.metrics.iter().find(|metric| metric.role() == Role::Primary)?;
+    let unavailable = |why: &str| SegmentSearch { unavailable: why.to_owned(), ..SegmentSearch::default() };
+    Some(
+        match automation.history.sample(
+            (state, automation.unit_key.get()?),
+            &view.experiment,
+            &metric.metric,
+            &[],
+        ) {
+            Err(status) => unavailable(status.message()),
+            Ok(sample) if sample.dimensions.is_empty() => unavailable(
+                "no exposure has a category that the history keeps, such as country or plan, and the experiment declares no \
+             dimensions; see 'featureops history status'",
+            ),
+            Ok(sample) => {
+                let users = sample.users.iter().map(|user| {
+                    (user.hash, user.arm, user.values.as_slice(), user.outcome, user.denominator)
+                });
+                let rows = Rows::of(users, sample.dimensions.len(), sample.is_ratio);
+                search_rows((&rows, &sample.dimensions), metric, view, question, traffic)
+            }
+        },
+    )
+}
+
+fn search_rows(
+    (rows, dimensions): (&Rows, &[String]),
+    metric: &MetricInput,
+    view: &ExperimentView,
+    question: &Question,
+    traffic: &Traffic,
+) -> SegmentSearch {
     let mut answer = SegmentSearch { metric: metric.metric.clone(), ..SegmentSearch::default() };
     // Error shared over the arms.
     let alpha = question.alpha / view.arms.len().saturating_sub(1).max(1) as f64;
@@ -73,23 +137,23 @@ struct Rows {
 }
 
 impl Rows {
-    fn of(state: &State, name: Name<'_>, metric: &MetricInput, dimensions: usize) -> Self {
+    fn of<'v>(
+        users: impl Iterator<Item = (u64, u8, &'v [Box<str>], f64, f64)>,
+        dimensions: usize,
+        is_ratio: bool,
+    ) -> Self {
         let mut codes: Vec<BTreeMap<String, u16>> = vec![BTreeMap::new(); dimensions];
         let (mut units, mut above, mut below) = (Vec::new(), Vec::new(), Vec::new());
-        for (unit, values, stay) in state.sampled_units(name.environment, name.id) {
+        for (unit, arm, values, outcome, denominator) in users {
             let own = codes.iter_mut().zip(values).map(|(known, value)| {
                 let next = u16::try_from(known.len()).unwrap_or(u16::MAX);
                 *known.entry(String::from(value.as_ref())).or_insert(next)
             });
-            let sum = |slot: u32, scale: u32| {
-                let sum = stay.sums.get(slot as usize).copied().unwrap_or_default();
-                sum as f64 / one(scale)
-            };
-            units.push((unit, stay.arm, own.collect::<Vec<_>>()));
-            above.push(sum(metric.slot, metric.decimal_scale));
-            below.push(sum(metric.denominator_slot, metric.denominator_decimal_scale));
+            units.push((unit, arm, own.collect::<Vec<_>>()));
+            above.push(outcome);
+            below.push(denominator);
         }
-        if metric.kind() == Kind::Ratio {
+        if is_ratio {
             linearise(&mut above, &below);
         }
         let values = codes.into_iter().map(|known| {

@@ -50,7 +50,7 @@ impl Compute for Pool {
 }
 
 /// One learner per model. They idle unless their model is placed on this node.
-pub fn tasks(core: &Arc<Core>) -> [Task; 3] {
+pub fn tasks(core: &Arc<Core>, history: &Arc<crate::history::History>) -> [Task; 3] {
     let classifier = |name: &'static str, kind: Kind| {
         // Wait a little before the first collection, so that it does not compete with the node's start.
         let due_ms = AtomicI64::new(core.clock.monotonic_ms() as i64 + 60_000);
@@ -58,7 +58,11 @@ pub fn tasks(core: &Arc<Core>) -> [Task; 3] {
         learner::task(name, trainer, Pool::of(core))
     };
     [
-        learner::task("uplift learner", super::uplift::Trainer::new(Arc::clone(core)), Pool::of(core)),
+        learner::task(
+            "uplift learner",
+            super::uplift::Trainer::new(Arc::clone(core), Arc::clone(history)),
+            Pool::of(core),
+        ),
         classifier("stale-flag learner", Kind::Stale),
         classifier("impact learner", Kind::Impact),
     ]

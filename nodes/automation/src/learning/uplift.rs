@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use crate::history::{History, samples};
 use featureops_actors::learner::{Failure, Fit, Subject};
 use featureops_core::offload;
 use featureops_core::{Core, refusal, store};
@@ -13,6 +14,7 @@ use featureops_proto::v1::{
     Experiment, MetricInput, TrainingRun, Uplift, UpliftOptions, UpliftReport, metric,
 };
 use featureops_proto::{ErrorCode, timestamp};
+use featureops_state::MAX_DIMENSIONS;
 use featureops_state::State;
 use featureops_state::store::{Stored, put_record};
 use featureops_uplift::{Column, Data, Error, Options};
@@ -31,16 +33,23 @@ pub struct Plan {
     metric: MetricInput,
     arm: usize,
     was_reallocated: bool,
+    /// The users come from the history, because the ledger's sample does not have what is asked.
+    from_history: bool,
 }
 
 impl Plan {
     pub fn new(state: &State, environment: &str, id: &str, options: &UpliftOptions) -> Result<Self, Status> {
         let view = state.experiment_view(environment, id).ok_or_else(|| refusal::not_found("name", id))?;
         let experiment = view.experiment;
-        if experiment.dimensions.is_empty() || state.sampled_units(environment, id).next().is_none() {
+        let lacks_sample =
+            experiment.dimensions.is_empty() || state.sampled_units(environment, id).next().is_none();
+        let is_undeclared =
+            options.groups.iter().chain(&options.features).any(|name| !experiment.dimensions.contains(name));
+        let from_history = (lacks_sample || is_undeclared) && samples::covers(state, &experiment);
+        if lacks_sample && !from_history {
             let message = match (experiment.dimensions.is_empty(), experiment.end_time) {
                 (true, _) => {
-                    "the experiment declares no dimensions to learn from; create it with --dimension"
+                    "the experiment declares no dimensions to learn from; create it with --dimension, or turn the event history on before the start"
                 }
                 (false, None) => "no users are sampled yet; send exposures with the declared dimensions",
                 (false, Some(_)) => {
@@ -50,6 +59,9 @@ impl Plan {
             return Err(refusal::coded(ErrorCode::WrongState, message));
         }
         for (field, names) in [("options.groups", &options.groups), ("options.features", &options.features)] {
+            if from_history && names.len() <= MAX_DIMENSIONS {
+                continue;
+            }
             if let Some(unknown) = names.iter().find(|name| !experiment.dimensions.contains(name)) {
                 let message =
                     format!("is not a declared dimension; choose from {}", experiment.dimensions.join(", "));
@@ -92,34 +104,59 @@ impl Plan {
             experiment,
             metric,
             arm,
+            from_history,
             was_reallocated: view.inputs.allocation_version > 1 || view.inputs.generation > 1,
         })
     }
 }
 
 /// Copies the inputs, because the low-priority training thread must not hold the state.
-fn prepare(state: &State, record: &Stored<Uplift>) -> Result<Fit<Trained>, Status> {
+fn prepare(
+    (core, history): (&Core, &History),
+    state: &State,
+    record: &Stored<Uplift>,
+) -> Result<Fit<Trained>, Status> {
     let asked = record.value.options.clone().unwrap_or_default();
-    let Plan { experiment, metric, arm, was_reallocated } =
+    let Plan { experiment, metric, arm, was_reallocated, from_history } =
         Plan::new(state, &record.environment, &record.id, &asked)?;
-    let sample = state.sampled_units(&record.environment, &record.id);
-    let users: Vec<_> = sample.filter(|(_, _, user)| [0, arm].contains(&usize::from(user.arm))).collect();
+    let named = [asked.features.clone(), asked.groups.clone()].concat();
+    let sample = from_history
+        .then(|| history.sample((state, core.unit_key()?), &experiment, &metric.metric, &named))
+        .transpose()?;
+    let (dimensions, mut users): (_, Vec<(usize, &[Box<str>], f64)>) = match &sample {
+        Some(sample) => (
+            &sample.dimensions,
+            sample.users.iter().map(|user| (user.arm.into(), user.values.as_slice(), user.outcome)).collect(),
+        ),
+        None => {
+            let sampled = state.sampled_units(&record.environment, &record.id);
+            (
+                &experiment.dimensions,
+                sampled
+                    .map(|(_, values, user)| (user.arm.into(), values, sampled_value(&user.sums, &metric)))
+                    .collect(),
+            )
+        }
+    };
+    if dimensions.is_empty() || named.iter().any(|name| !dimensions.contains(name)) {
+        let message = format!(
+            "the history has these user attributes to learn from: {}. Keep more with 'featureops history set --keep'",
+            if dimensions.is_empty() { "none".to_owned() } else { dimensions.join(", ") }
+        );
+        return Err(refusal::coded(ErrorCode::WrongState, message));
+    }
+    users.retain(|(own, _, _)| [0, arm].contains(own));
     let columns = |names: &[String]| -> Vec<Column> {
-        let named = experiment.dimensions.iter().enumerate().filter(|(_, name)| names.contains(name));
-        named
-            .map(|(at, name)| {
-                Column::categorical(
-                    name,
-                    users.iter().map(|(_, values, _)| values.get(at).map_or("", |value| &**value)),
-                )
-            })
-            .collect()
+        let named = dimensions.iter().enumerate().filter(|(_, name)| names.contains(name));
+        let values =
+            |at: usize| users.iter().map(move |(_, values, _)| values.get(at).map_or("", |value| &**value));
+        named.map(|(at, name)| Column::categorical(name, values(at))).collect()
     };
     let data = Data {
-        features: columns(if asked.features.is_empty() { &experiment.dimensions } else { &asked.features }),
+        features: columns(if asked.features.is_empty() { dimensions } else { &asked.features }),
         groups: columns(&asked.groups),
-        treated: users.iter().map(|(_, _, user)| user.arm != 0).collect(),
-        outcomes: users.iter().map(|(_, _, user)| sampled_value(&user.sums, &metric)).collect(),
+        treated: users.iter().map(|(arm, _, _)| *arm != 0).collect(),
+        outcomes: users.iter().map(|(_, _, outcome)| *outcome).collect(),
     };
     let variant = |at: usize| experiment.arms.get(at).map(|arm| arm.variant.clone()).unwrap_or_default();
     let options = Options {
@@ -143,13 +180,14 @@ fn prepare(state: &State, record: &Stored<Uplift>) -> Result<Fit<Trained>, Statu
 
 pub(super) struct Trainer {
     core: Arc<Core>,
+    history: Arc<History>,
     /// The revision of the records at which no run was waiting.
     idle_at: Mutex<(usize, u64)>,
 }
 
 impl Trainer {
-    pub fn new(core: Arc<Core>) -> Self {
-        Self { core, idle_at: Mutex::default() }
+    pub fn new(core: Arc<Core>, history: Arc<History>) -> Self {
+        Self { core, history, idle_at: Mutex::default() }
     }
 
     /// The run that has waited longest, if this node trains.
@@ -213,8 +251,9 @@ impl Subject for Trainer {
             ..TrainingRun::default()
         });
         record.etag = self.save(&record).await?;
-        let claimed = record.clone();
-        match offload(&self.core, move |core| prepare(&core.replica.copy(), &claimed)).await {
+        let (claimed, history) = (record.clone(), Arc::clone(&self.history));
+        match offload(&self.core, move |core| prepare((core, &history), &core.replica.copy(), &claimed)).await
+        {
             Ok(fit) => Some((record, fit)),
             Err(status) => {
                 self.end(record, RunState::Failed, status.message().to_owned()).await;

@@ -1,13 +1,16 @@
 //! Gathers the metrics, baselines, segments and traffic that a design from a goal needs.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use featureops_core::{offload, refusal};
 use featureops_decision::analysis::running::baseline;
 use featureops_decision::follow_up;
+use featureops_history::behavior::Behavior;
+use featureops_memory::design::FROM_HISTORY;
 use featureops_memory::design::{Environment, Observed};
+use featureops_memory::opportunities::segment_baselines;
 use featureops_proto::v1::{
     DecisionInputs, DesignExperimentRequest, Experiment, ExperimentSummary, GoalDesign, Metric, MetricInput,
 };
@@ -35,16 +38,30 @@ pub async fn design(
     let run = move |automation: &Automation| {
         let state = automation.replica.copy();
         let (metrics, is_early) = (state.metrics(&name, "", usize::MAX), Cell::new(false));
+        let (funnel, is_from_history) = (RefCell::new(Vec::new()), Cell::new(false));
         let environment = Environment {
             metrics: &metrics,
             observe: &|metric| {
-                observe(&state, &name, metric, true)
-                    .or_else(|| observe(&state, &name, metric, false).inspect(|_| is_early.set(true)))
+                let mut observed = observe(&state, &name, metric, true)
+                    .or_else(|| observe(&state, &name, metric, false).inspect(|_| is_early.set(true)));
+                let goal = state.metric(&name, metric);
+                if let Some(behavior) =
+                    goal.and_then(|goal| automation.history.behavior(&state, &name, &goal, &request.funnel))
+                {
+                    is_from_history.set(add_behavior(&mut observed, metric, &behavior));
+                    funnel.replace(behavior.funnel);
+                }
+                observed
             },
             is_taken: &|id| state.flag(&name, id).is_some() || state.experiment(&name, id).is_some(),
         };
         let mut design =
-            featureops_memory::design::design(&request, &memory, &environment).map_err(invalid)?;
+            featureops_memory::design::design_with_funnel(&request, &memory, &environment, &|| funnel.take())
+                .map_err(invalid)?;
+        if is_from_history.get() && request.baseline == 0.0 {
+            let note = "The baseline is of everyone who sent an event in the last 14 days. Users who reach the change may differ.";
+            design.notes.push(note.to_owned());
+        }
         if is_early.get() && request.baseline == 0.0 {
             let note =
                 "The baseline is an early reading, so it may be too low. Pass --baseline if you know it.";
@@ -58,6 +75,32 @@ pub async fn design(
         Ok(design)
     };
     offload(automation, run).await
+}
+
+/// Fills in from the history what no experiment has measured. Returns whether that includes the baseline.
+fn add_behavior(observed: &mut Option<Observed>, metric: &str, behavior: &Behavior) -> bool {
+    let users: Vec<_> =
+        behavior.sample.users.iter().map(|user| (user.values.as_slice(), user.outcome)).collect();
+    let segments = segment_baselines(&behavior.sample.dimensions, &users);
+    if let Some(observed) = observed {
+        if observed.segments.is_empty() {
+            observed.segments = segments;
+        }
+        return false;
+    }
+    let Some(baseline) = behavior.baseline().filter(|_| users.len() as u64 >= MIN_USERS) else {
+        return false;
+    };
+    *observed = Some(Observed {
+        experiment: FROM_HISTORY.to_owned(),
+        baselines: [(metric.to_owned(), baseline)].into(),
+        segments,
+        // Less than a day's events say little about a day's traffic.
+        days: ((behavior.span_ms.1 - behavior.span_ms.0) as f64 / DAY_MS as f64).max(1.0),
+        users: behavior.people,
+        ..Observed::default()
+    });
+    true
 }
 
 /// Extends each duration from the last enrollment to the verdict.

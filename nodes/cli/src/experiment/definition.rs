@@ -17,7 +17,7 @@ use crate::render;
 #[derive(Debug, Args)]
 pub struct DefinitionArgs {
     /// The whole definition as JSON or YAML; `-` reads standard input.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["flag", "arm", "established", "primary_metric", "guardrail", "secondary_metric", "policy", "step", "control_floor", "min_duration", "no_sticky", "new_arm_cap", "hypothesis", "planned_units", "cool_down", "bulk_exposes", "seed", "layer", "layer_share", "holdout", "dimension", "covariate"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["flag", "arm", "established", "primary_metric", "guardrail", "secondary_metric", "policy", "step", "control_floor", "min_duration", "no_sticky", "new_arm_cap", "hypothesis", "planned_units", "cool_down", "bulk_exposes", "seed", "layer", "layer_share", "holdout", "dimension", "covariate", "randomize_by"])]
     file: Option<PathBuf>,
     /// The flag's key.
     #[arg(long)]
@@ -33,7 +33,8 @@ pub struct DefinitionArgs {
     primary_metric: Option<String>,
     /// A metric that stops an arm when it regresses, e.g. latency:limit=5%,minimum=1000 (tolerated
     /// regression, minimum units). Repeatable. The option mean, rate or a quantile such as p99 compares
-    /// recent events; per-user compares users' totals.
+    /// recent events; per-user compares users' totals. Harm that shows only in events from browser tokens
+    /// needs approval, unless the option trust-browsers is given.
     #[arg(long, value_name = "METRIC[:OPTIONS]")]
     guardrail: Vec<String>,
     /// An additional metric to report. Repeatable.
@@ -81,6 +82,9 @@ pub struct DefinitionArgs {
     /// decimal places to keep, e.g. spend_last_month:2 [default: 6]. Repeatable, at most 4.
     #[arg(long, value_name = "ATTRIBUTE[:PLACES]")]
     covariate: Vec<String>,
+    /// A context attribute to randomize by, such as accountId. Users' events count for its value [default: the targeting key].
+    #[arg(long, value_name = "ATTRIBUTE")]
+    randomize_by: Option<String>,
     #[command(flatten)]
     placement: PlacementArgs,
     #[command(flatten)]
@@ -136,6 +140,7 @@ impl DefinitionArgs {
         set(&mut draft.no_control_floor, self.control_floor.map(|floor| floor == 0));
         set(&mut draft.hypothesis, self.hypothesis.clone());
         set(&mut draft.planned_units, self.planned_units);
+        set(&mut draft.unit_attribute, self.randomize_by.clone());
         set(&mut draft.seed, self.seed);
         set(&mut draft.layer, self.placement.layer.clone());
         set(&mut draft.layer_share_basis_points, self.placement.layer_share);
@@ -210,13 +215,14 @@ pub fn guardrail(text: &str) -> Result<v1::Guardrail, Failure> {
         match parsed {
             Some(("limit", value)) => guardrail.limit_basis_points = value,
             Some(("minimum", value)) => guardrail.minimum_units = value.into(),
+            _ if option == "trust-browsers" => guardrail.trust_browsers = true,
             _ if option == "per-user" || crate::guardrail::is_statistic(option) => {
                 guardrail.statistic = option.to_owned()
             }
             _ => {
                 return Err(Failure::usage(format!(
                     "--guardrail {metric}: '{option}' is not a valid option; use limit=5%, minimum=UNITS, \
-                     mean, rate, p99 or per-user"
+                     mean, rate, p99, per-user or trust-browsers"
                 )));
             }
         }

@@ -11,22 +11,28 @@ use crate::Result;
 use crate::settings::{choice, pairs};
 
 /// Fields and their default paths, which are those of Segment's `track` call. [`Mapping::read`] relies on the order.
-const FIELDS: [(&str, &str); 8] = [
+const FIELDS: [(&str, &str); 9] = [
     ("event", "event"),
     ("user", "userId|anonymousId"),
     ("time", "timestamp"),
-    ("value", "properties.value|properties.revenue"),
+    ("value", "properties.value|properties.revenue|properties.total"),
     ("experiment", "properties.experiment_id|properties.experiment_name"),
     ("variant", "properties.variation_id|properties.variation_name"),
     ("receipt", "properties.receipt"),
     ("attributes", "properties"),
+    ("anonymous", "previousId|anonymousId"),
 ];
+const VALUE: usize = 3;
+const EXPERIMENT: usize = 4;
+const VARIANT: usize = 5;
+/// Paths of one field whose values are all kept, because the first may be of no use.
+const CANDIDATES: usize = 3;
 const MAX_DEPTH: usize = 16;
 /// Larger Unix times are milliseconds. As seconds this is the year 5138.
 const MAX_UNIX_SECONDS: f64 = 1e11;
 
-/// Per field, the rank of the best path that matched, and the JSON there.
-type Found<'a> = [Option<(usize, &'a str)>; FIELDS.len()];
+/// Per field, the JSON at the best paths that matched, with their ranks, best first.
+type Found<'a> = [[Option<(usize, &'a str)>; CANDIDATES]; FIELDS.len()];
 
 /// A tree of the mapped paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -58,10 +64,11 @@ impl Node {
             return Ok(());
         }
         for &(field, rank) in &self.fields {
-            if let Some(slot) = found.get_mut(field)
-                && slot.is_none_or(|(best, _)| rank < best)
-            {
-                *slot = Some((rank, json));
+            let mut next = Some((rank, json));
+            for slot in found.get_mut(field).into_iter().flatten() {
+                if slot.is_none_or(|(held, _)| next.is_some_and(|(rank, _)| rank < held)) {
+                    std::mem::swap(slot, &mut next);
+                }
             }
         }
         if self.children.is_empty() || !json.starts_with('{') {
@@ -148,9 +155,11 @@ impl Mapping {
         }
         let mut found = Found::default();
         self.0.collect(json, &mut found).map_err(|error| format!("invalid JSON: {error}"))?;
-        let [name, user, time, value, experiment, variant, receipt, attributes] =
-            found.map(|slot| Some(slot?.1));
-        Ok(Event { name, user, time, value, experiment, variant, receipt, attributes })
+        let all = |field: usize| found.get(field).copied().unwrap_or_default().map(|slot| Some(slot?.1));
+        let [name, user, time, _, _, _, receipt, attributes, anonymous] =
+            found.map(|[best, ..]| Some(best?.1));
+        let (values, experiments, variants) = (all(VALUE), all(EXPERIMENT), all(VARIANT));
+        Ok(Event { name, user, time, values, experiments, variants, receipt, attributes, anonymous })
     }
 }
 
@@ -160,9 +169,10 @@ pub struct Event<'a> {
     name: Option<&'a str>,
     user: Option<&'a str>,
     time: Option<&'a str>,
-    value: Option<&'a str>,
-    experiment: Option<&'a str>,
-    variant: Option<&'a str>,
+    values: [Option<&'a str>; CANDIDATES],
+    experiments: [Option<&'a str>; CANDIDATES],
+    variants: [Option<&'a str>; CANDIDATES],
+    anonymous: Option<&'a str>,
     receipt: Option<&'a str>,
     attributes: Option<&'a str>,
 }
@@ -177,11 +187,25 @@ impl<'a> Event<'a> {
     }
 
     pub fn experiment(&self) -> Result<String> {
-        required("experiment", self.experiment)
+        required("experiment", self.experiments[0])
     }
 
     pub fn variant(&self) -> Result<String> {
-        required("variant", self.variant)
+        required("variant", self.variants[0])
+    }
+
+    /// The values at all of the field's paths, in order.
+    pub fn experiments(&self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.experiments.into_iter().flatten().filter_map(scalar)
+    }
+
+    pub fn variants(&self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.variants.into_iter().flatten().filter_map(scalar)
+    }
+
+    /// The id that the user had before signing in.
+    pub fn anonymous(&self) -> Option<Cow<'a, str>> {
+        self.anonymous.and_then(scalar)
     }
 
     /// Empty if there is none.
@@ -189,14 +213,19 @@ impl<'a> Event<'a> {
         self.receipt.and_then(scalar).unwrap_or_default().into_owned()
     }
 
-    /// A number, a numeric string, or a boolean as 0 or 1.
+    /// The first number, numeric string, or boolean as 0 or 1.
     pub fn value(&self) -> Result<Option<f64>> {
         let number = |json| match scalar(json)?.as_ref() {
             "true" => Some(1.0),
             "false" => Some(0.0),
             text => text.parse().ok(),
         };
-        self.value.map(|json| number(json).ok_or_else(|| "value is not a number".to_owned())).transpose()
+        let found = self.values.into_iter().flatten().find_map(number);
+        if found.is_none() && self.values[0].is_some() {
+            Err("value is not a number".to_owned())
+        } else {
+            Ok(found)
+        }
     }
 
     /// RFC 3339, Unix seconds or Unix milliseconds.

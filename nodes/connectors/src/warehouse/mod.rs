@@ -5,6 +5,7 @@ mod table;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
@@ -91,6 +92,53 @@ impl Destination {
         })
     }
 
+    /// Reads a file. `None` if it does not exist.
+    pub fn get<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<Bytes>>> {
+        let read = async move {
+            match &self.0 {
+                Store::Folder(root) => tokio::fs::read(root.join(path)).await.map(Bytes::from),
+                Store::S3 { bucket, prefix } => {
+                    Ok(bucket.get(&Path::from(format!("{prefix}/{path}"))).await?.bytes().await?)
+                }
+            }
+        };
+        Box::pin(
+            async move { absent_is_none(read.await).map_err(|error| format!("cannot read {path}: {error}")) },
+        )
+    }
+
+    /// Deletes a file, if it exists.
+    pub fn delete<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<()>> {
+        let delete = async move {
+            match &self.0 {
+                Store::Folder(root) => {
+                    let file = root.join(path);
+                    tokio::fs::remove_file(&file).await?;
+                    // Succeeds only for the day's last file.
+                    let _ = tokio::fs::remove_dir(file.parent().unwrap_or(root)).await;
+                    Ok(())
+                }
+                Store::S3 { bucket, prefix } => {
+                    Ok(bucket.delete(&Path::from(format!("{prefix}/{path}"))).await?)
+                }
+            }
+        };
+        Box::pin(async move {
+            absent_is_none(delete.await).map(drop).map_err(|error| format!("cannot delete {path}: {error}"))
+        })
+    }
+
+    /// Whether a tenth of the disk, or 1 GiB if that is less, stays free after writing so many bytes.
+    pub fn has_room(&self, bytes: u64) -> bool {
+        let Store::Folder(root) = &self.0 else { return true };
+        root.ancestors().find_map(|folder| rustix::fs::statvfs(folder).ok()).is_none_or(|disk| {
+            let (free, total) =
+                (disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize));
+            // Some network file systems report no size.
+            total == 0 || free >= bytes + (total / 10).min(1 << 30)
+        })
+    }
+
     async fn write(&self, path: &str, bytes: Vec<u8>) -> std::io::Result<()> {
         match &self.0 {
             Store::Folder(root) => {
@@ -103,6 +151,13 @@ impl Destination {
             }
         };
         Ok(())
+    }
+}
+
+fn absent_is_none<T>(result: std::io::Result<T>) -> std::io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
     }
 }
 

@@ -103,6 +103,8 @@ const EVALUATE: Rule = Rule { roles: &[Evaluate, Browser], ..SYNC };
 /// Definitions can name users, so a browser token may not fetch them.
 const SYNC: Rule = Rule { roles: &[Evaluate], strangers: Strangers::Evaluate, at: Handler, flags: Any };
 const TRACK: Rule = rule(&[Track], Handler, Any);
+/// Events from an SDK or an analytics library.
+pub const SDK_EVENTS: Rule = rule(&[Track, Browser], Handler, Any);
 const TELEMETRY: Rule = rule(&[Track], Handler, All);
 const ADMIN: Rule = rule(&[Admin], Whole, All);
 const PUBLIC: Rule = Rule { roles: &[], strangers: Strangers::Always, at: Nothing, flags: Any };
@@ -148,7 +150,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         "featureops.v1.FactService",
         &[("ReportExposures", TRACK), ("ReportOutcomes", TRACK), ("StreamFacts", TRACK)],
     ),
-    ("featureops.v1.TrackingService", &[("ReportActivity", rule(&[Track, Browser], Handler, Any))]),
+    ("featureops.v1.TrackingService", &[("ReportActivity", SDK_EVENTS)]),
     (
         "featureops.v1.AdministrationService",
         &[
@@ -359,6 +361,20 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         ],
     ),
     (
+        "featureops.v1.HistoryService",
+        &[
+            ("GetHistory", view(Nothing, Any)),
+            ("SetHistory", ADMIN),
+            ("FlushHistory", view(Nothing, Any)),
+            ("QueryExperiment", view(Handler, Flags::Left)),
+            ("StreamQuery", view(Handler, Flags::Left)),
+            ("ListEvents", view(Names(&["parent"]), All)),
+            ("TailEvents", view(Names(&["parent"]), All)),
+            // With hashes, whoever reads the files can tell what one person did.
+            ("HashUnits", rule(&[Operate], Whole, All)),
+        ],
+    ),
+    (
         "featureops.v1.MetricService",
         &[
             ("GetMetric", view(Names(&["name"]), Any)),
@@ -449,6 +465,8 @@ pub fn of(path: &str) -> Option<&'static Rule> {
         "/v1/alarms" => Some(&ALARM),
         _ if path.starts_with("/ofrep/v1/") => Some(&EVALUATE),
         _ if crate::paths::is_telemetry(path) => Some(&TELEMETRY),
+        // The write key may be in the body, so the handler admits the request by `SDK_EVENTS`.
+        _ if crate::paths::is_segment(path) => Some(&PUBLIC),
         // Each API call that the console makes is admitted separately, with the user's token.
         _ if crate::paths::is_console(path) => Some(&PUBLIC),
         _ => None,

@@ -20,7 +20,9 @@ use std::time::Duration;
 
 use featureops_actors::supervisor::idle;
 use featureops_cluster::environment::BoxFuture;
-use featureops_proto::log::{Batch, BatchReply, CovariateFact, ExposureFact, LostExposures};
+use featureops_proto::log::{
+    Batch, BatchReply, CovariateFact, ExposureFact, HeldOutFact, LinkFact, LostExposures,
+};
 use featureops_proto::v1::{ContextExposure, Verdict};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -142,8 +144,16 @@ impl Shard {
 struct Waiting {
     environment: Arc<str>,
     exposed: Exposed,
-    minute: u32,
-    told: Told,
+    /// Its entry in the cache.
+    key: u128,
+    implied: Implied,
+}
+
+/// What an evaluation tells the log.
+pub(crate) enum Implied {
+    Exposure(ExposureFact),
+    Link(LinkFact),
+    HeldOut(HeldOutFact),
 }
 
 /// What an exposure tells of its unit.
@@ -157,6 +167,23 @@ pub struct Told {
     pub propensity_basis_points: u32,
     /// For a contextual bandit.
     pub context: Option<ContextExposure>,
+}
+
+impl Told {
+    pub(crate) fn fact(self, exposed: Exposed, minute: u32) -> ExposureFact {
+        ExposureFact {
+            experiment: exposed.experiment,
+            arm: u32::from(exposed.arm),
+            unit_hash: exposed.unit_hash,
+            minute,
+            generation: exposed.generation,
+            dimensions: self.dimensions,
+            covariates: self.covariates,
+            propensity_basis_points: self.propensity_basis_points,
+            context: self.context,
+            ..ExposureFact::default()
+        }
+    }
 }
 
 /// The way of a batch into the log.
@@ -253,14 +280,26 @@ impl Exposures {
 
     /// Says that the unit was shown the arm, and its values of the experiment's dimensions and covariates. Never waits.
     pub fn imply(&self, environment: &str, exposed: Exposed, minute: u32, told: impl FnOnce() -> Told) {
-        if !self.shard(exposed.unit_hash).is_some_and(|shard| shard.claim(exposed.packed(), self.half)) {
+        self.imply_with(environment, exposed, 0, || Implied::Exposure(told().fact(exposed, minute)));
+    }
+
+    /// The same once for each `other`, a hash of the further ids. Generation 0 marks what is no exposure.
+    pub(crate) fn imply_with(
+        &self,
+        environment: &str,
+        exposed: Exposed,
+        other: u64,
+        implied: impl FnOnce() -> Implied,
+    ) {
+        let key = exposed.packed() ^ u128::from(other) << 64;
+        if !self.shard(exposed.unit_hash).is_some_and(|shard| shard.claim(key, self.half)) {
             return;
         }
-        self.observation.exposures_implied.fetch_add(1, Ordering::Relaxed);
+        self.observation.exposures_implied.fetch_add(u64::from(exposed.generation != 0), Ordering::Relaxed);
         self.waiting.fetch_add(1, Ordering::AcqRel);
-        let waiting = Waiting { environment: environment.into(), exposed, minute, told: told() };
+        let waiting = Waiting { environment: environment.into(), exposed, key, implied: implied() };
         if self.queue.try_send(waiting).is_err() {
-            self.settle(exposed, End::Dropped);
+            self.settle((exposed, key), End::Dropped);
         }
     }
 
@@ -315,15 +354,15 @@ impl Exposures {
         self.shards.get((unit_hash >> 60) as usize % SHARDS)
     }
 
-    fn settle(&self, exposed: Exposed, end: End) {
+    fn settle(&self, (exposed, key): (Exposed, u128), end: End) {
         if let Some(shard) = self.shard(exposed.unit_hash) {
             let mut sets = shard.sets.lock();
-            sets.pending.remove(&exposed.packed());
+            sets.pending.remove(&key);
             if end == End::Held {
-                shard.enter(&mut sets, exposed.packed(), self.half);
+                shard.enter(&mut sets, key, self.half);
             }
         }
-        if end == End::Dropped {
+        if end == End::Dropped && exposed.generation != 0 {
             self.owe(exposed.experiment, 1);
         }
         if matches!(end, End::Judged | End::Dropped) {
@@ -353,7 +392,8 @@ impl Sender {
                 let count = self.gathered.partition_point(|waiting| waiting.environment == environment);
                 self.sequence = self.sequence.saturating_add(1);
                 let batch = self.batch(&environment, self.sequence, self.gathered.split_at(count).0);
-                let exposed = self.gathered.drain(..count).map(|waiting| waiting.exposed).collect();
+                let exposed =
+                    self.gathered.drain(..count).map(|waiting| (waiting.exposed, waiting.key)).collect();
                 self.in_flight.spawn(send(
                     Arc::clone(&self.exposures),
                     Arc::clone(&self.log),
@@ -382,26 +422,10 @@ impl Sender {
     }
 
     fn batch(&self, environment: &str, sequence: u64, chunk: &[Waiting]) -> Batch {
-        let exposures: Vec<ExposureFact> = (0u32..)
-            .zip(chunk)
-            .map(|(index, waiting)| ExposureFact {
-                index,
-                experiment: waiting.exposed.experiment,
-                arm: u32::from(waiting.exposed.arm),
-                unit_hash: waiting.exposed.unit_hash,
-                minute: waiting.minute,
-                generation: waiting.exposed.generation,
-                dimensions: waiting.told.dimensions.clone(),
-                covariates: waiting.told.covariates.clone(),
-                propensity_basis_points: waiting.told.propensity_basis_points,
-                context: waiting.told.context.clone(),
-            })
-            .collect();
         let mut batch = Batch {
             environment: environment.to_owned(),
             producer: self.producer.clone(),
             sequence,
-            exposures,
             unit_key_id: self.exposures.unit_key_id.load(Ordering::Relaxed),
             lost: std::mem::take(&mut *self.exposures.untold.lock())
                 .into_iter()
@@ -409,6 +433,19 @@ impl Sender {
                 .collect(),
             ..Batch::default()
         };
+        for (index, waiting) in (0u32..).zip(chunk) {
+            match &waiting.implied {
+                Implied::Exposure(fact) => {
+                    if fact.anonymous_hash != 0 {
+                        let user_hash = if fact.user_hash == 0 { fact.unit_hash } else { fact.user_hash };
+                        batch.links.push(LinkFact { anonymous_hash: fact.anonymous_hash, user_hash });
+                    }
+                    batch.exposures.push(ExposureFact { index, ..fact.clone() });
+                }
+                Implied::Link(link) => batch.links.push(*link),
+                Implied::HeldOut(held) => batch.held_out.push(held.clone()),
+            }
+        }
         batch.content_hash = xxh3_64(&batch.encode_to_vec());
         batch
     }
@@ -424,7 +461,7 @@ fn end_of(verdict: Verdict) -> End {
 }
 
 /// Sends one batch until it has an answer. Always the same sequence: what was counted is not counted again.
-async fn send(exposures: Arc<Exposures>, log: Arc<dyn FactLog>, batch: Batch, exposed: Vec<Exposed>) {
+async fn send(exposures: Arc<Exposures>, log: Arc<dyn FactLog>, batch: Batch, exposed: Vec<(Exposed, u128)>) {
     let mut pause = RETRY_FIRST;
     loop {
         let forgotten = exposures.forgotten.load(Ordering::Acquire);
@@ -446,7 +483,7 @@ async fn send(exposures: Arc<Exposures>, log: Arc<dyn FactLog>, batch: Batch, ex
                 for (index, exposed) in (0u32..).zip(exposed) {
                     let verdict = reply.verdicts.iter().find(|verdict| verdict.index == index);
                     let verdict = verdict.map_or(Verdict::Counted, |verdict| verdict.verdict());
-                    exposures.observation.judged(verdict.into(), 1);
+                    exposures.observation.judged(verdict.into(), u64::from(exposed.0.generation != 0));
                     let end = match end_of(verdict) {
                         _ if reply.refusal.is_some() => End::Dropped,
                         End::Held if !known => End::Closed,

@@ -4,8 +4,10 @@ pub mod anonymous;
 mod context;
 pub mod covariates;
 pub mod dimensions;
+pub mod events;
 pub mod exposures;
 pub mod fixed_point;
+pub mod properties;
 pub mod validation;
 
 pub use context::context_exposure;

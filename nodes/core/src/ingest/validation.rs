@@ -13,10 +13,10 @@
 //! environment and events as sent, and neither producer nor sequence: those *name* the batch, the hash says what it
 //! held, and a retry through another path (unary or stream) is still the same batch.
 //!
-//! Raw units and attributes end here: neither reaches the log, but for the values of the dimensions and covariates that
-//! the experiment declares.
+//! Raw units end here. Attributes reach the log only where an experiment declares them or the history keeps them.
 
-use featureops_evaluation::{Key, Receipt, UnitKey, minute};
+use crate::publish::registry::MetricEntry;
+use featureops_evaluation::{Id, Key, Receipt, UnitKey, minute};
 use featureops_proto::log::{Batch, BatchReply, DoorVerdict, ExposureFact, OutcomeFact, ReceiptFact};
 use featureops_proto::v1::{EventVerdict, Exposure, FactBatch, Outcome, ReportFactsResponse, Verdict};
 use featureops_state::is_node_producer;
@@ -57,25 +57,7 @@ impl Door<'_> {
     /// # Errors
     /// The batch as a whole is out of bounds; nothing of it was counted.
     pub fn admit(&self, batch: &FactBatch) -> Result<Batch, Status> {
-        let environment = crate::request::environment(&batch.environment, "environment")?;
-        check_producer(&batch.producer)?;
-        let events = batch.exposures.len().saturating_add(batch.outcomes.len());
-        if events == 0 || events > EVENTS_MAX {
-            let field = if batch.outcomes.is_empty() { "exposures" } else { "outcomes" };
-            return Err(refusal::invalid(
-                field,
-                events,
-                format!("events in a batch: send 1 to {EVENTS_MAX}"),
-            ));
-        }
-        let mut admitted = Batch {
-            environment: environment.to_owned(),
-            producer: batch.producer.clone(),
-            sequence: batch.sequence,
-            content_hash: content_hash(environment, batch),
-            unit_key_id: self.unit_key.id(),
-            ..Batch::default()
-        };
+        let (environment, mut admitted) = self.begin(batch, false)?;
         let mut index = 0u32;
         for exposure in &batch.exposures {
             match self.exposure(environment, index, exposure) {
@@ -94,7 +76,40 @@ impl Door<'_> {
         Ok(admitted)
     }
 
-    fn exposure(&self, environment: &str, index: u32, event: &Exposure) -> Result<ExposureFact, Verdict> {
+    /// Checks the batch as a whole, and returns its environment and a batch without events.
+    pub(super) fn begin<'b>(
+        &self,
+        batch: &'b FactBatch,
+        may_be_empty: bool,
+    ) -> Result<(&'b str, Batch), Status> {
+        let environment = crate::request::environment(&batch.environment, "environment")?;
+        check_producer(&batch.producer)?;
+        let events = batch.exposures.len().saturating_add(batch.outcomes.len());
+        if events == 0 && !may_be_empty || events > EVENTS_MAX {
+            let field = if batch.outcomes.is_empty() { "exposures" } else { "outcomes" };
+            return Err(refusal::invalid(
+                field,
+                events,
+                format!("events in a batch: send 1 to {EVENTS_MAX}"),
+            ));
+        }
+        let admitted = Batch {
+            environment: environment.to_owned(),
+            producer: batch.producer.clone(),
+            sequence: batch.sequence,
+            content_hash: content_hash(environment, batch),
+            unit_key_id: self.unit_key.id(),
+            ..Batch::default()
+        };
+        Ok((environment, admitted))
+    }
+
+    pub(super) fn exposure(
+        &self,
+        environment: &str,
+        index: u32,
+        event: &Exposure,
+    ) -> Result<ExposureFact, Verdict> {
         check_unit(&event.unit)?;
         check_key(&event.experiment)?;
         check_key(&event.variant)?;
@@ -119,7 +134,11 @@ impl Door<'_> {
         });
         // Under a contextual bandit the variant does not tell the arm; the receipt or the user's bucket does.
         let by_bucket = || {
-            flag?.reported_assignment(&event.unit, served as usize, &|at| {
+            let unit = match flag?.unit_attribute() {
+                Some(name) => Some(Id::of(event.attributes.get(name))?),
+                None => None,
+            };
+            flag?.reported_assignment(unit.as_ref().map_or(&event.unit, Id::as_str), served as usize, &|at| {
                 event.attributes.get(attributes?.get(at)?)
             })
         };
@@ -145,28 +164,38 @@ impl Door<'_> {
                 |name| event.attributes.get(name),
                 self.unusable,
             ),
+            ..ExposureFact::default()
         })
     }
 
     fn outcome(&self, environment: &str, index: u32, event: &Outcome) -> Result<OutcomeFact, Verdict> {
-        check_unit(&event.unit)?;
-        check_key(&event.metric)?;
-        check_attributes(&event.attributes)?;
+        check_outcome(event)?;
         let Some(metric) = self.published.registry.metric(environment, &event.metric) else {
             return Err(Verdict::UnknownMetric);
         };
-        let value = metric.fixed_point(event.value).map_err(|fault| match fault {
-            Unscalable::NonFinite => Verdict::NonFinite,
-            Unscalable::OutOfScale => Verdict::OutOfScale,
-        })?;
-        let receipt = self.open(&event.receipt, &event.unit);
-        let bad_receipt = receipt.is_none() && !event.receipt.is_empty();
-        let fact = |receipt: Receipt| ReceiptFact {
+        let value = fixed_point(&metric, event.value)?;
+        Ok(OutcomeFact { metric: metric.number, value, ..self.unmeasured(environment, index, event)? })
+    }
+
+    pub(super) fn receipt_fact(&self, receipt: Receipt) -> ReceiptFact {
+        ReceiptFact {
             experiment: receipt.experiment,
             arm: u32::from(receipt.arm),
             generation: receipt.generation,
             minute: minute::to_unix_minute(receipt.minute, unix_minute(self.now_ms)),
-        };
+        }
+    }
+
+    /// An outcome without its metric and value.
+    pub(super) fn unmeasured(
+        &self,
+        environment: &str,
+        index: u32,
+        event: &Outcome,
+    ) -> Result<OutcomeFact, Verdict> {
+        let receipt = self.open(&event.receipt, &event.unit);
+        let bad_receipt = receipt.is_none() && !event.receipt.is_empty();
+        let fact = |receipt| self.receipt_fact(receipt);
         // A receipt from another environment must not block this one's experiments.
         let unverified = bad_receipt.then(|| Receipt::unverified(event.receipt.as_bytes())).flatten();
         let unverified = unverified.filter(|receipt| {
@@ -175,9 +204,7 @@ impl Door<'_> {
         });
         Ok(OutcomeFact {
             index,
-            metric: metric.number,
             unit_hash: self.unit_key.hash(event.unit.as_bytes()),
-            value,
             minute: minute_of(event.event_time.as_ref())?,
             millisecond: event
                 .event_time
@@ -186,10 +213,11 @@ impl Door<'_> {
             bad_receipt,
             receipt: receipt.map(fact),
             unverified_receipt: unverified.map(fact),
+            ..OutcomeFact::default()
         })
     }
 
-    fn open(&self, text: &str, unit: &str) -> Option<Receipt> {
+    pub(super) fn open(&self, text: &str, unit: &str) -> Option<Receipt> {
         if text.is_empty() {
             return None;
         }
@@ -218,7 +246,12 @@ pub fn answer(events: usize, reply: BatchReply) -> ReportFactsResponse {
         counted: reply.counted,
         verdicts: verdicts
             .into_iter()
-            .map(|(index, verdict)| EventVerdict { index, verdict, detail: detail(verdict).to_owned() })
+            .map(|(index, verdict)| EventVerdict {
+                index,
+                verdict,
+                detail: detail(verdict).to_owned(),
+                stored: false,
+            })
             .collect(),
         duplicate: reply.duplicate,
     }
@@ -264,6 +297,19 @@ fn check_producer(producer: &str) -> Result<(), Status> {
         ));
     }
     Ok(())
+}
+
+pub(super) fn check_outcome(event: &Outcome) -> Result<(), Verdict> {
+    check_unit(&event.unit)?;
+    check_key(&event.metric)?;
+    check_attributes(&event.attributes)
+}
+
+pub(super) fn fixed_point(metric: &MetricEntry, value: Option<f64>) -> Result<i64, Verdict> {
+    metric.fixed_point(value).map_err(|fault| match fault {
+        Unscalable::NonFinite => Verdict::NonFinite,
+        Unscalable::OutOfScale => Verdict::OutOfScale,
+    })
 }
 
 fn check_unit(unit: &str) -> Result<(), Verdict> {
@@ -344,8 +390,17 @@ pub fn detail(verdict: i32) -> &'static str {
         Verdict::Forced => "assigned by an override: excluded from analysis",
         Verdict::NotRunning => "the experiment is not running",
         Verdict::NoExposure => "no exposure for the unit arrived within 60 s",
-        Verdict::MissingUnit => "unit is empty: send the targeting key of the evaluation",
+        Verdict::MissingUnit => {
+            "unit is empty: send the targeting key of the evaluation, and any attribute that the experiment is randomized by"
+        }
         Verdict::Thinned => "the unit was sampled out because a budget was full",
+        Verdict::MissingValue => {
+            "a metric needs a number that the event lacks: send a value, or check the metric's --value"
+        }
+        Verdict::Filtered => {
+            "the event meets the filter of none of its metrics; types must match too, so \"5\" is not 5"
+        }
+        Verdict::BeforeWindow => "event_time is before the retention metric's window opens",
         Verdict::WaitingFull => "no exposure of the unit, and too many newer events were waiting for theirs",
     }
 }
@@ -472,6 +527,7 @@ mod tests {
             verdicts: vec![DoorVerdict { index: 2, verdict: Verdict::UnknownMetric.into() }],
             duplicate: true,
             refusal: None,
+            parts: Default::default(),
         };
         let answered = answer(3, recorded.clone());
         let verdicts: Vec<_> = answered.verdicts.iter().map(|one| (one.index, one.verdict())).collect();

@@ -238,6 +238,7 @@ impl Publisher {
         if !seen.flags.is_empty() || seen.log_time_ms != before.snapshot.log_time_ms() {
             source.with(&mut |state| registry.enrollments.refresh(state));
         }
+        source.with(&mut |state| registry.intake.refresh(state));
         for metric in &seen.metrics {
             registry.put_metric(metric);
         }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::publish::intake::Intake;
 use featureops_evaluation::StickyArms;
 use featureops_proto::v1::{Covariate, Environment, Experiment, Metric, experiment, metric::Kind};
 use featureops_proto::{Collection, Name, environment_of};
@@ -103,6 +104,7 @@ pub struct Registry {
     experiments: Arc<ByEnvironment<Arc<ExperimentEntry>>>,
     numbers: Arc<BTreeMap<u32, Arc<ExperimentEntry>>>,
     pub(super) enrollments: Enrollments,
+    pub(super) intake: Intake,
 }
 
 impl StickyArms for Registry {
@@ -117,9 +119,26 @@ impl StickyArms for Registry {
     fn arm(&self, experiment: u32, unit_hash: u64, bucket: u16) -> Option<u16> {
         self.enrollments.arm(experiment, unit_hash, bucket)
     }
+
+    fn has_links(&self, experiment: u32) -> bool {
+        self.intake.identities.has_links(experiment)
+    }
+
+    fn is_enrolled(&self, experiment: u32, generation: u32, unit_hash: u64) -> bool {
+        self.intake.is_enrolled(experiment, generation, unit_hash)
+    }
+
+    fn linked_arm(&self, experiment: u32, hash: u64) -> Option<u16> {
+        self.intake.identities.linked_arm(experiment, hash)
+    }
 }
 
 impl Registry {
+    #[must_use]
+    pub fn intake(&self) -> &Intake {
+        &self.intake
+    }
+
     /// An environment that holds anything or was set; none that nothing names. An empty source stands for the id.
     #[must_use]
     pub fn environment(&self, id: &str) -> Option<&Arc<Environment>> {
@@ -181,6 +200,7 @@ impl Registry {
         };
         let metrics = Arc::make_mut(&mut self.metrics).entry(name.environment.into()).or_default();
         Arc::make_mut(metrics).insert(name.id.into(), entry);
+        self.intake.put_metric(name.environment, name.id, metric, entry);
     }
 
     /// Takes in an experiment as State has it.
@@ -202,6 +222,7 @@ impl Registry {
                 .map(|name| name.as_str().into())
                 .collect(),
         });
+        self.intake.put_unit_attribute(name.environment, experiment.number, &experiment.unit_attribute);
         Arc::make_mut(&mut self.numbers).insert(experiment.number, Arc::clone(&entry));
         let experiments = Arc::make_mut(&mut self.experiments).entry(name.environment.into()).or_default();
         Arc::make_mut(experiments).insert(name.id.into(), entry);

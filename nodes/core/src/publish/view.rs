@@ -1,13 +1,14 @@
 //! One request's view: what is published, and now. Every protocol's evaluation looks through it, so that a receipt and an
 //! exposure are the same thing in all of them.
 
-use featureops_evaluation::{CompiledFlag, Context, Evaluation, Receipt, minute};
+use featureops_evaluation::{CompiledFlag, Context, Evaluation, Id, Receipt, held_out_by, minute};
+use featureops_proto::log::{ExposureFact, HeldOutFact, LinkFact};
 use prost_types::Struct;
 
 use crate::Core;
 use crate::ingest::covariates;
 use crate::ingest::dimensions;
-use crate::ingest::exposures::{Exposed, Told};
+use crate::ingest::exposures::{Exposed, Implied, Told};
 use crate::ingest::validation::unix_minute;
 use crate::publish::publisher::Published;
 
@@ -119,16 +120,23 @@ impl<'a> View<'a> {
 
     /// Tells the log that the unit was shown the arm.
     pub fn expose(&self, context: &Context<'_>, evaluation: &Evaluation<'_>) {
-        let (Some(assignment), Some(unit), Some(key)) =
-            (evaluation.assignment, context.unit(), self.core.unit_key.get())
-        else {
-            return;
-        };
+        let (Some(assignment), Some(key)) = (evaluation.assignment, self.core.unit_key.get()) else { return };
+        let intake = self.published.registry.intake();
+        let user = context.unit().map(|unit| key.hash(unit.as_bytes()));
+        let group = |name| Id::of(context.attribute(name)).map(|id| key.hash_attribute(name, id.as_str()));
+        let (unit_hash, user_hash) =
+            match (intake.unit_attribute(assignment.experiment).and_then(group), user) {
+                (Some(group), user) => (group, user.unwrap_or(0)),
+                (None, Some(user)) => (user, 0),
+                (None, None) => return,
+            };
+        let anonymous = context.anonymous_id().filter(|_| intake.is_available());
+        let anonymous_hash = anonymous.map_or(0, |id| key.hash(id.as_str().as_bytes()));
         let exposed = Exposed {
             experiment: assignment.experiment,
             generation: assignment.generation,
             arm: assignment.arm,
-            unit_hash: key.hash(unit.as_bytes()),
+            unit_hash,
         };
         let values = || {
             let experiment = self.published.registry.experiment_by_number(assignment.experiment);
@@ -151,7 +159,86 @@ impl<'a> View<'a> {
                 covariates: covariates::of(numbers, |name| context.attribute(name), unusable),
             }
         };
-        self.core.exposures.imply(self.environment, exposed, unix_minute(self.stamp_ms), values);
+        let implied = || {
+            let fact = values().fact(exposed, unix_minute(self.stamp_ms));
+            if !intake.is_available() {
+                return Implied::Exposure(fact);
+            }
+            if anonymous_hash == 0 {
+                intake.note_served(exposed.experiment, exposed.generation, unit_hash);
+            }
+            let (second, attributes) =
+                (1 + (self.stamp_ms / 1_000 % 60) as u32, self.kept(exposed.experiment, context));
+            Implied::Exposure(ExposureFact { second, anonymous_hash, user_hash, attributes, ..fact })
+        };
+        // Erasure clears the cache by the hash in this key, and it is users who are erased.
+        let (cached, other) = if user_hash == 0 { (unit_hash, 0) } else { (user_hash, unit_hash) };
+        let cached = Exposed { unit_hash: cached, ..exposed };
+        self.core.exposures.imply_with(self.environment, cached, other ^ anonymous_hash, implied);
+    }
+
+    fn kept(&self, experiment: u32, context: &Context<'_>) -> String {
+        let entry = self.published.registry.experiment_by_number(experiment);
+        entry.map(|entry| self.published.history_attributes(entry, context)).unwrap_or_default()
+    }
+
+    /// Tells the log all that an evaluation implies: an exposure, a link, or that a holdout held the user.
+    pub fn report(&self, flag: &str, context: &Context<'_>, evaluation: &Evaluation<'_>) {
+        if evaluation.assignment.is_some() {
+            return self.expose(context, evaluation);
+        }
+        self.link(context);
+        if evaluation.reason == featureops_proto::v1::Reason::Default
+            && let Some(held) = self.flag(flag).and_then(|flag| self.held_out(flag, context))
+        {
+            let exposed =
+                Exposed { experiment: held.experiment, generation: 0, arm: 0, unit_hash: held.user_hash };
+            self.core.exposures.imply_with(self.environment, exposed, 0, || Implied::HeldOut(held));
+        }
+    }
+
+    /// The same for a flag of a bulk evaluation, whose experiment must ask for that.
+    pub fn report_in_bulk(&self, flag: &CompiledFlag, context: &Context<'_>, evaluation: &Evaluation<'_>) {
+        let experiment =
+            flag.experiment().and_then(|number| self.published.registry.experiment_by_number(number));
+        match experiment {
+            Some(experiment) if experiment.bulk_exposes => self.report(flag.key(), context, evaluation),
+            Some(_) => self.link(context),
+            None => {}
+        }
+    }
+
+    /// The history's row for a user whom a holdout keeps out of the flag's experiment.
+    #[must_use]
+    pub fn held_out(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<HeldOutFact> {
+        if !flag.has_holdouts() || !self.published.registry.intake().records_history() {
+            return None;
+        }
+        let (holdout, experiment) =
+            (held_out_by(&self.published.snapshot, flag, context, self.now_ms)?, flag.experiment()?);
+        Some(HeldOutFact {
+            experiment,
+            holdout: holdout.to_owned(),
+            user_hash: self.core.unit_key.get()?.hash(context.unit()?.as_bytes()),
+            time_ms: self.stamp_ms,
+            attributes: self.kept(experiment, context),
+        })
+    }
+
+    fn link(&self, context: &Context<'_>) {
+        let (Some(anonymous), Some(user), Some(key)) =
+            (context.anonymous_id(), context.unit(), self.core.unit_key.get())
+        else {
+            return;
+        };
+        if self.published.registry.intake().is_available() && self.has_flags() {
+            let [anonymous_hash, user_hash] = [anonymous.as_str(), user].map(|id| key.hash(id.as_bytes()));
+            let exposed = Exposed { experiment: 0, generation: 0, arm: 0, unit_hash: user_hash };
+            let other = anonymous_hash ^ xxhash_rust::xxh3::xxh3_64(self.environment.as_bytes());
+            self.core.exposures.imply_with(self.environment, exposed, other, || {
+                Implied::Link(LinkFact { anonymous_hash, user_hash })
+            });
+        }
     }
 
     /// Whether the experiment wants exposures of bulk evaluations too.

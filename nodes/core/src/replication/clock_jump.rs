@@ -53,5 +53,10 @@ impl Core {
                 *minute = 0;
             }
         }
+        for time_ms in batch.events.iter_mut().flat_map(|log| &mut log.times_ms) {
+            if gap.contains(&(*time_ms / 60_000)) {
+                *time_ms = 0;
+            }
+        }
     }
 }

@@ -225,10 +225,11 @@ impl<'i, 'f> Inlined<'i, 'f> {
                         self.bucketed(id, salt, runs.into_iter(), wanted, &default)
                     })
                 });
-                match admits(given) {
+                let rule = match admits(given) {
                     Some(admits) if found != default => json!({ "if": [admits, found, default] }),
                     _ => found,
-                }
+                };
+                super::rules::by_unit(given, rule)
             }
             None => default,
         };

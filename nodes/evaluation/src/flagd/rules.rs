@@ -88,10 +88,29 @@ pub(super) fn allocation(given: &v1::Allocation) -> Json {
     });
     // With a salt, `fractional` would hash the salt alone for a context without a key.
     let has_key = (!given.salt.is_empty()).then(super::prerequisites::has_unit);
-    match all(has_key.into_iter().chain(admits(given)).collect()) {
+    let rule = match all(has_key.into_iter().chain(admits(given)).collect()) {
         Some(admits) => json!({ "if": [admits, arms] }),
         None => arms,
+    };
+    by_unit(given, rule)
+}
+
+/// Makes an allocation's rule read the attribute that the experiment is randomized by, as text.
+pub(super) fn by_unit(given: &v1::Allocation, mut rule: Json) -> Json {
+    fn replace(rule: &mut Json, unit: &Json) {
+        match rule {
+            Json::Object(fields) if fields.get("var").is_some_and(|name| name == "targetingKey") => {
+                *rule = unit.clone()
+            }
+            Json::Object(fields) => fields.values_mut().for_each(|inner| replace(inner, unit)),
+            Json::Array(items) => items.iter_mut().for_each(|inner| replace(inner, unit)),
+            _ => {}
+        }
     }
+    if !given.unit_attribute.is_empty() {
+        replace(&mut rule, &json!({ "cat": ["", { "var": [given.unit_attribute, ""] }] }));
+    }
+    rule
 }
 
 /// The split of an allocation. A contextual bandit has one for each leaf of its tree, chosen by an `if`.

@@ -119,10 +119,10 @@ class FeatureOpsProvider(AbstractProvider):
         details = tracking_event_details or TrackingEventDetails()
         metric, unit = str(tracking_event_name), str(context.targeting_key or "")
         try:
-            value = 1.0 if details.value is None else float(details.value)
+            value = None if details.value is None else float(details.value)
         except (TypeError, ValueError, OverflowError):
             value = math.nan
-        if not math.isfinite(value):
+        if value is not None and not math.isfinite(value):
             self._reporter.drop(1, f"the value of {metric!r} must be a finite number")
         elif not 0 < len(unit) <= 1_024:
             self._reporter.drop(1, f"tracking {metric!r} needs a targeting key of 1 to 1,024 characters")

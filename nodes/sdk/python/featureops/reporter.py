@@ -6,7 +6,8 @@ import random
 import threading
 import uuid
 from collections import Counter, OrderedDict
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
 from typing import Literal
 
 import requests
@@ -17,7 +18,11 @@ Kind = Literal["evaluations", "outcomes"]
 BATCH_EVENTS = 1_000
 BATCH_BYTES = 128_000
 LINGER_SECONDS = 0.25
-MISTAKES = {"UNKNOWN_METRIC", "MISSING_UNIT", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM"}
+MISTAKES = {"UNKNOWN_METRIC", "MISSING_UNIT", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM", "MISSING_VALUE"}
+
+
+def _now() -> str:
+    return datetime.now(timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 @dataclass
@@ -25,6 +30,11 @@ class Event:
     kind: Kind
     body: str
     count: int = 1
+    time: str = field(default_factory=_now)
+
+    def fields(self) -> dict[str, object]:
+        counted = {"count": self.count} if self.kind == "evaluations" else {}
+        return {**json.loads(self.body), **counted, "eventTime": self.time}
 
 
 class Reporter:
@@ -115,23 +125,28 @@ class Reporter:
         return batch
 
     def _send(self, session: requests.Session, batch: list[Event]) -> None:
-        outcomes = [json.loads(event.body) for event in batch if event.kind == "outcomes"]
+        outcomes = [event.fields() for event in batch if event.kind == "outcomes"]
         request = {
             "environment": self._environment,
             "batchId": uuid.uuid4().hex,
-            "evaluations": [json.loads(e.body) | {"count": e.count} for e in batch if e.kind == "evaluations"],
+            "evaluations": [event.fields() for event in batch if event.kind == "evaluations"],
             "outcomes": outcomes,
         }
         pause = 0.1
         while True:
             try:
+                request["sendTime"] = _now()
                 response = session.post(self._url, json=request, headers=self._headers, timeout=10)
                 if 400 <= response.status_code < 500 and response.status_code not in (408, 429):
                     return self.drop(len(batch), f"HTTP {response.status_code}: {response.text[:300]}")
                 response.raise_for_status()
                 for verdict in response.json()["verdicts"]:
                     if verdict["verdict"] in MISTAKES:
-                        self.drop(1, f"{outcomes[verdict['index']]['metric']!r}: {verdict['detail']}")
+                        reason = f"{outcomes[verdict['index']]['metric']!r}: {verdict['detail']}"
+                        if verdict.get("stored"):
+                            self.warn(reason)
+                        else:
+                            self.drop(1, reason)
                 return None
             except (OSError, LookupError, TypeError) as error:
                 self.warn(f"cannot report to {self._url} ({type(error).__name__}); retrying")

@@ -16,14 +16,14 @@ export interface Options {
 
 type Attributes = Record<string, unknown>;
 type Kind = "evaluations" | "outcomes";
-type Event = { kind: Kind; body: string; count: number };
-type Batch = { body: string; events: number; metrics: string[] };
-type Verdict = { index: number; verdict: string; detail: string };
+type Event = { kind: Kind; body: string; count: number; eventTime: string };
+type Batch = { fields: Attributes; events: number; metrics: string[] };
+type Verdict = { index: number; verdict: string; detail: string; stored?: boolean };
 
 const LINGER_MS = 250;
 const MAX_ATTRIBUTES = 63;
 const MAX_ATTRIBUTE_BYTES = 6_000;
-const MISTAKES = ["UNKNOWN_METRIC", "MISSING_UNIT", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM"];
+const MISTAKES = ["UNKNOWN_METRIC", "MISSING_UNIT", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM", "MISSING_VALUE"];
 const encoder = new TextEncoder();
 
 /** The server would reject a whole batch for one lone surrogate. */
@@ -68,9 +68,11 @@ export class Reporter {
     this.url = `${baseUrl(options)}/featureops.v1.TrackingService/ReportActivity`;
   }
 
-  track(metric: string, { targetingKey, ...context }: Attributes = {}, { value = 1, ...details }: Attributes = {}): void {
+  track(metric: string, { targetingKey, ...context }: Attributes = {}, { value, ...details }: Attributes = {}): void {
     const unit = String(targetingKey ?? "");
-    if (!Number.isFinite(value)) return this.drop(1, `the value of '${metric}' must be a finite number`);
+    if (value !== undefined && !Number.isFinite(value)) {
+      return this.drop(1, `the value of '${metric}' must be a finite number`);
+    }
     if (!unit || unit.length > 1_024) {
       return this.drop(1, `tracking '${metric}' needs a targeting key of 1 to 1,024 characters`);
     }
@@ -137,7 +139,7 @@ export class Reporter {
     else if (this.sizes[kind] >= (this.options.maxQueue ?? 10_000)) {
       this.drop(1, "the queue is full; check that the server is reachable, or raise maxQueue");
     } else {
-      this.queue.set(key, { kind, body, count: 1 });
+      this.queue.set(key, { kind, body, count: 1, eventTime: new Date().toISOString() });
       this.sizes[kind] += 1;
       this.added += 1;
       if (this.queue.size === 1) void sleep(LINGER_MS).then(() => this.send());
@@ -147,17 +149,17 @@ export class Reporter {
   private nextBatch(): Batch {
     const events: Record<Kind, Attributes[]> = { evaluations: [], outcomes: [] };
     let bytes = 0;
-    for (const [key, { kind, body, count }] of this.queue) {
+    for (const [key, { kind, body, count, eventTime }] of this.queue) {
       this.queue.delete(key);
       this.sizes[kind] -= 1;
-      events[kind].push(kind === "evaluations" ? { ...JSON.parse(body), count } : JSON.parse(body));
+      events[kind].push({ ...JSON.parse(body), eventTime, ...(kind === "evaluations" && { count }) });
       bytes += encoder.encode(body).length;
       if (bytes >= this.batchBytes) break;
     }
     // `randomUUID` is missing on pages served without TLS.
     const batchId = crypto.getRandomValues(new Uint32Array(4)).join("-").padEnd(16, "-");
     return {
-      body: JSON.stringify({ environment: this.options.environment ?? "production", batchId, ...events }),
+      fields: { environment: this.options.environment ?? "production", batchId, ...events },
       events: events.evaluations.length + events.outcomes.length,
       metrics: events.outcomes.map((outcome) => String(outcome.metric)),
     };
@@ -193,15 +195,19 @@ export class Reporter {
       const [status, text] = [response.status, await response.text()];
       if (status >= 500 || status === 408 || status === 429) throw new Error(`HTTP ${status}`);
       if (!response.ok) return this.drop(batch.events, `HTTP ${status}: ${text.slice(0, 300)}`);
-      for (const { index, verdict, detail } of JSON.parse(text).verdicts as Verdict[]) {
-        if (MISTAKES.includes(verdict)) this.drop(1, `'${batch.metrics[index]}': ${detail}`);
+      for (const { index, verdict, detail, stored } of JSON.parse(text).verdicts as Verdict[]) {
+        if (!MISTAKES.includes(verdict)) continue;
+        const reason = `'${batch.metrics[index]}': ${detail}`;
+        if (stored) this.warn(reason);
+        else this.drop(1, reason);
       }
     } finally {
       clearTimeout(timer);
     }
   }
 
-  private post({ body }: Batch, init: RequestInit): Promise<Response> {
+  private post({ fields }: Batch, init: RequestInit): Promise<Response> {
+    const body = JSON.stringify({ ...fields, sendTime: new Date().toISOString() });
     const all: [string, string][] = [["content-type", "application/json"], ...headers(this.options)];
     return fetch(this.url, { ...init, method: "POST", headers: all, body });
   }

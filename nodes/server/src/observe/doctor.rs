@@ -7,6 +7,7 @@
 mod around;
 mod certificates;
 mod connectors;
+mod event_history;
 mod guardrails;
 mod tasks;
 
@@ -89,6 +90,7 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     findings.push(ledger_finding(&usage));
     findings.push(history_finding(shortened));
     findings.extend(guardrails::findings(host));
+    findings.extend(event_history::finding(host));
     findings.extend(placement_finding(host));
     findings.push(access_finding(host));
     findings.extend(around::findings(host, &health, log_time_ms, members));

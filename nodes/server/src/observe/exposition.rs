@@ -101,6 +101,7 @@ pub fn exposition(host: &Host) -> String {
         "outcomes that this node could not sum for guardrails",
         host.guards.lost().outcomes,
     );
+    metrics.history(host);
     metrics.connectors(&crate::connectors::status(host));
     metrics.text()
 }
@@ -181,6 +182,23 @@ impl Metrics {
         let usage = state.store_usage();
         self.gauge("store_bytes", "estimated memory of records, telemetry and decisions", usage.total());
         self.gauge("store_budget_bytes", "memory budget of records, telemetry and decisions", usage.budget);
+    }
+
+    fn history(&mut self, host: &Host) {
+        use featureops_serving::history::{lost, problem};
+        let read = |state: &featureops_state::State| {
+            state.records_history().then(|| (problem(host, state).is_empty(), lost(state)))
+        };
+        let Some((is_up, lost)) = host.replica.read(read) else { return };
+        let (up, counter) = (Gauge::<i64>::default(), Counter::<u64>::default());
+        up.set(is_up.into());
+        counter.inc_by(lost);
+        self.0.register("history_up", "1 while the event history is being written", up);
+        self.0.register(
+            "history_lost",
+            "records that the event history lost to a full buffer or disk",
+            counter,
+        );
     }
 
     fn connectors(&mut self, all: &[Connector]) {

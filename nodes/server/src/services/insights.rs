@@ -70,11 +70,16 @@ impl Asked {
         let material = self.look()?;
         let (print, over) = (material.print(), material.is_over());
         // A look over tens of thousands of sampled units is not for the lock that apply waits for.
-        let sampled = self.segments.then(|| self.host.replica.clone());
+        let sampled = self.segments.then(|| Arc::clone(&self.host.automation));
         let question = self.question.clone();
         let analysed = self.host.beside(move || {
-            let sampled = sampled.map(|replica| replica.copy());
-            material.analysis(&question, sampled.as_ref())
+            let state = sampled.as_ref().map(|automation| automation.replica.copy());
+            let mut answer = material.analysis(&question, state.as_ref())?;
+            let searched = sampled
+                .zip(state)
+                .and_then(|(automation, state)| material.segments_in_history(&automation, &state, &question));
+            answer.segments = searched.or(answer.segments);
+            Ok::<_, Status>(answer)
         });
         let mut answer = analysed.await??;
         hygiene::annotate_analysis(&self.host, &self.environment, &self.id, &mut answer);

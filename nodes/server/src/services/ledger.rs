@@ -109,7 +109,10 @@ impl LedgerService for Ledgers {
         let erase = log::EraseUnit {
             parent: request.parent,
             unit_key_id: key.id(),
-            unit_hash: key.hash(request.unit.as_bytes()),
+            unit_hash: match request.attribute.as_str() {
+                "" => key.hash(request.unit.as_bytes()),
+                attribute => key.hash_attribute(attribute, &request.unit),
+            },
         };
         // Eight bits of the unit, as the fold keeps of it: see there.
         let from = from.with(&log::EraseUnit { unit_hash: erase.unit_hash & 0xff, ..erase.clone() });
@@ -193,6 +196,12 @@ fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitRe
             .to_owned(),
         "existing backups and exports remain until you delete them".to_owned(),
     ];
+    if erased.history {
+        stays_until.push(
+            "the history's files are being rewritten; 'featureops history status' shows when that is done"
+                .to_owned(),
+        );
+    }
     let forcing = state.flags_that_force(unit, NAMED_MAX);
     if !forcing.is_empty() {
         stays_until.push(format!(
@@ -211,5 +220,6 @@ fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitRe
         segments: erased.segments,
         position: services::position(erased.position),
         stays_until,
+        history: erased.history,
     }
 }

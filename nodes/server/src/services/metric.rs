@@ -48,6 +48,8 @@ impl MetricService for Metrics {
         let metric = required(request.metric, "metric")?;
         name(&metric.name, Collection::Metrics, "metric.name")?;
         check(&metric)?;
+        featureops_evaluation::events::EventReader::new(&metric)
+            .map_err(|error| refusal::invalid_fields([("metric.filter".to_owned(), error.to_string())]))?;
         let metric = definition(metric);
         let command = entry::Command::SetMetric(log::SetMetric { metric: Some(metric), etag: request.etag });
         let write = Write {

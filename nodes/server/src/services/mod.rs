@@ -22,6 +22,7 @@ pub mod experiment;
 pub mod flag;
 pub mod guardrail;
 pub mod health;
+pub mod history;
 pub mod impact;
 pub mod incident;
 pub mod insights;

@@ -34,7 +34,7 @@ pub async fn run(host: &Arc<Host>, checkpoint: &mut Checkpoint) -> Result<()> {
 
 async fn read(host: &Arc<Host>, offsets: Offsets, sender: mpsc::Sender<Translated>) -> Result<()> {
     let settings = &host.connectors.settings.kafka;
-    let limit = EVENTS_MAX.min(MAX_OUTCOMES / settings.metrics.len().max(1));
+    let limit = EVENTS_MAX.min(MAX_OUTCOMES / (settings.metrics.len() + 1));
     let mut consumer = Consumer::connect(settings, offsets).await?;
     host.compiled().await;
     loop {

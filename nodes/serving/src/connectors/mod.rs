@@ -145,6 +145,8 @@ fn redis_status(store: &FeatureStore, now_ms: i64) -> Connector {
 }
 
 /// Runs CPU-heavy work off the event loop.
-async fn compute<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub(crate) async fn compute<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
 }

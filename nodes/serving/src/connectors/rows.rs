@@ -179,7 +179,7 @@ impl Applied<'_> {
 
     /// The reply lists only exceptions. A bad receipt is listed in addition to the event's own verdict.
     fn verdict(&self, index: u32) -> &'static str {
-        let verdicts = &self.reply.verdicts;
+        let verdicts = if self.batch.origins.is_empty() { &self.reply.verdicts } else { &self.reply.parts };
         let listed = verdicts.iter().skip(verdicts.partition_point(|event| event.index < index));
         let mut own = listed.take_while(|event| event.index == index).map(|event| event.verdict());
         own.find(|verdict| *verdict != Verdict::BadReceipt).unwrap_or(Verdict::Counted).as_str_name()

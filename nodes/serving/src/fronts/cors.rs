@@ -4,6 +4,7 @@
 //! events takes a listed origin. Management methods are closed to all other origins.
 
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use featureops_core::paths::is_segment;
 use featureops_core::refusal;
 use tonic::Status;
 use tonic::body::Body;
@@ -31,7 +32,8 @@ pub fn admitted<B>(origins: &[String], request: &Request<B>) -> Option<HeaderVal
         return None;
     }
     let origin = request.headers().get(header::ORIGIN)?;
-    let reports = [REPORT, TRACK].iter().any(|prefix| request.uri().path().starts_with(prefix));
+    let reports = [REPORT, TRACK].iter().any(|prefix| request.uri().path().starts_with(prefix))
+        || is_segment(request.uri().path());
     if origins.iter().any(|named| named == "*") && !reports {
         return Some(ANY);
     }
@@ -76,6 +78,7 @@ fn is_open(path: &str) -> bool {
     ]
     .iter()
     .any(|open| path.starts_with(open))
+        || is_segment(path)
 }
 
 /// Whether a browser asks what a page may do before it lets it.

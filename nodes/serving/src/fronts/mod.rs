@@ -142,7 +142,7 @@ pub fn resolve<T>(
         }
     };
     host.observation.evaluated(evaluation.reason);
-    view.expose(&context, &evaluation);
+    view.report(key, &context, &evaluation);
     span.record(&evaluation);
     Ok(Resolved {
         served,
@@ -195,9 +195,7 @@ pub async fn resolve_all<T>(
         let view = view.of(flag.environment());
         let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
         host.observation.evaluated(evaluation.reason);
-        if view.bulk_exposes(&evaluation) {
-            view.expose(&context, &evaluation);
-        }
+        view.report_in_bulk(flag, &context, &evaluation);
         let metadata = metadata(host, &whole, flag, &view, &context, &evaluation);
         if let Some(taken) = take(flag, &evaluation, metadata) {
             answers.insert(key.to_owned(), taken);

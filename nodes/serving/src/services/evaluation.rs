@@ -151,7 +151,7 @@ impl Evaluations {
         span.record(&evaluation);
         usage::evaluated(&view, &request.flag, &context, &evaluation);
         if !request.no_exposure {
-            view.expose(&context, &evaluation);
+            view.report(&request.flag, &context, &evaluation);
         }
         response(&self.0, &view, &request.flag, &context, &evaluation)
     }
@@ -213,8 +213,8 @@ impl EvaluationService for Evaluations {
             if grant.is_some_and(|grant| !grant.covers_flag(flag.key())) {
                 continue;
             }
-            if view.bulk_exposes(&evaluation) && !request.no_exposure {
-                view.expose(&context, &evaluation);
+            if !request.no_exposure {
+                view.report_in_bulk(flag, &context, &evaluation);
             }
             evaluations.push(response(&self.0, &view, flag.key(), &context, &evaluation));
             walk.passed(flag, &evaluation).await?;

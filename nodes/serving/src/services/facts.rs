@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use featureops_core::access::grant::{Grant, check, granted};
+use featureops_core::ingest::events::{Envelope, note_sender};
 use featureops_core::ingest::validation::{Door, answer};
 use featureops_core::limits::STREAM_IN_FLIGHT_MAX;
 use featureops_core::refusal::{self, clip};
@@ -33,7 +34,7 @@ pub struct Facts(pub Arc<Host>);
 
 impl Facts {
     /// The batch as the log holds it, by what is published here; and how many values of covariates cannot be kept.
-    pub(crate) fn admit(&self, batch: &FactBatch) -> Result<(Batch, u64), Status> {
+    pub(crate) fn admit(&self, batch: &FactBatch, envelope: &Envelope) -> Result<(Batch, u64), Status> {
         let host = &self.0;
         let (published, unusable) = (host.publisher.load(), AtomicU64::new(0));
         let door = Door {
@@ -42,7 +43,7 @@ impl Facts {
             unusable: &unusable,
             now_ms: host.plausible_time_ms(published.snapshot.log_time_ms()),
         };
-        let mut admitted = door.admit(batch)?;
+        let mut admitted = door.admit_events(batch, envelope)?;
         host.adjust_event_times(&mut admitted);
         Ok((admitted, unusable.into_inner()))
     }
@@ -52,36 +53,44 @@ impl Facts {
     /// # Errors
     /// The batch was refused as a whole, or there was no answer.
     pub async fn take(&self, batch: FactBatch) -> Result<ReportFactsResponse, Status> {
-        self.take_with_id(batch, None, None).await
+        self.take_events(batch, &Envelope::default(), None).await
     }
 
-    /// With an id, a batch that has no producer is deduplicated by that id.
-    pub(super) async fn take_with_id(
+    /// The same with what else is known of the batch, and of its sender.
+    pub(super) async fn take_events(
         &self,
         mut batch: FactBatch,
-        id: Option<u64>,
+        envelope: &Envelope,
         grant: Option<&Arc<Grant>>,
     ) -> Result<ReportFactsResponse, Status> {
-        let host = &self.0;
+        let (host, id) = (&self.0, envelope.batch_id);
         host.accepts_writes()?;
         let is_anonymous = batch.producer.is_empty() && batch.sequence == 0;
         if is_anonymous {
             // Placeholders for validation; the batch is numbered when it is recorded.
             (batch.producer, batch.sequence) = ("anonymous".to_owned(), 1);
         }
-        let (mut admitted, mut unusable) = self.admit(&batch)?;
+        let (mut admitted, mut unusable) = self.admit(&batch, envelope)?;
         // What this node does not know may have been set on another one a moment ago: no event is lost for that.
         if names_unknown(&admitted) && Box::pin(freshness::publish(host)).await? {
-            (admitted, unusable) = self.admit(&batch)?;
+            (admitted, unusable) = self.admit(&batch, envelope)?;
         }
         host.observation.covariates_unusable.fetch_add(unusable, Ordering::Relaxed);
         let events = batch.exposures.len() + batch.outcomes.len();
-        let guarded = host.guards.select(host, batch).map(|guarded| guarded.sent_by(grant.map(Arc::as_ref)));
+        let guarded = host
+            .guards
+            .select_from(host, batch, envelope.source)
+            .map(|guarded| guarded.sent_by(grant.map(Arc::as_ref)));
+        note_sender(&mut admitted, grant.map(Arc::as_ref));
+        let is_stored = admitted.events.as_ref().is_some_and(|log| !log.users.is_empty());
         if let Some(id) = id {
             (admitted.producer, admitted.sequence) = (String::new(), id | featureops_state::BATCH_ID_BIT);
         }
         // A batch of nothing is answered here, so that whoever sends such under ever new names takes no place from others.
-        let nothing = admitted.exposures.is_empty() && admitted.outcomes.is_empty();
+        // One without a producer takes no such place, and belongs in the list of received events.
+        let nothing = admitted.exposures.is_empty()
+            && admitted.outcomes.is_empty()
+            && !(is_anonymous && admitted.events.is_some());
         let answered = nothing.then(|| host.replica.read(|state| state.unrecorded(&admitted))).flatten();
         let reply = match answered {
             Some(reply) => reply,
@@ -92,7 +101,18 @@ impl Facts {
             return Err(refusal::refused(refusal));
         }
         let mut answered = answer(events, reply);
-        if let Some(guarded) = guarded {
+        for event in answered
+            .verdicts
+            .iter_mut()
+            .filter(|event| is_stored && event.verdict() == Verdict::UnknownMetric)
+        {
+            event.stored = true;
+            "no metric reads this event; the history keeps it for metrics that are defined later"
+                .clone_into(&mut event.detail);
+        }
+        if let Some(mut guarded) = guarded {
+            let duplicates = answered.verdicts.iter().filter(|event| event.verdict() == Verdict::Duplicate);
+            guarded.drop_duplicates(&duplicates.map(|event| event.index).collect::<Vec<_>>());
             guarded.acknowledge(&mut answered);
             if !answered.duplicate {
                 host.guards.push(guarded);
@@ -142,7 +162,7 @@ impl FactService for Facts {
             return Err(refusal::invalid("outcomes", "", "is empty: send 1 to 4096 events"));
         }
         let batch = FactBatch { environment, producer, sequence, exposures: Vec::new(), outcomes };
-        self.take_with_id(batch, None, granted(&extensions)).await.map(Response::new)
+        self.take_events(batch, &Envelope::default(), granted(&extensions)).await.map(Response::new)
     }
 
     async fn stream_facts(
@@ -194,7 +214,7 @@ impl FactService for Facts {
             };
             let grant = grant.clone();
             in_flight.spawn(async move {
-                let answer = facts.take_with_id(batch, None, grant.as_ref()).await;
+                let answer = facts.take_events(batch, &Envelope::default(), grant.as_ref()).await;
                 drop(held);
                 (producer, sequence, answer)
             });

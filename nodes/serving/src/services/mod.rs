@@ -2,4 +2,5 @@
 
 pub mod evaluation;
 pub mod facts;
+pub(crate) mod segment;
 pub mod tracking;

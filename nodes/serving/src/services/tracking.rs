@@ -4,17 +4,20 @@ use std::sync::Arc;
 
 use featureops_api::rpc::tracking_service_server::TrackingService;
 use featureops_core::access::grant::{check, granted};
+use featureops_core::ingest::events::Envelope;
+use featureops_core::ingest::properties::fit;
 use featureops_core::limits::{ATTRIBUTES_MAX, EVENTS_MAX};
 use featureops_core::publish::publisher::Published;
 use featureops_core::publish::view::View;
 use featureops_core::{refusal, usage};
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
-use featureops_evaluation::{Context, RECEIPT_ATTRIBUTE, evaluate_flag};
-use featureops_proto::ErrorCode;
+use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, RECEIPT_ATTRIBUTE, evaluate_flag};
+use featureops_proto::log::HeldOutFact;
 use featureops_proto::v1::{
     EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, ReportActivityRequest,
     ReportActivityResponse,
 };
+use featureops_proto::{ErrorCode, timestamp, unix_ms};
 use featureops_state::BATCH_ID_LEVEL;
 use prost::Message as _;
 use prost_types::Struct;
@@ -56,17 +59,63 @@ async fn exposure(
     if is_remote || flag.model_attributes().is_none() {
         features::enrich(host, Flags::Environment(view.environment()), Some(&local.flag), attributes).await;
     }
-    let (context, declared) = (Context::new(attributes), experiment.attributes());
-    Some(Exposure {
-        experiment: published.registry.experiment_key(number)?.to_owned(),
-        unit: context.unit()?.to_owned(),
-        variant: local.variant.clone(),
-        receipt: context.receipt_text().unwrap_or_default().to_owned(),
-        attributes: declared
-            .filter_map(|name| Some((name.to_string(), context.attribute(name)?.clone())))
-            .collect(),
-        ..Exposure::default()
-    })
+    let (context, intake) = (Context::new(attributes), published.registry.intake());
+    let (key, unit) = (published.registry.experiment_key(number)?.to_owned(), context.unit()?.to_owned());
+    let receipt = context.receipt_text().unwrap_or_default().to_owned();
+    // Segments and the history may read any attribute.
+    let mut attributes = attributes.fields.clone();
+    let is_declared = |name: &str| {
+        experiment
+            .attributes()
+            .chain(intake.unit_attribute(number))
+            .chain([ANONYMOUS_ID_ATTRIBUTE])
+            .any(|own| own == name)
+    };
+    attributes.retain(|name, _| intake.records_history() || is_declared(name));
+    fit(&mut attributes, &|name| is_declared(name) || intake.keep(view.environment()).reaches(name));
+    let (variant, event_time) = (local.variant.clone(), local.event_time);
+    Some(Exposure { experiment: key, unit, variant, receipt, attributes, event_time, forced: false })
+}
+
+/// Notes the link in an evaluation's context, and whether a holdout held the user.
+fn note_identity(view: &View<'_>, local: &LocalEvaluation, envelope: &mut Envelope) {
+    let Some(context) = local.context.as_ref().map(|attributes| view.context(attributes)) else { return };
+    envelope.links.extend(
+        context
+            .anonymous_id()
+            .zip(context.unit())
+            .map(|(id, user)| (id.as_str().to_owned(), user.to_owned())),
+    );
+    let held = view.flag(&local.flag).and_then(|flag| view.held_out(flag, &context));
+    envelope.held_out.extend(held.map(|held| HeldOutFact {
+        time_ms: local.event_time.as_ref().map_or(held.time_ms, unix_ms),
+        ..held
+    }));
+}
+
+const MAX_TRANSIT_MS: i64 = 2_000;
+
+/// Moves times from the sender's clock to the node's.
+fn correct_times(request: &mut ReportActivityRequest, now_ms: i64) {
+    let Some(skew_ms) = request.send_time.as_ref().map(|sent| now_ms.saturating_sub(unix_ms(sent))) else {
+        return;
+    };
+    let shift = |time: &mut prost_types::Timestamp, by_ms: i64| {
+        *time = timestamp(unix_ms(time).saturating_add(by_ms).min(now_ms))
+    };
+    request
+        .outcomes
+        .iter_mut()
+        .filter_map(|outcome| outcome.event_time.as_mut())
+        .for_each(|time| shift(time, skew_ms));
+    // A small difference may be time in transit. Adding it could move an exposure past an outcome from a faster request.
+    if !(0..=MAX_TRANSIT_MS).contains(&skew_ms) {
+        request
+            .evaluations
+            .iter_mut()
+            .filter_map(|local| local.event_time.as_mut())
+            .for_each(|time| shift(time, skew_ms));
+    }
 }
 
 /// Gives an outcome the user and attributes that its evaluations had, since guardrails evaluate flags for it again.
@@ -105,11 +154,12 @@ impl TrackingService for Tracking {
         &self,
         request: Request<ReportActivityRequest>,
     ) -> Result<Response<ReportActivityResponse>, Status> {
-        let (headers, extensions, request) = request.into_parts();
+        let (headers, extensions, mut request) = request.into_parts();
         let grant = granted(&extensions);
         check(grant, &request.environment, "")?;
         self.validate(&request)?;
-        let ReportActivityRequest { environment, batch_id, mut evaluations, mut outcomes } = request;
+        correct_times(&mut request, self.0.plausible_time_ms(self.0.publisher.load().snapshot.log_time_ms()));
+        let ReportActivityRequest { environment, batch_id, mut evaluations, mut outcomes, .. } = request;
         let environment = featureops_core::request::environment(&environment, "environment")?;
         evaluations.retain(|local| grant.is_none_or(|grant| grant.covers_flag(&local.flag)));
 
@@ -117,7 +167,8 @@ impl TrackingService for Tracking {
         outcomes.iter_mut().for_each(|outcome| apply_overlay(&overlay, outcome));
         let published = arc_swap::Guard::into_inner(self.0.publisher.load());
         let (view, empty) = (View::new(&self.0, &published, environment), Struct::default());
-        let mut exposures = Vec::new();
+        let (mut exposures, mut envelope) = (Vec::new(), Envelope::default());
+        envelope.batch_id = Some(xxh3_64(batch_id.as_bytes()));
         for local in &mut evaluations {
             local.context.take_if(|context| context.encoded_len() > MAX_CONTEXT_BYTES);
             tokio::task::coop::consume_budget().await;
@@ -125,10 +176,13 @@ impl TrackingService for Tracking {
             if let Some(context) = &mut local.context {
                 context.fields.remove(RECEIPT_ATTRIBUTE);
             }
+            if published.registry.intake().is_available() {
+                note_identity(&view, local, &mut envelope);
+            }
         }
 
         let mut response = ReportActivityResponse::default();
-        if !exposures.is_empty() || !outcomes.is_empty() {
+        if !exposures.is_empty() || !outcomes.is_empty() || !envelope.is_empty() {
             let first_outcome = exposures.len() as u32;
             let batch = FactBatch {
                 environment: environment.to_owned(),
@@ -137,8 +191,7 @@ impl TrackingService for Tracking {
                 ..FactBatch::default()
             };
             let facts = Facts(Arc::clone(&self.0));
-            let answer =
-                Box::pin(facts.take_with_id(batch, Some(xxh3_64(batch_id.as_bytes())), grant)).await?;
+            let answer = Box::pin(facts.take_events(batch, &envelope, grant)).await?;
             if answer.duplicate {
                 return Ok(Response::new(ReportActivityResponse { duplicate: true, ..response }));
             }

@@ -389,8 +389,10 @@ impl Front {
     /// Refuses names that are not loopback: a web page whose own name was made to lead here would otherwise speak to the
     /// node as its visitor, where nobody needs a token that it lacked.
     fn foreign<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
-        // With tokens the console requires sign-in, so a proxy may serve it under any name.
-        if !self.host.loopback_only || (is_console(request.uri().path()) && self.host.access.has_tokens()) {
+        // With tokens the console and Segment's API require one, so a proxy may serve them under any name.
+        let signs_in_later =
+            is_console(request.uri().path()) || featureops_core::paths::is_segment(request.uri().path());
+        if !self.host.loopback_only || (signs_in_later && self.host.access.has_tokens()) {
             return None;
         }
         let authority = request.uri().authority();

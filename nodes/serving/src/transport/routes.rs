@@ -84,6 +84,7 @@ pub fn main_port(host: &Arc<Host>, services: Routes, plain: Router) -> Front {
         .merge(plain)
         .merge(own)
         .merge(crate::telemetry::receivers::routes(host))
+        .merge(crate::services::segment::routes(host))
         .merge(ofrep::routes(host))
         .fallback(nothing_here);
     Front::new(Arc::clone(host), Straight { own: Some(evaluation), ..flagd }, router)

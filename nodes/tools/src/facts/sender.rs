@@ -42,6 +42,8 @@ const fn is_fine(verdict: v1::Verdict) -> bool {
             | v1::Verdict::Repeated
             | v1::Verdict::Duplicate
             | v1::Verdict::Forced
+            | v1::Verdict::Filtered
+            | v1::Verdict::BeforeWindow
     )
 }
 
@@ -74,6 +76,9 @@ const fn meaning(verdict: v1::Verdict) -> &'static str {
         v1::Verdict::NoExposure => "no exposure arrived within 60 s",
         v1::Verdict::MissingUnit => "the unit is empty",
         v1::Verdict::Thinned => "the unit was sampled out because a budget was full",
+        v1::Verdict::MissingValue => "a metric needs a number that the event does not have",
+        v1::Verdict::Filtered => "it meets the filter of none of its metrics",
+        v1::Verdict::BeforeWindow => "event time is before the retention metric's window",
         v1::Verdict::WaitingFull => "too many newer events wait for exposures",
     }
 }
@@ -255,6 +260,7 @@ mod tests {
                     index,
                     verdict: verdict.into(),
                     detail: String::new(),
+                    stored: Default::default(),
                 })
                 .to_vec(),
             ..v1::ReportFactsResponse::default()

@@ -37,6 +37,15 @@ fn connectors_read_and_write_their_golden_bytes() {
         lost: 8,
         end_ms: 9,
     };
-    golden.keeps("outbox", &log::OutboxHeader { max_bytes: 1, last_sequence: 2, lost: 3, gap: Some(entry) });
+    golden.keeps(
+        "outbox",
+        &log::OutboxHeader {
+            max_bytes: 1,
+            last_sequence: 2,
+            lost: 3,
+            gap: Some(entry),
+            history: Default::default(),
+        },
+    );
     golden.has_nothing_else();
 }

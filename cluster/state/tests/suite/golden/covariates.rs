@@ -78,7 +78,15 @@ fn every_message_reads_and_writes_its_golden_bytes() {
         assert_eq!(Command::decode(&bytes).unwrap().kind, command, "{name}: meaning changed");
     }
     golden.keeps("decision_inputs", &inputs());
-    golden.keeps("slot", &SlotRecord { metric: 4, kind: v1::metric::Kind::Mean as i32, cap: 19_950 });
+    golden.keeps(
+        "slot",
+        &SlotRecord {
+            metric: 4,
+            kind: v1::metric::Kind::Mean as i32,
+            cap: 19_950,
+            start_minutes: Default::default(),
+        },
+    );
     let ledger = LedgerRecord { experiment: 3, covariates_missing: vec![0, 12], ..LedgerRecord::default() };
     golden.keeps("ledger", &ledger);
     golden.has_nothing_else();

@@ -144,6 +144,10 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                         covariates: Vec::new(),
                         propensity_basis_points: 0,
                         context: None,
+                        anonymous_hash: Default::default(),
+                        attributes: Default::default(),
+                        second: Default::default(),
+                        user_hash: Default::default(),
                     }],
                     outcomes: vec![log::OutcomeFact {
                         index: 1,
@@ -210,6 +214,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                         limit_basis_points: 500,
                         minimum_units: 1_000,
                         statistic: String::new(),
+                        trust_browsers: Default::default(),
                     }],
                     policy: v1::experiment::Policy::Thompson as i32,
                     new_arm_cap_basis_points: Some(2_000),

@@ -58,6 +58,7 @@ fn erased() -> Reply {
         waiting: 6,
         segments: 7,
         position: 1_000,
+        history: Default::default(),
     };
     let done =
         Done { name: text("environments/-"), took_effect: true, erased: Some(erased), ..Done::default() };

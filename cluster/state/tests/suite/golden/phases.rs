@@ -45,6 +45,9 @@ fn phases_and_drafts_read_and_write_their_golden_bytes() {
         unmatched: vec![2],
         negative_slots: 3,
         ahead_of_exposure: 4,
+        conflicts: Default::default(),
+        lost_links: Default::default(),
+        shared_device_users: Default::default(),
     });
     let follow_up = Some(v1::FollowUpInputs {
         window_minutes: 5,

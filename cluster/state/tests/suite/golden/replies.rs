@@ -94,6 +94,7 @@ pub fn batch() -> BatchReply {
         ],
         duplicate: true,
         refusal: Some(refusal()),
+        parts: Default::default(),
     }
 }
 

@@ -88,6 +88,7 @@ pub fn decision() -> v1::Decision {
         guard: None,
         policy_state: None,
         policy_state_before: None,
+        needs_approval: Default::default(),
     }
 }
 

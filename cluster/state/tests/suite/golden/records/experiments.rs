@@ -49,6 +49,7 @@ pub fn experiment_definition() -> v1::Experiment {
             limit_basis_points: 200,
             minimum_units: 1_000,
             statistic: String::new(),
+            trust_browsers: Default::default(),
         }],
         secondary_metrics: vec![text("revenue-per-click")],
         policy: v1::experiment::Policy::Thompson as i32,
@@ -113,11 +114,16 @@ pub fn experiment_shares() -> ExperimentRecord {
 }
 
 pub fn generation() -> GenerationRecord {
-    GenerationRecord { opened_position: 9, opened_ms: 1_780_272_000_000, closed_ms: 1_780_272_060_000 }
+    GenerationRecord {
+        opened_position: 9,
+        opened_ms: 1_780_272_000_000,
+        closed_ms: 1_780_272_060_000,
+        closed_position: Default::default(),
+    }
 }
 
 pub fn slot() -> SlotRecord {
-    SlotRecord { metric: 4, kind: v1::metric::Kind::Mean as i32, cap: 0 }
+    SlotRecord { metric: 4, kind: v1::metric::Kind::Mean as i32, cap: 0, start_minutes: Default::default() }
 }
 
 pub fn pair() -> PairRecord {

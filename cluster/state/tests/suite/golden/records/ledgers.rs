@@ -49,6 +49,10 @@ pub fn held() -> HeldRecord {
         since_ms: 1_780_272_060_000,
         joined: true,
         position: 0,
+        anonymous_hash: Default::default(),
+        group_hash: Default::default(),
+        second: Default::default(),
+        untrusted: Default::default(),
     }
 }
 

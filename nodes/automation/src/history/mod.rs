@@ -1,0 +1,141 @@
+//! Connects the event history's queries to a node: which files hold a period, and what is missing from them.
+
+mod ledger;
+mod question;
+pub mod samples;
+
+use std::sync::{Arc, OnceLock};
+
+use featureops_core::refusal;
+use featureops_history::entries::{encode_entries, gap_of};
+use featureops_history::erase::Erased;
+use featureops_history::format::Table;
+use featureops_history::source::{Files, Progress, Source};
+use featureops_proto::log::outbox_entry::Kind;
+use featureops_proto::log::{HistoryPart, history_part};
+use featureops_proto::v1::HistoryGap;
+use featureops_proto::{ErrorCode, timestamp, timestamp_if_set};
+use featureops_state::State;
+use featureops_state::history::{HISTORY, WRITER};
+use featureops_text::format::plural;
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+pub use question::{OwnEvents, Question};
+
+const MAX_GAPS: usize = 20;
+
+/// A node's access to the history.
+#[non_exhaustive]
+pub struct History {
+    pub files: OnceLock<Arc<dyn Files>>,
+    /// One query at a time, because each holds a row for every user.
+    pub queries: Arc<Semaphore>,
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self { files: OnceLock::new(), queries: Arc::new(Semaphore::new(1)) }
+    }
+}
+
+/// A rejection with its reason.
+pub fn unavailable(message: impl ToString) -> Status {
+    refusal::coded(ErrorCode::WrongState, message)
+}
+
+/// The parts whose files were written, oldest first.
+pub fn parts(state: &State) -> impl Iterator<Item = HistoryPart> {
+    state.all_stored::<HistoryPart>().map(|stored| stored.value).filter(|part| !part.pending)
+}
+
+/// What was received from `since_ms` on and is not kept, oldest first. Neighbors with one cause are merged.
+#[must_use]
+pub fn gaps(state: &State, since_ms: i64, until_ms: i64) -> Vec<HistoryGap> {
+    let Some(header) = state.history_header() else { return Vec::new() };
+    let whole = |start_ms, end_ms, cause: &str| history_part::Gap {
+        start_ms,
+        end_ms,
+        lost: 0,
+        cause: cause.to_owned(),
+    };
+    let writer = state.history_progress(WRITER);
+    let buffered = state.outbox(HISTORY).into_iter().flat_map(|outbox| outbox.entries()).map(AsRef::as_ref);
+    let all = [
+        whole(0, header.start_ms - 1, "the history was not on yet"),
+        whole(0, writer.deleted_ms, &writer.deleted_cause),
+    ]
+    .into_iter()
+    .chain(parts(state).flat_map(|part| part.gaps))
+    .chain(buffered.filter(|entry| entry.kind() == Kind::Gap).chain(state.history_open_gap()).map(gap_of))
+    .chain((!header.recording).then(|| {
+        whole(
+            header.stop_ms,
+            state.log_time_ms(),
+            "the history is off; turn it on with 'featureops history set --on'",
+        )
+    }));
+    let mut found: Vec<_> =
+        all.filter(|gap| gap.end_ms > 0 && gap.end_ms >= since_ms && gap.start_ms <= until_ms).collect();
+    let is_crowded = found.len() > MAX_GAPS;
+    found.dedup_by(|next, kept| {
+        let is_merged = is_crowded && next.cause == kept.cause;
+        if is_merged {
+            (kept.end_ms, kept.lost) = (next.end_ms, kept.lost + next.lost);
+        }
+        is_merged
+    });
+    let describe = |gap: history_part::Gap| HistoryGap {
+        start_time: timestamp_if_set(gap.start_ms.max(since_ms)),
+        end_time: Some(timestamp(gap.end_ms)),
+        text: if gap.lost == 0 {
+            format!("events are missing: {}", gap.cause)
+        } else {
+            format!("{} were lost: {}", plural(gap.lost, "record"), gap.cause)
+        },
+    };
+    found.into_iter().map(describe).collect()
+}
+
+impl History {
+    /// # Errors
+    /// The history was never on.
+    pub fn files(&self, state: &State) -> Result<&Arc<dyn Files>, Status> {
+        self.files.get().filter(|_| state.history_header().is_some()).ok_or_else(|| {
+            unavailable(
+                "the event history is off, so no events are kept. Turn it on with 'featureops history set --on'; a cluster also \
+                 needs --url with a shared folder or s3://bucket/prefix",
+            )
+        })
+    }
+
+    /// The files with enrollments from `start_ms` on and with events between two times, and what is in no file yet.
+    pub(crate) fn open(
+        &self,
+        state: &State,
+        start_ms: i64,
+        (from_ms, until_ms): (i64, i64),
+        progress: Arc<Progress>,
+    ) -> Result<Source, Status> {
+        let mut source = Source::new(Arc::clone(self.files(state)?), progress);
+        let erased = Erased::new(state.history_header().map_or(&[], |header| &header.erasures));
+        for part in parts(state) {
+            if part.last_ms >= start_ms {
+                source.add_stored(&part, Table::Exposures);
+            }
+            // An erased user's devices may have been linked at any time.
+            if part.last_ms >= start_ms.min(from_ms) || !erased.is_empty() {
+                source.add_stored(&part, Table::Links);
+            }
+            // An event without a time of its own counts by its arrival.
+            if part.max_event_ms >= from_ms && part.min_event_ms <= until_ms {
+                source.add_stored(&part, Table::Events);
+            }
+        }
+        let buffered = state.outbox(HISTORY).into_iter().flat_map(|outbox| outbox.entries());
+        let lookup = |number| state.experiment_by_number(number);
+        source.add_buffered(encode_entries(buffered.map(AsRef::as_ref), &lookup).map_err(Status::internal)?);
+        source.leave_out(&erased);
+        Ok(source)
+    }
+}

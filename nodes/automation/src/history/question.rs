@@ -1,0 +1,427 @@
+//! A query's request, resolved against one copy of the state, and its answer.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use featureops_core::ingest::fixed_point::scaled;
+use featureops_core::ingest::properties::{DEFAULT_KEEP, MAX_SEGMENTS};
+use featureops_core::refusal;
+use featureops_decision::confidence::planned_for_pair;
+use featureops_decision::sample_ratio::{self, Shares};
+use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
+use featureops_history::audience::{Audience, Segments};
+use featureops_history::entries::encode_own;
+use featureops_history::format::Table;
+use featureops_history::plan::{MetricPlan, PRE_PERIOD_MS, Plan, Subject};
+use featureops_history::query::{self, Answer, note};
+use featureops_history::source::{Progress, Source};
+use featureops_history::sql::{self, Dialect, Location};
+use featureops_proto::v1::metric::{Direction, Kind};
+use featureops_proto::v1::{
+    Experiment, HistoryGap, Metric, Outcome, QueryExperimentRequest, QueryResult, Segment,
+};
+use featureops_proto::{Collection, Name, id_of, timestamp, unix_ms};
+use featureops_state::State;
+use tonic::Status;
+
+use super::{History, gaps, ledger, parts, unavailable};
+
+const MAX_METRICS: usize = 16;
+const MAX_OWN_EVENTS: usize = 5_000_000;
+const MAX_OWN_BYTES: usize = 256 << 20;
+const MAX_OWN_NAMES: usize = 1_000;
+/// Events and exposures may arrive this much later than they happened, and a little earlier.
+const LATE_MS: i64 = 72 * 3_600_000;
+const EARLY_MS: i64 = 6 * 60_000;
+
+/// Events that a caller brings, as files in memory.
+#[derive(Default)]
+pub struct OwnEvents {
+    files: Vec<Bytes>,
+    names: BTreeSet<String>,
+    events: usize,
+}
+
+impl OwnEvents {
+    /// # Errors
+    /// There are too many, or one has no user or no finite value.
+    pub fn add(&mut self, environment: &str, key: &UnitKey, events: &[Outcome]) -> Result<(), Status> {
+        if events.is_empty() {
+            return Ok(());
+        }
+        if events
+            .iter()
+            .any(|event| event.unit.is_empty() || event.value.is_some_and(|value| !value.is_finite()))
+        {
+            return Err(refusal::invalid(
+                "events",
+                "",
+                "each needs a unit, and a value that is finite or absent",
+            ));
+        }
+        let hash = |event: &Outcome| {
+            let anonymous = Id::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE));
+            (key.hash(event.unit.as_bytes()), anonymous.map_or(0, |id| key.hash(id.as_str().as_bytes())))
+        };
+        self.files.push(encode_own(environment, events, &hash).map_err(Status::internal)?);
+        self.names.extend(events.iter().map(|event| event.metric.clone()));
+        self.events += events.len();
+        let bytes: usize = self.files.iter().map(Bytes::len).sum();
+        if self.events > MAX_OWN_EVENTS || bytes > MAX_OWN_BYTES || self.names.len() > MAX_OWN_NAMES {
+            let fix =
+                "are too many: at most 5,000,000 with 1,000 names, in 256 MiB; add them up by user first";
+            return Err(refusal::invalid("events", self.events, fix));
+        }
+        Ok(())
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.events == 0
+    }
+}
+
+struct KnownSegments<'a> {
+    state: &'a State,
+    key: &'a UnitKey,
+    subject: &'a Subject,
+    kept: Vec<String>,
+}
+
+impl Segments for KnownSegments<'_> {
+    fn find(&self, key: &str) -> Option<(Segment, Vec<u64>)> {
+        let environment = &self.subject.environment;
+        let listed = self.state.segment_units(environment, key).map(|(shards, _)| shards.concat());
+        Some((self.state.segment(environment, key)?, listed.unwrap_or_default()))
+    }
+
+    fn hash(&self, user: &str) -> u64 {
+        self.key.hash(user.as_bytes())
+    }
+
+    fn keeps(&self, attribute: &str) -> bool {
+        DEFAULT_KEEP.contains(&attribute) || self.kept.iter().any(|own| own == attribute)
+    }
+
+    fn was_recorded(&self, segment: &Segment) -> bool {
+        let all = self.state.segments(&self.subject.environment, "", usize::MAX);
+        let mut recorded = all.iter().filter(|own| !own.clauses.is_empty()).take(MAX_SEGMENTS);
+        segment.update_time.as_ref().is_some_and(|time| unix_ms(time) <= self.subject.span.opened_ms)
+            && recorded.any(|own| own.name == segment.name)
+    }
+}
+
+pub struct Question {
+    pub(super) state: State,
+    pub(super) request: QueryExperimentRequest,
+    pub(super) plan: Plan,
+    /// Absent for a holdout.
+    pub(super) experiment: Option<Experiment>,
+    pub(super) is_last_phase: bool,
+    phase: u32,
+    own: OwnEvents,
+}
+
+fn of_experiment(
+    state: &State,
+    name: Name<'_>,
+    phase: u32,
+) -> Result<(Subject, Experiment, u32, bool), Status> {
+    let view = state.experiment_view(name.environment, name.id);
+    let view = view.ok_or_else(|| {
+        refusal::not_found("name", &Name::format(name.environment, Collection::Experiments, name.id))
+    })?;
+    let (experiment, mut subject) = (view.experiment, Subject::default());
+    let spans = state.phase_spans(experiment.number);
+    let number = if phase == 0 { spans.len() } else { phase as usize };
+    let Some(span) = number.checked_sub(1).and_then(|at| spans.get(at)) else {
+        return Err(match spans.len() {
+            0 => unavailable(format!("'{}' has not started, so it has no users", name.id)),
+            last => refusal::invalid("phase", phase, format!("does not exist; the last one is {last}")),
+        });
+    };
+    let earlier = state.earlier_phases(experiment.number);
+    let inputs = earlier.get(number - 1).and_then(|own| own.inputs.as_ref()).filter(|_| number < spans.len());
+    subject.allocation_versions = inputs.unwrap_or(&view.inputs).allocation_version;
+    (subject.phase, subject.span, subject.number) = (span.id, span.generation, experiment.number);
+    subject.experiments = vec![name.id.to_owned()];
+    subject.variants = experiment.arms.iter().map(|arm| arm.variant.clone()).collect();
+    subject.unit_attribute.clone_from(&experiment.unit_attribute);
+    subject.planned_users = planned_for_pair(experiment.planned_units, experiment.arms.len());
+    Ok((subject, experiment, number as u32, number == spans.len()))
+}
+
+fn of_holdout(state: &State, name: Name<'_>) -> Result<Subject, Status> {
+    let holdout = state.holdout(name.environment, name.id);
+    let holdout = holdout.ok_or_else(|| {
+        refusal::not_found("name", &Name::format(name.environment, Collection::Holdouts, name.id))
+    })?;
+    let mut experiments = state.experiments(name.environment, "", usize::MAX);
+    // Other experiments divide accounts, which cannot be compared with users.
+    experiments.retain(|own| {
+        own.start_time.is_some()
+            && own.unit_attribute.is_empty()
+            && (holdout.everywhere || own.holdouts.iter().any(|id| id == name.id))
+    });
+    let start_ms = experiments.iter().filter_map(|own| own.start_time.as_ref().map(unix_ms)).min();
+    let start_ms = start_ms
+        .ok_or_else(|| unavailable(format!("no experiment has run with the holdout '{}' yet", name.id)))?;
+    let mut subject = Subject::default();
+    subject.experiments =
+        experiments.iter().map(|own| id_of(&own.name, Collection::Experiments).to_owned()).collect();
+    subject.holdout = name.id.to_owned();
+    subject.variants = vec!["held-out".to_owned(), "others".to_owned()];
+    subject.span.opened_ms = start_ms;
+    subject.planned_users = planned_for_pair(0, 2);
+    Ok(subject)
+}
+
+impl Question {
+    /// The environment that a request is about.
+    ///
+    /// # Errors
+    /// Its name is neither an experiment's nor a holdout's.
+    pub fn environment(request: &QueryExperimentRequest) -> Result<&str, Status> {
+        let name = Name::parse(&request.name, Collection::Holdouts)
+            .or_else(|_| Name::parse(&request.name, Collection::Experiments));
+        name.map(|name| name.environment).map_err(refusal::bad_name("name"))
+    }
+
+    /// # Errors
+    /// The request names something that does not exist or does not fit together.
+    pub fn new(
+        state: State,
+        key: &UnitKey,
+        request: QueryExperimentRequest,
+        own: OwnEvents,
+    ) -> Result<Self, Status> {
+        let environment = Self::environment(&request)?;
+        let (mut subject, experiment, phase, is_last_phase) =
+            match Name::parse(&request.name, Collection::Experiments) {
+                Ok(name) => of_experiment(&state, name, request.phase)
+                    .map(|(subject, own, phase, is_last)| (subject, Some(own), phase, is_last))?,
+                Err(_) => (
+                    of_holdout(
+                        &state,
+                        Name::parse(&request.name, Collection::Holdouts)
+                            .map_err(refusal::bad_name("name"))?,
+                    )?,
+                    None,
+                    0,
+                    false,
+                ),
+            };
+        (subject.environment, subject.now_ms) = (environment.to_owned(), state.log_time_ms());
+        let mut keys = request.metrics.clone();
+        keys.extend(
+            experiment.iter().filter(|_| request.metrics.is_empty()).map(|own| own.primary_metric.clone()),
+        );
+        let mut seen = BTreeSet::new();
+        keys.retain(|key| seen.insert(key.clone()));
+        if !(1..=MAX_METRICS).contains(&keys.len()) {
+            return Err(refusal::invalid("metrics", keys.len(), "name 1 to 16 metrics with --metric"));
+        }
+        if request.cap.is_some_and(|cap| !(cap.is_finite() && cap > 0.0)) {
+            return Err(refusal::invalid("cap", request.cap.unwrap_or_default(), "must be a number above 0"));
+        }
+        if request.per_user && subject.unit_attribute.is_empty() {
+            return Err(refusal::invalid(
+                "per_user",
+                true,
+                "applies only to an experiment that is randomized by an attribute",
+            ));
+        }
+        let find = |key: &str| state.metric(environment, key);
+        let of_file = |key: &String| Metric {
+            name: Name::format(environment, Collection::Metrics, key),
+            event: key.clone(),
+            kind: Kind::Mean.into(),
+            direction: Direction::HigherIsBetter.into(),
+            ..Metric::default()
+        };
+        let plan_of = |key: &String| {
+            let metric = find(key).or_else(|| own.names.contains(key).then(|| of_file(key)));
+            let metric = metric.ok_or_else(|| {
+                refusal::invalid("metrics", key, "is no metric; define it with 'featureops metric set'")
+            })?;
+            let mut plan = MetricPlan::new(&metric, (&request.event_filter, request.cap), &find)
+                .map_err(|error| refusal::invalid("metrics", key, error))?;
+            plan.key.clone_from(key);
+            Ok(plan)
+        };
+        let metrics = keys.iter().map(plan_of).collect::<Result<Vec<_>, Status>>()?;
+        let mut kept = state.history_settings().keep;
+        kept.extend(experiment.iter().flat_map(|own| own.dimensions.clone()));
+        let segments = KnownSegments { state: &state, key, subject: &subject, kept };
+        let audience =
+            Audience::new(&request.filter, &request.exclude_segments, &segments).map_err(unavailable)?;
+        let mut plan = Plan::new(subject, metrics, |value, scale| scaled(value, scale).ok());
+        (plan.audience, plan.by) = (audience, request.by.clone());
+        (plan.per_user, plan.complete_windows) = (request.per_user, request.complete_windows);
+        Ok(Self { state, request, plan, experiment, is_last_phase, phase, own })
+    }
+
+    #[must_use]
+    pub fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
+    /// Why the query has no SQL, if it has none.
+    #[must_use]
+    pub fn sql_obstacle(&self) -> Option<&'static str> {
+        sql::obstacle(&self.plan)
+            .or((!self.own.is_empty()).then_some("a query with events of your own runs only on the node"))
+    }
+
+    /// The times of the events that may count.
+    fn period(&self) -> (i64, i64) {
+        let subject = &self.plan.subject;
+        (subject.span.opened_ms - LATE_MS - PRE_PERIOD_MS, subject.end_ms() + EARLY_MS)
+    }
+
+    pub(super) fn open(&self, history: &History, progress: Arc<Progress>) -> Result<Source, Status> {
+        let mut source =
+            history.open(&self.state, self.plan.subject.span.opened_ms, self.period(), progress)?;
+        for file in &self.own.files {
+            source.add_own(file.clone(), self.own.names.iter().cloned());
+        }
+        Ok(source)
+    }
+
+    pub(super) fn gaps(&self) -> Vec<HistoryGap> {
+        let subject = &self.plan.subject;
+        gaps(&self.state, subject.span.opened_ms, subject.end_ms() + LATE_MS)
+    }
+
+    /// Runs the query on this node. It blocks.
+    ///
+    /// # Errors
+    /// The history has nothing about it, or it names an attribute that no user has.
+    pub fn run(&self, history: &History, progress: Arc<Progress>) -> Result<QueryResult, Status> {
+        let source = self.open(history, progress)?;
+        let mut answer = query::run(&source, &self.plan).map_err(unavailable)?;
+        answer.result.gaps.splice(..0, source.gaps());
+        self.finish(answer, "local")
+    }
+
+    /// One statement for each metric, and the files that they cannot see. `root` is where the engine finds the current files.
+    ///
+    /// # Errors
+    /// There are no files to run them on.
+    pub fn statements(
+        &self,
+        dialect: Dialect,
+        (stored_root, root): (&str, &str),
+    ) -> Result<(Vec<String>, Vec<HistoryGap>), Status> {
+        let (here, elsewhere): (Vec<_>, Vec<_>) =
+            parts(&self.state).partition(|part| part.root == stored_root);
+        let has = |table: Table| here.iter().any(|part| part.files.contains_key(table.name()));
+        if let Some(table) = [Table::Exposures, Table::Events].into_iter().find(|table| !has(*table)) {
+            return Err(unavailable(format!("the history has no {} in {root} yet", table.name())));
+        }
+        let mut location = Location::default();
+        (location.root, location.has_links) = (root.to_owned(), has(Table::Links));
+        let moved = elsewhere
+            .iter()
+            .filter(|part| part.last_ms >= self.plan.subject.span.opened_ms && !part.files.is_empty());
+        let gap = moved.map(|part| part.last_ms).max().map(|end_ms| HistoryGap {
+            start_time: None,
+            end_time: Some(timestamp(end_ms)),
+            text: "earlier files are under the history's previous url, which SQL does not read; use --local"
+                .to_owned(),
+        });
+        let statements =
+            self.plan.metrics.iter().map(|metric| sql::statement(dialect, &location, &self.plan, metric));
+        Ok((statements.collect(), Vec::from_iter(gap)))
+    }
+
+    /// A result that holds only SQL.
+    #[must_use]
+    pub fn printed(&self, sql: String, more: Vec<HistoryGap>) -> QueryResult {
+        let gaps = [self.gaps(), more].concat();
+        QueryResult {
+            name: self.request.name.clone(),
+            sql,
+            complete: gaps.is_empty(),
+            gaps,
+            phase: self.phase,
+            exploratory: self.is_exploratory(),
+            ..QueryResult::default()
+        }
+    }
+
+    fn is_exploratory(&self) -> bool {
+        let request = &self.request;
+        let is_declared = |key: &String| {
+            self.experiment.as_ref().is_some_and(|own| {
+                own.primary_metric == *key
+                    || own.secondary_metrics.contains(key)
+                    || own.guardrails.iter().any(|guardrail| guardrail.metric == *key)
+            })
+        };
+        !(self.is_unfiltered()
+            && request.by.is_empty()
+            && self.plan.metrics.iter().all(|metric| is_declared(&metric.key)))
+    }
+
+    /// Whether it is about all users and all of their events.
+    pub(super) fn is_unfiltered(&self) -> bool {
+        let request = &self.request;
+        self.plan.audience.is_everyone()
+            && request.event_filter.is_empty()
+            && request.cap.is_none()
+            && self.own.is_empty()
+    }
+
+    /// Completes an engine's answer.
+    ///
+    /// # Errors
+    /// It has no users, and a gap may be the reason.
+    pub fn finish(&self, mut answer: Answer, engine: &str) -> Result<QueryResult, Status> {
+        let mut result = std::mem::take(&mut answer.result);
+        result.gaps.splice(..0, self.gaps());
+        if let Some(gap) =
+            result.gaps.first().filter(|_| result.rows.is_empty() && self.plan.audience.is_everyone())
+        {
+            return Err(unavailable(format!("the history has no user of this experiment; {}", gap.text)));
+        }
+        (result.name, result.engine, result.phase) =
+            (self.request.name.clone(), engine.to_owned(), self.phase);
+        (result.complete, result.exploratory) = (result.gaps.is_empty(), self.is_exploratory());
+        if result.rows.is_empty() {
+            result.notes.push(note("no_users", "no user has enrolled, or none is left after the filters"));
+        }
+        if self.plan.subject.allocation_versions > 1 {
+            let text = "the weights changed, so lifts compare users who enrolled under the same weights, and may differ from the ratio of the means; \
+                        a quantile's lift is not adjusted in this way";
+            result.notes.push(note("reallocated", text));
+        }
+        self.check_holdout_share(&mut result);
+        ledger::compare(self, &answer, &mut result);
+        Ok(result)
+    }
+
+    fn check_holdout_share(&self, result: &mut QueryResult) {
+        let subject = &self.plan.subject;
+        let Some(holdout) = self.state.holdout(&subject.environment, &subject.holdout) else { return };
+        let first = self.plan.metrics.first().map(|metric| &metric.key);
+        let users = |variant: &String| {
+            result
+                .rows
+                .iter()
+                .filter(|row| row.variant == *variant && Some(&row.metric) == first)
+                .map(|row| u64::from(row.users))
+                .sum()
+        };
+        let units: Vec<u64> = subject.variants.iter().map(users).collect();
+        let share = f64::from(holdout.basis_points) / 1e4;
+        if sample_ratio::p_value(&[Shares { units: &units, expected: &[share, 1.0 - share] }])
+            .is_some_and(|p| p < sample_ratio::ALPHA)
+        {
+            let text = "the held-out users are not the holdout's share of all, so the comparison may be biased. They are recorded only when a \
+                        node or a featureops SDK evaluates the flag, and only since the holdout applies";
+            result.notes.push(note("sample_ratio", text));
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! `event list|tail`.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use featureops_api::rpc::history_service_client::HistoryServiceClient;
+use featureops_proto::v1;
+use featureops_text::span::moment_text;
+
+use crate::failure::Failure;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, number_text, plural, word_of};
+use crate::session::{Session, progress};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Subcommand)]
+pub enum EventCommand {
+    /// List the event names received, with counts and the reasons why events did not count.
+    List,
+    /// Show a sample of the latest events and what became of each.
+    Tail {
+        /// Only events with this name.
+        name: Option<String>,
+        /// Keep printing new events until interrupted.
+        #[arg(long, short, visible_alias = "watch")]
+        follow: bool,
+    },
+}
+
+pub async fn run(session: &Session, command: EventCommand) -> Result<(), Failure> {
+    match command {
+        EventCommand::List => {
+            let call = |channel, request| async move {
+                HistoryServiceClient::new(channel).list_events(request).await
+            };
+            let listed =
+                session.client.read(v1::ListEventsRequest { parent: session.parent() }, call).await?;
+            session.show(&listed, |page| describe(page, &listed))
+        }
+        EventCommand::Tail { name, follow } => tail(session, name.as_deref(), follow).await,
+    }
+}
+
+fn verdict_text(verdict: v1::Verdict) -> String {
+    word_of(verdict.as_str_name(), "")
+}
+
+fn describe(page: &mut Page, listed: &v1::ListEventsResponse) {
+    let row = |event: &v1::EventSummary| {
+        vec![
+            Cell::new(&event.name),
+            Cell::number(count_text(event.received)),
+            Cell::number(count_text(event.counted)),
+            Cell::new(moment_text(event.last_time.as_ref())),
+            Cell::new(event.metrics.join(", ")),
+        ]
+    };
+    let headings = ["EVENT", "RECEIVED", "COUNTED", "LAST SEEN", "METRICS"];
+    page.table(
+        &headings,
+        listed.events.iter().map(row).collect(),
+        "no events have arrived in this environment",
+    );
+    if listed.events.iter().any(|event| !event.reasons.is_empty()) {
+        page.heading("Not counted on arrival");
+    }
+    for event in &listed.events {
+        for reason in &event.reasons {
+            let (events, verdict) = (count_text(reason.events), verdict_text(reason.verdict()));
+            page.line(Tone::Plain, format!("{}: {events} {verdict}: {}", event.name, reason.detail));
+        }
+    }
+    let partly_kept: Vec<_> =
+        listed.events.iter().filter(|event| !event.properties_not_kept.is_empty()).collect();
+    if !partly_kept.is_empty() {
+        page.heading(
+            "Properties that the history does not keep (add one with: featureops history set --keep NAME)",
+        );
+    }
+    for event in partly_kept {
+        page.line(Tone::Plain, format!("{}: {}", event.name, event.properties_not_kept.join(", ")));
+    }
+    if listed.evicted_names > 0 {
+        page.line(
+            Tone::Warn,
+            format!("{} made room for newer ones", plural(listed.evicted_names, "older name")),
+        );
+    }
+}
+
+fn event_line(page: &mut Page, event: &v1::RecentEvent) {
+    let is_counted = event.verdict() == v1::Verdict::Counted;
+    let parts = [
+        moment_text(event.time.as_ref()),
+        event.name.clone(),
+        event.value.map(number_text).unwrap_or_default(),
+        event.properties.clone(),
+        verdict_text(event.verdict()),
+        if is_counted || event.detail.is_empty() { String::new() } else { format!("({})", event.detail) },
+    ];
+    let text: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    page.line(if is_counted { Tone::Plain } else { Tone::Warn }, text.join("  "));
+}
+
+async fn tail(session: &Session, name: Option<&str>, follow: bool) -> Result<(), Failure> {
+    let mut after = 0;
+    loop {
+        let call =
+            |channel, request| async move { HistoryServiceClient::new(channel).tail_events(request).await };
+        let mut recent =
+            session.client.read(v1::TailEventsRequest { parent: session.parent(), after }, call).await?;
+        let last = recent.events.last().map_or(after, |event| event.sequence);
+        let skipped = (last - after).saturating_sub(recent.events.len() as u64);
+        if after > 0 && skipped > 0 {
+            progress(&format!("{} not in the sample", plural(skipped, "event")));
+        }
+        after = last;
+        recent.events.retain(|event| name.is_none_or(|name| event.name == name));
+        if !follow {
+            return session.show(&recent, |page| {
+                recent.events.iter().for_each(|event| event_line(page, event));
+                if recent.events.is_empty() {
+                    page.line(Tone::Faint, "no recent events; see all names with: featureops event list");
+                }
+            });
+        }
+        for event in &recent.events {
+            session.show_next(event, |page| event_line(page, event))?;
+        }
+        tokio::select! {
+            _ = tokio::signal::ctrl_c() => return Ok(()),
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! `experiment query` and `holdout query`: results computed from the event history.
+
+mod own_events;
+mod show;
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use featureops_api::rpc::history_service_client::HistoryServiceClient;
+use featureops_proto::v1::query_experiment_request::Dialect;
+use featureops_proto::{Collection, v1};
+use featureops_text::rule::parse_clause;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+use crate::failure::{Failure, present};
+use crate::session::{Session, print, progress};
+use crate::settings::Output;
+use crate::table_args::TableArgs;
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Sql {
+    Duckdb,
+    Clickhouse,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops experiment query checkout-test --metric revenue --by country
+  featureops experiment query checkout-test --where 'plan = \"pro\"' --exclude-segment staff --cap 500
+  featureops experiment query checkout-test --metric refunds --events refunds.csv
+  featureops experiment query checkout-test --sql duckdb | duckdb
+  featureops holdout query q3 --metric revenue")]
+pub struct QueryArgs {
+    key: String,
+    /// A metric, also one that was defined after the start. Repeatable [default: the primary metric].
+    #[arg(long)]
+    metric: Vec<String>,
+    /// Break the result down by a user attribute, as of the first exposure.
+    #[arg(long, value_name = "ATTRIBUTE")]
+    by: Option<String>,
+    /// Only users whose attributes meet this rule, such as 'country = "DE"'. Repeatable.
+    #[arg(long = "where", value_name = "RULE")]
+    filter: Vec<String>,
+    /// Only events whose properties meet this rule. Repeatable.
+    #[arg(long, value_name = "RULE")]
+    event_where: Vec<String>,
+    /// Leave out the users of a segment, such as staff. Repeatable.
+    #[arg(long, value_name = "SEGMENT")]
+    exclude_segment: Vec<String>,
+    /// Cap each user's total of a mean or count metric.
+    #[arg(long, value_name = "VALUE")]
+    cap: Option<f64>,
+    /// An earlier phase of the experiment, from 1 [default: the latest].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    phase: Option<u32>,
+    /// With --randomize-by: report means per user instead of per randomized unit.
+    #[arg(long)]
+    per_user: bool,
+    /// Only users whose attribution window has ended.
+    #[arg(long)]
+    complete_windows: bool,
+    /// Also show the lift by day of first exposure and by days since exposure. JSON always has both.
+    #[arg(long)]
+    days: bool,
+    /// Print the query as SQL over the history's files instead of running it.
+    #[arg(long, value_enum, value_name = "DIALECT", conflicts_with = "events")]
+    sql: Option<Sql>,
+    /// Run on the node even if ClickHouse is configured.
+    #[arg(long)]
+    local: bool,
+    /// Join your own table by its column user_id. Optional columns: event, value and time; others are properties.
+    #[arg(long, value_name = "FILE")]
+    events: Option<PathBuf>,
+    #[command(flatten)]
+    table: TableArgs,
+}
+
+/// The conditions of all rules, which must all hold.
+pub fn conditions(option: &str, rules: &[String]) -> Result<Vec<v1::Condition>, Failure> {
+    let parse =
+        |rule: &String| parse_clause(rule).map_err(|error| Failure::usage(format!("{option}: {error}")));
+    Ok(rules.iter().map(parse).collect::<Result<Vec<_>, _>>()?.concat())
+}
+
+pub async fn run(session: &Session, collection: Collection, args: QueryArgs) -> Result<(), Failure> {
+    let query = v1::QueryExperimentRequest {
+        name: session.name(collection, &args.key)?,
+        metrics: args.metric.clone(),
+        by: args.by.unwrap_or_default(),
+        filter: conditions("--where", &args.filter)?,
+        event_filter: conditions("--event-where", &args.event_where)?,
+        exclude_segments: args.exclude_segment,
+        cap: args.cap,
+        phase: args.phase.unwrap_or_default(),
+        per_user: args.per_user,
+        complete_windows: args.complete_windows,
+        sql: match args.sql {
+            None => Dialect::Unspecified,
+            Some(Sql::Duckdb) => Dialect::Duckdb,
+            Some(Sql::Clickhouse) => Dialect::Clickhouse,
+        }
+        .into(),
+        local: args.local,
+        events: Vec::new(),
+    };
+    let batches = match &args.events {
+        Some(path) => {
+            own_events::read(path, &args.table, only_event(session, &args.metric).await?.as_deref())?
+        }
+        None => Vec::new(),
+    };
+    let result = ask(session, query, batches).await?;
+    if args.sql.is_some() && session.settings.output == Output::Table {
+        result.gaps.iter().for_each(|gap| progress(&format!("warning: {}", gap.text)));
+        return print(&result.sql);
+    }
+    session.show(&result, |page| show::describe(page, &result, args.days))
+}
+
+/// The event that all these metrics read, if it is one.
+async fn only_event(session: &Session, metrics: &[String]) -> Result<Option<String>, Failure> {
+    let mut names = Vec::new();
+    for key in metrics {
+        let metric = present(crate::metric::fetch(session, key).await)?;
+        names.push(metric.as_ref().map_or(key.as_str(), v1::Metric::event_name).to_owned());
+    }
+    names.dedup();
+    Ok(names.pop().filter(|_| names.is_empty()))
+}
+
+async fn ask(
+    session: &Session,
+    query: v1::QueryExperimentRequest,
+    batches: Vec<Vec<u8>>,
+) -> Result<v1::QueryResult, Failure> {
+    let messages =
+        tokio_stream::iter(std::iter::once(query).chain(batches.into_iter().map(own_events::decode)));
+    let call = |channel, request| async move {
+        HistoryServiceClient::new(channel).max_decoding_message_size(64 << 20).stream_query(request).await
+    };
+    let mut updates = session.client.stream(messages, call).await?;
+    let style = ProgressStyle::with_template("{bar:30} {percent:>3}%  {bytes} of {total_bytes}");
+    let bar = ProgressBar::no_length()
+        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+        .with_finish(ProgressFinish::AndClear);
+    while let Some(update) =
+        updates.message().await.map_err(|status| session.client.stream_failure(&status))?
+    {
+        if let Some(result) = update.result {
+            return Ok(result);
+        }
+        bar.set_length(update.bytes_total);
+        bar.set_position(update.bytes_read);
+    }
+    Err(Failure::internal("the node stopped before the query ended; run it again"))
+}

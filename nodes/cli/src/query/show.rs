@@ -1,0 +1,71 @@
+//! A query's result as tables.
+
+use featureops_proto::v1::{QueryResult, QueryRow};
+
+use crate::page::{Cell, Page, Tone};
+use crate::render::{count_text, digits, key_of};
+
+pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
+    let kind = if result.exploratory { " (exploratory: chosen after the start)" } else { "" };
+    page.line(Tone::Strong, format!("{}{kind}", key_of(&result.name)));
+    if !result.complete {
+        page.line(Tone::Warn, "incomplete: some events are missing, see below");
+    }
+    let has_segments = result.rows.iter().any(|row| row.segment != "all");
+    table(page, &result.rows, has_segments.then_some(("SEGMENT", |row| row.segment.clone())));
+    if !result.steps.is_empty() {
+        page.heading("Funnel steps");
+        table(page, &result.steps, Some(("STEP", |row| row.step.clone())));
+    }
+    if with_days {
+        page.heading("By day of first exposure");
+        table(page, &result.by_day, Some(("DAY", |row| row.day.clone())));
+        page.heading("By days since exposure");
+        table(
+            page,
+            &result.by_days_since_exposure,
+            Some(("DAYS", |row| row.days_since_exposure().to_string())),
+        );
+    }
+    crate::history::gaps(page, &result.gaps);
+    if !result.notes.is_empty() || result.agrees_with_ledger == Some(true) {
+        page.blank();
+    }
+    if result.agrees_with_ledger == Some(true) {
+        page.line(Tone::Plain, "Users and totals equal the live results.");
+    }
+    result.notes.iter().for_each(|note| page.line(Tone::Warn, format!("note: {}", note.text)));
+}
+
+/// A column's heading and its text.
+type Column = (&'static str, fn(&QueryRow) -> String);
+
+fn table(page: &mut Page, rows: &[QueryRow], group: Option<Column>) {
+    let percent = |value: f64| format!("{:+.1}%", 100.0 * value);
+    let cells = |row: &QueryRow| {
+        let interval = match (row.lift, row.lift_lower, row.lift_upper) {
+            (_, Some(lower), Some(upper)) => format!("{} to {}", percent(lower), percent(upper)),
+            (Some(_), ..) => "too little data".to_owned(),
+            _ => String::new(),
+        };
+        let mut cells = vec![Cell::new(&row.metric)];
+        cells.extend(group.map(|(_, text)| Cell::new(text(row))));
+        cells.extend([
+            Cell::new(&row.variant),
+            Cell::number(count_text(row.users.into())),
+            Cell::number(row.mean.map(|mean| digits(mean, 5)).unwrap_or_default()),
+            Cell::number(row.lift.map(percent).unwrap_or_default()),
+            Cell::new(interval),
+            Cell::new(
+                row.variance_reduction
+                    .map(|share| format!("CUPED, {:.0}% less variance", 100.0 * share))
+                    .unwrap_or_default(),
+            ),
+        ]);
+        cells
+    };
+    let mut headings = vec!["METRIC"];
+    headings.extend(group.map(|(heading, _)| heading));
+    headings.extend(["VARIANT", "USERS", "MEAN", "LIFT", "95% INTERVAL", ""]);
+    page.table(&headings, rows.iter().map(cells).collect(), "no users");
+}

@@ -1,0 +1,269 @@
+//! Intake from feature level 5: applies metric definitions, finds links, and writes the batch's event log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_evaluation::events::{Reading, nested};
+use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id};
+use featureops_proto::log::event_log::{Name, Source};
+use featureops_proto::log::{Batch, DoorVerdict, EventLog, GroupFact, HeldOutFact, LinkFact, OutcomeFact};
+use featureops_proto::unix_ms;
+use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict};
+use featureops_state::history::attribute_id;
+use prost_types::{Struct, Value};
+use tonic::Status;
+
+use super::properties::{ALL_DROPPED, Object};
+use super::validation::{Door, UNIT_BYTES_MAX, check_outcome, fixed_point};
+use crate::access::grant::Grant;
+use crate::publish::intake::Definitions;
+
+/// Leaves the other half of a batch's size to its outcomes.
+const MAX_PROPERTY_BYTES: usize = 1 << 20;
+const MAX_NAME_BYTES: usize = 200;
+/// Precedes an experiment's key in the list of received events.
+const EXPOSURE_PREFIX: &str = "(exposure) ";
+
+/// What is known of a batch besides its events.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Envelope {
+    pub source: Source,
+    /// By index, exposures first; 0: none.
+    pub message_ids: Vec<u64>,
+    /// Anonymous id and user id.
+    pub links: Vec<(String, String)>,
+    pub held_out: Vec<HeldOutFact>,
+    /// Deduplicates a batch that has no producer.
+    pub batch_id: Option<u64>,
+}
+
+impl Envelope {
+    #[must_use]
+    pub fn from(source: Source) -> Self {
+        Self { source, ..Self::default() }
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.links.is_empty() && self.held_out.is_empty()
+    }
+}
+
+/// Notes who sent a batch, unless it is trusted for every flag.
+pub fn note_sender(batch: &mut Batch, grant: Option<&Grant>) {
+    if let Some(grant) = grant.filter(|_| batch.events.is_some()) {
+        batch.from_browser = grant.roles().contains(&Role::Browser);
+        grant.flag_prefix().clone_into(&mut batch.flag_prefix);
+    }
+}
+
+/// Sets a value in a column that stays empty while all of its values are absent.
+fn set<T: Copy>(column: &mut Vec<T>, (at, len): (usize, usize), value: Option<T>, absent: T) {
+    let Some(value) = value else { return };
+    column.resize(len, absent);
+    column.get_mut(at).into_iter().for_each(|cell| *cell = value);
+}
+
+struct Builder<'a> {
+    door: &'a Door<'a>,
+    environment: &'a str,
+    definitions: Option<&'a Definitions>,
+    source: Source,
+    events: usize,
+    batch: Batch,
+    log: EventLog,
+    names: BTreeMap<(&'a str, &'a str), u32>,
+    links: BTreeSet<(u64, u64)>,
+}
+
+impl Door<'_> {
+    /// The batch as the log holds it at the cluster's feature level.
+    ///
+    /// # Errors
+    /// The batch as a whole is out of bounds; nothing of it was counted.
+    pub fn admit_events(&self, sent: &FactBatch, envelope: &Envelope) -> Result<Batch, Status> {
+        let intake = self.published.registry.intake();
+        if !intake.is_available() {
+            return self.admit(sent);
+        }
+        let (environment, batch) = self.begin(sent, !envelope.is_empty())?;
+        let mut builder = Builder {
+            door: self,
+            environment,
+            definitions: intake.definitions(environment),
+            source: envelope.source,
+            events: sent.exposures.len() + sent.outcomes.len(),
+            batch,
+            log: EventLog { source: envelope.source.into(), ..EventLog::default() },
+            names: BTreeMap::new(),
+            links: BTreeSet::new(),
+        };
+        for (anonymous, user) in &envelope.links {
+            builder.link(anonymous, user);
+        }
+        sent.exposures.iter().for_each(|exposure| builder.exposure(exposure));
+        sent.outcomes.iter().for_each(|outcome| builder.outcome(outcome));
+        let Builder { mut batch, log, .. } = builder;
+        batch.groups.sort_by_key(|group| group.index);
+        batch.message_ids.clone_from(&envelope.message_ids);
+        batch.held_out.clone_from(&envelope.held_out);
+        batch.events = Some(log);
+        Ok(batch)
+    }
+}
+
+impl<'a> Builder<'a> {
+    /// Adds an event to the log's names, and returns its index.
+    fn name(&mut self, prefix: &'a str, name: &'a str) -> u32 {
+        let next = self.log.names.len() as u32;
+        let number = *self.names.entry((prefix, name)).or_insert(next);
+        if number == next {
+            let end = (0..=MAX_NAME_BYTES.min(name.len())).rfind(|end| name.is_char_boundary(*end));
+            let name = [prefix, name.get(..end.unwrap_or(0)).unwrap_or_default()].concat();
+            self.log.names.push(Name { name, ..Name::default() });
+        }
+        self.log.name_of.push(number);
+        self.log.name_of.len() as u32 - 1
+    }
+
+    fn reject(&mut self, index: u32, verdict: Verdict) {
+        self.batch.door.push(DoorVerdict { index, verdict: verdict.into() });
+    }
+
+    /// Returns the anonymous id's hash, or 0 if the two ids make no link.
+    fn link(&mut self, anonymous: &str, user: &str) -> u64 {
+        if anonymous == user || [anonymous, user].iter().any(|id| !(1..=UNIT_BYTES_MAX).contains(&id.len())) {
+            return 0;
+        }
+        let [anonymous_hash, user_hash] = [anonymous, user].map(|id| self.door.unit_key.hash(id.as_bytes()));
+        if self.links.insert((anonymous_hash, user_hash)) {
+            self.batch.links.push(LinkFact { anonymous_hash, user_hash });
+        }
+        anonymous_hash
+    }
+
+    fn link_in(&mut self, attributes: &BTreeMap<String, Value>, user: &str) -> u64 {
+        Id::of(attributes.get(ANONYMOUS_ID_ATTRIBUTE)).map_or(0, |id| self.link(id.as_str(), user))
+    }
+
+    fn exposure(&mut self, event: &'a Exposure) {
+        let (index, door) = (self.name(EXPOSURE_PREFIX, &event.experiment), self.door);
+        let mut fact = match door.exposure(self.environment, index, event) {
+            Ok(fact) => fact,
+            Err(verdict) => return self.reject(index, verdict),
+        };
+        let registry = &door.published.registry;
+        if let Some(attribute) = registry.intake().unit_attribute(fact.experiment) {
+            let Some(id) = Id::of(event.attributes.get(attribute)) else {
+                return self.reject(index, Verdict::MissingUnit);
+            };
+            let unit = door.unit_key.hash_attribute(attribute, id.as_str());
+            fact.user_hash = std::mem::replace(&mut fact.unit_hash, unit);
+        }
+        fact.anonymous_hash = self.link_in(&event.attributes, &event.unit);
+        fact.second = 1 + event.event_time.as_ref().map_or(0, |time| time.seconds.rem_euclid(60) as u32);
+        if registry.intake().records_history()
+            && !event.attributes.is_empty()
+            && let Some(experiment) = registry.experiment_by_number(fact.experiment)
+        {
+            let attributes = Struct { fields: event.attributes.clone() };
+            let context =
+                Context::new(&attributes).with_targeting_key(&event.unit).with_unit_key(door.unit_key);
+            fact.attributes = door.published.history_attributes(experiment, &context);
+        }
+        self.batch.exposures.push(fact);
+    }
+
+    fn outcome(&mut self, event: &'a Outcome) {
+        let (index, door) = (self.name("", &event.metric), self.door);
+        let readers = self.definitions.map(|own| own.readers(&event.metric)).unwrap_or_default();
+        let checked = check_outcome(event).and_then(|()| door.unmeasured(self.environment, index, event));
+        let mut fact = match checked {
+            Err(verdict) => return self.reject(index, verdict),
+            Ok(_) if event.value.is_some_and(|value| !value.is_finite()) => {
+                return self.reject(
+                    index,
+                    if readers.is_empty() { Verdict::UnknownMetric } else { Verdict::NonFinite },
+                );
+            }
+            Ok(fact) => fact,
+        };
+        let groups = self.identify(event, &mut fact);
+        self.keep(event, &fact, &groups);
+        let mut own_index = Some(index);
+        for metric in readers {
+            let value =
+                match metric.reader.read(self.source, event.value, &|name| nested(&event.attributes, name)) {
+                    Reading::Value(value) => fixed_point(&metric.entry, Some(value)),
+                    Reading::MissingValue => Err(Verdict::MissingValue),
+                    _ => continue,
+                };
+            let index = own_index.take().unwrap_or_else(|| {
+                self.batch.origins.push(index);
+                (self.events + self.batch.origins.len() - 1) as u32
+            });
+            match value {
+                Ok(value) => self.batch.outcomes.push(OutcomeFact {
+                    index,
+                    metric: metric.entry.number,
+                    value,
+                    ..fact
+                }),
+                Err(verdict) => self.reject(index, verdict),
+            }
+            let group =
+                |&(name, hash): &(&str, u64)| GroupFact { index, attribute: attribute_id(name), hash };
+            self.batch.groups.extend(groups.iter().map(group));
+        }
+        if own_index.is_some() {
+            self.reject(index, if readers.is_empty() { Verdict::UnknownMetric } else { Verdict::Filtered });
+        }
+    }
+
+    /// Completes who the event belongs to, and returns the hashes of its randomization attributes.
+    fn identify(&mut self, event: &Outcome, fact: &mut OutcomeFact) -> Vec<(&'a str, u64)> {
+        let (door, intake) = (self.door, self.door.published.registry.intake());
+        fact.anonymous_hash = self.link_in(&event.attributes, &event.unit);
+        if fact.bad_receipt
+            && let Some(id) = Id::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE))
+            && let Some(receipt) = door.open(&event.receipt, id.as_str())
+        {
+            // The receipt was issued before the sign-in.
+            (fact.unit_hash, fact.receipt) = (fact.anonymous_hash, Some(door.receipt_fact(receipt)));
+            (fact.bad_receipt, fact.unverified_receipt) = (false, None);
+        }
+        // A receipt names a user, which does not tell the account that they acted for.
+        fact.receipt.take_if(|receipt| intake.unit_attribute(receipt.experiment).is_some());
+        fact.unverified_receipt.take_if(|receipt| intake.unit_attribute(receipt.experiment).is_some());
+        let group = |name: &'a str| {
+            Some((name, door.unit_key.hash_attribute(name, Id::of(event.attributes.get(name))?.as_str())))
+        };
+        self.definitions.iter().flat_map(|own| own.unit_attributes()).filter_map(group).collect()
+    }
+
+    /// Adds the event's row for the history.
+    fn keep(&mut self, event: &Outcome, fact: &OutcomeFact, groups: &[(&str, u64)]) {
+        let (intake, log) = (self.door.published.registry.intake(), &mut self.log);
+        if !intake.records_history() || event.metric.is_empty() {
+            return;
+        }
+        let at = (fact.index as usize, self.events);
+        set(&mut log.users, at, Some(fact.unit_hash), 0);
+        set(&mut log.anonymous, at, Some(fact.anonymous_hash).filter(|hash| *hash != 0), 0);
+        set(&mut log.times_ms, at, event.event_time.as_ref().map(unix_ms), 0);
+        set(&mut log.values, at, event.value, f64::NAN);
+        set(&mut log.receipts, at, fact.receipt.map(|receipt| receipt.experiment), 0);
+        let seen = log.name_of.last().and_then(|number| log.names.get_mut(*number as usize));
+        let Some(seen) = seen.filter(|_| !event.attributes.is_empty()) else { return };
+        let start = log.properties.len();
+        let mut object = Object::new(&mut log.properties);
+        intake.keep(self.environment).write(&mut object, &event.attributes, ("", 0), seen);
+        groups.iter().for_each(|(name, hash)| object.add_hash(name, *hash));
+        if start + object.finish() > MAX_PROPERTY_BYTES {
+            log.properties.truncate(start);
+            log.properties.push_str(ALL_DROPPED);
+        }
+        set(&mut log.property_bytes, at, Some((log.properties.len() - start) as u32), 0);
+    }
+}

@@ -1,0 +1,274 @@
+//! Chooses the properties and attributes that the history keeps, and writes them as JSON.
+//!
+//! Text may name a person, so it is kept only if its name is on a list. So are numbers whose names suggest an id.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use crate::limits::{ATTRIBUTE_BYTES_MAX, ATTRIBUTES_MAX};
+use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, RECEIPT_ATTRIBUTE, TARGETING_KEY_ATTRIBUTE};
+use featureops_proto::log::event_log::Name;
+use featureops_text::json::Json;
+use prost::Message as _;
+use prost_types::Value;
+use prost_types::value::Kind;
+
+/// Common categories. Sorted.
+pub const DEFAULT_KEEP: &[&str] = &[
+    "appVersion",
+    "app_version",
+    "beta",
+    "bot",
+    "brand",
+    "browser",
+    "campaign",
+    "category",
+    "channel",
+    "country",
+    "currency",
+    "device",
+    "deviceType",
+    "device_type",
+    "employee",
+    "internal",
+    "isBot",
+    "isStaff",
+    "is_bot",
+    "is_staff",
+    "kind",
+    "language",
+    "locale",
+    "medium",
+    "method",
+    "os",
+    "paymentMethod",
+    "payment_method",
+    "plan",
+    "platform",
+    "region",
+    "role",
+    "source",
+    "staff",
+    "status",
+    "step",
+    "tier",
+    "type",
+    "version",
+];
+/// Marks an event whose properties did not fit in its batch.
+pub const ALL_DROPPED: &str = r#"{"*":null}"#;
+/// Starts the names that the node adds.
+pub const OWN_PREFIX: char = '#';
+/// Lists the segments that a user was in at their exposure.
+pub const SEGMENTS: &str = "#segments";
+/// The segments with conditions that are looked at for that.
+pub const MAX_SEGMENTS: usize = 100;
+const MAX_DEPTH: usize = 4;
+const MAX_NAME_BYTES: usize = 200;
+const MAX_NAMES: usize = 64;
+const MAX_TEXT_BYTES: usize = 1_024;
+const MAX_LIST_VALUES: usize = 64;
+
+fn is_identifier(name: &str) -> bool {
+    const PERSONAL: [&str; 12] =
+        ["id", "user", "uid", "phone", "zip", "postcode", "ssn", "ip", "lat", "lon", "latitude", "longitude"];
+    let last = name.rsplit(['.', '_', '-', ' ']).next().unwrap_or(name);
+    name.ends_with("Id")
+        || name.ends_with("ID")
+        || PERSONAL.iter().any(|word| last.eq_ignore_ascii_case(word))
+        || name.starts_with("phone")
+}
+
+fn fits(value: &Value, in_list: bool) -> bool {
+    match &value.kind {
+        Some(Kind::StringValue(text)) => text.len() <= MAX_TEXT_BYTES,
+        Some(Kind::NumberValue(number)) => number.is_finite(),
+        Some(Kind::BoolValue(_)) => true,
+        Some(Kind::ListValue(list)) => {
+            !in_list && list.values.len() <= MAX_LIST_VALUES && list.values.iter().all(|own| fits(own, true))
+        }
+        _ => false,
+    }
+}
+
+/// Shrinks an analytics event's properties, which may be far more than an event takes. What is large and not `wanted` is emptied,
+/// so that it is still reported as not kept. Room is left for two more.
+pub fn fit(attributes: &mut BTreeMap<String, Value>, wanted: &dyn Fn(&str) -> bool) {
+    let size = |attributes: &BTreeMap<String, Value>| {
+        attributes.iter().map(|(name, value)| name.len() + value.encoded_len()).sum::<usize>()
+    };
+    let room = ATTRIBUTE_BYTES_MAX - 2 * MAX_TEXT_BYTES;
+    if size(attributes) > room {
+        let large = attributes.iter_mut().filter(|(name, value)| value.encoded_len() > 32 && !wanted(name));
+        large.for_each(|(_, value)| *value = "".into());
+    }
+    let is_number = |value: &Value| matches!(value.kind, Some(Kind::NumberValue(_) | Kind::BoolValue(_)));
+    let mut spare: Vec<(bool, String)> = Vec::new();
+    if attributes.len() + 2 > ATTRIBUTES_MAX {
+        spare.extend(
+            attributes
+                .iter()
+                .filter(|(name, _)| !wanted(name))
+                .map(|(name, value)| (is_number(value), name.clone())),
+        );
+        spare.sort();
+    }
+    for (_, name) in spare.iter().take((attributes.len() + 2).saturating_sub(ATTRIBUTES_MAX)) {
+        attributes.remove(name);
+    }
+}
+
+/// Writes one JSON object, and nothing if it stays empty.
+pub struct Object<'o> {
+    out: &'o mut String,
+    start: usize,
+}
+
+impl<'o> Object<'o> {
+    pub fn new(out: &'o mut String) -> Self {
+        Self { start: out.len(), out }
+    }
+
+    fn text(&mut self, text: &str) {
+        if text.bytes().any(|byte| byte < 0x20 || byte == b'"' || byte == b'\\') {
+            self.out.push_str(&serde_json::to_string(text).unwrap_or_default());
+        } else {
+            self.out.extend(["\"", text, "\""]);
+        }
+    }
+
+    fn name(&mut self, name: &str) {
+        self.out.push(if self.out.len() == self.start { '{' } else { ',' });
+        self.text(name);
+        self.out.push(':');
+    }
+
+    /// A value that cannot be kept is left out.
+    pub fn add(&mut self, name: &str, value: &Value) {
+        if !fits(value, false) {
+            return;
+        }
+        self.name(name);
+        match &value.kind {
+            Some(Kind::StringValue(text)) => self.text(text),
+            Some(Kind::NumberValue(number)) if number.abs() < 1e15 && number.fract() == 0.0 => {
+                drop(write!(self.out, "{}", *number as i64))
+            }
+            Some(Kind::NumberValue(number)) => drop(write!(self.out, "{number:?}")),
+            _ => {
+                self.out.push_str(&serde_json::to_string(&Json(value)).unwrap_or_else(|_| "null".to_owned()))
+            }
+        }
+    }
+
+    /// The hash of an attribute that an experiment is randomized by. It is text, because JSON readers round large numbers.
+    pub fn add_hash(&mut self, attribute: &str, hash: u64) {
+        self.add(&format!("{OWN_PREFIX}{attribute}"), &hash.cast_signed().to_string().into());
+    }
+
+    /// Returns its length.
+    pub fn finish(self) -> usize {
+        if self.out.len() > self.start {
+            self.out.push('}');
+        }
+        self.out.len() - self.start
+    }
+}
+
+/// The names that are kept besides [`DEFAULT_KEEP`].
+#[derive(Debug, Clone, Copy)]
+pub struct Keep<'k> {
+    pub(crate) listed: &'k [String],
+    pub(crate) read_by_metrics: Option<&'k BTreeSet<String>>,
+}
+
+impl Keep<'_> {
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        DEFAULT_KEEP.binary_search(&name).is_ok()
+            || self.listed.iter().any(|own| own == name)
+            || self.read_by_metrics.is_some_and(|names| names.contains(name))
+    }
+
+    /// Whether the name, or one nested in it, is kept.
+    #[must_use]
+    pub fn reaches(&self, name: &str) -> bool {
+        let mut others = self.listed.iter().chain(self.read_by_metrics.into_iter().flatten());
+        self.has(name) || others.any(|own| own.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
+    }
+
+    /// Writes an event's properties with dotted names. One that is not kept is null, so that a query can tell it from one
+    /// that was never sent.
+    pub(crate) fn write(
+        &self,
+        object: &mut Object<'_>,
+        fields: &BTreeMap<String, Value>,
+        (prefix, depth): (&str, usize),
+        seen: &mut Name,
+    ) {
+        for (key, value) in fields {
+            let joined;
+            let name = if prefix.is_empty() {
+                key
+            } else {
+                joined = format!("{prefix}.{key}");
+                &joined
+            };
+            let is_own =
+                [TARGETING_KEY_ATTRIBUTE, ANONYMOUS_ID_ATTRIBUTE, RECEIPT_ATTRIBUTE].contains(&name.as_str());
+            if is_own || name.len() > MAX_NAME_BYTES || name.starts_with(OWN_PREFIX) {
+                continue;
+            }
+            let is_kept = match &value.kind {
+                None | Some(Kind::NullValue(_)) => continue,
+                Some(Kind::StructValue(inner)) if depth < MAX_DEPTH => {
+                    if self.has(name) {
+                        object.name(name);
+                        object.out.push_str("{}");
+                    }
+                    self.write(object, &inner.fields, (name, depth + 1), seen);
+                    continue;
+                }
+                Some(Kind::NumberValue(_) | Kind::BoolValue(_)) => !is_identifier(name) || self.has(name),
+                _ => self.has(name),
+            } && fits(value, false);
+            let names = if is_kept {
+                object.add(name, value);
+                &mut seen.kept
+            } else {
+                object.name(name);
+                object.out.push_str("null");
+                &mut seen.not_kept
+            };
+            if names.len() < MAX_NAMES && !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_text_and_numbers_that_are_no_ids_are_kept() {
+        assert!(DEFAULT_KEEP.is_sorted());
+        let sent = serde_json::json!({"category": "a\"b", "coupon": "X1", "email": "ada@example.com", "userId": 7, "paid": true,
+            "cart": {"total": 2.5, "note": "hi"}, "anonymousId": "a1", "gone": null, "#accountId": "1", "tags": ["x"]});
+        let fields = featureops_text::json::object(sent.as_object().unwrap().clone()).fields;
+        let (mut out, mut seen) = (String::new(), Name::default());
+        let mut object = Object::new(&mut out);
+        Keep { listed: &["coupon".to_owned()], read_by_metrics: None }.write(
+            &mut object,
+            &fields,
+            ("", 0),
+            &mut seen,
+        );
+        object.finish();
+        let kept = serde_json::json!({"category": "a\"b", "coupon": "X1", "email": null, "userId": null, "paid": true,
+            "cart.total": 2.5, "cart.note": null, "tags": null});
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&out).unwrap(), kept);
+        assert_eq!(seen.not_kept, ["cart.note", "email", "tags", "userId"]);
+    }
+}

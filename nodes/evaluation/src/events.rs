@@ -1,0 +1,210 @@
+//! What a metric reads from an event. Intake and history queries share this, so that they count alike.
+
+use featureops_proto::log::event_log::Source;
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::metric::Kind as MetricKind;
+use featureops_proto::v1::{Condition, Metric};
+use prost_types::Value;
+use prost_types::value::Kind;
+
+use crate::compile::Conditions;
+use crate::condition;
+use crate::context::{Path, Seen};
+use crate::refusal::{CompileError, refused};
+
+/// The name of an event's own value, in a filter or as the property that a metric reads.
+pub const VALUE: &str = "value";
+
+/// Finds a property by its name, which may have dots.
+pub type Properties<'p, 'v> = &'p dyn Fn(&str) -> Option<&'v Value>;
+
+/// Finds a property among nested ones. A key that holds dots itself comes first.
+#[must_use]
+pub fn nested<'v>(fields: &'v std::collections::BTreeMap<String, Value>, name: &str) -> Option<&'v Value> {
+    fields.get(name).or_else(|| {
+        let (first, rest) = name.split_once('.')?;
+        match &fields.get(first)?.kind {
+            Some(Kind::StructValue(inner)) => nested(&inner.fields, rest),
+            _ => None,
+        }
+    })
+}
+
+/// Conditions in the flags' rule language, all of which must hold.
+#[derive(Debug, Default)]
+pub struct Filter {
+    conditions: Vec<condition::Condition>,
+    attributes: Vec<Path>,
+}
+
+impl Filter {
+    /// # Errors
+    /// A condition is invalid, or asks about a segment.
+    pub fn new(given: &[Condition], path: &str) -> Result<Self, CompileError> {
+        if given.iter().any(|own| matches!(own.operator(), Operator::InSegment | Operator::NotInSegment)) {
+            return refused(
+                path,
+                "segment",
+                "a filter compares values; leave a segment out with --exclude-segment",
+            );
+        }
+        if let Some(id) =
+            given.iter().find(|own| ["targetingKey", "anonymousId"].contains(&own.attribute.as_str()))
+        {
+            return refused(
+                path,
+                &id.attribute,
+                "user ids are kept only as hashes; list them in a segment and use --exclude-segment",
+            );
+        }
+        let mut all = Conditions::default();
+        all.add(given, path)?;
+        Ok(Self { conditions: all.all, attributes: all.attributes })
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.attributes.iter().map(|path| path.text.as_ref())
+    }
+
+    #[must_use]
+    pub fn holds(&self, properties: Properties<'_, '_>) -> bool {
+        self.holds_with(properties, None)
+    }
+
+    fn holds_with(&self, properties: Properties<'_, '_>, value: Option<f64>) -> bool {
+        self.conditions.iter().all(|condition| {
+            let name = self.attributes.get(condition.attribute as usize).map_or("", |path| &path.text);
+            let seen = match (Seen::of(properties(name)), value) {
+                (Seen::Missing, Some(value)) if name == VALUE => Seen::Number(value),
+                (seen, _) => seen,
+            };
+            condition.test.holds(&seen)
+        })
+    }
+}
+
+/// What an event is to a metric.
+#[derive(Debug, Clone, Copy, PartialEq)]
+#[non_exhaustive]
+pub enum Reading {
+    /// For a proportion, 1 or 0; for a count, 1.
+    Value(f64),
+    Filtered,
+    MissingValue,
+}
+
+/// A number, a boolean, or text that holds a finite number.
+#[must_use]
+pub fn number(value: &Value) -> Option<f64> {
+    let number = match value.kind.as_ref()? {
+        Kind::NumberValue(number) => *number,
+        Kind::BoolValue(is_true) => f64::from(u8::from(*is_true)),
+        Kind::StringValue(text) => text.trim().parse().ok()?,
+        _ => return None,
+    };
+    number.is_finite().then_some(number)
+}
+
+/// A compiled metric definition.
+#[derive(Debug)]
+pub struct EventReader {
+    kind: MetricKind,
+    filter: Filter,
+    value_property: String,
+    has_definition: bool,
+}
+
+impl EventReader {
+    /// # Errors
+    /// The filter is invalid.
+    pub fn new(metric: &Metric) -> Result<Self, CompileError> {
+        Self::with_filter(metric, &[])
+    }
+
+    /// With further conditions, which do not change how values are read.
+    ///
+    /// # Errors
+    /// A condition is invalid.
+    pub fn with_filter(metric: &Metric, more: &[Condition]) -> Result<Self, CompileError> {
+        Ok(Self {
+            kind: metric.kind(),
+            filter: Filter::new(&[&metric.filter, more].concat(), "filter")?,
+            value_property: metric.value_property.clone(),
+            has_definition: metric.has_definition(),
+        })
+    }
+
+    /// The properties that it reads.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        let value = Some(self.value_property.as_str()).filter(|name| !["", VALUE].contains(name));
+        self.filter.names().chain(value)
+    }
+
+    /// Whether an event from the API counts with its own value, whatever its properties are.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        !self.has_definition
+    }
+
+    #[must_use]
+    pub fn read(&self, source: Source, own: Option<f64>, properties: Properties<'_, '_>) -> Reading {
+        if !self.filter.holds_with(properties, own) {
+            return Reading::Filtered;
+        }
+        let value = match self.value_property.as_str() {
+            "" | VALUE => own,
+            name => properties(name).and_then(number),
+        };
+        let converts = |value: f64| f64::from(u8::from(value != 0.0));
+        let read = match self.kind {
+            MetricKind::Count => Some(1.0),
+            MetricKind::Proportion if !self.value_property.is_empty() => value.map(converts),
+            // A free order is an order.
+            MetricKind::Proportion if self.has_definition || source == Source::Segment => Some(1.0),
+            MetricKind::Proportion => Some(value.map_or(1.0, converts)),
+            // The API has always documented this default.
+            _ if !self.has_definition && source == Source::Api => value.or(Some(1.0)),
+            _ => value,
+        };
+        read.map_or(Reading::MissingValue, Reading::Value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use prost_types::Struct;
+
+    use super::*;
+
+    fn read(metric: &Metric, source: Source, own: Option<f64>, fields: &[(&str, Value)]) -> Reading {
+        let fields: BTreeMap<_, _> =
+            fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+        EventReader::new(metric).unwrap().read(source, own, &|name| nested(&fields, name))
+    }
+
+    #[test]
+    fn a_missing_value_is_one_only_for_a_plain_metric_from_the_api() {
+        let plain = Metric { kind: MetricKind::Mean.into(), ..Metric::default() };
+        assert_eq!(read(&plain, Source::Api, None, &[]), Reading::Value(1.0));
+        assert_eq!(read(&plain, Source::Kafka, None, &[]), Reading::MissingValue);
+        let total = Metric { value_property: "cart.total".into(), ..plain };
+        assert_eq!(read(&total, Source::Api, Some(3.0), &[]), Reading::MissingValue);
+        assert_eq!(read(&total, Source::Api, None, &[("cart.total", "n/a".into())]), Reading::MissingValue);
+        let cart = Kind::StructValue(Struct { fields: [("total".to_owned(), "27.5".into())].into() });
+        assert_eq!(read(&total, Source::Api, None, &[("cart", cart.into())]), Reading::Value(27.5));
+    }
+
+    #[test]
+    fn a_defined_proportion_converts_whatever_the_amount_if_the_filter_holds() {
+        let plain = Metric { kind: MetricKind::Proportion.into(), ..Metric::default() };
+        assert_eq!(read(&plain, Source::Api, Some(0.0), &[]), Reading::Value(0.0));
+        assert_eq!(read(&plain, Source::Segment, Some(0.0), &[]), Reading::Value(1.0));
+        let small =
+            Condition { attribute: VALUE.into(), operator: Operator::Less.into(), values: vec![5.0.into()] };
+        let defined = Metric { filter: vec![small], ..plain };
+        assert_eq!(read(&defined, Source::Api, Some(0.0), &[]), Reading::Value(1.0));
+        assert_eq!(read(&defined, Source::Api, Some(9.0), &[]), Reading::Filtered);
+    }
+}

@@ -1,0 +1,121 @@
+//! Which unit an experiment sees in a context: an attribute's value, a device that the user came from, or the targeting key.
+
+use std::io::Write as _;
+
+use prost_types::Value;
+use prost_types::value::Kind;
+
+use crate::context::Context;
+use crate::evaluate::{Now, walk};
+use crate::explain::{Trace, Untraced};
+use crate::flag::CompiledFlag;
+use crate::limits::MAX_UNIT_BYTES;
+use crate::number::as_integer;
+use crate::segment::Asking;
+use crate::snapshot::Snapshot;
+
+/// The attribute that holds the id that a visitor had before signing in.
+pub const ANONYMOUS_ID_ATTRIBUTE: &str = "anonymousId";
+
+/// An id as text. A whole number is its digits.
+#[derive(Debug, Clone, Copy)]
+pub struct Id<'v>(Form<'v>);
+
+#[derive(Debug, Clone, Copy)]
+enum Form<'v> {
+    Text(&'v str),
+    Digits([u8; 20], usize),
+}
+
+impl<'v> Id<'v> {
+    /// `None` unless the value is a whole number, or text of 1 to 1,024 bytes.
+    #[must_use]
+    pub fn of(value: Option<&'v Value>) -> Option<Self> {
+        match value?.kind.as_ref()? {
+            Kind::StringValue(text) if (1..=MAX_UNIT_BYTES).contains(&text.len()) => {
+                Some(Self(Form::Text(text)))
+            }
+            Kind::NumberValue(_) => {
+                let mut digits = [0; 20];
+                let mut rest = digits.as_mut_slice();
+                write!(rest, "{}", as_integer(value?)?).ok()?;
+                let length = 20 - rest.len();
+                Some(Self(Form::Digits(digits, length)))
+            }
+            _ => None,
+        }
+    }
+
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        match &self.0 {
+            Form::Text(text) => text,
+            Form::Digits(digits, length) => {
+                digits.get(..*length).and_then(|own| str::from_utf8(own).ok()).unwrap_or_default()
+            }
+        }
+    }
+}
+
+impl<'c> Context<'c> {
+    /// The anonymous id, if it is another one than the targeting key.
+    #[must_use]
+    pub fn anonymous_id(&self) -> Option<Id<'c>> {
+        Id::of(self.field(ANONYMOUS_ID_ATTRIBUTE))
+            .filter(|id| self.unit().is_some_and(|unit| unit != id.as_str()))
+    }
+}
+
+impl CompiledFlag {
+    /// The attribute that the flag's experiment is randomized by.
+    #[must_use]
+    pub fn unit_attribute(&self) -> Option<&str> {
+        self.allocation.as_ref()?.unit_attribute.as_deref()
+    }
+
+    /// Whether a holdout keeps some users out of the flag's experiment.
+    #[must_use]
+    pub fn has_holdouts(&self) -> bool {
+        self.allocation.as_ref().and_then(|own| own.placement.as_ref()).is_some_and(|own| own.has_holdouts())
+    }
+}
+
+/// Hears only whether a holdout decided.
+struct HeldOut(bool);
+
+impl Trace for HeldOut {
+    fn step(&mut self, _: impl FnOnce() -> featureops_proto::v1::ExplainStep) {}
+
+    fn detail(&mut self, _: impl FnOnce() -> featureops_proto::v1::ExplainStep) {}
+
+    fn held_out(&mut self) {
+        self.0 = true;
+    }
+}
+
+/// The holdout without which the user would have entered the flag's experiment.
+#[must_use]
+pub fn held_out_by<'s>(
+    snapshot: &'s Snapshot,
+    flag: &'s CompiledFlag,
+    context: &Context<'_>,
+    now_ms: i64,
+) -> Option<&'s str> {
+    let placement =
+        flag.allocation.as_ref().filter(|own| own.unit_attribute.is_none())?.placement.as_ref()?;
+    let (holdout, mut trace) = (placement.sole_holdout(context.unit()?)?, HeldOut(false));
+    (walk(flag, context, Now::of(snapshot, now_ms), &mut trace).assignment.is_none() && trace.0)
+        .then_some(holdout)
+}
+
+/// Those of the environment's first `most` segments with conditions that the user is in.
+pub fn segments_of<'a>(
+    snapshot: &'a Snapshot,
+    environment: &'a str,
+    context: &'a Context<'a>,
+    most: usize,
+) -> impl Iterator<Item = &'a str> {
+    let conditional = snapshot.segments(environment).filter(|segment| !segment.conditions.is_empty());
+    let holds = move |id: &&str| Asking::new(snapshot, environment, context).contains(id, &mut Untraced);
+    conditional.take(most).map(|segment| segment.id()).filter(holds)
+}

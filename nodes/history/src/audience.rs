@@ -1,0 +1,157 @@
+//! Which users a query keeps: a filter on their attributes, less the segments that it leaves out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
+use featureops_evaluation::events::Filter;
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::{Condition, Segment};
+use prost_types::Value;
+use prost_types::value::Kind;
+
+use crate::Result;
+use crate::ids::IdSet;
+
+/// Lists the segments that a user was in at their exposure.
+pub(crate) const SEGMENTS: &str = "#segments";
+const MAX_DEPTH: usize = 8;
+
+/// A condition on a user's attributes and ids.
+#[derive(Debug)]
+pub(crate) enum Rule {
+    All(Vec<Rule>),
+    Any(Vec<Rule>),
+    Not(Box<Rule>),
+    Attribute(Condition, Filter),
+    /// One of the user's ids is among these.
+    Listed(IdSet),
+}
+
+impl Rule {
+    fn attribute(condition: &Condition) -> Result<Self> {
+        let filter =
+            Filter::new(std::slice::from_ref(condition), "filter").map_err(|error| error.to_string())?;
+        Ok(Self::Attribute(condition.clone(), filter))
+    }
+
+    pub fn holds(&self, attributes: &BTreeMap<String, Value>, ids: &[i64]) -> bool {
+        match self {
+            Self::All(rules) => rules.iter().all(|rule| rule.holds(attributes, ids)),
+            Self::Any(rules) => rules.iter().any(|rule| rule.holds(attributes, ids)),
+            Self::Not(rule) => !rule.holds(attributes, ids),
+            Self::Attribute(_, filter) => filter.holds(&|name| attributes.get(name)),
+            Self::Listed(listed) => ids.iter().any(|id| listed.contains(id)),
+        }
+    }
+}
+
+/// What a segment is read from.
+pub trait Segments {
+    /// Its definition, and the hashes on its list.
+    fn find(&self, key: &str) -> Option<(Segment, Vec<u64>)>;
+    fn hash(&self, user: &str) -> u64;
+    /// Whether the history keeps this attribute of every user who has it.
+    fn keeps(&self, attribute: &str) -> bool;
+    /// Whether exposures since the start list this segment's members.
+    fn was_recorded(&self, segment: &Segment) -> bool;
+}
+
+#[derive(Debug, Default)]
+pub struct Audience {
+    pub(crate) rules: Vec<Rule>,
+    /// The attributes that the filter reads.
+    pub(crate) attributes: BTreeSet<String>,
+    pub(crate) has_exclusions: bool,
+}
+
+impl Audience {
+    /// # Errors
+    /// A condition is invalid, a segment does not exist, or it reads an attribute that the history does not have.
+    pub fn new(filter: &[Condition], excluded: &[String], segments: &dyn Segments) -> Result<Self> {
+        let mut rules = Vec::new();
+        for condition in filter {
+            rules.push(rule_of(condition, segments, 0)?);
+        }
+        for key in excluded {
+            rules.push(Rule::Not(Box::new(segment(key, segments, 0)?)));
+        }
+        let names = filter.iter().map(|own| own.attribute.clone());
+        let attributes = names.filter(|name| !name.is_empty() && name != TARGETING_KEY_ATTRIBUTE).collect();
+        Ok(Self { rules, attributes, has_exclusions: !excluded.is_empty() })
+    }
+
+    #[must_use]
+    pub fn is_everyone(&self) -> bool {
+        self.rules.is_empty()
+    }
+}
+
+fn texts(condition: &Condition) -> impl Iterator<Item = &str> {
+    condition.values.iter().filter_map(|value| match &value.kind {
+        Some(Kind::StringValue(text)) => Some(text.as_str()),
+        _ => None,
+    })
+}
+
+/// Whether the condition names single users, so that their hashes can stand in for it.
+fn names_users(condition: &Condition) -> bool {
+    condition.attribute == TARGETING_KEY_ATTRIBUTE
+        && matches!(
+            condition.operator(),
+            Operator::Equals | Operator::In | Operator::NotEquals | Operator::NotIn
+        )
+}
+
+fn rule_of(condition: &Condition, segments: &dyn Segments, depth: usize) -> Result<Rule> {
+    let rule = match condition.operator() {
+        Operator::InSegment | Operator::NotInSegment => {
+            Rule::Any(texts(condition).map(|key| segment(key, segments, depth + 1)).collect::<Result<_>>()?)
+        }
+        _ if names_users(condition) => {
+            Rule::Listed(texts(condition).map(|user| segments.hash(user).cast_signed()).collect())
+        }
+        _ => return Rule::attribute(condition),
+    };
+    let is_negated =
+        matches!(condition.operator(), Operator::NotInSegment | Operator::NotEquals | Operator::NotIn);
+    Ok(if is_negated { Rule::Not(Box::new(rule)) } else { rule })
+}
+
+fn segment(key: &str, segments: &dyn Segments, depth: usize) -> Result<Rule> {
+    let found = segments.find(key).filter(|_| depth <= MAX_DEPTH);
+    let (definition, listed) =
+        found.ok_or_else(|| format!("there is no segment '{key:.128}'; see 'featureops segment list'"))?;
+    let mut rules = vec![Rule::Listed(listed.into_iter().map(u64::cast_signed).collect())];
+    let mut conditions = definition.clauses.iter().flat_map(|clause| &clause.conditions);
+    match conditions
+        .find(|own| !own.attribute.is_empty() && !names_users(own) && !segments.keeps(&own.attribute))
+    {
+        None => {
+            for clause in &definition.clauses {
+                rules.push(Rule::All(
+                    clause
+                        .conditions
+                        .iter()
+                        .map(|own| rule_of(own, segments, depth))
+                        .collect::<Result<_>>()?,
+                ));
+            }
+        }
+        Some(_) if segments.was_recorded(&definition) => {
+            let member = Condition {
+                attribute: SEGMENTS.to_owned(),
+                operator: Operator::Contains.into(),
+                values: vec![key.into()],
+            };
+            rules.push(Rule::attribute(&member)?);
+        }
+        Some(unknown) => {
+            return Err(format!(
+                "cannot tell who was in segment '{key}': its conditions changed after the start, and the history does not keep \
+                 '{}'. Put those users' ids on a segment's list instead, with 'featureops segment add'",
+                unknown.attribute
+            ));
+        }
+    }
+    Ok(Rule::Any(rules))
+}

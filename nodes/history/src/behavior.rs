@@ -1,0 +1,182 @@
+//! What users do outside any experiment: the path to a goal, where they drop off, and who reaches it less often.
+
+use featureops_evaluation::events::Reading;
+use parking_lot::Mutex;
+
+use crate::entries::{SIGN_IN, source_of};
+use crate::format::{Key, NO_PROPERTIES, Table};
+use crate::ids::IdMap;
+use crate::plan::Measure;
+use crate::query::{Sample, SampledUser, categories};
+use crate::source::Source;
+use crate::{Result, json};
+
+/// Beyond this many people, half of the hash space leaves the sample.
+const MAX_PEOPLE: usize = 200_000;
+pub const MAX_EVENTS: usize = 16;
+/// An event is a step toward the goal if this share of those who reach the goal had it before.
+const STEP_SHARE: f64 = 0.8;
+const MIN_CONVERTERS: usize = 20;
+const NEVER: i64 = i64::MAX;
+
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Behavior {
+    /// Each person's outcome, with the properties of their first event other than the goal's.
+    pub sample: Sample,
+    /// All people, scaled up from the sample.
+    pub people: f64,
+    /// Steps in order, with the share of people who reach each after the ones before. The last is the goal.
+    pub funnel: Vec<(String, f64)>,
+    /// The first and last event.
+    pub span_ms: (i64, i64),
+}
+
+impl Behavior {
+    /// The mean and the variance of a person's outcome, if it varies.
+    #[must_use]
+    pub fn baseline(&self) -> Option<(f64, f64)> {
+        let mut sums = crate::summary::Sums::default();
+        self.sample.users.iter().for_each(|user| sums.add(user.outcome, 0.0));
+        let mean = sums.y / sums.n;
+        Some((mean, sums.yy / sums.n - mean * mean))
+            .filter(|(mean, variance)| *mean != 0.0 && *variance > 0.0)
+    }
+}
+
+struct Person {
+    /// The first time of each event.
+    first: [i64; MAX_EVENTS],
+    /// The last time that they reached the goal.
+    goal_ms: i64,
+    outcome: f64,
+    earliest: (i64, Box<[u8]>),
+}
+
+#[derive(Default)]
+struct People {
+    by_id: IdMap<Person>,
+    /// Low bits of a hash that must be zero.
+    mask: i64,
+    span_ms: Option<(i64, i64)>,
+}
+
+/// `events` are the candidates for steps, or with `is_given` the steps themselves.
+///
+/// # Errors
+/// The query was cancelled.
+pub fn explore(
+    source: &Source,
+    (environment, since_ms): (&str, i64),
+    goal: &Measure,
+    (events, is_given): (&[String], bool),
+) -> Result<Behavior> {
+    let users = Mutex::new(IdMap::default());
+    source.each(
+        Table::Links,
+        (&|key| key.environment == environment && key.tag == SIGN_IN, false),
+        &|_, columns| {
+            users.lock().extend(columns.rows().map(|row| (row.other, row.user)));
+        },
+    )?;
+    let (users, people) = (users.into_inner(), Mutex::new(People::default()));
+    let names: Vec<String> = goal.reader.names().map(str::to_owned).collect();
+    let wanted =
+        |key: &Key| key.environment == environment && (key.name == goal.event || events.contains(&key.name));
+    source.each(Table::Events, (&wanted, true), &|key, columns| {
+        let (step, mut people, mut values) =
+            (events.iter().position(|name| *name == key.name), people.lock(), vec![None; names.len()]);
+        for (at, (row, own)) in
+            columns.rows().zip(&columns.values).enumerate().filter(|(_, (row, _))| row.event_time >= since_ms)
+        {
+            let (id, time) =
+                (users.get(&row.user).copied().unwrap_or(row.user), row.event_time.min(row.time));
+            // The high bits, because the map needs the low ones.
+            if id >> 32 & people.mask != 0 {
+                continue;
+            }
+            people.span_ms =
+                Some(people.span_ms.map_or((time, time), |(first, last)| (first.min(time), last.max(time))));
+            let new = || Person {
+                first: [NEVER; MAX_EVENTS],
+                goal_ms: i64::MIN,
+                outcome: 0.0,
+                earliest: (NEVER, NO_PROPERTIES.as_bytes().into()),
+            };
+            let person = people.by_id.entry(id).or_insert_with(new);
+            step.and_then(|step| person.first.get_mut(step))
+                .into_iter()
+                .for_each(|first| *first = time.min(*first));
+            if key.name != goal.event {
+                if (time, columns.json_at(at)) < (person.earliest.0, &person.earliest.1) {
+                    person.earliest = (time, columns.json_at(at).into());
+                }
+                continue;
+            }
+            json::pick(columns.json_at(at), &names, &mut values);
+            let lookup = |name: &str| values.get(names.iter().position(|own| own == name)?)?.as_ref();
+            if let Reading::Value(value) =
+                goal.reader.read(source_of(&key.tag), Some(*own).filter(|own| !own.is_nan()), &lookup)
+            {
+                person.outcome += value;
+                person.goal_ms = if value == 0.0 { person.goal_ms } else { person.goal_ms.max(time) };
+            }
+        }
+        while people.by_id.len() > MAX_PEOPLE {
+            let mask = people.mask << 1 | 1;
+            people.by_id.retain(|id, _| id >> 32 & mask == 0);
+            people.mask = mask;
+        }
+    })?;
+    let People { by_id, mask, span_ms } = people.into_inner();
+    let mut people: Vec<(i64, Person)> = by_id.into_iter().collect();
+    people.sort_unstable_by_key(|(id, _)| *id);
+    Ok(Behavior {
+        funnel: funnel(&people, goal, events, is_given),
+        people: people.len() as f64 * (mask + 1) as f64,
+        sample: sample(people, goal),
+        span_ms: span_ms.unwrap_or_default(),
+    })
+}
+
+fn funnel(people: &[(i64, Person)], goal: &Measure, events: &[String], is_given: bool) -> Vec<(String, f64)> {
+    let first = |person: &Person, step: usize| person.first.get(step).copied().unwrap_or(NEVER);
+    let all = || people.iter().map(|(_, person)| person);
+    let converters = all().filter(|person| person.goal_ms != i64::MIN).count();
+    let leads_there = |step: usize| {
+        all().filter(|person| first(person, step) <= person.goal_ms).count() as f64
+            >= STEP_SHARE * converters as f64
+    };
+    let mut steps: Vec<(usize, &String)> =
+        events.iter().enumerate().take(MAX_EVENTS).filter(|(_, name)| **name != goal.event).collect();
+    if !is_given {
+        steps.retain(|(step, _)| converters >= MIN_CONVERTERS && leads_there(*step));
+        steps.sort_by_key(|(step, _)| {
+            std::cmp::Reverse(all().filter(|person| first(person, *step) != NEVER).count())
+        });
+    }
+    let (mut reached, mut funnel): (Vec<&Person>, _) = (all().collect(), Vec::new());
+    for (step, name) in steps {
+        reached.retain(|person| first(person, step) != NEVER);
+        funnel.push((name.clone(), reached.len() as f64 / people.len().max(1) as f64));
+    }
+    reached.retain(|person| person.goal_ms != i64::MIN);
+    funnel.extend(
+        (!funnel.is_empty()).then(|| (goal.key.clone(), reached.len() as f64 / people.len().max(1) as f64)),
+    );
+    funnel
+}
+
+fn sample(people: Vec<(i64, Person)>, goal: &Measure) -> Sample {
+    let cap = if goal.is_proportion() { 1.0 } else { goal.cap.unwrap_or(f64::INFINITY) };
+    let (outcomes, objects): (Vec<_>, Vec<_>) =
+        people.into_iter().map(|(id, person)| ((id, person.outcome.min(cap)), person.earliest.1)).unzip();
+    let (dimensions, values) = categories(&objects, &vec![1; objects.len()], &[]);
+    let user = |((id, outcome), values): ((i64, f64), _)| SampledUser {
+        hash: id.cast_unsigned(),
+        values,
+        outcome,
+        ..SampledUser::default()
+    };
+    Sample { dimensions, users: outcomes.into_iter().zip(values).map(user).collect(), is_ratio: false }
+}

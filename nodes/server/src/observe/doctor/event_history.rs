@@ -1,0 +1,19 @@
+//! Checks that the event history is being written.
+
+use featureops_serving::history::{lost, problem};
+use featureops_state::history::LEVEL;
+
+use super::Finding;
+use crate::host::Host;
+
+pub(super) fn finding(host: &Host) -> Option<Finding> {
+    host.replica.read(|state| {
+        let detail = match state.records_history() {
+            _ if state.feature_level() < LEVEL => return None,
+            true => format!("on; {} records lost", lost(state)),
+            false => "off, so later questions cannot be answered; turn it on with 'featureops history set --on', in a cluster with --url".to_owned(),
+        };
+        let fault = Some(problem(host, state)).filter(|problem| !problem.is_empty());
+        Some(Finding::new("event history", false, fault, detail, "experiments and guardrails go on; see 'featureops history status'"))
+    })
+}

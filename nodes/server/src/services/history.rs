@@ -1,0 +1,254 @@
+//! The event history's settings, its queries, and the list of received events.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use featureops_api::rpc::history_service_server::HistoryService;
+use featureops_automation::history::{OwnEvents, Question, unavailable};
+use featureops_core::access::grant::{Grant, check, granted};
+use featureops_core::ingest::validation::detail;
+use featureops_core::offload;
+use featureops_history::source::Progress;
+use featureops_history::sql::Dialect;
+use featureops_proto::v1::query_experiment_request::Dialect as Asked;
+use featureops_proto::v1::{
+    FlushHistoryRequest, GetHistoryRequest, HashUnitsRequest, HashUnitsResponse, History, ListEventsRequest,
+    ListEventsResponse, QueryExperimentRequest, QueryResult, QueryUpdate, SetHistoryRequest,
+    TailEventsRequest, TailEventsResponse,
+};
+use featureops_proto::{Collection, Name, environment_of};
+use featureops_serving::history::{self, clickhouse};
+use featureops_state::State;
+use featureops_state::history::HISTORY;
+use featureops_state::store::{CLUSTER, put_record};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::host::{Host, Write};
+use crate::refusal;
+use crate::services::sent::sent;
+use crate::services::{Streamed, required, until_drain};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_HASHED: usize = 10_000;
+
+pub struct Histories(pub Arc<Host>);
+
+/// Stops a query when nobody waits for it any more.
+struct Running(Arc<Progress>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.is_cancelled.store(true, Relaxed);
+    }
+}
+
+/// A holdout spans flags, and so does an experiment that is not found: a token for some flags learns nothing of either.
+fn authorize(
+    host: &Host,
+    grant: Option<&Arc<Grant>>,
+    request: &QueryExperimentRequest,
+) -> Result<(), Status> {
+    check(grant, Question::environment(request)?, "")?;
+    let name = Name::parse(&request.name, Collection::Experiments).ok();
+    let experiment =
+        name.and_then(|name| host.replica.read(|state| state.experiment(name.environment, name.id)));
+    match (grant, experiment) {
+        (Some(grant), Some(experiment)) => grant.check_flag(&experiment.flag)?,
+        (Some(grant), None) => grant.check_all_flags()?,
+        (None, _) => {}
+    }
+    host.replica.read(|state| host.history.files(state).map(drop))
+}
+
+async fn answer(
+    host: Arc<Host>,
+    request: QueryExperimentRequest,
+    own: OwnEvents,
+    progress: Arc<Progress>,
+) -> Result<QueryResult, Status> {
+    let dialect = match Asked::try_from(request.sql) {
+        Ok(Asked::Unspecified) => None,
+        Ok(Asked::Duckdb) => Some(Dialect::DuckDb),
+        Ok(Asked::Clickhouse) => Some(Dialect::ClickHouse),
+        Err(_) => return Err(refusal::invalid("sql", request.sql, "must be DUCKDB or CLICKHOUSE")),
+    };
+    let is_remote = !request.local && !host.replica.read(State::history_settings).clickhouse_url.is_empty();
+    if dialect.is_some() || is_remote {
+        history::flush(&host).await?;
+    }
+    let turn = Arc::clone(&host.history.queries).acquire_owned().await;
+    let question =
+        offload(&host, move |host| Question::new(host.replica.copy(), host.unit_key()?, request, own))
+            .await?;
+    if let Some(dialect) = dialect {
+        let (statements, gaps) = clickhouse::statements(&host, &question, dialect)?;
+        return Ok(
+            question.printed(statements.iter().map(|statement| format!("{statement};\n")).collect(), gaps)
+        );
+    }
+    if is_remote && question.sql_obstacle().is_none() {
+        drop(turn);
+        return clickhouse::run(&host, &question).await;
+    }
+    let history = Arc::clone(&host.history);
+    let run = move || {
+        let _turn = turn;
+        question.run(&history, progress)
+    };
+    history::in_background(&host, run).await.map_err(Status::internal)?
+}
+
+impl Histories {
+    async fn status(&self) -> Result<Response<History>, Status> {
+        offload(&self.0, |host| Ok(history::status(host, &host.replica.copy()))).await.map(Response::new)
+    }
+
+    async fn add_events(
+        &self,
+        mut own: OwnEvents,
+        environment: &str,
+        request: &mut QueryExperimentRequest,
+    ) -> Result<OwnEvents, Status> {
+        let (events, environment) = (std::mem::take(&mut request.events), environment.to_owned());
+        if events.is_empty() {
+            return Ok(own);
+        }
+        offload(&self.0, move |host| own.add(&environment, host.unit_key()?, &events).map(|()| own)).await
+    }
+}
+
+#[tonic::async_trait]
+impl HistoryService for Histories {
+    async fn get_history(&self, _: Request<GetHistoryRequest>) -> Result<Response<History>, Status> {
+        self.status().await
+    }
+
+    async fn set_history(&self, request: Request<SetHistoryRequest>) -> Result<Response<History>, Status> {
+        let (from, request) = sent(request);
+        let (host, settings) = (&self.0, required(request.settings, "settings")?);
+        if !settings.url.is_empty() {
+            host.history_store
+                .check(&settings.url)
+                .map_err(|fix| refusal::invalid("url", &settings.url, fix))?;
+        } else if settings.enabled && !host.replica.member().is_alone() {
+            return Err(unavailable("a cluster needs a shared folder or S3 for its history; add --url"));
+        }
+        if !settings.clickhouse_url.is_empty() {
+            featureops_connectors::clickhouse::check(&settings.clickhouse_url)
+                .map_err(|fix| refusal::invalid("clickhouse_url", "", fix))?;
+        }
+        let command = put_record(CLUSTER, HISTORY, &settings, &request.etag);
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        let state = host.write(write, |state, _| Some(state.clone())).await?;
+        offload(host, move |host| Ok(history::status(host, &state))).await.map(Response::new)
+    }
+
+    async fn flush_history(&self, _: Request<FlushHistoryRequest>) -> Result<Response<History>, Status> {
+        history::flush(&self.0).await?;
+        self.status().await
+    }
+
+    async fn query_experiment(
+        &self,
+        request: Request<QueryExperimentRequest>,
+    ) -> Result<Response<QueryResult>, Status> {
+        let (_, extensions, mut request) = request.into_parts();
+        authorize(&self.0, granted(&extensions), &request)?;
+        let (environment, running) = (Question::environment(&request)?.to_owned(), Running(Arc::default()));
+        let own = self.add_events(OwnEvents::default(), &environment, &mut request).await?;
+        Box::pin(answer(Arc::clone(&self.0), request, own, Arc::clone(&running.0))).await.map(Response::new)
+    }
+
+    type StreamQueryStream = Streamed<QueryUpdate>;
+
+    async fn stream_query(
+        &self,
+        request: Request<Streaming<QueryExperimentRequest>>,
+    ) -> Result<Response<Self::StreamQueryStream>, Status> {
+        let (_, extensions, mut messages) = request.into_parts();
+        let mut request = required(messages.message().await?, "name")?;
+        authorize(&self.0, granted(&extensions), &request)?;
+        let environment = Question::environment(&request)?.to_owned();
+        let mut own = self.add_events(OwnEvents::default(), &environment, &mut request).await?;
+        while let Some(mut more) = messages.message().await? {
+            own = self.add_events(own, &environment, &mut more).await?;
+        }
+        let (host, (sender, receiver)) = (Arc::clone(&self.0), mpsc::channel(1));
+        tokio::spawn(async move {
+            let running = Running(Arc::default());
+            let update = |result| QueryUpdate {
+                bytes_read: running.0.bytes_read.load(Relaxed),
+                bytes_total: running.0.bytes_total.load(Relaxed),
+                result,
+            };
+            let mut answered = Box::pin(answer(host, request, own, Arc::clone(&running.0)));
+            let result = loop {
+                tokio::select! {
+                    result = &mut answered => break result,
+                    () = sender.closed() => return,
+                    () = tokio::time::sleep(PROGRESS_INTERVAL) => drop(sender.try_send(Ok(update(None)))),
+                }
+            };
+            let _ = sender.send(result.map(|result| update(Some(result)))).await;
+        });
+        Ok(Response::new(until_drain(&self.0, ReceiverStream::new(receiver), None)))
+    }
+
+    async fn list_events(
+        &self,
+        request: Request<ListEventsRequest>,
+    ) -> Result<Response<ListEventsResponse>, Status> {
+        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+        let (mut received, published) =
+            (self.0.replica.read(|state| state.received_events(environment)), self.0.publisher.load());
+        let definitions = published.registry.intake().definitions(environment);
+        for event in &mut received.events {
+            event.metrics = definitions
+                .iter()
+                .flat_map(|own| own.readers(&event.name))
+                .map(|metric| metric.key.clone())
+                .collect();
+            event.reasons.iter_mut().for_each(|reason| detail(reason.verdict).clone_into(&mut reason.detail));
+        }
+        Ok(Response::new(ListEventsResponse {
+            events: received.events,
+            evicted_names: received.evicted_names,
+        }))
+    }
+
+    async fn tail_events(
+        &self,
+        request: Request<TailEventsRequest>,
+    ) -> Result<Response<TailEventsResponse>, Status> {
+        let request = request.get_ref();
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let mut events = self.0.replica.read(|state| state.received_events(environment)).recent;
+        events.retain(|event| event.sequence > request.after);
+        events.iter_mut().for_each(|event| detail(event.verdict).clone_into(&mut event.detail));
+        Ok(Response::new(TailEventsResponse { events }))
+    }
+
+    async fn hash_units(
+        &self,
+        request: Request<HashUnitsRequest>,
+    ) -> Result<Response<HashUnitsResponse>, Status> {
+        let (HashUnitsRequest { units, attribute }, key) = (request.get_ref(), self.0.unit_key()?);
+        if units.len() > MAX_HASHED {
+            return Err(refusal::invalid("units", units.len(), "are too many; send at most 10,000 at once"));
+        }
+        let hash = |unit: &String| {
+            if attribute.is_empty() { key.hash(unit.as_bytes()) } else { key.hash_attribute(attribute, unit) }
+        };
+        Ok(Response::new(HashUnitsResponse {
+            hashes: units.iter().map(|unit| hash(unit).cast_signed()).collect(),
+        }))
+    }
+}

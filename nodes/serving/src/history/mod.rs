@@ -1,0 +1,273 @@
+//! The event history's files: where they are, who writes them, and how that is going.
+
+pub mod clickhouse;
+mod upkeep;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use featureops_actors::supervisor::Task;
+use featureops_automation::history::{gaps, parts, unavailable};
+use featureops_connectors::Result;
+use featureops_connectors::warehouse::{Destination, Settings};
+use featureops_core::ingest::properties::DEFAULT_KEEP;
+use featureops_core::store;
+use featureops_history::source::Files;
+use featureops_proto::log::{HistoryPart, HistoryProgress};
+use featureops_proto::timestamp_if_set;
+use featureops_proto::v1::{History, HistorySettings};
+use featureops_state::State;
+use featureops_state::history::{FLUSH, HISTORY, WRITER};
+use featureops_state::store::{ABSENT, CLUSTER, put_record};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tonic::Status;
+
+use crate::host::Host;
+
+const DEFAULT_RETENTION_DAYS: u32 = 90;
+const DEFAULT_MAX_BYTES: u64 = 10 << 30;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const FLUSH_PATIENCE: Duration = Duration::from_secs(20);
+/// An erasure rewrites every file.
+const DEADLINE: Duration = Duration::from_secs(6 * 3_600);
+const MAX_GAPS: usize = 20;
+const NEEDS_URL: &str =
+    "a cluster needs a shared folder or S3 for its history; set one with 'featureops history set --url'";
+
+/// Opens the places that hold files. The empty root is the folder `history` in the data folder.
+pub struct Store {
+    data: PathBuf,
+    /// For the endpoint and the credentials of S3.
+    warehouse: Settings,
+    runtime: Handle,
+    opened: Mutex<BTreeMap<String, Arc<Destination>>>,
+}
+
+impl Store {
+    #[must_use]
+    pub fn new(data: PathBuf, warehouse: Settings) -> Arc<Self> {
+        Arc::new(Self { data, warehouse, runtime: Handle::current(), opened: Mutex::default() })
+    }
+
+    /// # Errors
+    /// The root is no folder or bucket, or S3's credentials are missing.
+    pub fn open(&self, root: &str) -> Result<Arc<Destination>> {
+        if let Some(known) = self.opened.lock().get(root) {
+            return Ok(Arc::clone(known));
+        }
+        let opened = self.destination(&self.location(root))?;
+        self.opened.lock().insert(root.to_owned(), Arc::clone(&opened));
+        Ok(opened)
+    }
+
+    fn destination(&self, url: &str) -> Result<Arc<Destination>> {
+        let destination = Destination::new(&Settings { url: url.to_owned(), ..self.warehouse.clone() });
+        destination
+            .map_err(|error| error.replace("warehouse.url", "the url"))?
+            .map(Arc::new)
+            .ok_or_else(|| "the url is empty".to_owned())
+    }
+
+    /// Checks a url before it is stored.
+    ///
+    /// # Errors
+    /// Why files must not or cannot go there.
+    pub fn check(&self, url: &str) -> Result<()> {
+        let bare = |url: &str| PathBuf::from(url.strip_prefix("file://").unwrap_or(url));
+        if !url.starts_with("s3://") && !bare(url).is_absolute() {
+            return Err("must be an absolute path or s3://bucket/prefix".to_owned());
+        }
+        let export = bare(&self.warehouse.url);
+        let export =
+            if self.warehouse.url.starts_with("s3://") { Ok(export) } else { std::path::absolute(export) };
+        if export.is_ok_and(|export| bare(url).starts_with(export)) {
+            return Err(
+                "is inside warehouse.url, whose files are never changed or deleted; choose another place"
+                    .to_owned(),
+            );
+        }
+        self.destination(url).map(drop)
+    }
+}
+
+impl Files for Store {
+    fn read(&self, root: &str, path: &str) -> Result<Bytes> {
+        let found = self.open(root).and_then(|destination| self.runtime.block_on(destination.get(path)));
+        found.map_err(|error| format!("cannot be read ({error})"))?.ok_or_else(|| "is missing".to_owned())
+    }
+
+    fn location(&self, root: &str) -> String {
+        let folder = || self.data.join(HISTORY);
+        if root.is_empty() {
+            std::path::absolute(folder()).unwrap_or_else(|_| folder()).display().to_string()
+        } else {
+            root.to_owned()
+        }
+    }
+}
+
+/// With defaults filled in.
+#[must_use]
+pub fn settings(state: &State) -> HistorySettings {
+    let mut settings = state.history_settings();
+    if settings.retention_days == 0 {
+        settings.retention_days = DEFAULT_RETENTION_DAYS;
+    }
+    if settings.max_bytes == 0 {
+        settings.max_bytes = DEFAULT_MAX_BYTES;
+    }
+    settings
+}
+
+/// This cluster's folder below a url. A cluster that is restored from a backup gets another one.
+#[must_use]
+pub fn root_in(state: &State, url: &str) -> String {
+    if url.is_empty() {
+        return String::new();
+    }
+    let name: String = state.cluster().chars().filter(char::is_ascii_alphanumeric).collect();
+    format!("{}/cluster-{name}", url.strip_prefix("file://").unwrap_or(url).trim_end_matches('/'))
+}
+
+fn lacks_url(host: &Host, state: &State) -> bool {
+    state.history_settings().url.is_empty() && !host.replica.member().is_alone()
+}
+
+#[must_use]
+pub fn tasks(host: &Arc<Host>) -> [Task; 2] {
+    [
+        Task::with("history writer", host, writer::run).deadline(DEADLINE),
+        Task::with("history upkeep", host, upkeep::run).deadline(DEADLINE),
+    ]
+}
+
+fn may_run(host: &Host) -> bool {
+    host.replica.read(|state| state.history_header().is_some())
+        && host.replica.health().leads
+        && host.accepts_writes().is_ok()
+}
+
+async fn save<R: featureops_state::store::Resource>(
+    host: &Host,
+    id: &str,
+    record: &R,
+    etag: &str,
+) -> Result<String> {
+    let done = store::propose(&host.replica, HISTORY, put_record(CLUSTER, id, record, etag)).await;
+    done.map(|done| done.etag).map_err(|status| status.message().to_owned())
+}
+
+/// Runs work at a low priority, so that it does not delay evaluations.
+pub async fn in_background<T: Send + 'static>(
+    host: &Host,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    host.compute.train(Box::new(move || drop(sender.send(work())))).await;
+    receiver.await.map_err(|_| "the work crashed; see the node's log".to_owned())
+}
+
+/// Turns the history on in a single node that was just created.
+///
+/// # Errors
+/// The log did not take the setting.
+pub async fn enable(host: &Host) -> Result<()> {
+    if host.replica.read(|state| {
+        state.feature_level() < featureops_state::history::LEVEL || state.history_header().is_some()
+    }) {
+        return Ok(());
+    }
+    save(host, HISTORY, &HistorySettings { enabled: true, ..HistorySettings::default() }, ABSENT).await?;
+    host.compiled().await;
+    Ok(())
+}
+
+/// Waits until every acknowledged event and erasure has reached the files.
+///
+/// # Errors
+/// That takes too long, with the reason.
+pub async fn flush(host: &Host) -> std::result::Result<(), Status> {
+    let oldest = |state: &State| state.outbox(HISTORY)?.entries().next().map(|entry| entry.sequence);
+    let (last, position) = host.replica.read(|state| {
+        (
+            state.outbox(HISTORY).and_then(|own| own.entries().last().map(|entry| entry.sequence)),
+            state.position(),
+        )
+    });
+    if let Some(flush_sequence) = last {
+        save(host, FLUSH, &HistoryProgress { flush_sequence, ..HistoryProgress::default() }, "")
+            .await
+            .map_err(unavailable)?;
+    }
+    let is_done = |state: &State| {
+        oldest(state).zip(last).is_none_or(|(oldest, last)| oldest > last)
+            && state
+                .history_header()
+                .is_none_or(|header| header.erasures.iter().all(|erasure| erasure.position > position))
+    };
+    let wait = async {
+        while !host.replica.read(is_done) {
+            tokio::time::sleep(POLL_INTERVAL / 5).await;
+        }
+    };
+    tokio::time::timeout(FLUSH_PATIENCE, wait).await.map_err(|_| {
+        let cause = Some(host.replica.read(|state| problem(host, state))).filter(|cause| !cause.is_empty());
+        unavailable(format!(
+            "the history's files are not up to date: {}",
+            cause.as_deref().unwrap_or("they are still being written; try again")
+        ))
+    })
+}
+
+/// Why events are not being written or erased. Empty: nothing is wrong.
+#[must_use]
+pub fn problem(host: &Host, state: &State) -> String {
+    if state.records_history() && lacks_url(host, state) {
+        return NEEDS_URL.to_owned();
+    }
+    let errors = [writer::ERRORS, WRITER].map(|id| state.history_progress(id).error);
+    errors.into_iter().find(|error| !error.is_empty()).unwrap_or_default()
+}
+
+/// It reads the record of every file.
+#[must_use]
+pub fn status(host: &Host, state: &State) -> History {
+    let (settings, outbox) = (settings(state), state.outbox(HISTORY));
+    let start_ms = state
+        .history_header()
+        .map_or(0, |header| header.start_ms.max(state.history_progress(WRITER).deleted_ms));
+    let mut gaps = gaps(state, start_ms + 1, i64::MAX);
+    gaps.drain(..gaps.len().saturating_sub(MAX_GAPS));
+    let mut history = History {
+        etag: state
+            .stored::<HistorySettings>(CLUSTER, HISTORY)
+            .map_or_else(|| ABSENT.to_owned(), |stored| stored.etag),
+        location: host.history_store.location(&root_in(state, &settings.url)),
+        settings: Some(settings),
+        start_time: timestamp_if_set(start_ms),
+        buffered_events: outbox.map_or(0, |outbox| outbox.records()),
+        lost_events: lost(state),
+        pending_erasures: state.history_header().map_or(0, |header| header.erasures.len() as u64),
+        problem: problem(host, state),
+        gaps,
+        default_keep: DEFAULT_KEEP.iter().map(|&name| name.to_owned()).collect(),
+        ..History::default()
+    };
+    for HistoryPart { files, events, .. } in parts(state) {
+        history.files += files.len() as u64;
+        history.bytes += files.values().sum::<u64>();
+        history.events += events;
+    }
+    history
+}
+
+/// Records that were lost to a full buffer or a full disk.
+#[must_use]
+pub fn lost(state: &State) -> u64 {
+    state.outbox(HISTORY).map_or(0, |outbox| outbox.lost()) + state.history_progress(writer::ERRORS).lost
+}

@@ -1,0 +1,198 @@
+//! Segment's HTTP tracking API. The write key is a token, sent as the user of basic authentication or in the body.
+
+mod messages;
+
+use std::io::Read as _;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::Response;
+use axum::routing::post;
+use base64::Engine as _;
+use featureops_core::access::grant::Grant;
+use featureops_core::access::{Admitted, Now, rules};
+use featureops_core::paths::SEGMENT;
+use featureops_core::refusal;
+use featureops_proto::ErrorCode;
+use featureops_proto::v1::Verdict;
+use featureops_text::json::has_more_objects_than;
+use serde_json::{Map, Value, json};
+use tonic::{Code, Status};
+
+use crate::alarms::webhook::plain;
+use crate::fronts::cors;
+use crate::host::Host;
+use crate::services::facts::Facts;
+use crate::transport::reply;
+use messages::{Call, Converted};
+
+/// Segment's limits.
+const MAX_BATCH_BYTES: usize = 500 << 10;
+const MAX_MESSAGE_BYTES: usize = 32 << 10;
+const MAX_MESSAGES: usize = 2_500;
+const MAX_OBJECTS: usize = 100_000;
+/// Rejected messages that a response names.
+const MAX_NAMED: usize = 20;
+const ENVIRONMENT_HEADER: &str = "featureops-environment";
+
+pub(crate) fn routes(host: &Arc<Host>) -> Router {
+    let handler = |State(host): State<Arc<Host>>, request: Request| async move {
+        match Box::pin(receive(host, request)).await {
+            Ok(body) => reply::json(StatusCode::OK, &body),
+            // Segment's libraries retry only on 429 and 5xx, and a message id makes that safe.
+            Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Aborted) => {
+                plain(&Status::unavailable(status.message()))
+            }
+            Err(status) => plain(&status),
+        }
+    };
+    let paths = SEGMENT.into_iter().flat_map(|path| [path.to_owned(), format!("{path}/")]);
+    paths.fold(Router::new(), |router, path| router.route(&path, post(handler))).with_state(Arc::clone(host))
+}
+
+fn invalid(message: impl ToString) -> Status {
+    refusal::coded(ErrorCode::InvalidArgument, message)
+}
+
+async fn read(
+    headers: &HeaderMap,
+    body: axum::body::Body,
+    limit: usize,
+) -> Result<Map<String, Value>, Status> {
+    let too_large =
+        || invalid(format!("the body is incomplete or exceeds {} KB; send smaller batches", limit >> 10));
+    let mut bytes: Vec<u8> = match axum::body::to_bytes(body, limit).await {
+        Ok(bytes) => bytes.into(),
+        // The node's memory budget is used up, or the connection broke.
+        Err(error) => {
+            return Err(Status::try_from_error(error.into_inner())
+                .map_or_else(|_| too_large(), |own| Status::unavailable(own.message())));
+        }
+    };
+    match headers.get(header::CONTENT_ENCODING).map(HeaderValue::as_bytes) {
+        None | Some(b"identity") => {}
+        Some(b"gzip") => {
+            let packed = std::mem::take(&mut bytes);
+            let mut decoder = flate2::read::MultiGzDecoder::new(packed.as_slice()).take(limit as u64 + 1);
+            decoder
+                .read_to_end(&mut bytes)
+                .map_err(|error| invalid(format!("the body is not valid gzip: {error}")))?;
+        }
+        Some(_) => return Err(invalid("content-encoding must be gzip, or absent")),
+    }
+    if bytes.len() > limit || has_more_objects_than(&bytes, MAX_OBJECTS) {
+        return Err(too_large());
+    }
+    serde_json::from_slice(&bytes).map_err(|error| {
+        invalid(format!("the body is not a JSON object (line {}, column {})", error.line(), error.column()))
+    })
+}
+
+fn authenticate(
+    host: &Host,
+    request: &Parts,
+    body: &Map<String, Value>,
+) -> Result<Option<Arc<Grant>>, Status> {
+    let header =
+        request.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+    let in_header = header.and_then(|(scheme, text)| {
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return Some(text.to_owned());
+        }
+        let decoded =
+            String::from_utf8(base64::engine::general_purpose::STANDARD.decode(text.trim()).ok()?).ok()?;
+        decoded.split(':').next().map(str::to_owned)
+    });
+    let key =
+        in_header.filter(|key| !key.is_empty()).or_else(|| Some(body.get("writeKey")?.as_str()?.to_owned()));
+    let bearer = key.map(|key| {
+        HeaderValue::try_from(format!("Bearer {}", key.trim()))
+            .unwrap_or(HeaderValue::from_static("Bearer ?"))
+    });
+    let headers = HeaderMap::from_iter(bearer.map(|value| (header::AUTHORIZATION, value)));
+    let now = Now { log_ms: host.log_time_ms(), monotonic_ms: host.clock.monotonic_ms() };
+    match host.access.admit(Some(&rules::SDK_EVENTS), &request.uri, &headers, None, now)? {
+        Admitted::Granted(grant) => Ok(Some(grant)),
+        Admitted::Open => {
+            // Without tokens, any web page could post a form here.
+            let called = request.headers.get(header::HOST).and_then(|value| value.to_str().ok());
+            cors::check_origin(
+                &host.fronts.settings.cors_origins,
+                &Request::from_parts(request.clone(), ()),
+                called,
+            )?;
+            Ok(None)
+        }
+    }
+}
+
+fn environment<'a>(headers: &'a HeaderMap, grant: Option<&'a Grant>) -> Result<&'a str, Status> {
+    let environment = match (headers.get(ENVIRONMENT_HEADER), grant.and_then(Grant::environments)) {
+        (Some(named), _) => {
+            featureops_core::request::environment(named.to_str().unwrap_or("?"), ENVIRONMENT_HEADER)?
+        }
+        (None, Some([only])) => only,
+        (None, _) => "production",
+    };
+    grant.map_or(Ok(()), |grant| grant.check_environment(environment)).map(|()| environment)
+}
+
+async fn receive(host: Arc<Host>, request: Request) -> Result<Value, Status> {
+    let (request, body) = request.into_parts();
+    let call = Call::of_path(request.uri.path());
+    let mut body =
+        read(&request.headers, body, if call.is_some() { MAX_MESSAGE_BYTES } else { MAX_BATCH_BYTES })
+            .await?;
+    let grant = authenticate(&host, &request, &body)?;
+    let environment = environment(&request.headers, grant.as_deref())?;
+    let published = arc_swap::Guard::into_inner(host.publisher.load());
+    if !published.registry.intake().is_available() {
+        return Err(invalid("Segment's API needs feature level 5; see 'featureops upgrade plan'"));
+    }
+    let messages = match (call, body.remove("batch")) {
+        (Some(_), _) => vec![Value::Object(std::mem::take(&mut body))],
+        (None, Some(Value::Array(messages))) if messages.len() <= MAX_MESSAGES => messages,
+        (None, _) => return Err(invalid("'batch' must be a list of at most 2,500 messages")),
+    };
+    let now_ms = host.plausible_time_ms(published.snapshot.log_time_ms());
+    let mut converted = Converted::new(&published.registry, environment, &body, now_ms);
+    let mut rejected: Vec<(usize, String)> = Vec::new();
+    for (index, message) in messages.into_iter().enumerate() {
+        let is_large =
+            call.is_none() && serde_json::to_vec(&message).is_ok_and(|text| text.len() > MAX_MESSAGE_BYTES);
+        let added = if is_large {
+            Err("the message exceeds 32 KB".to_owned())
+        } else {
+            converted.add(index, call, message)
+        };
+        rejected.extend(added.err().map(|reason| (index, reason)));
+    }
+    if let Some((_, reason)) = rejected.first().filter(|_| call.is_some()) {
+        return Err(invalid(reason));
+    }
+    let (batch, envelope, sources) = converted.finish(&rejected);
+    if !sources.is_empty() || !envelope.is_empty() {
+        let answer = Facts(Arc::clone(&host)).take_events(batch, &envelope, grant.as_ref()).await?;
+        let faults = [
+            Verdict::Oversized,
+            Verdict::MissingValue,
+            Verdict::OutOfScale,
+            Verdict::UnknownVariant,
+            Verdict::Early,
+        ];
+        let faults = answer.verdicts.into_iter().filter(|event| faults.contains(&event.verdict()));
+        rejected.extend(faults.filter_map(|event| Some((*sources.get(event.index as usize)?, event.detail))));
+    }
+    if rejected.is_empty() {
+        return Ok(json!({ "success": true }));
+    }
+    let named: Vec<_> = rejected
+        .iter()
+        .take(MAX_NAMED)
+        .map(|(index, reason)| json!({ "index": index, "reason": reason }))
+        .collect();
+    Ok(json!({ "success": true, "problems": named, "problemCount": rejected.len() }))
+}

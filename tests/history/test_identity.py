@@ -1,0 +1,119 @@
+"""Sign-ins, accounts, event definitions and Segment's libraries."""
+
+import os
+import subprocess
+import time
+
+from local_cluster import wait_for
+from node import NodeTest, event, exposure, notes, totals
+from segment.analytics import Client
+
+ORDER = "Order Completed"
+
+
+class Identity(NodeTest):
+    def assert_counts(self, expected):
+        self.assertEqual(self.node.live(), expected)
+        result = self.node.query()
+        self.assertEqual(totals(result), expected)
+        self.assertTrue(result["agreesWithLedger"], notes(result))
+
+    def wait_for_users(self, count):
+        wait_for("the exposures", lambda: sum(users for users, _ in self.node.live()) >= count)
+
+    def test_variant_and_orders_follow_a_sign_in_and_a_restart(self):
+        node = self.node
+        node.start_experiment("--primary-metric orders")
+        seen = [node.evaluate(f"visitor-{n}") for n in range(60)]
+        self.assertEqual([node.evaluate(f"user-{n}", anonymousId=f"visitor-{n}") for n in range(60)], seen)
+        self.wait_for_users(60)
+        node.send(events=[event(ORDER, f"user-{n}") for n in range(60)])
+        expected = [(seen.count(arm), seen.count(arm)) for arm in "ab"]
+        wait_for("the links", lambda: node.live() == expected)
+        node.kill_and_restart()
+        self.assertEqual([node.evaluate(f"user-{n}") for n in range(60)], seen)
+        self.assert_counts(expected)
+
+    def test_accounts_are_randomized_and_users_measured(self):
+        node = self.node
+        node.start_experiment("--primary-metric orders --randomize-by accountId")
+        seen = [{node.evaluate(f"user-{team}-{n}", accountId=f"team-{team}") for n in range(3)} for team in range(20)]
+        self.assertEqual({len(variants) for variants in seen}, {1})
+        self.wait_for_users(20)
+        node.send(events=[event(ORDER, f"user-{team}-{n}") for team in range(20) for n in range(3)])
+        expected = [(seen.count({arm}), 3 * seen.count({arm})) for arm in "ab"]
+        wait_for("the members", lambda: node.live() == expected)
+        self.assert_counts(expected)
+        self.assertEqual(totals(node.query("--per-user")), [(orders, orders) for _, orders in expected])
+
+    def test_a_link_cycle_counts_each_order_once(self):
+        self.node.start_experiment("--primary-metric orders")
+        cycle = [event(ORDER, user, anonymousId=device) for device, user in ("xy", "yz", "zx")]
+        self.node.send([exposure("x", "a"), exposure("other", "b")], cycle)
+        (_, orders), control = self.node.live()
+        self.assertIn(orders, (2, 3))
+        self.assertEqual(control, (1, 0))
+        self.assert_counts([(1, orders), control])
+
+    def test_one_device_does_not_take_ten_thousand_users_along(self):
+        node, users = self.node, [f"user-{n}" for n in range(10_000)]
+        node.start_experiment("--primary-metric orders")
+        node.send([exposure("kiosk", "a"), exposure("other", "b")], [event("sign-in", u, anonymousId="kiosk") for u in users])
+        node.send(events=[event(ORDER, user) for user in users])
+        self.assert_counts([(1, 1), (1, 0)])
+        self.assertIn("shared_devices", node.run("experiment analyze test -o json"))
+
+    def test_an_order_just_before_the_exposure_does_not_count(self):
+        self.node.start_experiment("--primary-metric orders")
+        at = int(time.time()) // 60 * 60 - 30
+        orders = [event(ORDER, "early", at - 2), event(ORDER, "late", at + 2)]
+        verdicts = self.node.send([exposure("early", "a", at), exposure("late", "b", at)], orders)
+        self.assertEqual(verdicts["BEFORE_EXPOSURE"], 1)
+        self.assert_counts([(1, 0), (1, 1)])
+
+    def test_missing_and_mixed_values_are_reported_and_never_count_as_one(self):
+        node = self.node
+        node.run(f"metric set revenue --event '{ORDER}' --value total")
+        node.start_experiment("--primary-metric revenue --secondary-metric orders")
+        orders = [event(ORDER, "u", total=total) for total in (10, "2.5", "free", True, None)] + [event("typo", "u")]
+        self.assertEqual(node.send([exposure("u", "a"), exposure("v", "b")], orders)["MISSING_VALUE"], 3)
+        self.assert_counts([(1, 12.5), (1, 0)])
+        self.assertIn("missing_values", notes(node.query()))
+        self.assertEqual(totals(node.query("--metric orders"))[0], (1, 5))
+        listed = {one["name"]: one for one in node.read("event list")["events"]}
+        self.assertEqual([one["verdict"] for one in listed["typo"]["reasons"]], ["UNKNOWN_METRIC"])
+        self.assertEqual((listed[ORDER]["received"], sorted(listed[ORDER]["metrics"])), ("5", ["orders", "revenue"]))
+        self.assertIn("missing value", node.run("event tail"))
+
+    def test_a_holdout_is_compared_with_everyone_else(self):
+        node = self.node
+        node.run("holdout set quarter --share 30% --everywhere true")
+        node.start_experiment("--primary-metric orders")
+        users = [f"user-{n}" for n in range(100)]
+        for user in users:
+            node.evaluate(user)
+
+        def counted():
+            return totals(node.read("holdout query quarter --metric orders"))
+
+        wait_for("the evaluations", lambda: sum(count for count, _ in counted()) == len(users))
+        node.send(events=[event(ORDER, user) for user in users])
+        enrolled = sum(count for count, _ in node.live())
+        self.assertEqual(counted(), [(100 - enrolled, 100 - enrolled), (enrolled, enrolled)])
+
+    def test_segments_official_libraries(self):
+        node, url, errors = self.node, f"http://{self.node.address}", []
+        node.run(f"metric set revenue --event '{ORDER}' --value total")
+        node.start_experiment("--primary-metric revenue")
+        node.send([exposure("visitor-1", "a"), exposure("visitor-2", "b")])
+        client = Client("any", host=url, gzip=True, on_error=lambda error, _: errors.append(error))
+        client.alias("visitor-1", "python-user")
+        client.screen("python-user", name="Cart")
+        for message_id in ("one", "one", "two"):
+            client.track("python-user", ORDER, {"total": 20}, message_id=message_id)
+        client.shutdown()
+        self.assertEqual(errors, [])
+        subprocess.run(["node", "segment.mjs", url, "any"], cwd=os.environ["SEGMENT_FOLDER"], check=True)
+        self.assert_counts([(1, 40), (1, 14)])
+        large = {"userId": "python-user", "event": ORDER, "properties": {"text": "x" * 33_000}}
+        self.assertEqual(node.post("/v1/track", large)[0], 400)

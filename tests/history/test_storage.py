@@ -1,0 +1,112 @@
+"""The history through crashes, erasures, damage and limits."""
+
+import random
+import threading
+import time
+from pathlib import Path
+
+import duckdb
+from local_cluster import LocalCluster, wait_for
+from node import BINARY, Node, NodeTest, event, exposure, gaps, notes, totals
+
+ORDER = "Order Completed"
+
+
+class Storage(NodeTest):
+    def setUp(self):
+        super().setUp()
+        self.node.start_experiment("--primary-metric orders")
+        self.node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
+        self.node.run("history flush")
+
+    def rows(self, condition="true"):
+        files = [str(path) for path in self.node.files()]
+        statement = f"SELECT count(*) FROM read_parquet(?, union_by_name = true) WHERE {condition}"
+        return duckdb.execute(statement, [files]).fetchone()[0]
+
+    def test_kills_during_writes_leave_no_gap_or_duplicate(self):
+        node, rng = self.node, random.Random(3)
+
+        def flush():
+            try:
+                node.post("/featureops.v1.HistoryService/FlushHistory", {})
+            except OSError:
+                pass
+
+        for _ in range(5):
+            node.send(events=[event(ORDER, "u")] * 1_000)
+            threading.Thread(target=flush).start()
+            time.sleep(rng.uniform(0, 0.15))
+            node.kill_and_restart()
+        result = node.query()
+        self.assertEqual((totals(result), result["complete"]), ([(1, 5_001), (1, 1)], True))
+        self.assertEqual(self.rows("event IS NOT NULL"), 5_002)
+
+    def test_an_erased_user_leaves_queries_and_files(self):
+        user_hash = self.node.read("unit hash u")["units"][0]["userHash"]
+        self.node.send(events=[event(ORDER, "u")])
+        self.assertTrue(self.node.read("unit erase --key u")["history"])
+        self.assertEqual(totals(self.node.query()), [(0, 0), (1, 1)])
+        self.node.run("history flush")
+        self.assertEqual((self.rows(f"user_hash = {user_hash}"), self.rows()), (0, 2))
+
+    def test_a_damaged_or_missing_file_is_named(self):
+        (path,) = self.node.files("events")
+        content = bytearray(path.read_bytes())
+        content[40] ^= 0xFF
+        for damage in (lambda: path.write_bytes(content), lambda: path.write_bytes(content[:99]), path.unlink):
+            damage()
+            result = self.node.query()
+            self.assertFalse(result.get("complete") or result.get("agreesWithLedger"))
+            self.assertIn(path.name, gaps(result))
+
+    def test_an_unwritable_folder_stops_nothing_else(self):
+        node, folder = self.node, Path(self.node.folder, "data/history/events")
+        moved = folder.rename(folder.with_name("moved"))
+        folder.write_text("in the way")
+        self.assertEqual(node.send(events=[event(ORDER, "u")]), {"COUNTED": 1})
+        flush = threading.Thread(target=node.post, args=("/featureops.v1.HistoryService/FlushHistory", {}))
+        flush.start()
+        wait_for("the problem", lambda: node.read("history status").get("problem"))
+        self.assertEqual((node.live(), node.evaluate("v") in "ab"), ([(1, 2), (1, 1)], True))
+        folder.unlink()
+        moved.rename(folder)
+        flush.join()
+        self.assertEqual(self.rows("event IS NOT NULL"), 3)
+
+    def test_a_pause_is_a_named_gap(self):
+        self.node.run("history set --off")
+        self.node.send(events=[event(ORDER, "u")])
+        self.node.run("history set --on")
+        result = self.node.query()
+        self.assertFalse(result.get("complete") or result.get("agreesWithLedger"))
+        self.assertIn("off", gaps(result))
+        self.assertIn("ledger", notes(result))
+
+    def test_events_past_retention_are_deleted_and_named(self):
+        node = self.node
+        node.run("history set --retention 1d")
+        node.kill_and_restart(prefix=["sh", "-c", FAKETIME, "+3d"])
+        wait_for("the deletion", lambda: not node.files(), seconds=90)
+        self.assertIn("retention", node.error("experiment query test"))
+
+
+FAKETIME = """LD_PRELOAD=$(faketime -f +0 printenv LD_PRELOAD) FAKETIME=$0 FAKETIME_DONT_FAKE_MONOTONIC=1 exec "$@" """
+
+
+class Cluster(NodeTest):
+    def test_a_shared_folder_survives_the_leader(self):
+        node = self.node
+        LocalCluster.__init__(node, BINARY, self.stack, size=3)
+        self.assertIn("--url", node.error("history set --on"))
+        node.run(f"history set --on --url {node.folder}/shared")
+        node.run(f"metric set orders --event '{ORDER}' --kind count")
+        Node.start_experiment(node, "--primary-metric orders")
+        node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u")])
+        node.run("history flush")
+        node.send(events=[event(ORDER, "v")] * 2)
+        node.kill_leader()
+        node.run("history flush", attempts=20)
+        result = node.query()
+        self.assertEqual((totals(result), result["complete"]), ([(1, 1), (1, 2)], True))
+        self.assertEqual(node.read("history status")["events"], "3")
