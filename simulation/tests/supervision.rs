@@ -32,7 +32,7 @@ use tokio::time::sleep;
 use tonic::Request;
 
 /// Connectors and certificates need real sockets and files, so the simulator has none.
-const KINDS: [&str; 26] = [
+const KINDS: [&str; 28] = [
     "bandit learner",
     "campaign",
     "campaign placement",
@@ -42,6 +42,8 @@ const KINDS: [&str; 26] = [
     "guardrail placement",
     "guardrail sums",
     "guardrails",
+    "history upkeep",
+    "history writer",
     "impact learner",
     "incidents",
     "members",
@@ -347,8 +349,11 @@ async fn hangs(host: Arc<Host>, cluster: Arc<Cluster>) {
     start_all_kinds(&host, &cluster).await;
     // A hung optimizer takes its learner with it, so it goes last.
     // Finding these takes five simulated minutes, so the quick tier leaves them out.
-    let is_slow =
-        |kind: &str| kind.ends_with("learner") || ["campaign", "summaries", "webhook events"].contains(&kind);
+    let is_slow = |kind: &str| {
+        kind.ends_with("learner")
+            || kind.starts_with("history")
+            || ["campaign", "summaries", "webhook events"].contains(&kind)
+    };
     let others = || {
         KINDS
             .into_iter()

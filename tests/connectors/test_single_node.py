@@ -82,6 +82,23 @@ class SingleNode(unittest.TestCase):
         self.assertIn("events/0 offset 1: user is missing", node.run("connector list"))
         self.assertIn('featureops_connector_failed_total{connector="kafka-in"} 4', node.get("metrics"))
 
+    def test_kafka_links_a_visitor_to_a_user(self) -> None:
+        kafka = Kafka(self.sandbox, "events")
+        settings: dict[str, object] = {"kafka.brokers": kafka.address, "kafka.topics": "events"}
+        node = Node(self.sandbox, settings | {"kafka.metrics": "Order Completed=revenue"})
+        node.start_experiment()
+        named = {"experiment_id": "77", "experiment_name": "checkout", "variation_id": "77b", "variation_name": "b"}
+        records = [
+            {"event": "Experiment Viewed", "anonymousId": "visitor", "properties": named},
+            {"type": "identify", "userId": "buyer", "anonymousId": "visitor"},
+            {"event": "Order Completed", "userId": "buyer", "properties": {"total": 12.5}},
+            {"event": "Order Completed", "userId": "buyer", "properties": {"currency": "EUR"}},
+        ]
+        kafka.produce("events", 0, map(json.dumps, records))
+        wait_for(lambda: node.count("kafka-in", "records"), 4)
+        self.assertEqual(node.totals(), [("a", 0, 0), ("b", 1, 12.5)])
+        self.assertIn("missing value", node.run("event list"))
+
     def test_a_wrong_kafka_password_fails_doctor_but_not_readiness(self) -> None:
         gateway = Gateway(self.sandbox, Kafka(self.sandbox, "events"))
         node = Node(self.sandbox, gateway.settings | {"kafka.topics": "events", "kafka.password": "mistyped"})

@@ -2,7 +2,6 @@
 
 import argparse
 import json
-import os
 import statistics
 import threading
 import time
@@ -11,6 +10,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import duckdb
+
 from node import Node
 
 QUESTION = "--metric books --by country"
@@ -102,7 +102,7 @@ def main():
                 times.append(statistics.median(seconds(lambda: node.query(QUESTION)) for _ in range(3)))
         sql = node.run(f"experiment query test {QUESTION} --sql duckdb")
         reference = statistics.median(seconds(lambda: duckdb.sql(sql).fetchall()) for _ in range(3))
-        print(f"query: {times[1]:.2f} s, DuckDB {reference:.2f} s on {os.cpu_count()} cores: {times[1] / reference:.2f}x (target: 1.5x)")
+        print(f"query: {times[1]:.2f} s, DuckDB {reference:.2f} s: {times[1] / reference:.2f}x (target: 1.5x)")
         print(f"ten times the events: {times[1] / times[0]:.1f}x (target: 11x)")
         node.kill_and_restart()
         Path(f"/proc/{node.nodes[1][1].pid}/clear_refs").write_text("5")
@@ -111,7 +111,7 @@ def main():
         print(f"memory: {before:.0f} MB before the query, {status(node, 'VmHWM'):.0f} MB at its peak (target: 1 GB)")
         rounds = [(evaluation_p99(node, 4), p99_during_queries(node)) for _ in range(3)]
         idle, busy = map(statistics.median, zip(*rounds, strict=True))
-        print(f"evaluation p99: {idle * 1e3:.2f} ms, {busy * 1e3:.2f} ms during queries: {busy / idle - 1:+.0%} (target: 25%)")
+        print(f"evaluation p99: {idle * 1e3:.2f} ms, in queries {busy / idle - 1:+.0%} (target: +25%)")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A/A experiments on a real node, with the identities that bias a naive count. Use a release build."""
+"""A/A experiments on a real node, with the identities that bias a naive count."""
 
 import argparse
 import random

@@ -1,4 +1,7 @@
-"""One featureops node on loopback with default settings, and the calls that the history's tests share."""
+"""One featureops node on loopback with default settings, and the calls that the history's tests share.
+
+Run from the repository's root with PYTHONPATH=tests/history:tests/e2e. TESTED_BINARY selects the binary.
+"""
 
 import itertools
 import json
@@ -12,10 +15,9 @@ from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
-BINARY = os.path.abspath(os.environ["FEATUREOPS_BIN"])
+from local_cluster import LocalCluster, free_address, spawn
 
-from local_cluster import LocalCluster, free_address, spawn  # noqa: E402  It clears the variables.
-
+BINARY = os.path.abspath(os.environ.get("TESTED_BINARY", "target/debug/featureops"))
 BATCH_EVENTS = 1_000
 
 
@@ -55,7 +57,8 @@ class Node(LocalCluster):
         return sorted(Path(self.folder, "data/history").glob(f"{table}/*/*.parquet"))
 
     def error(self, line):
-        ended = subprocess.run([BINARY, "--server", self.address, *shlex.split(line)], capture_output=True, text=True)
+        command = [BINARY, "--server", self.address, *shlex.split(line)]
+        ended = subprocess.run(command, capture_output=True, text=True, check=False)
         assert ended.returncode not in (0, 1), f"{line}: {ended}"
         return ended.stderr
 
@@ -82,7 +85,9 @@ class Node(LocalCluster):
         return +verdicts
 
     def evaluate(self, unit, flag="test", **attributes):
-        status, answer = self.post(f"/ofrep/v1/evaluate/flags/{flag}", {"context": {"targetingKey": unit, **attributes}})
+        status, answer = self.post(
+            f"/ofrep/v1/evaluate/flags/{flag}", {"context": {"targetingKey": unit, **attributes}}
+        )
         assert status == 200, answer
         return answer["variant"]
 

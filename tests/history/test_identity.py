@@ -5,8 +5,9 @@ import subprocess
 import time
 
 from local_cluster import wait_for
-from node import NodeTest, event, exposure, notes, totals
 from segment.analytics import Client
+
+from node import NodeTest, event, exposure, notes, totals
 
 ORDER = "Order Completed"
 
@@ -58,7 +59,9 @@ class Identity(NodeTest):
     def test_one_device_does_not_take_ten_thousand_users_along(self):
         node, users = self.node, [f"user-{n}" for n in range(10_000)]
         node.start_experiment("--primary-metric orders")
-        node.send([exposure("kiosk", "a"), exposure("other", "b")], [event("sign-in", u, anonymousId="kiosk") for u in users])
+        node.send(
+            [exposure("kiosk", "a"), exposure("other", "b")], [event("sign-in", u, anonymousId="kiosk") for u in users]
+        )
         node.send(events=[event(ORDER, user) for user in users])
         self.assert_counts([(1, 1), (1, 0)])
         self.assertIn("shared_devices", node.run("experiment analyze test -o json"))
@@ -75,7 +78,7 @@ class Identity(NodeTest):
         node = self.node
         node.run(f"metric set revenue --event '{ORDER}' --value total")
         node.start_experiment("--primary-metric revenue --secondary-metric orders")
-        orders = [event(ORDER, "u", total=total) for total in (10, "2.5", "free", True, None)] + [event("typo", "u")]
+        orders = [event(ORDER, "u", total=total) for total in (10, "2.5", "free", [1], None)] + [event("typo", "u")]
         self.assertEqual(node.send([exposure("u", "a"), exposure("v", "b")], orders)["MISSING_VALUE"], 3)
         self.assert_counts([(1, 12.5), (1, 0)])
         self.assertIn("missing_values", notes(node.query()))

@@ -15,12 +15,13 @@ from urllib.parse import parse_qs, urlparse
 import chdb
 import duckdb
 import pandas as pd
+
 from node import Node, event, exposure, notes, totals
 
 ODD_TEXT = "x'); DROP TABLE events; -- \\ \"ü"
 METRICS = {
     "books": "--event order --where 'category = \"books\"' --value total",
-    "odd": "--event order --kind count --where " + shlex.quote("category = \"x'); DROP TABLE events; -- \\\\ \\\"ü\""),
+    "odd": "--event order --kind count --where " + shlex.quote('category = "x\'); DROP TABLE events; -- \\\\ \\"ü"'),
     "basket": "--event order --kind event-mean --value total",
     "large-basket": "--event order --value total --quantile p90",
     "checkout": "--step cart --step order",
@@ -70,7 +71,9 @@ class Queries(unittest.TestCase):
         node.run("metric set bought --event order")
         node.start_experiment("--primary-metric revenue --secondary-metric bought")
         exposures = [
-            exposure(u.user, u.variant, u.exposed, plan=u.plan, **({} if pd.isna(u.country) else {"country": u.country}))
+            exposure(
+                u.user, u.variant, u.exposed, plan=u.plan, **({} if pd.isna(u.country) else {"country": u.country})
+            )
             for u in cls.users.itertuples()
         ]
         outcomes = [event(e.event, e.user, e.time, total=e.total, category=e.category) for e in events.itertuples()]
@@ -139,7 +142,7 @@ class Queries(unittest.TestCase):
     def test_filter_exclusion_and_cap(self):
         staff = [f"user-{number}" for number in range(0, 300, 7)]
         self.node.run("segment set staff")
-        self.node.run(f"segment add staff {' '.join(staff)}")
+        self.node.run(f"segment add staff --unit {' --unit '.join(staff)}")
         users = self.users[(self.users.plan == "pro") & ~self.users.user.isin(staff)]
         result = self.node.query("--where 'plan = \"pro\"' --exclude-segment staff --cap 100")
         self.assert_means(result, self.revenue().clip(upper=100), users)
@@ -162,7 +165,9 @@ class Queries(unittest.TestCase):
         self.node.run("history flush")
         (row,) = csv.DictReader(io.StringIO(self.node.run("unit hash user-5")))
         files = [str(path) for path in self.node.files("exposures")]
-        found = duckdb.execute("SELECT variant FROM read_parquet(?) WHERE user_hash = ?", [files, int(row["user_hash"])])
+        found = duckdb.execute(
+            "SELECT variant FROM read_parquet(?) WHERE user_hash = ?", [files, int(row["user_hash"])]
+        )
         self.assertEqual(found.fetchall(), [(self.users.variant[5],)])
 
     def test_mistakes_name_their_cause(self):
@@ -200,5 +205,10 @@ class Queries(unittest.TestCase):
                 remote, local = self.node.query(options), self.node.query(f"{options} --local")
                 self.assertEqual((remote["engine"], local["engine"]), ("clickhouse", "local"))
                 for one, other in zip(remote["rows"], local["rows"], strict=True):
-                    for field in ("users", "mean", "lift", "liftLower", "liftUpper"):
+                    for field in ("users", "mean", "lift"):
                         self.assertAlmostEqual(one.get(field, 0), other.get(field, 0), places=5, msg=field)
+                    # In SQL, a quantile's interval is interpolated between nearby quantiles.
+                    width = other.get("liftUpper", 0) - other.get("liftLower", 0)
+                    tolerance = 0.03 * width if "large-basket" in options else 1e-6
+                    for field in ("liftLower", "liftUpper"):
+                        self.assertAlmostEqual(one.get(field, 0), other.get(field, 0), delta=tolerance, msg=field)

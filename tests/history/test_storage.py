@@ -7,6 +7,7 @@ from pathlib import Path
 
 import duckdb
 from local_cluster import LocalCluster, wait_for
+
 from node import BINARY, Node, NodeTest, event, exposure, gaps, notes, totals
 
 ORDER = "Order Completed"

@@ -9,11 +9,13 @@
 
 pub mod adjusted;
 pub mod arm;
+pub mod balance;
 pub mod bayes;
 pub mod bounded;
 pub mod distribution;
 pub mod effect;
 pub mod exact;
+pub mod fieller;
 pub mod frequentist;
 pub mod group;
 pub mod multiplicity;

@@ -81,7 +81,7 @@ impl Identities {
     }
 
     pub fn refresh(&mut self, state: &State) {
-        let follows = |record: &&ExperimentRecord| record.end_ms == 0 && Units::of(record) == Units::ByLinks;
+        let follows = |record: &&ExperimentRecord| record.end_ms == 0 && Units::of(record) == Units::Links;
         let live = state.unarchived_experiments().filter(follows);
         self.0 = Arc::new(
             live.filter_map(|record| Some((record.number, self.refreshed(state, record)?))).collect(),
@@ -129,9 +129,9 @@ impl State {
     #[must_use]
     pub fn unit_in(&self, experiment: u32, user: u64, anonymous: u64, group: Option<u64>) -> u64 {
         let found = || match Units::of(self.experiments.get(&experiment)?) {
-            Units::ByKey => None,
-            Units::ByLinks => self.ledgers.get(&experiment)?.unit_of(user, anonymous),
-            Units::ByAttribute(_) => group.or_else(|| self.ledgers.get(&experiment)?.resolve(user)),
+            Units::Key => None,
+            Units::Links => self.ledgers.get(&experiment)?.unit_of(user, anonymous),
+            Units::Attribute(_) => group.or_else(|| self.ledgers.get(&experiment)?.resolve(user)),
         };
         found().unwrap_or(user)
     }

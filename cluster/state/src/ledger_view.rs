@@ -102,6 +102,13 @@ impl State {
         ledger.into_iter().flat_map(|ledger| ledger.sample.units())
     }
 
+    /// The cohort in which a unit of an experiment enrolled.
+    #[must_use]
+    pub fn cohort_of(&self, experiment: u32, unit: u64) -> Option<usize> {
+        let ledger = self.ledgers.get(&experiment)?;
+        ledger.row(unit).and_then(|row| ledger.strata.find(row.generation, row.minute))
+    }
+
     /// Whether an experiment, a waiting outcome, a sample or a segment's list holds the unit.
     #[must_use]
     pub fn holds_unit(&self, unit: u64) -> bool {

@@ -318,7 +318,9 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
     let shape =
         args.kind.or_else(|| implied.into_iter().find_map(|(applies, shape)| applies.then_some(shape)));
     let Some((kind, aggregation)) = shape.map(Shape::parts) else {
-        return Err(Failure::usage("a definition needs --kind proportion|mean|ratio|count, or --file"));
+        return Err(Failure::usage(
+            "a definition needs --kind, --event, --step or --file; `metric set` replaces the whole metric",
+        ));
     };
     if (kind == Kind::Ratio) != (args.numerator.is_some() && args.denominator.is_some()) {
         return Err(Failure::usage(

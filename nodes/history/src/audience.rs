@@ -61,7 +61,6 @@ pub struct Audience {
     pub(crate) rules: Vec<Rule>,
     /// The attributes that the filter reads.
     pub(crate) attributes: BTreeSet<String>,
-    pub(crate) has_exclusions: bool,
 }
 
 impl Audience {
@@ -77,7 +76,7 @@ impl Audience {
         }
         let names = filter.iter().map(|own| own.attribute.clone());
         let attributes = names.filter(|name| !name.is_empty() && name != TARGETING_KEY_ATTRIBUTE).collect();
-        Ok(Self { rules, attributes, has_exclusions: !excluded.is_empty() })
+        Ok(Self { rules, attributes })
     }
 
     #[must_use]

@@ -37,6 +37,10 @@ pub struct Subject {
     pub variants: Vec<String>,
     pub phase: u32,
     pub span: GenerationRecord,
+    /// Users' earlier events may then depend on their variant.
+    pub has_earlier_phase: bool,
+    /// The weights follow the results.
+    pub learns: bool,
     /// The allocation's last version in the phase, or an upper bound.
     pub allocation_versions: u32,
     pub unit_attribute: String,

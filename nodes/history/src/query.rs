@@ -95,8 +95,8 @@ fn selection_notes(population: &Population, plan: &Plan) -> Vec<QueryNote> {
     let (kept, gone, mut notes) = (count(false), count(true), Vec::new());
     if !plan.audience.is_everyone() {
         let (gone, all) = (gone.iter().sum(), population.units.len() as u64);
-        notes
-            .push(note("audience", format!("{} of {} were left out", count_text(gone), plural(all, "user"))));
+        let noun = if plan.subject.unit_attribute.is_empty() { "user" } else { "unit" };
+        notes.push(note("audience", format!("{} of {} were left out", count_text(gone), plural(all, noun))));
     }
     if same_shares(&kept, &gone).is_some_and(|p| p < MISMATCH_P) {
         let text = "the users left out are not spread over the variants as the others are, so the comparison may be biased; \
@@ -321,6 +321,8 @@ impl Report<'_> {
 pub struct SampledUser {
     pub hash: u64,
     pub arm: u8,
+    /// Equal for users who enrolled under about the same weights.
+    pub cohort: usize,
     /// In the order of the dimensions. Empty: absent.
     pub values: Vec<Box<str>>,
     pub outcome: f64,
@@ -388,6 +390,7 @@ pub fn sample(source: &Source, plan: &Plan, named: &[String]) -> Result<Sample> 
     let user = |(at, unit): (usize, &Unit)| SampledUser {
         hash: unit.hash.cast_unsigned(),
         arm: unit.arm,
+        cohort: unit.stratum.into(),
         values: values.get(unit.attributes as usize).cloned().unwrap_or_default(),
         outcome: measured.values.get(at).copied().unwrap_or(0.0),
         denominator: measured.second.get(at).copied().unwrap_or(0.0),

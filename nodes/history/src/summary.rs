@@ -2,8 +2,11 @@
 
 use featureops_decision::analysis::arm::{Arm, Part};
 use featureops_decision::analysis::effect::{Effect, Scale, effect, post_stratified};
+use featureops_decision::analysis::fieller::lift_interval;
 use featureops_decision::analysis::frequentist::Side;
+use featureops_decision::analysis::running::{Comparison, of_tables};
 use featureops_decision::analysis::sequential::confidence_sequence;
+use featureops_decision::moments::{Cell, Table};
 use featureops_proto::v1::QueryRow;
 
 use crate::plan::Subject;
@@ -43,11 +46,20 @@ impl Sums {
         };
     }
 
-    fn parts(&self, is_proportion: bool) -> (Part, Part) {
-        if is_proportion {
-            return (Part::proportion(self.n, self.y), Part::proportion(self.n, self.x));
-        }
-        (Part::mean_of(self.n, self.y, self.yy), Part::mean_of(self.n, self.x, self.xx))
+    fn ratio(&self) -> Arm {
+        let (numerator, denominator) =
+            (Part::mean_of(self.n, self.y, self.yy), Part::mean_of(self.n, self.x, self.xx));
+        Arm::Ratio { numerator, denominator, products: self.xy }
+    }
+
+    /// The sums of squares of `y` and `x` and of their products, around their means.
+    fn deviations(&self) -> (f64, f64, f64) {
+        let n = self.n.max(1.0);
+        // What is left of equal values is rounding error.
+        let around = |squares: f64, sum: f64| {
+            Some(squares - sum * sum / n).filter(|left| *left > 1e-12 * squares).unwrap_or(0.0)
+        };
+        (around(self.yy, self.y), around(self.xx, self.x), self.xy - self.x * self.y / n)
     }
 }
 
@@ -59,17 +71,6 @@ pub enum Form {
         is_proportion: bool,
     },
     Ratio,
-}
-
-impl Form {
-    fn arm(self, sums: &Sums, adjusted: bool) -> Arm {
-        let (y, x) = sums.parts(self == Self::Total { is_proportion: true });
-        match self {
-            Self::Ratio => Arm::Ratio { numerator: y, denominator: x, products: sums.xy },
-            Self::Total { .. } if adjusted => Arm::Adjusted { post: y, pre: x, products: sums.xy },
-            Self::Total { .. } => Arm::Single(y),
-        }
-    }
 }
 
 /// Sums by group, arm and stratum. A group is a segment or a day.
@@ -110,21 +111,86 @@ impl<'s> Cells<'s> {
         arm > 0 && self.whole(group, 0).n.min(self.whole(group, arm).n) >= MIN_UNITS
     }
 
-    fn set_effects(&self, row: &mut QueryRow, effect: impl Fn(Scale) -> Option<Effect>) {
-        let test = |scale| {
-            let effect = effect(scale).filter(|own| own.variance > 0.0 && own.estimate.is_finite())?;
-
-            let test = confidence_sequence(&effect, self.subject.planned_users, ALPHA, Side::Both);
-            (test.lower.is_finite() && test.upper.is_finite()).then_some((effect.estimate, test))
+    /// `own_variance` is that of the variant's mean.
+    fn set_effects(
+        &self,
+        row: &mut QueryRow,
+        (relative, absolute): (Option<Effect>, Option<Effect>),
+        own_variance: f64,
+    ) {
+        let planned = self.subject.planned_users.round();
+        let Some(absolute) = absolute.filter(|own| own.variance > 0.0 && own.estimate.is_finite()) else {
+            return;
         };
-        if let Some((estimate, test)) = test(Scale::Absolute) {
-            (row.difference, row.difference_lower, row.difference_upper) =
-                (Some(estimate), Some(test.lower), Some(test.upper));
-            row.p_value = Some(test.p_value());
+        let test = confidence_sequence(&absolute, planned, ALPHA, Side::Both);
+        if !(test.lower.is_finite() && test.upper.is_finite()) {
+            return;
         }
-        if let Some((estimate, test)) = test(Scale::Relative) {
-            (row.lift, row.lift_lower, row.lift_upper) = (Some(estimate), Some(test.lower), Some(test.upper));
-            row.p_value = Some(test.p_value());
+        (row.difference, row.difference_lower, row.difference_upper) =
+            (Some(absolute.estimate), Some(test.lower), Some(test.upper));
+        row.p_value = Some(test.p_value());
+        let Some(relative) = relative.filter(|own| own.estimate.is_finite()) else { return };
+        row.lift = Some(relative.estimate);
+        (row.lift_lower, row.lift_upper) = lift_interval(&relative, &absolute, own_variance, planned).unzip();
+    }
+
+    /// A group's cells of `y - theta * x`, at the level of `y`.
+    fn table(&self, group: usize, theta: f64, proportion: bool) -> Table {
+        let mut all = Sums::default();
+        (0..self.arms).for_each(|arm| all.merge(&self.whole(group, arm)));
+        let cell = |sums: &Sums| {
+            let (yy, xx, xy) = sums.deviations();
+            let mean = (sums.y - theta * sums.x) / sums.n + theta * all.x / all.n;
+            let squares = (yy - 2.0 * theta * xy + theta * theta * xx).max(0.0);
+            Some(Cell { units: sums.n, mean, squares, clusters: 0.0 })
+                .filter(|_| sums.n > 0.0)
+                .unwrap_or_default()
+        };
+        let stratum = |at: usize| {
+            (0..self.arms).filter_map(|arm| self.of(group, arm).get(at)).map(cell).collect::<Vec<_>>()
+        };
+        let strata = (0..self.strata).map(stratum).filter(|cells| cells.iter().any(|cell| cell.units > 0.0));
+        Table { arms: self.arms, strata: strata.collect(), proportion }
+    }
+
+    /// CUPED's coefficient, if users have a past that the variant cannot have changed.
+    fn theta(&self, group: usize) -> Option<f64> {
+        let cells = (0..self.arms).flat_map(|arm| self.of(group, arm)).map(Sums::deviations);
+        let (xx, xy) = cells.fold((0.0, 0.0), |sums, (_, xx, xy)| (sums.0 + xx, sums.1 + xy));
+        (xx > 0.0 && !self.subject.has_earlier_phase).then(|| xy / xx)
+    }
+
+    /// Compares totals as the live results do.
+    fn compare_totals(&self, group: usize, is_proportion: bool, rows: &mut [QueryRow]) {
+        let plain = self.table(group, 0.0, is_proportion);
+        let compare =
+            |with: Option<&Table>| of_tables(&plain, with, false, !self.subject.learns).unwrap_or_default();
+        let adjusted = self
+            .theta(group)
+            .map(|theta| compare(Some(&self.table(group, theta, false))))
+            .unwrap_or_default();
+        for own in compare(None).iter().filter(|own| self.is_comparable(group, own.arm)) {
+            let Some(row) = rows.get_mut(own.arm) else { continue };
+            let reduction =
+                |other: &Comparison| Some(1.0 - other.absolute.ok()?.variance / own.absolute.ok()?.variance);
+            let better =
+                adjusted.get(own.arm - 1).filter(|other| reduction(other).is_some_and(|share| share > 0.0));
+            row.variance_reduction = better.and_then(reduction);
+            row.unadjusted_lift = better.and(own.relative.ok()).map(|lift| lift.estimate);
+            let used = better.unwrap_or(own);
+            self.set_effects(row, (used.relative.ok(), used.absolute.ok()), used.own_variance);
+        }
+    }
+
+    fn compare_ratios(&self, group: usize, rows: &mut [QueryRow]) {
+        for (arm, row) in rows.iter_mut().enumerate().filter(|(arm, _)| self.is_comparable(group, *arm)) {
+            let pairs =
+                self.of(group, 0).iter().zip(self.of(group, arm)).filter(|(a, b)| a.n > 0.0 && b.n > 0.0);
+            let strata: Vec<_> = pairs.map(|(a, b)| (a.ratio(), b.ratio())).collect();
+            let [relative, absolute] =
+                [Scale::Relative, Scale::Absolute].map(|scale| post_stratified(&strata, scale).ok());
+            let whole = self.whole(group, arm);
+            self.set_effects(row, (relative, absolute), whole.ratio().variance(0.0) / whole.n);
         }
     }
 
@@ -133,36 +199,21 @@ impl<'s> Cells<'s> {
         let row = |(arm, variant): (usize, &String)| {
             let whole = self.whole(group, arm);
             let divisor = if form == Form::Ratio { whole.x } else { whole.n };
-            let mean = (divisor != 0.0).then(|| whole.y / divisor);
-            let mut row = QueryRow {
+            QueryRow {
                 variant: variant.clone(),
                 users: whole.n as u32,
-                mean,
-                total: whole.y,
+                mean: (divisor != 0.0).then(|| whole.y / divisor),
+                // Without the last digits, which hold the error of adding floats.
+                total: format!("{:.13e}", whole.y).parse().unwrap_or(whole.y),
                 ..template.clone()
-            };
-            if !self.is_comparable(group, arm) {
-                return row;
             }
-            let compare = |adjusted: bool, scale| {
-                let pairs =
-                    self.of(group, 0).iter().zip(self.of(group, arm)).filter(|(a, b)| a.n > 0.0 && b.n > 0.0);
-                let strata: Vec<_> =
-                    pairs.map(|(a, b)| (form.arm(a, adjusted), form.arm(b, adjusted))).collect();
-                post_stratified(&strata, scale).ok()
-            };
-            let has_past = form != Form::Ratio && whole.xx + self.whole(group, 0).xx > 0.0;
-            let reduction = compare(true, Scale::Absolute)
-                .zip(compare(false, Scale::Absolute))
-                .map(|(with, without)| 1.0 - with.variance / without.variance);
-            row.variance_reduction = reduction.filter(|reduction| has_past && *reduction > 0.0);
-            let adjusted = row.variance_reduction.is_some();
-            row.unadjusted_lift =
-                compare(false, Scale::Relative).filter(|_| adjusted).map(|own| own.estimate);
-            self.set_effects(&mut row, |scale| compare(adjusted, scale));
-            row
         };
-        self.variants(group).map(row).collect()
+        let mut rows: Vec<QueryRow> = self.variants(group).map(row).collect();
+        match form {
+            Form::Ratio => self.compare_ratios(group, &mut rows),
+            Form::Total { is_proportion } => self.compare_totals(group, is_proportion, &mut rows),
+        }
+        rows
     }
 
     /// The same for a quantile. `at` returns an arm's quantile at a level.
@@ -178,7 +229,7 @@ impl<'s> Cells<'s> {
     ) -> Vec<QueryRow> {
         let quantile = |arm: usize| {
             let whole = Some(self.whole(group, arm)).filter(|whole| whole.x > 0.0)?;
-            let clustered = Form::Ratio.arm(&whole, false).variance(0.0) / whole.n;
+            let clustered = whole.ratio().variance(0.0) / whole.n;
             let reach = Z_975 * clustered.max(level * (1.0 - level) / whole.x).sqrt();
             let arm = Arm::Quantile {
                 n: whole.n,
@@ -197,7 +248,9 @@ impl<'s> Cells<'s> {
             if let (Some((control, true)), Some((own, true)), true) =
                 (quantile(0), own, self.is_comparable(group, arm))
             {
-                self.set_effects(&mut row, |scale| effect(&control, &own, scale).ok());
+                let [relative, absolute] =
+                    [Scale::Relative, Scale::Absolute].map(|scale| effect(&control, &own, scale).ok());
+                self.set_effects(&mut row, (relative, absolute), own.variance(0.0) / whole.n);
             }
             row
         };

@@ -17,7 +17,7 @@ use featureops_proto::v1::experiment::Policy;
 use super::effect::{Effect, Scale, Undefined, is_thin};
 use crate::contrast::{Adjusted, AdjustedArm, Contrast, adjust};
 use crate::error::InputError;
-use crate::moments::{Both, Scope, both};
+use crate::moments::{Both, Scope, Table, both};
 
 /// An arm against control under one metric.
 #[derive(Debug, Clone, PartialEq)]
@@ -47,18 +47,33 @@ pub fn comparisons(
     metric: &v1::MetricInput,
 ) -> Result<Vec<Comparison>, InputError> {
     let Both { plain, adjusted: with } = both(inputs, metric, Scope::Everything)?;
-    let is_control_zero = plain.strata.iter().filter_map(|cells| cells.first()).all(|cell| cell.mean == 0.0);
+    let is_non_negative = crate::quality::is_non_negative(inputs, metric);
+    of_tables(
+        &plain,
+        with.as_ref().map(|(table, _)| table),
+        is_non_negative,
+        inputs.policy() == Policy::Fixed,
+    )
+}
+
+/// The same from a metric's cells, and those after covariates.
+///
+/// Where the allocation is `steady` all units inform alike. Where it learns, an arm that starves holds the information back, and a
+/// sequence may only count what informs.
+///
+/// # Errors
+/// When the design cannot be solved.
+pub fn of_tables(
+    table: &Table,
+    with: Option<&Table>,
+    is_non_negative: bool,
+    steady: bool,
+) -> Result<Vec<Comparison>, InputError> {
+    let is_control_zero = table.strata.iter().filter_map(|cells| cells.first()).all(|cell| cell.mean == 0.0);
     // Adjusting for cohorts is additive, so a mean near the end of its range can pass it.
-    let least = if crate::quality::is_non_negative(inputs, metric) { 0.0 } else { f64::NEG_INFINITY };
-    let most = if plain.proportion { 1.0 } else { f64::INFINITY };
-    let plain = adjust(&plain)?;
-    let with = match with {
-        Some((table, _)) => adjust(&table)?,
-        None => None,
-    };
-    // Where the allocation is steady all units inform alike; where it learns, an arm that starves holds the information back, and a
-    // sequence may only count what informs.
-    let steady = inputs.policy() == Policy::Fixed;
+    let least = if is_non_negative { 0.0 } else { f64::NEG_INFINITY };
+    let most = if table.proportion { 1.0 } else { f64::INFINITY };
+    let (plain, with) = (adjust(table)?, with.map(adjust).transpose()?.flatten());
     let one = |arm: usize| {
         let used = with.as_ref().or(plain.as_ref());
         let of = |adjusted: Option<&Adjusted>, arm: usize| {
@@ -84,7 +99,7 @@ pub fn comparisons(
                 .and_then(|plain| effect_of(plain, plain, arm, Scale::Relative, steady).ok()),
         }
     };
-    Ok((1..inputs.arms.len()).map(one).collect())
+    Ok((1..table.arms).map(one).collect())
 }
 
 fn own_variance(adjusted: &Adjusted, arm: usize) -> f64 {

@@ -251,7 +251,7 @@ impl State {
     fn unit_of_exposure(&self, units: Units, fact: &ExposureFact) -> u64 {
         let (user, anonymous) = (fact.unit_hash, fact.anonymous_hash);
         let Some(ledger) = self.ledgers.get(&fact.experiment) else { return user };
-        if units != Units::ByLinks || units.are_plain(ledger, anonymous != 0) {
+        if units != Units::Links || units.are_plain(ledger, anonymous != 0) {
             return user;
         }
         // A device that was thinned out may have chosen the variant, so its user must not enroll in its place.
@@ -261,9 +261,9 @@ impl State {
 
     fn link_exposure(&mut self, environment: &str, units: Units, fact: &ExposureFact, verdict: Verdict) {
         let (number, unit) = (fact.experiment, fact.unit_hash);
-        let is_member = matches!(units, Units::ByAttribute(_));
+        let is_member = matches!(units, Units::Attribute(_));
         let user = if is_member { fact.user_hash } else { unit };
-        if units == Units::ByKey || user == 0 {
+        if units == Units::Key || user == 0 {
             return;
         }
         if is_member {
@@ -378,12 +378,10 @@ impl State {
                 |hash| self.ledgers.get(&number).is_some_and(|ledger| ledger.row(hash).is_some());
             // What an event names itself decides before any link, and was tried when it arrived.
             let is_due = match units {
-                Units::ByAttribute(_) if held.group != 0 => has_enrolled && held.group == unit,
-                Units::ByAttribute(_) => !has_enrolled,
-                Units::ByLinks if held.anonymous != 0 && is_enrolled(held.anonymous) => {
-                    held.anonymous == unit
-                }
-                Units::ByLinks | Units::ByKey => true,
+                Units::Attribute(_) if held.group != 0 => has_enrolled && held.group == unit,
+                Units::Attribute(_) => !has_enrolled,
+                Units::Links if held.anonymous != 0 && is_enrolled(held.anonymous) => held.anonymous == unit,
+                Units::Links | Units::Key => true,
             };
             if held.position < started
                 || !is_due

@@ -240,7 +240,7 @@ impl State {
         };
         let (capped_most, mut left) = (self.budgets().experiment_capped, Vec::new());
         let record = self.experiments.get(&experiment).map(AsRef::as_ref);
-        let (end_ms, units) = (record.and_then(follow_up_end_ms), record.map_or(Units::ByKey, Units::of));
+        let (end_ms, units) = (record.and_then(follow_up_end_ms), record.map_or(Units::Key, Units::of));
         let has_untrusted = events.has_untrusted
             && record.is_some_and(|record| slots.iter().flatten().any(|slot| is_guarded(record, *slot)));
         let is_past_end = |event: &Event| {

@@ -40,33 +40,31 @@ pub fn groups_of<'g>(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Units {
     /// By the event's key alone: it was started below feature level 5.
-    ByKey,
-    ByLinks,
-    ByAttribute(u32),
+    Key,
+    Links,
+    Attribute(u32),
 }
 
 impl Units {
     pub fn of(record: &ExperimentRecord) -> Self {
         match record.definition.as_ref().map_or("", |definition| &definition.unit_attribute) {
-            _ if !has_phases(record) => Self::ByKey,
-            "" => Self::ByLinks,
-            attribute => Self::ByAttribute(attribute_id(attribute)),
+            _ if !has_phases(record) => Self::Key,
+            "" => Self::Links,
+            attribute => Self::Attribute(attribute_id(attribute)),
         }
     }
 
     /// Whether every event of a run counts for its own key.
     pub fn are_plain(self, ledger: &Ledger, has_anonymous: bool) -> bool {
-        self == Self::ByKey || self == Self::ByLinks && !has_anonymous && ledger.identity.links.is_empty()
+        self == Self::Key || self == Self::Links && !has_anonymous && ledger.identity.links.is_empty()
     }
 
     /// The unit that an event names without the help of a link.
     pub fn named(self, ledger: &Ledger, fact: &OutcomeFact, groups: &[GroupFact]) -> Option<u64> {
         match self {
-            Self::ByKey => Some(fact.unit_hash),
-            Self::ByLinks => {
-                Some(fact.anonymous_hash).filter(|hash| *hash != 0 && ledger.row(*hash).is_some())
-            }
-            Self::ByAttribute(id) => {
+            Self::Key => Some(fact.unit_hash),
+            Self::Links => Some(fact.anonymous_hash).filter(|hash| *hash != 0 && ledger.row(*hash).is_some()),
+            Self::Attribute(id) => {
                 groups_of(fact, groups).find(|group| group.attribute == id).map(|group| group.hash)
             }
         }

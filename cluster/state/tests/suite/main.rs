@@ -25,6 +25,7 @@ mod feature_levels;
 mod golden;
 mod guards;
 mod held;
+mod identity;
 mod joining;
 mod layers;
 mod ledger_model;

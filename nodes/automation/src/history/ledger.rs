@@ -4,6 +4,7 @@ use featureops_core::ingest::fixed_point::one;
 use featureops_history::query::{Answer, note};
 use featureops_proto::v1::QueryResult;
 use featureops_state::ExperimentView;
+use featureops_state::history::WRITER;
 use featureops_text::format::{count_text, number_text};
 
 use super::Question;
@@ -51,7 +52,15 @@ pub(super) fn compare(question: &Question, answer: &Answer, result: &mut QueryRe
         });
         result.agrees_with_ledger = Some(result.agrees_with_ledger != Some(false) && difference.is_none());
         if let Some(difference) = difference {
-            let own = answer.ledger_causes.get(&input.metric).cloned().unwrap_or_default();
+            let mut own = answer.ledger_causes.get(&input.metric).cloned().unwrap_or_default();
+            let pending = state
+                .history_header()
+                .and_then(|header| header.erasures.last().map(|erasure| erasure.position));
+            if pending.unwrap_or_else(|| state.history_progress(WRITER).erased_position)
+                > subject.span.opened_position
+            {
+                own.push("a user was erased, and the ledger keeps their amounts in merged sums, or in those of an account or a shared device".to_owned());
+            }
             let text = format!("{}: {difference}. {}", input.metric, causes(view, result, own));
             result.notes.push(note("ledger", text));
         }
@@ -73,7 +82,7 @@ fn causes(view: &ExperimentView, result: &QueryResult, mut causes: Vec<String>) 
     causes.extend(known.into_iter().filter(|(applies, _)| *applies).map(|(_, cause)| cause.to_owned()));
     if causes.is_empty() {
         return "The cause is not known. The ledger differs if events arrive late, wait over 60 seconds for their exposure, or precede \
-                an old exposure by seconds; if a user was erased from merged sums; or if the metric was changed after the end"
+                an old exposure by seconds, or if the metric was changed after the end"
             .to_owned();
     }
     format!("Cause: {}", causes.join("; "))

@@ -121,6 +121,8 @@ pub struct Question {
     pub(super) is_last_phase: bool,
     phase: u32,
     own: OwnEvents,
+    /// Names among `own` that no metric reads.
+    unread_events: Vec<String>,
 }
 
 fn of_experiment(
@@ -145,6 +147,8 @@ fn of_experiment(
     let inputs = earlier.get(number - 1).and_then(|own| own.inputs.as_ref()).filter(|_| number < spans.len());
     subject.allocation_versions = inputs.unwrap_or(&view.inputs).allocation_version;
     (subject.phase, subject.span, subject.number) = (span.id, span.generation, experiment.number);
+    (subject.has_earlier_phase, subject.learns) =
+        (number > 1, experiment.policy() != featureops_proto::v1::experiment::Policy::Fixed);
     subject.experiments = vec![name.id.to_owned()];
     subject.variants = experiment.arms.iter().map(|arm| arm.variant.clone()).collect();
     subject.unit_attribute.clone_from(&experiment.unit_attribute);
@@ -251,6 +255,18 @@ impl Question {
             Ok(plan)
         };
         let metrics = keys.iter().map(plan_of).collect::<Result<Vec<_>, Status>>()?;
+        let is_read =
+            |name: &&String| metrics.iter().flat_map(|own| &own.measures).any(|own| own.event == **name);
+        let unread_events: Vec<String> = own.names.iter().filter(|name| !is_read(name)).cloned().collect();
+        if !own.is_empty() && unread_events.len() == own.names.len() {
+            let read: Vec<&str> =
+                metrics.iter().flat_map(|own| &own.measures).map(|own| own.event.as_str()).collect();
+            let fix = format!(
+                "no row would be used, because the metrics read '{}'; correct the column event, or --metric",
+                read.join("', '")
+            );
+            return Err(refusal::invalid("events", unread_events.join(", "), fix));
+        }
         let mut kept = state.history_settings().keep;
         kept.extend(experiment.iter().flat_map(|own| own.dimensions.clone()));
         let segments = KnownSegments { state: &state, key, subject: &subject, kept };
@@ -259,7 +275,7 @@ impl Question {
         let mut plan = Plan::new(subject, metrics, |value, scale| scaled(value, scale).ok());
         (plan.audience, plan.by) = (audience, request.by.clone());
         (plan.per_user, plan.complete_windows) = (request.per_user, request.complete_windows);
-        Ok(Self { state, request, plan, experiment, is_last_phase, phase, own })
+        Ok(Self { state, request, plan, experiment, is_last_phase, phase, own, unread_events })
     }
 
     #[must_use]
@@ -396,6 +412,22 @@ impl Question {
             let text = "the weights changed, so lifts compare users who enrolled under the same weights, and may differ from the ratio of the means; \
                         a quantile's lift is not adjusted in this way";
             result.notes.push(note("reallocated", text));
+        }
+        if !self.unread_events.is_empty() {
+            let text = format!(
+                "no metric of this query reads these events of your table: {:.500}",
+                self.unread_events.join(", ")
+            );
+            result.notes.push(note("unread_events", text));
+        }
+        let attribute = &self.plan.subject.unit_attribute;
+        let is_whole = self.plan.by.is_empty() && self.plan.audience.is_everyone();
+        if !(attribute.is_empty() || is_whole) {
+            let text = format!(
+                "breakdowns, filters and exclusions apply to a whole {attribute}: all of its users have the attributes of its first \
+                 exposure, and one excluded user removes them all"
+            );
+            result.notes.push(note("whole_units", text));
         }
         self.check_holdout_share(&mut result);
         ledger::compare(self, &answer, &mut result);

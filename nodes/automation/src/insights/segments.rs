@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::Automation;
 use crate::history::samples;
 use featureops_core::ingest::fixed_point::one;
+use featureops_decision::analysis::balance::equal_shares;
 use featureops_decision::analysis::segments::{Dimension, Finding, Search, Units, discover, linearise};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::experiment::Policy;
@@ -46,7 +47,7 @@ pub fn search(state: &State, view: &ExperimentView, question: &Question, traffic
     let users = state.sampled_units(name.environment, name.id).map(|(unit, values, stay)| {
         let above = sum(&stay.sums, metric.slot, metric.decimal_scale);
         (
-            unit,
+            (unit, state.cohort_of(view.experiment.number, unit).unwrap_or(usize::MAX)),
             stay.arm,
             values,
             above,
@@ -87,7 +88,13 @@ pub fn search_history(
             ),
             Ok(sample) => {
                 let users = sample.users.iter().map(|user| {
-                    (user.hash, user.arm, user.values.as_slice(), user.outcome, user.denominator)
+                    (
+                        (user.hash, user.cohort),
+                        user.arm,
+                        user.values.as_slice(),
+                        user.outcome,
+                        user.denominator,
+                    )
                 });
                 let rows = Rows::of(users, sample.dimensions.len(), sample.is_ratio);
                 search_rows((&rows, &sample.dimensions), metric, view, question, traffic)
@@ -108,7 +115,7 @@ fn search_rows(
     let alpha = question.alpha / view.arms.len().saturating_sub(1).max(1) as f64;
     let steady = view.inputs.allocation_version <= 1 && view.inputs.generation <= 1;
     for (at, arm) in view.experiment.arms.iter().enumerate().skip(1) {
-        let units = rows.pair(at, dimensions);
+        let units = rows.pair(at, dimensions, steady);
         let treated = units.treated.iter().filter(|treated| **treated).count() as f64;
         // The weights, while they have never moved; else what they came to on average.
         let weight = |at: usize| view.weights.get(at).copied().map_or(0.0, f64::from);
@@ -130,15 +137,18 @@ fn search_rows(
     answer
 }
 
-/// The sampled units: hash, arm, codes of its values, outcome.
+/// A unit's hash and cohort.
+type Enrolled = (u64, usize);
+
+/// The sampled units: enrollment, arm, codes of its values, outcome.
 struct Rows {
     values: Vec<Vec<String>>,
-    units: Vec<(u64, u8, Vec<u16>, f64)>,
+    units: Vec<(Enrolled, u8, Vec<u16>, f64)>,
 }
 
 impl Rows {
     fn of<'v>(
-        users: impl Iterator<Item = (u64, u8, &'v [Box<str>], f64, f64)>,
+        users: impl Iterator<Item = (Enrolled, u8, &'v [Box<str>], f64, f64)>,
         dimensions: usize,
         is_ratio: bool,
     ) -> Self {
@@ -175,8 +185,8 @@ impl Rows {
         }
     }
 
-    /// Those of control and of one arm.
-    fn pair(&self, arm: usize, dimensions: &[String]) -> Units {
+    /// Those of control and of one arm. Unless the weights were `steady`, only so many that every cohort has the same split.
+    fn pair(&self, arm: usize, dimensions: &[String], steady: bool) -> Units {
         let named = dimensions.iter().zip(&self.values);
         let mut units = Units {
             dimensions: named
@@ -185,16 +195,17 @@ impl Rows {
             codes: vec![Vec::new(); dimensions.len()],
             ..Units::default()
         };
-        for (hash, own, codes, outcome) in &self.units {
-            let own = usize::from(*own);
-            if own == 0 || own == arm {
-                units.hashes.push(*hash);
-                units.treated.push(own == arm);
-                units.outcomes.push(*outcome);
-                for (column, code) in units.codes.iter_mut().zip(codes) {
-                    column.push(*code);
-                }
-            }
+        let pair = || self.units.iter().filter(|(_, own, ..)| [0, arm].contains(&usize::from(*own)));
+        let cohorts: Vec<_> = pair()
+            .map(|((hash, cohort), own, ..)| (if steady { 0 } else { *cohort }, *own != 0, *hash))
+            .collect();
+        for (((hash, _), own, codes, outcome), _) in
+            pair().zip(equal_shares(&cohorts)).filter(|(_, stays)| *stays)
+        {
+            units.hashes.push(*hash);
+            units.treated.push(*own != 0);
+            units.outcomes.push(*outcome);
+            units.codes.iter_mut().zip(codes).for_each(|(column, code)| column.push(*code));
         }
         units
     }

@@ -8,6 +8,7 @@ use crate::history::{History, samples};
 use featureops_actors::learner::{Failure, Fit, Subject};
 use featureops_core::offload;
 use featureops_core::{Core, refusal, store};
+use featureops_decision::analysis::balance::equal_shares;
 use featureops_learning::Kind;
 use featureops_proto::v1::training_run::State as RunState;
 use featureops_proto::v1::{
@@ -110,6 +111,14 @@ impl Plan {
     }
 }
 
+struct User<'a> {
+    hash: u64,
+    cohort: usize,
+    arm: usize,
+    values: &'a [Box<str>],
+    outcome: f64,
+}
+
 /// Copies the inputs, because the low-priority training thread must not hold the state.
 fn prepare(
     (core, history): (&Core, &History),
@@ -123,19 +132,27 @@ fn prepare(
     let sample = from_history
         .then(|| history.sample((state, core.unit_key()?), &experiment, &metric.metric, &named))
         .transpose()?;
-    let (dimensions, mut users): (_, Vec<(usize, &[Box<str>], f64)>) = match &sample {
-        Some(sample) => (
-            &sample.dimensions,
-            sample.users.iter().map(|user| (user.arm.into(), user.values.as_slice(), user.outcome)).collect(),
-        ),
+    let (dimensions, mut users): (_, Vec<User<'_>>) = match &sample {
+        Some(sample) => {
+            let users = sample.users.iter().map(|user| User {
+                hash: user.hash,
+                cohort: user.cohort,
+                arm: user.arm.into(),
+                values: &user.values,
+                outcome: user.outcome,
+            });
+            (&sample.dimensions, users.collect())
+        }
         None => {
-            let sampled = state.sampled_units(&record.environment, &record.id);
-            (
-                &experiment.dimensions,
-                sampled
-                    .map(|(_, values, user)| (user.arm.into(), values, sampled_value(&user.sums, &metric)))
-                    .collect(),
-            )
+            let users =
+                state.sampled_units(&record.environment, &record.id).map(|(hash, values, stay)| User {
+                    hash,
+                    cohort: state.cohort_of(experiment.number, hash).unwrap_or(usize::MAX),
+                    arm: stay.arm.into(),
+                    values,
+                    outcome: sampled_value(&stay.sums, &metric),
+                });
+            (&experiment.dimensions, users.collect())
         }
     };
     if dimensions.is_empty() || named.iter().any(|name| !dimensions.contains(name)) {
@@ -145,18 +162,25 @@ fn prepare(
         );
         return Err(refusal::coded(ErrorCode::WrongState, message));
     }
-    users.retain(|(own, _, _)| [0, arm].contains(own));
+    users.retain(|user| [0, arm].contains(&user.arm));
+    let sampled = users.len();
+    if was_reallocated {
+        let cohorts: Vec<_> = users.iter().map(|user| (user.cohort, user.arm != 0, user.hash)).collect();
+        let mut stays = equal_shares(&cohorts).into_iter();
+        users.retain(|_| stays.next() == Some(true));
+    }
+    let left_out = sampled - users.len();
     let columns = |names: &[String]| -> Vec<Column> {
         let named = dimensions.iter().enumerate().filter(|(_, name)| names.contains(name));
         let values =
-            |at: usize| users.iter().map(move |(_, values, _)| values.get(at).map_or("", |value| &**value));
+            |at: usize| users.iter().map(move |user| user.values.get(at).map_or("", |value| &**value));
         named.map(|(at, name)| Column::categorical(name, values(at))).collect()
     };
     let data = Data {
         features: columns(if asked.features.is_empty() { dimensions } else { &asked.features }),
         groups: columns(&asked.groups),
-        treated: users.iter().map(|(arm, _, _)| *arm != 0).collect(),
-        outcomes: users.iter().map(|(_, _, outcome)| *outcome).collect(),
+        treated: users.iter().map(|user| user.arm != 0).collect(),
+        outcomes: users.iter().map(|user| user.outcome).collect(),
     };
     let variant = |at: usize| experiment.arms.get(at).map(|arm| arm.variant.clone()).unwrap_or_default();
     let options = Options {
@@ -169,10 +193,10 @@ fn prepare(
     };
     Ok(Box::new(move |cancelled| {
         let mut report = featureops_uplift::fit(&data, &options, &|_| cancelled())?.report;
-        if was_reallocated {
-            let note =
-                "The weights changed during the experiment, so a trend over time can bias these effects.";
-            report.notes.push(note.to_owned());
+        if left_out > 0 {
+            report.notes.push(format!(
+                "The weights changed during the experiment, so {left_out} of {sampled} users were left out to give every cohort the same split."
+            ));
         }
         Ok(report)
     }))

@@ -363,10 +363,10 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
     (
         "featureops.v1.HistoryService",
         &[
-            ("GetHistory", view(Nothing, Any)),
+            ("GetHistory", view(Whole, All)),
             ("SetHistory", ADMIN),
-            ("FlushHistory", view(Nothing, Any)),
-            ("QueryExperiment", view(Handler, Flags::Left)),
+            ("FlushHistory", view(Whole, All)),
+            ("QueryExperiment", view(Names(&["name"]), Flags::Left)),
             ("StreamQuery", view(Handler, Flags::Left)),
             ("ListEvents", view(Names(&["parent"]), All)),
             ("TailEvents", view(Names(&["parent"]), All)),
@@ -551,8 +551,25 @@ mod tests {
         for (path, _) in served() {
             let method = path.rsplit('/').next().unwrap();
             let reads = [
-                "Get", "List", "Watch", "Tail", "Verify", "Export", "Test", "Explain", "Replay", "Analyze",
-                "Check", "Ask", "Search", "Find", "Design", "Generate",
+                "Get",
+                "List",
+                "Watch",
+                "Tail",
+                "Verify",
+                "Export",
+                "Test",
+                "Explain",
+                "Replay",
+                "Analyze",
+                "Check",
+                "Ask",
+                "Search",
+                "Find",
+                "Design",
+                "Generate",
+                "Query",
+                "StreamQuery",
+                "Flush",
             ];
             let evaluates = path.contains("valuation") || path.contains("sync");
             let is_read = evaluates || reads.iter().any(|read| method.starts_with(read));

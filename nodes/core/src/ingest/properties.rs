@@ -152,9 +152,9 @@ impl<'o> Object<'o> {
         match &value.kind {
             Some(Kind::StringValue(text)) => self.text(text),
             Some(Kind::NumberValue(number)) if number.abs() < 1e15 && number.fract() == 0.0 => {
-                drop(write!(self.out, "{}", *number as i64))
+                write!(self.out, "{}", *number as i64).unwrap_or_default();
             }
-            Some(Kind::NumberValue(number)) => drop(write!(self.out, "{number:?}")),
+            Some(Kind::NumberValue(number)) => write!(self.out, "{number:?}").unwrap_or_default(),
             _ => {
                 self.out.push_str(&serde_json::to_string(&Json(value)).unwrap_or_else(|_| "null".to_owned()))
             }

@@ -25,9 +25,18 @@ pub struct Location {
     pub has_links: bool,
 }
 
-/// Half the range of levels over which a quantile's slope is taken.
-fn reach(level: f64) -> f64 {
-    0.01_f64.min(level / 2.0).min((1.0 - level) / 2.0)
+/// Rising levels around a quantile's own, dense near it. The ends of its interval are interpolated between them.
+fn ladder(level: f64) -> Vec<f64> {
+    let offsets = (0..16).map(|step| 0.99 * level.min(1.0 - level) / 1.5_f64.powi(step));
+    let (below, above) =
+        (offsets.clone().map(|offset| level - offset), offsets.rev().map(|offset| level + offset));
+    below.chain([level]).chain(above).collect()
+}
+
+fn interpolate(levels: &[f64], values: &[f64], wanted: f64) -> Option<f64> {
+    let at = levels.partition_point(|level| *level < wanted).clamp(1, levels.len() - 1);
+    let (from, to, low, high) = (levels.get(at - 1)?, levels.get(at)?, values.get(at - 1)?, values.get(at)?);
+    Some(low + (high - low) * (wanted - from) / (to - from))
 }
 
 /// Why a plan has no SQL, if it has none.
@@ -251,17 +260,26 @@ impl Writer<'_> {
             }
             (Shape::Total, [own]) => (finished(own, "t0.total"), finished(own, "t0.past"), totals(0), MEAN),
             (Shape::Quantile(level), _) => {
-                let at = |level: f64| {
-                    dialect.pick(
-                        format!("quantile_cont(amount, {level})"),
-                        format!("quantileExactInclusive({level})(amount)"),
-                    )
-                };
-                self.add("cuts", format!(
-                    "select own_label as cut_label, own_arm as cut_arm, {} as cut, {} as low, {} as high\n  from hits0 where is_after group by own_label, own_arm",
-                    at(level), at(level - reach(level)), at(level + reach(level))
-                ));
-                more = ", c.cut as q, c.low as q_low, c.high as q_high";
+                let levels =
+                    ladder(level).iter().map(|own| format!("{own:.8}")).collect::<Vec<_>>().join(", ");
+                let quantiles = dialect.pick(
+                    format!(
+                        "quantile_cont(amount, {level}) as cut,
+  quantile_cont(amount, [{levels}])"
+                    ),
+                    format!(
+                        "quantileExactInclusive({level})(amount) as cut,
+  quantilesExactInclusive({levels})(amount)"
+                    ),
+                );
+                self.add(
+                    "cuts",
+                    format!(
+                        "select own_label as cut_label, own_arm as cut_arm, {quantiles} as cut_ladder
+  from hits0 where is_after group by own_label, own_arm"
+                    ),
+                );
+                more = ", c.cut as q, c.cut_ladder as q_ladder";
                 let joins = "\n  left join (select owner, count(case when amount <= cut then 1 end) as below, count(*) as hits\n  \
                              from hits0 join cuts on cut_label = own_label and cut_arm = own_arm where is_after group by owner) as t0 on t0.owner = u.unit\n  \
                              left join cuts as c on c.cut_label = u.label and c.cut_arm = u.arm";
@@ -269,7 +287,7 @@ impl Writer<'_> {
                     "coalesce(t0.below, 0)".to_owned(),
                     "coalesce(t0.hits, 0)".to_owned(),
                     joins.to_owned(),
-                    ("max(q)", ", max(q_low) as low, max(q_high) as high"),
+                    ("max(q)", ", any_value(q_ladder) as ladder"),
                 )
             }
             (_, steps) => {
@@ -312,8 +330,7 @@ struct Returned {
     sum_x: f64,
     sum_xx: f64,
     sum_xy: f64,
-    low: Option<f64>,
-    high: Option<f64>,
+    ladder: Option<Vec<f64>>,
 }
 
 /// Analyzes a statement's result, given as one JSON object for each line.
@@ -349,7 +366,11 @@ pub fn analyze(plan: &Plan, metric: &MetricPlan, lines: &str) -> Result<Vec<Quer
             Shape::Quantile(level) => {
                 let at = |arm: usize, wanted: f64| {
                     let row = segment.iter().find(|row| arm_of(row) == Some(arm))?;
-                    Some(row.mean? + (wanted - level) * (row.high? - row.low?) / (2.0 * reach(level)))
+                    if wanted == level {
+                        row.mean
+                    } else {
+                        interpolate(&ladder(level), row.ladder.as_ref()?, wanted)
+                    }
                 };
                 cells.quantile_rows(0, level, &|arm, wanted| at(arm, wanted).unwrap_or(0.0), &template)
             }

@@ -8,7 +8,7 @@ import uuid
 from collections import Counter, OrderedDict
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
-from typing import Literal
+from typing import Any, Literal
 
 import requests
 
@@ -32,7 +32,7 @@ class Event:
     count: int = 1
     time: str = field(default_factory=_now)
 
-    def fields(self) -> dict[str, object]:
+    def fields(self) -> dict[str, Any]:
         counted = {"count": self.count} if self.kind == "evaluations" else {}
         return {**json.loads(self.body), **counted, "eventTime": self.time}
 
@@ -126,7 +126,7 @@ class Reporter:
 
     def _send(self, session: requests.Session, batch: list[Event]) -> None:
         outcomes = [event.fields() for event in batch if event.kind == "outcomes"]
-        request = {
+        request: dict[str, Any] = {
             "environment": self._environment,
             "batchId": uuid.uuid4().hex,
             "evaluations": [event.fields() for event in batch if event.kind == "evaluations"],

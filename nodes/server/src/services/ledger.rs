@@ -186,7 +186,7 @@ fn group_of(group: Group, scales: &[u32]) -> SampleGroup {
 /// What went, and what stays until when.
 fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitResponse {
     let mut stays_until = vec![
-        "merged sums, time series, event counters and recorded decisions remain; they do not identify units"
+        "merged sums, the sums of an account or a shared device, time series, event counters and recorded decisions remain; they do not identify units"
             .to_owned(),
         "log templates from telemetry remain for 3 hours, and in incidents; they keep words such as names, but no numbers, \
          email addresses or values of fields like password= and user="

@@ -137,7 +137,7 @@ async fn every_documented_method_is_served_and_needs_a_token() {
     }
     assert_eq!(
         document["components"]["schemas"]["Outcome"]["properties"]["value"]["description"],
-        "Absent: 1."
+        "Absent: 1 for a metric without a definition, and MISSING_VALUE for one that needs it."
     );
     let paths = document["paths"].as_object().unwrap();
     assert!(paths.len() > 85, "{}", paths.len());

@@ -128,6 +128,9 @@ fn valid_request(method: &MethodDescriptor, environment: &str, id: &str) -> Json
         "SetSegment" => {
             json!({ "segment": { "name": name("segments"), "clauses": [{ "conditions": conditions }] } })
         }
+        "SetMetric" => json!({ "metric": {
+            "name": name("metrics"), "kind": "COUNT", "direction": "HIGHER_IS_BETTER", "filter": conditions,
+        } }),
         "CreateSchedule" => json!({ "schedule": schedule }),
         "CreateExperiment" | "UpdateExperiment" => json!({ "experiment": {
             "name": name("experiments"), "flag": id, "primaryMetric": "revenue",

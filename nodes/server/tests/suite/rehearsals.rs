@@ -15,7 +15,8 @@ use tonic_types::StatusExt as _;
 /// What a method that changes nothing begins with. Facts name their batches, and a rehearsed fact would be none.
 const READS: &[&str] = &[
     "Analyze", "Ask", "Assess", "Check", "Get", "List", "Tail", "Export", "Explain", "Evaluate", "Replay",
-    "Verify", "Report", "Stream", "Test", "Watch", "Search", "Find", "Design", "Generate",
+    "Verify", "Report", "Stream", "Test", "Watch", "Search", "Find", "Design", "Generate", "Query", "Hash",
+    "Flush",
 ];
 
 #[test]

@@ -33,8 +33,8 @@ const DEFAULT_RETENTION_DAYS: u32 = 90;
 const DEFAULT_MAX_BYTES: u64 = 10 << 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const FLUSH_PATIENCE: Duration = Duration::from_secs(20);
-/// An erasure rewrites every file.
-const DEADLINE: Duration = Duration::from_secs(6 * 3_600);
+/// For one file.
+const DEADLINE: Duration = Duration::from_secs(300);
 const MAX_GAPS: usize = 20;
 const NEEDS_URL: &str =
     "a cluster needs a shared folder or S3 for its history; set one with 'featureops history set --url'";
@@ -168,7 +168,9 @@ pub async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    host.compute.train(Box::new(move || drop(sender.send(work())))).await;
+    // It may wait behind queries, and runs only when the processor is free.
+    featureops_actors::supervisor::idle(host.compute.train(Box::new(move || drop(sender.send(work())))))
+        .await;
     receiver.await.map_err(|_| "the work crashed; see the node's log".to_owned())
 }
 

@@ -123,6 +123,7 @@ async fn erase(
     let asked = Erased::new(&erasures);
     let mut erased = asked.clone();
     for part in with(Table::Links) {
+        supervisor::idle(std::future::ready(())).await;
         if let Some(links) = host.history_store.open(&part.root)?.get(&path(part, Table::Links)).await? {
             // A damaged file is reported below.
             let _ = erased.follow_links(&asked, links);

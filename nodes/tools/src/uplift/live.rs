@@ -23,7 +23,7 @@ const TRAINING_OPTIONS: [&str; 5] = ["metric", "variant", "features", "groups", 
 
 #[derive(Debug, Args)]
 pub struct LiveArgs {
-    /// An experiment that declares dimensions.
+    /// An experiment that declares dimensions, or that the event history covers.
     experiment: String,
     /// The outcome [default: the primary metric].
     #[arg(long)]

@@ -8,6 +8,7 @@ mod connectors;
 mod covariates;
 mod entries;
 mod guards;
+mod history;
 mod ledger;
 mod phases;
 mod policies;

@@ -1,0 +1,107 @@
+//! Links, message ids and the history's buffer under random traffic.
+
+use featureops_proto::log::{self, ExposureFact, LinkFact, OutcomeFact, entry::Command};
+use featureops_proto::v1::HistorySettings;
+use featureops_state::State;
+use featureops_state::history::HISTORY;
+use featureops_state::store::{CLUSTER, put_record};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::driver::{Driver, batch};
+
+const IDS: u64 = 24;
+
+fn running() -> (Driver, u32) {
+    let mut driver = Driver::new();
+    driver.raise(5);
+    driver.done(put_record(CLUSTER, HISTORY, &HistorySettings { enabled: true, ..Default::default() }, ""));
+    let experiment = driver.running();
+    (driver, experiment)
+}
+
+fn hash(id: u64) -> u64 {
+    (id + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)
+}
+
+/// Any id may be a device or a user, so chains, cycles and shared devices all occur.
+fn command(driver: &Driver, experiment: u32, seed: u64, step: u64) -> Command {
+    let draw = |purpose: u8, below: u64| xxh3_64_with_seed(&[purpose], seed << 32 | step) % below;
+    let (unit_hash, other) = (hash(draw(0, IDS)), hash(draw(1, IDS)));
+    let anonymous_hash = if draw(2, 3) == 0 && other != unit_hash { other } else { 0 };
+    let mut facts = log::Batch {
+        from_browser: draw(3, 2) == 0,
+        message_ids: vec![draw(4, 200)],
+        ..batch("shop", step + 1)
+    };
+    facts.links.extend((anonymous_hash != 0).then_some(LinkFact { anonymous_hash, user_hash: unit_hash }));
+    match draw(5, 20) {
+        0 => {
+            let parent = "environments/production".to_owned();
+            return Command::EraseUnit(log::EraseUnit { parent, unit_key_id: 7, unit_hash });
+        }
+        1..8 => {
+            let (arm, second) = (draw(6, 2) as u32, draw(7, 60) as u32 + 1);
+            facts.exposures.push(ExposureFact {
+                experiment,
+                arm,
+                unit_hash,
+                anonymous_hash,
+                second,
+                ..Default::default()
+            });
+        }
+        _ => {
+            let metric = driver.metric("revenue");
+            facts.outcomes.push(OutcomeFact {
+                metric,
+                unit_hash,
+                anonymous_hash,
+                value: 1,
+                ..Default::default()
+            });
+        }
+    }
+    Command::Ingest(log::Ingest { batches: vec![facts] })
+}
+
+#[test]
+fn a_node_that_restarts_from_snapshots_agrees_with_one_that_does_not() {
+    for seed in 0..20 {
+        let ((mut steady, experiment), (mut restarted, _)) = (running(), running());
+        for step in 0..150 {
+            let command = command(&steady, experiment, seed, step);
+            assert_eq!(
+                steady.command(command.clone()),
+                restarted.command(command),
+                "seed {seed}, step {step}"
+            );
+            steady.tick(2_000);
+            restarted.tick(2_000);
+            steady.state.check().unwrap();
+            restarted.state = State::from_sections(&restarted.state.sections()).unwrap();
+            assert_eq!(steady.state.digest(), restarted.state.digest(), "seed {seed}, step {step}");
+        }
+        assert!(steady.state.outbox(HISTORY).unwrap().entries().count() > 10);
+    }
+}
+
+#[test]
+fn no_event_counts_twice_however_ids_are_linked() {
+    for seed in 0..100 {
+        let (mut driver, experiment) = running();
+        let mut sent = std::collections::BTreeSet::new();
+        for step in 0..150 {
+            let Command::Ingest(ingest) = command(&driver, experiment, seed, step) else { continue };
+            let facts = &ingest.batches[0];
+            sent.extend(facts.outcomes.first().map(|_| match facts.message_ids[0] {
+                0 => (0, step),
+                id => (id, 0),
+            }));
+            driver.ingest(ingest.batches);
+        }
+        let view = driver.state.experiment_view("production", "e").unwrap();
+        let slot = view.inputs.metrics.iter().find(|input| input.metric == "revenue").unwrap().slot as usize;
+        let counted: i128 = view.arms.iter().map(|arm| arm.sums[slot]).sum();
+        assert!((1..=sent.len() as i128).contains(&counted), "seed {seed}: {counted} of {}", sent.len());
+    }
+}

@@ -1,0 +1,79 @@
+"""Estimates from the history when weights change, and their agreement with the live results."""
+
+import random
+import time
+from pathlib import Path
+
+from node import NodeTest, event, exposure, notes
+
+ORDER = "Order Completed"
+
+
+class Estimates(NodeTest):
+    def wave(self, name, size, share, rate, countries):
+        """Users on whom the variant has no effect."""
+        rng = random.Random(name)
+        users = [f"{name}-{n}" for n in range(size)]
+        arms = [exposure(user, "ab"[rng.random() < share], country=rng.choice(countries)) for user in users]
+        self.node.send(arms, [event(ORDER, user) for user in users if rng.random() < rate])
+
+    def assert_same_as_live(self):
+        row, live = self.node.query()["rows"][1], self.node.read("experiment analyze test")["results"][0]["relative"]
+        for own, other in (("lift", "estimate"), ("liftLower", "lower"), ("liftUpper", "upper")):
+            self.assertAlmostEqual(row[own], live[other], delta=0.01, msg=own)
+
+    def test_a_rare_event_has_the_live_interval(self):
+        self.node.start_experiment("--primary-metric orders")
+        users = [(f"user-{n}", "ab"[n % 2]) for n in range(2_000)]
+        buyers = [event(ORDER, user) for n, (user, arm) in enumerate(users) if n < {"a": 80, "b": 180}[arm]]
+        self.node.send([exposure(*user) for user in users], buyers)
+        self.assert_same_as_live()
+
+    def check_changed_weights(self, options):
+        node = self.node
+        node.start_experiment(f"--primary-metric orders {options}")
+        self.wave("first", 3_000, 0.5, 0.1, ("US", "DE"))
+        node.run("experiment set-allocation test a=10% b=90% --new-users-only")
+        self.wave("second", 3_000, 0.9, 0.7, ("US",))
+        self.assert_same_as_live()
+        segments = node.read("experiment analyze test --segments")["segments"]
+        self.assertEqual((segments.get("findings"), int(segments["candidates"]) > 0), (None, True))
+        report = node.run("experiment uplift test")
+        self.assertIn("left out to give every cohort the same split", " ".join(report.split()))
+        self.assertNotIn("-> b", report)
+        self.assertNotIn("to everyone", report.replace("Serve 'a' to everyone", ""))
+
+    def test_changed_weights_invent_no_segment_in_the_history(self):
+        self.check_changed_weights("")
+
+    def test_changed_weights_invent_no_segment_among_declared_dimensions(self):
+        self.check_changed_weights("--dimension country")
+
+    def test_an_earlier_phase_is_no_covariate(self):
+        node, earlier = self.node, time.time() - 600
+        node.run(f"metric set spend --event '{ORDER}' --value total")
+        node.start_experiment("--primary-metric spend")
+        users = [(f"user-{n}", "ab"[n % 2], (10 + n // 2 % 50) * (1.3 if n % 2 else 1)) for n in range(1_000)]
+        for at in (earlier, None):
+            orders = [event(ORDER, user, at, total=total) for user, _, total in users]
+            node.send([exposure(user, arm, at) for user, arm, _ in users], orders)
+            if at:
+                node.run("experiment set-allocation test a=49% b=51%")
+        result = node.query()
+        self.assertEqual(result["phase"], 2)
+        self.assertAlmostEqual(result["rows"][1]["lift"], 0.3)
+
+    def test_accounts_say_what_a_breakdown_and_an_erasure_mean(self):
+        node = self.node
+        node.start_experiment("--primary-metric orders --randomize-by accountId")
+        members = [exposure(user, "a", accountId="team", country=user.upper()) for user in ("de", "us")]
+        node.send(members, [event(ORDER, "de"), event(ORDER, "us")])
+        self.assertIn("whole accountId", notes(node.query("--per-user --by country"))["whole_units"])
+        self.assertIn("sums of an account", node.run("unit erase --key us"))
+        self.assertIn("Cause: a user was erased", notes(node.query())["ledger"])
+
+    def test_a_table_that_no_metric_reads_is_an_error(self):
+        self.node.start_experiment("--primary-metric orders")
+        path = Path(self.node.folder, "orders.csv")
+        path.write_text("user_id,event\nu,order completed\n")
+        self.assertIn("no row would be used", self.node.error(f"experiment query test --events {path}"))

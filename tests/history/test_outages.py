@@ -1,0 +1,54 @@
+"""The history on a full disk and on S3. Needs user namespaces and moto."""
+
+import os
+import random
+import sys
+import urllib.request
+from contextlib import suppress
+
+from local_cluster import free_address, spawn, wait_for
+
+from node import Node, NodeTest, event, exposure, gaps, totals
+
+ORDER = "Order Completed"
+SMALL_DISK = """mkdir -p small && mount -t tmpfs -o size=256k small small && exec "$@" """
+
+
+class Outages(NodeTest):
+    def test_a_full_disk_loses_history_and_nothing_else(self):
+        node, rng = self.node, random.Random(1)
+        node.kill_and_restart(prefix=["unshare", "--map-root-user", "--mount", "sh", "-c", SMALL_DISK, "sh"])
+        node.run(f"history set --url {node.folder}/small")
+        node.start_experiment("--primary-metric orders")
+        node.send([exposure("u", "a"), exposure("v", "b")])
+        node.run("history flush")
+        orders = [event(ORDER, "u", value=rng.random(), weight=rng.random()) for _ in range(20_000)]
+        self.assertEqual(node.send(events=orders), {"COUNTED": 20_000})
+        node.run("history flush")
+        self.assertEqual(node.live(), [(1, 20_000), (1, 0)])
+        self.assertEqual(node.read("history status")["lostEvents"], "20000")
+        self.assertIn("disk was nearly full", gaps(node.query()))
+        with urllib.request.urlopen(f"http://{node.address}/metrics") as response:
+            self.assertIn(b"featureops_history_lost_total 20000", response.read())
+
+    def test_s3_keeps_queries_and_erases(self):
+        address = free_address()
+        spawn(self.stack, [sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", address.split(":")[1]], ".")
+
+        def create_bucket():
+            with suppress(OSError):
+                return urllib.request.urlopen(urllib.request.Request(f"http://{address}/data", method="PUT")).status
+
+        wait_for("the bucket", create_bucket)
+        os.environ |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_REGION": "us-east-1"}
+        node = Node(self.stack, "--set", f"warehouse.endpoint=http://{address}")
+        node.run("history set --url s3://data/history")
+        node.run(f"metric set orders --event '{ORDER}' --kind count")
+        node.start_experiment("--primary-metric orders")
+        node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u"), event(ORDER, "v")])
+        node.run("history flush")
+        self.assertEqual((totals(node.query()), node.files()), ([(1, 1), (1, 1)], []))
+        node.run("unit erase --key u")
+        node.run("history flush")
+        result = node.query()
+        self.assertEqual((totals(result), result["complete"]), ([(0, 0), (1, 1)], True))
