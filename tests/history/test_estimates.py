@@ -77,3 +77,17 @@ class Estimates(NodeTest):
         path = Path(self.node.folder, "orders.csv")
         path.write_text("user_id,event\nu,order completed\n")
         self.assertIn("no row would be used", self.node.error(f"experiment query test --events {path}"))
+
+    def test_a_design_finds_the_drop_off_and_the_weak_segment(self):
+        rng, at, events = random.Random(2), time.time() - 3_000, []
+        for number in range(2_000):
+            platform = rng.choice(("ios", "web"))
+            reach = {"Product Viewed": 1, "Cart Viewed": 0.8, ORDER: 0.08 if platform == "ios" else 0.32}
+            draw = rng.random()
+            steps = [name for name, share in reach.items() if draw < share]
+            events += [event(name, f"user-{number}", at + 10 * n, platform=platform) for n, name in enumerate(steps)]
+        self.node.run(f"metric set bought --event '{ORDER}'")
+        self.node.send(events=events)
+        design = self.node.run("design goal 'increase orders' --metric bought")
+        self.assertIn("for users with platform = ios", design)
+        self.assertIn("between Cart Viewed and bought", design)

@@ -148,7 +148,7 @@ impl Stop {
 /// A rule's result as JSON has it, for tools and tests that ask for more than a variant.
 ///
 /// # Errors
-/// PARSE_ERROR, when the rule cannot be compiled or evaluated.
+/// PARSE_ERROR, when the rule cannot be compiled or evaluated, or its result is nested deeper than a message may be.
 pub fn apply(
     rule: &str,
     environment: &featureops_proto::v1::Environment,
@@ -165,10 +165,35 @@ pub fn apply(
     let mut arena = Arena::default();
     let mut machine = program.machine(context, asked, &mut arena, &mut trace);
     let value = machine.eval(&program.root, Scope::Context).map_err(|_| EvaluationError::ParseError)?;
-    Ok(owned(machine.arena, value))
+    owned(machine.arena, value).ok_or(EvaluationError::ParseError)
 }
 
-fn owned<'a>(arena: &Arena<'a>, value: Val<'a>) -> Value {
+/// The depth to which protobuf messages are decoded.
+const MAX_COPIED_DEPTH: usize = 100;
+
+/// A copy, unless the value has more than `levels` levels. `clone` would recurse without a bound.
+fn copied(value: &Value, levels: usize) -> Option<Value> {
+    let kind = match &value.kind {
+        Some(Kind::StructValue(object)) => copied_object(object, levels)?,
+        Some(Kind::ListValue(list)) => copied_list(&list.values, levels)?,
+        _ => return Some(value.clone()),
+    };
+    Some(Value { kind: Some(kind) })
+}
+
+fn copied_object(object: &Struct, levels: usize) -> Option<Kind> {
+    let levels = levels.checked_sub(1)?;
+    let fields = object.fields.iter().map(|(name, value)| Some((name.clone(), copied(value, levels)?)));
+    Some(Kind::StructValue(Struct { fields: fields.collect::<Option<_>>()? }))
+}
+
+fn copied_list(values: &[Value], levels: usize) -> Option<Kind> {
+    let levels = levels.checked_sub(1)?;
+    let values = values.iter().map(|value| copied(value, levels));
+    Some(Kind::ListValue(ListValue { values: values.collect::<Option<_>>()? }))
+}
+
+fn owned<'a>(arena: &Arena<'a>, value: Val<'a>) -> Option<Value> {
     let kind = match value {
         Val::Null | Val::Root | Val::Flagd | Val::Reduction(_) => Kind::NullValue(0),
         Val::Bool(value) => Kind::BoolValue(value),
@@ -176,13 +201,15 @@ fn owned<'a>(arena: &Arena<'a>, value: Val<'a>) -> Value {
         Val::Text(_) | Val::MadeText(_) => {
             Kind::StringValue(arena.text(value).unwrap_or_default().to_owned())
         }
-        Val::Object(object) => Kind::StructValue(Struct { fields: object.fields.clone() }),
-        Val::List(values) => Kind::ListValue(ListValue { values: values.to_vec() }),
+        Val::Object(object) => copied_object(object, MAX_COPIED_DEPTH)?,
+        Val::List(values) => copied_list(values, MAX_COPIED_DEPTH)?,
         Val::MadeList(_) => {
             let items = (0..Arena::len(value)).filter_map(|nth| arena.item(value, nth));
             // A list holds only what was made before it, so this ends.
-            Kind::ListValue(ListValue { values: items.map(|item| owned(arena, item)).collect() })
+            Kind::ListValue(ListValue {
+                values: items.map(|item| owned(arena, item)).collect::<Option<_>>()?,
+            })
         }
     };
-    Value { kind: Some(kind) }
+    Some(Value { kind: Some(kind) })
 }
