@@ -46,7 +46,9 @@ impl Plan {
             experiment.dimensions.is_empty() || state.sampled_units(environment, id).next().is_none();
         let is_undeclared =
             options.groups.iter().chain(&options.features).any(|name| !experiment.dimensions.contains(name));
-        let from_history = (lacks_sample || is_undeclared) && samples::covers(state, &experiment);
+        let awaits_users = !experiment.dimensions.is_empty() && view.arms.iter().all(|arm| arm.units == 0);
+        let from_history =
+            (lacks_sample || is_undeclared) && !awaits_users && samples::covers(state, &experiment);
         if lacks_sample && !from_history {
             let message = match (experiment.dimensions.is_empty(), experiment.end_time) {
                 (true, _) => {
@@ -155,9 +157,12 @@ fn prepare(
             (&experiment.dimensions, users.collect())
         }
     };
-    if dimensions.is_empty() || named.iter().any(|name| !dimensions.contains(name)) {
+    let unknown = named.iter().find(|name| !dimensions.contains(name));
+    if dimensions.is_empty() || unknown.is_some() {
+        let cause =
+            unknown.map(|name| format!("'{name}' is not a declared dimension, and ")).unwrap_or_default();
         let message = format!(
-            "the history has these user attributes to learn from: {}. Keep more with 'featureops history set --keep'",
+            "{cause}the history has these user attributes to learn from: {}. Keep more with 'featureops history set --keep'",
             if dimensions.is_empty() { "none".to_owned() } else { dimensions.join(", ") }
         );
         return Err(refusal::coded(ErrorCode::WrongState, message));
