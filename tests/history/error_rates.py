@@ -59,8 +59,9 @@ def accounts(rng, key):
 
 
 def is_false(result):
+    """A lift's interval is absent if it is unbounded, and excludes 0 exactly when that of the difference does."""
     row = result["rows"][1]
-    return not row["liftLower"] <= 0 <= row["liftUpper"]
+    return not row["differenceLower"] <= 0 <= row["differenceUpper"]
 
 
 def main():
