@@ -40,10 +40,11 @@ def visitor() -> EvaluationContext:
     """The targeting key is the session cookie's id, and after sign-in the user's. `anonymousId` links the two."""
     session.permanent = True
     key = session.setdefault("visitor", uuid.uuid4().hex)
+    country = request.headers.get("X-Country", "unknown")  # As a CDN would set it.
     if "email" not in session:
-        return EvaluationContext(key, {"signedIn": False})
+        return EvaluationContext(key, {"signedIn": False, "country": country})
     user = hashlib.sha256(session["email"].encode()).hexdigest()
-    return EvaluationContext(user, {"signedIn": True, "anonymousId": key})
+    return EvaluationContext(user, {"signedIn": True, "country": country, "anonymousId": key})
 
 
 def must_sign_in() -> bool:
@@ -98,6 +99,7 @@ def add_to_cart() -> ResponseReturnValue:
     if request.form["item"] not in PRODUCTS:
         abort(400)
     session["cart"] = [*session.get("cart", []), request.form["item"]]
+    flags.track("add_to_cart", visitor())
     return redirect("/cart")
 
 

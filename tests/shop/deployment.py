@@ -131,6 +131,12 @@ class Deployment:
         if status := self.reap("shop"):
             raise RuntimeError(f"the shop exited with status {status}")
 
+    def start_even_split(self, flag: str, options: str) -> None:
+        """Creates a boolean flag and starts an experiment of the same name, with fixed and equal weights."""
+        self.run(f"flag set {flag} --type boolean --variant on=true --variant off=false --default off --safe off")
+        self.run(f"experiment create {flag} --flag {flag} --arm off --arm on --established on --policy fixed {options}")
+        self.run(f"experiment start {flag}")
+
     def kill_leader(self) -> str:
         node = f"node-{self.read('cluster status')['leader']}"
         self.kill(node)

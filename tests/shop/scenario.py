@@ -131,12 +131,9 @@ def smoke(deployment: Deployment, seed: int) -> list[bool]:
 def check_sign_in(deployment: Deployment, seed: int) -> bool:
     """Everyone with a cart buys, under a user id if the variant asks for a sign-in. That must read as no effect."""
     flag, traffic = "sign-in-first", Traffic(deployment.shop, seed + 1)
-    deployment.run(f"flag set {flag} --type boolean --variant on=true --variant off=false --default off --safe off")
     for other in (HARMFUL, SOONER, WINNER):
         deployment.run(f"experiment stop {other}")
-    arms = "--arm off --arm on --established on --policy fixed"
-    deployment.run(f"experiment create {flag} --flag {flag} {arms} --primary-metric purchase")
-    deployment.run(f"experiment start {flag}")
+    deployment.start_even_split(flag, "--primary-metric purchase")
     with deployment.open_shop():
         traffic.run_day(0, {"coffee": 300})
     buyers = Counter(one.had_to_sign_in for one in traffic.visitors if one.order_days)

@@ -6,6 +6,8 @@ thinking about it for days. A countdown makes them decide at once, and fewer of 
 
 import argparse
 import random
+import re
+import time
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -29,7 +31,16 @@ RETURN_DAYS = (2, 3, 4, 5, 6)
 RETURN_RATE = 0.25
 SIGN_IN_RATE = 0.2
 POSTCODES = ("10115", "94103", "EC1A 1BB", "K1A 0B1")
-CONCURRENT_VISITORS = 8
+COUNTRIES = ("DE", "US", "GB")
+
+
+@dataclass(frozen=True)
+class Action:
+    """Something that a visitor did: `cart`, or `order` with the amount on the confirmation page."""
+
+    kind: str
+    signed_in: bool
+    amount: int = 0
 
 
 @dataclass
@@ -37,16 +48,21 @@ class Visitor:
     product: str
     rng: random.Random
     reluctance: float
+    country: str
     cookies: SimpleCookie = field(default_factory=SimpleCookie)
     first_offer: str = ""
     had_to_sign_in: bool = False
+    signed_in: bool = False
     order_days: list[int] = field(default_factory=list)
+    actions: list[Action] = field(default_factory=list)
 
 
 class Traffic:
-    def __init__(self, address: str, seed: int) -> None:
+    def __init__(self, address: str, seed: int, concurrency: int = 8, seconds_in_cart: float = 0) -> None:
         self.address = address
         self.seed = seed
+        self.concurrency = concurrency
+        self.seconds_in_cart = seconds_in_cart
         self.visitors: list[Visitor] = []
         self.returning: defaultdict[int, list[Visitor]] = defaultdict(list)
 
@@ -54,15 +70,17 @@ class Traffic:
         """Sends new and returning visitors, and counts what they did. `midday` runs while they are shopping."""
         rng = random.Random(f"{self.seed}/{day}")
         new = [
-            Visitor(product, random.Random(rng.random()), reluctance=rng.random())
+            Visitor(
+                product, random.Random(rng.random()), reluctance=rng.random(), country=COUNTRIES[n % len(COUNTRIES)]
+            )
             for product, count in arrivals.items()
-            for _ in range(count)
+            for n in range(count)
         ]
         self.visitors += new
         today = new + self.returning.pop(day, [])
         rng.shuffle(today)
         counts = Counter(new=len(new), returning=len(today) - len(new))
-        with ThreadPoolExecutor(CONCURRENT_VISITORS) as pool:
+        with ThreadPoolExecutor(self.concurrency) as pool:
             for index, (result, days_away) in enumerate(pool.map(lambda one: self.visit(one, day), today)):
                 counts[result] += 1
                 if days_away:
@@ -98,16 +116,23 @@ class Traffic:
 
     def buy(self, visitor: Visitor) -> bool:
         cart = self.load(visitor, "/cart", item=visitor.product)
+        visitor.actions.append(Action("cart", visitor.signed_in))
+        time.sleep(self.seconds_in_cart)
         visitor.had_to_sign_in |= "Please sign in" in cart
         if "Sign in" in cart and (visitor.rng.random() < SIGN_IN_RATE or "Please sign in" in cart):
             self.load(visitor, "/sign-in", email=f"{visitor.rng.getrandbits(32):x}@example.com")
-        return "Thank you" in self.load(visitor, "/checkout", postcode=visitor.rng.choice(POSTCODES))
+            visitor.signed_in = True
+        page = self.load(visitor, "/checkout", postcode=visitor.rng.choice(POSTCODES))
+        if amount := re.search(r"Your order comes to \$(\d+)", page):
+            visitor.actions.append(Action("order", visitor.signed_in, int(amount[1])))
+        return amount is not None
 
     def load(self, visitor: Visitor, path: str, **form: str) -> str:
         """Gets a page, or posts a form, with the visitor's cookies. Follows redirects."""
         headers = {
             "Cookie": "; ".join(f"{name}={cookie.coded_value}" for name, cookie in visitor.cookies.items()),
             "Content-Type": "application/x-www-form-urlencoded",
+            "X-Country": visitor.country,
         }
         with closing(HTTPConnection(self.address, timeout=60)) as connection:
             connection.request("POST" if form else "GET", path, urlencode(form) or None, headers)
