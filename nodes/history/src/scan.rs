@@ -127,11 +127,10 @@ impl Scan<'_> {
     }
 
     #[inline]
-    fn find(&self, row: &Row, account: Option<i64>) -> Option<Match> {
+    fn find(&self, row: &Row, own: Option<u32>, account: Option<i64>) -> Option<Match> {
         let population = self.population;
-        let enrolled = |id| {
-            population.enrolled.get(&id).map(|&unit| Match { unit, member: None, position: 0, arrival_ms: 0 })
-        };
+        let direct = |unit| Match { unit, member: None, position: 0, arrival_ms: 0 };
+        let (enrolled, own) = (|id| population.enrolled.get(&id).copied().map(direct), own.map(direct));
         let linked = || {
             let link = population.link_at(row.user, row.position)?;
             Some(Match {
@@ -146,9 +145,9 @@ impl Scan<'_> {
                 linked().filter(|own| enrolled(account).is_some_and(|named| named.unit == own.unit))
             }
             Some(account) => enrolled(account),
-            None if row.other != 0 => enrolled(row.other).or_else(linked).or_else(|| enrolled(row.user)),
-            None if population.links.is_empty() => enrolled(row.user),
-            None => linked().or_else(|| enrolled(row.user)),
+            None if row.other != 0 => enrolled(row.other).or_else(linked).or(own),
+            None if population.links.is_empty() => own,
+            None => linked().or(own),
         }
     }
 
@@ -211,11 +210,13 @@ impl Scan<'_> {
             values: vec![None; CACHE_SLOTS * names.len()],
         };
         // Lookups and units are fetched in loops of their own, so that the processor waits for many at once.
-        let mut matches = Vec::with_capacity(columns.values.len());
-        for (at, row) in columns.rows().enumerate() {
+        let own: Vec<_> =
+            columns.rows().map(|row| self.population.enrolled.get(&row.user).copied()).collect();
+        let mut matches = Vec::with_capacity(own.len());
+        for (at, (row, own)) in columns.rows().zip(own).enumerate() {
             let account = (read < names.len())
                 .then(|| properties.of(columns.json_at(at)).last()?.as_ref().and_then(json::hash));
-            matches.push(self.find(&row, account.flatten()));
+            matches.push(self.find(&row, own, account.flatten()));
         }
         let units: Vec<Option<Unit>> =
             matches.iter().map(|found| self.population.units.get((*found)?.unit as usize).copied()).collect();

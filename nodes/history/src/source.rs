@@ -37,6 +37,8 @@ pub struct Progress {
     pub bytes_read: AtomicU64,
     pub bytes_total: AtomicU64,
     pub is_cancelled: AtomicBool,
+    /// The node is serving evaluations. Even at the lowest priority, work on every core would delay them.
+    pub leaves_core_free: AtomicBool,
 }
 
 enum Place {
@@ -141,8 +143,11 @@ impl Source {
         take: &(dyn Fn(&Key, &Columns) + Sync),
     ) -> Result<()> {
         let next = AtomicUsize::new(0);
-        let work = || {
-            while !self.progress.is_cancelled.load(Relaxed) {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let work = |thread: usize| {
+            let must_leave =
+                || thread > 0 && thread + 1 == cores && self.progress.leaves_core_free.load(Relaxed);
+            while !self.progress.is_cancelled.load(Relaxed) && !must_leave() {
                 let at = next.fetch_add(1, Relaxed);
                 let Some(entry) = self.entries.get(at) else { break };
                 if entry.table != table {
@@ -157,13 +162,12 @@ impl Source {
                 self.progress.bytes_read.fetch_add(entry.bytes, Relaxed);
             }
         };
-        let threads = std::thread::available_parallelism()
-            .map_or(1, usize::from)
-            .min(MAX_THREADS)
-            .min(self.entries.len());
+        let threads = cores.min(MAX_THREADS).min(self.entries.len());
         std::thread::scope(|scope| {
-            (1..threads).for_each(|_| drop(std::thread::Builder::new().spawn_scoped(scope, work)));
-            work();
+            for thread in 1..threads {
+                drop(std::thread::Builder::new().spawn_scoped(scope, move || work(thread)));
+            }
+            work(0);
         });
         if self.progress.is_cancelled.load(Relaxed) {
             Err("the query was cancelled".to_owned())

@@ -56,6 +56,11 @@ pub fn scaled(value: f64, scale: u32) -> Result<i64, Unscalable> {
     if value.fract() == 0.0 && value.abs() <= SCALED_MAX as f64 {
         return bounded((value as i64).checked_mul(factor).ok_or(Unscalable::OutOfScale)?);
     }
+    // Away from a tie, the double and its decimal round the same way.
+    let (exact, nearest) = (value * factor as f64, (value * factor as f64).round());
+    if (exact - nearest).abs() < 0.4 && nearest.abs() < 1e14 {
+        return Ok(nearest as i64);
+    }
     let mut text = Text { bytes: [0; 32], length: 0 };
     write!(text, "{value:e}").map_err(|_| Unscalable::OutOfScale)?;
     let written = text.bytes.get(..text.length).unwrap_or_default();

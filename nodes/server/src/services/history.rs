@@ -93,12 +93,27 @@ async fn answer(
         drop(turn);
         return clickhouse::run(&host, &question).await;
     }
-    let history = Arc::clone(&host.history);
+    let (history, shared) = (Arc::clone(&host.history), Arc::clone(&progress));
     let run = move || {
         let _turn = turn;
         question.run(&history, progress)
     };
-    history::in_background(&host, run).await.map_err(Status::internal)?
+    tokio::select! {
+        biased;
+        result = history::in_background(&host, run) => result.map_err(Status::internal)?,
+        never = make_room_for_evaluations(&host, &shared) => match never {},
+    }
+}
+
+async fn make_room_for_evaluations(host: &Host, progress: &Progress) -> std::convert::Infallible {
+    let evaluations = || host.observation.evaluations().map(|(_, count)| count).sum::<u64>();
+    let (before, mut pause) = (evaluations(), Duration::from_millis(2));
+    while evaluations() == before {
+        tokio::time::sleep(pause).await;
+        pause = PROGRESS_INTERVAL.min(pause * 2);
+    }
+    progress.leaves_core_free.store(true, Relaxed);
+    std::future::pending().await
 }
 
 impl Histories {
