@@ -32,6 +32,8 @@ export class Node {
   readonly folder = mkdtempSync(join(tmpdir(), "featureops-console-"));
   url = "";
   token = "";
+  /** Further environment variables of the next start. */
+  environment: Record<string, string> = {};
   private process?: ChildProcess;
 
   constructor() {
@@ -48,7 +50,11 @@ export class Node {
       "--set",
       one,
     ]);
-    const child = spawn(BINARY, ["serve", ...options], { cwd: this.folder, env, stdio: ["ignore", "pipe", "inherit"] });
+    const child = spawn(BINARY, ["serve", ...options], {
+      cwd: this.folder,
+      env: { ...env, ...this.environment },
+      stdio: ["ignore", "pipe", "inherit"],
+    });
     this.process = child;
     await Promise.race([once(child.stdout, "data"), once(child, "exit")]);
     assert.equal(child.exitCode, null, "the node did not start");

@@ -23,6 +23,10 @@ pub const USAGE: AggregateKind = AggregateKind {
 pub const UNKNOWN_KEYS: AggregateKind =
     AggregateKind { name: "unknown-keys", periods: 30, max_series: 1_000, max_points: 30_000, ..USAGE };
 
+/// The same by environment and flag, for evaluations that had no key to split by.
+pub const KEYLESS: AggregateKind =
+    AggregateKind { name: "keyless", level: 5, periods: 2, max_series: 10_000, max_points: 20_000, ..USAGE };
+
 /// The same per hour, by environment and kind of client.
 pub const TRAFFIC: AggregateKind =
     AggregateKind { name: "traffic", period_ms: HOUR_MS, periods: 30 * 24, ..USAGE };

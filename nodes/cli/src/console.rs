@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use featureops_console::{Backend, Console, OidcSettings, Reply, Request, Settings};
+use featureops_connectors::settings::list;
+use featureops_console::{Backend, ClaimSettings, Console, OidcSettings, Reply, Request, Settings};
 use featureops_server::config::NodeConfig;
+use featureops_server::fronts::settings::truth;
 use featureops_server::node::Node;
 use featureops_server::transport::middleware::Front;
 use tonic::body::Body;
@@ -30,12 +32,22 @@ pub fn load(config: &NodeConfig) -> Result<Option<Console>, Failure> {
             admin_token: secret("oidc.token_file", settings.oidc_token_file)?.ok_or_else(|| {
                 Failure::usage("oidc.issuer needs oidc.token_file, a file that holds an admin token")
             })?,
-            roles: settings.oidc_roles,
+            roles: config.console.oidc_option("oidc.roles").to_owned(),
         })
     };
     Console::new(Settings { url: settings.url, https: config.tls.cert.is_some(), oidc })
-        .map(Some)
+        .map(|console| Some(console.with_claims(claim_settings(config))))
         .map_err(Failure::usage)
+}
+
+fn claim_settings(config: &NodeConfig) -> ClaimSettings {
+    // The values were checked when the configuration was read.
+    let list = |name| list(config.console.oidc_option(name)).unwrap_or_default();
+    let mut claims = ClaimSettings::default();
+    (claims.email_claims, claims.group_claims) = (list("oidc.email_claims"), list("oidc.group_claims"));
+    (claims.audiences, claims.scopes) = (list("oidc.audiences"), list("oidc.scopes"));
+    claims.trusts_email = truth(config.console.oidc_option("oidc.trust_email")).unwrap_or(false);
+    claims
 }
 
 pub fn mount(node: &Node, console: Option<Console>) {

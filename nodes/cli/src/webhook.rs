@@ -58,6 +58,12 @@ pub enum WebhookCommand {
         /// Only events about these flags.
         #[arg(long, value_name = "KEY", value_delimiter = ',')]
         flag: Vec<String>,
+        /// A further request header, as 'Authorization: Bearer KEY'. Repeat it for several.
+        #[arg(long, value_name = "NAME: VALUE")]
+        header: Vec<String>,
+        /// A JSON file to send as the body, with placeholders such as {{summary}} in its strings.
+        #[arg(long, value_name = "FILE", conflicts_with = "slack")]
+        template: Option<std::path::PathBuf>,
     },
     /// List webhooks with their deliveries and last error.
     List,
@@ -69,7 +75,7 @@ pub enum WebhookCommand {
 
 pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failure> {
     match command {
-        WebhookCommand::Create { target, url, slack, event, flag } => {
+        WebhookCommand::Create { target, url, slack, event, flag, header, template } => {
             let (id, format) = (target.write.id()?, if slack { Format::Slack } else { Format::Generic });
             let webhook = v1::Webhook {
                 name: target.name(session),
@@ -77,6 +83,8 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
                 format: format.into(),
                 events: event,
                 flags: flag,
+                headers: header.iter().map(|line| parse_header(line)).collect::<Result<_, _>>()?,
+                body_template: template.as_deref().map(read_template).transpose()?.unwrap_or_default(),
                 ..Default::default()
             };
             let request = v1::CreateWebhookRequest {
@@ -130,16 +138,37 @@ pub async fn run(session: &Session, command: WebhookCommand) -> Result<(), Failu
     }
 }
 
+fn parse_header(line: &str) -> Result<(String, String), Failure> {
+    let (name, value) =
+        line.split_once(':').ok_or_else(|| Failure::usage("--header must have the form 'Name: value'"))?;
+    Ok((name.trim().to_owned(), value.trim().to_owned()))
+}
+
+fn read_template(path: &std::path::Path) -> Result<String, Failure> {
+    let failed =
+        |error: &dyn std::fmt::Display| Failure::usage(format!("--template {}: {error}", path.display()));
+    let text = crate::settings::read_bounded(path, 64 << 10).map_err(|error| failed(&error))?;
+    match text.trim_start_matches('\u{feff}').trim() {
+        "" => Err(failed(&"the file is empty")),
+        json => Ok(json.to_owned()),
+    }
+}
+
 fn row(webhook: &v1::Webhook) -> Vec<Cell> {
     let delivery = webhook.delivery.clone().unwrap_or_default();
     let list = |names: &[String], none: &str| {
         Cell::new(if names.is_empty() { none.to_owned() } else { names.join(", ") })
     };
-    let retrying = if delivery.attempts > 0 { "retrying: " } else { "" };
+    let retrying = match delivery.retry_time {
+        Some(time) => format!("asked to wait until {time}: "),
+        None if delivery.attempts > 0 => "retrying: ".to_owned(),
+        None => String::new(),
+    };
+    let format = if webhook.body_template.is_empty() { webhook.format().as_str_name() } else { "TEMPLATE" };
     vec![
         Cell::new(key_of(&webhook.name)),
         Cell::new(&webhook.url),
-        Cell::new(word_of(webhook.format().as_str_name(), "")),
+        Cell::new(word_of(format, "")),
         list(&webhook.events, "default"),
         list(&webhook.flags, "all"),
         Cell::number(count_text(delivery.delivered)),

@@ -2,17 +2,17 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use redis::aio::MultiplexedConnection;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::Result;
+use crate::redis_connection::Connection;
 use crate::settings::{Secret, choice, list};
 
 const PLACEHOLDER: &str = "{targetingKey}";
@@ -142,7 +142,9 @@ pub struct FeatureStore {
     settings: Settings,
     client: redis::Client,
     /// `None` while Redis is down, so that evaluations do not wait for it.
-    connection: Mutex<Option<MultiplexedConnection>>,
+    connection: Mutex<Option<Connection>>,
+    /// False also while only some shards of a cluster answer.
+    is_healthy: AtomicBool,
     cache: Mutex<Cache>,
     in_flight: Arc<Semaphore>,
     lookups: AtomicU64,
@@ -168,6 +170,7 @@ impl FeatureStore {
             settings: settings.clone(),
             client,
             connection: Mutex::default(),
+            is_healthy: AtomicBool::new(false),
             cache: Mutex::default(),
             in_flight: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
             lookups: AtomicU64::new(0),
@@ -180,26 +183,37 @@ impl FeatureStore {
         self.settings.attributes.iter().any(|declared| declared.name == attribute)
     }
 
-    /// Pings Redis, connecting first if necessary. Call it regularly.
+    /// Tries a read, connecting first if necessary. Call it regularly.
     pub fn check_connection(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let result = self.ping().await;
-            *self.connection.lock() =
-                result.map_err(|error| self.report(format!("cannot reach Redis: {error}"))).ok();
+            let (current, read) = (self.connection.lock().clone(), |user: &str| self.command(user));
+            let opened = match current {
+                Some(connection) => Ok(connection),
+                None => Connection::open(&self.client, REPLY_TIMEOUT, &read).await,
+            };
+            let (connection, error) = match opened {
+                Ok(connection) => {
+                    let (error, is_usable) = connection.probe(&read).await;
+                    (
+                        is_usable.then_some(connection),
+                        error.map(|error| format!("cannot read from Redis: {error}")),
+                    )
+                }
+                Err(error) => (None, Some(error)),
+            };
+            self.is_healthy.store(error.is_none(), Ordering::Relaxed);
+            *self.connection.lock() = connection;
+            error.into_iter().for_each(|error| self.report(error));
         })
     }
 
-    async fn ping(&self) -> redis::RedisResult<MultiplexedConnection> {
-        let current = self.connection.lock().clone();
-        let config = redis::AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(REPLY_TIMEOUT))
-            .set_response_timeout(Some(REPLY_TIMEOUT));
-        let mut connection = match current {
-            Some(connection) => connection,
-            None => self.client.get_multiplexed_async_connection_with_config(&config).await?,
-        };
-        redis::cmd("PING").exec_async(&mut connection).await?;
-        Ok(connection)
+    fn command(&self, user: &str) -> redis::Cmd {
+        let mut command = redis::cmd("HMGET");
+        command.arg(self.settings.key.replace(PLACEHOLDER, user));
+        for attribute in &self.settings.attributes {
+            command.arg(&attribute.name);
+        }
+        command
     }
 
     /// Never waits longer than the configured deadline.
@@ -262,17 +276,8 @@ impl FeatureStore {
         result.map_err(|_| self.report(format!("a lookup took more than {timeout_ms} ms"))).ok()?.ok()?
     }
 
-    async fn fetch(
-        &self,
-        mut connection: MultiplexedConnection,
-        user: Arc<str>,
-    ) -> redis::RedisResult<Features> {
-        let mut command = redis::cmd("HMGET");
-        command.arg(self.settings.key.replace(PLACEHOLDER, &user));
-        for attribute in &self.settings.attributes {
-            command.arg(&attribute.name);
-        }
-        let values: Vec<Option<Vec<u8>>> = command.query_async(&mut connection).await?;
+    async fn fetch(&self, mut connection: Connection, user: Arc<str>) -> redis::RedisResult<Features> {
+        let values: Vec<Option<Vec<u8>>> = connection.query(&self.command(&user)).await?;
         let mut features = Vec::new();
         for (attribute, bytes) in self.settings.attributes.iter().zip(values) {
             let (name, Some(bytes)) = (&attribute.name, bytes) else { continue };
@@ -293,7 +298,7 @@ impl FeatureStore {
     }
 
     pub fn status(&self) -> Status {
-        let connected = self.connection.lock().is_some();
+        let connected = self.is_healthy.load(Ordering::Relaxed);
         Status {
             address: self.client.get_connection_info().addr().to_string(),
             connected,

@@ -5,6 +5,7 @@
 pub mod clickhouse;
 pub mod features;
 pub mod kafka;
+mod redis_connection;
 pub mod settings;
 pub mod warehouse;
 

@@ -18,6 +18,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 pub use axum::http::{Request, Response};
+pub use sign_in::identity::ClaimSettings;
 pub use sign_in::oidc::OidcSettings;
 use tonic::body::Body;
 
@@ -84,6 +85,15 @@ impl Console {
             settings.oidc.map(|oidc| sign_in::oidc::Provider::new(oidc, origin.as_deref())).transpose()?;
         let keys = session::Keys::new(https).map_err(|status| status.message().to_owned())?;
         Ok(Self { origin, keys, oidc })
+    }
+
+    /// Sets how single sign-on reads the provider's tokens.
+    #[must_use]
+    pub fn with_claims(mut self, claims: ClaimSettings) -> Self {
+        if let Some(provider) = &mut self.oidc {
+            provider.claims = claims;
+        }
+        self
     }
 
     /// Answers a request whose path starts with `/console`.

@@ -399,6 +399,14 @@ fn test(given: &v1::Condition, path: &str) -> Outcome<Test> {
     let count = scalars.len();
     let arity =
         |wanted: &str| refused(&values, count, format_args!("{} takes {wanted}", operator.as_str_name()));
+    if let Some(forms) = crate::identity::both_key_forms(given) {
+        let set = Set::new(forms.iter().filter_map(Scalar::of));
+        match (operator, count) {
+            (Operator::In, _) | (Operator::Equals, 1) => return Ok(Test::In(set)),
+            (Operator::NotIn, _) | (Operator::NotEquals, 1) => return Ok(Test::NotIn(set)),
+            _ => {}
+        }
+    }
     match operator {
         Operator::Exists | Operator::NotExists if count > 0 => return arity("no value"),
         Operator::Exists => return Ok(Test::Exists),

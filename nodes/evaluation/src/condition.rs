@@ -2,7 +2,7 @@
 //!
 //! The rules, the same for every operator:
 //!
-//! * Types never convert. `"18"` is not 18, and `"true"` is not true.
+//! * Types never convert. `"18"` is not 18, and `"true"` is not true. Only a targeting key equals its own digits.
 //! * A missing attribute, or null, satisfies no comparison. An attribute of another type neither.
 //! * `NOT_EQUALS`, `NOT_IN` and `NOT_EXISTS` are the exact negations of `EQUALS`, `IN` and `EXISTS`: they hold for a
 //!   missing attribute. "Everyone whose country is not DE" includes those without a country; who wants it otherwise

@@ -15,6 +15,9 @@ use crate::unit::UnitKey;
 /// The attribute that holds the unit.
 pub const TARGETING_KEY_ATTRIBUTE: &str = "targetingKey";
 
+/// Set by [`crate::accept_numeric_key`].
+pub(crate) const KEY_DIGITS_ATTRIBUTE: &str = "$targetingKey";
+
 /// The attribute by which a caller sends a receipt back.
 pub const RECEIPT_ATTRIBUTE: &str = "featureopsReceipt";
 
@@ -119,13 +122,17 @@ impl<'c> Context<'c> {
         self.targeting_key
     }
 
-    /// The unit: a non-empty string. A number is not a unit, as in the published `fractional`.
+    /// The unit: a non-empty string. A number is one only after [`crate::accept_numeric_key`].
     #[must_use]
     pub fn unit(&self) -> Option<&'c str> {
         let key = match self.targeting_key {
             Some(key) => key,
             None => match &self.field(TARGETING_KEY_ATTRIBUTE)?.kind {
                 Some(Kind::StringValue(key)) => key.as_str(),
+                Some(Kind::NumberValue(_)) => match &self.field(KEY_DIGITS_ATTRIBUTE)?.kind {
+                    Some(Kind::StringValue(digits)) => digits.as_str(),
+                    _ => return None,
+                },
                 _ => return None,
             },
         };

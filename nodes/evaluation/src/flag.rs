@@ -278,6 +278,14 @@ impl CompiledFlag {
         find(&self.variants, name).is_some()
     }
 
+    /// Whether any variant is a number that is not whole. Clients then expect all of them to be floats.
+    #[must_use]
+    pub fn has_fractions(&self) -> bool {
+        self.variants
+            .iter()
+            .any(|variant| crate::as_float(&variant.value).is_some_and(|number| number.fract() != 0.0))
+    }
+
     /// Archived flags evaluate as unknown ones.
     #[must_use]
     pub fn is_archived(&self) -> bool {

@@ -2,13 +2,14 @@
 
 use std::io::Write as _;
 
-use prost_types::Value;
+use featureops_proto::v1::{self, condition::Operator};
 use prost_types::value::Kind;
+use prost_types::{Struct, Value};
 
-use crate::context::Context;
+use crate::context::{Context, KEY_DIGITS_ATTRIBUTE, TARGETING_KEY_ATTRIBUTE};
 use crate::evaluate::{Now, walk};
 use crate::explain::{Trace, Untraced};
-use crate::flag::CompiledFlag;
+use crate::flag::{CompiledFlag, Serve};
 use crate::limits::MAX_UNIT_BYTES;
 use crate::number::as_integer;
 use crate::segment::Asking;
@@ -57,6 +58,35 @@ impl<'v> Id<'v> {
     }
 }
 
+/// Makes a targeting key that is a whole number usable: its digits become the unit, as they do for events.
+///
+/// The number stays in place, because rules may order it.
+pub fn accept_numeric_key(attributes: &mut Struct) {
+    let key = attributes.fields.get(TARGETING_KEY_ATTRIBUTE);
+    let digits = key.and_then(as_integer).map(|number| Value::from(number.to_string()));
+    attributes.fields.extend(digits.map(|digits| (KEY_DIGITS_ATTRIBUTE.to_owned(), digits)));
+}
+
+/// The values of an equality test on the targeting key, with each whole number both as a number and as text.
+/// `None` if the condition is another one, or has no such value.
+pub(crate) fn both_key_forms(condition: &v1::Condition) -> Option<Vec<Value>> {
+    use Operator::{Equals, In, NotEquals, NotIn};
+    if condition.attribute != TARGETING_KEY_ATTRIBUTE
+        || !matches!(condition.operator(), Equals | NotEquals | In | NotIn)
+    {
+        return None;
+    }
+    let other = |value: &Value| match &value.kind {
+        Some(Kind::StringValue(text)) => {
+            let number = Value::from(text.parse::<f64>().ok()?);
+            (as_integer(&number)?.to_string() == *text).then_some(number)
+        }
+        _ => as_integer(value).map(|number| Value::from(number.to_string())),
+    };
+    let others: Vec<Value> = condition.values.iter().filter_map(other).collect();
+    (!others.is_empty()).then(|| [condition.values.clone(), others].concat())
+}
+
 impl<'c> Context<'c> {
     /// The anonymous id, if it is another one than the targeting key.
     #[must_use]
@@ -71,6 +101,16 @@ impl CompiledFlag {
     #[must_use]
     pub fn unit_attribute(&self) -> Option<&str> {
         self.allocation.as_ref()?.unit_attribute.as_deref()
+    }
+
+    /// Whether the flag divides users, but the context does not say who this is.
+    #[must_use]
+    pub fn lacks_unit(&self, context: &Context<'_>) -> bool {
+        let divides = || self.rules.iter().any(|rule| !matches!(rule.serve, Serve::Variant(_)));
+        match self.unit_attribute() {
+            Some(attribute) => Id::of(context.attribute(attribute)).is_none(),
+            None => (self.allocation.is_some() || divides()) && context.listable_unit().is_none(),
+        }
     }
 
     /// Whether a holdout keeps some users out of the flag's experiment.

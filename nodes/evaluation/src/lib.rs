@@ -51,7 +51,7 @@ pub use evaluate::{
 };
 pub use explain::{Explanation, explain};
 pub use flag::CompiledFlag;
-pub use identity::{ANONYMOUS_ID_ATTRIBUTE, Id, held_out_by, segments_of};
+pub use identity::{ANONYMOUS_ID_ATTRIBUTE, Id, accept_numeric_key, held_out_by, segments_of};
 pub use murmur::Murmur3;
 pub use number::{MAX_SAFE_INTEGER, as_float, as_integer, is_lossless};
 pub use receipt::{Key, Receipt, ReceiptError, SealedReceipt, VerifiedReceipt};

@@ -227,7 +227,7 @@ impl Key {
 
 /// A row: the name and its meaning, the place in [`NodeConfig`], and what reads a text for it.
 macro_rules! keys {
-    ($($name:literal, $meaning:literal => $($place:ident).+ = $read:expr;)*) => {
+    ($($name:literal, $meaning:literal => $($place:ident).+ = $read:expr;)* @oidc $($option:literal, $purpose:literal = $check:expr;)*) => {
         &[$(Key {
             name: $name,
             meaning: $meaning,
@@ -239,6 +239,11 @@ macro_rules! keys {
                 let value = &config.$($place).+;
                 format!("{value:?}")
             },
+        },)* $(Key {
+            name: $option,
+            meaning: $purpose,
+            parse: |config, text| $check(text).map(|_| config.console.set_oidc_option($option, text)),
+            show: |config| format!("{:?}", config.console.oidc_option($option)),
         }),*]
     };
 }
@@ -306,12 +311,6 @@ pub const KEYS: &[Key] = keys! {
         => tls.client_ca = file;
     "plain_text", "true allows non-loopback addresses without TLS, for use behind a TLS proxy" => plain_text = settings::truth;
     "console.disabled", "true turns the web console off" => console.disabled = settings::truth;
-    "console.url", "the address that browsers use, e.g. https://flags.example; needed for OIDC" => console.url = any;
-    "oidc.issuer", "URL of the OpenID Connect provider for console sign-in" => console.oidc_issuer = any;
-    "oidc.client_id", "the console's client id at that provider" => console.oidc_client_id = any;
-    "oidc.client_secret_file", "file with its client secret" => console.oidc_client_secret_file = file;
-    "oidc.token_file", "file with the admin token that issues users' tokens" => console.oidc_token_file = file;
-    "oidc.roles", "who may sign in, e.g. group:sre=edit+operate,*@example.com=view" => console.oidc_roles = any;
     "feature_level_max", "highest feature level this node supports; lower it to test an upgrade"
         => feature_level_max = level;
     "cors_origins", "browser origins allowed to evaluate flags and send events, e.g. https://shop.example; * allows \
@@ -362,6 +361,18 @@ pub const KEYS: &[Key] = keys! {
         => limits.writes_per_second = whole(1..=1_000_000);
     "limits.fact_requests_per_second", "event requests per second per token; bursts can be twice this"
         => limits.fact_requests_per_second = whole(1..=1_000_000);
+    "console.url", "the address that browsers use, e.g. https://flags.example; needed for OIDC" => console.url = any;
+    "oidc.issuer", "URL of the OpenID Connect provider for console sign-in" => console.oidc_issuer = any;
+    "oidc.client_id", "the console's client id at that provider" => console.oidc_client_id = any;
+    "oidc.client_secret_file", "file with its client secret" => console.oidc_client_secret_file = file;
+    "oidc.token_file", "file with the admin token that issues users' tokens" => console.oidc_token_file = file;
+    @oidc
+    "oidc.roles", "who may sign in, e.g. group:sre=edit+operate,*@example.com=view" = any;
+    "oidc.email_claims", "claims that may hold the user's address, in order; empty: email" = list;
+    "oidc.trust_email", "true accepts an address without email_verified; only if users cannot choose theirs" = settings::truth;
+    "oidc.group_claims", "claims whose values group: matches, e.g. roles,cognito:groups; empty: groups" = list;
+    "oidc.audiences", "audiences that an ID token may have beside the client id" = list;
+    "oidc.scopes", "scopes to request beside openid and email, e.g. profile" = list;
 };
 
 fn level(text: &str) -> Result<Option<u32>, String> {

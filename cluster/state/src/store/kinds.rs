@@ -58,6 +58,7 @@ pub const AGGREGATES: &[&AggregateKind] = &[
     &crate::telemetry::HOURLY,
     &crate::telemetry::RECEIVED,
     &crate::learning::USERS,
+    &crate::learning::KEYLESS,
     #[cfg(test)]
     &super::tests::LATENCY,
 ];

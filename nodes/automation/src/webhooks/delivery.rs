@@ -17,7 +17,7 @@ use hmac::{Hmac, Mac as _};
 use serde_json::json;
 use sha2::Sha256;
 
-use super::{INTERVAL, TASK, wants};
+use super::{INTERVAL, TASK, template, wants};
 
 /// Precedes the base64 key in a secret.
 pub const SECRET_PREFIX: &str = "whsec_";
@@ -37,6 +37,17 @@ static CLIENT: LazyLock<Result<reqwest::Client, String>> = LazyLock::new(|| {
 struct Failure {
     message: String,
     is_permanent: bool,
+    /// What the receiver asked for.
+    wait_ms: Option<i64>,
+}
+
+/// `Retry-After` holds seconds or a date. An event is given up after a day, so no wait is longer.
+fn retry_after_ms(value: &str, now_ms: i64) -> Option<i64> {
+    let date = || {
+        Some(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(value).ok()?.as_millisecond() - now_ms)
+    };
+    let seconds = value.trim().parse::<f64>().ok().filter(|seconds| seconds.is_finite());
+    seconds.map(|seconds| (seconds * 1e3) as i64).or_else(date).map(|ms| ms.clamp(0, DAY_MS))
 }
 
 /// Leaves out the URL, which can be a credential.
@@ -74,14 +85,21 @@ fn body(format: Format, stored: &Stored<WebhookEvent>) -> String {
 }
 
 async fn send(core: &Core, webhook: &Webhook, event: &Stored<WebhookEvent>) -> Result<(), Failure> {
-    let permanent = |message: &str| Failure { message: message.to_owned(), is_permanent: true };
+    let permanent =
+        |message: &str| Failure { message: message.to_owned(), is_permanent: true, wait_ms: None };
     if core.log_time_ms() - event.create_ms > DAY_MS {
         return Err(permanent("an event waited for more than a day"));
     }
     // A restored cluster counts its events again from its backup, under a new id. The specification keeps dots out of ids.
     let cluster = core.replica.read(|state| state.cluster().to_owned());
     let id = format!("{cluster}-{}-{}", event.environment, event.id).replace('.', "_");
-    let (seconds, body) = (core.clock.unix_ms() / 1_000, body(webhook.format(), event));
+    let seconds = core.clock.unix_ms() / 1_000;
+    let body = match webhook.body_template.as_str() {
+        "" => body(webhook.format(), event),
+        own => template::render(own, &id, event).map_err(|error| permanent(&error))?,
+    };
+    let own =
+        webhook.headers.iter().filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)));
     let signature =
         signature(&webhook.secret, &id, seconds, &body).ok_or_else(|| permanent("the secret is invalid"))?;
     let request = CLIENT
@@ -89,28 +107,40 @@ async fn send(core: &Core, webhook: &Webhook, event: &Stored<WebhookEvent>) -> R
         .map_err(|error| permanent(error))?
         .post(&webhook.url)
         .header("content-type", "application/json")
+        .headers(own.collect())
         .header("webhook-id", id)
         .header("webhook-timestamp", seconds)
         .header("webhook-signature", signature)
         .body(body);
-    match request.send().await.map(|response| response.status()) {
-        Ok(status) if status.is_success() => Ok(()),
-        Ok(status) => Err(Failure {
-            message: format!("the receiver answered {status}"),
-            is_permanent: !matches!(status.as_u16(), 408 | 429 | 500..),
-        }),
-        Err(error) => Err(Failure { message: root_cause(error), is_permanent: false }),
+    match request.send().await {
+        Ok(response) if response.status().is_success() => Ok(()),
+        Ok(response) => {
+            let retry_after = response.headers().get("retry-after").and_then(|value| value.to_str().ok());
+            let is_permanent = !matches!(response.status().as_u16(), 408 | 429 | 500..);
+            Err(Failure {
+                message: format!("the receiver answered {}", response.status()),
+                is_permanent,
+                wait_ms: retry_after
+                    .filter(|_| !is_permanent)
+                    .and_then(|value| retry_after_ms(value, core.clock.unix_ms())),
+            })
+        }
+        Err(error) => Err(Failure { message: root_cause(error), is_permanent: false, wait_ms: None }),
     }
 }
 
 fn is_due(delivery: &WebhookDelivery, now_ms: i64) -> bool {
     let last_ms = delivery.last_attempt_time.as_ref().map_or(0, unix_ms);
-    delivery.attempts == 0 || now_ms - last_ms >= 500 << delivery.attempts.min(MAX_ATTEMPTS)
+    delivery.retry_time.as_ref().is_none_or(|time| now_ms >= unix_ms(time))
+        && (delivery.attempts == 0 || now_ms - last_ms >= 500 << delivery.attempts.min(MAX_ATTEMPTS))
 }
 
 fn note_attempt(delivery: &mut WebhookDelivery, position: u64, result: Result<(), Failure>, now_ms: i64) {
     delivery.last_attempt_time = Some(timestamp(now_ms));
     delivery.attempts += 1;
+    // Log time trails the clock by up to half a second.
+    let wait_ms = result.as_ref().err().and_then(|failure| failure.wait_ms);
+    delivery.retry_time = wait_ms.map(|ms| timestamp(now_ms + ms + 500));
     match result {
         Ok(()) => {
             delivery.delivered += 1;
@@ -171,11 +201,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let wait = |value| retry_after_ms(value, 1_000);
+        assert_eq!([wait("30"), wait("Thu, 01 Jan 1970 00:01:00 GMT")], [Some(30_000), Some(59_000)]);
+        assert_eq!([wait("-1"), wait("1e99"), wait("soon")], [Some(0), Some(DAY_MS), None]);
+    }
+
+    #[test]
     fn retries_back_off_and_end() {
         let (mut delivery, mut attempts) = (WebhookDelivery::default(), Vec::new());
         for second in 0..5_000 {
             if delivery.position == 0 && is_due(&delivery, second * 1_000) {
-                let failure = Failure { message: "down".to_owned(), is_permanent: false };
+                let failure = Failure { message: "down".to_owned(), is_permanent: false, wait_ms: None };
                 note_attempt(&mut delivery, 7, Err(failure), second * 1_000);
                 attempts.push(second);
             }

@@ -4,6 +4,7 @@
 
 mod delivery;
 mod events;
+pub mod template;
 
 use std::sync::Arc;
 use std::time::Duration;

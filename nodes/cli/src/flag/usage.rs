@@ -114,6 +114,10 @@ pub fn describe(page: &mut Page, usage: &v1::FlagUsage) {
         ("variants", variants_text(&usage.variants)),
         ("last used", moment_text(usage.last_use_time.as_ref())),
     ]);
+    if usage.keyless_evaluations > 0 {
+        let count = count_text(usage.keyless_evaluations);
+        page.line(Tone::Warn, format!("Since yesterday, {count} evaluations had no usable targeting key and got the default. Send targetingKey as text."));
+    }
 }
 
 pub fn warn_if_incomplete(page: &mut Page, usage: Option<&v1::FlagUsage>) {

@@ -148,6 +148,14 @@ impl Mapping {
 
     /// Locates the fields of a record.
     pub fn read<'a>(&self, record: &'a [u8]) -> Result<Event<'a>> {
+        let record = match record {
+            // Schema Registry's prefix: a zero and the schema's id.
+            [0, _, _, _, _, json @ ..] if json.trim_ascii_start().starts_with(b"{") => json,
+            [0, _, _, _, _, ..] => {
+                return Err("the record is Avro or Protobuf, but only JSON is read".to_owned());
+            }
+            _ => record,
+        };
         let json = std::str::from_utf8(record).map_err(|_| "the record is not UTF-8 text")?;
         let json = json.trim_start_matches('\u{feff}').trim_start();
         if !json.starts_with('{') {

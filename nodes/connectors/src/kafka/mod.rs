@@ -1,18 +1,12 @@
-//! Kafka settings and connections.
+//! Kafka: settings, a consumer and a producer.
 
+mod client;
 mod consumer;
 mod mapping;
+mod partition;
 mod producer;
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
-
-use rskafka::BackoffConfig;
-use rskafka::client::error::Error;
-use rskafka::client::{Client, ClientBuilder, Credentials, SaslConfig};
-use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::path::PathBuf;
 
 pub use consumer::{Consumer, Message, Offsets, Polled};
 pub use mapping::{Event, Mapping};
@@ -20,8 +14,6 @@ pub use producer::{Outgoing, Producer};
 
 use crate::Result;
 use crate::settings::{Secret, choice};
-
-const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A SASL mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,75 +107,10 @@ impl Settings {
         } else if self.tls_cert.is_some() != self.tls_key.is_some() {
             "set kafka.tls_cert and kafka.tls_key together"
         } else {
-            return self.tls_config().map(drop);
+            return client::config(self).map(drop);
         };
         Err(problem.to_owned())
     }
-
-    fn tls_config(&self) -> Result<Option<rustls::ClientConfig>> {
-        if !self.tls && self.tls_ca.is_none() && self.tls_cert.is_none() {
-            return Ok(None);
-        }
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(match &self.tls_ca {
-            Some(path) => certificates(path)?,
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        if roots.is_empty() {
-            return Err("found no CA certificate for Kafka; set kafka.tls_ca to a PEM file".to_owned());
-        }
-        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(crate::tls_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .with_root_certificates(roots);
-        let (Some(cert), Some(key)) = (&self.tls_cert, &self.tls_key) else {
-            return Ok(Some(builder.with_no_client_auth()));
-        };
-        let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, &error))?;
-        let config = builder.with_client_auth_cert(certificates(cert)?, key);
-        config.map(Some).map_err(|error| format!("kafka.tls_cert: {error}"))
-    }
-
-    async fn connect(&self) -> Result<Client> {
-        // Without a deadline the client retries forever, and no error is ever reported.
-        let backoff = BackoffConfig {
-            max_backoff: Duration::from_millis(300),
-            deadline: Some(Duration::from_millis(500)),
-            ..BackoffConfig::default()
-        };
-        let mut builder =
-            ClientBuilder::new(self.brokers.clone()).client_id("featureops").backoff_config(backoff);
-        if let Some(config) = self.tls_config()? {
-            builder = builder.tls_config(Arc::new(config));
-        }
-        if let Some(sasl) = self.sasl {
-            let credentials = Credentials::new(self.username.clone(), self.password.0.clone());
-            builder = builder.sasl_config(match sasl {
-                Sasl::Plain => SaslConfig::Plain(credentials),
-                Sasl::ScramSha256 => SaslConfig::ScramSha256(credentials),
-                Sasl::ScramSha512 => SaslConfig::ScramSha512(credentials),
-            });
-        }
-        request("connect to", &self.brokers.join(","), builder.build()).await
-    }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, &error))
-}
-
-fn unreadable(path: &Path, error: &pem::Error) -> String {
-    format!("cannot read the Kafka TLS file {}: {error}", path.display())
-}
-
-/// Adds a timeout, and names the operation in the error.
-async fn request<T>(
-    verb: &str,
-    object: &str,
-    call: impl Future<Output = std::result::Result<T, Error>>,
-) -> Result<T> {
-    let result = tokio::time::timeout(TIMEOUT, Box::pin(call)).await.unwrap_or(Err(Error::Timeout));
-    result.map_err(|error| format!("cannot {verb} {object}: {error}"))
 }
 
 #[cfg(test)]

@@ -8,25 +8,89 @@ use crate::session::fingerprint;
 /// Leaves room for the prefix and a hash in a token's 128 bytes.
 const READABLE_BYTES_MAX: usize = 80;
 
+/// Where a provider keeps what the console needs.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ClaimSettings {
+    /// The first that holds an address counts. Empty: `email`.
+    pub email_claims: Vec<String>,
+    /// An address counts although the provider says nothing about its verification.
+    pub trusts_email: bool,
+    /// Empty: `groups`.
+    pub group_claims: Vec<String>,
+    /// Accepted in an ID token beside the client id.
+    pub audiences: Vec<String>,
+    /// Requested beside `openid` and `email`.
+    pub scopes: Vec<String>,
+}
+
+/// The named claims that are present. A name is tried as it is, and then as a path such as `realm_access.roles`.
+fn find<'a>(
+    claims: &'a Map<String, Value>,
+    names: &'a [String],
+    default: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a Value)> {
+    let nested = |name: &str| {
+        let (first, rest) = name.split_once('.')?;
+        rest.split('.').try_fold(claims.get(first)?, |value, key| value.get(key))
+    };
+    let names = names.iter().map(String::as_str).chain(names.is_empty().then_some(default));
+    names.filter_map(move |name| Some((name, claims.get(name).or_else(|| nested(name))?)))
+}
+
 pub struct Identity {
     subject: String,
-    /// Only if the provider verified it.
+    /// Only if the provider verified it, or is trusted.
     email: Option<String>,
-    groups: Vec<String>,
+    /// `None`: no group claim was sent.
+    groups: Option<Vec<String>>,
 }
 
 impl Identity {
-    pub fn of(claims: &Map<String, Value>) -> Self {
-        let text = |name| claims.get(name).and_then(Value::as_str);
-        let verified = claims.get("email_verified").is_some_and(|value| *value == true || *value == "true");
-        let groups = claims
-            .get("groups")
-            .map(|groups| groups.as_array().map_or(std::slice::from_ref(groups), Vec::as_slice));
+    pub fn of(claims: &Map<String, Value>, settings: &ClaimSettings) -> Self {
+        let is_verified = claims.get("email_verified").map(|value| *value == true || *value == "true");
+        let address = |(name, value): (&str, &Value)| {
+            // The verification is about `email` alone.
+            let is_trusted = is_verified.filter(|_| name == "email").unwrap_or(settings.trusts_email);
+            value.as_str().filter(|text| is_trusted && text.contains('@')).map(str::to_ascii_lowercase)
+        };
+        let names = |(_, value): (&str, &Value)| match value {
+            Value::Array(names) => names.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            // Zitadel's roles.
+            Value::Object(names) => names.keys().cloned().collect(),
+            name => Vec::from_iter(name.as_str().map(str::to_owned)),
+        };
         Self {
-            subject: text("sub").unwrap_or_default().to_owned(),
-            email: text("email").filter(|_| verified).map(str::to_ascii_lowercase),
-            groups: groups.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect(),
+            subject: claims.get("sub").and_then(Value::as_str).unwrap_or_default().to_owned(),
+            email: find(claims, &settings.email_claims, "email").find_map(address),
+            groups: find(claims, &settings.group_claims, "groups").map(names).reduce(|a, b| [a, b].concat()),
         }
+    }
+
+    /// Whether the user info endpoint could add nothing that matters.
+    pub fn is_complete(&self, roles: &RoleMap) -> bool {
+        self.email.is_some() && (self.groups.is_some() || !roles.uses_groups())
+    }
+
+    /// Why the user has no role, and which setting would change that.
+    pub fn rejection(&self, claims: &Map<String, Value>, roles: &RoleMap) -> String {
+        let mut text = format!(
+            "{} has no role here. Ask an admin to add your verified address or group to oidc.roles.",
+            self.display()
+        );
+        if self.email.is_none() && !claims.contains_key("email_verified") {
+            text += " The provider sent no verified address; see oidc.trust_email and oidc.email_claims.";
+        }
+        if claims.get("_claim_names").is_some_and(|names| names.get("groups").is_some()) {
+            text += " You are in too many groups for the provider to send them; use app roles, and oidc.group_claims.";
+        } else if self.groups.is_none() && roles.uses_groups() {
+            let names: Vec<&str> = claims.keys().map(String::as_str).take(40).collect();
+            text += &format!(
+                " The provider sent no groups; oidc.group_claims can name one of {}.",
+                names.join(", ")
+            );
+        }
+        text
     }
 
     pub fn display(&self) -> &str {
@@ -48,7 +112,7 @@ impl Identity {
 
     fn matches(&self, pattern: &str) -> bool {
         if let Some(group) = pattern.strip_prefix("group:") {
-            return self.groups.iter().any(|own| own == group);
+            return self.groups.iter().flatten().any(|own| own == group);
         }
         self.email.as_ref().is_some_and(|email| match pattern.strip_prefix("*@") {
             Some(domain) => email.rsplit_once('@').is_some_and(|(_, own)| own.eq_ignore_ascii_case(domain)),
@@ -104,7 +168,7 @@ mod tests {
     fn identity(email: &str, verified: bool, groups: &[&str]) -> Identity {
         let claims =
             serde_json::json!({ "sub": email, "email": email, "email_verified": verified, "groups": groups });
-        Identity::of(claims.as_object().unwrap())
+        Identity::of(claims.as_object().unwrap(), &ClaimSettings::default())
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Signing in with a token or an identity provider, and signing out.
 
-mod identity;
+pub mod identity;
 pub mod oidc;
 
 use axum::response::Response;

@@ -9,16 +9,16 @@ use featureops_proto::{timestamp, v1};
 use futures_util::future::BoxFuture;
 use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreProviderMetadata};
 use openidconnect::{
-    AsyncHttpClient, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet,
-    EndpointSet, HttpRequest, HttpResponse, IssuerUrl, Nonce, OAuth2TokenResponse as _, PkceCodeChallenge,
-    PkceCodeVerifier, RedirectUrl, Scope, TokenResponse as _,
+    AsyncHttpClient, AuthorizationCode, ClaimsVerificationError, ClientId, ClientSecret, CsrfToken,
+    EndpointMaybeSet, EndpointNotSet, EndpointSet, HttpRequest, HttpResponse, IssuerUrl, Nonce,
+    OAuth2TokenResponse as _, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, Scope, TokenResponse as _,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
-use super::identity::{Identity, RoleMap};
+use super::identity::{ClaimSettings, Identity, RoleMap};
 use crate::Result;
 use crate::api::Api;
 use crate::context::Context;
@@ -68,6 +68,7 @@ pub struct Provider {
     issuer: IssuerUrl,
     callback: RedirectUrl,
     roles: RoleMap,
+    pub claims: ClaimSettings,
     http: Http,
 }
 
@@ -90,7 +91,14 @@ impl Provider {
             client: client.map_err(|error| format!("oidc: {error}"))?,
             slots: Semaphore::new(CONCURRENT_REQUESTS_MAX),
         };
-        Ok(Self { roles: RoleMap::parse(&settings.roles)?, settings, issuer, callback, http })
+        Ok(Self {
+            roles: RoleMap::parse(&settings.roles)?,
+            claims: ClaimSettings::default(),
+            settings,
+            issuer,
+            callback,
+            http,
+        })
     }
 
     /// Returns the provider's sign-in page.
@@ -112,6 +120,7 @@ impl Provider {
             )
             .add_scope(Scope::new("email".to_owned()))
             .add_scopes(groups.filter(|_| self.roles.uses_groups()))
+            .add_scopes(self.claims.scopes.iter().cloned().map(Scope::new))
             .set_pkce_challenge(challenge)
             .url();
         jar.set(&Attempt { state, nonce, verifier, next: next.to_owned() })?;
@@ -130,13 +139,11 @@ impl Provider {
                 "The identity provider declined the sign-in ({error})."
             )));
         }
-        let identity = Identity::of(&self.claims(cx.form.text("code"), verifier, &nonce).await?);
+        let claims = self.claims(cx.form.text("code"), verifier, &nonce).await?;
+        let identity = Identity::of(&claims, &self.claims);
         let roles = self.roles.roles(&identity);
         if roles.is_empty() {
-            return Err(Status::permission_denied(format!(
-                "{} has no role here. Ask an admin to add your verified address or group to oidc.roles.",
-                identity.display()
-            )));
+            return Err(Status::permission_denied(identity.rejection(&claims, &self.roles)));
         }
         let token = v1::Token {
             name: format!("tokens/{}", identity.token_id()),
@@ -201,18 +208,34 @@ impl Provider {
         let id_token = tokens
             .id_token()
             .ok_or_else(|| Status::unavailable("The identity provider sent no ID token."))?;
-        id_token.claims(&client.id_token_verifier(), nonce).map_err(failed)?;
+        let audiences = self.claims.audiences.clone();
+        let verifier =
+            client.id_token_verifier().set_other_audience_verifier_fn(move |other| audiences.contains(other));
+        let verified = id_token.claims(&verifier, nonce).map_err(|error| match error {
+            ClaimsVerificationError::InvalidAudience(cause) => Status::unavailable(format!(
+                "Single sign-on failed: {cause}. An admin can add an audience of the same provider to oidc.audiences."
+            )),
+            other => failed(other),
+        })?;
+        if verified.audiences().len() > 1
+            && verified.authorized_party().is_some_and(|party| **party != self.settings.client_id)
+        {
+            return Err(Status::unauthenticated("The ID token was issued to another application."));
+        }
         // The library's typed claims leave out `groups`.
         let payload = URL_SAFE_NO_PAD
             .decode(id_token.to_string().split('.').nth(1).unwrap_or_default())
             .map_err(failed)?;
         let mut claims: Map<String, Value> = serde_json::from_slice(&payload).map_err(failed)?;
-        let is_complete = claims.contains_key("email_verified")
-            && (claims.contains_key("groups") || !self.roles.uses_groups());
+        let is_complete = Identity::of(&claims, &self.claims).is_complete(&self.roles);
         if let Some(url) = client.user_info_url().filter(|_| !is_complete) {
             let request = axum::http::Request::get(url.as_str())
                 .header("authorization", format!("Bearer {}", tokens.access_token().secret()));
             let response = self.http.call(request.body(Vec::new()).map_err(failed)?).await.map_err(failed)?;
+            // Without the profile scope some providers refuse; the ID token may still be enough.
+            if !response.status().is_success() {
+                return Ok(claims);
+            }
             let info: Map<String, Value> = serde_json::from_slice(response.body()).map_err(failed)?;
             if info.get("sub") != claims.get("sub") {
                 return Err(Status::unavailable(

@@ -199,6 +199,7 @@ impl<'a> View<'a> {
 
     /// The same for a flag of a bulk evaluation, whose experiment must ask for that.
     pub fn report_in_bulk(&self, flag: &CompiledFlag, context: &Context<'_>, evaluation: &Evaluation<'_>) {
+        crate::usage::note_missing_key(self, flag, context, evaluation);
         let experiment =
             flag.experiment().and_then(|number| self.published.registry.experiment_by_number(number));
         match experiment {

@@ -13,6 +13,7 @@ pub enum Series {
     Flag,
     Unknown,
     Traffic,
+    Keyless,
 }
 
 pub struct Count {
@@ -22,7 +23,7 @@ pub struct Count {
 }
 
 /// One map per [`Series`], keyed by a seeded hash of the hour and the labels.
-type Shard = Mutex<[BTreeMap<u64, Count>; 3]>;
+type Shard = Mutex<[BTreeMap<u64, Count>; 4]>;
 
 pub struct Counters {
     seed: u64,
@@ -58,7 +59,9 @@ impl Counters {
         self.shards
             .all()
             .map(|shard| std::mem::take(&mut *shard.lock()))
-            .flat_map(|maps| [Series::Flag, Series::Unknown, Series::Traffic].into_iter().zip(maps))
+            .flat_map(|maps| {
+                [Series::Flag, Series::Unknown, Series::Traffic, Series::Keyless].into_iter().zip(maps)
+            })
             .flat_map(|(series, counts)| counts.into_values().map(move |count| (series, count)))
     }
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use featureops_actors::supervisor;
 use featureops_cluster::environment::Entropy;
-use featureops_evaluation::{Context, Evaluation};
-use featureops_proto::v1::{EvaluationError, LocalEvaluation};
-use featureops_state::learning::{DAY_MS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
+use featureops_evaluation::{CompiledFlag, Context, Evaluation};
+use featureops_proto::v1::{EvaluationError, LocalEvaluation, Reason};
+use featureops_state::learning::{DAY_MS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
 use tokio::sync::Mutex;
 
 use crate::Core;
@@ -38,7 +38,7 @@ pub struct Usage {
     enabled: AtomicBool,
     counters: Counters,
     pub samples: Samples,
-    writers: Mutex<[AggregateWriter; 4]>,
+    writers: Mutex<[AggregateWriter; 5]>,
 }
 
 impl Usage {
@@ -48,7 +48,7 @@ impl Usage {
             enabled: AtomicBool::new(true),
             counters: Counters::new(entropy.next_u64()),
             samples: Samples::default(),
-            writers: Mutex::new([&USAGE, &UNKNOWN_KEYS, &TRAFFIC, &USERS].map(writer)),
+            writers: Mutex::new([&USAGE, &UNKNOWN_KEYS, &TRAFFIC, &USERS, &KEYLESS].map(writer)),
         }
     }
 
@@ -67,6 +67,24 @@ pub fn evaluated(view: &View<'_>, key: &str, context: &Context<'_>, evaluation: 
         let labels = [view.environment(), key, evaluation.variant.unwrap_or_default()];
         usage.counters.add(Series::Flag, &labels, view.stamp_ms());
         usage.samples.offer(view, Some(key), context);
+        if evaluation.reason == Reason::Default
+            && let Some(flag) = view.flag(key)
+        {
+            note_missing_key(view, flag, context, evaluation);
+        }
+    }
+}
+
+/// Counts an answer that is the default only because the context does not say who the user is.
+#[inline]
+pub fn note_missing_key(
+    view: &View<'_>,
+    flag: &CompiledFlag,
+    context: &Context<'_>,
+    evaluation: &Evaluation<'_>,
+) {
+    if evaluation.reason == Reason::Default && flag.lacks_unit(context) {
+        view.host().usage.counters.add(Series::Keyless, &[flag.environment(), flag.key()], view.stamp_ms());
     }
 }
 
@@ -121,7 +139,8 @@ pub async fn flush(core: &Core) {
 
 async fn send(core: &Core) {
     let mut writers = core.usage.writers.lock().await;
-    let [flags, unknown, traffic, users] = &mut *writers;
+    let [flags, unknown, traffic, users, keyless] = &mut *writers;
+    let level = core.replica.read(|state| state.feature_level());
     for (series, count) in core.usage.counters.drain() {
         let values = [count.requests as f64, count.last_ms as f64];
         let writer = match series {
@@ -132,13 +151,13 @@ async fn send(core: &Core) {
             }
             Series::Unknown => &mut *unknown,
             Series::Traffic => &mut *traffic,
+            Series::Keyless if level < KEYLESS.level => continue,
+            Series::Keyless => &mut *keyless,
         };
         writer.add(count.labels, count.last_ms, &values);
     }
     core.usage.samples.report_users(users);
-    if core.replica.health().leader.is_none()
-        || core.replica.read(|state| state.feature_level() < USAGE.level)
-    {
+    if core.replica.health().leader.is_none() || level < USAGE.level {
         return;
     }
     for writer in writers.iter_mut() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use featureops_proto::v1::{DailyUsage, FlagUsage, UnknownKey};
 use featureops_proto::{timestamp, timestamp_if_set};
 use featureops_state::State;
-use featureops_state::learning::{DAY_MS, HOUR_MS, TRAFFIC, UNKNOWN_KEYS, USAGE};
+use featureops_state::learning::{DAY_MS, HOUR_MS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE};
 
 use super::{BULK, IN_PROCESS, SINGLE, day_of};
 
@@ -31,8 +31,15 @@ pub fn flag_usage(state: &State, environment: &str, flag: &str, days: i64) -> Fl
     FlagUsage {
         last_use_time: timestamp_if_set(last_ms),
         days: by_day.into_iter().map(day).collect(),
+        keyless_evaluations: keyless_evaluations(state, environment, flag),
         ..usage
     }
+}
+
+/// Evaluations of yesterday and today that had no key to split by.
+pub fn keyless_evaluations(state: &State, environment: &str, flag: &str) -> u64 {
+    let points = state.aggregates(&KEYLESS, &[environment, flag], (day_of(state.log_time_ms()) - 1) * DAY_MS);
+    points.iter().filter_map(|point| point.values.first()).sum::<f64>() as u64
 }
 
 /// Whether bulk or in-process clients read the environment in the last 30 days.

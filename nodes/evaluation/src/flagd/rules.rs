@@ -260,6 +260,14 @@ pub(super) fn matches(rule: &v1::Rule, segments: &Inlining<'_, '_>) -> Option<Js
 pub(super) fn condition(given: &v1::Condition, segments: &Inlining<'_, '_>) -> Option<Json> {
     let x = attribute(&given.attribute);
     let first = given.values.first();
+    if let Some(forms) = crate::identity::both_key_forms(given) {
+        let found = is_in(&x, &forms)?;
+        return Some(if matches!(given.operator(), Operator::Equals | Operator::In) {
+            found
+        } else {
+            not(found)
+        });
+    }
     Some(match given.operator() {
         Operator::Unspecified => return None,
         Operator::InSegment | Operator::NotInSegment => segments.condition(given)?,

@@ -20,11 +20,15 @@ use url::Url;
 
 use crate::host::{Host, Write};
 use crate::services::sent::sent;
+use crate::webhooks::template::{check_headers, check_template};
 use crate::webhooks::{GUARDRAIL_TYPES, SECRET_PREFIX, TYPES, selects};
 use crate::{refusal, services, store};
 
 /// Leaves room in the record for the delivery status.
 const MAX_DEFINITION_BYTES: usize = 12 << 10;
+/// An older leader would deliver without the headers and the template.
+const REQUEST_LEVEL: u32 = 5;
+const HIDDEN: &str = "(hidden)";
 
 pub struct Webhooks(pub Arc<Host>);
 
@@ -53,6 +57,27 @@ fn check_url(text: &str) -> Result<(), Status> {
     Ok(())
 }
 
+fn check_request(host: &Host, given: &Webhook) -> Result<(), Status> {
+    let has_template = !given.body_template.is_empty();
+    if (has_template || !given.headers.is_empty()) && host.replica.read(State::feature_level) < REQUEST_LEVEL
+    {
+        return Err(Status::failed_precondition(
+            "headers and body templates need feature level 5; see 'featureops upgrade plan'",
+        ));
+    }
+    if has_template && given.format() == Format::Slack {
+        return Err(refusal::invalid(
+            "body_template",
+            "",
+            "replaces the Slack message; choose one of the two",
+        ));
+    }
+    if has_template {
+        check_template(&given.body_template).map_err(|error| refusal::invalid("body_template", "", error))?;
+    }
+    check_headers(&given.headers).map_err(|error| refusal::invalid("headers", "", error))
+}
+
 /// The command that creates a webhook with a new secret.
 ///
 /// # Errors
@@ -60,9 +85,14 @@ fn check_url(text: &str) -> Result<(), Status> {
 pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, Status> {
     let (environment, id) = parse(&given.name)?;
     if given.encoded_len() > MAX_DEFINITION_BYTES {
-        return Err(refusal::invalid("webhook", "", "exceeds 12 KiB; shorten the URL or name fewer flags"));
+        return Err(refusal::invalid(
+            "webhook",
+            "",
+            "exceeds 12 KiB; shorten the URL or template, or name fewer flags",
+        ));
     }
     check_url(&given.url)?;
+    check_request(host, given)?;
     Format::try_from(given.format)
         .map_err(|_| refusal::invalid("format", given.format, "must be GENERIC or SLACK"))?;
     given.flags.iter().try_for_each(|flag| check_id(flag)).map_err(refusal::bad_name("flags"))?;
@@ -92,7 +122,9 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
     Ok(put_record(environment, id, &webhook, ABSENT))
 }
 
-fn redacted(webhook: Webhook) -> Webhook {
+fn redacted(mut webhook: Webhook) -> Webhook {
+    let template = Some(&mut webhook.body_template).filter(|template| !template.is_empty());
+    webhook.headers.values_mut().chain(template).for_each(|secret| HIDDEN.clone_into(secret));
     let url = Url::parse(&webhook.url).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
     Webhook { url, secret: String::new(), ..webhook }
 }

@@ -106,7 +106,11 @@ fn update_status(host: &Host, status: &mut Connector, read: &Translated) {
     }));
     status.rejections.drain(..status.rejections.len().saturating_sub(KEPT_REJECTIONS));
     if read.lost > 0 {
-        note_error(host, status, &format!("Kafka deleted {} records before they were read", read.lost));
+        note_error(
+            host,
+            status,
+            &format!("Kafka deleted {} records before they were read, or they cannot be decoded", read.lost),
+        );
     }
 }
 

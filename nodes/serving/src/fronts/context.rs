@@ -45,6 +45,7 @@ impl Overlay {
                 context.fields.insert(key.clone(), Value::from(value));
             }
         }
+        featureops_evaluation::accept_numeric_key(&mut context);
         context
     }
 }

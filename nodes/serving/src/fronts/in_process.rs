@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_core::usage::read::keyless_evaluations;
 use featureops_proto::v1::{ExperimentStatus, HygieneFinding};
 use featureops_proto::{Collection, Name};
+use featureops_text::format::plural;
 use parking_lot::Mutex;
 
 use crate::fronts::selector::Scope;
@@ -78,10 +80,21 @@ pub fn synced_experiments(host: &Host) -> BTreeSet<String> {
     scopes(host).iter().flat_map(|scope| experiment_flags(host, scope)).collect()
 }
 
-/// Adds the warning to the status of an experiment whose flag is synced.
+/// Adds warnings about clients to an experiment's status: some sync its flag, or send no key.
 pub fn annotate(host: &Host, environment: &str, mut status: ExperimentStatus) -> ExperimentStatus {
     let live = status.experiment.as_ref().filter(|experiment| experiment.end_time.is_none());
     let name = live.map(|experiment| Name::format(environment, Collection::Flags, &experiment.flag));
+    let keyless = |flag: &str| host.replica.read(|state| keyless_evaluations(state, environment, flag));
+    if let Some((experiment, count @ 1..)) = live.map(|experiment| (experiment, keyless(&experiment.flag))) {
+        let key = Some(experiment.unit_attribute.as_str())
+            .filter(|name| !name.is_empty())
+            .unwrap_or("targetingKey");
+        let text = format!(
+            "since yesterday, {} had no usable {key}; those users got the default and are in no arm. Send it as text or a whole number",
+            plural(count, "evaluation")
+        );
+        status.hygiene.push(HygieneFinding { id: "missing_targeting_key".to_owned(), text, blocks: false });
+    }
     if name.is_some_and(|name| synced_experiments(host).contains(&name)) {
         let text = format!("a client syncs this flag: {WARNING}");
         status.hygiene.push(HygieneFinding { id: "in_process_clients".to_owned(), text, blocks: false });

@@ -109,6 +109,16 @@ pub fn resolve<T>(
     attributes: &Struct,
     read: impl FnOnce(&Value) -> Option<T>,
 ) -> Result<Resolved<T>, Failure> {
+    resolve_of_flag(host, scope, key, attributes, |_, value| read(value))
+}
+
+fn resolve_of_flag<T>(
+    host: &Host,
+    scope: &Scope,
+    key: &str,
+    attributes: &Struct,
+    read: impl FnOnce(&CompiledFlag, &Value) -> Option<T>,
+) -> Result<Resolved<T>, Failure> {
     let span = EvaluationSpan::start(key);
     let published = host.publisher.load();
     let selection = scope.select(&published);
@@ -125,7 +135,7 @@ pub fn resolve<T>(
     let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
     usage::evaluated(&view, key, &context, &evaluation);
     let (served, disabled) = match Outcome::of(&evaluation) {
-        Outcome::Served(variant, value) => match read(value) {
+        Outcome::Served(variant, value) => match read(flag, value) {
             Some(value) => (Some((value, variant.to_owned())), false),
             None => {
                 host.observation.evaluated(Reason::Error);
@@ -178,9 +188,24 @@ pub async fn resolve_all<T>(
     host: &Host,
     published: &Published,
     selection: &Selection<'_>,
-    (attributes, extensions): (&Struct, &Extensions),
+    request: (&Struct, &Extensions),
     take: impl Fn(&CompiledFlag, &Evaluation<'_>, Option<Struct>) -> Option<T>,
 ) -> Result<BTreeMap<String, T>, Status> {
+    let mut answers = BTreeMap::new();
+    let add = |flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata| {
+        answers.extend(take(flag, evaluation, metadata).map(|taken| (flag.key().to_owned(), taken)));
+    };
+    resolve_each(host, published, selection, request, add).await?;
+    Ok(answers)
+}
+
+async fn resolve_each(
+    host: &Host,
+    published: &Published,
+    selection: &Selection<'_>,
+    (attributes, extensions): (&Struct, &Extensions),
+    mut take: impl FnMut(&CompiledFlag, &Evaluation<'_>, Option<Struct>),
+) -> Result<(), Status> {
     let _span = tracing::debug_span!("evaluate_all", feature_flag.provider.name = "featureops");
     let view = View::new(host, published, "");
     // A receipt is verified once: its keys are the cluster's.
@@ -190,19 +215,16 @@ pub async fn resolve_all<T>(
     }
     let whole = Selector::default();
     let mut walk = Walk::new(attributes, extensions);
-    let mut answers = BTreeMap::new();
-    for (key, flag) in selection.flags() {
+    for flag in selection.sorted() {
         let view = view.of(flag.environment());
         let evaluation = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
         host.observation.evaluated(evaluation.reason);
         view.report_in_bulk(flag, &context, &evaluation);
         let metadata = metadata(host, &whole, flag, &view, &context, &evaluation);
-        if let Some(taken) = take(flag, &evaluation, metadata) {
-            answers.insert(key.to_owned(), taken);
-        }
+        take(flag, &evaluation, metadata);
         walk.passed(flag, &evaluation).await?;
     }
-    Ok(answers)
+    Ok(())
 }
 
 /// The selector, over it the environment's and the flag's metadata, over them what only this node knows: an experiment's

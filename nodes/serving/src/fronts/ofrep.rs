@@ -9,6 +9,9 @@
 //! The tag covers the answer, not the configuration: the same flags answer another context otherwise, and a 304 would keep
 //! the former user's values. A client that was told of a configuration this node does not have (yet) gets no 304 either.
 
+mod answer;
+mod request;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -27,14 +30,14 @@ use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 use serde::Serialize;
 use tokio_stream::StreamExt as _;
-use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+use xxhash_rust::xxh3::Xxh3;
 
 use crate::connectors::features::{self, Flags};
-use crate::fronts::json::{Json, Object, object};
+use crate::fronts::json::{Json, Object};
 use crate::fronts::outcome::{self, Failure, Outcome, selector_fault};
 use crate::fronts::selector::Scope;
 use crate::fronts::sse::{self, EVENTS, INACTIVITY_DELAY_S, Version};
-use crate::fronts::{resolve, resolve_all};
+use crate::fronts::{Resolved, resolve_each, resolve_of_flag};
 use crate::host::Host;
 use crate::transport::reply::{self, json};
 
@@ -65,27 +68,6 @@ struct Fault<'a> {
     error_details: String,
 }
 
-/// An answer. What has no value has no variant.
-#[derive(Serialize)]
-struct Success<'a> {
-    key: &'a str,
-    reason: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    variant: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Json<'a>>,
-    metadata: Object<'a>,
-}
-
-/// All answers. Flags that are written already stay as they are.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Bulk {
-    flags: Vec<Box<serde_json::value::RawValue>>,
-    metadata: serde_json::Value,
-    event_streams: [EventStream; 1],
-}
-
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct EventStream {
@@ -109,30 +91,66 @@ struct Asked {
 
 async fn one(State(host): State<Arc<Host>>, Path(key): Path<String>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    let asked = match asked(&host, &parts, body, Some(&key)).await {
+    answer_one(&host, &key, &parts, body).await
+}
+
+/// The key, if this is the path of one flag and needs no decoding.
+pub(crate) fn plain_key(path: &str) -> Option<&str> {
+    let key = path.strip_prefix("/ofrep/v1/evaluate/flags/")?;
+    (!key.is_empty() && !key.bytes().any(|byte| matches!(byte, b'/' | b'%'))).then_some(key)
+}
+
+pub(crate) async fn answer_one(host: &Host, key: &str, parts: &Parts, body: Body) -> Response {
+    let asked = match asked(host, parts, body, Some(key)).await {
         Ok(asked) => asked,
-        Err(refusal) => return refusal.response(Some(&key)),
+        Err(refusal) => return refusal.response(Some(key)),
     };
-    let failed = |failure: Failure| {
-        let (status, code, details) = failure.ofrep(&key);
-        Refusal { status, code: Some(code), details }.response(Some(&key))
+    let read = |flag: &CompiledFlag, value: &Value| {
+        is_present(value).then(|| (value.clone(), answer::is_float(flag, value)))
     };
-    if key.len() > KEY_BYTES_MAX {
-        return failed(Failure::NotFound);
-    }
-    match resolve(&host, &asked.scope, &key, &asked.attributes, present) {
-        Ok(resolved) => {
-            let metadata = scalars(resolved.metadata);
-            let success = Success {
-                key: &key,
-                reason: resolved.reason,
-                variant: resolved.served.as_ref().map(|(_, variant)| variant.as_str()),
-                value: resolved.served.as_ref().map(|(value, _)| Json(value)),
-                metadata: Object(metadata.as_ref()),
-            };
-            json(StatusCode::OK, &success)
+    let resolved = match key.len() {
+        0..=KEY_BYTES_MAX => resolve_of_flag(host, &asked.scope, key, &asked.attributes, read),
+        _ => Err(Failure::NotFound),
+    };
+    match resolved {
+        Ok(Resolved { served, reason, metadata, .. }) => {
+            let served =
+                served.as_ref().map(|((value, is_float), variant)| (variant.as_str(), value, *is_float));
+            let mut body = Vec::with_capacity(256);
+            answer::write(&mut body, key, reason, served, scalars(metadata).as_ref());
+            json_response(body)
         }
-        Err(failure) => failed(failure),
+        Err(failure) => {
+            let (status, code, details) = failure.ofrep(key);
+            Refusal { status, code: Some(code), details }.response(Some(key))
+        }
+    }
+}
+
+fn json_response(body: Vec<u8>) -> Response {
+    let mut response = Response::new(Body::from(body));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+fn write_entry(
+    body: &mut Vec<u8>,
+    flag: &CompiledFlag,
+    evaluation: &Evaluation<'_>,
+    metadata: Option<&Struct>,
+) {
+    let served = match Outcome::of(evaluation) {
+        Outcome::Served(_, value) if !is_present(value) => Err(Failure::General),
+        Outcome::Served(variant, value) => Ok(Some((variant, value, answer::is_float(flag, value)))),
+        Outcome::CodeDefault | Outcome::Disabled => Ok(None),
+        Outcome::Failed(failure) => Err(failure),
+    };
+    match served {
+        Ok(served) => answer::write(body, flag.key(), outcome::reason(evaluation.reason), served, metadata),
+        Err(failure) => {
+            let (_, code, error_details) = failure.ofrep(flag.key());
+            answer::append(body, &Fault { key: Some(flag.key()), error_code: Some(code), error_details });
+        }
     }
 }
 
@@ -144,77 +162,49 @@ async fn all(State(host): State<Arc<Host>>, request: Request) -> Response {
     };
     let published = Guard::into_inner(host.publisher.load());
     let selection = asked.scope.select(&published);
-    let written = |flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata: Option<&Struct>| {
-        let served = match Outcome::of(evaluation) {
-            Outcome::Served(_, value) if !is_present(value) => Err(Failure::General),
-            Outcome::Served(variant, value) => Ok(Some((variant, value))),
-            Outcome::CodeDefault | Outcome::Disabled => Ok(None),
-            Outcome::Failed(failure) => Err(failure),
-        };
-        match served {
-            Ok(served) => serde_json::value::to_raw_value(&Success {
-                key: flag.key(),
-                reason: outcome::reason(evaluation.reason),
-                variant: served.map(|(variant, _)| variant),
-                value: served.map(|(_, value)| Json(value)),
-                metadata: Object(metadata),
-            }),
-            Err(failure) => {
-                let (_, code, error_details) = failure.ofrep(flag.key());
-                let fault = Fault { key: Some(flag.key()), error_code: Some(code), error_details };
-                serde_json::value::to_raw_value(&fault)
-            }
+    let (mut body, mut digest, mut digested) = (Vec::with_capacity(32 << 10), Xxh3::new(), 0);
+    body.extend_from_slice(br#"{"flags":["#);
+    let add = |flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata: Option<Struct>| {
+        if body.last() != Some(&b'[') {
+            body.push(b',');
         }
-        .ok()
-    };
-    let tagged = |flag: &CompiledFlag, evaluation: &Evaluation<'_>, metadata: Option<Struct>| {
-        let mut metadata = scalars(metadata);
-        let answer = written(flag, evaluation, metadata.as_ref())?;
-        let receipt = metadata.as_mut().and_then(|metadata| metadata.fields.get_mut(RECEIPT_ATTRIBUTE));
-        let hash = match receipt.zip(evaluation.assignment) {
-            // A receipt changes with time, but an older one is as good while user, generation and signing key stay.
-            Some((receipt, arm)) => {
-                let user = asked.attributes.fields.get("targetingKey").map(Json);
-                let key = published.receipt_keys.first().map(|key| key.id());
-                *receipt = serde_json::to_string(&(user, arm.experiment, arm.generation, key)).ok()?.into();
-                xxh3_128(written(flag, evaluation, metadata.as_ref())?.get().as_bytes())
-            }
-            None => xxh3_128(answer.get().as_bytes()),
-        };
-        Some((answer, hash))
-    };
-    let attributes = (&asked.attributes, &parts.extensions);
-    let flags = match resolve_all(&host, &published, &selection, attributes, tagged).await {
-        Ok(flags) => flags,
-        Err(full) => {
-            let details = full.message().to_owned();
-            let status = StatusCode::TOO_MANY_REQUESTS;
-            return Refusal { status, code: Some("GENERAL"), details }.response(None);
+        let (start, mut metadata) = (body.len(), scalars(metadata));
+        write_entry(&mut body, flag, evaluation, metadata.as_ref());
+        // A receipt changes with time, but an older one is as good while user, generation and signing key stay.
+        if let Some(arm) = evaluation.assignment
+            && metadata.as_mut().is_some_and(|metadata| metadata.fields.remove(RECEIPT_ATTRIBUTE).is_some())
+        {
+            let user = asked.attributes.fields.get("targetingKey").map(Json);
+            let (mut stable, key) = (Vec::new(), published.receipt_keys.first().map(|key| key.id()));
+            answer::append(&mut stable, &(user, arm.experiment, arm.generation, key));
+            write_entry(&mut stable, flag, evaluation, metadata.as_ref());
+            digest.update(body.get(digested..start).unwrap_or_default());
+            digest.update(&stable);
+            digested = body.len();
         }
     };
-    let metadata = scalars(selection.metadata(&asked.scope));
-    let mut bulk = Bulk {
-        flags: Vec::new(),
-        metadata: serde_json::to_value(Object(metadata.as_ref())).unwrap_or_default(),
-        event_streams: [EventStream {
-            r#type: "sse",
-            endpoint: Endpoint { request_uri: sse::uri(&asked.scope) },
-            inactivity_delay_sec: INACTIVITY_DELAY_S,
-        }],
-    };
-    let mut digest = Xxh3::new();
-    digest.update(&serde_json::to_vec(&bulk).unwrap_or_default());
-    for (answer, hash) in flags.into_values() {
-        digest.update(&hash.to_le_bytes());
-        bulk.flags.push(answer);
+    if let Err(full) =
+        resolve_each(&host, &published, &selection, (&asked.attributes, &parts.extensions), add).await
+    {
+        let (status, details) = (StatusCode::TOO_MANY_REQUESTS, full.message().to_owned());
+        return Refusal { status, code: Some("GENERAL"), details }.response(None);
     }
+    body.extend_from_slice(br#"],"metadata":"#);
+    answer::append(&mut body, &Object(scalars(selection.metadata(&asked.scope)).as_ref()));
+    body.extend_from_slice(br#","eventStreams":"#);
+    let endpoint = Endpoint { request_uri: sse::uri(&asked.scope) };
+    answer::append(
+        &mut body,
+        &[EventStream { r#type: "sse", endpoint, inactivity_delay_sec: INACTIVITY_DELAY_S }],
+    );
+    body.push(b'}');
+    digest.update(body.get(digested..).unwrap_or_default());
     let tag = format!("\"{:032x}\"", digest.digest128());
     let fresh = || Version::of(&published, &asked.scope).satisfies(&query(&parts));
     let mut response = if has(&parts.headers, &tag) && fresh() {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        let bytes = serde_json::to_vec(&bulk).unwrap_or_default();
-        (StatusCode::OK, [(header::CONTENT_TYPE, "application/json")], bytes).into_response()
+        json_response(body)
     };
     // Hexadecimal digits and quotes.
     if let Ok(tag) = HeaderValue::try_from(tag) {
@@ -233,10 +223,6 @@ fn scalars(metadata: Option<Struct>) -> Option<Struct> {
 }
 
 /// Null is no value that a client could take.
-fn present(value: &Value) -> Option<Value> {
-    is_present(value).then(|| value.clone())
-}
-
 const fn is_present(value: &Value) -> bool {
     !matches!(value.kind, None | Some(Kind::NullValue(_)))
 }
@@ -323,7 +309,9 @@ async fn asked(host: &Host, parts: &Parts, body: Body, key: Option<&str>) -> Res
     let body = read(body).await?;
     let context = context(&body)?;
     let mut attributes = host.fronts.overlay.over(context, &parts.headers);
-    features::enrich(host, Flags::Scope(&scope), key, &mut attributes).await;
+    if features::is_configured(host) {
+        Box::pin(features::enrich(host, Flags::Scope(&scope), key, &mut attributes)).await;
+    }
     Ok(Asked { scope, attributes })
 }
 
@@ -388,14 +376,7 @@ pub fn context(body: &[u8]) -> Result<Option<Struct>, Refusal> {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
-    let invalid = || Refusal::context("Provider context is not valid");
-    let body: serde_json::Value = serde_json::from_slice(body).map_err(|_| invalid())?;
-    let serde_json::Value::Object(mut body) = body else { return Err(invalid()) };
-    match body.remove("context") {
-        None | Some(serde_json::Value::Null) => Ok(None),
-        Some(serde_json::Value::Object(fields)) => Ok(Some(object(fields))),
-        Some(_) => Err(invalid()),
-    }
+    request::context(body).map_err(|_| Refusal::context("Provider context is not valid"))
 }
 
 #[cfg(test)]

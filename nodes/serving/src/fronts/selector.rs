@@ -273,6 +273,14 @@ impl Selection<'_> {
         flags.filter(|flag| self.admits(flag)).map(|flag| (flag.key(), flag)).collect()
     }
 
+    /// The same as a list. One environment's flags are sorted already.
+    pub(super) fn sorted(&self) -> Vec<&CompiledFlag> {
+        match self.environments.as_ref() {
+            [only] => self.snapshot.flags(only).filter(|flag| self.admits(flag)).collect(),
+            _ => self.flags().into_values().collect(),
+        }
+    }
+
     /// In their order: of equal keys the later one's flag is seen.
     #[must_use]
     pub fn environments(&self) -> &[String] {
@@ -300,7 +308,7 @@ impl Selection<'_> {
 
     fn admits(&self, flag: &CompiledFlag) -> bool {
         !flag.is_archived()
-            && flag.key().starts_with(self.flag_prefix)
+            && (self.flag_prefix.is_empty() || flag.key().starts_with(self.flag_prefix))
             && self
                 .flag_set_id
                 .is_none_or(|wanted| flag_set_id(flag.metadata()).unwrap_or_default() == wanted)

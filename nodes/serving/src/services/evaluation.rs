@@ -17,7 +17,7 @@ use featureops_core::refusal::{self, clip};
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::usage;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
-use featureops_evaluation::{Context, Evaluation, evaluate, evaluate_all, explain};
+use featureops_evaluation::{Context, Evaluation, accept_numeric_key, evaluate, evaluate_all, explain};
 use featureops_proto::v1::{
     EvaluateAllRequest, EvaluateAllResponse, EvaluateRequest, EvaluateResponse, EvaluationError,
     ExplainRequest, ExplainResponse, Reason, ValueType,
@@ -124,6 +124,7 @@ impl Evaluations {
     ) -> Result<Struct, Status> {
         bounded(context.as_ref())?;
         let mut attributes = context.unwrap_or_default();
+        accept_numeric_key(&mut attributes);
         features::enrich(&self.0, Flags::Environment(environment), flag, &mut attributes).await;
         Ok(attributes)
     }
@@ -158,7 +159,7 @@ impl Evaluations {
 }
 
 /// Checks the caller's scope and the request, and returns the expected type.
-fn validate(request: &EvaluateRequest, grant: Option<&Arc<Grant>>) -> Result<ValueType, Status> {
+fn validate(request: &mut EvaluateRequest, grant: Option<&Arc<Grant>>) -> Result<ValueType, Status> {
     check(grant, &request.environment, &request.flag)?;
     let expected = ValueType::try_from(request.expected_type).map_err(|_| {
         refusal::invalid(
@@ -168,6 +169,7 @@ fn validate(request: &EvaluateRequest, grant: Option<&Arc<Grant>>) -> Result<Val
         )
     })?;
     bounded(request.context.as_ref())?;
+    accept_numeric_key(request.context.get_or_insert_default());
     Ok(expected)
 }
 
@@ -233,7 +235,7 @@ impl EvaluationService for Evaluations {
         if !features::is_configured(&self.0) {
             let answers = request.into_inner().map(move |request| {
                 let mut request = request?;
-                Ok(match validate(&request, grant.as_ref()) {
+                Ok(match validate(&mut request, grant.as_ref()) {
                     Ok(expected) => service.answer(&mut request, expected),
                     Err(status) => rejected(&request.flag, &status),
                 })

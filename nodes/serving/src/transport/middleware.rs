@@ -441,6 +441,9 @@ impl hyper::service::Service<Request<Incoming>> for Front {
         {
             return self.evaluate(service, request, account);
         }
+        if trace.is_none() && self.is_single_ofrep(&request) {
+            return self.evaluate_ofrep(request, account);
+        }
         let answer = self.clone().answer(request, account);
         match trace {
             None => Box::pin(async move { Ok(answer.await) }),

@@ -12,6 +12,7 @@ use featureops_cluster::environment::{BoxStream, Listener};
 use featureops_core::draining::Parting;
 use featureops_core::limits::{CONNECTION_WINDOW, HEADER_TIMEOUT, Limits, PROTOCOL_TIMEOUT, STREAM_WINDOW};
 use featureops_core::observation::Observation;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -199,36 +200,49 @@ async fn spoken(limits: Arc<Limits>, stream: BoxStream, front: Front, leaving: L
             std::future::pending::<()>().await;
         }
     };
-    // It is to make room for another, or everybody is to go elsewhere.
-    let leaves = async {
+    let interruption = async {
         tokio::select! {
-            () = held.asked_to_leave() => {}
-            () = parting => {}
+            () = stuck => Interruption::Stuck,
+            () = held.asked_to_leave() => Interruption::Leave,
+            () = parting => Interruption::Leave,
+            () = silence => Interruption::Silence,
+            () = drained(&mut drain) => Interruption::Drain,
         }
     };
-    tokio::select! {
-        outcome = served.as_mut() => note(outcome),
-        () = stuck => tracing::debug!("closed a connection that was not reading responses"),
-        () = leaves => {
+    // The set polls it only after its own wakeups, and not at every request of the connection.
+    let mut interruption = FuturesUnordered::from_iter([interruption]);
+    let interruption = tokio::select! {
+        biased;
+        Some(interruption) = interruption.next() => interruption,
+        outcome = served.as_mut() => return note(outcome),
+    };
+    match interruption {
+        Interruption::Stuck => tracing::debug!("closed a connection that was not reading responses"),
+        Interruption::Leave => {
             // As below, and not for longer than any request may take: streams end by themselves. A backup goes on, as long as
             // somebody takes it.
             served.as_mut().graceful_shutdown();
             let answers = if held.is_busy() { limits.request_timeout } else { Duration::ZERO };
             let patience = answers.saturating_add(LEAVE_TIMEOUT);
-            while timeout(patience, served.as_mut()).await.is_err()
-                && held.keeps()
-                && !held.tick()
-            {}
+            while timeout(patience, served.as_mut()).await.is_err() && held.keeps() && !held.tick() {}
         }
-        () = silence => tracing::debug!("closed an idle or slow connection"),
-        () = drained(&mut drain) => {
-            if spoke.load(Ordering::Relaxed) {
-                // HTTP/2 hears GOAWAY, HTTP/1.1 a close after its answer; what is in flight finishes.
-                served.as_mut().graceful_shutdown();
-                note(served.await);
-            }
+        Interruption::Silence => tracing::debug!("closed an idle or slow connection"),
+        Interruption::Drain if spoke.load(Ordering::Relaxed) => {
+            // HTTP/2 hears GOAWAY, HTTP/1.1 a close after its answer; what is in flight finishes.
+            served.as_mut().graceful_shutdown();
+            note(served.await);
         }
+        Interruption::Drain => {}
     }
+}
+
+/// Why the node ends a connection.
+enum Interruption {
+    Stuck,
+    /// It is to make room for another, or everybody is to go elsewhere.
+    Leave,
+    Silence,
+    Drain,
 }
 
 /// The drain has begun, or nobody is left to begin it.

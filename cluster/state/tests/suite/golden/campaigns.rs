@@ -86,6 +86,8 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
             attempts: 4,
             ..Default::default()
         }),
+        body_template: Default::default(),
+        headers: Default::default(),
     };
     let event = v1::WebhookEvent {
         id: text("audit-1"),

@@ -1,4 +1,4 @@
-//! The short path for a gRPC call that evaluates one flag.
+//! The short path for a gRPC or OFREP request that evaluates one flag.
 //!
 //! It applies the same authorization, memory limits and deadline as the general path, whose future is too large to
 //! allocate and copy for every evaluation.
@@ -7,14 +7,14 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::Request;
+use axum::http::{HeaderValue, Method, Request, header};
 use featureops_core::paths::{HOLDING, streams};
 use futures_util::future::poll_immediate;
 use hyper::body::Incoming;
 use tower::Service as _;
 
-use super::{Front, Plain, Straight, allowed, as_flagd, late, plain_evaluation};
-use crate::fronts::cors;
+use super::{Front, Plain, Straight, allowed, as_flagd, late, pass_over, plain_evaluation};
+use crate::fronts::{cors, ofrep};
 use crate::transport::budget::Account;
 use crate::transport::meter::{Form, meter};
 use crate::transport::outgoing::Outgoing;
@@ -75,6 +75,45 @@ impl Front {
             };
             account.let_go();
             let response = if service == Plain::Own { response } else { as_flagd(response) };
+            Ok(Outgoing::of(response, account, None, None))
+        })
+    }
+
+    /// Requests from web pages and those with a gRPC deadline take the general path.
+    pub(super) fn is_single_ofrep<B>(&self, request: &Request<B>) -> bool {
+        self.straight.own.is_some()
+            && request.method() == Method::POST
+            && ofrep::plain_key(request.uri().path()).is_some()
+            && !request.headers().contains_key(header::ORIGIN)
+            && !request.headers().contains_key("grpc-timeout")
+    }
+
+    pub(super) fn evaluate_ofrep(&self, mut request: Request<Incoming>, account: Arc<Account>) -> Answer {
+        account.mark_brief();
+        if let Err(refusal) = self.admit(&mut request, None) {
+            return Box::pin(async move {
+                pass_over(axum::body::Body::new(request.into_body())).await;
+                Ok(Outgoing::of(*refusal, account, None, None))
+            });
+        }
+        self.select_environments(&mut request);
+        let host = Arc::clone(&self.host);
+        let (parts, body) = request.into_parts();
+        let body = axum::body::Body::new(meter(body, &account, Form::Whole));
+        Box::pin(async move {
+            let (key, allowed) =
+                (ofrep::plain_key(parts.uri.path()).unwrap_or_default(), host.limits.request_timeout);
+            let mut answer = std::pin::pin!(ofrep::answer_one(&host, key, &parts, body));
+            let mut response = poll_immediate(&mut answer).await;
+            if response.is_none() {
+                response = tokio::time::timeout(allowed, answer).await.ok();
+            }
+            account.let_go();
+            let mut response = response
+                .map_or_else(|| late(allowed, false), |response| response.map(tonic::body::Body::new));
+            if cors::varies(&host.fronts.settings.cors_origins, parts.uri.path()) {
+                response.headers_mut().append(header::VARY, HeaderValue::from_static("origin"));
+            }
             Ok(Outgoing::of(response, account, None, None))
         })
     }
