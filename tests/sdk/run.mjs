@@ -1,5 +1,5 @@
 // Runs the installed SDKs through lost responses and, on three nodes, a leader kill, and expects exact counts.
-// Usage: run.mjs FEATUREOPS 1|3 PYTHON [CHROMIUM]
+// Usage: run.mjs FEATUREOPS 1|3 PYTHON
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -10,9 +10,8 @@ import { createInterface } from "node:readline";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
-import { buildSync } from "esbuild";
 
-const [binary, size, python, executablePath] = process.argv.slice(2);
+const [binary, size, python] = process.argv.slice(2);
 const nodes = size === "3" ? [1, 2, 3] : [1];
 const folder = mkdtempSync(`${tmpdir()}/featureops-sdk-`);
 const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("FEATUREOPS_")));
@@ -66,20 +65,16 @@ const proxy = await listen(async (request, response) => {
   answered.add(batchId);
   response.destroy();
 });
-const bundle = buildSync({ entryPoints: ["page.mjs"], bundle: true, write: false }).outputFiles[0].text;
-const site = await listen((request, response) =>
-  response.end(request.url === "/page.js" ? bundle : '<!doctype html><script src="/page.js"></script>'),
-);
 
 for (const node of nodes) {
   const join = node > 1 ? ` --join ${hosts[3]}` : "";
   const line = `serve --data ${folder}/${node} --node ${node} --listen ${hosts[node - 1]} --peer-listen ${hosts[node + 2]}`;
-  start(binary, `${line}${join} --set log_filter=error --cors-origin http://${site.host}`.split(" "));
+  start(binary, `${line}${join} --set log_filter=error`.split(" "));
   await eventually(() => cli(node > 1 ? `cluster promote ${node}` : "flag list", hosts[0]));
 }
 await cli("metric set revenue --kind mean --direction higher");
 await cli("flag set price --type number --variant a=2.0 --default a");
-for (const flag of ["python", "python-local", "node", "node-local", "web", "unread"]) {
+for (const flag of ["python", "python-local", "node", "node-local"]) {
   await cli(`flag set ${flag} --type string --variant a=a --variant b=b --default a --safe a --rule plan="staff"->b`);
   await cli(`experiment create ${flag} --flag ${flag} --arm a --arm b --established b --primary-metric revenue`);
   await cli(`experiment start ${flag}`);
@@ -119,20 +114,6 @@ for (const { flag, exit, served } of shops) {
   await exit;
   await expectCounts(flag, served);
   await eventually(async () => assert.equal(Number((await cli(`flag usage ${flag}`)).evaluations), 200, flag));
-}
-
-if (executablePath) {
-  const { chromium } = await import("playwright-core");
-  const browser = await chromium.launch({ executablePath, chromiumSandbox: process.getuid() !== 0 });
-  const [page, url, served] = [await browser.newPage(), `http://${hosts[1]}`, []];
-  for (let n = 0; n < 8; n++) {
-    await page.goto(`http://${site.host}/`);
-    served.push(await page.evaluate((options) => globalThis.visit(options), { url, token, targetingKey: `web-${n}` }));
-    await page.waitForURL("**/thanks");
-  }
-  await expectCounts("web", served);
-  await expectCounts("unread", []);
-  await browser.close();
 }
 
 const own = ["FlagService/ListFlags", "FlagService/SetFlag", "EvaluationService/Explain", "FactService/ReportOutcomes"];

@@ -1,104 +1,108 @@
-"""Delegates evaluation to an official provider, and reports what that provider cannot."""
+"""The OpenFeature provider: chooses where a flag is evaluated, and starts and stops the background work."""
 
+import asyncio
 import atexit
-import json
-import math
 import os
+import threading
+import time
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
-from datetime import date
-from decimal import Decimal
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from openfeature.contrib.provider.ofrep import OFREPProvider
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent, ProviderEventDetails
+from openfeature.exception import ProviderNotReadyError
 from openfeature.flag_evaluation import FlagResolutionDetails, FlagValueType
 from openfeature.hook import Hook
 from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
 from openfeature.track import TrackingEventDetails
-from requests import Response
 
+from .context import flatten, with_text_keys
+from .nodes import CONNECTIONS, Nodes, parse_urls
+from .remote import Kind, Remote
 from .reporter import Reporter
+from .status import Status
+
+if TYPE_CHECKING:
+    from .in_process import InProcess
 
 T = TypeVar("T")
 Object = Sequence[FlagValueType] | Mapping[str, FlagValueType]
-MAX_ATTRIBUTES = 63
-MAX_ATTRIBUTE_BYTES = 6_000
 
 _providers: "weakref.WeakSet[FeatureOpsProvider]" = weakref.WeakSet()
 
 
+def _before_fork() -> None:
+    for provider in list(_providers):
+        provider._before_fork()
+
+
 def _after_fork() -> None:
-    for provider in _providers:
-        provider._reporter.reset()
-        for evaluator in (provider._evaluator, provider._floats):
-            if isinstance(evaluator, OFREPProvider):
-                # A connection shared with the parent would mix up their responses.
-                evaluator.session.close()
+    for provider in list(_providers):
+        provider._after_fork()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+    os.register_at_fork(before=_before_fork, after_in_child=_after_fork)
 
 
-def _plain(value: object) -> object:
-    if isinstance(value, date):
-        return value.isoformat()
-    return float(value) if isinstance(value, Decimal) else str(value)
+def _has_grpc(local: Any) -> bool:
+    is_flagd = local.get_metadata().name == "FlagdProvider" and hasattr(local, "config")
+    return is_flagd and not local.config.offline_flag_source_path
 
 
-_encoder = json.JSONEncoder(allow_nan=False, ensure_ascii=False, default=_plain)
-
-
-def _encode(value: object) -> str:
-    # The server would reject a whole batch for one lone surrogate.
-    return _encoder.encode(value).encode(errors="replace").decode()
-
-
-def _reading_floats(provider: OFREPProvider) -> OFREPProvider:
-    """The server writes 1.0 as `1`, which the official provider would reject as the value of a float flag."""
-
-    def parse_floats(response: Response, **_options: object) -> None:
-        vars(response)["json"] = partial(json.loads, response.content, parse_int=float)
-
-    provider.session.hooks["response"].append(parse_floats)
-    return provider
+def _in_asyncio() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 class FeatureOpsProvider(AbstractProvider):
-    """Evaluates flags on a featureops node and sends `client.track` calls to it.
+    """Evaluates flags on featureops nodes and sends `client.track` calls to them.
 
-    `local` takes a provider that evaluates in process; its evaluations are then reported as usage and exposures.
-    `timeout` limits an evaluation and the flush at exit, in seconds.
+    `url` is one address, or several in a list or separated by commas. They are tried in turn.
+    `in_process` evaluates here, on rules that follow the nodes. `local` takes another provider that does so.
+    `timeout` limits an evaluation, the first load of the rules and the flush at exit, in seconds.
+    `cache_bytes` limits the last known values, which are served while no node answers.
     """
 
     def __init__(
         self,
-        url: str = "http://localhost:7400",
+        url: str | Sequence[str] = "http://localhost:7400",
         *,
         token: str | None = None,
         environment: str | None = None,
+        in_process: bool = False,
         local: FeatureProvider | None = None,
         timeout: float = 5,
         max_queue: int = 10_000,
+        cache_bytes: int = 16 << 20,
     ) -> None:
         super().__init__()
-        if not url.startswith(("http://", "https://")):
-            raise ValueError(f"url {url!r} must start with http:// or https://")
+        if in_process and local:
+            raise ValueError("pass either in_process or local, not both")
+        urls = parse_urls(url)
         headers = {"authorization": f"Bearer {token.strip()}"} if token else {}
         if environment:
             headers["flagd-selector"] = f"source={environment}"
-        remote = partial(OFREPProvider, url, headers_factory=lambda: headers, timeout=timeout)
-        self._evaluator = local or remote()
-        self._floats = local or _reading_floats(remote())
-        self._is_local = local is not None
         self._timeout = timeout
-        self._reporter = Reporter(url, environment or "production", headers, max_queue)
+        self._status = Status(self.emit)
+        self._reporter = Reporter(Nodes(urls, headers), environment or "production", max_queue)
+        self._remote = Remote(Nodes(urls, headers), self._status, self._reporter, timeout, cache_bytes)
+        self._urls, self._headers = urls, headers
+        self._local = local
+        self._local_has_grpc = local is not None and _has_grpc(local)
+        self._in_process = self._follow_rules() if in_process else None
+        self._pool = ThreadPoolExecutor(CONNECTIONS, "featureops")
+        self._lock = threading.Lock()
+        self._is_open = self._is_initializing = False
         _providers.add(self)
-        atexit.register(self._reporter.close, timeout)
 
     @property
     def dropped(self) -> int:
@@ -106,8 +110,12 @@ class FeatureOpsProvider(AbstractProvider):
         return self._reporter.dropped
 
     def flush(self, timeout: float = 5) -> bool:
-        """Waits until the server has answered for every earlier event. Returns False on timeout."""
+        """Waits until a node has answered for every earlier event. Returns False on timeout."""
         return self._reporter.flush(timeout)
+
+    async def flush_async(self, timeout: float = 5) -> bool:
+        """`flush` without blocking the event loop."""
+        return await asyncio.to_thread(self.flush, timeout)
 
     def track(
         self,
@@ -115,100 +123,172 @@ class FeatureOpsProvider(AbstractProvider):
         evaluation_context: EvaluationContext | None = None,
         tracking_event_details: TrackingEventDetails | None = None,
     ) -> None:
-        context = evaluation_context or EvaluationContext()
+        self._open()
         details = tracking_event_details or TrackingEventDetails()
-        metric, unit = str(tracking_event_name), str(context.targeting_key or "")
-        try:
-            value = None if details.value is None else float(details.value)
-        except (TypeError, ValueError, OverflowError):
-            value = math.nan
-        if value is not None and not math.isfinite(value):
-            self._reporter.drop(1, f"the value of {metric!r} must be a finite number")
-        elif not 0 < len(unit) <= 1_024:
-            self._reporter.drop(1, f"tracking {metric!r} needs a targeting key of 1 to 1,024 characters")
-        else:
-            attributes = self._sendable({**context.attributes, **details.attributes})
-            outcome = {"metric": metric[:1_024], "unit": unit, "value": value, "attributes": attributes}
-            self._reporter.add("outcomes", _encode(outcome))
-
-    def _sendable(self, attributes: Mapping[str, object]) -> dict[str, object]:
-        """Leaves out the attributes for which the server would reject the event."""
-        kept: dict[str, object] = {}
-        room = MAX_ATTRIBUTE_BYTES
-        for name, value in attributes.items():
-            try:
-                size = len(_encode({name: value}).encode())
-            except (TypeError, ValueError, RecursionError):
-                size = room + 1
-            if size <= room and len(kept) < MAX_ATTRIBUTES:
-                kept[name] = value
-                room -= size
-            else:
-                self._reporter.warn(f"attribute {name!r} is not reported: it is too large or not valid JSON")
-        return kept
-
-    def _resolve(
-        self,
-        resolve: Callable[[str, T, EvaluationContext | None], FlagResolutionDetails[T]],
-        flag: str,
-        default: T,
-        context: EvaluationContext | None,
-    ) -> FlagResolutionDetails[T]:
-        if context and not self._is_local:
-            # OpenFeature allows dates in a context, but the official provider cannot encode them.
-            context = replace(context, attributes=json.loads(_encode(dict(context.attributes))))
-        variant = None
-        try:
-            details = resolve(flag, default, context)
-            variant = None if details.error_code else details.variant
-            return details
-        finally:
-            if self._is_local:
-                attributes = {"targetingKey": context.targeting_key, **context.attributes} if context else {}
-                # A receipt would mark the value as one that a node evaluated.
-                attributes.pop("featureopsReceipt", None)
-                event = {"flag": str(flag)[:1_024], "variant": variant or "", "context": self._sendable(attributes)}
-                self._reporter.add("evaluations", _encode(event))
+        properties = {name: value for name, value in details.attributes.items() if name != "targetingKey"}
+        self._reporter.track(tracking_event_name, flatten(evaluation_context, properties), details.value)
 
     def get_metadata(self) -> Metadata:
         return Metadata(name="featureops")
 
     def get_provider_hooks(self) -> list[Hook]:
-        return self._evaluator.get_provider_hooks()
+        return self._local.get_provider_hooks() if self._local else []
+
+    def attach(self, on_emit: Callable[[FeatureProvider, ProviderEvent, ProviderEventDetails], None]) -> None:
+        super().attach(on_emit)
+        self._is_initializing = True
 
     def initialize(self, evaluation_context: EvaluationContext) -> None:
-        self._evaluator.attach(self._forward)
-        self._evaluator.initialize(evaluation_context)
-
-    def _forward(self, _source: FeatureProvider, event: ProviderEvent, details: ProviderEventDetails) -> None:
-        self.emit(event, details)
+        self._status.assume(ProviderEvent.PROVIDER_READY)
+        self._open()
+        try:
+            if self._in_process:
+                self._in_process.wait()
+            elif self._local:
+                self._local.attach(lambda _source, event, details: self.emit(event, details))
+                self._local.initialize(evaluation_context)
+        finally:
+            self._is_initializing = False
 
     def shutdown(self) -> None:
+        with self._lock:
+            self._is_open = False
+            atexit.unregister(self._exit)
+            if self._in_process:
+                self._in_process.stop()
+            elif not self._replace_grpc() and self._local:
+                self._local.shutdown()
+        self._remote.stop()
         self._reporter.close(self._timeout)
-        atexit.unregister(self._reporter.close)
-        self._evaluator.shutdown()
+
+    def _follow_rules(self, selector: str | None = None) -> "InProcess":
+        from .in_process import InProcess  # Needs the extra `in-process`.
+
+        headers = self._headers | ({"flagd-selector": selector} if selector else {})
+        return InProcess(Nodes(self._urls, headers), self._status, self._timeout)
+
+    def _replace_grpc(self) -> bool:
+        """flagd's channel cannot be reopened, and crashes forked children. Its rules serve until ours are loaded."""
+        local: Any = self._local
+        if not self._local_has_grpc:
+            return False
+        self._local_has_grpc = False
+        local.detach()
+        local.shutdown()
+        self._in_process = self._follow_rules(local.config.selector)
+        return True
+
+    def _open(self) -> None:
+        """Any use opens the provider, because OpenFeature may shut it down in a thread after it was set again."""
+        if not self._is_open:
+            with self._lock:
+                self._is_open = True
+                atexit.unregister(self._exit)
+                atexit.register(self._exit)
+                if self._in_process:
+                    self._in_process.start()
+
+    def _exit(self) -> None:
+        self._reporter.close(self._timeout, exiting=True)
+
+    def _before_fork(self) -> None:
+        with self._lock:
+            if not (self._replace_grpc() and self._in_process and self._is_open):
+                return
+            # flagd's last event may have been an error.
+            self._status.assume(None)
+            self._in_process.start()
+        with suppress(ProviderNotReadyError):
+            self._in_process.wait()
+
+    def _after_fork(self) -> None:
+        self._lock, self._pool = threading.Lock(), ThreadPoolExecutor(CONNECTIONS, "featureops")
+        self._reporter.reset()
+        self._remote.after_fork()
+        if self._is_initializing:
+            # OpenFeature's thread that would have announced the provider exists only in the parent.
+            self._status.assume(None)
+        if self._in_process:
+            self._in_process.after_fork()
+        if self._is_initializing:
+            self._open()
+            if not self._in_process:
+                self._status.succeeded()
+
+    def _resolve(
+        self, kind: Kind, flag: str, default: T, context: EvaluationContext | None, queued_at: float | None = None
+    ) -> FlagResolutionDetails[T]:
+        self._open()
+        fields, local = flatten(context), self._local
+        if not (self._in_process or local):
+            return self._remote.resolve(kind, flag, default, fields, (queued_at or time.monotonic()) + self._timeout)
+        variant = None
+        try:
+            details: FlagResolutionDetails[T]
+            if self._in_process and (self._in_process.has_rules or not local):
+                details = self._in_process.resolve(kind, flag, default, fields)
+            else:
+                details = getattr(local, f"resolve_{kind}_details")(flag, default, with_text_keys(context, fields))
+            variant = None if details.error_code else details.variant
+            return details
+        finally:
+            self._reporter.evaluated(flag, variant, fields)
+
+    async def _resolve_async(
+        self, kind: Kind, flag: str, default: T, context: EvaluationContext | None
+    ) -> FlagResolutionDetails[T]:
+        """Requests wait in a pool of their own, so that a node that hangs cannot exhaust the loop's default one."""
+        if self._in_process or not _in_asyncio():
+            return self._resolve(kind, flag, default, context)
+        call = partial(self._resolve, kind, flag, default, context, time.monotonic())
+        return await asyncio.get_running_loop().run_in_executor(self._pool, copy_context().run, call)
 
     def resolve_boolean_details(
         self, flag_key: str, default_value: bool, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[bool]:
-        return self._resolve(self._evaluator.resolve_boolean_details, flag_key, default_value, evaluation_context)
+        return self._resolve("boolean", flag_key, default_value, evaluation_context)
+
+    async def resolve_boolean_details_async(
+        self, flag_key: str, default_value: bool, evaluation_context: EvaluationContext | None = None
+    ) -> FlagResolutionDetails[bool]:
+        return await self._resolve_async("boolean", flag_key, default_value, evaluation_context)
 
     def resolve_string_details(
         self, flag_key: str, default_value: str, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[str]:
-        return self._resolve(self._evaluator.resolve_string_details, flag_key, default_value, evaluation_context)
+        return self._resolve("string", flag_key, default_value, evaluation_context)
+
+    async def resolve_string_details_async(
+        self, flag_key: str, default_value: str, evaluation_context: EvaluationContext | None = None
+    ) -> FlagResolutionDetails[str]:
+        return await self._resolve_async("string", flag_key, default_value, evaluation_context)
 
     def resolve_integer_details(
         self, flag_key: str, default_value: int, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[int]:
-        return self._resolve(self._evaluator.resolve_integer_details, flag_key, default_value, evaluation_context)
+        return self._resolve("integer", flag_key, default_value, evaluation_context)
+
+    async def resolve_integer_details_async(
+        self, flag_key: str, default_value: int, evaluation_context: EvaluationContext | None = None
+    ) -> FlagResolutionDetails[int]:
+        return await self._resolve_async("integer", flag_key, default_value, evaluation_context)
 
     def resolve_float_details(
         self, flag_key: str, default_value: float, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[float]:
-        return self._resolve(self._floats.resolve_float_details, flag_key, default_value, evaluation_context)
+        return self._resolve("float", flag_key, default_value, evaluation_context)
+
+    async def resolve_float_details_async(
+        self, flag_key: str, default_value: float, evaluation_context: EvaluationContext | None = None
+    ) -> FlagResolutionDetails[float]:
+        return await self._resolve_async("float", flag_key, default_value, evaluation_context)
 
     def resolve_object_details(
         self, flag_key: str, default_value: Object, evaluation_context: EvaluationContext | None = None
     ) -> FlagResolutionDetails[Object]:
-        return self._resolve(self._evaluator.resolve_object_details, flag_key, default_value, evaluation_context)
+        return self._resolve("object", flag_key, default_value, evaluation_context)
+
+    async def resolve_object_details_async(
+        self, flag_key: str, default_value: Object, evaluation_context: EvaluationContext | None = None
+    ) -> FlagResolutionDetails[Object]:
+        return await self._resolve_async("object", flag_key, default_value, evaluation_context)

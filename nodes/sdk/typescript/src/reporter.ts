@@ -1,160 +1,137 @@
 // Sends events in batches. A batch keeps its id across retries, so it counts once.
+import { type Attributes, bytes, type Fields, flatten, RECEIPT, reportable, text } from "./context.js";
+import { type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
+import { type Log, type Options, timeout } from "./options.js";
 
-export interface Options {
-  /** The address of a node or load balancer, such as `http://localhost:7400`. */
-  url: string;
-  token?: string;
-  /** Default: `production`. */
-  environment?: string;
-  /** How many outcomes, and how many distinct evaluations, may wait. Default: 10,000. */
-  maxQueue?: number;
-  /** Limits a remote evaluation and the flush on close. Default: 5,000. */
-  timeoutMs?: number;
-  /** Hears each problem once. Default: `console.warn`. */
-  onWarning?: (message: string) => void;
-}
-
-type Attributes = Record<string, unknown>;
 type Kind = "evaluations" | "outcomes";
-type Event = { kind: Kind; body: string; count: number; eventTime: string };
+type Event = { kind: Kind; body: string; count: number; at: number };
 type Batch = { fields: Attributes; events: number; metrics: string[] };
 type Verdict = { index: number; verdict: string; detail: string; stored?: boolean };
 
+const PATH = "/featureops.v1.TrackingService/ReportActivity";
 const LINGER_MS = 250;
-const MAX_ATTRIBUTES = 63;
-const MAX_ATTRIBUTE_BYTES = 6_000;
+/** Shared by the nodes, so that a flush of 5 s gets past one that hangs. */
+const REQUEST_MS = 6_000;
 const MISTAKES = ["UNKNOWN_METRIC", "MISSING_UNIT", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM", "MISSING_VALUE"];
-const encoder = new TextEncoder();
 
-/** The server would reject a whole batch for one lone surrogate. */
-function encode(value: unknown): string {
-  return JSON.stringify(value, (_, item) => (typeof item === "string" ? item.replace(/\p{Cs}/gu, "?") : item));
-}
-
-/** Does not keep a Node.js process alive. */
-function sleep(ms: number): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve, ms).unref?.());
-}
-
-export function headers({ token, environment }: Options): [string, string][] {
-  const all: [string, string][] = [];
-  if (token) all.push(["authorization", `Bearer ${token.trim()}`]);
-  if (environment) all.push(["flagd-selector", `source=${environment}`]);
-  return all;
-}
-
-export function baseUrl({ url }: Options): string {
-  if (!/^https?:\/\//.test(url)) throw new Error(`url '${url}' must start with http:// or https://`);
-  return url.replace(/\/+$/, "");
+function stamped({ fields }: Batch): string {
+  return JSON.stringify({ ...fields, sendTime: new Date().toISOString() });
 }
 
 export class Reporter {
   dropped = 0;
-  private readonly url: string;
   private readonly queue = new Map<string | number, Event>();
   private readonly sizes = { evaluations: 0, outcomes: 0 };
   private readonly batches: Batch[] = [];
-  private readonly warned = new Set<string>();
   private added = 0;
   private finished = 0;
-  private closed = false;
-  private sending = false;
-  private request?: AbortController;
+  /** Events up to this number were given up. */
+  private discarded = 0;
+  private sending?: AbortController;
+  private isLingering = false;
 
   constructor(
     private readonly options: Options,
+    private readonly nodes: Nodes,
+    private readonly log: Log,
     private readonly batchBytes: number,
-  ) {
-    this.url = `${baseUrl(options)}/featureops.v1.TrackingService/ReportActivity`;
-  }
+  ) {}
 
-  track(metric: string, { targetingKey, ...context }: Attributes = {}, { value, ...details }: Attributes = {}): void {
-    const unit = String(targetingKey ?? "");
+  track(name: string, context: Attributes = {}, { value, ...details }: Attributes = {}): void {
+    const metric = text(name);
+    const { targetingKey: unit, ...fields } = flatten({ ...context, ...details, targetingKey: context.targetingKey }, this.log);
     if (value !== undefined && !Number.isFinite(value)) {
       return this.drop(1, `the value of '${metric}' must be a finite number`);
     }
     if (!unit || unit.length > 1_024) {
       return this.drop(1, `tracking '${metric}' needs a targeting key of 1 to 1,024 characters`);
     }
-    const attributes = this.sendable({ ...context, ...details });
-    this.add("outcomes", encode({ metric: String(metric).slice(0, 1_024), unit, value, attributes }));
+    this.add("outcomes", { metric: text(metric.slice(0, 1_024)), unit, value, attributes: reportable(fields, this.log) });
   }
 
   /** `remote` is set for a value that a node evaluated. Without a receipt, no experiment chose that value. */
-  evaluated(flag: string, variant: string | undefined, attributes: Attributes, remote?: { receipt: unknown }): void {
-    const sendable = this.sendable({ targetingKey: attributes.targetingKey, ...attributes });
-    const context = { ...sendable, featureopsReceipt: remote?.receipt };
+  evaluated(flag: string, variant: string | undefined, fields: Fields, remote?: { receipt: unknown; at?: number }): void {
+    const context = { ...reportable(fields, this.log), [RECEIPT]: remote?.receipt };
     const noExposure = remote && !remote.receipt;
-    this.add("evaluations", encode({ flag: String(flag).slice(0, 1_024), variant, context, noExposure }));
+    this.add("evaluations", { flag: text(String(flag).slice(0, 1_024)), variant, context, noExposure }, remote?.at);
   }
 
-  async flush(timeoutMs = this.options.timeoutMs ?? 5_000): Promise<boolean> {
-    const [target, deadline] = [this.added, performance.now() + timeoutMs];
-    void this.send();
-    while (this.finished < target && !this.closed && performance.now() < deadline) {
+  async flush(timeoutMs = timeout(this.options)): Promise<boolean> {
+    const [start, target, deadline] = [this.finished, this.added, performance.now() + timeoutMs];
+    while (this.finished < target && performance.now() < deadline) {
+      void this.send();
       await new Promise((resolve) => setTimeout(resolve, 10));
     }
-    return this.finished >= target;
+    return this.finished >= target && this.discarded <= start;
   }
 
+  /** Flushes and drops what is left. Later events are sent as usual. */
   async close(): Promise<void> {
-    await this.flush();
+    if (!(await this.flush())) this.discard();
+  }
+
+  discard(): void {
     const unsent = this.added - this.finished;
-    if (unsent > 0 && !this.closed) this.drop(unsent, `${unsent} were not acknowledged before shutdown`);
-    this.closed = true;
-    this.request?.abort();
+    if (unsent > 0) this.drop(unsent, `${unsent} were not acknowledged before shutdown`);
+    this.interrupt();
+    this.queue.clear();
+    this.batches.length = this.sizes.evaluations = this.sizes.outcomes = 0;
+    this.finished = this.discarded = this.added;
+  }
+
+  /** Stops sending until the next event or flush, and keeps the queue. */
+  interrupt(): void {
+    this.sending?.abort();
+    this.sending = undefined;
+  }
+
+  /** How many events were ever queued, or 0 if none is waiting. */
+  get backlogMark(): number {
+    return this.finished < this.added ? this.added : 0;
   }
 
   /** Starts requests that outlive the page. If the page survives, the usual retries continue. */
   sendBeforeUnload(): void {
     while (this.queue.size > 0 && this.batches.length < 4) this.batches.push(this.nextBatch());
-    for (const batch of this.batches) this.post(batch, { keepalive: true }).catch(() => {});
-  }
-
-  /** Leaves out the attributes for which the server would reject the event. */
-  private sendable(attributes: Attributes): Attributes {
-    const kept: [string, unknown][] = [];
-    let room = MAX_ATTRIBUTE_BYTES;
-    for (const entry of Object.entries(attributes)) {
-      let size: number;
-      try {
-        size = encoder.encode(JSON.stringify(entry)).length;
-      } catch {
-        size = Infinity;
-      }
-      if (size <= room && kept.length < MAX_ATTRIBUTES) {
-        kept.push(entry);
-        room -= size;
-      } else this.warn(`attribute '${entry[0]}' is not reported: it is too large or not valid JSON`);
-    }
-    return Object.fromEntries(kept);
+    for (const batch of this.batches) this.nodes.beacon(PATH, stamped(batch));
   }
 
   /** Each kind has its own limit, so evaluations cannot displace outcomes. */
-  private add(kind: Kind, body: string): void {
+  private add(kind: Kind, event: Attributes, at = Date.now()): void {
+    const body = JSON.stringify(event);
     const key = kind === "evaluations" ? body : this.added;
     const queued = this.queue.get(key);
-    if (this.closed) this.drop(1, "the provider is closed");
-    else if (queued) queued.count += 1;
-    else if (this.sizes[kind] >= (this.options.maxQueue ?? 10_000)) {
+    if (queued) {
+      queued.count += 1;
+      queued.at = Math.min(queued.at, at);
+    } else if (this.sizes[kind] >= (this.options.maxQueue ?? 10_000)) {
       this.drop(1, "the queue is full; check that the server is reachable, or raise maxQueue");
     } else {
-      this.queue.set(key, { kind, body, count: 1, eventTime: new Date().toISOString() });
+      this.queue.set(key, { kind, body, count: 1, at });
       this.sizes[kind] += 1;
       this.added += 1;
-      if (this.queue.size === 1) void sleep(LINGER_MS).then(() => this.send());
     }
+    this.sendSoon();
+  }
+
+  private sendSoon(): void {
+    if (this.isLingering) return;
+    this.isLingering = true;
+    void sleep(LINGER_MS).then(() => {
+      this.isLingering = false;
+      void this.send();
+    });
   }
 
   private nextBatch(): Batch {
     const events: Record<Kind, Attributes[]> = { evaluations: [], outcomes: [] };
-    let bytes = 0;
-    for (const [key, { kind, body, count, eventTime }] of this.queue) {
+    let size = 0;
+    for (const [key, { kind, body, count, at }] of this.queue) {
       this.queue.delete(key);
       this.sizes[kind] -= 1;
-      events[kind].push({ ...JSON.parse(body), eventTime, ...(kind === "evaluations" && { count }) });
-      bytes += encoder.encode(body).length;
-      if (bytes >= this.batchBytes) break;
+      events[kind].push({ ...JSON.parse(body), eventTime: new Date(at).toISOString(), ...(kind === "evaluations" && { count }) });
+      size += bytes(body);
+      if (size >= this.batchBytes) break;
     }
     // `randomUUID` is missing on pages served without TLS.
     const batchId = crypto.getRandomValues(new Uint32Array(4)).join("-").padEnd(16, "-");
@@ -167,59 +144,48 @@ export class Reporter {
 
   private async send(): Promise<void> {
     if (this.sending) return;
-    this.sending = true;
-    const target = this.added;
-    for (let pause = 100; !this.closed && this.finished < target; ) {
+    const [target, { signal }] = [this.added, (this.sending = new AbortController())];
+    for (let failures = 0; this.finished < target; ) {
       const batch = (this.batches[0] ??= this.nextBatch());
-      try {
-        await this.deliver(batch);
+      const isDone = await this.deliver(batch, signal);
+      if (!isDone) await sleep(pause(failures++));
+      if (signal.aborted) return;
+      if (isDone) {
         this.batches.shift();
         this.finished += batch.events;
-        pause = 100;
-      } catch (error) {
-        if (!this.closed) this.warn(`cannot report to ${this.url} (${error}); retrying`);
-        await sleep((pause * (1 + Math.random())) / 2);
-        pause = Math.min(2 * pause, 2_000);
+        failures = 0;
       }
     }
-    this.sending = false;
-    if (!this.closed && this.finished < this.added) void sleep(LINGER_MS).then(() => this.send());
+    this.sending = undefined;
+    if (this.finished < this.added) this.sendSoon();
   }
 
-  /** Throws if the batch should be sent again. */
-  private async deliver(batch: Batch): Promise<void> {
-    const request = (this.request = new AbortController());
-    const timer = setTimeout(() => request.abort(), 10_000);
-    try {
-      const response = await this.post(batch, { signal: request.signal });
-      const [status, text] = [response.status, await response.text()];
-      if (status >= 500 || status === 408 || status === 429) throw new Error(`HTTP ${status}`);
-      if (!response.ok) return this.drop(batch.events, `HTTP ${status}: ${text.slice(0, 300)}`);
-      for (const { index, verdict, detail, stored } of JSON.parse(text).verdicts as Verdict[]) {
+  /** Resolves to false if the batch should be sent again. */
+  private async deliver(batch: Batch, signal: AbortSignal): Promise<boolean> {
+    const read = async (response: Response): Promise<void> => {
+      const content = await response.text();
+      if (!response.ok) return this.drop(batch.events, `HTTP ${response.status}: ${content.slice(0, 300)}`);
+      for (const { index, verdict, detail, stored } of JSON.parse(content).verdicts as Verdict[]) {
         if (!MISTAKES.includes(verdict)) continue;
         const reason = `'${batch.metrics[index]}': ${detail}`;
-        if (stored) this.warn(reason);
+        if (stored) this.log.once(reason);
         else this.drop(1, reason);
       }
-    } finally {
-      clearTimeout(timer);
+    };
+    try {
+      await this.nodes.post({ path: PATH, body: () => stamped(batch), read, timeoutMs: REQUEST_MS, signal });
+      return true;
+    } catch (error) {
+      const { message, rejected } = error as Unavailable;
+      if (signal.aborted) return false;
+      if (rejected) this.drop(batch.events, message);
+      else this.log.once(`cannot report events (${message}); retrying`);
+      return rejected;
     }
-  }
-
-  private post({ fields }: Batch, init: RequestInit): Promise<Response> {
-    const body = JSON.stringify({ ...fields, sendTime: new Date().toISOString() });
-    const all: [string, string][] = [["content-type", "application/json"], ...headers(this.options)];
-    return fetch(this.url, { ...init, method: "POST", headers: all, body });
   }
 
   private drop(events: number, reason: string): void {
     this.dropped += events;
-    this.warn(`dropped events: ${reason}`);
-  }
-
-  private warn(message: string): void {
-    if (this.warned.has(message) || this.warned.size >= 100) return;
-    this.warned.add(message);
-    (this.options.onWarning ?? console.warn)(`featureops: ${message}`);
+    this.log.once(`dropped events: ${reason}`);
   }
 }

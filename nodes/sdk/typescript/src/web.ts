@@ -1,47 +1,57 @@
-// The provider for browsers: the official OFREP provider fetches all flags, and this one reports which are read.
+// The provider for browsers: serves the flags that were fetched for the page's context, and reports which are read.
+import {
+  type EvaluationContext,
+  type Hook,
+  type JsonValue,
+  OpenFeatureEventEmitter,
+  type Provider,
+  ProviderEvents,
+  type ResolutionDetails,
+  type TrackingEventDetails,
+} from "@openfeature/web-sdk";
+import { Bulk, type WebOptions } from "./bulk.js";
+import { flatten, RECEIPT, withTextKeys } from "./context.js";
+import { Nodes } from "./nodes.js";
+import { type Answer, details, failure } from "./ofrep.js";
+import { Log } from "./options.js";
+import { Reporter } from "./reporter.js";
+import { mayBeUnlinkedSignIn, SignIn } from "./sign-in.js";
+import { Status } from "./status.js";
 
-import { OFREPWebProvider } from "@openfeature/ofrep-web-provider";
-import type { EvaluationContext, Hook, TrackingEventDetails } from "@openfeature/web-sdk";
-import { baseUrl, headers, type Options, Reporter } from "./reporter.js";
+export type { WebOptions };
 
-export interface WebOptions extends Options {
-  /** Milliseconds between refreshes. Default: 30,000. */
-  pollInterval?: number;
-}
-
-export class FeatureOpsProvider extends OFREPWebProvider {
-  override readonly metadata = { name: "featureops" };
-  override readonly hooks: Hook[] = [
+export class FeatureOpsProvider implements Provider {
+  readonly runsOn = "client";
+  readonly domainScoped = true;
+  readonly metadata = { name: "featureops" };
+  readonly events = new OpenFeatureEventEmitter();
+  readonly hooks: Hook[] = [
     {
-      finally: ({ flagKey, context }, { errorCode, variant, flagMetadata }) => {
-        const receipt = this.contextChanges > 0 ? undefined : flagMetadata.featureopsReceipt;
-        this.reporter.evaluated(flagKey, errorCode ? undefined : variant, context, { receipt });
+      finally: ({ flagKey }, { errorCode, variant, flagMetadata }) => {
+        const receipt = this.bulk.isCurrent ? flagMetadata[RECEIPT] : undefined;
+        if (receipt) this.exposed = this.bulk.fields.targetingKey;
+        this.reporter.evaluated(flagKey, errorCode ? undefined : variant, this.bulk.fields, { receipt });
       },
     },
   ];
+  private readonly log: Log;
+  private readonly health: Status;
+  private readonly bulk: Bulk;
   private readonly reporter: Reporter;
-  private readonly listeners = new AbortController();
-  private contextChanges = 0;
+  private readonly signIn = new SignIn();
+  private listeners?: AbortController;
+  private isClosed = false;
+  /** The key that was last exposed to an experiment. */
+  private exposed?: string;
 
   constructor(options: WebOptions) {
-    super({
-      baseUrl: baseUrl(options),
-      headers: headers(options),
-      timeoutMs: options.timeoutMs ?? 5_000,
-      // A value from an earlier visit may have been rolled back since.
-      cacheMode: "network-first",
-      // An event stream would hold a connection per visitor, and cannot send a token.
-      changeDetection: "polling",
-      pollInterval: options.pollInterval ?? 30_000,
-    });
+    this.log = new Log(options);
+    this.health = new Status((state, message) => this.events.emit(ProviderEvents[state], { message }), this.log);
+    // Shared, because a closing page has one attempt, which should go to a node that answered.
+    const nodes = new Nodes(options);
+    this.bulk = new Bulk(options, nodes, this.health, (flagsChanged) => this.events.emit(ProviderEvents.ConfigurationChanged, { flagsChanged }));
     // A closing page may send 64 KiB in all.
-    this.reporter = new Reporter(options, 14_000);
-    const hidden = (): void => {
-      if (document.visibilityState === "hidden") this.reporter.sendBeforeUnload();
-    };
-    const { signal } = this.listeners;
-    globalThis.document?.addEventListener("visibilitychange", hidden, { signal });
-    globalThis.addEventListener?.("pagehide", () => this.reporter.sendBeforeUnload(), { signal });
+    this.reporter = new Reporter(options, nodes, this.log, 14_000);
   }
 
   /** Events lost to a full queue, invalid input or a rejection. */
@@ -49,24 +59,88 @@ export class FeatureOpsProvider extends OFREPWebProvider {
     return this.reporter.dropped;
   }
 
-  /** Waits until the server has answered for every earlier event. Resolves to false on timeout. */
+  /** The nodes' answers, by flag. */
+  get flagCache(): Record<string, Answer> {
+    return { ...this.bulk.flags };
+  }
+
+  /** Waits until a node has answered for every earlier event. Resolves to false on timeout. */
   flush(timeoutMs?: number): Promise<boolean> {
     return this.reporter.flush(timeoutMs);
   }
 
-  track(metric: string, context?: EvaluationContext, details?: TrackingEventDetails): void {
-    this.reporter.track(metric, context, details);
+  track(metric: string, context: EvaluationContext = {}, details?: TrackingEventDetails): void {
+    this.reopen();
+    const { targetingKey, anonymousId } = this.bulk.fields;
+    const link = withTextKeys(context).targetingKey === targetingKey && { anonymousId };
+    this.reporter.track(metric, { ...link, ...context }, details);
   }
 
-  /** Until this resolves, the application still reads the previous user's values. */
-  override async onContextChange(previous: EvaluationContext, next: EvaluationContext): Promise<void> {
-    this.contextChanges += 1;
-    await super.onContextChange(previous, next).finally(() => (this.contextChanges -= 1));
+  async initialize(context: EvaluationContext = {}, domain?: string): Promise<void> {
+    this.bulk.storeFor(domain);
+    this.health.assume("Ready");
+    this.open();
+    await this.bulk.load(this.signIn.enter(flatten(context, this.log)));
   }
 
-  override async onClose(): Promise<void> {
+  /** Until this settles, the application still reads the previous context's values. */
+  async onContextChange(_previous: EvaluationContext, context: EvaluationContext): Promise<void> {
+    const [previous, next] = [this.bulk.fields, this.signIn.enter(flatten(context, this.log))];
+    if (this.exposed && this.exposed === previous.targetingKey && mayBeUnlinkedSignIn(previous, next)) {
+      this.log.once("the targeting key changed without a link; if this is a sign-in, give the visitor's context 'anonymous: true'");
+    }
+    this.open();
+    // A node gives the user the visitor's variants only if it has the visitor's exposures.
+    const isSignIn = this.exposed !== undefined && this.exposed === next.anonymousId;
+    await this.bulk.load(next, isSignIn && !this.bulk.isStale ? this.reporter.flush() : undefined);
+  }
+
+  async onClose(): Promise<void> {
+    this.isClosed = true;
+    this.bulk.stop();
     await this.reporter.close();
-    this.listeners.abort();
-    await super.onClose?.();
+    if (this.isClosed) this.listeners?.abort();
+  }
+
+  resolveBooleanEvaluation(flag: string, fallback: boolean): ResolutionDetails<boolean> {
+    return this.resolve(flag, fallback);
+  }
+
+  resolveStringEvaluation(flag: string, fallback: string): ResolutionDetails<string> {
+    return this.resolve(flag, fallback);
+  }
+
+  resolveNumberEvaluation(flag: string, fallback: number): ResolutionDetails<number> {
+    return this.resolve(flag, fallback);
+  }
+
+  resolveObjectEvaluation<T extends JsonValue>(flag: string, fallback: T): ResolutionDetails<T> {
+    return this.resolve(flag, fallback);
+  }
+
+  private resolve<T>(flag: string, fallback: T): ResolutionDetails<T> {
+    this.reopen();
+    const { flags, isStale } = this.bulk;
+    if (!flags) return failure(fallback, "PROVIDER_NOT_READY", "the flags are not loaded yet");
+    if (!Object.hasOwn(flags, flag)) return failure(fallback, "FLAG_NOT_FOUND", `flag '${flag}' does not exist`);
+    return details(flags[flag], fallback, isStale);
+  }
+
+  /** OpenFeature does not initialize a provider that is set again after `close`. */
+  private reopen(): void {
+    if (!this.isClosed) return;
+    this.open();
+    void this.bulk.refresh();
+  }
+
+  private open(): void {
+    this.isClosed = false;
+    this.listeners?.abort();
+    const { signal } = (this.listeners = new AbortController());
+    const refresh = (): void => void (this.isClosed || this.bulk.refresh());
+    const leave = (): void => this.reporter.sendBeforeUnload();
+    globalThis.document?.addEventListener("visibilitychange", () => (document.hidden ? leave() : refresh()), { signal });
+    globalThis.addEventListener?.("pagehide", leave, { signal });
+    globalThis.addEventListener?.("online", refresh, { signal });
   }
 }

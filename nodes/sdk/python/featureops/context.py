@@ -1,0 +1,98 @@
+"""Turns an evaluation context into JSON that a node accepts, in the same way for evaluations and events."""
+
+import json
+import math
+from collections.abc import Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from datetime import date
+from decimal import Decimal
+from enum import Enum
+from numbers import Real
+from typing import Any
+
+from openfeature.evaluation_context import EvaluationContext
+
+from .log import warn
+
+RECEIPT = "featureopsReceipt"
+IDS = ("targetingKey", "anonymousId")
+MAX_ATTRIBUTES = 63
+MAX_ATTRIBUTE_BYTES = 6_000
+MAX_DEPTH = 32
+
+encode = json.JSONEncoder(allow_nan=False, ensure_ascii=False, sort_keys=True).encode
+
+
+def text(value: object) -> str:
+    # A node would reject a whole batch for one lone surrogate.
+    return str(value).encode(errors="replace").decode()
+
+
+def key_text(key: object) -> str:
+    """42, 42.0 and "42" are one user, as in JavaScript. None and NaN are nobody."""
+    if isinstance(key, float):
+        key = int(key) if key.is_integer() else _number(key)
+    return "" if key is None else text(key)
+
+
+def _number(value: Real | Decimal | float) -> float | None:
+    try:
+        number = float(value)
+    except (OverflowError, ValueError):
+        return None
+    return number if math.isfinite(number) else None
+
+
+def _plain(value: object, depth: int = 0) -> Any:
+    """A number that JSON cannot hold becomes null, which rules treat as missing."""
+    if depth > MAX_DEPTH:
+        raise RecursionError
+    if isinstance(value, Enum):
+        return _plain(value.value, depth + 1)
+    if value is None or isinstance(value, bool):
+        return value
+    if isinstance(value, Real | Decimal):
+        number = _number(value)
+        return value if number is not None and isinstance(value, int) else number
+    if isinstance(value, date):
+        return value.isoformat()
+    if isinstance(value, Mapping):
+        return {text(name): _plain(item, depth + 1) for name, item in value.items()}
+    if isinstance(value, Sequence | AbstractSet) and not isinstance(value, str | bytes):
+        return [_plain(item, depth + 1) for item in value]
+    return text(value)
+
+
+def flatten(context: EvaluationContext | None, more: Mapping[str, object] | None = None) -> dict[str, Any]:
+    """The context as OFREP has it: its attributes, `more` attributes, and `targetingKey`."""
+    context = context or EvaluationContext()
+    fields: dict[str, Any] = {}
+    for name, value in {"targetingKey": context.targeting_key, **context.attributes, **(more or {})}.items():
+        try:
+            plain = (key_text(value) or None) if name in IDS else _plain(value)
+        except RecursionError:
+            warn(f"attribute {name!r} is left out: it is nested too deeply")
+        else:
+            if plain is not None:
+                fields[text(name)] = plain
+    return fields
+
+
+def with_text_keys(context: EvaluationContext | None, fields: Mapping[str, Any]) -> EvaluationContext:
+    """The context with the ids of its flattened `fields`. Other attributes keep their types."""
+    ids = {name: fields[name] for name in IDS if name in fields}
+    return EvaluationContext(ids.pop("targetingKey", None), {**(context.attributes if context else {}), **ids})
+
+
+def reportable(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Leaves out the attributes for which a node would reject the event. The user's ids go first."""
+    kept: dict[str, Any] = {}
+    room = MAX_ATTRIBUTE_BYTES
+    for name in sorted(fields, key=lambda name: name not in IDS):
+        size = len(encode({name: fields[name]}).encode())
+        if size <= room and len(kept) < MAX_ATTRIBUTES:
+            kept[name] = fields[name]
+            room -= size
+        else:
+            warn(f"attribute {name!r} is not reported: the context is too large")
+    return kept

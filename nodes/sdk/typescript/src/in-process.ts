@@ -1,0 +1,115 @@
+// Evaluates with flagd's own evaluator, on rules that follow a node's sync stream.
+// The stream is read over HTTP, because flagd's gRPC client sends no token and knows one address.
+import { setTimeout as delay } from "node:timers/promises";
+import { FlagdCore } from "@openfeature/flagd-core";
+import type { EvaluationContext, FlagValue, FlagValueType, Logger, ResolutionDetails } from "@openfeature/server-sdk";
+import type { Fields } from "./context.js";
+import { type Call, type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
+import { failure } from "./ofrep.js";
+import type { Status } from "./status.js";
+
+type Message = { flagConfiguration?: string; syncContext?: Fields };
+
+const PATH = "/flagd.sync.v1.FlagSyncService/SyncFlags";
+/** The stream has no heartbeat. The node ends it after this time, and one that does not has stopped responding. */
+const STREAM_MS = 30_000;
+const HEADERS = { "content-type": "application/connect+json", "connect-timeout-ms": String(STREAM_MS) };
+/** A Connect message starts with a byte of flags and four of length. */
+const PREFIX_BYTES = 5;
+const MESSAGE = '{"providerId":"featureops-sdk"}';
+const REQUEST = String.fromCharCode(0, 0, 0, 0, MESSAGE.length) + MESSAGE;
+const MAX_MESSAGE_BYTES = 256 << 20;
+
+/** The stream's messages. The last one has only the error that ended it. */
+async function* messages(response: Response): AsyncGenerator<Message> {
+  if (!response.ok) throw new Error(`HTTP ${response.status}`);
+  let [chunks, size, end]: [Uint8Array[], number, number] = [[], 0, PREFIX_BYTES];
+  for await (const chunk of response.body as unknown as AsyncIterable<Uint8Array>) {
+    chunks.push(chunk);
+    size += chunk.length;
+    while (size >= end) {
+      const buffer = Buffer.concat(chunks);
+      end = PREFIX_BYTES + buffer.readUInt32BE(1);
+      if (end > MAX_MESSAGE_BYTES) throw new Error("not a sync message");
+      if (end > size) break;
+      yield JSON.parse(buffer.toString("utf8", PREFIX_BYTES, end));
+      [chunks, size, end] = [[buffer.subarray(end)], size - end, PREFIX_BYTES];
+    }
+  }
+}
+
+export class InProcess {
+  private readonly core = new FlagdCore();
+  private rules = "";
+  private context: Fields = {};
+  private problem = "no answer yet";
+  private loaded = Promise.resolve();
+  private running?: AbortController;
+
+  constructor(
+    private readonly nodes: Nodes,
+    private readonly status: Status,
+    private readonly onChange: (flags: string[]) => void,
+    private readonly timeoutMs: number,
+  ) {}
+
+  start(): void {
+    if (this.running) return;
+    const { signal } = (this.running = new AbortController());
+    this.loaded = new Promise((resolve) => void this.run(signal, resolve));
+  }
+
+  /** Rejects if the rules do not arrive in time. Loading goes on. */
+  async wait(): Promise<void> {
+    const timer = new AbortController();
+    const isLate = await Promise.race([this.loaded, delay(this.timeoutMs, true, { signal: timer.signal })]);
+    timer.abort();
+    if (!isLate) return;
+    this.status.assume("Error");
+    throw new Error(`cannot load the flags (${this.problem}); retrying`);
+  }
+
+  stop(): void {
+    this.running?.abort();
+    this.running = undefined;
+  }
+
+  resolve<T extends FlagValue>(type: FlagValueType, flag: string, fallback: T, fields: Fields, logger: Logger): ResolutionDetails<T> {
+    if (!this.rules) return failure(fallback, "PROVIDER_NOT_READY", `the flags are not loaded yet (${this.problem})`);
+    return this.core.resolve(type, flag, fallback, { ...fields, ...this.context } as EvaluationContext, logger);
+  }
+
+  private async run(signal: AbortSignal, onLoad: () => void): Promise<void> {
+    const call = { path: PATH, body: () => REQUEST, headers: HEADERS, signal };
+    // The first message must come within the timeout, but later ones need not, so they take another request.
+    const load: Call<void> = { ...call, timeoutMs: this.timeoutMs, read: (response) => this.read(response, 1) };
+    const follow: Call<void> = { ...call, timeoutMs: STREAM_MS + this.timeoutMs, read: (response) => this.read(response) };
+    for (let failures = 0; !signal.aborted; failures++) {
+      try {
+        await this.nodes.post(load);
+        this.status.succeeded();
+        onLoad();
+        // However the stream ends, the next load tells whether the node has failed.
+        if (!signal.aborted) await this.nodes.postTo(follow).catch(() => {});
+        failures = 3;
+      } catch (error) {
+        if (signal.aborted) return;
+        this.problem = (error as Unavailable).message;
+        this.status.failed(error as Unavailable, this.rules !== "");
+      }
+      await sleep(pause(failures));
+    }
+  }
+
+  private async read(response: Response, count = Infinity): Promise<void> {
+    for await (const { flagConfiguration: rules, syncContext = {} } of messages(response)) {
+      if (rules === undefined) break;
+      const changed = rules === this.rules ? [] : this.core.setConfigurations(rules);
+      const hadRules = this.rules !== "";
+      [this.rules, this.context] = [rules, syncContext];
+      if (hadRules && changed.length > 0) this.onChange(changed);
+      if (--count === 0) return;
+    }
+    throw new Error("the sync stream ended");
+  }
+}

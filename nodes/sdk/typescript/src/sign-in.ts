@@ -1,0 +1,27 @@
+// Links a visitor to the user that they sign in as.
+//
+// A new targeting key alone may also be a sign-out or another person, so only a context with `anonymous: true` counts as
+// a visitor. The first user who follows takes the visitor's id, and nobody else does.
+import type { Fields } from "./context.js";
+import { digest, Stored } from "./storage.js";
+
+/** The key changed, and neither context says who is a visitor. */
+export function mayBeUnlinkedSignIn(previous: Fields, next: Fields): boolean {
+  const isSilent = ({ anonymous, anonymousId }: Fields): boolean => anonymous === undefined && anonymousId === undefined;
+  return next.targetingKey !== undefined && next.targetingKey !== previous.targetingKey && isSilent(previous) && isSilent(next);
+}
+
+export class SignIn {
+  /** Stored, because a sign-in often loads a new page. */
+  private readonly device = new Stored<{ visitor: string; user?: string }>("featureops:visitor");
+
+  /** Notes that the page has this context now, and adds `anonymousId` if it belongs to the visitor's user. */
+  enter(fields: Fields): Fields {
+    const key = fields.targetingKey;
+    let device = this.device.get();
+    if (!key || key === device?.visitor) return fields;
+    if (fields.anonymous === true) this.device.set((device = { visitor: key }));
+    else if (device && !device.user) this.device.set((device = { ...device, user: digest(key) }));
+    return device?.user === digest(key) ? { anonymousId: device.visitor, ...fields } : fields;
+  }
+}

@@ -1,0 +1,93 @@
+// Reports a purchase for each user, with the JDK only (17 or later).
+// Usage: FEATUREOPS_URL=http://a:7400,http://b:7400 FEATUREOPS_TOKEN=... java Events.java USER...
+
+import java.io.IOException;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.List;
+import java.util.UUID;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.regex.Pattern;
+
+/** Safe for concurrent use. Keep one for the life of the process. */
+public final class Events {
+    private static final String PATH = "/featureops.v1.FactService/ReportOutcomes";
+    private static final int ROUNDS = 5;
+    // WAITING and UNUSED are ordinary: the user has no exposure yet, or no experiment uses the metric.
+    private static final Pattern NOT_COUNTED = Pattern.compile("\"verdict\":\"(?!WAITING\"|UNUSED\")");
+
+    private final HttpClient http = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
+    private final UUID producer = UUID.randomUUID();
+    private final AtomicLong sequence = new AtomicLong();
+    private final List<String> nodes;
+    private final String token;
+
+    public Events(List<String> nodes, String token) {
+        this.nodes = nodes;
+        this.token = token;
+    }
+
+    /** Reports an event. Its retries have the same producer and sequence, so it counts once. */
+    public void track(String event, String user, double value) throws IOException, InterruptedException {
+        String answer = post("""
+            {"environment": "production", "producer": "%s", "sequence": %s,
+             "outcomes": [{"metric": %s, "unit": %s, "value": %s, "eventTime": "%s"}]}
+            """.formatted(producer, sequence.incrementAndGet(), quote(event), quote(user), value, Instant.now()));
+        if (NOT_COUNTED.matcher(answer).find()) {
+            throw new IOException(event + " was not counted: " + answer);
+        }
+    }
+
+    private String post(String body) throws IOException, InterruptedException {
+        IOException failure = null;
+        for (int round = 0; round < ROUNDS; round++) {
+            Thread.sleep(round * 1_000L);
+            for (String node : nodes) {
+                HttpResponse<String> response;
+                try {
+                    response = http.send(request(node, body), HttpResponse.BodyHandlers.ofString());
+                } catch (IOException error) {
+                    failure = error;
+                    continue;
+                }
+                int status = response.statusCode();
+                if (status == 200) {
+                    return response.body();
+                }
+                failure = new IOException("HTTP " + status + ": " + response.body());
+                if (status < 500 && status != 429) {
+                    throw failure;
+                }
+            }
+        }
+        throw failure;
+    }
+
+    private HttpRequest request(String node, String body) {
+        var request = HttpRequest.newBuilder(URI.create(node + PATH)).timeout(Duration.ofSeconds(5));
+        if (token != null) {
+            request.header("Authorization", "Bearer " + token);
+        }
+        return request.header("Content-Type", "application/json").POST(HttpRequest.BodyPublishers.ofString(body)).build();
+    }
+
+    /** The JDK has no JSON library. Use your service's own. */
+    private static String quote(String text) {
+        var quoted = new StringBuilder("\"");
+        for (char letter : text.toCharArray()) {
+            quoted.append(letter < ' ' || letter == '"' || letter == '\\' ? "\\u%04x".formatted((int) letter) : letter);
+        }
+        return quoted.append('"').toString();
+    }
+
+    public static void main(String[] users) throws IOException, InterruptedException {
+        var events = new Events(List.of(System.getenv("FEATUREOPS_URL").split(",")), System.getenv("FEATUREOPS_TOKEN"));
+        for (String user : users) {
+            events.track("purchase", user, 19.9);
+        }
+    }
+}

@@ -1,0 +1,33 @@
+"""A WSGI application that sets its provider at import. GET /USER answers `PID STATUS VARIANT`, and `?buy` tracks."""
+
+import os
+from collections.abc import Iterable
+from typing import Any
+from wsgiref.types import StartResponse, WSGIEnvironment
+
+from featureops import FeatureOpsProvider
+from openfeature import api
+from openfeature.evaluation_context import EvaluationContext
+
+FLAG, PORT = os.environ["FLAG"], int(os.environ["PORT"])
+options: dict[str, Any] = {"token": os.environ["TOKEN"], "timeout": 60, "in_process": FLAG == "in-process"}
+if FLAG == "flagd":
+    from openfeature.contrib.provider.flagd import FlagdProvider
+    from openfeature.contrib.provider.flagd.config import ResolverType
+
+    options["local"] = FlagdProvider("127.0.0.1", PORT, resolver_type=ResolverType.IN_PROCESS, deadline_ms=60_000)
+
+provider, client = FeatureOpsProvider(f"http://127.0.0.1:{PORT}", **options), api.get_client()
+api.set_provider_and_wait(provider)
+# The workers inherit an open connection and a queued event, which only the master may send.
+client.get_string_value(FLAG, "fallback", EvaluationContext(f"{FLAG}-master"))
+client.track("orders", EvaluationContext(f"{FLAG}-master"))
+
+
+def app(request: WSGIEnvironment, respond: StartResponse) -> Iterable[bytes]:
+    user, status = EvaluationContext(request["PATH_INFO"][1:]), client.get_provider_status().value
+    variant = client.get_string_value(FLAG, "fallback", user)
+    if request["QUERY_STRING"] == "buy":
+        client.track("orders", user)
+    respond("200 OK", [])
+    return [f"{os.getpid()} {status} {variant}".encode()]

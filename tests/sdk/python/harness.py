@@ -1,0 +1,155 @@
+"""A real node, relays that make it look like several that fail, and the checks that the tests share."""
+
+import json
+import logging
+import os
+import select
+import shlex
+import socket
+import socketserver
+import subprocess
+import tempfile
+import threading
+import time
+import unittest
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any, ClassVar, Literal
+
+from featureops import FeatureOpsProvider
+from openfeature import api
+from openfeature.client import OpenFeatureClient
+from openfeature.evaluation_context import EvaluationContext
+from openfeature.event import ProviderEvent
+
+BINARY = os.environ["FEATUREOPS_BIN"]
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("FEATUREOPS_")}
+DEADLINE_SECONDS = 90
+Mode = Literal["up", "down", "hung", "unanswered"]
+
+logging.getLogger("featureops").addHandler(logging.NullHandler())
+
+
+def eventually(read: Callable[[], object], expected: object) -> None:
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while (seen := read()) != expected:
+        assert time.monotonic() < deadline, f"expected {expected}, but still got {seen}"
+        time.sleep(0.05)
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return int(server.getsockname()[1])
+
+
+def serve(client: OpenFeatureClient, flag: str, users: Iterable[Any]) -> dict[Any, str]:
+    return {user: client.get_string_value(flag, "fallback", EvaluationContext(user)) for user in users}
+
+
+class Relay(socketserver.ThreadingTCPServer):
+    """Another address of the node.
+
+    `down` closes every connection, `hung` passes nothing on, and `unanswered` closes when the node answers.
+    """
+
+    daemon_threads = True
+    request_queue_size = 128
+
+    def __init__(self, target: int, mode: Mode) -> None:
+        super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
+        self.target, self.mode, self.connections = target, mode, 0
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
+
+    def finish_request(self, request: Any, client_address: object) -> None:
+        self.connections += 1
+        with suppress(OSError), socket.create_connection(("127.0.0.1", self.target)) as node:
+            for end in (request, node):
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while self.mode != "down":
+                for source in select.select([request, node], [], [], 0.02)[0]:
+                    if not (data := source.recv(65_536)) or (self.mode == "unanswered" and source is node):
+                        return
+                    if self.mode != "hung":
+                        (node if source is request else request).sendall(data)
+
+
+class NodeTest(unittest.TestCase):
+    """The tests of a class share a node with access control, which by default takes no request without a token."""
+
+    anonymous = "none"
+    port: ClassVar[int]
+    url: ClassVar[str]
+    admin: ClassVar[str]
+    token: ClassVar[str]
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.port, cls.admin = free_port(), ""
+        cls.url = f"http://127.0.0.1:{cls.port}"
+        line = f"serve --data data --listen 127.0.0.1:{cls.port} --anonymous-evaluation {cls.anonymous}"
+        folder = cls.enterClassContext(tempfile.TemporaryDirectory())
+        command = [BINARY, *line.split(), "--set", "log_filter=error"]
+        process = subprocess.Popen(command, cwd=folder, env=ENVIRONMENT, stdout=subprocess.DEVNULL)
+        cls.addClassCleanup(cls.enterClassContext(process).kill)
+
+        def is_ready() -> bool:
+            with suppress(AssertionError):
+                return bool(cls.cli("metric set orders --kind count"))
+            return False
+
+        eventually(is_ready, True)
+        cls.admin = cls.cli("token create root --role admin")["secret"]
+        cls.token = cls.cli("token create shop --role evaluate --role track")["secret"]
+
+    @classmethod
+    def cli(cls, line: str) -> Any:
+        command = [BINARY, "--server", cls.url, *shlex.split(line), "-o", "json"]
+        variables = ENVIRONMENT | ({"FEATUREOPS_TOKEN": cls.admin} if cls.admin else {})
+        ended = subprocess.run(command, env=variables, capture_output=True, text=True, check=False)
+        assert ended.returncode == 0, f"{line}: {ended.stderr}"
+        return json.loads(ended.stdout)
+
+    def experiment(self, flag: str) -> str:
+        self.cli(f"flag set {flag} --type string --variant a=a --variant b=b --default a --safe a")
+        arms = "--arm a --arm b --established b --policy fixed"
+        self.cli(f"experiment create {flag} --flag {flag} {arms} --primary-metric orders")
+        self.cli(f"experiment start {flag}")
+        return flag
+
+    def relay(self, mode: Mode = "up") -> Relay:
+        relay = self.enterContext(Relay(self.port, mode))
+        self.addCleanup(relay.shutdown)
+        self.addCleanup(setattr, relay, "mode", "down")
+        return relay
+
+    def provider(self, url: str | list[str] = "", **options: Any) -> FeatureOpsProvider:
+        self.addCleanup(api.shutdown)
+        self.events: list[str] = []
+        for event in (ProviderEvent.PROVIDER_STALE, ProviderEvent.PROVIDER_ERROR, ProviderEvent.PROVIDER_READY):
+            name = event.value.removeprefix("PROVIDER_")
+            api.add_handler(event, self.recorder(name))
+        return FeatureOpsProvider(url or self.url, **{"token": self.token, "timeout": 30, **options})
+
+    def recorder(self, name: str) -> Callable[[Any], None]:
+        events = self.events
+        return lambda details: events.append(name) if details.provider_name == "featureops" else None
+
+    def connect(self, url: str | list[str] = "", **options: Any) -> tuple[FeatureOpsProvider, OpenFeatureClient]:
+        provider = self.provider(url, **options)
+        api.set_provider_and_wait(provider)
+        return provider, api.get_client()
+
+    def expect_status(self, status: str) -> None:
+        eventually(lambda: api.get_client().get_provider_status().value, status)
+
+    def expect_counts(self, flag: str, served: Mapping[Any, str], orders_each: int = 1) -> None:
+        """Exactly these users are in the experiment, for these variants."""
+        users = [list(served.values()).count(arm) for arm in "ab"]
+        self.assertEqual(sum(users), len(served), served)
+
+        def counted() -> list[tuple[int, float]]:
+            arms = self.cli(f"experiment status {flag}")["arms"]
+            return [(int(arm.get("units", 0)), arm["metrics"][0].get("total", 0)) for arm in arms]
+
+        eventually(counted, [(count, count * orders_each) for count in users])

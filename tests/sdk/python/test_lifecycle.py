@@ -1,0 +1,106 @@
+"""Forked workers, and providers that are shut down and set again."""
+
+import multiprocessing
+import socket
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import requests
+from openfeature import api
+from openfeature.contrib.provider.flagd import FlagdProvider
+from openfeature.contrib.provider.flagd.config import ResolverType
+from openfeature.evaluation_context import EvaluationContext
+
+from harness import DEADLINE_SECONDS, ENVIRONMENT, NodeTest, eventually, serve
+
+
+class Lifecycle(NodeTest):
+    # flagd's own provider sends no token.
+    anonymous = "production"
+
+    def under_gunicorn(self, flag: str) -> None:
+        """Each worker is replaced after 10 requests, so the master forks often, and the workers flush at exit."""
+        self.experiment(flag)
+        listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        log = Path(self.enterContext(tempfile.TemporaryDirectory()), "log")
+        options = f"--preload --workers 2 --max-requests 10 --no-control-socket --bind fd://{listener.fileno()} app:app"
+        server = subprocess.Popen(
+            [sys.executable, "-Bm", "gunicorn", *options.split()],
+            cwd=Path(__file__).parent,
+            env=ENVIRONMENT | {"FLAG": flag, "PORT": str(self.port), "TOKEN": self.token},
+            pass_fds=[listener.fileno()],
+            stderr=self.enterContext(log.open("w")),
+        )
+        self.addCleanup(self.enterContext(server).terminate)
+        workers = set()
+
+        def get(path: str) -> list[str]:
+            url = f"http://127.0.0.1:{listener.getsockname()[1]}/{path}"
+            worker, *answer = requests.get(url, timeout=DEADLINE_SECONDS).text.split()
+            workers.add(worker)
+            return answer
+
+        served = {user: get(f"{user}?buy")[1] for user in (f"{flag}-{number}" for number in range(30))}
+        self.assertEqual(set(served.values()), {"a", "b"})
+        served[f"{flag}-master"] = get(f"{flag}-master")[1]
+        self.expect_counts(flag, served)
+        self.cli(f"trip {flag} --reason test")
+        eventually(lambda: {tuple(get(user)) for user in served}, {("READY", "a")})
+        server.terminate()
+        self.assertEqual(server.wait(DEADLINE_SECONDS), 0)
+        self.assertGreater(len(workers), 4)
+        self.assertEqual([line for line in log.read_text().splitlines() if "[INFO]" not in line], [])
+
+    def test_remote_evaluation_under_gunicorn(self) -> None:
+        self.under_gunicorn("remote")
+
+    def test_in_process_under_gunicorn(self) -> None:
+        self.under_gunicorn("in-process")
+
+    def test_flagd_provider_under_gunicorn(self) -> None:
+        self.under_gunicorn("flagd")
+
+    def test_a_child_that_is_forked_during_initialize_becomes_ready(self) -> None:
+        flag, relay = self.experiment("early-fork"), self.relay("down")
+        api.set_provider(self.provider(relay.url, in_process=True))
+
+        def child() -> None:
+            eventually(lambda: serve(api.get_client(), flag, ["ada"])["ada"] in "ab", True)
+
+        process = multiprocessing.get_context("fork").Process(target=child)
+        process.start()
+        relay.mode = "up"
+        process.join()
+        self.assertEqual(process.exitcode, 0)
+
+    def set_again(self, flag: str, **options: Any) -> None:
+        self.experiment(flag)
+        provider, client = self.provider(**options), api.get_client()
+        served: dict[str, str] = {}
+        for call in range(3):
+            api.shutdown()
+            api.set_provider_and_wait(provider)
+            users = [f"{flag}-{call}-{user}" for user in range(8)]
+            served |= serve(client, flag, users)
+            for user in users:
+                client.track("orders", EvaluationContext(user))
+        self.assertTrue(provider.flush(60))
+        self.expect_counts(flag, served)
+        self.assertEqual(provider.dropped, 0)
+        self.cli(f"trip {flag} --reason test")
+        eventually(lambda: set(serve(client, flag, served).values()), {"a"})
+
+    def test_a_provider_that_is_set_again_reports_and_follows_a_trip(self) -> None:
+        self.set_again("again-remote")
+        self.set_again("again-in-process", in_process=True)
+        flagd = FlagdProvider("127.0.0.1", self.port, resolver_type=ResolverType.IN_PROCESS, deadline_ms=60_000)
+        self.set_again("again-flagd", local=flagd)
+
+    def test_shutdown_counts_what_it_could_not_send(self) -> None:
+        provider, client = self.connect(self.relay("down").url, timeout=0.1)
+        client.track("orders", EvaluationContext("ada"))
+        api.shutdown()
+        self.assertEqual(provider.dropped, 1)

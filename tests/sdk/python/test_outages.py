@@ -1,0 +1,166 @@
+"""Failover, last known values and provider events."""
+
+import asyncio
+import json
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import requests
+from openfeature import api
+from openfeature.evaluation_context import EvaluationContext
+from openfeature.event import ProviderEvent
+from openfeature.exception import ErrorCode, ProviderNotReadyError
+
+from harness import NodeTest, eventually, free_port, serve
+
+
+def users(flag: str, count: int = 24) -> list[str]:
+    return [f"{flag}-{number}" for number in range(count)]
+
+
+@contextmanager
+def forgetful_node(url: str, token: str, flag: str) -> Iterator[str]:
+    """Answers from a bulk evaluation, which records no exposure, like a node that dies with a full queue."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+            headers = {"authorization": f"Bearer {token}"}
+            flags = requests.post(f"{url}/ofrep/v1/evaluate/flags", json=request, headers=headers).json()["flags"]
+            self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n")
+            self.wfile.write(json.dumps(next(one for one in flags if one["key"] == flag)).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+class Outages(NodeTest):
+    def test_evaluations_and_events_pass_nodes_that_are_gone_or_hang(self) -> None:
+        flag, first = self.experiment("failover"), self.relay()
+        urls = [self.relay("hung").url, f"http://127.0.0.1:{free_port()}", first.url, self.url]
+        _, client = self.connect(",".join(urls), timeout=16)
+        served = serve(client, flag, users(flag)[:12])
+        first.mode = "down"
+        served |= serve(client, flag, users(flag)[12:])
+        for user in served:
+            client.track("orders", EvaluationContext(user))
+        self.expect_counts(flag, served)
+        self.assertEqual(self.events, ["READY"])
+
+    def test_exposures_that_a_node_lost_are_reported_again(self) -> None:
+        flag = self.experiment("replay")
+        with forgetful_node(self.url, self.token, flag) as url:
+            _, client = self.connect([url, self.url])
+            served = serve(client, flag, users(flag, 8))
+        self.expect_counts(flag, {})
+        served |= serve(client, flag, ["replay-last"])
+        self.expect_counts(flag, served, orders_each=0)
+
+    def test_last_known_values_and_events_through_an_outage(self) -> None:
+        flag, relay = self.experiment("outage"), self.relay()
+        provider, client = self.connect(relay.url)
+        served = serve(client, flag, users(flag))
+        relay.mode = "down"
+        self.assertEqual(serve(client, flag, served), served)
+        self.assertEqual(client.get_string_details(flag, "fallback", EvaluationContext("outage-0")).reason, "STALE")
+        for other in (EvaluationContext("stranger"), EvaluationContext("outage-0", {"plan": "team"})):
+            details = client.get_string_details(flag, "fallback", other)
+            self.assertEqual((details.value, details.error_code), ("fallback", ErrorCode.GENERAL))
+        for user in served:
+            client.track("orders", EvaluationContext(user))
+        self.expect_status("ERROR")
+        self.assertEqual(serve(client, flag, served), served)
+        relay.mode = "up"
+        eventually(lambda: self.events, ["READY", "STALE", "ERROR", "READY"])
+        self.expect_counts(flag, served)
+        self.assertEqual(provider.dropped, 0)
+
+    def test_an_outage_does_not_undo_a_trip(self) -> None:
+        flag, relay = self.experiment("tripped"), self.relay()
+        _, client = self.connect(relay.url)
+        self.assertIn("b", serve(client, flag, users(flag)).values())
+        self.cli(f"trip {flag} --reason test")
+        eventually(lambda: "featureopsReason" in client.get_string_details(flag, "").flag_metadata, True)
+        relay.mode = "down"
+        self.assertEqual(set(serve(client, flag, users(flag)).values()), {"a"})
+        relay.mode = "up"
+
+    def test_the_cache_keeps_only_the_latest_values(self) -> None:
+        flag, relay = self.experiment("bounded"), self.relay()
+        _, client = self.connect(relay.url, cache_bytes=2_000)
+        served = list(serve(client, flag, users(flag)).values())
+        relay.mode = "down"
+        recalled = list(serve(client, flag, users(flag)).values())
+        self.assertEqual((recalled[:18], recalled[-2:]), (["fallback"] * 18, served[-2:]))
+        relay.mode = "up"
+
+    def test_a_rejected_token_is_an_error(self) -> None:
+        provider, client = self.connect(token=None)
+        self.assertIn("401", client.get_boolean_details("any", False).error_message or "")
+        client.track("orders", EvaluationContext("ada"))
+        eventually(lambda: (self.events, provider.dropped), (["READY", "ERROR"], 1))
+
+    def test_async_evaluations_leave_the_loop_free(self) -> None:
+        flag, relay = self.experiment("async"), self.relay()
+        provider, client = self.connect(relay.url)
+
+        async def evaluate() -> list[str]:
+            contexts = map(EvaluationContext, users(flag, 50))
+            return await asyncio.gather(*(client.get_string_value_async(flag, "fallback", one) for one in contexts))
+
+        async def run() -> None:
+            served = await evaluate()
+            self.assertEqual(set(served), {"a", "b"})
+            relay.mode = "hung"
+            waiting = asyncio.create_task(evaluate())
+            client.track("orders", EvaluationContext("async-buyer"))
+            flushing = asyncio.create_task(provider.flush_async(60))
+            # Only a free loop gets past this, and its default executor is free too.
+            await asyncio.sleep(0.2)
+            await asyncio.to_thread(lambda: None)
+            self.assertFalse(waiting.done() or flushing.done())
+            relay.mode = "down"
+            self.assertEqual(await waiting, served)
+            relay.mode = "up"
+            self.assertTrue(await flushing)
+
+        asyncio.run(run())
+
+    def test_only_the_probe_waits_for_a_node_that_hangs(self) -> None:
+        relay = self.relay("hung")
+        _, client = self.connect(relay.url, timeout=0.5)
+        details = [client.get_boolean_details("any", False) for _ in range(40)]
+        self.assertTrue(all("Timeout" in str(one.error_message) for one in details))
+        # Each request that times out takes a new connection.
+        self.assertLess(relay.connections, len(details) / 2)
+        relay.mode = "up"
+        eventually(lambda: client.get_boolean_details("any", False).error_code, ErrorCode.FLAG_NOT_FOUND)
+
+    def test_in_process_rules_follow_a_trip_through_another_node(self) -> None:
+        flag, first, second = self.experiment("sync"), self.relay(), self.relay()
+        _, client = self.connect([first.url, second.url], in_process=True)
+        changed: list[str] = []
+        client.add_handler(
+            ProviderEvent.PROVIDER_CONFIGURATION_CHANGED, lambda e: changed.extend(e.flags_changed or [])
+        )
+        first.mode = second.mode = "down"
+        eventually(lambda: "STALE" in self.events, True)
+        served = serve(client, flag, users(flag))
+        second.mode = "up"
+        self.expect_status("READY")
+        self.expect_counts(flag, served, orders_each=0)
+        self.cli(f"trip {flag} --reason test")
+        eventually(lambda: (set(serve(client, flag, served).values()), changed[-1:]), ({"a"}, [flag]))
+
+    def test_in_process_recovers_from_a_failed_first_load(self) -> None:
+        flag, relay = self.experiment("late"), self.relay("down")
+        provider, client = self.provider(relay.url, in_process=True, timeout=1), api.get_client()
+        self.assertRaises(ProviderNotReadyError, api.set_provider_and_wait, provider)
+        self.assertEqual(serve(client, flag, ["early"]), {"early": "fallback"})
+        relay.mode = "up"
+        self.expect_status("READY")
+        self.expect_counts(flag, serve(client, flag, users(flag)), orders_each=0)

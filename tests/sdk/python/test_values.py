@@ -1,0 +1,74 @@
+"""Keys, attributes and flag values keep their meaning, remotely and in process."""
+
+import enum
+import uuid
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any
+
+from openfeature.evaluation_context import EvaluationContext
+from openfeature.exception import ErrorCode
+
+from harness import NodeTest, serve
+
+
+class Plan(enum.Enum):
+    TEAM = "team"
+
+
+class Values(NodeTest):
+    def test_keys_that_are_not_text_enroll_and_convert(self) -> None:
+        for in_process in (False, True):
+            flag = self.experiment(f"keys-{in_process}".lower())
+            _, client = self.connect(in_process=in_process)
+            first = 1_000 * (1 + in_process)
+            keys: list[Any] = [*range(first, first + 15), first + 20.0, *(uuid.uuid4() for _ in range(15))]
+            served = serve(client, flag, keys)
+            texts = [str(key).removesuffix(".0") for key in keys]
+            self.assertEqual(list(serve(client, flag, texts).values()), list(served.values()))
+            for key in keys:
+                client.track("orders", EvaluationContext(key))
+            self.expect_counts(flag, served)
+
+    def test_awkward_attributes_do_not_cause_the_fallback(self) -> None:
+        rules = (
+            """--rule 'score exists -> scored' --rule 'plan = "team" and spend > 10 and tags contains "x" -> team'"""
+        )
+        variants = "--variant team=team --variant scored=scored --variant other=other"
+        self.cli(f"flag set audience --type string {variants} --default other {rules}")
+        cycle: list[object] = []
+        cycle.append(cycle)
+        attributes: Any = {
+            "score": float("nan"),
+            "limits": [float("inf")],
+            "huge": 10**400,
+            "cycle": cycle,
+            "cut": "\ud83d",
+            "plan": Plan.TEAM,
+            "spend": Decimal("10.5"),
+            "tags": {"x"},
+            "at": datetime.now(UTC),
+            "by": {1: 2},
+        }
+        for in_process in (False, True):
+            provider, client = self.connect(in_process=in_process)
+            details = client.get_string_details("audience", "fallback", EvaluationContext("ada", attributes))
+            self.assertEqual((details.value, details.error_message), ("team", None))
+            client.track("orders", EvaluationContext("ada", attributes))
+            self.assertTrue(provider.flush(60))
+            self.assertEqual(provider.dropped, 0)
+
+    def test_values_have_the_type_that_was_asked_for(self) -> None:
+        self.cli("flag set factor --type number --variant full=3.0 --variant less=2.5 --default full")
+        self.cli("""flag set theme --type object --variant dark='{"size":2}' --default dark""")
+        self.cli("flag set retired --type boolean --variant on=true --default on --disabled")
+        for in_process in (False, True):
+            _, client = self.connect(in_process=in_process)
+            self.assertEqual(repr(client.get_float_value("factor", 0.5)), "3.0")
+            self.assertEqual(repr(client.get_integer_value("factor", 0)), "3")
+            self.assertEqual(client.get_object_value("theme", {}), {"size": 2})
+            self.assertEqual(client.get_boolean_details("factor", False).error_code, ErrorCode.TYPE_MISMATCH)
+            self.assertEqual(client.get_boolean_details("no/such flag", False).error_code, ErrorCode.FLAG_NOT_FOUND)
+            retired = client.get_boolean_details("retired", False)
+            self.assertEqual((retired.value, retired.reason, retired.error_code), (False, "DISABLED", None))
+            self.expect_status("READY")

@@ -1,0 +1,115 @@
+// A real node with access control, relays that make it look like several that fail, and the checks that the tests share.
+import assert from "node:assert/strict";
+import { execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
+import { tmpdir } from "node:os";
+import { setTimeout as sleep } from "node:timers/promises";
+import { isDeepStrictEqual, promisify } from "node:util";
+
+type Mode = "up" | "down" | "hung";
+type Arm = { units?: string; metrics: { total?: number }[] };
+/** Variants by user. */
+export type Served = Record<string, string>;
+
+const DEADLINE_MS = 90_000;
+const binary = process.env.FEATUREOPS_BIN ?? assert.fail("set FEATUREOPS_BIN");
+
+export async function eventually(read: () => unknown, expected: unknown): Promise<void> {
+  const deadline = performance.now() + DEADLINE_MS;
+  for (let seen; !isDeepStrictEqual((seen = await read()), expected); await sleep(50)) {
+    if (performance.now() > deadline) assert.deepEqual(seen, expected);
+  }
+}
+
+/** Resolves to the server's address. It does not keep the process alive. */
+export async function listen(server: Server): Promise<string> {
+  await once(server.listen(0, "127.0.0.1").unref(), "listening");
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+export async function unusedUrl(): Promise<string> {
+  const server = createServer();
+  return listen(server).finally(() => server.close());
+}
+
+export function users(flag: string, count = 24): string[] {
+  return Array.from({ length: count }, (_, number) => `${flag}-${number}`);
+}
+
+/** Another address of the node. `down` closes every connection, and `hung` passes nothing on. */
+export class Relay {
+  url = "";
+  connections = 0;
+  private readonly sockets: Socket[] = [];
+
+  constructor(private mode: Mode) {}
+
+  set(mode: Mode): void {
+    this.mode = mode;
+    if (mode === "down") for (const socket of this.sockets.splice(0)) socket.destroy();
+  }
+
+  accept(client: Socket, port: number): void {
+    this.connections += 1;
+    const node = connect({ port, host: "127.0.0.1", noDelay: true });
+    for (const [from, to] of [[client, node], [node, client]]) {
+      this.sockets.push(from.unref());
+      from.on("data", (data) => this.mode === "up" && to.write(data));
+      from.on("error", () => to.destroy()).on("close", () => to.end());
+    }
+    this.set(this.mode);
+  }
+}
+
+export class Node {
+  url = "";
+  token = "";
+  private readonly env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("FEATUREOPS_")));
+
+  static async start(roles: string, options = ""): Promise<Node> {
+    const [node, folder] = [new Node(), mkdtempSync(`${tmpdir()}/featureops-sdk-`)];
+    node.url = await unusedUrl();
+    const line = `serve --data data --listen ${new URL(node.url).host} --anonymous-evaluation none --set log_filter=error ${options}`;
+    const child = spawn(binary, line.trim().split(" "), { cwd: folder, env: node.env, stdio: "ignore" });
+    child.unref();
+    process.on("exit", () => {
+      child.kill("SIGKILL");
+      rmSync(folder, { recursive: true, force: true, maxRetries: 5 });
+    });
+    await eventually(() => node.cli("metric set orders --kind count").then(Boolean, String), true);
+    node.env.FEATUREOPS_TOKEN = (await node.cli<{ secret: string }>("token create root --role admin")).secret;
+    node.token = (await node.cli<{ secret: string }>(`token create shop ${roles}`)).secret;
+    return node;
+  }
+
+  async cli<T>(line: string): Promise<T> {
+    const { stdout } = await promisify(execFile)(binary, `--server ${this.url} ${line} -o json`.split(" "), { env: this.env });
+    return JSON.parse(stdout);
+  }
+
+  async experiment(flag: string): Promise<string> {
+    await this.cli(`flag set ${flag} --type string --variant a=a --variant b=b --default a --safe a`);
+    await this.cli(`experiment create ${flag} --flag ${flag} --arm a --arm b --established b --policy fixed --primary-metric orders`);
+    await this.cli(`experiment start ${flag}`);
+    return flag;
+  }
+
+  async relay(mode: Mode = "up"): Promise<Relay> {
+    const relay = new Relay(mode);
+    relay.url = await listen(createServer({ noDelay: true }, (client) => relay.accept(client, Number(new URL(this.url).port))));
+    return relay;
+  }
+
+  /** Exactly these users are in the experiment, for these variants. */
+  async expectCounts(flag: string, served: Served, ordersEach = 1): Promise<void> {
+    const counts = ["a", "b"].map((arm) => Object.values(served).filter((variant) => variant === arm).length);
+    assert.equal(counts[0] + counts[1], Object.keys(served).length, JSON.stringify(served));
+    const counted = async (): Promise<number[][]> => {
+      const { arms } = await this.cli<{ arms: Arm[] }>(`experiment status ${flag}`);
+      return arms.map((arm) => [Number(arm.units ?? 0), arm.metrics[0].total ?? 0]);
+    };
+    await eventually(counted, counts.map((count) => [count, count * ordersEach]));
+  }
+}

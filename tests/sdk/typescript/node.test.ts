@@ -1,0 +1,191 @@
+// The Node.js provider against a real node.
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { createServer } from "node:http";
+import { text } from "node:stream/consumers";
+import { describe, type TestContext, test } from "node:test";
+import { promisify } from "node:util";
+import { type EvaluationContext, OpenFeature, ProviderEvents } from "@openfeature/server-sdk";
+import { FeatureOpsProvider, type NodeOptions } from "featureops/node";
+import { eventually, listen, Node, type Served, unusedUrl, users } from "./harness.js";
+
+const node = await Node.start("--role evaluate --role track");
+const run = promisify(execFile);
+let domains = 0;
+
+function connect(t: TestContext, options: Partial<NodeOptions> = {}) {
+  const provider = new FeatureOpsProvider({ url: node.url, token: node.token, timeoutMs: 30_000, onWarning() {}, ...options });
+  t.after(() => provider.onClose());
+  const [domain, events]: [string, string[]] = [`test-${domains++}`, []];
+  const ready = OpenFeature.setProviderAndWait(domain, provider);
+  const client = OpenFeature.getClient(domain);
+  for (const name of ["Ready", "Stale", "Error"] as const) client.addHandler(ProviderEvents[name], () => void events.push(name));
+
+  async function serve(flag: string, keys: unknown[]): Promise<Served> {
+    const served: Served = {};
+    for (const key of keys) served[String(key)] = await client.getStringValue(flag, "fallback", { targetingKey: key as string });
+    return served;
+  }
+  const buy = (keys: unknown[]): void => keys.forEach((key) => client.track("orders", { targetingKey: key as string }));
+  return { provider, client, events, serve, buy, ready };
+}
+
+async function connected(t: TestContext, options?: Partial<NodeOptions>): Promise<ReturnType<typeof connect>> {
+  const app = connect(t, options);
+  await app.ready;
+  return app;
+}
+
+function variants(served: Served): string[] {
+  return [...new Set(Object.values(served))].sort();
+}
+
+describe("the Node.js provider", { concurrency: 4 }, () => {
+  test("serves last known values and emits events through an outage", async (t) => {
+    const [flag, relay] = [await node.experiment("outage"), await node.relay()];
+    const { provider, client, events, serve, buy } = await connected(t, { url: relay.url });
+    const served = await serve(flag, users(flag));
+    relay.set("down");
+    assert.deepEqual(await serve(flag, users(flag)), served);
+    assert.equal((await client.getStringDetails(flag, "fallback", { targetingKey: "outage-0" })).reason, "STALE");
+    for (const other of [{ targetingKey: "stranger" }, { targetingKey: "outage-0", plan: "team" }] as EvaluationContext[]) {
+      const { value, errorCode } = await client.getStringDetails(flag, "fallback", other);
+      assert.deepEqual([value, errorCode], ["fallback", "GENERAL"]);
+    }
+    buy(users(flag));
+    await eventually(() => client.providerStatus, "ERROR");
+    assert.deepEqual(await serve(flag, users(flag)), served);
+    relay.set("up");
+    await eventually(() => events, ["Ready", "Stale", "Error", "Ready"]);
+    await node.expectCounts(flag, served);
+    assert.equal(provider.dropped, 0);
+  });
+
+  test("passes nodes that are gone or hang", async (t) => {
+    const [flag, first, hung] = [await node.experiment("failover"), await node.relay(), await node.relay("hung")];
+    const { events, serve, buy } = await connected(t, { url: [hung.url, await unusedUrl(), first.url, node.url], timeoutMs: 16_000 });
+    const served = await serve(flag, users(flag).slice(0, 12));
+    first.set("down");
+    Object.assign(served, await serve(flag, users(flag).slice(12)));
+    buy(users(flag));
+    await node.expectCounts(flag, served);
+    assert.deepEqual(events, ["Ready"]);
+  });
+
+  for (const inProcess of [false, true]) {
+    const where = inProcess ? "in-process" : "remote";
+
+    test(`enrolls keys that are not text (${where})`, async (t) => {
+      const flag = await node.experiment(`keys-${where}`);
+      const { serve, buy } = await connected(t, { inProcess });
+      const first = inProcess ? 100 : 0;
+      const keys = [...Array.from({ length: 20 }, (_, n) => first + n), 2n ** 70n + BigInt(first), { toString: () => where }];
+      const served = await serve(flag, keys);
+      assert.deepEqual(await serve(flag, keys.map(String)), served);
+      buy(keys);
+      await node.expectCounts(flag, served);
+    });
+
+    test(`takes awkward attributes, and tells errors from outages (${where})`, async (t) => {
+      const [flag, values] = [`audience-${where}`, "--variant big=2.5 --variant scored=1 --variant other=0"];
+      await node.cli(`flag set ${flag} --type number ${values} --default other --rule score<1->scored --rule seats>10->big`);
+      await node.cli(`flag set retired-${where} --type boolean --variant on=true --default on --disabled`);
+      const { client } = await connected(t, { inProcess });
+      const cycle: unknown[] = [];
+      cycle.push(cycle);
+      const context = { targetingKey: "ada", score: NaN, seats: 11n, cycle, cut: "\ud83d", at: new Date() };
+      assert.equal(await client.getNumberValue(flag, -1, context as unknown as EvaluationContext), 2.5);
+      assert.equal((await client.getBooleanDetails(flag, false)).errorCode, "TYPE_MISMATCH");
+      assert.equal((await client.getBooleanDetails("no/such flag", false)).errorCode, "FLAG_NOT_FOUND");
+      const { value, reason, errorCode } = await client.getBooleanDetails(`retired-${where}`, false);
+      assert.deepEqual([value, reason, errorCode, client.providerStatus], [false, "DISABLED", undefined, "READY"]);
+    });
+  }
+
+  test("reports exposures again that a node lost", async (t) => {
+    const flag = await node.experiment("replay");
+    // A bulk evaluation records no exposure, like a node that dies with a full queue.
+    const forgetful = createServer(async (request, response) => {
+      const init = { method: "POST", headers: { authorization: `Bearer ${node.token}`, "content-type": "application/json" } };
+      const { flags } = await (await fetch(`${node.url}/ofrep/v1/evaluate/flags`, { ...init, body: await text(request) })).json();
+      response.end(JSON.stringify(flags.find((one: { key: string }) => one.key === flag)));
+    });
+    const { serve } = await connected(t, { url: `${await listen(forgetful)},${node.url}` });
+    const served = await serve(flag, users(flag, 8));
+    forgetful.close().closeAllConnections();
+    await node.expectCounts(flag, {});
+    await node.expectCounts(flag, { ...served, ...(await serve(flag, ["replay-last"])) }, 0);
+  });
+
+  test("keeps a trip, and only the latest values, through an outage", async (t) => {
+    const [flag, relay] = [await node.experiment("tripped"), await node.relay()];
+    const [large, small] = [await connected(t, { url: relay.url }), await connected(t, { url: relay.url, cacheBytes: 1_500 })];
+    const served = Object.values(await small.serve(flag, users(flag)));
+    assert.deepEqual(variants(await large.serve(flag, users(flag))), ["a", "b"]);
+    await node.cli(`trip ${flag} --reason test`);
+    await eventually(async () => (await large.client.getStringDetails(flag, "")).flagMetadata.featureopsReason, "TRIPPED");
+    relay.set("down");
+    assert.deepEqual(variants(await large.serve(flag, users(flag))), ["a"]);
+    const recalled = Object.values(await small.serve(flag, users(flag)));
+    assert.deepEqual([recalled.slice(0, 18), recalled.slice(-2)], [Array(18).fill("fallback"), served.slice(-2)]);
+    relay.set("up");
+  });
+
+  test("lets only the probe wait for a node that hangs", async (t) => {
+    const relay = await node.relay("hung");
+    const { client, serve } = await connected(t, { url: relay.url, timeoutMs: 500 });
+    assert.deepEqual(variants(await serve("any", users("any", 40))), ["fallback"]);
+    assert(relay.connections < 20, `${relay.connections} requests waited`);
+    relay.set("up");
+    await eventually(async () => (await client.getStringDetails("any", "")).errorCode, "FLAG_NOT_FOUND");
+  });
+
+  test("reports a rejected token as an error", async (t) => {
+    const { provider, client, events, buy } = await connected(t, { token: undefined });
+    assert.match((await client.getBooleanDetails("any", false)).errorMessage ?? "", /401/);
+    buy(["ada"]);
+    await eventually(() => [events, provider.dropped], [["Ready", "Error"], 1]);
+  });
+
+  test("follows a trip in process through another node, and again after it was closed", async (t) => {
+    const [flag, first, second] = [await node.experiment("sync"), await node.relay(), await node.relay()];
+    const { provider, client, events, serve } = await connected(t, { url: [first.url, second.url], inProcess: true });
+    const changed: string[] = [];
+    client.addHandler(ProviderEvents.ConfigurationChanged, (details) => void changed.push(...(details?.flagsChanged as string[])));
+    for (const relay of [first, second]) relay.set("down");
+    await eventually(() => events.includes("Stale"), true);
+    const served = await serve(flag, users(flag));
+    second.set("up");
+    await eventually(() => client.providerStatus, "READY");
+    await node.expectCounts(flag, served, 0);
+    await node.cli(`trip ${flag} --reason test`);
+    await eventually(async () => [variants(await serve(flag, users(flag))), changed.includes(flag)], [["a"], true]);
+    await provider.onClose();
+    await node.cli("flag set after-close --type string --variant new=new --default new");
+    await eventually(() => client.getStringValue("after-close", "fallback"), "new");
+  });
+
+  test("recovers in process from a failed first load", async (t) => {
+    const [flag, relay] = [await node.experiment("late"), await node.relay("down")];
+    const { client, serve, ready } = connect(t, { url: relay.url, inProcess: true, timeoutMs: 1_000 });
+    await assert.rejects(ready, /cannot load the flags/);
+    assert.deepEqual(await serve(flag, ["early"]), { early: "fallback" });
+    relay.set("up");
+    await eventually(() => client.providerStatus, "READY");
+    await node.expectCounts(flag, await serve(flag, users(flag)), 0);
+  });
+
+  test("loses nothing in a CommonJS handler whose event loop empties between calls", async () => {
+    const flag = await node.experiment("handler");
+    const { stdout } = await run(process.execPath, [new URL("handler.cjs", import.meta.url).pathname, node.url, node.token, flag]);
+    const { served, dropped } = JSON.parse(stdout);
+    assert.deepEqual([Object.keys(served).length, dropped], [12, 0]);
+    await node.expectCounts(flag, served);
+  });
+
+  test("lets a process exit while no node answers, and says what is lost", async () => {
+    const options = JSON.stringify({ url: (await node.relay("hung")).url, timeoutMs: 200 });
+    const script = `new (require("featureops/node").FeatureOpsProvider)(${options}).track("orders", { targetingKey: "ada" })`;
+    assert.match((await run(process.execPath, ["-e", script], { timeout: 90_000 })).stderr, /1 were not acknowledged/);
+  });
+});

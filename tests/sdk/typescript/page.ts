@@ -1,0 +1,27 @@
+// The application in the browser test.
+import { type EvaluationContext, OpenFeature, ProviderEvents } from "@openfeature/web-sdk";
+import { FeatureOpsProvider, type WebOptions } from "featureops/web";
+
+const client = OpenFeature.getClient();
+let provider: FeatureOpsProvider;
+
+const shop = {
+  events: [] as string[],
+  warnings: [] as string[],
+  /** Resolves to whether the first load worked. */
+  open(options: WebOptions, context: EvaluationContext): Promise<boolean> {
+    provider = new FeatureOpsProvider({ onWarning: (message) => shop.warnings.push(message), ...options });
+    const loading = OpenFeature.setProviderAndWait(provider, context);
+    for (const name of ["Ready", "Stale", "Error"] as const) client.addHandler(ProviderEvents[name], () => void shop.events.push(name));
+    return loading.then(() => true, () => false);
+  },
+  become: (context: EvaluationContext) => OpenFeature.setContext(context),
+  read: (flag: string) => client.getStringValue(flag, "fallback"),
+  buy: () => client.track("orders"),
+  flush: () => provider.flush(),
+  restart: () => OpenFeature.close().then(() => OpenFeature.setProviderAndWait(provider)),
+  state: () => ({ status: client.providerStatus as string, events: shop.events, warnings: shop.warnings }),
+};
+
+export type Shop = Omit<typeof shop, "events" | "warnings">;
+Object.assign(globalThis, { shop });
