@@ -70,15 +70,16 @@ def clock(day: int) -> dict[str, str]:
 
 
 class Deployment:
-    """The shop and its nodes. With several nodes, HAProxy stands between them."""
+    """The shop and its nodes. With several nodes, HAProxy stands between them unless `balanced` is false."""
 
-    def __init__(self, binary: Path, folder: Path, size: int) -> None:
+    def __init__(self, binary: Path, folder: Path, size: int, balanced: bool) -> None:
         self.binary, self.folder = binary.resolve(), folder
         addresses = free_addresses()
         self.nodes = {f"node-{number}": next(addresses) for number in range(1, size + 1)}
         self.peers = {node: next(addresses) for node in self.nodes}
         self.shop = next(addresses)
-        self.entry = next(addresses) if size > 1 else self.nodes["node-1"]
+        self.balanced = balanced and size > 1
+        self.entry = next(addresses) if self.balanced else self.nodes["node-1"]
         self.secret_key = secrets.token_hex()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.clock = clock(0)
@@ -89,7 +90,7 @@ class Deployment:
             self.wait_until_ready(node)
             if node != "node-1":
                 self.run(f"cluster promote {node.removeprefix('node-')}", attempts=20)
-        if len(self.nodes) > 1:
+        if self.balanced:
             servers = "".join(f"  server {node} {address}\n" for node, address in self.nodes.items())
             (self.folder / "haproxy.cfg").write_text(HAPROXY.format(address=self.entry) + servers)
             self.spawn("haproxy", ["haproxy", "-db", "-f", "haproxy.cfg"], {})
@@ -102,6 +103,10 @@ class Deployment:
         """
         self.kill(*self.running_nodes())
         self.clock = clock(day)
+        self.restart()
+
+    def restart(self) -> None:
+        """Starts all nodes again after they were killed."""
         for node in self.nodes:
             self.start_node(node, join=[peer for other, peer in self.peers.items() if other != node])
         for node in self.nodes:
@@ -115,9 +120,10 @@ class Deployment:
     @contextmanager
     def open_shop(self, **more: str) -> Iterator[None]:
         """Runs the shop as its README does, with `more` variables. Afterwards the nodes have all of its events."""
+        entries = [self.entry] if self.balanced else list(self.nodes.values())
         settings = {
             "SHOP_SECRET_KEY": self.secret_key,
-            "SHOP_FLAGS_URL": f"http://{self.entry}",
+            "SHOP_FLAGS_URL": ",".join(f"http://{one}" for one in entries),
             "OTEL_SERVICE_NAME": "shop",
             "OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{self.entry}",
             "OTEL_EXPORTER_OTLP_PROTOCOL": "http/protobuf",
@@ -193,10 +199,10 @@ class Deployment:
 
 
 @contextmanager
-def deploy(binary: Path, size: int) -> Iterator[Deployment]:
+def deploy(binary: Path, size: int, balanced: bool = True) -> Iterator[Deployment]:
     """Starts the nodes, prints the end of each log after an error, and leaves no process behind."""
     with TemporaryDirectory() as folder:
-        deployment = Deployment(binary, Path(folder), size)
+        deployment = Deployment(binary, Path(folder), size, balanced)
         try:
             deployment.start()
             yield deployment

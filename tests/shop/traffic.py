@@ -50,11 +50,15 @@ class Visitor:
     reluctance: float
     country: str
     cookies: SimpleCookie = field(default_factory=SimpleCookie)
-    first_offer: str = ""
+    offers: list[str] = field(default_factory=list)
     had_to_sign_in: bool = False
     signed_in: bool = False
     order_days: list[int] = field(default_factory=list)
     actions: list[Action] = field(default_factory=list)
+
+    @property
+    def first_offer(self) -> str:
+        return self.offers[0] if self.offers else ""
 
 
 class Traffic:
@@ -101,8 +105,8 @@ class Traffic:
         """Returns what the visitor did, and in how many days they come back (0 for never)."""
         page = self.load(visitor, f"/products/{visitor.product}")
         offer = next((name for text, name in OFFERS.items() if text in page), "plain")
-        is_new = not visitor.first_offer
-        visitor.first_offer = visitor.first_offer or offer
+        is_new = not visitor.offers
+        visitor.offers.append(offer)
         comes_back = visitor.product == "coffee" and visitor.rng.random() < RETURN_RATE
         days_away = visitor.rng.choice(RETURN_DAYS) if comes_back else 0
         if visitor.reluctance >= DEMAND[visitor.product, offer]:
