@@ -1,4 +1,4 @@
-"""Measures Kafka ingest on one node, with and without the Parquet export. Needs kcat.
+"""Measures Kafka ingest on one node, with and without the Parquet export. Needs kcat, and the Python package confluent-kafka.
 
 FEATUREOPS_BIN=target/release/featureops python3 tests/connectors/benchmark.py
 """
@@ -25,7 +25,14 @@ def record(number: int, now: str) -> str:
 def measure(settings: dict[str, object], events: int) -> float:
     """Events per second, from the first commit to the last."""
     with Sandbox() as sandbox:
-        node = Node(sandbox, {key: value for key, value in settings.items() if not key.startswith("kafka")})
+        node = Node(
+            sandbox,
+            {
+                key: value
+                for key, value in settings.items()
+                if not key.startswith("kafka")
+            },
+        )
         node.start_experiment()
         exports = "warehouse.url" in settings
         if exports:
@@ -39,15 +46,21 @@ def measure(settings: dict[str, object], events: int) -> float:
         rate = (events - first) / (time.monotonic() - start)
         users = events // (ORDERS_PER_USER + 1) // 2
         if exports:
-            print(f"export lag at the end of ingest: {node.count('warehouse', 'lagRecords'):,} events")
+            print(
+                f"export lag at the end of ingest: {node.count('warehouse', 'lagRecords'):,} events"
+            )
             wait_for(lambda: node.count("warehouse", "records"), events)
-        assert node.totals() == [(arm, users, users * ORDERS_PER_USER * 2.5) for arm in "ab"], node.totals()
+        assert node.totals() == [
+            (arm, users, users * ORDERS_PER_USER * 2.5) for arm in "ab"
+        ], node.totals()
         return rate
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--partitions", type=int, default=8, help="each holds 100,000 events")
+    parser.add_argument(
+        "--partitions", type=int, default=8, help="each holds 100,000 events"
+    )
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     events = arguments.partitions * EVENTS_PER_PARTITION
@@ -57,18 +70,27 @@ def main() -> None:
     with Sandbox() as sandbox:
         kafka = Kafka(sandbox)
         for partition, topic in enumerate(topics):
-            numbers = range(partition * EVENTS_PER_PARTITION, (partition + 1) * EVENTS_PER_PARTITION)
-            kafka.produce(topic, partition % 4, (record(number, now) for number in numbers), "lz4")
+            numbers = range(
+                partition * EVENTS_PER_PARTITION, (partition + 1) * EVENTS_PER_PARTITION
+            )
+            kafka.produce(
+                topic, partition % 4, (record(number, now) for number in numbers), "lz4"
+            )
         plain: dict[str, object] = {
             "kafka.brokers": kafka.address,
             "kafka.topics": ",".join(topics),
             "kafka.metrics": "Order Completed=revenue",
         }
         exporting = plain | {"warehouse.url": "export", "warehouse.interval_seconds": 1}
-        rates = [(measure(plain, events), measure(exporting, events)) for _ in range(arguments.rounds)]
+        rates = [
+            (measure(plain, events), measure(exporting, events))
+            for _ in range(arguments.rounds)
+        ]
     alone, with_export = map(statistics.median, zip(*rates, strict=True))
     print(f"Kafka ingest: {alone:,.0f} events/s (target: at least 200,000)")
-    print(f"with export:  {with_export:,.0f} events/s, costing {1 - with_export / alone:.1%} (target: at most 10%)")
+    print(
+        f"with export:  {with_export:,.0f} events/s, costing {1 - with_export / alone:.1%} (target: at most 10%)"
+    )
 
 
 if __name__ == "__main__":

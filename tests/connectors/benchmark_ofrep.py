@@ -35,7 +35,11 @@ http { access_log off; keepalive_requests 100000000; default_type application/js
 """
 # A third each: no rules, a targeting rule, and a percentage rollout.
 BOOLEAN = "--type boolean --variant on=true --variant off=false --default off"
-RULES = ["", """--rule 'plan = "pro" -> on'""", "--rule 'always -> split on=25%,off=75%'"]
+RULES = [
+    "",
+    """--rule 'plan = "pro" -> on'""",
+    "--rule 'always -> split on=25%,off=75%'",
+]
 
 
 def processor_seconds(pid: int) -> float:
@@ -46,9 +50,22 @@ def processor_seconds(pid: int) -> float:
 def measure(sandbox: Sandbox, pid: int, url: str, seconds: int) -> float:
     """Microseconds of the whole process per request."""
     before = processor_seconds(pid)
-    report = execute("wrk", "-t1", "-c64", f"-d{seconds}", "--timeout=20", "-s", str(sandbox.folder / "post.lua"), url)
+    report = execute(
+        "wrk",
+        "-t1",
+        "-c64",
+        f"-d{seconds}",
+        "--timeout=20",
+        "-s",
+        str(sandbox.folder / "post.lua"),
+        url,
+    )
     assert "Non-2xx" not in report and "Socket errors" not in report, report
-    return (processor_seconds(pid) - before) * 1e6 / int(re.findall(r"(\d+) requests in", report)[0])
+    return (
+        (processor_seconds(pid) - before)
+        * 1e6
+        / int(re.findall(r"(\d+) requests in", report)[0])
+    )
 
 
 def start(sandbox: Sandbox) -> Node:
@@ -71,16 +88,23 @@ def main() -> None:
         assert len(node.post(path, context=context)["flags"]) == FLAGS
         answer = json.dumps(node.post(f"{path}/checkout", context=context))
         (sandbox.folder / "nginx.conf").write_text(NGINX % (port, answer))
-        nginx = sandbox.spawn("nginx", "-p", str(sandbox.folder), "-e", "stderr", "-c", "nginx.conf")
+        nginx = sandbox.spawn(
+            "nginx", "-p", str(sandbox.folder), "-e", "stderr", "-c", "nginx.conf"
+        )
         wait_for(lambda: bool(http(f"http://127.0.0.1:{port}/")))
         targets = [
             (nginx.pid, f"http://127.0.0.1:{port}/{path}/checkout"),
             (node.process.pid, f"http://{node.address}/{path}/checkout"),
             (node.process.pid, f"http://{node.address}/{path}"),
         ]
-        rounds = [[measure(sandbox, *target, arguments.seconds) for target in targets] for _ in range(arguments.rounds)]
+        rounds = [
+            [measure(sandbox, *target, arguments.seconds) for target in targets]
+            for _ in range(arguments.rounds)
+        ]
     constant, one, every = map(statistics.median, zip(*rounds, strict=True))
-    print(f"one flag: {one:.1f} us, nginx {constant:.1f} us: {one / constant:.1f}x (target: 2x)")
+    print(
+        f"one flag: {one:.1f} us, nginx {constant:.1f} us: {one / constant:.1f}x (target: 2x)"
+    )
     print(f"{FLAGS} flags: {every:.1f} us: {every / one:.1f}x one flag (target: 6x)")
 
 

@@ -8,23 +8,37 @@ from typing import Any
 import duckdb
 from servers import ROOT, Sandbox
 
-SETTINGS: dict[str, object] = {"warehouse.url": "export", "warehouse.interval_seconds": 1}
+SETTINGS: dict[str, object] = {
+    "warehouse.url": "export",
+    "warehouse.interval_seconds": 1,
+}
 
 
 def query(sandbox: Sandbox, sql: str) -> list[tuple[Any, ...]]:
-    with duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1}) as database:
+    with duckdb.connect(
+        config={"autoinstall_known_extensions": False, "threads": 1}
+    ) as database:
         try:
-            return database.execute(sql.replace("'export/", f"'{sandbox.folder}/export/")).fetchall()
+            return database.execute(
+                sql.replace("'export/", f"'{sandbox.folder}/export/")
+            ).fetchall()
         except duckdb.IOException as error:
             raise FileNotFoundError(error) from error
 
 
 def select(sandbox: Sandbox, columns: str, table: str) -> list[tuple[Any, ...]]:
-    return query(sandbox, f"select {columns} from 'export/{table}/*/*.parquet' order by all")
+    return query(
+        sandbox, f"select {columns} from 'export/{table}/*/*.parquet' order by all"
+    )
 
 
 def documented_totals(sandbox: Sandbox) -> list[tuple[Any, ...]]:
-    return query(sandbox, re.findall(r"```sql(.*?)```", (ROOT / "docs/warehouse.md").read_text(), re.DOTALL)[0])
+    return query(
+        sandbox,
+        re.findall(
+            r"```sql(.*?)```", (ROOT / "docs/warehouse.md").read_text(), re.DOTALL
+        )[0],
+    )
 
 
 @contextmanager

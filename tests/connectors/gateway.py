@@ -5,7 +5,7 @@ import ssl
 import struct
 import threading
 from contextlib import suppress
-from typing import BinaryIO
+from io import BufferedIOBase
 
 from servers import Kafka, Sandbox
 
@@ -13,7 +13,7 @@ PRODUCE, METADATA, SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 0, 3, 17, 1
 AUTHENTICATION_FAILED = 58
 
 
-def read_frame(stream: BinaryIO) -> bytes:
+def read_frame(stream: BufferedIOBase) -> bytes:
     return stream.read(struct.unpack(">i", stream.read(4))[0])
 
 
@@ -51,7 +51,9 @@ class Gateway:
     def accept(self) -> None:
         with suppress(OSError):
             while True:
-                threading.Thread(target=self.serve, args=self.listener.accept()[:1], daemon=True).start()
+                threading.Thread(
+                    target=self.serve, args=self.listener.accept()[:1], daemon=True
+                ).start()
 
     def serve(self, plain: socket.socket) -> None:
         with (
@@ -68,7 +70,13 @@ class Gateway:
                     response = struct.pack(">ihih5s", correlation, 0, 1, 5, b"PLAIN")
                 elif api == SASL_AUTHENTICATE:
                     authenticated = request.endswith(b"\0flags\0hunter2")
-                    response = struct.pack(">ihhi", correlation, 0 if authenticated else AUTHENTICATION_FAILED, -1, 0)
+                    response = struct.pack(
+                        ">ihhi",
+                        correlation,
+                        0 if authenticated else AUTHENTICATION_FAILED,
+                        -1,
+                        0,
+                    )
                 elif authenticated or api == API_VERSIONS:
                     broker.sendall(frame(request))
                     response = self.rewrite(api, version, read_frame(responses))
@@ -82,9 +90,14 @@ class Gateway:
     def rewrite(self, api: int, version: int, response: bytes) -> bytes:
         if api == METADATA:
             host = b"127.0.0.1"
-            return response.replace(host + struct.pack(">i", self.kafka.port), host + struct.pack(">i", self.port))
+            return response.replace(
+                host + struct.pack(">i", self.kafka.port),
+                host + struct.pack(">i", self.port),
+            )
         if api == API_VERSIONS and version < 3:
             count = struct.unpack_from(">i", response, 6)[0]
-            added = struct.pack(">i6h", count + 2, SASL_HANDSHAKE, 0, 1, SASL_AUTHENTICATE, 0, 0)
+            added = struct.pack(
+                ">i6h", count + 2, SASL_HANDSHAKE, 0, 1, SASL_AUTHENTICATE, 0, 0
+            )
             return response[:6] + added + response[10:]
         return response

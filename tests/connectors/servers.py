@@ -6,6 +6,7 @@ import re
 import shlex
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.request
@@ -15,9 +16,15 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
-BINARY = os.path.abspath(os.environ.get("FEATUREOPS_BIN", ROOT / "target/debug/featureops"))
+BINARY = os.path.abspath(
+    os.environ.get("FEATUREOPS_BIN", ROOT / "target/debug/featureops")
+)
 # Nothing else is inherited, and keys are always set, so no process looks for cloud credentials.
-ENVIRONMENT = {"PATH": os.environ["PATH"], "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
+ENVIRONMENT = {
+    "PATH": os.environ["PATH"],
+    "AWS_ACCESS_KEY_ID": "test",
+    "AWS_SECRET_ACCESS_KEY": "test",
+}
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 EXPERIMENT = "environments/production/experiments/checkout"
 
@@ -41,11 +48,15 @@ def wait_for(read: Callable[[], object], expected: object = True) -> None:
 
 
 def execute(*command: str, stdin: str = "") -> str:
-    return subprocess.check_output(command, input=stdin, text=True, env=ENVIRONMENT, timeout=90)
+    return subprocess.check_output(
+        command, input=stdin, text=True, env=ENVIRONMENT, timeout=90
+    )
 
 
 def http(url: str, body: bytes | None = None, method: str | None = None) -> bytes:
-    request = urllib.request.Request(url, body, {"content-type": "application/json"}, method=method)
+    request = urllib.request.Request(
+        url, body, {"content-type": "application/json"}, method=method
+    )
     with HTTP.open(request, timeout=30) as response:
         return bytes(response.read())
 
@@ -60,7 +71,12 @@ class Sandbox(ExitStack):
     def spawn(self, *command: str, log: str = "") -> subprocess.Popen[bytes]:
         stderr = self.enter_context((self.folder / log).open("wb")) if log else None
         process = subprocess.Popen(
-            command, cwd=self.folder, env=ENVIRONMENT, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=stderr
+            command,
+            cwd=self.folder,
+            env=ENVIRONMENT,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=stderr,
         )
         self.enter_context(process)
         self.callback(process.kill)
@@ -71,11 +87,18 @@ class Node:
     def __init__(self, sandbox: Sandbox, settings: dict[str, object]) -> None:
         self.sandbox, self.address = sandbox, f"127.0.0.1:{free_port()}"
         data = tempfile.mkdtemp(dir=sandbox.folder)
-        self.settings = {"listen": self.address, "data": data, "log_filter": "off,featureops_server=warn", **settings}
+        self.settings = {
+            "listen": self.address,
+            "data": data,
+            "log_filter": "off,featureops_server=warn",
+            **settings,
+        }
         self.start()
 
     def start(self) -> None:
-        self.process = self.sandbox.spawn(BINARY, "serve", *(f"--set={k}={v}" for k, v in self.settings.items()))
+        self.process = self.sandbox.spawn(
+            BINARY, "serve", *(f"--set={k}={v}" for k, v in self.settings.items())
+        )
         wait_for(lambda: self.process.poll() is not None or bool(self.get("readyz")))
         assert self.process.returncode is None, "the node did not start"
 
@@ -90,23 +113,40 @@ class Node:
         return http(f"http://{self.address}/{path}").decode()
 
     def post(self, path: str, **body: object) -> Any:
-        return json.loads(http(f"http://{self.address}/{path}", json.dumps(body).encode()))
+        return json.loads(
+            http(f"http://{self.address}/{path}", json.dumps(body).encode())
+        )
 
     def call(self, method: str, **body: object) -> Any:
         return self.post(f"featureops.v1.{method}", **body)
 
     def connector(self, name: str) -> Any:
-        return next(one for one in self.call("ConnectorService/ListConnectors")["connectors"] if one["id"] == name)
+        return next(
+            one
+            for one in self.call("ConnectorService/ListConnectors")["connectors"]
+            if one["id"] == name
+        )
 
     def count(self, name: str, field: str) -> int:
         return int(self.connector(name).get(field, 0))
 
     def wait_healthy(self, *names: str, healthy: bool = True) -> None:
-        wait_for(lambda: [one for one in map(self.connector, names) if one.get("healthy", False) != healthy], [])
+        wait_for(
+            lambda: [
+                one
+                for one in map(self.connector, names)
+                if one.get("healthy", False) != healthy
+            ],
+            [],
+        )
 
-    def start_experiment(self, policy: str = "--policy fixed", rules: str = "", start: str = "") -> None:
+    def start_experiment(
+        self, policy: str = "--policy fixed", rules: str = "", start: str = ""
+    ) -> None:
         self.run("metric set revenue --kind mean --direction higher")
-        self.run(f"flag set checkout --type string --variant a=a --variant b=b --default a --safe a {rules}")
+        self.run(
+            f"flag set checkout --type string --variant a=a --variant b=b --default a --safe a {rules}"
+        )
         self.run(
             "experiment create checkout --flag checkout --arm a --arm b --established b "
             f"--primary-metric revenue {policy}"
@@ -115,8 +155,17 @@ class Node:
 
     def totals(self) -> list[tuple[str, int, float]]:
         """Users and revenue per arm."""
-        arms = self.call("ExperimentService/GetExperimentStatus", name=EXPERIMENT)["arms"]
-        return [(arm["variant"], int(arm.get("units", 0)), arm["metrics"][0].get("total", 0)) for arm in arms]
+        arms = self.call("ExperimentService/GetExperimentStatus", name=EXPERIMENT)[
+            "arms"
+        ]
+        return [
+            (
+                arm["variant"],
+                int(arm.get("units", 0)),
+                arm["metrics"][0].get("total", 0),
+            )
+            for arm in arms
+        ]
 
 
 def cluster(sandbox: Sandbox, settings: dict[str, object]) -> list[Node]:
@@ -134,7 +183,9 @@ def kill_leader(nodes: list[Node]) -> Node:
     """Kills the leader, removes it from the list, and waits for the next one."""
 
     def leaders() -> list[Node]:
-        return [node for node in nodes if "\nfeatureops_raft_leads 1" in node.get("metrics")]
+        return [
+            node for node in nodes if "\nfeatureops_raft_leads 1" in node.get("metrics")
+        ]
 
     wait_for(lambda: len(leaders()), 1)
     leader = leaders()[0]
@@ -148,10 +199,15 @@ class Kafka:
     """Topics have four partitions, each of which keeps its newest 5 MB."""
 
     def __init__(self, sandbox: Sandbox, *topics: str) -> None:
-        sandbox.spawn("kcat", "-P", "-t", "idle", "-b", "127.0.0.1:0", "-X", "test.mock.num.brokers=1", log="kafka.log")
+        # The mock in Debian's kcat garbles the answer to a request for several offsets.
+        mock = "from confluent_kafka import Producer; p = Producer({'test.mock.num.brokers': 1}); p.poll(86_400)"
+        sandbox.spawn(sys.executable, "-c", mock, log="kafka.log")
 
         def ports() -> list[str]:
-            return re.findall(r"replaced with 127.0.0.1:(\d+)\s", (sandbox.folder / "kafka.log").read_text())
+            return re.findall(
+                r"replaced with 127.0.0.1:(\d+)\s",
+                (sandbox.folder / "kafka.log").read_text(),
+            )
 
         wait_for(lambda: bool(ports()))
         self.port = int(ports()[0])
@@ -159,7 +215,9 @@ class Kafka:
         for topic in topics:
             execute("kcat", "-b", self.address, "-L", "-t", topic)
 
-    def produce(self, topic: str, partition: int, records: Iterable[str], codec: str = "none") -> None:
+    def produce(
+        self, topic: str, partition: int, records: Iterable[str], codec: str = "none"
+    ) -> None:
         options = f"-P -b {self.address} -t {topic} -p {partition} -z {codec} -X linger.ms=100"
         execute("kcat", *options.split(), stdin="\n".join(records) + "\n")
 
@@ -180,16 +238,42 @@ class Redis:
         wait_for(lambda: self.run("ping"), "PONG\n")
 
     def run(self, line: str) -> str:
-        return execute("redis-cli", "-p", self.port, "-a", "hunter2", "--no-auth-warning", *line.split())
+        return execute(
+            "redis-cli",
+            "-p",
+            self.port,
+            "-a",
+            "hunter2",
+            "--no-auth-warning",
+            *line.split(),
+        )
 
 
 def viewed(user: int, **attributes: str) -> str:
-    properties = {"experiment_id": "checkout", "variation_id": "ab"[user % 2], **attributes}
-    return json.dumps({"type": "track", "event": "Experiment Viewed", "userId": user, "properties": properties})
+    properties = {
+        "experiment_id": "checkout",
+        "variation_id": "ab"[user % 2],
+        **attributes,
+    }
+    return json.dumps(
+        {
+            "type": "track",
+            "event": "Experiment Viewed",
+            "userId": user,
+            "properties": properties,
+        }
+    )
 
 
 def ordered(user: int) -> str:
-    return json.dumps({"type": "track", "event": "Order Completed", "userId": user, "properties": {"revenue": 2.5}})
+    return json.dumps(
+        {
+            "type": "track",
+            "event": "Order Completed",
+            "userId": user,
+            "properties": {"revenue": 2.5},
+        }
+    )
 
 
 def one_order_each(users: int) -> list[tuple[str, int, float]]:

@@ -23,7 +23,10 @@ from servers import (
 )
 from test_single_node import BOOLEAN, evaluate_everywhere, report
 
-EVENTS: dict[str, object] = {"kafka.topics": "events", "kafka.metrics": "Order Completed=revenue"}
+EVENTS: dict[str, object] = {
+    "kafka.topics": "events",
+    "kafka.metrics": "Order Completed=revenue",
+}
 
 
 def shop(kafka: Kafka, users: range) -> None:
@@ -38,7 +41,13 @@ class Failures(unittest.TestCase):
     def test_kafka_and_export_through_two_leader_kills_and_outages(self) -> None:
         kafka = Kafka(self.sandbox, "events", "changes")
         gateway = Gateway(self.sandbox, kafka)
-        nodes = cluster(self.sandbox, gateway.settings | EVENTS | export.SETTINGS | {"kafka.publish_topic": "changes"})
+        nodes = cluster(
+            self.sandbox,
+            gateway.settings
+            | EVENTS
+            | export.SETTINGS
+            | {"kafka.publish_topic": "changes"},
+        )
         nodes[0].start_experiment()
         nodes[0].run(f"flag set risky {BOOLEAN}")
         nodes[0].wait_healthy("kafka-in", "kafka-out", "warehouse")
@@ -66,40 +75,78 @@ class Failures(unittest.TestCase):
 
         node = nodes[0]
         wait_for(lambda: node.count("kafka-in", "records"), 82_000)
-        wait_for(lambda: "incident" in {json.loads(line)["type"] for line in kafka.consume("changes")})
-        wait_for(lambda: [node.count(name, "lagRecords") for name in ("kafka-in", "kafka-out", "warehouse")], [0, 0, 0])
+        wait_for(
+            lambda: (
+                "incident"
+                in {json.loads(line)["type"] for line in kafka.consume("changes")}
+            )
+        )
+        wait_for(
+            lambda: [
+                node.count(name, "lagRecords")
+                for name in ("kafka-in", "kafka-out", "warehouse")
+            ],
+            [0, 0, 0],
+        )
         self.assertEqual(node.totals(), one_order_each(41_000))
         self.assertEqual(export.documented_totals(self.sandbox), node.totals())
-        self.assertEqual(export.select(self.sandbox, "count(*)", "exposures"), [(41_000,)])
-        self.assertEqual(export.select(self.sandbox, "flag, action", "decisions"), [("risky", "TRIP")])
+        self.assertEqual(
+            export.select(self.sandbox, "count(*)", "exposures"), [(41_000,)]
+        )
+        self.assertEqual(
+            export.select(self.sandbox, "flag, action", "decisions"),
+            [("risky", "TRIP")],
+        )
         published = [json.loads(line) for line in kafka.consume("changes")]
-        self.assertEqual([one["data"]["action"] for one in published if one["type"] == "decision"], ["TRIP"])
-        audit = [int(one["data"]["number"]) for one in published if one["type"] == "audit"]
+        self.assertEqual(
+            [one["data"]["action"] for one in published if one["type"] == "decision"],
+            ["TRIP"],
+        )
+        audit = [
+            int(one["data"]["number"]) for one in published if one["type"] == "audit"
+        ]
         self.assertEqual(audit, list(range(audit[0], audit[-1] + 1)))
 
     def test_records_that_kafka_deleted_are_counted_as_lost(self) -> None:
         kafka = Kafka(self.sandbox, "events")
         kafka.produce("events", 0, ["{}"] * 7)
-        node = Node(self.sandbox, EVENTS | {"kafka.brokers": kafka.address, "kafka.start": "latest"})
+        node = Node(
+            self.sandbox,
+            EVENTS | {"kafka.brokers": kafka.address, "kafka.start": "latest"},
+        )
         node.wait_healthy("kafka-in")
         node.kill()
         kafka.produce("events", 0, [json.dumps({"padding": "x" * 10_000})] * 800)
         node.start()
-        wait_for(lambda: node.count("kafka-in", "records") + node.count("kafka-in", "lost"), 800)
+        wait_for(
+            lambda: node.count("kafka-in", "records") + node.count("kafka-in", "lost"),
+            800,
+        )
         self.assertIn("Kafka deleted", node.connector("kafka-in")["lastError"])
 
     def test_redis_through_a_leader_kill_and_a_restart(self) -> None:
         redis = Redis(self.sandbox)
         redis.run("hset user:1 plan pro")
-        nodes = cluster(self.sandbox, {"redis.url": redis.url, "redis.attributes": "plan", "redis.timeout_ms": 1_000})
+        nodes = cluster(
+            self.sandbox,
+            {
+                "redis.url": redis.url,
+                "redis.attributes": "plan",
+                "redis.timeout_ms": 1_000,
+            },
+        )
         nodes[0].run(f"flag set rule {BOOLEAN} --rule 'plan = \"pro\" -> on'")
         kill_leader(nodes)
         node = nodes[0]
         self.assertEqual(evaluate_everywhere(node, "rule", "1"), {("on", None)})
         redis.process.kill()
         redis.process.wait()
-        self.assertEqual(evaluate_everywhere(node, "rule", "2"), {("off", "UNAVAILABLE")})
-        self.assertEqual((node.count("redis", "records"), node.count("redis", "failed")), (16, 8))
+        self.assertEqual(
+            evaluate_everywhere(node, "rule", "2"), {("off", "UNAVAILABLE")}
+        )
+        self.assertEqual(
+            (node.count("redis", "records"), node.count("redis", "failed")), (16, 8)
+        )
         node.wait_healthy("redis", healthy=False)
         redis.start()
         redis.run("hset user:2 plan pro")
@@ -109,18 +156,37 @@ class Failures(unittest.TestCase):
     def test_s3_through_a_leader_kill_while_the_bucket_is_missing(self) -> None:
         port = str(free_port())
         endpoint = f"http://127.0.0.1:{port}"
-        self.sandbox.spawn(sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", port, log="s3.log")
+        self.sandbox.spawn(
+            sys.executable,
+            "-m",
+            "moto.server",
+            "-H",
+            "127.0.0.1",
+            "-p",
+            port,
+            log="s3.log",
+        )
         wait_for(lambda: bool(http(endpoint)))
         nodes = cluster(
-            self.sandbox, export.SETTINGS | {"warehouse.url": "s3://data/export", "warehouse.endpoint": endpoint}
+            self.sandbox,
+            export.SETTINGS
+            | {"warehouse.url": "s3://data/export", "warehouse.endpoint": endpoint},
         )
         nodes[0].start_experiment()
         nodes[0].wait_healthy("warehouse")
         report(nodes[0], range(1_000))
-        wait_for(lambda: "NoSuchBucket" in nodes[0].connector("warehouse").get("lastError", ""))
+        wait_for(
+            lambda: (
+                "NoSuchBucket" in nodes[0].connector("warehouse").get("lastError", "")
+            )
+        )
         kill_leader(nodes)
         s3 = boto3.client(
-            "s3", "us-east-1", endpoint_url=endpoint, aws_access_key_id="test", aws_secret_access_key="test"
+            "s3",
+            "us-east-1",
+            endpoint_url=endpoint,
+            aws_access_key_id="test",
+            aws_secret_access_key="test",
         )
         s3.create_bucket(Bucket="data")
         wait_for(lambda: nodes[0].count("warehouse", "records"), 2_000)

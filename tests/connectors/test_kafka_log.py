@@ -20,7 +20,10 @@ class KafkaLog(unittest.TestCase):
 
     def expect(self, enrolled, failed=0, lost=0):
         def found():
-            counts = [self.node.count("kafka-in", field) for field in ("records", "failed", "lost", "lagRecords")]
+            counts = [
+                self.node.count("kafka-in", field)
+                for field in ("records", "failed", "lost", "lagRecords")
+            ]
             return sum(count for _, count, _ in self.node.totals()), counts
 
         wait_for(found, (enrolled, [enrolled + failed, failed, lost, 0]))
@@ -49,7 +52,9 @@ class KafkaLog(unittest.TestCase):
         self.log.append(*users(1), removed=6)
         self.log.append(*users(2), null_header=True)
         self.log.append(removed=3)
-        self.log.append(b"\0\0\0\1\x2a" + users(3)[0], b"\0\0\0\1\x2b\x02\x06abc", removed=2)
+        self.log.append(
+            b"\0\0\0\1\x2a" + users(3)[0], b"\0\0\0\1\x2b\x02\x06abc", removed=2
+        )
         self.expect(3, failed=1)
         self.assertIn("Avro or Protobuf", self.node.run("connector list"))
 
@@ -74,5 +79,10 @@ class KafkaLog(unittest.TestCase):
         self.expect(1)
         self.log.fetch = lambda offset: type(self.log)(end=9).fetch(offset)
         self.log.end = 9
-        wait_for(lambda: "events/0 from offset 1" in self.node.connector("kafka-in").get("lastError", ""))
+        wait_for(
+            lambda: (
+                "events/0 from offset 1"
+                in self.node.connector("kafka-in").get("lastError", "")
+            )
+        )
         self.node.wait_healthy("kafka-in", healthy=False)

@@ -14,20 +14,51 @@ class Deployments(unittest.TestCase):
 
     def redis(self, *options):
         port = str(free_port())
-        process = self.sandbox.spawn("redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "", *options)
+        process = self.sandbox.spawn(
+            "redis-server",
+            "--bind",
+            "127.0.0.1",
+            "--port",
+            port,
+            "--save",
+            "",
+            *options,
+        )
         wait_for(lambda: execute("redis-cli", "-p", port, "ping"), "PONG\n")
-        execute("redis-cli", "-p", port, *"acl setuser reader on >secret ~user:* +@read".split())
+        execute(
+            "redis-cli",
+            "-p",
+            port,
+            *["acl", "setuser", "reader", "on", ">secret", "~user:*", "+@read"],
+        )
         return port, process
 
     def node(self, port):
-        execute("redis-cli", "-c", "-p", port, stdin="".join(f"hset user:{user} plan pro\n" for user in USERS))
-        settings = {"attributes": "plan", "timeout_ms": 1000, "url": f"redis://reader:secret@127.0.0.1:{port}"}
-        node = Node(self.sandbox, {f"redis.{name}": value for name, value in settings.items()})
+        execute(
+            "redis-cli",
+            "-c",
+            "-p",
+            port,
+            stdin="".join(f"hset user:{user} plan pro\n" for user in USERS),
+        )
+        settings = {
+            "attributes": "plan",
+            "timeout_ms": 1000,
+            "url": f"redis://reader:secret@127.0.0.1:{port}",
+        }
+        node = Node(
+            self.sandbox, {f"redis.{name}": value for name, value in settings.items()}
+        )
         node.run(f"flag set reports {RULE}")
         return node
 
     def served(self, node):
-        return sum(node.post("ofrep/v1/evaluate/flags/reports", context={"targetingKey": u})["value"] for u in USERS)
+        return sum(
+            node.post("ofrep/v1/evaluate/flags/reports", context={"targetingKey": u})[
+                "value"
+            ]
+            for u in USERS
+        )
 
     def test_a_user_who_may_only_read(self):
         node = self.node(self.redis()[0])
@@ -36,17 +67,35 @@ class Deployments(unittest.TestCase):
 
     def test_a_cluster(self):
         shards = [
-            self.redis(*f"--cluster-enabled yes --cluster-port {free_port()} --cluster-config-file {n}.conf".split())
+            self.redis(
+                *f"--cluster-enabled yes --cluster-port {free_port()} --cluster-config-file {n}.conf".split()
+            )
             for n in range(3)
         ]
         ports = [port for port, _ in shards]
-        execute("redis-cli", "--cluster", "create", *(f"127.0.0.1:{port}" for port in ports), "--cluster-yes")
-        wait_for(lambda: all("state:ok" in execute("redis-cli", "-p", port, "cluster", "info") for port in ports))
+        execute(
+            "redis-cli",
+            "--cluster",
+            "create",
+            *(f"127.0.0.1:{port}" for port in ports),
+            "--cluster-yes",
+        )
+        wait_for(
+            lambda: all(
+                "state:ok" in execute("redis-cli", "-p", port, "cluster", "info")
+                for port in ports
+            )
+        )
         node = self.node(ports[0])
         self.assertIn("+cluster|slots", node.connector("redis")["lastError"])
         node.wait_healthy("redis", healthy=False)
         for port in ports:
-            execute("redis-cli", "-p", port, *"acl setuser reader +ping +cluster|slots".split())
+            execute(
+                "redis-cli",
+                "-p",
+                port,
+                *["acl", "setuser", "reader", "+ping", "+cluster|slots"],
+            )
         node.wait_healthy("redis")
         self.assertEqual(self.served(node), len(USERS))
         shards[2][1].kill()

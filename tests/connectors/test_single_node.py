@@ -18,39 +18,71 @@ from servers import (
     wait_for,
 )
 
-BOOLEAN = "--type boolean --variant on=true --variant off=false --default off --safe off"
+BOOLEAN = (
+    "--type boolean --variant on=true --variant off=false --default off --safe off"
+)
 
 
-def evaluate_everywhere(node: Node, flag: str, user: str, **attributes: str) -> set[tuple[str, str | None]]:
+def evaluate_everywhere(
+    node: Node, flag: str, user: str, **attributes: str
+) -> set[tuple[str, str | None]]:
     """The distinct variants and feature store states that the evaluation protocols return."""
     context = {"targetingKey": user, **attributes}
     native = {"environment": "production", "context": context}
     answers: list[Any] = [
         node.call("EvaluationService/Evaluate", flag=flag, **native),
         node.call("EvaluationService/Explain", flag=flag, **native)["evaluation"],
-        next(one for one in node.call("EvaluationService/EvaluateAll", **native)["evaluations"] if one["flag"] == flag),
+        next(
+            one
+            for one in node.call("EvaluationService/EvaluateAll", **native)[
+                "evaluations"
+            ]
+            if one["flag"] == flag
+        ),
         node.post(f"ofrep/v1/evaluate/flags/{flag}", context=context),
-        next(one for one in node.post("ofrep/v1/evaluate/flags", context=context)["flags"] if one["key"] == flag),
-        node.post("flagd.evaluation.v1.Service/ResolveAll", context=context)["flags"][flag],
-        node.post("flagd.evaluation.v1.Service/ResolveBoolean", flagKey=flag, context=context),
-        node.post("flagd.evaluation.v2.Service/ResolveBoolean", flagKey=flag, context=context),
+        next(
+            one
+            for one in node.post("ofrep/v1/evaluate/flags", context=context)["flags"]
+            if one["key"] == flag
+        ),
+        node.post("flagd.evaluation.v1.Service/ResolveAll", context=context)["flags"][
+            flag
+        ],
+        node.post(
+            "flagd.evaluation.v1.Service/ResolveBoolean", flagKey=flag, context=context
+        ),
+        node.post(
+            "flagd.evaluation.v2.Service/ResolveBoolean", flagKey=flag, context=context
+        ),
     ]
     return {
-        (one["variant"], one.get("featureStore") or (one.get("metadata") or {}).get("featureopsFeatureStore"))
+        (
+            one["variant"],
+            one.get("featureStore")
+            or (one.get("metadata") or {}).get("featureopsFeatureStore"),
+        )
         for one in answers
     }
 
 
 def report(node: Node, users: range) -> None:
     """Sends each user's order before the exposure, and every batch twice."""
-    outcomes = [{"metric": "revenue", "unit": str(user), "value": 2.5} for user in users]
-    exposures = [{"experiment": "checkout", "unit": str(user), "variant": "ab"[user % 2]} for user in users]
+    outcomes = [
+        {"metric": "revenue", "unit": str(user), "value": 2.5} for user in users
+    ]
+    exposures = [
+        {"experiment": "checkout", "unit": str(user), "variant": "ab"[user % 2]}
+        for user in users
+    ]
     now = node.call("ClockService/GetClock")["clusterTime"]
     batch = {"environment": "production", "producer": f"shop-{users.start}"}
     for _ in range(2):
         node.call("FactService/ReportOutcomes", sequence=1, outcomes=outcomes, **batch)
         node.call(
-            "FactService/ReportExposures", sequence=2, exposures=[e | {"eventTime": now} for e in exposures], **batch
+            "FactService/ReportExposures",
+            sequence=2,
+            exposures=[e | {"eventTime": now} for e in exposures],
+            **batch,
         )
 
 
@@ -62,7 +94,10 @@ class SingleNode(unittest.TestCase):
         kafka = Kafka(self.sandbox, "events", "invalid")
         topics = {"kafka.topics": "events", "kafka.dead_letter_topic": "invalid"}
         node = Node(
-            self.sandbox, Gateway(self.sandbox, kafka).settings | topics | {"kafka.metrics": "Order Completed=revenue"}
+            self.sandbox,
+            Gateway(self.sandbox, kafka).settings
+            | topics
+            | {"kafka.metrics": "Order Completed=revenue"},
         )
         node.start_experiment()
         bad = [
@@ -71,28 +106,65 @@ class SingleNode(unittest.TestCase):
             viewed(1, variation_id="z"),
             ordered(1).replace("2.5", "1e99"),
         ]
-        unrelated = ['{"type": "identify"}', '{"event": "Signed In"}', viewed(1, experiment_id="other")]
+        unrelated = [
+            '{"type": "identify"}',
+            '{"event": "Signed In"}',
+            viewed(1, experiment_id="other"),
+        ]
         kafka.produce("events", 0, [*bad, *unrelated, *map(viewed, range(100))])
         for partition, codec in enumerate(["gzip", "snappy", "lz4", "zstd"]):
-            kafka.produce("events", partition, map(ordered, range(partition, 100, 4)), codec)
+            kafka.produce(
+                "events", partition, map(ordered, range(partition, 100, 4)), codec
+            )
         node.wait_healthy("kafka-in")
-        wait_for(lambda: [node.count("kafka-in", field) for field in ("records", "failed", "skipped")], [207, 4, 3])
+        wait_for(
+            lambda: [
+                node.count("kafka-in", field)
+                for field in ("records", "failed", "skipped")
+            ],
+            [207, 4, 3],
+        )
         self.assertEqual(node.totals(), one_order_each(100))
         self.assertEqual(kafka.consume("invalid"), bad)
         self.assertIn("events/0 offset 1: user is missing", node.run("connector list"))
-        self.assertIn('featureops_connector_failed_total{connector="kafka-in"} 4', node.get("metrics"))
+        self.assertIn(
+            'featureops_connector_failed_total{connector="kafka-in"} 4',
+            node.get("metrics"),
+        )
 
     def test_kafka_links_a_visitor_to_a_user(self) -> None:
         kafka = Kafka(self.sandbox, "events")
-        settings: dict[str, object] = {"kafka.brokers": kafka.address, "kafka.topics": "events"}
-        node = Node(self.sandbox, settings | {"kafka.metrics": "Order Completed=revenue"})
+        settings: dict[str, object] = {
+            "kafka.brokers": kafka.address,
+            "kafka.topics": "events",
+        }
+        node = Node(
+            self.sandbox, settings | {"kafka.metrics": "Order Completed=revenue"}
+        )
         node.start_experiment()
-        named = {"experiment_id": "77", "experiment_name": "checkout", "variation_id": "77b", "variation_name": "b"}
+        named = {
+            "experiment_id": "77",
+            "experiment_name": "checkout",
+            "variation_id": "77b",
+            "variation_name": "b",
+        }
         records = [
-            {"event": "Experiment Viewed", "anonymousId": "visitor", "properties": named},
+            {
+                "event": "Experiment Viewed",
+                "anonymousId": "visitor",
+                "properties": named,
+            },
             {"type": "identify", "userId": "buyer", "anonymousId": "visitor"},
-            {"event": "Order Completed", "userId": "buyer", "properties": {"total": 12.5}},
-            {"event": "Order Completed", "userId": "buyer", "properties": {"currency": "EUR"}},
+            {
+                "event": "Order Completed",
+                "userId": "buyer",
+                "properties": {"total": 12.5},
+            },
+            {
+                "event": "Order Completed",
+                "userId": "buyer",
+                "properties": {"currency": "EUR"},
+            },
         ]
         kafka.produce("events", 0, map(json.dumps, records))
         wait_for(lambda: node.count("kafka-in", "records"), 4)
@@ -101,17 +173,29 @@ class SingleNode(unittest.TestCase):
 
     def test_a_wrong_kafka_password_fails_doctor_but_not_readiness(self) -> None:
         gateway = Gateway(self.sandbox, Kafka(self.sandbox, "events"))
-        node = Node(self.sandbox, gateway.settings | {"kafka.topics": "events", "kafka.password": "mistyped"})
-        wait_for(lambda: "sasl" in node.connector("kafka-in").get("lastError", "").lower())
+        node = Node(
+            self.sandbox,
+            gateway.settings | {"kafka.topics": "events", "kafka.password": "mistyped"},
+        )
+        wait_for(
+            lambda: "sasl" in node.connector("kafka-in").get("lastError", "").lower()
+        )
         health = node.call("AdministrationService/GetNodeHealth")
-        self.assertIn("kafka-in", [check["name"] for check in health["checks"] if not check.get("ok")])
+        self.assertIn(
+            "kafka-in",
+            [check["name"] for check in health["checks"] if not check.get("ok")],
+        )
         self.assertTrue(health["ready"])
         self.assertNotIn("mistyped", str(health))
 
     def test_redis_serves_every_protocol_and_may_fail(self) -> None:
         redis = Redis(self.sandbox)
         redis.run("hset user:1 plan pro spend 120")
-        settings = {"redis.url": redis.url, "redis.attributes": "plan,spend:number", "redis.cache_seconds": 0}
+        settings = {
+            "redis.url": redis.url,
+            "redis.attributes": "plan,spend:number",
+            "redis.cache_seconds": 0,
+        }
         node = Node(self.sandbox, settings | {"redis.timeout_ms": 500})
         node.run(f"flag set plain {BOOLEAN}")
         self.assertEqual(evaluate_everywhere(node, "plain", "1"), {("off", None)})
@@ -128,12 +212,18 @@ class SingleNode(unittest.TestCase):
         for flag, definition in flags.items():
             node.run(f"flag set {flag} {BOOLEAN} {definition}")
             self.assertEqual(evaluate_everywhere(node, flag, "1"), {("on", None)}, flag)
-            self.assertEqual(evaluate_everywhere(node, flag, "2"), {("off", None)}, flag)
-        self.assertEqual(evaluate_everywhere(node, "rule", "1", plan="free"), {("off", None)})
+            self.assertEqual(
+                evaluate_everywhere(node, flag, "2"), {("off", None)}, flag
+            )
+        self.assertEqual(
+            evaluate_everywhere(node, "rule", "1", plan="free"), {("off", None)}
+        )
 
         redis.process.send_signal(signal.SIGSTOP)
         self.assertEqual(evaluate_everywhere(node, "rule", "1"), {("on", "STALE")})
-        self.assertEqual(evaluate_everywhere(node, "rule", "3"), {("off", "UNAVAILABLE")})
+        self.assertEqual(
+            evaluate_everywhere(node, "rule", "3"), {("off", "UNAVAILABLE")}
+        )
         self.assertEqual(evaluate_everywhere(node, "plain", "3"), {("off", None)})
         node.wait_healthy("redis", healthy=False)
         self.assertNotIn("hunter2", node.run("connector list"))
@@ -141,7 +231,10 @@ class SingleNode(unittest.TestCase):
         wait_for(lambda: evaluate_everywhere(node, "rule", "1"), {("on", None)})
 
     def test_the_export_survives_a_kill_between_two_files(self) -> None:
-        node = Node(self.sandbox, export.SETTINGS | {"snapshot_every_bytes": 65_536, "log_keep_entries": 10})
+        node = Node(
+            self.sandbox,
+            export.SETTINGS | {"snapshot_every_bytes": 65_536, "log_keep_entries": 10},
+        )
         node.start_experiment()
         node.wait_healthy("warehouse")
         with export.outage(self.sandbox):
@@ -151,8 +244,14 @@ class SingleNode(unittest.TestCase):
             node.kill()
         node.start()
         node.run("experiment stop checkout")
-        wait_for(lambda: export.select(self.sandbox, "experiment, status", "summaries"), [("checkout", "PROVISIONAL")])
-        self.assertEqual(export.select(self.sandbox, "count(*), avg(propensity)", "exposures"), [(4_000, 0.5)])
+        wait_for(
+            lambda: export.select(self.sandbox, "experiment, status", "summaries"),
+            [("checkout", "PROVISIONAL")],
+        )
+        self.assertEqual(
+            export.select(self.sandbox, "count(*), avg(propensity)", "exposures"),
+            [(4_000, 0.5)],
+        )
         self.assertEqual(export.documented_totals(self.sandbox), one_order_each(4_000))
         self.assertEqual(node.totals(), one_order_each(4_000))
 
@@ -163,8 +262,13 @@ class SingleNode(unittest.TestCase):
         with export.outage(self.sandbox):
             report(node, range(4_000))
         wait_for(lambda: export.select(self.sandbox, "sum(lost)", "gaps"), [(4_000,)])
-        self.assertEqual(export.select(self.sandbox, "count(*)", "outcomes"), [(4_000,)])
-        self.assertEqual((node.count("warehouse", "lost"), node.totals()), (4_000, one_order_each(4_000)))
+        self.assertEqual(
+            export.select(self.sandbox, "count(*)", "outcomes"), [(4_000,)]
+        )
+        self.assertEqual(
+            (node.count("warehouse", "lost"), node.totals()),
+            (4_000, one_order_each(4_000)),
+        )
         node.run("connector reset warehouse")
         node.wait_healthy("warehouse")
         self.assertEqual(node.count("warehouse", "lost"), 0)
@@ -172,14 +276,28 @@ class SingleNode(unittest.TestCase):
     def test_redis_attributes_reach_a_contextual_bandit_and_the_export(self) -> None:
         redis = Redis(self.sandbox)
         redis.run("hset user:1 plan pro")
-        settings = {"redis.url": redis.url, "redis.attributes": "plan", "redis.timeout_ms": 1_000}
+        settings = {
+            "redis.url": redis.url,
+            "redis.attributes": "plan",
+            "redis.timeout_ms": 1_000,
+        }
         node = Node(self.sandbox, export.SETTINGS | settings)
         node.start_experiment("--policy linucb --attribute plan")
         node.wait_healthy("warehouse", "redis")
         for _ in range(3):
             answer = node.call(
-                "EvaluationService/Evaluate", environment="production", flag="checkout", context={"targetingKey": "1"}
+                "EvaluationService/Evaluate",
+                environment="production",
+                flag="checkout",
+                context={"targetingKey": "1"},
             )
-        self.assertIn("cmdstat_hmget:calls=1,", redis.run("info commandstats"))
-        expected = [(answer["variant"], answer["propensityBasisPoints"] / 1e4, '{"plan":"pro"}')]
-        wait_for(lambda: export.select(self.sandbox, "variant, propensity, attributes", "exposures"), expected)
+        self.assertIn("keyspace_hits:1\n", redis.run("info stats"))
+        expected = [
+            (answer["variant"], answer["propensityBasisPoints"] / 1e4, '{"plan":"pro"}')
+        ]
+        wait_for(
+            lambda: export.select(
+                self.sandbox, "variant, propensity, attributes", "exposures"
+            ),
+            expected,
+        )

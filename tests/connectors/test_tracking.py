@@ -14,14 +14,23 @@ USERS = 1_000
 
 
 def report(node: Node, **events: object) -> None:
-    node.call("TrackingService/ReportActivity", environment="production", batchId=uuid.uuid4().hex, **events)
+    node.call(
+        "TrackingService/ReportActivity",
+        environment="production",
+        batchId=uuid.uuid4().hex,
+        **events,
+    )
 
 
 def fetch(node: Node, user: int) -> Any:
     """Reads the only flag as the web provider does, and returns what that provider reports."""
     context = {"targetingKey": str(user)}
     [flag] = node.post("ofrep/v1/evaluate/flags", context=context)["flags"]
-    return {"flag": flag["key"], "variant": flag["variant"], "context": context | flag.get("metadata", {})}
+    return {
+        "flag": flag["key"],
+        "variant": flag["variant"],
+        "context": context | flag.get("metadata", {}),
+    }
 
 
 def status(node: Node) -> Any:
@@ -33,9 +42,16 @@ class Tracking(unittest.TestCase):
         """Odd users have the plan pro, which only Redis knows."""
         self.sandbox = self.enterContext(Sandbox())
         redis = Redis(self.sandbox)
-        commands = "".join(f"hset user:{user} plan {('free', 'pro')[user % 2]}\n" for user in range(USERS))
+        commands = "".join(
+            f"hset user:{user} plan {('free', 'pro')[user % 2]}\n"
+            for user in range(USERS)
+        )
         execute("redis-cli", "-p", redis.port, stdin=f"auth hunter2\n{commands}")
-        self.settings = export.SETTINGS | {"redis.url": redis.url, "redis.attributes": "plan", "redis.timeout_ms": 1_000}
+        self.settings = export.SETTINGS | {
+            "redis.url": redis.url,
+            "redis.attributes": "plan",
+            "redis.timeout_ms": 1_000,
+        }
 
     def start(self, settings: dict[str, object]) -> Node:
         node = Node(self.sandbox, self.settings | settings)
@@ -44,7 +60,13 @@ class Tracking(unittest.TestCase):
 
     def test_guardrails_see_the_attributes_that_rules_read(self) -> None:
         kafka = Kafka(self.sandbox, "events")
-        node = self.start({"kafka.brokers": kafka.address, "kafka.topics": "events", "context_values": "zone=eu"})
+        node = self.start(
+            {
+                "kafka.brokers": kafka.address,
+                "kafka.topics": "events",
+                "context_values": "zone=eu",
+            }
+        )
         node.run("telemetry configure --period 1s")
         for source in ("sdk", "kafka"):
             node.run(f"metric set {source} --kind proportion --direction lower")
@@ -61,16 +83,35 @@ class Tracking(unittest.TestCase):
         node.wait_healthy("redis")
 
         def guard() -> Any:
-            return node.call("GuardrailService/GetGuard", name="environments/production/guards/checkout")["status"]
+            return node.call(
+                "GuardrailService/GetGuard",
+                name="environments/production/guards/checkout",
+            )["status"]
 
-        report(node, outcomes=[{"metric": "sdk", "unit": str(user), "value": 0} for user in range(200)])
+        report(
+            node,
+            outcomes=[
+                {"metric": "sdk", "unit": str(user), "value": 0} for user in range(200)
+            ],
+        )
         record = {"event": "kafka", "properties": {"zone": "eu", "value": 0}}
         record["timestamp"] = node.call("ClockService/GetClock")["clusterTime"]
-        kafka.produce("events", 0, (json.dumps(record | {"userId": user}) for user in range(200)))
-        wait_for(lambda: [round(one["events"]) for one in guard()["readings"]], [len(treated)] * 2)
+        kafka.produce(
+            "events", 0, (json.dumps(record | {"userId": user}) for user in range(200))
+        )
+        wait_for(
+            lambda: [round(one["events"]) for one in guard()["readings"]],
+            [len(treated)] * 2,
+        )
 
         def harm() -> object:
-            report(node, outcomes=[{"metric": "sdk", "unit": str(n), "value": int(n in treated)} for n in range(200)])
+            report(
+                node,
+                outcomes=[
+                    {"metric": "sdk", "unit": str(n), "value": int(n in treated)}
+                    for n in range(200)
+                ],
+            )
             time.sleep(0.5)
             return guard()["state"]
 
@@ -78,26 +119,51 @@ class Tracking(unittest.TestCase):
 
     def test_an_in_process_evaluation_is_judged_without_redis(self) -> None:
         node = self.start({"context_values": "zone=eu"})
-        node.start_experiment("--dimension plan --dimension zone", """--rule 'plan = "pro" -> a'""")
-        report(node, evaluations=[{"flag": "checkout", "variant": "b", "context": {"targetingKey": "1"}}])
+        node.start_experiment(
+            "--dimension plan --dimension zone", """--rule 'plan = "pro" -> a'"""
+        )
+        report(
+            node,
+            evaluations=[
+                {"flag": "checkout", "variant": "b", "context": {"targetingKey": "1"}}
+            ],
+        )
         self.assertEqual(node.totals(), [("a", 0, 0), ("b", 1, 0)])
-        wait_for(lambda: export.select(self.sandbox, "attributes", "exposures"), [('{"plan":"pro","zone":"eu"}',)])
+        wait_for(
+            lambda: export.select(self.sandbox, "attributes", "exposures"),
+            [('{"plan":"pro","zone":"eu"}',)],
+        )
 
-    def test_a_browser_trains_a_contextual_bandit_and_logs_its_propensities(self) -> None:
+    def test_a_browser_trains_a_contextual_bandit_and_logs_its_propensities(
+        self,
+    ) -> None:
         node = self.start({})
         node.start_experiment("--policy linucb --attribute plan", start="--autonomy A5")
         reads = [fetch(node, user) for user in range(500)]
-        buyers = [user for user in range(480) if (reads[user]["variant"] == "ab"[user % 2]) != (user % 7 == 0)]
-        report(node, evaluations=reads[:480], outcomes=[{"metric": "revenue", "unit": str(user)} for user in buyers])
+        buyers = [
+            user
+            for user in range(480)
+            if (reads[user]["variant"] == "ab"[user % 2]) != (user % 7 == 0)
+        ]
+        report(
+            node,
+            evaluations=reads[:480],
+            outcomes=[{"metric": "revenue", "unit": str(user)} for user in buyers],
+        )
         wait_for(lambda: bool(status(node)["bandit"].get("rules")))
         # The first 20 were fetched before there was a model.
-        report(node, evaluations=reads[480:] + [fetch(node, user) for user in range(500, 600)])
+        report(
+            node,
+            evaluations=reads[480:] + [fetch(node, user) for user in range(500, 600)],
+        )
         wait_for(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(600,)])
         columns = "log_position, log_index, variant, attributes, round(propensity, 2)"
         rows = export.select(self.sandbox, columns, "exposures")
         self.assertEqual({row[4] for row in rows[:500]}, {0.5})
         for *_, variant, attributes, propensity in rows[500:]:
-            self.assertEqual(propensity, 0.95 if (variant == "b") == ("pro" in attributes) else 0.05)
+            self.assertEqual(
+                propensity, 0.95 if (variant == "b") == ("pro" in attributes) else 0.05
+            )
 
     def test_a_browser_advances_a_parameter_search(self) -> None:
         node = self.start({})
@@ -111,15 +177,25 @@ class Tracking(unittest.TestCase):
         # The first user gets control and starts the first round.
         report(node, evaluations=[fetch(node, USERS)])
         wait_for(lambda: bool(status(node)["bandit"].get("trials")))
-        trials, reads = len(status(node)["bandit"]["trials"]), [fetch(node, user) for user in range(800)]
-        outcomes = [{"metric": "revenue", "unit": str(user), "value": user % 5} for user in range(750)]
+        trials, reads = (
+            len(status(node)["bandit"]["trials"]),
+            [fetch(node, user) for user in range(800)],
+        )
+        outcomes = [
+            {"metric": "revenue", "unit": str(user), "value": user % 5}
+            for user in range(750)
+        ]
         report(node, evaluations=reads[:750], outcomes=outcomes)
         wait_for(lambda: len(status(node)["bandit"]["trials"]) > trials)
         report(node, evaluations=reads[750:])
         served = Counter(read["variant"] for read in reads) + Counter("a")
-        self.assertEqual({arm: users for arm, users, _ in node.totals() if users}, served)
+        self.assertEqual(
+            {arm: users for arm, users, _ in node.totals() if users}, served
+        )
         wait_for(lambda: export.select(self.sandbox, "count(*)", "exposures"), [(801,)])
-        logged = export.select(self.sandbox, "distinct variant, propensity", "exposures")
+        logged = export.select(
+            self.sandbox, "distinct variant, propensity", "exposures"
+        )
         logged.remove(("a", 1))
         self.assertEqual([variant for variant, _ in logged], sorted(served))
         self.assertAlmostEqual(sum(propensity for _, propensity in logged), 1)

@@ -15,7 +15,9 @@ class Receiver(BaseHTTPRequestHandler):
         body = json.loads(self.rfile.read(int(self.headers["content-length"])))
         received = self.server.received.setdefault(self.path, [])
         received.append((time.monotonic(), self.headers, body))
-        self.send_response_only(429 if self.path == "/pagerduty" and len(received) == 1 else 202)
+        self.send_response_only(
+            429 if self.path == "/pagerduty" and len(received) == 1 else 202
+        )
         self.send_header("retry-after", "4")
         self.end_headers()
 
@@ -28,12 +30,18 @@ class Webhooks(unittest.TestCase):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         sandbox.callback(server.shutdown)
         node = Node(sandbox, {})
-        node.run("flag set cart --type boolean --variant on=true --variant off=false --default on --safe off")
-        templates = re.findall(r"```json\n(.*?)```", (ROOT / "docs/webhooks.md").read_text(), re.DOTALL)
+        node.run(
+            "flag set cart --type boolean --variant on=true --variant off=false --default on --safe off"
+        )
+        templates = re.findall(
+            r"```json\n(.*?)```", (ROOT / "docs/webhooks.md").read_text(), re.DOTALL
+        )
         for name, template in zip(["pagerduty", "teams"], templates, strict=True):
             (sandbox.folder / name).write_text(template)
             options = f"--template {sandbox.folder / name} --header 'X-Key: hunter2' --event flag"
-            node.run(f"webhook create {name} --url http://127.0.0.1:{server.server_port}/{name} {options}")
+            node.run(
+                f"webhook create {name} --url http://127.0.0.1:{server.server_port}/{name} {options}"
+            )
         node.run("""trip cart --reason 'a "quoted" {{flag}}'""")
         wait_for(lambda: "asked to wait until" in node.run("webhook list"))
         node.kill()
@@ -41,7 +49,12 @@ class Webhooks(unittest.TestCase):
         wait_for(lambda: len(received["/pagerduty"]), 2)
         (rejected, _, _), (accepted, headers, event) = received["/pagerduty"]
         self.assertGreaterEqual(accepted - rejected, 4)
-        self.assertEqual((headers["x-key"], event["event_action"]), ("hunter2", "trigger"))
+        self.assertEqual(
+            (headers["x-key"], event["event_action"]), ("hunter2", "trigger")
+        )
         self.assertIn('a "quoted" {{flag}}', event["payload"]["summary"])
         self.assertIn("quoted", json.dumps(received["/teams"][0][2]["attachments"]))
-        self.assertNotRegex(node.run("--json webhook list") + node.run("audit list"), "hunter2|routing_key")
+        self.assertNotRegex(
+            node.run("webhook list -o json") + node.run("audit list"),
+            "hunter2|routing_key",
+        )
