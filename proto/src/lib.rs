@@ -6,10 +6,12 @@ mod error;
 mod metric;
 mod name;
 mod time;
+mod weights;
 
 pub use error::ErrorCode;
 pub use name::{Collection, Name, NameError, check_id, environment_of, id_of};
 pub use time::{timestamp, timestamp_if_set, unix_ms};
+pub use weights::initial_weights;
 
 // Nested as the packages are: the generated code refers to its neighbours by relative path.
 #[allow(clippy::all, clippy::pedantic, missing_docs)]

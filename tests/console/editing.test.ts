@@ -18,7 +18,7 @@ test("create a flag, add a rule, explain it and revert it", async () => {
   await tab.press("+ Add rule");
   await tab.fill({ Attribute: "country", Values: "DE, AT" });
   await tab.press("Review changes");
-  await tab.see('+ rule-1: country in ["DE","AT"] -> on');
+  await tab.see(/^\+.*country is one of DE, AT/);
   await tab.see("Rollback risk");
   await tab.check();
   assert.equal(await node.variant("checkout", { country: "AT" }), "off");
@@ -70,11 +70,11 @@ test("two editors get a conflict and both keep their input, also without JavaScr
   await tab.see("Changes saved");
   await other.press("Save changes");
   await other.see("Someone else changed this flag");
-  await other.see('- rule-1: plan in ["pro"]');
+  await other.see(/^-.*plan is .*pro/);
   assert.equal(await other.field("Values").inputValue(), "team");
   assert.equal(await node.variant("shared", { plan: "pro" }), "on");
   assert.equal(await node.variant("shared", { plan: "team" }), "off");
-  await other.press("Overwrite their changes");
+  await other.press("Save changes");
   assert.equal(await node.variant("shared", { plan: "team" }), "on");
 });
 
@@ -126,8 +126,10 @@ test("a draft is edited without losing other settings, then discarded", async ()
   const own = await new Node().start();
   const editor = await Tab.open(browser, own.url);
   await own.setFlag("cart", { defaultVariant: "off" });
-  await editor.go("metrics");
-  await editor.confirm("Create metric", { Key: "renewal", Window: "As long as the experiment" });
+  await editor.go("new/metrics");
+  await editor.fill({ Key: "renewal", Goal: "Higher is better", Window: "As long as the experiment" });
+  await editor.press("Create metric");
+  await editor.see("Metric created");
   const metric = await own.call("MetricService/GetMetric", { name: `${PRODUCTION}/metrics/renewal` });
   assert.equal(metric.wholeExperimentWindow, true);
   own.run("metric set error --kind proportion --direction lower");

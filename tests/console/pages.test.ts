@@ -10,9 +10,13 @@ after(() => browser.close().then(() => node.stop()));
 await populate(node);
 const tab = await Tab.open(browser, node.url);
 
+/** Command-line options, commands, field paths, basis points and names of enums or records. */
+const JARGON = /\s--[a-z]|[`']featureops |\b[a-z]+\.[a-z_]+\[\d|basis.points|\bA\d_[A-Z]|record\.put|unbounded/;
+
 for (const path of PAGES) {
-  test(`/console/${path} is accessible`, async () => {
+  test(`/console/${path} is accessible, and in plain words`, async () => {
     assert.equal(await visit(tab, path), 200);
+    if (!path.startsWith("connect")) assert.doesNotMatch((await tab.page.textContent("main")) ?? "", JARGON);
     for (const [size, colorScheme] of [
       [PHONE, "dark"],
       [DESKTOP, "light"],
@@ -25,14 +29,14 @@ for (const path of PAGES) {
 }
 
 test("an empty environment has all its pages", async () => {
+  await node.call("EnvironmentService/SetEnvironment", { environment: { name: "environments/empty" } });
   for (const path of PAGES.filter((page) => !page.includes("/"))) {
     assert.equal((await fetch(`${node.url}/console/${path}?env=empty`)).status, 200, path);
   }
 });
 
 test("form: an experiment is sized, started and shipped", async () => {
-  await tab.go("metrics");
-  await tab.confirm("Create metric", { Key: "signup" });
+  node.run("metric set signup --kind proportion --direction higher");
   await tab.go("new/experiments?flag=dark-mode");
   await tab.fill({ "Primary metric": "signup", Baseline: "10", "New users": "1000" });
   await tab.press("Estimate");
@@ -49,10 +53,10 @@ test("form: invalid input and a lost connection keep the edit", async () => {
   await tab.go("flags/new-checkout");
   await tab.press("Review changes");
   await tab.see("There are no changes");
-  await tab.fill({ "on ": "100" });
+  await tab.fill({ "on ": "101" });
   await tab.press("Review changes");
-  await tab.see("add up to 175%");
-  await tab.fill({ "off ": "0" });
+  await tab.see("add up to 176%");
+  await tab.fill({ "on ": "100" });
   await node.stop();
   await tab.press("Review changes");
   await tab.see("Your input is kept");

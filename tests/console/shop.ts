@@ -10,7 +10,10 @@ export const PAGES = [
   stale stale/dark-mode experiments new/experiments new/experiments?flag=dark-mode experiments/button-text
   experiments/button-text/segments experiments/button-text/uplift experiments/button-text/setup decisions decisions/1
   campaigns campaigns/headline new/campaigns?flag=headline design design/variations memory memory/patterns metrics
-  models cluster audit settings settings/tokens sign-in`.split(/\s+/),
+  new/metrics metrics/purchase changes changes/launch segments segments/staff new/segments environments import layers
+  flags/new-checkout/environments environments/copy?env=staging&from=production&flag=new-checkout holdouts/year?metric=purchase
+  experiments/button-text/explore?by=country experiments/dark-test experiments/dark-test/edit connect connect/events
+  models cluster audit settings settings/people settings/tokens settings/webhooks settings/history sign-in`.split(/\s+/),
 ];
 
 /** The pages whose main content is the result of a form: its fields and its button. */
@@ -94,6 +97,12 @@ export async function populate(node: Node): Promise<void> {
     parent: PRODUCTION,
     sample: { attributes: ["country", "platform", "email"] },
   });
+  node.run("segment set staff --clause", 'email ends_with "@example.com"');
+  node.run("environment set staging");
+  node.run("layer set checkout");
+  node.run("holdout set year --share 2% --everywhere true");
+  node.run("experiment create dark-test --flag dark-mode --arm on --arm off --primary-metric purchase");
+  node.run("--principal human:growth change submit --id launch --request-approval --reason Launch -- flag set new-checkout --update --default on");
   await runBandit(node);
   await traffic(node, "new-checkout", {});
   await causeIncident(node);

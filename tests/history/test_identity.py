@@ -35,6 +35,23 @@ class Identity(NodeTest):
         self.assertEqual([node.evaluate(f"user-{n}") for n in range(60)], seen)
         self.assert_counts(expected)
 
+    def test_an_order_with_the_visits_receipt_and_a_link_counts_once(self):
+        node = self.node
+        node.start_experiment("--primary-metric orders")
+        visit = {"environment": "production", "flag": "test"}
+        seen = [
+            node.call("EvaluationService/Evaluate", visit | {"context": {"targetingKey": f"visitor-{n}"}})
+            for n in range(80)
+        ]
+        self.wait_for_users(80)
+        orders = [
+            event(ORDER, f"user-{n}", anonymousId=f"visitor-{n}") | {"receipt": answer["receipt"]}
+            for n, answer in enumerate(seen)
+        ]
+        self.assertEqual(node.send(events=orders), {"COUNTED": 80})
+        variants = [answer["variant"] for answer in seen]
+        self.assert_counts([(variants.count(arm), variants.count(arm)) for arm in "ab"])
+
     def test_accounts_are_randomized_and_users_measured(self):
         node = self.node
         node.start_experiment("--primary-metric orders --randomize-by accountId")

@@ -30,7 +30,8 @@ CHECKOUTS = Counter("shop_checkouts", "Checkouts by HTTP status", ["code", "feat
 app = Flask(__name__)
 app.secret_key = os.environ["SHOP_SECRET_KEY"]
 
-api.set_provider_and_wait(FeatureOpsProvider(os.environ.get("SHOP_FLAGS_URL", "http://localhost:7400")))
+url, token = os.environ.get("SHOP_FLAGS_URL", "http://localhost:7400"), os.environ.get("FEATUREOPS_TOKEN")
+api.set_provider_and_wait(FeatureOpsProvider(url, token=token))
 api.add_hooks([TracingHook()])  # Adds each flag's variant to the request's span.
 flags = api.get_client()
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # A normal exit sends the queued events and spans.

@@ -22,6 +22,7 @@ mod sums;
 mod tests;
 pub mod text;
 mod traffic;
+pub mod trend;
 
 pub use cell::{Bucket, Cell};
 pub use measure::{ALL_TRAFFIC, Measured, Series, quantile_of};

@@ -17,10 +17,10 @@ use featureops_proto::log::{RaiseLevel, Refusal};
 use featureops_proto::v1::{Metric, Token, token::Role};
 use featureops_proto::{ErrorCode, log};
 
-use crate::State;
 use crate::members::MAX_MEMBERS;
 use crate::optimizer::PHASES_LEVEL;
 use crate::store::STORE_LEVEL;
+use crate::{State, changes};
 
 /// The level of a cluster that never had another.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
@@ -61,13 +61,16 @@ pub const FEATURE_LEVELS: [(u32, &str); 5] = [
         "verdicts rest on users whose attribution window is complete; each experiment has its own salt; manual weights and \
          resumes start a new phase; drafts can be edited and discarded; guardrails work without a split and hold \
          a rollout without data; the stores have a memory budget; links between user ids, randomization by an attribute, metric \
-         definitions and the event history",
+         definitions and the event history; change requests and approvals; rules on versions and dates; webhook templates",
     ),
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
 fn needed(kind: &C) -> u32 {
     match kind {
+        C::SubmitChange(_) | C::ReviewChange(_) => changes::LEVEL,
+        _ if changes::uses_new_targeting(kind) => changes::LEVEL,
+        C::CreateToken(create) if create.token.iter().any(|token| token.single_sign_on) => changes::LEVEL,
         C::CreateToken(create)
             if create.token.iter().flat_map(Token::roles).any(|role| role == Role::Browser) =>
         {
@@ -86,6 +89,7 @@ fn needed(kind: &C) -> u32 {
         C::CreateExperiment(create)
             if create.experiment.iter().any(|own| {
                 !own.unit_attribute.is_empty()
+                    || !own.audience.is_empty()
                     || own.guardrails.iter().any(|guardrail| guardrail.trust_browsers)
             }) =>
         {

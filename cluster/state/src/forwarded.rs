@@ -78,6 +78,8 @@ const fn is_a_callers(kind: &C) -> bool {
         | C::SetBudgets(_)
         | C::EraseUnit(_)
         | C::ConfirmTime(_)
+        | C::SubmitChange(_)
+        | C::ReviewChange(_)
         | C::RevokeLastToken(_)
         | C::RevokeToken(_) => true,
         C::Initialize(_)

@@ -21,6 +21,7 @@ mod batch_ids;
 mod budgets;
 pub mod campaigns;
 mod catalog;
+pub mod changes;
 mod clock;
 mod command;
 pub mod connectors;

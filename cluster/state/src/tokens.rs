@@ -12,6 +12,8 @@ use featureops_proto::{timestamp_if_set, unix_ms};
 use crate::State;
 use crate::state::Key;
 
+/// How long what a person scheduled or requested stays valid after their last session has ended.
+const SESSION_RIGHTS_MS: i64 = 90 * 86_400_000;
 /// Tokens there can be, expired ones among them.
 pub const MAX_TOKENS: usize = 4_096;
 /// Environments that one token names.
@@ -83,7 +85,12 @@ impl State {
             return true;
         }
         let token = self.tokens.get(&who.id).and_then(|held| held.definition.as_ref());
-        let Some(token) = token.filter(|token| who.verified && !self.is_expired(token)) else { return false };
+        let is_recent = |token: &Token| {
+            expire_ms(token)
+                .is_some_and(|end_ms| self.log_time_ms() < end_ms.saturating_add(SESSION_RIGHTS_MS))
+        };
+        let stands = |token: &&Token| !self.is_expired(token) || token.single_sign_on && is_recent(token);
+        let Some(token) = token.filter(|token| who.verified && stands(token)) else { return false };
         let has = |role: Role| token.roles.contains(&(role as i32));
         let is_in = token.environments.is_empty() || token.environments.contains(&flag.0);
         let has_role = has(role) || has(Role::Admin) || (role == Role::Edit && has(Role::Agent));

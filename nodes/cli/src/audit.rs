@@ -121,7 +121,7 @@ async fn tail(session: &Session, from: u64) -> Result<(), Failure> {
 
 async fn list(session: &Session, limit: usize) -> Result<(), Failure> {
     let all = listed(limit, 500, async |page_size, page_token| {
-        let request = v1::ListAuditRequest { page_size, page_token };
+        let request = v1::ListAuditRequest { page_size, page_token, ..Default::default() };
         let act = |channel, request| async move {
             AdministrationServiceClient::new(channel).list_audit(request).await
         };

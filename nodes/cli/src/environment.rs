@@ -216,7 +216,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
     let environment = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             EnvironmentServiceClient::new(channel).set_environment(request).await
         })
         .await?;

@@ -172,7 +172,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
             };
             let paused = session
                 .client
-                .write(&id, request, |channel, request| async move {
+                .change(&id, request, |channel, request| async move {
                     ExperimentServiceClient::new(channel).pause_experiment(request).await
                 })
                 .await?;

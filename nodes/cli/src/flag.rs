@@ -130,7 +130,7 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
             };
             let flag = session
                 .client
-                .write(&id, request, |channel, request| async move {
+                .change(&id, request, |channel, request| async move {
                     FlagServiceClient::new(channel).archive_flag(request).await
                 })
                 .await?;
@@ -155,7 +155,7 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
             };
             let flag = session
                 .client
-                .write(&id, request, |channel, request| async move {
+                .change(&id, request, |channel, request| async move {
                     FlagServiceClient::new(channel).revert_flag(request).await
                 })
                 .await?;

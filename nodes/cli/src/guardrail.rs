@@ -135,7 +135,7 @@ async fn store(
     };
     let call =
         |channel, request| async move { GuardrailServiceClient::new(channel).set_guard(request).await };
-    let guard = session.client.write(&id, request, call).await?;
+    let guard = session.client.change(&id, request, call).await?;
     session.show(&guard, |page| {
         page.line(
             Tone::Good,
@@ -172,7 +172,7 @@ async fn remove(session: &Session, flag: &str, metrics: &[String], write: &Write
     };
     let call =
         |channel, request| async move { GuardrailServiceClient::new(channel).delete_guard(request).await };
-    let response = session.client.write(&id, request, call).await?;
+    let response = session.client.change(&id, request, call).await?;
     session.show(&response, |page| {
         page.line(
             Tone::Good,

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     (
         "Safety and approvals",
-        &["guardrail", "incident", "trip", "resume", "alarm", "decision", "autonomy", "freeze"],
+        &["change", "guardrail", "incident", "trip", "resume", "alarm", "decision", "autonomy", "freeze"],
     ),
     ("Offline analysis", &["analyze", "srm", "uplift", "bandit", "detect", "rca", "localize"]),
     (

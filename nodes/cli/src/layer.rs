@@ -134,7 +134,7 @@ pub async fn run(session: &Session, command: LayerCommand) -> Result<(), Failure
             let act = |channel, request| async move {
                 LayerServiceClient::new(channel).delete_layer(request).await
             };
-            let deleted = session.client.write(&id, request, act).await?;
+            let deleted = session.client.change(&id, request, act).await?;
             session.show(&deleted, |page| {
                 page.line(Tone::Good, format!("{} layer {key}", verb(dry_run, "deleted", "would delete")));
             })
@@ -213,7 +213,7 @@ async fn set(
     let request =
         v1::SetLayerRequest { layer: Some(layer), request_id: id.clone(), validate_only: dry_run, etag };
     let act = |channel, request| async move { LayerServiceClient::new(channel).set_layer(request).await };
-    let layer = session.client.write(&id, request, act).await?;
+    let layer = session.client.change(&id, request, act).await?;
     session.show(&layer, |page| {
         let (verb, key) = (verb(dry_run, "set", "would set"), key_of(&layer.name));
         let free = share_text(layer.free_basis_points);
@@ -259,7 +259,7 @@ pub async fn run_holdout(session: &Session, command: HoldoutCommand) -> Result<(
             let act = |channel, request| async move {
                 LayerServiceClient::new(channel).delete_holdout(request).await
             };
-            let deleted = session.client.write(&id, request, act).await?;
+            let deleted = session.client.change(&id, request, act).await?;
             session.show(&deleted, |page| {
                 page.line(Tone::Good, format!("{} holdout {key}", verb(dry_run, "deleted", "would delete")));
             })
@@ -330,7 +330,7 @@ async fn set_holdout(session: &Session, holdout: v1::Holdout, change: ChangeArgs
         etag,
     };
     let act = |channel, request| async move { LayerServiceClient::new(channel).set_holdout(request).await };
-    let holdout = session.client.write(&id, request, act).await?;
+    let holdout = session.client.change(&id, request, act).await?;
     session.show(&holdout, |page| {
         let (verb, key) = (verb(dry_run, "set", "would set"), key_of(&holdout.name));
         let (share, place) = (share_text(holdout.basis_points), where_text(&holdout));
@@ -360,7 +360,7 @@ pub async fn set_share(
         ExperimentServiceClient::new(channel).set_layer_share(request).await
     };
     let before = experiment::fetch(session, key).await.unwrap_or_default();
-    let set = session.client.write(&id, request, act).await?;
+    let set = session.client.change(&id, request, act).await?;
     session.show(&set, |page| {
         let (verb, key) = (verb(dry_run, "gave", "would give"), key_of(&set.name));
         page.line(Tone::Good, format!("{verb} experiment {key} {}", layer_text(&set)));

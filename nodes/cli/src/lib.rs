@@ -18,6 +18,7 @@ mod autonomy;
 mod backup;
 mod budget;
 mod campaign;
+mod change;
 mod clock;
 mod cluster;
 mod completions;
@@ -106,6 +107,9 @@ enum Command {
     /// Schedule flag changes.
     #[command(subcommand)]
     Schedule(schedule::ScheduleCommand),
+    /// Request, review and approve changes.
+    #[command(subcommand)]
+    Change(change::ChangeCommand),
     /// Define metrics.
     #[command(subcommand)]
     Metric(metric::MetricCommand),
@@ -286,6 +290,31 @@ pub fn run() -> ExitCode {
     }
 }
 
+/// Runs a command whose writes become operations of a change request.
+async fn record(session: &Session, words: &[String]) -> Result<(), Failure> {
+    let line = std::iter::once("featureops").chain(words.iter().map(String::as_str));
+    let matches = command()
+        .try_get_matches_from(line)
+        .map_err(|error| Failure::usage(error.to_string().trim_start_matches("error: ")))?;
+    let is_given =
+        |id: &&clap::Id| matches.value_source(id.as_str()) == Some(clap::parser::ValueSource::CommandLine);
+    if matches.ids().any(|id| is_given(&id)) {
+        return Err(Failure::usage("put options such as --environment and --server before the --"));
+    }
+    match Cli::from_arg_matches(&matches).map_err(|error| Failure::usage(error.to_string()))?.command {
+        Command::Flag(command) => flag::run(session, command).await,
+        Command::Environment(command) => environment::run(session, command).await,
+        Command::Segment(command) => segment::run(session, command).await,
+        Command::Schedule(command) => schedule::run(session, command).await,
+        Command::Metric(command) => metric::run(session, command).await,
+        Command::Guardrail(command) => Box::pin(guardrail::run(session, command)).await,
+        Command::Experiment(command) => experiment::run(session, command).await,
+        Command::Holdout(command) => layer::run_holdout(session, command).await,
+        Command::Resume(args) => trip::resume(session, args).await,
+        _ => Err(featureops_terminal::recording::unsupported()),
+    }
+}
+
 async fn dispatch(cli: Cli) -> Result<(), Failure> {
     // These talk to no server that is there already, and a node's configuration file is not the client's.
     let request = match cli.command {
@@ -315,6 +344,7 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Environment(command) => environment::run(&session, command).await,
         Command::Segment(command) => segment::run(&session, command).await,
         Command::Schedule(command) => schedule::run(&session, command).await,
+        Command::Change(command) => Box::pin(change::run(&session, command)).await,
         Command::Metric(command) => metric::run(&session, command).await,
         Command::Guardrail(command) => Box::pin(guardrail::run(&session, command)).await,
         Command::Incident(command) => Box::pin(incident::run(&session, command)).await,

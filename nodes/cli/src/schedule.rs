@@ -74,7 +74,7 @@ pub struct CreateArgs {
 }
 
 /// A span counts from this machine's clock; the node's log time decides when it is over.
-fn moment(text: &str) -> Result<Timestamp, String> {
+pub(crate) fn moment(text: &str) -> Result<Timestamp, String> {
     parse_moment_from(text, SystemClock::start().unix_ms())
 }
 
@@ -102,7 +102,7 @@ pub async fn run(session: &Session, command: ScheduleCommand) -> Result<(), Fail
             };
             let schedule = session
                 .client
-                .write(&request_id, request, |channel, request| async move {
+                .change(&request_id, request, |channel, request| async move {
                     ScheduleServiceClient::new(channel).cancel_schedule(request).await
                 })
                 .await?;
@@ -146,7 +146,7 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     };
     let schedule = session
         .client
-        .write(&request_id, request, |channel, request| async move {
+        .change(&request_id, request, |channel, request| async move {
             ScheduleServiceClient::new(channel).create_schedule(request).await
         })
         .await?;

@@ -189,7 +189,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
     let segment = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             SegmentServiceClient::new(channel).set_segment(request).await
         })
         .await?;
@@ -240,7 +240,7 @@ async fn delete(
     };
     let deleted = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             SegmentServiceClient::new(channel).delete_segment(request).await
         })
         .await?;

@@ -32,7 +32,7 @@ pub async fn trip(session: &Session, args: TripArgs) -> Result<(), Failure> {
     };
     let flag = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             AdministrationServiceClient::new(channel).trip_flag(request).await
         })
         .await?;
@@ -54,7 +54,7 @@ pub async fn resume(session: &Session, args: TripArgs) -> Result<(), Failure> {
     };
     let flag = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             AdministrationServiceClient::new(channel).resume_flag(request).await
         })
         .await?;

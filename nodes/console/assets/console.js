@@ -13,6 +13,8 @@
   const POLL_MS = 10_000;
   const REFRESH_GAP_MS = 400;
   const NOTICE_MS = 6_000;
+  const CHECK_DELAY_MS = 250;
+  const FILE_BYTES_MAX = 5 << 20;
 
   /** @type {(selector: string, root?: ParentNode) => HTMLElement[]} */
   const all = (selector, root = document) => Array.from(root.querySelectorAll(selector));
@@ -104,6 +106,7 @@
   }
 
   function enhance() {
+    for (const element of all("[data-needs-script]")) element.hidden = false;
     showRelevantFields();
     drawCharts();
     // A table that scrolls sideways must be reachable by keyboard.
@@ -137,13 +140,66 @@
     return true;
   }
 
+  /** @type {(form: HTMLFormElement, submitter?: HTMLElement | null) => URLSearchParams} */
+  const bodyOf = (form, submitter) =>
+    new URLSearchParams(Array.from(new FormData(form, submitter), ([name, value]) => [name, `${value}`]));
+
+  let checks = 0;
+  /** Has the server redraw the `data-check` parts of a form, such as typed values, once typing pauses. @param {HTMLFormElement} form */
+  async function check(form) {
+    const number = ++checks;
+    await new Promise((resolve) => setTimeout(resolve, CHECK_DELAY_MS));
+    if (number !== checks || all("[data-check]", form).length === 0) return;
+    const body = bodyOf(form);
+    body.set("action", "check");
+    const request = { method: "POST", body, headers: { "featureops-refresh": "1" } };
+    const html = await fetch(form.getAttribute("action") ?? "", request).then(
+      (response) => response.text(),
+      () => "",
+    );
+    if (number !== checks) return;
+    for (const part of all("[data-check]", new DOMParser().parseFromString(html, "text/html"))) {
+      const old = all("[data-check]", form).find((own) => own.dataset.check === part.dataset.check);
+      if (old && old.innerHTML !== part.innerHTML) old.replaceChildren(...part.childNodes);
+    }
+  }
+
+  /** @param {HTMLInputElement | HTMLTextAreaElement} field @param {string} value */
+  function fill(field, value) {
+    field.value = value;
+    field.dispatchEvent(new Event("input", { bubbles: true }));
+  }
+
+  /** Puts the chosen file's text into the text area `data-into`. @param {HTMLInputElement} picker */
+  async function readFile(picker) {
+    const [file, area] = [picker.files?.[0], picker.form?.elements.namedItem(picker.dataset.into ?? "")];
+    if (!file || !(area instanceof HTMLTextAreaElement)) return;
+    picker.setCustomValidity(file.size > FILE_BYTES_MAX ? "The file is larger than 5 MB. Upload it in parts." : "");
+    if (!picker.reportValidity()) return;
+    const bytes = new Uint8Array(await file.arrayBuffer());
+    const encoding = { 0xff: "utf-16le", 0xfe: "utf-16be" }[bytes[0]] ?? "utf-8";
+    fill(area, new TextDecoder(encoding).decode(bytes));
+  }
+
+  /** Keeps a share's slider and number together. Of two shares in use, the other takes the rest. @param {HTMLInputElement} changed */
+  function balanceShares(changed) {
+    const inputsOf = (/** @type {Element} */ row) => Array.from(row.querySelectorAll("input"));
+    const rows = all(".share", changed.closest(".shares") ?? changed).map(inputsOf);
+    const share = Number(changed.value.replace("%", ""));
+    if (!(share >= 0 && share <= 100)) return;
+    const others = rows.filter((row) => !row.includes(changed) && (rows.length === 2 || row[0].value !== ""));
+    for (const input of rows.find((row) => row.includes(changed)) ?? []) if (input !== changed) input.value = `${share}`;
+    if (others.length === 1) for (const input of others[0]) input.value = `${Math.round((100 - share) * 100) / 100}`;
+  }
+
   /**
    * Submits an editor without leaving the page, so that its input survives a lost connection or session.
    * @param {HTMLFormElement} form
    * @param {HTMLElement | null} submitter
    */
   async function submitInPlace(form, submitter) {
-    const body = new URLSearchParams(Array.from(new FormData(form, submitter), ([name, value]) => [name, `${value}`]));
+    const body = bodyOf(form, submitter);
+    checks++;
     const url = form.getAttribute("action") ?? "";
     const headers = { "featureops-refresh": "1" };
     const post = () => fetch(url, { method: "POST", body, headers });
@@ -249,6 +305,7 @@
     for (const child of all("#main > *")) sources.set(child, sourceOf(child));
     enhance();
     all("[role=alert]")[0]?.focus();
+    all("dialog[data-reopen]")[0]?.showPopover();
     for (const main of all("[data-events]")) followChanges(main, all("#live")[0]);
     setTimeout(() => all("#notice p")[0]?.remove(), NOTICE_MS);
     const [theme] = all("#theme");
@@ -265,7 +322,12 @@
   });
   addEventListener("input", ({ target }) => {
     const form = target instanceof Element && target.closest("#main form:not(dialog *)");
-    if (form) edited.add(form);
+    if (target instanceof HTMLInputElement && target.dataset.into) readFile(target);
+    if (target instanceof HTMLInputElement && target.closest(".share")) balanceShares(target);
+    if (form instanceof HTMLFormElement) {
+      edited.add(form);
+      check(form);
+    }
     showRelevantFields();
   });
   addEventListener("submit", (event) => {
@@ -276,6 +338,11 @@
   });
   addEventListener("click", ({ target }) => {
     if (!(target instanceof Element)) return;
+    const [suggestion, area] = [target.getAttribute("data-suggest"), target.closest(".condition")?.querySelector("textarea")];
+    if (suggestion && area) {
+      fill(area, area.value.trim() ? `${area.value.trimEnd().replace(/,$/, "")}, ${suggestion}` : suggestion);
+      area.focus();
+    }
     if (target.closest("[data-discard]")) edited.clear();
     if (!target.closest(".switcher")) all(".switcher")[0]?.removeAttribute("open");
   });

@@ -1,5 +1,7 @@
 //! What a page knows of its request, and what it returns.
 
+use std::sync::OnceLock;
+
 use featureops_proto::v1::{Caller, token::Role};
 use featureops_text::format::key_of;
 use maud::{Markup, html};
@@ -9,6 +11,7 @@ use crate::Result;
 use crate::api::{Api, Rpc};
 use crate::form::Form;
 use crate::session::fingerprint;
+use crate::ui::wording::Problem;
 
 pub struct Context {
     pub api: Api,
@@ -23,6 +26,11 @@ pub struct Context {
     pub csrf: String,
     pub now_ms: i64,
     pub token_time_ms: i64,
+    /// Where the browser reached the console, as `https://flags.example`.
+    pub origin: String,
+    pub requires_approval: bool,
+    /// Why the submitted form was rejected, for the field that it is about.
+    pub problem: OnceLock<Problem>,
 }
 
 /// The result of a form.
@@ -70,6 +78,17 @@ impl Context {
     /// Only decides which controls are shown. The API enforces roles.
     pub fn may(&self, role: Role) -> bool {
         self.caller.roles().any(|held| held == role)
+    }
+
+    /// Whether the cluster's feature level has change requests and what came with them.
+    pub const fn has_changes(&self) -> bool {
+        self.caller.feature_level >= 5
+    }
+
+    /// Shows an error beside its field, and returns it as a banner.
+    pub fn reject(&self, status: &Status) -> Markup {
+        self.problem.get_or_init(|| Problem::of(status));
+        crate::ui::error(status)
     }
 
     /// The button that was pressed.
@@ -127,6 +146,11 @@ impl Context {
     pub fn done_at(&self, path: &str, notice: &str) -> Result<Outcome> {
         Ok(Outcome::Done { url: self.url(path), notice: notice.to_owned() })
     }
+}
+
+/// An error about one field of a form.
+pub fn invalid(field: &str, message: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(format!("{field}: {message}"))
 }
 
 pub fn unknown_action<T>() -> Result<T> {

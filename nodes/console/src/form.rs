@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use prost_types::Struct;
+use prost_types::{Struct, Timestamp};
 use tonic::Status;
 
 use crate::Result;
+use crate::context::invalid;
 
 const FIELDS_MAX: usize = 60_000;
 
@@ -43,6 +44,14 @@ impl Form {
         self.raw(name).trim().to_owned()
     }
 
+    /// The id of a new resource.
+    pub fn key(&self, name: &str) -> Result<String> {
+        let key = self.text(name);
+        featureops_proto::check_id(&key)
+            .map_err(|_| invalid(name, "A key has 1 to 128 letters, digits or . _ - : and no spaces."))?;
+        Ok(key)
+    }
+
     /// Comma-separated items.
     pub fn list(&self, name: &str) -> Vec<String> {
         self.raw(name).split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
@@ -50,7 +59,12 @@ impl Form {
 
     /// A finite number that is not negative. `None` if the field is empty.
     pub fn number(&self, name: &str) -> Result<Option<f64>> {
-        number(&crate::ui::text::label(name), self.raw(name))
+        number(name, self.raw(name))
+    }
+
+    /// From a `datetime-local` field, in UTC. `None` if it is empty.
+    pub fn time(&self, name: &str) -> Result<Option<Timestamp>> {
+        time(name, self.raw(name))
     }
 
     /// A protobuf enum's number, or 0.
@@ -68,11 +82,8 @@ impl Form {
     pub fn user_context(&self) -> Result<Struct> {
         let mut fields = match self.text("attributes").as_str() {
             "" => serde_json::Map::new(),
-            json => serde_json::from_str(json).map_err(|error| {
-                Status::invalid_argument(format!(
-                    r#"Attributes must be a JSON object, as {{"country": "DE"}}: {error}"#
-                ))
-            })?,
+            json => serde_json::from_str(json)
+                .map_err(|_| invalid("attributes", r#"must be a JSON object, such as {"country": "DE"}"#))?,
         };
         if !self.raw("user").is_empty() {
             fields.insert("targetingKey".to_owned(), self.text("user").into());
@@ -81,14 +92,20 @@ impl Form {
     }
 }
 
-pub fn number(label: &str, text: &str) -> Result<Option<f64>> {
+pub fn number(field: &str, text: &str) -> Result<Option<f64>> {
     match text.trim().parse::<f64>() {
         Ok(number) if number.is_finite() && number >= 0.0 => Ok(Some(number)),
         _ if text.trim().is_empty() => Ok(None),
-        _ => Err(Status::invalid_argument(format!("{label} must be a number of 0 or more, as 12.5."))),
+        _ => Err(invalid(field, "must be a number of 0 or more, such as 12.5")),
     }
 }
 
 pub fn basis_points(percent: f64) -> u32 {
     (percent * 100.0).round() as u32
+}
+
+pub fn time(field: &str, text: &str) -> Result<Option<Timestamp>> {
+    let seconds = if text.matches(':').count() == 1 { ":00" } else { "" };
+    let parse = || format!("{text}{seconds}Z").parse().map_err(|_| invalid(field, "needs a date and a time"));
+    (!text.is_empty()).then(parse).transpose()
 }

@@ -55,6 +55,7 @@ pub struct Settings {
 /// The console of one node.
 pub struct Console {
     origin: Option<String>,
+    https: bool,
     keys: session::Keys,
     oidc: Option<sign_in::oidc::Provider>,
 }
@@ -84,7 +85,7 @@ impl Console {
         let oidc =
             settings.oidc.map(|oidc| sign_in::oidc::Provider::new(oidc, origin.as_deref())).transpose()?;
         let keys = session::Keys::new(https).map_err(|status| status.message().to_owned())?;
-        Ok(Self { origin, keys, oidc })
+        Ok(Self { origin, https, keys, oidc })
     }
 
     /// Sets how single sign-on reads the provider's tokens.

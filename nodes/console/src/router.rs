@@ -1,7 +1,7 @@
 //! The steps of every request: session, CSRF checks, sign-in, the form's action, and the page.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -22,8 +22,10 @@ use crate::session::{self, Jar, Notice, Session};
 use crate::ui::{self, layout};
 use crate::{Backend, Console, Result, assets, pages, response, sign_in};
 
-const FORM_BYTES_MAX: usize = 2 << 20;
+const FORM_BYTES_MAX: usize = 8 << 20;
 const DEFAULT_ENVIRONMENT: &str = "production";
+/// As many as `GetCaller` returns.
+const LISTED_ENVIRONMENTS_MAX: usize = 100;
 /// Browsers then reconnect, which checks their token again.
 const STREAM_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -67,7 +69,7 @@ async fn route(
     if posted {
         let bytes = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
         form.extend(
-            &bytes.map_err(|_| Status::out_of_range("The form is incomplete or larger than 2 MiB."))?,
+            &bytes.map_err(|_| Status::out_of_range("The form is incomplete or larger than 8 MiB."))?,
         )?;
     }
     let session = match jar.get::<Session>() {
@@ -96,6 +98,9 @@ async fn route(
         token_time_ms: backend.token_time_ms(),
         api: Api { backend, token: session.token.clone() },
         caller: v1::Caller::default(),
+        origin: origin(console, head),
+        requires_approval: false,
+        problem: OnceLock::new(),
         environment: form.text("env"),
         // The colon is the only character of a key that clients escape.
         path: path.trim_end_matches('/').replace("%3A", ":"),
@@ -122,8 +127,32 @@ async fn route(
     if path == "events" {
         return events(&cx).await;
     }
+    let policy = cx.optional(v1::GetChangePolicyRequest { parent: cx.parent() }).await?;
+    cx.requires_approval = policy.is_some_and(|policy| policy.require_approval);
+    let known = &cx.caller.environments;
+    let is_known = cx.environment == DEFAULT_ENVIRONMENT
+        || known.contains(&cx.environment)
+        || known.len() >= LISTED_ENVIRONMENTS_MAX;
+    if policy.is_some() && !is_known {
+        let near = featureops_text::nearest::nearest(&cx.environment, known.iter().map(String::as_str));
+        let hint = near.map_or_else(
+            || "Create it on the Environments page.".to_owned(),
+            |near| format!("Did you mean {near}?"),
+        );
+        return Err(Status::not_found(format!("There is no environment {}. {hint}", cx.environment)));
+    }
     let notice = if head.headers.contains_key("featureops-refresh") { None } else { jar.take::<Notice>() };
     page(&cx, jar, notice).await
+}
+
+fn origin(console: &Console, head: &Parts) -> String {
+    let host = head
+        .uri
+        .authority()
+        .map(|authority| authority.as_str())
+        .or_else(|| head.headers.get("host")?.to_str().ok());
+    let scheme = if console.https { "https" } else { "http" };
+    console.origin.clone().unwrap_or_else(|| format!("{scheme}://{}", host.unwrap_or("localhost:7400")))
 }
 
 fn is_same_origin(console: &Console, head: &Parts) -> bool {
@@ -148,7 +177,7 @@ async fn page(cx: &Context, jar: &mut Jar<'_>, notice: Option<Notice>) -> Result
                 return Ok(response::redirect(&url));
             }
             Ok(Outcome::Show(content)) => result = content,
-            Err(status) => (result, error) = (ui::error(&status), Some(status)),
+            Err(status) => (result, error) = (cx.reject(&status), Some(status)),
         }
     }
     let page = pages::show(cx).await.unwrap_or_else(|status| {

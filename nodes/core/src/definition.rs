@@ -1,8 +1,8 @@
 //! The part of each resource that its author writes, without the fields that the server fills in.
 
 use featureops_proto::v1::{
-    BackupRecord, Environment, Experiment, Flag, Guard, Holdout, Layer, Metric, Rule, ScheduledChange,
-    Segment, Token, rule,
+    BackupRecord, ChangeRequest, Environment, Experiment, Flag, Guard, Holdout, Layer, Metric, Rule,
+    ScheduledChange, Segment, Token, ask_step, rule,
 };
 use tonic::Status;
 
@@ -53,6 +53,7 @@ pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, St
             "safe_variant" => held.safe_variant.clone_from(&written.safe_variant),
             "rules" => held.rules.clone_from(&written.rules),
             "disabled" => held.disabled = written.disabled,
+            "disabled_serves_safe" => held.disabled_serves_safe = written.disabled_serves_safe,
             "description" => held.description.clone_from(&written.description),
             "owner" => held.owner.clone_from(&written.owner),
             "tags" => held.tags.clone_from(&written.tags),
@@ -67,7 +68,7 @@ pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, St
                     &format!("update_mask.paths[{index}]"),
                     other,
                     "is not a field that can be written; known: type, variants, default_variant, safe_variant, \
-                     rules, disabled, description, owner, tags, stale_after_seconds, targeting, metadata, purpose, \
+                     rules, disabled, disabled_serves_safe, description, owner, tags, stale_after_seconds, targeting, metadata, purpose, \
                      prerequisites, forced, or * for all",
                 ));
             }
@@ -147,6 +148,7 @@ pub fn token(token: Token) -> Token {
     Token {
         name: token.name,
         roles: token.roles,
+        single_sign_on: token.single_sign_on,
         environments: token.environments,
         flag_prefix: token.flag_prefix,
         expire_time: token.expire_time,
@@ -158,4 +160,16 @@ pub fn token(token: Token) -> Token {
 /// What the log takes of a note: the rest it fills.
 pub fn backup(backup: BackupRecord) -> BackupRecord {
     BackupRecord { record_time: None, recorded_by: None, ..backup }
+}
+
+/// What an author writes of a change request, without the user ids of a segment's list.
+#[must_use]
+pub fn change(change: ChangeRequest) -> ChangeRequest {
+    let ChangeRequest { name, reason, mut operations, apply_time, request_approval, .. } = change;
+    for step in &mut operations {
+        if let Some(ask_step::Request::UpdateSegmentUnits(update)) = &mut step.request {
+            (update.add, update.remove) = Default::default();
+        }
+    }
+    ChangeRequest { name, reason, operations, apply_time, request_approval, ..ChangeRequest::default() }
 }

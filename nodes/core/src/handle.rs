@@ -160,6 +160,7 @@ impl Core {
             sent_hash: write.from.hash,
             command: Some(write.command),
         };
+        crate::capture::divert(&entry)?;
         self.accepts_writes()?;
         if write.validate_only {
             // What would happen now, where nothing can be written, is that.

@@ -3,6 +3,7 @@
 #![recursion_limit = "256"]
 
 pub mod access;
+pub mod capture;
 mod concurrent;
 pub mod definition;
 pub mod draining;

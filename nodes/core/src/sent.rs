@@ -119,6 +119,9 @@ meant! {
     ChangeCampaignRequest { etag }
     ReviewCampaignRequest { etag }
     SetTelemetrySettingsRequest {}
+    SubmitChangeRequest { etag; change: definition::change }
+    ReviewChangeRequest { etag }
+    SetChangePolicyRequest {}
     CreateWebhookRequest {}
     DeleteWebhookRequest {}
     PingWebhookRequest {}

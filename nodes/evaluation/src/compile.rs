@@ -148,6 +148,7 @@ const fn state(flag: &v1::Flag) -> State {
     match (flag.archived, flag.trip.is_some(), flag.disabled) {
         (true, _, _) => State::Archived,
         (_, true, _) => State::Tripped,
+        (_, _, true) if flag.disabled_serves_safe && flag.safe_variant.is_some() => State::Off,
         (_, _, true) => State::Disabled,
         _ => State::Serving,
     }
@@ -414,21 +415,31 @@ fn test(given: &v1::Condition, path: &str) -> Outcome<Test> {
         Operator::In | Operator::NotIn if count == 0 => return arity("one value or more"),
         Operator::In => return Ok(Test::In(Set::new(scalars))),
         Operator::NotIn => return Ok(Test::NotIn(Set::new(scalars))),
+        Operator::StartsWith | Operator::EndsWith | Operator::Contains if count > 1 => {
+            let one = |(nth, scalar)| single(operator, scalar, &format!("{values}[{nth}]"));
+            return scalars.into_iter().enumerate().map(one).collect::<Outcome<_>>().map(Test::Any);
+        }
         _ => {}
     }
     let Ok([only]) = <[Scalar; 1]>::try_from(scalars) else { return arity("exactly one value") };
-    let first = format_args!("{values}[0]").to_string();
+    match crate::Bound::of(given) {
+        Some(bound) => Ok(Test::Ordered(operator, bound)),
+        None => single(operator, only, &format!("{values}[0]")),
+    }
+}
+
+fn single(operator: Operator, only: Scalar, path: &str) -> Outcome<Test> {
     Ok(match operator {
         Operator::Equals => Test::Equals(only),
         Operator::NotEquals => Test::NotEquals(only),
         Operator::Contains => Test::Contains(only),
-        Operator::StartsWith => Test::StartsWith(text(only, &first)?),
-        Operator::EndsWith => Test::EndsWith(text(only, &first)?),
-        Operator::Less => Test::Less(number(&only, &first)?),
-        Operator::LessOrEqual => Test::LessOrEqual(number(&only, &first)?),
-        Operator::Greater => Test::Greater(number(&only, &first)?),
+        Operator::StartsWith => Test::StartsWith(text(only, path)?),
+        Operator::EndsWith => Test::EndsWith(text(only, path)?),
+        Operator::Less => Test::Less(number(&only, path)?),
+        Operator::LessOrEqual => Test::LessOrEqual(number(&only, path)?),
+        Operator::Greater => Test::Greater(number(&only, path)?),
         // The others returned above.
-        _ => Test::GreaterOrEqual(number(&only, &first)?),
+        _ => Test::GreaterOrEqual(number(&only, path)?),
     })
 }
 
@@ -456,7 +467,8 @@ fn text(scalar: Scalar, path: &str) -> Outcome<Box<str>> {
 }
 
 fn number(scalar: &Scalar, path: &str) -> Outcome<f64> {
-    let hint = "this operator compares numbers only; for a time, use Unix seconds";
+    let hint =
+        "this operator compares numbers, versions such as \"2.10.0\", and dates such as \"2026-01-01\"";
     match scalar {
         Scalar::Number(number) => Ok(*number),
         Scalar::Boolean(value) => refused(path, value, hint),

@@ -7,10 +7,12 @@
 //! * `NOT_EQUALS`, `NOT_IN` and `NOT_EXISTS` are the exact negations of `EQUALS`, `IN` and `EXISTS`: they hold for a
 //!   missing attribute. "Everyone whose country is not DE" includes those without a country; who wants it otherwise
 //!   adds `EXISTS`.
-//! * Order (`LESS` …) is for numbers only. Text has no order that would serve versions and dates alike.
+//! * Order (`LESS` …) is for numbers, and for the versions and dates of [`crate::bound`].
 //! * `CONTAINS` finds text in text, and a scalar in a list.
 //! * A NaN in a context equals nothing and has no order.
 
+use crate::bound::Bound;
+use featureops_proto::v1::condition::Operator;
 use prost_types::{Value, value::Kind};
 
 use crate::context::Seen;
@@ -36,6 +38,9 @@ pub(crate) enum Test {
     StartsWith(Box<str>),
     EndsWith(Box<str>),
     Contains(Scalar),
+    Ordered(Operator, Bound),
+    /// Two or more tests of one operator.
+    Any(Box<[Test]>),
     Exists,
     NotExists,
     /// In one of these, by id; in none. Asked by [`crate::segment`], not here.
@@ -161,6 +166,8 @@ impl Test {
             (Self::EndsWith(part), Seen::Text(text)) => text.ends_with(part.as_ref()),
             (Self::Contains(Scalar::Text(part)), Seen::Text(text)) => text.contains(part.as_ref()),
             (Self::Contains(scalar), Seen::List(values)) => values.iter().any(|value| scalar.is(value)),
+            (Self::Ordered(operator, bound), seen) => bound.holds(*operator, seen),
+            (Self::Any(tests), seen) => tests.iter().any(|test| test.holds(seen)),
             (Self::Exists, seen) => !matches!(seen, Seen::Missing),
             (Self::NotExists, seen) => matches!(seen, Seen::Missing),
             (
@@ -179,7 +186,7 @@ impl Test {
     }
 
     /// The operator, as it is written.
-    pub(crate) const fn operator(&self) -> &'static str {
+    pub(crate) fn operator(&self) -> &'static str {
         match self {
             Self::Equals(_) => "EQUALS",
             Self::NotEquals(_) => "NOT_EQUALS",
@@ -192,6 +199,8 @@ impl Test {
             Self::StartsWith(_) => "STARTS_WITH",
             Self::EndsWith(_) => "ENDS_WITH",
             Self::Contains(_) => "CONTAINS",
+            Self::Ordered(operator, _) => operator.as_str_name(),
+            Self::Any(tests) => tests.first().map_or("", Self::operator),
             Self::Exists => "EXISTS",
             Self::NotExists => "NOT_EXISTS",
             Self::InSegment(_) => "IN_SEGMENT",

@@ -166,6 +166,12 @@ impl<'c> Context<'c> {
         self.receipt.as_ref()
     }
 
+    /// The attributes that the caller sent.
+    #[must_use]
+    pub const fn sent(&self) -> Option<&'c Struct> {
+        self.attributes
+    }
+
     /// The attribute of a name, not of a path: the server's own, else the caller's.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&'c Value> {

@@ -4,7 +4,7 @@
 //!   unknown, archived -> FLAG_NOT_FOUND        (does not compile -> GENERAL)
 //!   tripped           -> safe variant          over everything below, for everybody
 //!   state too old     -> safe variant
-//!   disabled          -> no value
+//!   disabled          -> no value, or the safe variant if the flag says so
 //!   forced            -> the unit's own variant, which is no assignment
 //!   prerequisites     -> one that does not hold: the default variant, or no value
 //!   rules, in order   -> the first whose conditions all hold: its variant, or its split or ramp by bucket
@@ -240,7 +240,7 @@ pub(crate) fn before_prerequisites<'s>(
             trace.step(|| step("trip", "tripped: all users get the safe variant", true));
             return Some(serve(flag, flag.safe, Reason::Tripped, trace));
         }
-        State::Disabled | State::Serving => {}
+        State::Disabled | State::Off | State::Serving => {}
     }
     if let Some(limit_ms) = flag.stale_after_ms {
         let age_ms = now.age_ms;
@@ -249,6 +249,10 @@ pub(crate) fn before_prerequisites<'s>(
         if stale {
             return Some(serve(flag, flag.safe, Reason::Stale, trace));
         }
+    }
+    if flag.state == State::Off {
+        trace.step(|| step("flag", "off: all users get the safe variant", true));
+        return Some(serve(flag, flag.safe, Reason::Static, trace));
     }
     if flag.state == State::Disabled {
         trace.step(|| step("flag", "disabled: the code default is used", true));

@@ -59,6 +59,8 @@ pub struct CompiledFlag {
 pub(crate) enum State {
     Serving,
     Disabled,
+    /// Disabled, and serving the safe variant.
+    Off,
     Tripped,
     Archived,
     /// The definition did not compile.

@@ -11,6 +11,7 @@
 
 #![forbid(unsafe_code)]
 
+mod bound;
 mod bucket;
 mod compile;
 mod condition;
@@ -42,6 +43,7 @@ mod split;
 mod sticky;
 mod unit;
 
+pub use bound::Bound;
 pub use bucket::{BUCKETS, bucket_of, bucket_of_version};
 pub use compile::{check, compile, warnings};
 pub use context::{Context, RECEIPT_ATTRIBUTE, TARGETING_KEY_ATTRIBUTE};

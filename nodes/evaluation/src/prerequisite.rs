@@ -144,6 +144,10 @@ impl<'s> Asking<'s, '_> {
         }
         let (context, now) = (self.context, self.now);
         let evaluation = match before_prerequisites(flag, context, now, &mut Untraced) {
+            // Like any disabled flag, it satisfies no prerequisite.
+            Some(evaluation) if flag.state == crate::flag::State::Off => {
+                crate::Evaluation { variant: None, ..evaluation }
+            }
             Some(evaluation) => evaluation,
             None if self.hold(flag, level + 1, &mut Untraced) => {
                 after_prerequisites(flag, context, now, &mut Untraced)

@@ -7,6 +7,7 @@ mod flipt;
 mod growthbook;
 mod launchdarkly;
 mod logic;
+mod safe;
 mod syntax;
 mod unleash;
 mod yaml;

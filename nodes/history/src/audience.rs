@@ -34,6 +34,15 @@ impl Rule {
         Ok(Self::Attribute(condition.clone(), filter))
     }
 
+    pub fn any_condition(&self, is_wanted: fn(&Condition) -> bool) -> bool {
+        match self {
+            Self::All(rules) | Self::Any(rules) => rules.iter().any(|rule| rule.any_condition(is_wanted)),
+            Self::Not(rule) => rule.any_condition(is_wanted),
+            Self::Attribute(condition, _) => is_wanted(condition),
+            Self::Listed(_) => false,
+        }
+    }
+
     pub fn holds(&self, attributes: &BTreeMap<String, Value>, ids: &[i64]) -> bool {
         match self {
             Self::All(rules) => rules.iter().all(|rule| rule.holds(attributes, ids)),

@@ -13,6 +13,7 @@
 
 mod ask;
 pub mod backup;
+mod changes;
 pub mod config;
 pub mod node;
 pub mod observe;

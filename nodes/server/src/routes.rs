@@ -39,6 +39,7 @@ use crate::services::administration::Administration;
 use crate::services::ask::Asks;
 use crate::services::backup::Backups;
 use crate::services::campaign::Campaigns;
+use crate::services::change::Changes;
 use crate::services::clock::Clocks;
 use crate::services::cluster::Clusters;
 use crate::services::connector::Connectors;
@@ -77,6 +78,7 @@ use featureops_api::rpc::administration_service_server::AdministrationServiceSer
 use featureops_api::rpc::ask_service_server::AskServiceServer;
 use featureops_api::rpc::backup_service_server::BackupServiceServer;
 use featureops_api::rpc::campaign_service_server::CampaignServiceServer;
+use featureops_api::rpc::change_service_server::ChangeServiceServer;
 use featureops_api::rpc::clock_service_server::ClockServiceServer;
 use featureops_api::rpc::cluster_service_server::ClusterServiceServer;
 use featureops_api::rpc::connector_service_server::ConnectorServiceServer;
@@ -122,6 +124,7 @@ const SERVICES: &[&str] = &[
     <CampaignServiceServer<Campaigns> as NamedService>::NAME,
     <TelemetryServiceServer<Telemetries> as NamedService>::NAME,
     <WebhookServiceServer<Webhooks> as NamedService>::NAME,
+    <ChangeServiceServer<Changes> as NamedService>::NAME,
     <LayerServiceServer<Layers> as NamedService>::NAME,
     <LedgerServiceServer<Ledgers> as NamedService>::NAME,
     <HistoryServiceServer<Histories> as NamedService>::NAME,
@@ -218,6 +221,10 @@ fn front(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, String> {
         .add_service(CampaignServiceServer::new(Campaigns(host.clone())).max_decoding_message_size(small))
         .add_service(TelemetryServiceServer::new(Telemetries(host.clone())).max_decoding_message_size(small))
         .add_service(WebhookServiceServer::new(Webhooks(host.clone())).max_decoding_message_size(small))
+        .add_service(
+            ChangeServiceServer::new(Changes(host.clone()))
+                .max_decoding_message_size(host.limits.request_bytes),
+        )
         .add_service(LayerServiceServer::new(Layers(host.clone())).max_decoding_message_size(small))
         .add_service(LedgerServiceServer::new(Ledgers(host.clone())).max_decoding_message_size(small))
         .add_service(HistoryServiceServer::new(Histories(host.clone())).max_decoding_message_size(bytes))

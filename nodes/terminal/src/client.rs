@@ -55,6 +55,7 @@ pub struct Client {
     server: String,
     /// Whether it was said that the node may lack what is acknowledged.
     has_warned: Arc<AtomicBool>,
+    pub(crate) recording: Option<crate::recording::Recording>,
 }
 
 impl Client {
@@ -86,6 +87,7 @@ impl Client {
             .parse()
             .map_err(|_| Failure::usage(format!("principal '{}' cannot be sent", settings.principal)))?;
         Ok(Self {
+            recording: None,
             channel: endpoint.connect_lazy(),
             principal,
             token: settings.token.as_ref().map(Token::bearer).transpose()?,
@@ -118,8 +120,28 @@ impl Client {
         F: Fn(Channel, Request<M>) -> Fut + Send,
         Fut: Future<Output = Result<Response<R>, Status>> + Send,
     {
+        if self.recording.is_some() {
+            return Err(crate::recording::unsupported());
+        }
         let repeat_with = format!("retry with --request-id {request_id}; it takes effect only once");
         self.call(Intent::Write { repeat_with: &repeat_with }, message, call).await
+    }
+
+    /// A write that can be an operation of a change request. While one is recorded, nothing is sent and the answer is empty.
+    ///
+    /// # Errors
+    /// As [`Client::write`].
+    pub async fn change<M, R, F, Fut>(&self, request_id: &str, message: M, call: F) -> Result<R, Failure>
+    where
+        M: Clone + Send + 'static,
+        R: Default + Send + 'static,
+        F: Fn(Channel, Request<M>) -> Fut + Send,
+        Fut: Future<Output = Result<Response<R>, Status>> + Send,
+    {
+        match &self.recording {
+            Some(recording) => recording.add(&message).map(|()| R::default()),
+            None => self.write(request_id, message, call).await,
+        }
     }
 
     /// Calls with retries, all within the request timeout.

@@ -6,6 +6,7 @@ pub mod calls;
 pub mod client;
 pub mod failure;
 pub mod page;
+pub mod recording;
 pub mod render;
 pub mod secrets;
 pub mod session;

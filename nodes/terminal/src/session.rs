@@ -13,7 +13,7 @@ use super::render::{self, Named};
 use super::settings::{Output, Settings};
 
 /// One run of the program.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Session {
     pub settings: Settings,
     pub client: Client,
@@ -66,6 +66,14 @@ impl Session {
         Ok(Self { settings, client, colour })
     }
 
+    /// The same session, which records writes and prints no results.
+    #[must_use]
+    pub fn recording_into(&self, recording: &crate::recording::Recording) -> Self {
+        let mut session = self.clone();
+        session.client.recording = Some(recording.clone());
+        session
+    }
+
     /// `environments/{environment}`.
     #[must_use]
     pub fn parent(&self) -> String {
@@ -85,6 +93,9 @@ impl Session {
 
     /// Prints a message in the form asked for; `table` writes the one for people.
     pub fn show<M: Named>(&self, message: &M, table: impl FnOnce(&mut Page)) -> Result<(), Failure> {
+        if self.client.recording.is_some() {
+            return Ok(());
+        }
         let text = match self.settings.output {
             Output::Json | Output::Sarif => format!("{}\n", render::json(message)?),
             Output::Yaml => render::yaml(message)?,
@@ -99,6 +110,9 @@ impl Session {
         value: &serde_json::Value,
         table: impl FnOnce(&mut Page),
     ) -> Result<(), Failure> {
+        if self.client.recording.is_some() {
+            return Ok(());
+        }
         let text = match self.settings.output {
             Output::Json | Output::Sarif => format!("{value:#}\n"),
             Output::Yaml => render::yaml_text(value)?,

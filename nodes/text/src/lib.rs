@@ -11,3 +11,4 @@ pub mod secret;
 pub mod span;
 pub mod stored;
 pub mod window;
+pub mod words;

@@ -4,6 +4,7 @@
 //! rule       = [ id ":" ] ( "always" | condition { "and" condition } ) "->" serve
 //! condition  = attribute operator value
 //!            | attribute [ "not" ] "in" "[" value { "," value } "]"
+//!            | attribute ( "starts_with" | "ends_with" | "contains" ) "[" value { "," value } "]"
 //!            | attribute [ "not" ] "exists"
 //!            | [ "not" ] "in-segment" "(" segment { "," segment } ")"
 //! operator   = "=" | "==" | "!=" | "<" | "<=" | ">" | ">=" | "starts_with" | "ends_with" | "contains"
@@ -340,9 +341,9 @@ impl Parser<'_> {
             Token::Symbol(">") => (Operator::Greater, vec![self.value()?]),
             Token::Symbol(">=") => (Operator::GreaterOrEqual, vec![self.value()?]),
             Token::Word(word) => match word.to_ascii_lowercase().as_str() {
-                "starts_with" => (Operator::StartsWith, vec![self.text_value("starts_with")?]),
-                "ends_with" => (Operator::EndsWith, vec![self.text_value("ends_with")?]),
-                "contains" => (Operator::Contains, vec![self.text_value("contains")?]),
+                "starts_with" => (Operator::StartsWith, self.texts("starts_with")?),
+                "ends_with" => (Operator::EndsWith, self.texts("ends_with")?),
+                "contains" => (Operator::Contains, self.texts("contains")?),
                 "in" => (Operator::In, self.list()?),
                 "exists" => (Operator::Exists, Vec::new()),
                 "not" if self.keyword("in") => (Operator::NotIn, self.list()?),
@@ -394,13 +395,14 @@ impl Parser<'_> {
         Ok(prost_types::Value { kind: Some(kind) })
     }
 
-    fn text_value(&mut self, operator: &str) -> Result<prost_types::Value, RuleError> {
-        let at = self.peek().at;
-        let value = self.value()?;
-        match value.kind {
-            Some(Kind::StringValue(_)) => Ok(value),
-            _ => Err(self.error_at(at, format!("{operator} requires a quoted string"))),
+    /// One text, or a list of which any may match.
+    fn texts(&mut self, operator: &str) -> Result<Vec<prost_types::Value>, RuleError> {
+        let Placed { token, at } = self.peek();
+        let values = if token == Token::Symbol("[") { self.list()? } else { vec![self.value()?] };
+        if values.iter().all(|value| matches!(value.kind, Some(Kind::StringValue(_)))) {
+            return Ok(values);
         }
+        Err(self.error_at(at, format!("{operator} requires a quoted string")))
     }
 
     fn list(&mut self) -> Result<Vec<prost_types::Value>, RuleError> {
@@ -512,7 +514,7 @@ pub fn describe_rule(rule: &v1::Rule) -> String {
 fn describe_condition(condition: &v1::Condition) -> String {
     let attribute = quoted_unless_plain(&condition.attribute);
     let values: Vec<String> = condition.values.iter().map(crate::format::value_text).collect();
-    let first = values.first().cloned().unwrap_or_default();
+    let first = if values.len() > 1 { format!("[{}]", values.join(",")) } else { values.concat() };
     match condition.operator() {
         Operator::Unspecified => format!("{attribute} ? {first}"),
         Operator::Equals => format!("{attribute} = {first}"),

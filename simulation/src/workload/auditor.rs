@@ -129,7 +129,8 @@ async fn settle(caller: &mut Caller, plan: &Plan) -> Settled {
     settled.audit = read!(caller, settled, what, AdministrationServiceClient, verify_audit, request);
     let mut page_token = String::new();
     for _ in 0..PAGES_MAX {
-        let request = v1::ListAuditRequest { page_size: 1_000, page_token: page_token.clone() };
+        let request =
+            v1::ListAuditRequest { page_size: 1_000, page_token: page_token.clone(), ..Default::default() };
         let what = "audit records".to_owned();
         let Some(page) = read!(caller, settled, what, AdministrationServiceClient, list_audit, request)
         else {

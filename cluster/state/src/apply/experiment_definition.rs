@@ -79,6 +79,10 @@ impl State {
         if Policy::try_from(given.policy).is_err() {
             return bad("experiment.policy", given.policy.to_string(), "THOMPSON, FIXED or RAMP");
         }
+        let environment = crate::changes::part(&given.name, 1);
+        if !given.audience.is_empty() && self.segment(environment, &given.audience).is_none() {
+            return bad("experiment.audience", given.audience.clone(), "no such segment; create it first");
+        }
         let attribute = given.unit_attribute.as_str();
         if attribute.len() > 64
             || attribute.contains('.')

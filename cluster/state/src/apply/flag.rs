@@ -253,6 +253,7 @@ pub(super) fn checked(flag: &Flag) -> Result<Flag, Refusal> {
         safe_variant: flag.safe_variant.clone(),
         rules: flag.rules.clone(),
         disabled: flag.disabled,
+        disabled_serves_safe: flag.disabled_serves_safe,
         description: flag.description.clone(),
         owner: flag.owner.clone(),
         tags: flag.tags.clone(),

@@ -134,7 +134,7 @@ fn served(flag: &Flag) -> impl PartialEq + use<'_> {
     (
         (flag.r#type, &flag.variants, &flag.rules, &flag.targeting),
         (&flag.default_variant, &flag.safe_variant, flag.disabled, flag.stale_after_seconds),
-        (&flag.prerequisites, &flag.forced),
+        (&flag.prerequisites, &flag.forced, flag.disabled && flag.disabled_serves_safe),
     )
 }
 

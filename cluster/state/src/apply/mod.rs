@@ -1,9 +1,11 @@
 //! Applying one entry: clock and facts have their own paths; every other command is answered once, audited, and checked
 //! against the invariants before it stands.
 
+mod audience;
 pub(crate) mod budgets;
 mod campaign;
 mod campaign_round;
+mod change;
 mod clock;
 mod decision;
 mod decision_review;
@@ -307,7 +309,20 @@ impl State {
         }
         self.check_verified(ctx)?;
         self.check_level(kind, described(kind).0)?;
+        self.check_approval(ctx, kind)?;
+        self.execute(ctx, kind, effects)
+    }
+
+    fn execute(
+        &mut self,
+        ctx: &Context,
+        kind: &entry::Command,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        use entry::Command as C;
         match kind {
+            C::SubmitChange(c) => self.submit_change(ctx, c, effects),
+            C::ReviewChange(c) => self.review_change(ctx, c, effects),
             C::Initialize(c) => self.initialize(c, effects),
             C::ConfirmTime(c) => self.confirm_time(ctx, c, effects),
             C::RotateReceiptKey(c) => self.rotate_receipt_key(ctx, c, effects),
@@ -324,7 +339,7 @@ impl State {
             C::CreateExperiment(c) => self.create_experiment(ctx, c, effects),
             C::UpdateExperiment(c) => self.update_experiment(ctx, c, effects),
             C::DiscardExperiment(c) => self.discard_experiment(c),
-            C::StartExperiment(c) => self.start_experiment(ctx, c, effects),
+            C::StartExperiment(c) => self.start_for_audience(ctx, c, effects),
             C::PauseExperiment(c) => self.pause_experiment(ctx, c, effects),
             C::StopExperiment(c) => self.stop_experiment(ctx, c, effects),
             C::SetAllocation(c) => self.set_allocation(ctx, c, effects),
@@ -511,6 +526,11 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::RaiseLevel(c) => ("cluster.raise_level", c.feature_level.to_string()),
         C::NoteBackup(_) => ("cluster.note_backup", String::new()),
         C::NoteLiveness(_) => ("cluster.liveness", String::new()),
+        C::SubmitChange(c) => {
+            let request = c.record.as_ref().and_then(|record| record.request.as_ref());
+            ("change.submit", request.map(|request| request.name.clone()).unwrap_or_default())
+        }
+        C::ReviewChange(c) => (change::action(c), c.name.clone()),
         C::Tick(_) => ("tick", String::new()),
         C::Ingest(_) | C::IngestStream(_) => ("ingest", String::new()),
     }

@@ -43,11 +43,13 @@ impl State {
             return refuse(ErrorCode::InvalidArgument, "token", "", "missing");
         };
         let id = id_of(&given.name, "token.name")?;
-        if self.tokens.contains_key(id) {
+        let is_session = |held: &Arc<TokenRecord>| held.definition.iter().any(|token| token.single_sign_on);
+        let replaces = given.single_sign_on && self.tokens.get(id).is_some_and(is_session);
+        if self.tokens.contains_key(id) && !replaces {
             let message = "there is such a token; revoke it, or choose another name";
             return refuse(ErrorCode::AlreadyExists, "token.name", &given.name, message);
         }
-        if self.tokens.len() >= MAX_TOKENS {
+        if self.tokens.len() >= MAX_TOKENS && !replaces {
             let message =
                 format!("{MAX_TOKENS} tokens are there, the most there can be; revoke expired ones");
             return refuse(ErrorCode::LimitReached, "token", &given.name, message);
@@ -211,7 +213,11 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         let message = "no flag's key begins so: up to 127 letters, digits or . _ - :".to_owned();
         return bad("flag_prefix", prefix.clone(), message);
     }
-    if expire_ms(given).is_some_and(|end_ms| end_ms <= ctx.now_ms) {
+    if given.single_sign_on && given.expire_time.is_none() {
+        return bad("expire_time", String::new(), "is missing; a sign-in session must end".to_owned());
+    }
+    // Signing out replaces a session with one that has ended.
+    if !given.single_sign_on && expire_ms(given).is_some_and(|end_ms| end_ms <= ctx.now_ms) {
         let message = "lies in the past; choose a later time, or none".to_owned();
         return bad(
             "expire_time",
@@ -230,6 +236,7 @@ fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
         flag_prefix: prefix.clone(),
         expire_time: given.expire_time,
         description: given.description.clone(),
+        single_sign_on: given.single_sign_on,
         ..Token::default()
     })
 }

@@ -30,6 +30,8 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::v1::HistorySettings>(),
     RecordKind::of::<featureops_proto::log::HistoryPart>(),
     RecordKind::of::<featureops_proto::log::HistoryProgress>(),
+    RecordKind::of::<featureops_proto::log::ChangeRecord>(),
+    RecordKind::of::<featureops_proto::v1::ChangePolicy>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]

@@ -143,6 +143,7 @@ fn model_note(window: &Window<'_>, rule: &GuardRule) -> Option<String> {
 fn measure_evidence(window: &Window<'_>, plan: &GuardPlan, status: &mut GuardStatus) {
     let (inputs, assessment) = inputs::assess(window.core, plan, Vec::new(), 0);
     status.readings = assessment.readings(&inputs);
+    status.trends = featureops_guard::trend::trends(&inputs);
     status.breach_probability = assessment.breach_probability().filter(|_| plan.active);
     status.forecast_examples = crossing::examples(&inputs.calibration) as u32;
     let describe = |coverage: &GuardCoverage| match coverage.problem() {

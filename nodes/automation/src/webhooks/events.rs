@@ -48,6 +48,9 @@ pub const TYPES: [&str; 22] = [
 ];
 /// Further types, from feature level 5 on.
 pub const GUARDRAIL_TYPES: &[&str] = &["guardrail.no_data", "guardrail.sample_mismatch"];
+/// The same for change requests.
+pub const CHANGE_TYPES: &[&str] =
+    &["change.requested", "change.applied", "change.scheduled", "change.rejected", "change.cancelled"];
 const CURSOR_ID: &str = "cluster";
 const AUDIT_BATCH: usize = 5_000;
 const WEEK_MS: i64 = 7 * DAY_MS;
@@ -122,6 +125,24 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
             let summary =
                 format!("Scheduled change {id} of {} {result}. {}", schedule.flag, schedule.description);
             (event_type, schedule.flag, summary)
+        }
+        action if action.starts_with("change.") => {
+            // The detail starts with the state that this entry led to, which may have changed since.
+            let (outcome, text) = detail.split_once(": ")?;
+            let outcome = if outcome == "pending" { "requested" } else { outcome };
+            let change =
+                state.stored::<featureops_proto::log::ChangeRecord>(environment, id)?.value.request?;
+            let verb = match (action, outcome) {
+                ("change.approve", _) => "approved",
+                (_, "requested") => "requests approval of",
+                _ => outcome,
+            };
+            let event_type = CHANGE_TYPES.iter().find(|known| known.ends_with(outcome))?;
+            (
+                *event_type,
+                change.flags.into_iter().next().unwrap_or_default(),
+                format!("{by} {verb} change {id}: {text}"),
+            )
         }
         action if action.starts_with("campaign.") => (
             action,

@@ -18,7 +18,7 @@ use featureops_state::store::{ABSENT, put_record};
 use tonic::{Code, Status};
 
 pub use delivery::SECRET_PREFIX;
-pub use events::{GUARDRAIL_TYPES, TYPES};
+pub use events::{CHANGE_TYPES, GUARDRAIL_TYPES, TYPES};
 
 const TASK: &str = "webhooks";
 const INTERVAL: Duration = Duration::from_secs(1);

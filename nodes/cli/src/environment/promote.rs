@@ -50,7 +50,7 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
     let to = request.to.clone();
     let done = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             EnvironmentServiceClient::new(channel).promote_flags(request).await
         })
         .await?;

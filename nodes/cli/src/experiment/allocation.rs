@@ -31,7 +31,7 @@ pub async fn run(
     };
     let set = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             ExperimentServiceClient::new(channel).set_allocation(request).await
         })
         .await?;

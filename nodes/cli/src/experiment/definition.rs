@@ -17,7 +17,7 @@ use crate::render;
 #[derive(Debug, Args)]
 pub struct DefinitionArgs {
     /// The whole definition as JSON or YAML; `-` reads standard input.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["flag", "arm", "established", "primary_metric", "guardrail", "secondary_metric", "policy", "step", "control_floor", "min_duration", "no_sticky", "new_arm_cap", "hypothesis", "planned_units", "cool_down", "bulk_exposes", "seed", "layer", "layer_share", "holdout", "dimension", "covariate", "randomize_by"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["flag", "arm", "established", "primary_metric", "guardrail", "secondary_metric", "policy", "step", "control_floor", "min_duration", "no_sticky", "new_arm_cap", "hypothesis", "planned_units", "cool_down", "bulk_exposes", "seed", "layer", "layer_share", "holdout", "dimension", "covariate", "randomize_by", "audience"])]
     file: Option<PathBuf>,
     /// The flag's key.
     #[arg(long)]
@@ -85,6 +85,9 @@ pub struct DefinitionArgs {
     /// A context attribute to randomize by, such as accountId. Users' events count for its value [default: the targeting key].
     #[arg(long, value_name = "ATTRIBUTE")]
     randomize_by: Option<String>,
+    /// Only users in this segment take part. The start adds a rule that keeps all others on the default variant.
+    #[arg(long, value_name = "SEGMENT")]
+    audience: Option<String>,
     #[command(flatten)]
     placement: PlacementArgs,
     #[command(flatten)]
@@ -141,6 +144,7 @@ impl DefinitionArgs {
         set(&mut draft.hypothesis, self.hypothesis.clone());
         set(&mut draft.planned_units, self.planned_units);
         set(&mut draft.unit_attribute, self.randomize_by.clone());
+        set(&mut draft.audience, self.audience.clone());
         set(&mut draft.seed, self.seed);
         set(&mut draft.layer, self.placement.layer.clone());
         set(&mut draft.layer_share_basis_points, self.placement.layer_share);

@@ -142,7 +142,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> Result<(), Failure> {
     let call = |channel, request| async move {
         ExperimentServiceClient::new(channel).update_experiment(request).await
     };
-    let edited = session.client.write(&id, request, call).await?;
+    let edited = session.client.change(&id, request, call).await?;
     show_written(session, &edited, verb(dry_run, "edited", "would edit"))?;
     layer::warn_of_place(session, &edited).await
 }
@@ -158,7 +158,7 @@ pub async fn discard(session: &Session, key: &str, change: ChangeArgs) -> Result
     let call = |channel, request| async move {
         ExperimentServiceClient::new(channel).discard_experiment(request).await
     };
-    let discarded = session.client.write(&id, request, call).await?;
+    let discarded = session.client.change(&id, request, call).await?;
     session.show(&discarded, |page| {
         page.line(Tone::Good, format!("{} draft {key}", verb(dry_run, "discarded", "would discard")));
     })

@@ -28,7 +28,7 @@ pub async fn run(
     };
     let stopped = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             ExperimentServiceClient::new(channel).stop_experiment(request).await
         })
         .await?;

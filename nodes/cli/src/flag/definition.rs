@@ -72,7 +72,7 @@ pub struct SetArgs {
     key: String,
     /// The whole definition as JSON or YAML, as `flag get -o yaml` prints it; `-` reads standard input.
     /// Targeting can be inline JSON or a JSON string.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "rule", "owner", "tag", "description", "disabled", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "update"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "rule", "owner", "tag", "description", "disabled", "off", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "update"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     fields: Fields,
@@ -130,6 +130,9 @@ pub struct Fields {
     /// Disable the flag. Enable it again with --update --disabled=false.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     disabled: Option<bool>,
+    /// Disable the flag, keep its rules, and serve everyone the safe variant. Undo it with --update --off=false.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL", conflicts_with = "disabled")]
+    off: Option<bool>,
     /// Serve the safe variant once a node's state is older than this; 0s means no limit.
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     stale_after: Option<std::time::Duration>,
@@ -164,7 +167,7 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
     let flag = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             FlagServiceClient::new(channel).set_flag(request).await
         })
         .await
@@ -248,6 +251,11 @@ pub fn named(args: &Fields, name: String) -> Result<(v1::Flag, Vec<String>), Fai
     if let Some(disabled) = args.disabled {
         flag.disabled = disabled;
         named("disabled");
+    }
+    if let Some(off) = args.off {
+        (flag.disabled, flag.disabled_serves_safe) = (off, off);
+        named("disabled");
+        named("disabled_serves_safe");
     }
     if let Some(span) = args.stale_after {
         flag.stale_after_seconds = i64::try_from(span.as_secs()).unwrap_or(i64::MAX);

@@ -1,6 +1,5 @@
 //! `flag import|export`: sets of flags as a flagd document.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -80,45 +79,12 @@ fn read(args: &ImportArgs) -> Result<FlagFile, Failure> {
         .fold(failure, |failure, note| failure.note(format!("{}: {}", note.path, note.message))))
 }
 
-/// Fills in safe variants, and returns the keys of the flags that have none. A live flag keeps its own, unless a flagd
-/// document names another.
-fn set_safe_variants(file: &mut FlagFile, live: &[v1::Flag], wanted: &[String]) -> Vec<String> {
-    let live: BTreeMap<_, _> =
-        live.iter().filter_map(|flag| Some((key_of(&flag.name), flag.safe_variant.clone()?))).collect();
-    let text = |flag: &Json, field: &str| flag.get(field).and_then(Json::as_str).map(str::to_owned);
-    let flags: Vec<(String, &mut Json)> = match file.document.get_mut("flags") {
-        Some(Json::Object(flags)) => flags.iter_mut().map(|(key, flag)| (key.clone(), flag)).collect(),
-        Some(Json::Array(flags)) => {
-            flags.iter_mut().filter_map(|flag| Some((text(flag, "key")?, flag))).collect()
-        }
-        _ => Vec::new(),
-    };
-    let mut without = Vec::new();
-    for (key, flag) in flags {
-        let own = text(flag, "safeVariant");
-        if own.is_some() && file.vendor.is_none() {
-            continue;
-        }
-        let named = wanted.iter().flat_map(|name| {
-            [Some(name.clone()), text(flag, "defaultVariant").filter(|_| name == "default")]
-        });
-        let exists =
-            |name: &String| flag.get("variants").is_some_and(|variants| variants.get(name).is_some());
-        let safe = [live.get(key.as_str()).cloned(), own].into_iter().chain(named).flatten().find(exists);
-        match (safe, flag.as_object_mut()) {
-            // The server keeps a live flag's safe variant by itself.
-            (Some(_), _) if wanted.is_empty() && file.vendor.is_none() => {}
-            (Some(safe), Some(fields)) => drop(fields.insert("safeVariant".to_owned(), safe.into())),
-            _ => without.push(key),
-        }
-    }
-    without
-}
-
 pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> {
     let mut file = read(&args)?;
     let live = super::fetch_all(session, false).await?.flags;
-    let cannot_trip = set_safe_variants(&mut file, &live, &args.safe);
+    let live =
+        live.iter().filter_map(|flag| Some((key_of(&flag.name), flag.safe_variant.clone()?))).collect();
+    let cannot_trip = file.set_safe_variants(&live, &args.safe);
     let document = file.document.to_string();
     let id = args.write.request.id()?;
     let request = v1::ImportFlagsRequest {
@@ -130,7 +96,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
     };
     let mut done = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             EnvironmentServiceClient::new(channel)
                 .max_decoding_message_size(EXPORT_BYTES_MAX)
                 .import_flags(request)

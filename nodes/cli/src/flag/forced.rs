@@ -87,7 +87,7 @@ async fn write(
     };
     let flag = session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             FlagServiceClient::new(channel).set_flag(request).await
         })
         .await?;

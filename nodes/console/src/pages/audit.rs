@@ -1,32 +1,130 @@
-//! The audit log.
+//! The audit log, in sentences.
 
 use crate::pages::prelude::*;
 
+/// By action. Those of records are made from the record's kind.
+const VERBS: &str = include_str!("audit.txt");
+const DAY_SECONDS: i64 = 86_400;
+const LINKED: [&str; 8] =
+    ["flags", "experiments", "decisions", "incidents", "campaigns", "segments", "metrics", "changes"];
+
 pub async fn show(cx: &Context) -> Result<Page> {
-    let page = cx.read(v1::ListAuditRequest { page_size: PAGE_SIZE, page_token: cx.page_token() }).await?;
+    let day = |field| {
+        crate::form::time(
+            field,
+            &cx.form
+                .get(field)
+                .filter(|day| !day.is_empty())
+                .map(|day| format!("{day}T00:00"))
+                .unwrap_or_default(),
+        )
+    };
+    let request = v1::ListAuditRequest {
+        page_size: PAGE_SIZE,
+        page_token: cx.page_token(),
+        resource: cx.form.text("q"),
+        principal: cx.form.text("person").replace('@', ":"),
+        start_time: day("from")?,
+        end_time: day("until")?
+            .map(|day| prost_types::Timestamp { seconds: day.seconds + DAY_SECONDS, nanos: 0 }),
+    };
+    let page = cx.read(request).await?;
     let rows = page.records.iter().map(|record| {
-        let action = html! { (ui::chip(&record.action)) @if !record.refused.is_empty() { " " (ui::badge(Tone::Bad, &format!("Rejected: {}", text::label(&record.refused)))) } };
-        row![ui::titled(resource(record), featureops_text::stored::detail(&record.detail)), action, text::author(record.principal.as_ref()), cx.time(record.time), record.number]
+        let environment =
+            record.resource.strip_prefix("environments/").and_then(|rest| rest.split('/').next());
+        row![
+            ui::titled(sentence(record), detail(record)),
+            environment.unwrap_or_default(),
+            cx.time(record.time),
+            record.number
+        ]
     });
-    let content = html! { (card("", table(&["Resource", "Action", "By", "Time", "#Number"], rows, "Nothing is recorded yet."))) (cx.pager(&page.next_page_token)) };
+    let filters = cx.query(html! {
+        div.fields {
+            (cx.field("q", "Flag or other key").kind("search"))
+            (cx.field("person", "Person"))
+            (cx.field("from", "From (UTC)").kind("date"))
+            (cx.field("until", "Until (UTC)").kind("date"))
+        }
+        div.actions { button { "Filter" } }
+    });
+    let empty = if page.next_page_token.is_empty() {
+        "No record matches."
+    } else {
+        "None of the newest records matches. The next page searches older ones."
+    };
+    let content = html! { (filters) (card("", table(&["What happened", "Environment", "Time", "#Number"], rows, empty))) (cx.pager(&page.next_page_token)) };
     Ok(Page::new("Audit log", content)
         .summary("Who changed what, in all environments.")
         .actions(cx.post(submit("verify", "Verify hash chain", "")))
         .live())
 }
 
-fn resource(record: &v1::AuditRecord) -> Markup {
-    match record.resource.split('/').collect::<Vec<_>>().as_slice() {
-        [
-            "environments",
-            environment,
-            collection @ ("flags" | "experiments" | "decisions" | "incidents" | "campaigns"),
-            key,
-        ] if record.refused.is_empty() => {
-            html! { a.key href={ "/console/" (collection) "/" (key) "?env=" (environment) } { (environment) "/" (collection) "/" (key) } }
+fn verb(action: &str, collection: &str) -> String {
+    let known = |name: &str| {
+        VERBS.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).map(str::to_owned)
+    };
+    let noun = || {
+        known(collection)
+            .unwrap_or_else(|| format!("the {}", collection.trim_end_matches('s').replace(['-', '_'], " ")))
+    };
+    known(action).unwrap_or_else(|| match action {
+        "record.put" => format!("saved {}", noun()),
+        "record.delete" => format!("deleted {}", noun()),
+        _ => format!("recorded \"{}\" for", action.replace(['.', '_'], " ")),
+    })
+}
+
+fn sentence(record: &v1::AuditRecord) -> Markup {
+    let (collection, object) = match record.resource.split('/').collect::<Vec<_>>().as_slice() {
+        ["environments", environment, collection, key]
+            if LINKED.contains(collection) && record.refused.is_empty() =>
+        {
+            (
+                *collection,
+                html! { a.key href={ "/console/" (collection) "/" (key) "?env=" (environment) } { (key) } },
+            )
         }
-        _ => html! { (record.resource.trim_start_matches("environments/")) },
+        ["environments", _, "oversight"] => ("", html! {}),
+        [.., collection, key] => (*collection, ui::chip(&text::person(key))),
+        _ => ("", ui::chip(&record.resource)),
+    };
+    html! {
+        @if !record.refused.is_empty() { (ui::badge(Tone::Bad, "Rejected")) " " }
+        (text::author(record.principal.as_ref())) " " (verb(&record.action, collection)) " " (object)
     }
+}
+
+fn detail(record: &v1::AuditRecord) -> Markup {
+    let detail = featureops_text::stored::detail(&record.detail);
+    if !record.refused.is_empty() {
+        return html! { (ui::wording::Problem::of(&Status::invalid_argument(detail)).sentence) };
+    }
+    let points = |text: &str| text.trim().parse().map_or_else(|_| text.to_owned(), text::share);
+    let readable = match record.action.as_str() {
+        "record.put" | "record.delete" | "blob.put" | "oversight.set" => None,
+        "experiment.set_allocation" => detail.split_once("weights [").and_then(|(start, rest)| {
+            let (weights, end) = rest.split_once(']')?;
+            Some(format!("{start}to {}{end}", weights.split(',').map(points).collect::<Vec<_>>().join(", ")))
+        }),
+        "experiment.set_layer_share" | "holdout.set" => {
+            let words = detail
+                .replace(" basis points", "")
+                .replace("everywhere true", "in all experiments")
+                .replace(", everywhere false", "");
+            Some(
+                words
+                    .split(' ')
+                    .map(|word| {
+                        word.strip_suffix(',').map_or_else(|| points(word), |word| points(word) + ",")
+                    })
+                    .collect::<Vec<_>>()
+                    .join(" "),
+            )
+        }
+        _ => Some(detail),
+    };
+    ui::prose(&text::sentence(&readable.unwrap_or_default().replace(" -> ", " to ")))
 }
 
 pub async fn verify(cx: &Context) -> Result<Outcome> {

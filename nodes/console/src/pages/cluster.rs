@@ -27,14 +27,25 @@ pub async fn show(cx: &Context) -> Result<Page> {
         @if let Some(list) = connectors { (card("Connectors", table(
             &["Connector", "Status", "#Lag", "#Records", "#Failed", "#Lost", "Last error"],
             list.connectors.iter().map(|found| connector(cx, found)),
-            ui::empty("No connectors", html! { "Connect Kafka, Redis or a warehouse with the settings in " code { "featureops serve --help" } "." }),
+            ui::empty("No connectors", "An operator can connect Kafka, Redis or a warehouse in the nodes' configuration."),
         ))) }
         (card("Health checks", table(&["Check", "Status", "Details"], checks, "")))
     };
     Ok(Page::new("Cluster", content)
-        .status(healthy(health.ready && cluster.leader != 0))
+        .status(if health.ready && cluster.leader != 0 && is_degraded(&cluster) {
+            ui::state("degraded")
+        } else {
+            healthy(health.ready && cluster.leader != 0)
+        })
         .summary(format!("As seen by node {}, version {}.", cluster.node, health.version))
         .live())
+}
+
+pub fn is_degraded(cluster: &v1::Cluster) -> bool {
+    cluster
+        .members
+        .iter()
+        .any(|member| matches!(member.mark(), Mark::Down | Mark::Left) || !member.fault.is_empty())
 }
 
 fn healthy(ok: bool) -> Markup {

@@ -43,7 +43,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
         ]
     });
     Ok(html! {
-        @if let Some(status) = &guard.status { (current(cx, status)) }
+        @if let Some(status) = &guard.status { (current(cx, status)) (trends(status)) }
         (card("Guardrails", html! {
             (table(&["Metric", "Tolerated harm", "Response", "#Actions"], rules, ui::empty("This flag has no guardrails of its own", "Add a metric such as errors or latency before you roll out.")))
             @if cx.may(Role::Operate) { div.actions { (cx.confirm("add", "Add guardrail", "primary", html! {
@@ -104,7 +104,7 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
         html! {
             dl.facts {
                 (fact("Status", ui::state(&status.state)))
-                @if !status.next_step.is_empty() { (fact("Next", &status.next_step)) }
+                @if !status.next_step.is_empty() { (fact("Next", ui::prose(&status.next_step))) }
                 @if let Some(chance) = status.breach_probability { (fact("Chance of a breach in 15 min", chart::meter(chance, &text::probability(chance)))) }
                 (fact("Compared with", ui::chip(&status.control)))
                 (fact("Autonomy", text::autonomy(status.autonomy)))
@@ -114,6 +114,38 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
             (readings(cx, &status.readings))
         },
     )
+}
+
+fn trends(status: &v1::GuardStatus) -> Markup {
+    let chart = |trend: &v1::GuardTrend| {
+        let rule = trend.rule.clone().unwrap_or_default();
+        let (unit, factor) = match rule.statistic.as_str() {
+            "rate" if trend.points.iter().all(|point| point.value() <= 1.0) => (", in %", 100.0),
+            statistic if statistic.starts_with('p') => (": share of the tolerated harm, in %", 100.0),
+            _ => ("", 1.0),
+        };
+        let points = |value: fn(&v1::guard_trend::Point) -> Option<f64>| {
+            trend
+                .points
+                .iter()
+                .filter_map(|point| Some((point.time?.seconds, value(point)? * factor)))
+                .collect::<Vec<_>>()
+        };
+        let mut lines = chart::Chart::default();
+        let variant = if trend.variant.is_empty() { "All traffic" } else { &trend.variant };
+        for (name, points) in [
+            ("Expected", points(|own| own.expected)),
+            (variant, points(|own| own.value)),
+            ("Limit", points(|own| own.limit)),
+        ] {
+            if !points.is_empty() {
+                lines.line(name, points);
+            }
+        }
+        lines
+            .card(&format!("{}{unit}", rule_name(&rule)), "It appears after the first full minute of events.")
+    };
+    html! { @if !status.trends.is_empty() { div.columns { @for trend in &status.trends { (chart(trend)) } } } }
 }
 
 pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {

@@ -3,22 +3,31 @@
 mod ask;
 mod audit;
 mod campaigns;
+mod changes;
 mod cluster;
+mod conditions;
+mod connect;
 mod decisions;
 mod design;
 mod digest;
+mod environments;
 mod experiments;
 mod flags;
 mod guardrails;
+mod history;
+mod import;
 mod incidents;
+mod layers;
 mod memory;
 mod metrics;
 mod models;
 mod overview;
+mod segments;
 mod settings;
 mod stale;
 mod tokens;
 mod variations;
+mod webhooks;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
@@ -27,11 +36,13 @@ use prelude::*;
 
 mod prelude {
     pub use featureops_proto::v1::{self, token::Role};
+    pub use featureops_text::words;
     pub use maud::{Markup, html};
     pub use tonic::Status;
+    pub use v1::ask_step::Request as Operation;
 
     pub(crate) use crate::Result;
-    pub use crate::context::{Context, Outcome, unknown_action};
+    pub use crate::context::{Context, Outcome, invalid, unknown_action};
     pub use crate::form::basis_points;
     pub use crate::ui::text::{self, key_of};
     pub(crate) use crate::ui::{self, PAGE_SIZE, Page, Tone, card, chart, fact, hidden, row, submit, table};
@@ -44,6 +55,21 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["audit"] => audit::show(cx).boxed(),
         ["campaigns"] => campaigns::list(cx).boxed(),
         ["campaigns", _] => campaigns::show(cx).boxed(),
+        ["changes"] => changes::list(cx).boxed(),
+        ["changes", _] => changes::show(cx).boxed(),
+        ["connect"] => connect::show(cx).boxed(),
+        ["connect", "events"] => connect::events::show(cx).boxed(),
+        ["environments"] => environments::list(cx).boxed(),
+        ["environments", "copy"] => environments::show_copy(cx).boxed(),
+        ["holdouts", _] => experiments::explore::of_holdout(cx).boxed(),
+        ["import"] => import::show(cx).boxed(),
+        ["layers"] => layers::show(cx).boxed(),
+        ["segments"] => segments::list(cx).boxed(),
+        ["segments", _] | ["new", "segments"] => segments::show(cx).boxed(),
+        ["metrics", _] | ["new", "metrics"] => metrics::builder::show(cx).boxed(),
+        ["settings", "people" | "tokens"] => tokens::show(cx).boxed(),
+        ["settings", "webhooks"] => webhooks::show(cx).boxed(),
+        ["settings", "history"] => history::show(cx).boxed(),
         ["cluster"] => cluster::show(cx).boxed(),
         ["decisions"] => decisions::list(cx).boxed(),
         ["decisions", _] => decisions::show(cx).boxed(),
@@ -51,12 +77,13 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["design", "variations"] => ready(Ok(variations::show(cx))).boxed(),
         ["digest"] => digest::show(cx).boxed(),
         ["experiments"] => experiments::list(cx).boxed(),
-        ["experiments", _] | ["experiments", _, "segments" | "uplift" | "setup"] => {
+        ["experiments", _] | ["experiments", _, "explore" | "segments" | "uplift" | "setup"] => {
             experiments::show(cx).boxed()
         }
         ["experiments", _, "edit"] => experiments::create::show_edit(cx).boxed(),
         ["flags"] => flags::list::show(cx).boxed(),
-        ["flags", _] | ["flags", _, "settings" | "usage" | "explain" | "history" | "guardrails"] => {
+        ["flags", _]
+        | ["flags", _, "settings" | "usage" | "explain" | "history" | "guardrails" | "environments"] => {
             flags::show(cx).boxed()
         }
         ["guardrails"] => guardrails::list(cx).boxed(),
@@ -71,7 +98,6 @@ pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {
         ["new", "experiments"] => experiments::create::show(cx).boxed(),
         ["new", "campaigns"] => campaigns::show_form(cx).boxed(),
         ["settings"] => settings::show(cx).boxed(),
-        ["settings", "tokens"] => tokens::show(cx).boxed(),
         ["stale"] => stale::list(cx).boxed(),
         ["stale", _] => stale::show(cx).boxed(),
         _ => ready(Err(Status::not_found("There is no page at this address."))).boxed(),
@@ -90,13 +116,22 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
         ["experiments", _, ..] => experiments::act(cx).boxed(),
         ["flags", _, ..] => flags::act(cx).boxed(),
         ["incidents", _] => incidents::resolve(cx).boxed(),
-        ["metrics"] => metrics::create(cx).boxed(),
+        ["changes", _] => changes::act(cx).boxed(),
+        ["connect"] => connect::act(cx).boxed(),
+        ["environments"] => environments::create(cx).boxed(),
+        ["environments", "copy"] => environments::copy(cx).boxed(),
+        ["import"] => import::act(cx).boxed(),
+        ["layers"] => layers::act(cx).boxed(),
+        ["segments", _] | ["new", "segments"] => segments::act(cx).boxed(),
+        ["metrics", _] | ["new", "metrics"] => metrics::builder::act(cx).boxed(),
+        ["settings", "people" | "tokens"] => tokens::act(cx).boxed(),
+        ["settings", "webhooks"] => webhooks::act(cx).boxed(),
+        ["settings", "history"] => history::act(cx).boxed(),
         ["models"] => models::act(cx).boxed(),
         ["new", "flags"] => flags::create::act(cx).boxed(),
         ["new", "experiments"] => experiments::create::act(cx).boxed(),
         ["new", "campaigns"] => campaigns::create(cx).boxed(),
         ["settings"] => settings::act(cx).boxed(),
-        ["settings", "tokens"] => tokens::act(cx).boxed(),
         ["stale", _] => stale::keep(cx).boxed(),
         _ => ready(unknown_action()).boxed(),
     }

@@ -3,7 +3,7 @@
 use v1::list_flag_matches_request::Filter;
 
 use super::experiments::shipping;
-use super::{create_button, decisions};
+use super::{changes, connect, create_button, decisions};
 use crate::pages::prelude::*;
 
 /// Of each kind.
@@ -12,13 +12,16 @@ const ITEMS_MAX: i32 = 5;
 pub async fn show(cx: &Context) -> Result<Page> {
     let overview = cx.read(v1::GetOverviewRequest { parent: cx.parent() }).await?;
     let attention = attention(cx).await?;
+    let is_connected = connect::is_connected(&connect::usage(cx).await?);
+    let schedules = changes::schedules(cx, "").await?;
     let mut recent = Vec::new();
     for decision in &overview.weekly_decisions {
         recent.push(decision_item(cx, decision).await?);
     }
     let weekly = |action: &str| text::count(overview.weekly_actions.get(action).copied().unwrap_or_default());
     let content = html! {
-        @if overview.flags == 0 { (first_steps(cx)) } @else {
+        @if overview.flags == 0 || (!is_connected && overview.active_experiments == 0) { (first_steps(cx, overview.flags > 0)) }
+        @if overview.flags > 0 {
             (ui::stats(&[
                 ("Flags", text::count(overview.flags)),
                 ("Active experiments", text::count(overview.active_experiments)),
@@ -28,7 +31,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         }
         div.columns {
             (card("Needs attention", html! {
-                @if attention.is_empty() { (ui::empty("All clear", "Incidents, tripped flags and decisions to approve appear here.")) }
+                @if attention.is_empty() { (ui::empty("All clear", "Incidents, tripped flags, and changes and decisions to approve appear here.")) }
                 ul.feed { @for item in &attention { (item) } }
             }))
             (card("What featureops did this week", html! {
@@ -40,6 +43,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
                 }
             }))
         }
+        @if !schedules.is_empty() { (card("Scheduled", html! { ul.feed { @for schedule in schedules.iter().take(ITEMS_MAX as usize) {
+            (item(&cx.url_of("flags", &schedule.flag), &schedule.flag, &schedule.description, ui::titled(cx.time(schedule.time), text::utc(schedule.time))))
+        } } })) }
     };
     Ok(Page::new("Overview", content)
         .summary(format!("The state of {} at a glance.", cx.environment))
@@ -78,6 +84,15 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
             &title,
             &trip.reason,
             ui::titled(ui::state("tripped"), cx.time(trip.time)),
+        ));
+    }
+    for change in changes::pending(cx, "").await?.iter().take(ITEMS_MAX as usize) {
+        let status = ui::titled(changes::badge(change), cx.time(change.create_time));
+        items.push(item(
+            &cx.url_of("changes", &change.name),
+            changes::summary(change),
+            &change.reason,
+            status,
         ));
     }
     let proposed = v1::ListDecisionsRequest {
@@ -127,19 +142,20 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
 async fn decision_item(cx: &Context, decision: &v1::Decision) -> Result<Markup> {
     let status = ui::titled(ui::state(decision.status().as_str_name()), cx.time(decision.time));
     let limit = shipping::promotion_limit(cx, decision).await?.filter(|point| point.open);
-    let detail = html! { (decision.reason) @if let Some(point) = &limit { br; strong { (shipping::sentence(point)) } } };
+    let detail = html! { (ui::prose(&decision.reason)) @if let Some(point) = &limit { br; strong { (shipping::sentence(point)) } } };
     Ok(item(&cx.url_of("decisions", &decision.name), &decisions::headline(decision), detail, status))
 }
 
 fn item(url: &str, title: &str, detail: impl maud::Render, status: Markup) -> Markup {
-    html! { li { div { a.key href=(url) { (title) } small { (detail) } } div { (status) } } }
+    html! { li { div { a.key href=(url) { (ui::prose(title)) } small { (detail) } } div { (status) } } }
 }
 
-fn first_steps(cx: &Context) -> Markup {
+fn first_steps(cx: &Context, has_flags: bool) -> Markup {
     card(
         "Get started",
         html! { ol.steps {
-            li { a.key href=(cx.url("new/flags")) { "Create a flag" } small { "Read it with any OpenFeature SDK, and change it here without a deploy." } }
+            li { a.key href=(cx.url("new/flags")) { "Create a flag" } @if has_flags { " " (ui::badge(Tone::Good, "Done")) } small { "Change it here without a deploy." } }
+            li { a.key href=(cx.url("connect")) { "Connect your application" } small { "Copy a token and a few lines of code for any OpenFeature SDK." } }
             li { a.key href=(cx.url("metrics")) { "Define a metric" } small { "Send events such as purchases and errors." } }
             li { a.key href=(cx.url("new/experiments")) { "Run an experiment" } small { "Traffic moves to the better variant, and harmful ones are stopped." } }
         } },

@@ -1,10 +1,16 @@
-//! An environment's autonomy limits and freezes.
+//! An environment's approvals, autonomy limits and freezes.
 
 use featureops_text::span::parse_moment;
 
 use crate::pages::prelude::*;
 
-pub const TABS: [(&str, &str); 2] = [("settings", "Autonomy and freezes"), ("settings/tokens", "Tokens")];
+pub const TABS: [(&str, &str); 5] = [
+    ("settings", "Approvals and autonomy"),
+    ("settings/people", "People"),
+    ("settings/tokens", "Tokens"),
+    ("settings/webhooks", "Notifications"),
+    ("settings/history", "Data"),
+];
 const ACTION_CLASSES: [(&str, &str); 3] =
     [("reallocate", "Traffic changes"), ("trip", "Rollbacks"), ("promote", "Shipping")];
 
@@ -22,7 +28,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .new_arm_budget_basis_points
         .map(|budget| (f64::from(budget) / 100.0).to_string())
         .unwrap_or_default();
-    let content = html! { fieldset.stack.narrow disabled[!cx.may(Role::Operate)] {
+    let content = html! { @if cx.has_changes() { (approvals(cx)) } fieldset.stack.narrow disabled[!cx.may(Role::Operate)] {
         (card("Autonomy limits", cx.post(html! {
             (hidden("etag", &oversight.etag))
             p.muted { "The lowest of these limits and a flag's own level applies. A1 only records, A2 asks for approval, A3 may reduce exposure, A4 may move traffic, and A5 may ship." }
@@ -37,8 +43,16 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (freezes(cx, &oversight))
     } };
     Ok(Page::new("Settings", content)
-        .summary(format!("What featureops may do by itself in {}.", cx.environment))
+        .summary(format!("What needs approval in {}, and what featureops may do by itself.", cx.environment))
         .tabs(cx.tabs(&TABS)))
+}
+
+fn approvals(cx: &Context) -> Markup {
+    html! { fieldset.narrow disabled[!cx.may(Role::Admin)] { (card("Approvals", cx.post(html! {
+        (cx.checkbox("require_approval", "on", "Changes to what users get need a second person's approval", cx.requires_approval))
+        p.muted { "The kill switch never waits. Automatic decisions follow the limits below. Only an admin can change this." }
+        div.actions { (submit("approvals", "Save approvals", "primary")) }
+    }))) } }
 }
 
 fn freezes(cx: &Context, oversight: &v1::Oversight) -> Markup {
@@ -66,6 +80,13 @@ fn freezes(cx: &Context, oversight: &v1::Oversight) -> Markup {
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
+    if cx.action() == "approvals" {
+        let policy = Some(v1::ChangePolicy { require_approval: cx.form.get("require_approval").is_some() });
+        return cx
+            .write(v1::SetChangePolicyRequest { parent: cx.parent(), policy, ..Default::default() })
+            .await
+            .and(cx.done("Settings saved"));
+    }
     let mut oversight = oversight(cx).await?;
     let etag = cx.form.get("etag").unwrap_or(&oversight.etag).to_owned();
     match cx.action() {

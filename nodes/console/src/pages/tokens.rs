@@ -1,19 +1,35 @@
-//! Access tokens.
+//! Access tokens, for people and for programs.
 
 use crate::pages::prelude::*;
 
-const ROLES: [Role; 9] = [
-    Role::View,
-    Role::Edit,
-    Role::Approve,
-    Role::Operate,
-    Role::Admin,
-    Role::Evaluate,
-    Role::Track,
-    Role::Browser,
-    Role::Agent,
+const ROLES: [(Role, &str); 9] = [
+    (Role::View, "read everything but tokens"),
+    (Role::Edit, "change flags, segments, metrics and experiments"),
+    (Role::Approve, "approve other people's changes and automatic decisions"),
+    (Role::Operate, "use the kill switch, and set guardrails, autonomy and freezes"),
+    (Role::Admin, "do all of this, manage people and tokens, and require approvals"),
+    (Role::Evaluate, "get flag values, for a server"),
+    (Role::Track, "send events, for a server"),
+    (Role::Browser, "get values and send events without seeing rules; combines with no other role"),
+    (Role::Agent, "read and edit as an AI agent, which can never approve"),
 ];
+/// The first of [`ROLES`].
+const PEOPLES_ROLES: usize = 5;
 const DAY_MS: f64 = 86_400_000.0;
+
+fn is_for_people(cx: &Context) -> bool {
+    cx.key() == "people"
+}
+
+/// A token's name cannot hold `@`, so an address is stored with a colon.
+fn is_person(token: &v1::Token) -> bool {
+    let has_peoples_roles =
+        token.roles().all(|role| ROLES.iter().take(PEOPLES_ROLES).any(|(own, _)| *own == role));
+    has_peoples_roles
+        && (token.single_sign_on || token.description == PERSON || key_of(&token.name).contains(':'))
+}
+
+const PERSON: &str = "Console sign-in";
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let content = match cx
@@ -25,24 +41,47 @@ pub async fn show(cx: &Context) -> Result<Page> {
             html! { p { a.button.primary href="/console/sign-in" { "Sign in" } } }
         }
         Err(status) => return Err(status),
-        Ok(None) => {
-            card("", ui::empty("Only admins manage tokens", "Sign in with an admin token that has no scope."))
-        }
+        Ok(None) => card(
+            "",
+            ui::empty(
+                "Only admins manage people and tokens",
+                "Sign in with an admin token that has no scope.",
+            ),
+        ),
         Ok(Some(page)) => {
-            let empty = ui::empty(
-                "Authentication is off",
-                "Anyone on this machine can change anything. Creating the first token turns it on.",
-            );
+            let empty = if cx.caller.id.is_empty() {
+                ui::empty(
+                    "Authentication is off",
+                    "Anyone on this machine can change anything. Creating the first token turns it on.",
+                )
+            } else {
+                ui::empty(
+                    "Nobody was added yet",
+                    "People who use single sign-on appear here after their first visit.",
+                )
+            };
+            let rows = page
+                .tokens
+                .iter()
+                .filter(|token| !is_for_people(cx) || is_person(token))
+                .map(|token| token_row(cx, token));
             html! {
                 div.actions { (create_dialog(cx)) }
-                (card("", table(&["Name", "Roles", "Scope", "Expires", "#Actions"], page.tokens.iter().map(|token| token_row(cx, token)), empty)))
+                (card("", table(&["Name", "Roles", "Scope", "Expires", "#Actions"], rows, empty)))
                 (cx.pager(&page.next_page_token))
             }
         }
     };
-    Ok(Page::new("Settings", content)
+    let roles = offered(cx).map(|(role, rights)| {
+        row![html! { strong { (text::label(role.as_str_name())) } }, text::sentence(rights)]
+    });
+    Ok(Page::new("Settings", html! { (content) (card("Roles", table(&["Role", "May"], roles, ""))) })
         .summary("Who may use this cluster.")
         .tabs(cx.tabs(&super::settings::TABS)))
+}
+
+fn offered(cx: &Context) -> impl Iterator<Item = (Role, &'static str)> {
+    ROLES.into_iter().take(if is_for_people(cx) { PEOPLES_ROLES } else { ROLES.len() })
 }
 
 fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
@@ -51,25 +90,39 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
     } else {
         token.environments.join(", ")
     };
+    let name = text::person(key_of(&token.name));
+    let revoke = html! {
+        (hidden("revoked", &token.name))
+        p { strong { (name) } " loses access at once, and what they scheduled or requested will not be applied." }
+        @if token.single_sign_on { p { "They can sign in again as long as the identity provider gives them a role." } }
+    };
     row![
-        ui::titled(html! { strong { (key_of(&token.name)) } }, &token.description),
+        ui::titled(html! { strong { (name) } }, &token.description),
         html! { @for role in token.roles() { span.tag { (text::label(role.as_str_name())) } " " } },
-        ui::titled(environments, html! { @if !token.flag_prefix.is_empty() { "Flags " (token.flag_prefix) "*" } }),
+        ui::titled(
+            environments,
+            html! { @if !token.flag_prefix.is_empty() { "Flags " (token.flag_prefix) "*" } }
+        ),
         html! { @if token.expired { (ui::state("expired")) } @else if token.expire_time.is_some() { (cx.time(token.expire_time)) } @else { "Never" } },
-        cx.confirm("revoke", "Revoke", "danger", html! { (hidden("revoked", &token.name)) p { strong { (key_of(&token.name)) } " stops working at once." } }),
+        cx.confirm("revoke", "Revoke", "danger", revoke),
     ]
 }
 
 fn create_dialog(cx: &Context) -> Markup {
-    cx.confirm("create", "Create token", "primary", html! {
-        (cx.field("name", "Name").hint("Shown in the audit log.").required())
+    let (title, label) =
+        if is_for_people(cx) { ("Add person", "Email address") } else { ("Create token", "Name") };
+    cx.confirm("create", title, "primary", html! {
+        (cx.field("name", label).hint("Shown in the audit log.").required())
         @if cx.caller.id.is_empty() {
             (hidden("role", Role::Admin.as_str_name()))
             p.banner.warning { "The first token is an admin token. From then on, the console, the command line and clients that send events need a token." }
         } @else {
-            fieldset.choices {
+            fieldset.choices.listed {
                 legend { "Roles" }
-                @for role in ROLES { (cx.checkbox("role", role.as_str_name(), &text::label(role.as_str_name()), role == Role::View)) }
+                @for (role, rights) in offered(cx) {
+                    (cx.checkbox("role", role.as_str_name(), &format!("{}: {rights}", text::label(role.as_str_name())), role == Role::View))
+                }
+                (ui::field_error(cx.error_of("roles")))
             }
             div.fields { (cx.field("environments", "Environments").example("All")) (cx.field("prefix", "Flag key prefix").example("Any")) }
             (cx.field("days", "Expires after (days)").kind("number").example("Never"))
@@ -84,22 +137,29 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .await
             .and(cx.done("Token revoked"));
     }
+    let roles: Vec<Role> = cx.form.all("role").iter().filter_map(|name| Role::from_str_name(name)).collect();
     let token = v1::Token {
-        name: format!("tokens/{}", cx.form.text("name")),
-        roles: cx
-            .form
-            .all("role")
-            .iter()
-            .filter_map(|name| Role::from_str_name(name))
-            .map(i32::from)
-            .collect(),
         environments: cx.form.list("environments"),
         flag_prefix: cx.form.text("prefix"),
         expire_time: cx
             .form
             .number("days")?
             .map(|days| featureops_proto::timestamp(cx.now_ms.saturating_add((days * DAY_MS) as i64))),
+        description: if is_for_people(cx) { PERSON } else { "" }.to_owned(),
         ..Default::default()
+    };
+    create(cx, &roles, token).await
+}
+
+/// Names the token by the field `name`, and shows its secret.
+pub async fn create(cx: &Context, roles: &[Role], token: v1::Token) -> Result<Outcome> {
+    let id = cx.form.text("name").replace('@', ":").replace([' ', '+'], "-");
+    featureops_proto::check_id(&id)
+        .map_err(|_| invalid("name", "Use letters without accents, digits and . _ - @ only."))?;
+    let token = v1::Token {
+        name: format!("tokens/{id}"),
+        roles: roles.iter().copied().map(i32::from).collect(),
+        ..token
     };
     let secret = cx.write(v1::CreateTokenRequest { token: Some(token), ..Default::default() }).await?.secret;
     if secret.is_empty() {
@@ -110,6 +170,10 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     Ok(Outcome::Show(ui::banner(
         Tone::Good,
         "Copy this token now. It will not be shown again.",
-        html! { pre.secret { (secret) } },
+        html! {
+            pre.secret { (secret) }
+            @if is_for_people(cx) { p { "They sign in with it at " code { (cx.origin) "/console/" } "." } }
+            @if cx.path == "connect" { p { "The code below reads it from the environment variable " code { "FEATUREOPS_TOKEN" } "." } }
+        },
     )))
 }

@@ -66,7 +66,7 @@ fn page(console: &Console, cx: &Context, next: &str, error: Option<&Status>) -> 
             label.field { span { "Access token" } input name="secret" type="password" placeholder="fo_…" autocomplete="current-password" required; }
             button.primary[console.oidc.is_none()] { "Sign in" }
         }
-        p.muted { "An admin can create a token under Settings, or with " code { "featureops token create" } "." }
+        p.muted { "An admin can add you under Settings, People." }
     };
     response::page(error, layout::standalone("Sign in to featureops", content))
 }

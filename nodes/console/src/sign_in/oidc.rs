@@ -142,28 +142,54 @@ impl Provider {
         let claims = self.claims(cx.form.text("code"), verifier, &nonce).await?;
         let identity = Identity::of(&claims, &self.claims);
         let roles = self.roles.roles(&identity);
+        let name = format!("tokens/{}", identity.token_id());
         if roles.is_empty() {
+            // What they scheduled with a role that they have lost must not be applied.
+            self.revoke(cx, name).await?;
             return Err(Status::permission_denied(identity.rejection(&claims, &self.roles)));
         }
         let token = v1::Token {
-            name: format!("tokens/{}", identity.token_id()),
+            name,
             roles: roles.into_iter().map(i32::from).collect(),
             expire_time: Some(timestamp(cx.token_time_ms.saturating_add(Session::SECONDS * 1_000))),
             description: "Console single sign-on".to_owned(),
             ..Default::default()
         };
-        self.revoke(cx, token.name.clone()).await?;
-        let created =
-            self.admin(cx).call(v1::CreateTokenRequest { token: Some(token), ..Default::default() }).await;
-        jar.set(&Session { issued: true, ..Session::new(created.map_err(admin_failed)?.secret)? })?;
+        jar.set(&Session { issued: true, ..Session::new(self.replace(cx, token).await?)? })?;
         Ok(next)
     }
 
+    /// The session's token is replaced by one whose secret nobody has, so what the user scheduled stays valid.
     pub async fn sign_out(&self, cx: &Context) -> Result<()> {
-        match cx.read(v1::GetCallerRequest::default()).await {
-            Err(status) if status.code() == Code::Unauthenticated => Ok(()),
-            caller => self.revoke(cx, format!("tokens/{}", caller?.id)).await,
+        let name = match cx.read(v1::GetCallerRequest::default()).await {
+            Err(status) if status.code() == Code::Unauthenticated => return Ok(()),
+            caller => format!("tokens/{}", caller?.id),
+        };
+        let token =
+            self.admin(cx).call(v1::GetTokenRequest { name: name.clone() }).await.map_err(admin_failed)?;
+        if !token.single_sign_on {
+            return self.revoke(cx, name).await;
         }
+        let v1::Token { roles, description, expire_time, .. } = token;
+        self.replace(cx, v1::Token { name, roles, description, expire_time, ..Default::default() })
+            .await
+            .map(drop)
+    }
+
+    /// Returns the new secret.
+    async fn replace(&self, cx: &Context, token: v1::Token) -> Result<String> {
+        let admin = self.admin(cx);
+        let single_sign_on =
+            admin.call(v1::GetCallerRequest::default()).await.map_err(admin_failed)?.feature_level >= 5;
+        let earlier = admin.call(v1::GetTokenRequest { name: token.name.clone() }).await;
+        if earlier.is_ok_and(|earlier| !earlier.single_sign_on) {
+            self.revoke(cx, token.name.clone()).await?;
+        }
+        let request = v1::CreateTokenRequest {
+            token: Some(v1::Token { single_sign_on, ..token }),
+            ..Default::default()
+        };
+        Ok(admin.call(request).await.map_err(admin_failed)?.secret)
     }
 
     async fn revoke(&self, cx: &Context, name: String) -> Result<()> {

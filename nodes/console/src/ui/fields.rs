@@ -30,6 +30,19 @@ pub fn options(choices: impl IntoIterator<Item = (impl ToString, impl Render)>, 
     }
 }
 
+pub fn field_error(error: Option<&str>) -> Markup {
+    html! { @if let Some(error) = error { small.invalid { (error) } } }
+}
+
+pub fn suggestions(id: &str, values: impl IntoIterator<Item = impl Render>) -> Markup {
+    html! { datalist id=(id) { @for value in values { option value=(value) {} } } }
+}
+
+/// Lets the user pick a file, whose text the script puts into the text area `target`.
+pub fn file_picker(label: &str, target: &str) -> Markup {
+    html! { label.field data-needs-script hidden { span { (label) } input type="file" data-into=(target); } }
+}
+
 /// A labelled control; a text input unless finished as something else.
 pub struct Field<'a> {
     name: &'a str,
@@ -40,6 +53,8 @@ pub struct Field<'a> {
     example: &'a str,
     required: bool,
     posted: bool,
+    error: Option<&'a str>,
+    list: Option<&'a str>,
 }
 
 impl<'a> Field<'a> {
@@ -60,18 +75,23 @@ impl<'a> Field<'a> {
         Self { example, ..self }
     }
 
+    /// The id of a [`suggestions`] list.
+    pub fn list(self, id: &'a str) -> Self {
+        Self { list: Some(id), ..self }
+    }
+
     pub fn required(self) -> Self {
         Self { required: true, ..self }
     }
 
     pub fn select(self, choices: impl IntoIterator<Item = (impl ToString, impl Render)>) -> Markup {
         self.around(
-            html! { select name=(self.name) required[self.required] { (options(choices, self.value())) } },
+            html! { select name=(self.name) aria-invalid=[self.error.and(Some("true"))] required[self.required] { (options(choices, self.value())) } },
         )
     }
 
     pub fn area(self) -> Markup {
-        self.around(html! { textarea name=(self.name) rows="3" placeholder=(self.example) required[self.required] { "\n" (self.value()) } })
+        self.around(html! { textarea name=(self.name) aria-invalid=[self.error.and(Some("true"))] rows="3" placeholder=(self.example) required[self.required] { "\n" (self.value()) } })
     }
 
     fn value(&self) -> &str {
@@ -79,21 +99,25 @@ impl<'a> Field<'a> {
     }
 
     fn around(&self, control: Markup) -> Markup {
-        html! { label.field { span { (self.label) } (control) small { (self.hint) } } }
+        html! { label.field { span { (self.label) } (control) (field_error(self.error)) small { (self.hint) } } }
     }
 }
 
 impl Render for Field<'_> {
     fn render(&self) -> Markup {
         self.around(html! {
-            input name=(self.name) type=(self.kind) value=(self.value()) placeholder=(self.example)
+            input name=(self.name) list=[self.list] aria-invalid=[self.error.and(Some("true"))] type=(self.kind) value=(self.value()) placeholder=(self.example)
                 step=[(self.kind == "number").then_some("any")] required[self.required] autocomplete="off";
         })
     }
 }
 
 impl Context {
-    pub fn field<'a>(&self, name: &'a str, label: &'a str) -> Field<'a> {
+    pub fn error_of(&self, name: &str) -> Option<&str> {
+        self.problem.get().filter(|problem| problem.field == name).map(|problem| problem.sentence.as_str())
+    }
+
+    pub fn field<'a>(&'a self, name: &'a str, label: &'a str) -> Field<'a> {
         Field {
             name,
             label,
@@ -103,6 +127,8 @@ impl Context {
             example: "",
             required: false,
             posted: self.posted,
+            error: self.error_of(name),
+            list: None,
         }
     }
 
@@ -120,11 +146,31 @@ impl Context {
         html! { form.stack method="post" action=(self.url(path)) { (hidden("csrf", &self.csrf)) (content) } }
     }
 
+    /// A form that asks the page a question, and so can be linked to.
+    pub fn query(&self, content: Markup) -> Markup {
+        html! { form.stack action={ "/console/" (self.path) } { (hidden("env", &self.environment)) (content) } }
+    }
+
+    /// A form that is submitted without leaving the page. Enter presses the button `first`.
+    pub fn editor(&self, first: &str, content: Markup) -> Markup {
+        html! { div.editor { (self.post(html! { (hidden("editing", "1")) button hidden name="action" value=(first) formnovalidate {} (content) })) } }
+    }
+
+    /// Whether the request carries an editor's fields.
+    pub fn is_editing(&self) -> bool {
+        self.posted && self.form.get("editing").is_some()
+    }
+
     pub fn search(&self, label: &str) -> Markup {
+        self.search_with(label, html! {})
+    }
+
+    pub fn search_with(&self, label: &str, filters: Markup) -> Markup {
         html! { form.search role="search" action={ "/console/" (self.path) } {
             (hidden("env", &self.environment))
             @if let Some(filter) = self.form.get("filter") { (hidden("filter", filter)) }
             input type="search" name="q" value=(self.form.raw("q")) placeholder=(label) aria-label=(label) aria-keyshortcuts="/";
+            (filters)
             button { "Search" }
         } }
     }
@@ -134,7 +180,7 @@ impl Context {
         let id = format!("{action}-{}", fingerprint(content.0.as_bytes()));
         html! {
             button type="button" class=(style) popovertarget=(id) { (label) }
-            dialog id=(id) popover aria-label=(label) { (self.post(html! {
+            dialog id=(id) popover aria-label=(label) data-reopen[self.action() == action && content.0.contains("class=\"invalid\"")] { (self.post(html! {
                 h2 { (label) }
                 (content)
                 div.actions.end {

@@ -15,6 +15,7 @@ const NAVIGATION: &[(&str, &[Entry])] = &[
         &[
             ("", "Overview", "M3 3h5v8H3zM12 3h5v3h-5zM12 10h5v7h-5zM3 15h5v2H3z"),
             ("ask", "Ask", "M3 4h14v10H9l-4 3v-3H3zM7 9h6"),
+            ("changes", "Changes", "M5 3v14M5 7h6a4 4 0 014 4v6M12 14l3 3 3-3"),
             ("digest", "Digest", "M4 3h12v14H4zM7 7h6M7 10h6M7 13h3"),
         ],
     ),
@@ -22,6 +23,12 @@ const NAVIGATION: &[(&str, &[Entry])] = &[
         "Release",
         &[
             ("flags", "Flags", "M4 18V3h12l-3 4 3 4H4"),
+            (
+                "segments",
+                "Segments",
+                "M7 4a3 3 0 100 6 3 3 0 000-6M2 17c0-6 10-6 10 0M13 5c3 0 3 5 0 5M15 13c2 1 3 2 3 4",
+            ),
+            ("environments", "Environments", "M10 3l8 4-8 4-8-4zM2 12l8 4 8-4"),
             ("guardrails", "Guardrails", "M10 2l7 3v4c0 4-3 7-7 9-4-2-7-5-7-9V5z"),
             ("incidents", "Incidents", "M10 3l8 14H2zM10 8v4M10 14.5v.1"),
             ("stale", "Stale flags", "M10 3a7 7 0 100 14 7 7 0 000-14M10 6v4l3 2"),
@@ -41,6 +48,7 @@ const NAVIGATION: &[(&str, &[Entry])] = &[
     (
         "Operate",
         &[
+            ("connect", "Connect", "M7 2v4M13 2v4M4 6h12v3a6 6 0 01-12 0zM10 15v3"),
             ("models", "Models", "M10 2l7 4v8l-7 4-7-4V6zM3 6l7 4 7-4M10 10v8"),
             ("cluster", "Cluster", "M3 3h14v5H3zM3 12h14v5H3zM10 8v4"),
             ("audit", "Audit log", "M3 5h1M3 10h1M3 15h1M8 5h9M8 10h9M8 15h9"),
@@ -94,7 +102,12 @@ impl Page {
 }
 
 pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup) -> Markup {
-    let name = if cx.segment(0) == "new" { cx.key() } else { cx.segment(0) };
+    let name = match cx.segment(0) {
+        "new" => cx.key(),
+        "import" => "flags",
+        "layers" | "holdouts" => "experiments",
+        name => name,
+    };
     let entry = NAVIGATION.iter().flat_map(|(_, entries)| *entries).find(|(path, ..)| *path == name);
     let (section, label) = entry.map_or(("", "Overview"), |(path, label, _)| (*path, *label));
     let events = (page.live && !cx.posted).then(|| cx.url("events"));
@@ -109,8 +122,10 @@ pub fn render(cx: &Context, page: &Page, notice: Option<String>, result: Markup)
                     details.switcher {
                         summary { span.hidden { "Environment: " } (cx.environment) }
                         div {
-                            @for id in &cx.caller.environments { a href={ "/console/" (section) "?env=" (id) } { (id) } }
-                            form action={ "/console/" (section) } { input name="env" required placeholder="Other or new…" aria-label="Other or new environment"; }
+                            // Flags and segments have the same key everywhere.
+                            @let path = if matches!(cx.segment(0), "flags" | "segments") { &cx.path } else { section };
+                            @for id in &cx.caller.environments { a href={ "/console/" (path) "?env=" (id) } { (id) } }
+                            a.muted href=(cx.url("environments")) { "Compare or create…" }
                         }
                     }
                     a.crumb href=(cx.url(section)) { (label) }
@@ -142,9 +157,9 @@ fn sidebar(cx: &Context, section: &str) -> Markup {
         }
         div.account {
             @if cx.caller.id.is_empty() {
-                a href=(cx.url("settings/tokens")) { "Authentication is off" }
+                a href=(cx.url("settings/people")) { "Authentication is off" }
             } @else {
-                span title=(cx.caller.id) { (cx.caller.id) }
+                span title=(cx.caller.id) { (super::text::person(&cx.caller.id)) }
                 form method="post" action="/console/sign-out" { (hidden("csrf", &cx.csrf)) button.quiet { "Sign out" } }
             }
         }

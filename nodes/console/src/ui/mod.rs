@@ -4,8 +4,9 @@ pub mod chart;
 mod fields;
 pub mod layout;
 pub mod text;
+pub mod wording;
 
-pub use fields::{hidden, hidden_message, options, submit};
+pub use fields::{field_error, file_picker, hidden, hidden_message, options, submit, suggestions};
 pub use layout::Page;
 use maud::{Markup, Render, html};
 use tonic::Status;
@@ -51,9 +52,11 @@ pub fn state(name: &str) -> Markup {
     let label = text::label(name);
     let tone = match label.as_str() {
         "Applied" | "Promoted" | "Healthy" | "Resolved" | "Recovered" | "Shipped" | "Low" => Tone::Good,
-        "Running" | "Active" | "Watching" | "Queued" | "Leader" | "Safe to remove" => Tone::Info,
-        "Proposed" | "Paused" | "Held" | "Stepped down" | "No data" | "Sample mismatch" | "Review"
-        | "Medium" => Tone::Warning,
+        "Running" | "Scheduled" | "Active" | "Watching" | "Queued" | "Leader" | "Safe to remove" => {
+            Tone::Info
+        }
+        "Proposed" | "Pending" | "Degraded" | "Paused" | "Held" | "Stepped down" | "No data"
+        | "Sample mismatch" | "Review" | "Medium" => Tone::Warning,
         "Tripped" | "Failed" | "Open" | "Harm" | "Rolled back" | "Arm removed" | "Not recovered" | "High" => {
             Tone::Bad
         }
@@ -79,7 +82,7 @@ pub fn banner(tone: Tone, title: &str, content: impl Render) -> Markup {
 }
 
 pub fn error(status: &Status) -> Markup {
-    html! { p.banner.bad role="alert" tabindex="-1" { (featureops_text::secret::redact(status.message())) } }
+    html! { p.banner.bad role="alert" tabindex="-1" { (wording::Problem::of(status).sentence) } }
 }
 
 pub fn card(title: &str, content: Markup) -> Markup {
@@ -139,6 +142,7 @@ pub fn fact(label: &str, value: impl Render) -> Markup {
 
 /// A message from the API, with its `quoted` parts set as code.
 pub fn prose(text: &str) -> Markup {
+    let text = wording::plain(text);
     if text.matches('`').count() % 2 == 1 {
         return html! { (text) };
     }
@@ -185,12 +189,9 @@ impl Context {
     }
 
     pub fn pager(&self, next: &str) -> Markup {
-        let url = |page| {
-            self.url_with(
-                &self.path,
-                &[("q", self.form.raw("q")), ("filter", self.form.raw("filter")), ("page", page)],
-            )
-        };
+        let kept = ["q", "filter", "owner", "tag", "person", "from", "until"]
+            .map(|name| (name, self.form.raw(name)));
+        let url = |page| self.url_with(&self.path, &[&kept[..], &[("page", page)]].concat());
         html! { div.actions.end {
             @if !self.page_token().is_empty() { a.button href=(url("")) { "First page" } }
             @if !next.is_empty() { a.button href=(url(next)) rel="next" { "Next page" } }

@@ -64,6 +64,11 @@ pub fn share(basis_points: u32) -> String {
     percent(f64::from(basis_points) / 10_000.0)
 }
 
+/// The value of a field that takes a percentage.
+pub fn percent_field(basis_points: u32) -> String {
+    (f64::from(basis_points) / 100.0).to_string()
+}
+
 pub fn lift(change: f64) -> String {
     if change.is_finite() {
         format!("{:+.1}%", change * 100.0).replace('-', "−")
@@ -85,12 +90,12 @@ pub fn author(principal: Option<&Principal>) -> String {
     principal.map_or_else(String::new, |principal| match principal.kind() {
         Kind::System => "featureops".to_owned(),
         Kind::Agent => format!("{} (agent)", principal.id),
-        _ => principal.id.clone(),
+        _ => person(&principal.id),
     })
 }
 
 pub fn utc(time: Option<Timestamp>) -> String {
-    moment_text(time.as_ref()).replace('Z', " UTC")
+    featureops_text::words::time(time.as_ref())
 }
 
 impl Context {
@@ -127,6 +132,19 @@ pub fn rounded(text: &str) -> String {
         }
     };
     text.split(' ').map(shorten).collect::<Vec<_>>().join(" ")
+}
+
+/// A token's name, with the `@` of an address restored.
+pub fn person(id: &str) -> String {
+    let address = id.strip_prefix("sso:").unwrap_or(id);
+    match address.split_once(':') {
+        Some((local, domain))
+            if domain.contains('.') && !domain.contains(':') && !local.starts_with("sso") =>
+        {
+            format!("{local}@{domain}")
+        }
+        _ => id.to_owned(),
+    }
 }
 
 #[cfg(test)]

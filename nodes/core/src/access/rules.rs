@@ -302,6 +302,22 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
         ],
     ),
     (
+        "featureops.v1.ChangeService",
+        &[
+            // Each operation also takes the role of its own method, and the state machine checks a reviewer's flags.
+            ("PreviewChange", view(Names(&["change.name"]), Flags::Left)),
+            ("SubmitChange", rule(&[Edit, Operate], Names(&["change.name"]), Flags::Left)),
+            ("GetChange", view(Names(&["name"]), Flags::Left)),
+            ("ListChanges", view(Names(&["parent"]), Flags::Left)),
+            ("ApproveChange", rule(&[Approve], Names(&["name"]), Flags::Left)),
+            ("RejectChange", rule(&[Approve], Names(&["name"]), Flags::Left)),
+            ("CancelChange", rule(&[Edit, Operate], Names(&["name"]), Flags::Left)),
+            ("RefreshChange", rule(&[Edit, Operate], Names(&["name"]), Flags::Left)),
+            ("GetChangePolicy", view(Names(&["parent"]), Any)),
+            ("SetChangePolicy", rule(&[Admin], Names(&["parent"]), All)),
+        ],
+    ),
+    (
         "featureops.v1.AskService",
         &[
             ("Ask", view(Names(&["parent"]), Flags::Left)),

@@ -1,5 +1,6 @@
 //! Usage tracking: evaluations are counted in memory, and only their sums enter the log.
 
+mod attributes;
 mod counters;
 mod distinct;
 pub mod read;

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use arc_swap::ArcSwap;
 use featureops_evaluation::{Context, TARGETING_KEY_ATTRIBUTE};
-use featureops_proto::v1::ContextSample;
+use featureops_proto::v1::{ContextSample, SeenAttribute};
 use featureops_state::learning::DAY_MS;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -17,6 +17,7 @@ use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::attributes::Names;
 use super::day_of;
 use super::distinct::{self, Registers};
 use crate::concurrent::RecentHashes;
@@ -64,6 +65,7 @@ struct Day {
     seen: RecentHashes,
     users: Mutex<BTreeMap<u64, User>>,
     registers: Registers,
+    names: Mutex<Names>,
 }
 
 impl Day {
@@ -75,6 +77,7 @@ impl Day {
             seen: RecentHashes::new(SEEN_SLOTS),
             users: Mutex::default(),
             registers: Registers::new(),
+            names: Mutex::default(),
         })
     }
 
@@ -101,6 +104,9 @@ impl Day {
             (Some(flags), Some(flag)) if flags.contains(&flag) => return,
             (Some(flags), Some(flag)) if flags.len() < MAX_FLAGS_PER_USER => flags.push(flag),
             (flags, _) => *flags = None,
+        }
+        if let Some((mut names, sent)) = self.names.try_lock().zip(context.sent()) {
+            names.add("", sent);
         }
         // Different services send different attributes of the same user.
         let mut kept = Struct::decode(&*user.context).unwrap_or_default();
@@ -264,6 +270,18 @@ impl Samples {
         let all = self.0.load();
         let sampled_users = all.busier_day(environment).map_or(0, |day| day.users.lock().len() as u64);
         ContextSample { sampled_users, ..all.settings(environment) }
+    }
+
+    /// The attributes that sampled users came with, and the frequent values of those that are kept.
+    pub fn seen(&self, environment: &str) -> Vec<SeenAttribute> {
+        let all = self.0.load_full();
+        let Some(day) = all.busier_day(environment) else { return Vec::new() };
+        let contexts: Vec<_> =
+            day.users.lock().values().take(500).map(|user| Arc::clone(&user.context)).collect();
+        let contexts: Vec<Struct> =
+            contexts.iter().filter_map(|bytes| Struct::decode(&**bytes).ok()).collect();
+        let names = day.names.lock().clone();
+        names.describe(&contexts)
     }
 
     /// At most `limit` users of a flag.

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | archived | left out |
 //! | tripped | its safe variant for everybody: the default, and no targeting |
-//! | disabled | `DISABLED`, with all it has |
+//! | disabled | `DISABLED`, with all it has; like tripped if it serves its safe variant |
 //! | targeting, then an experiment | the allocation where targeting gives null |
 //! | rules, splits, an allocation | as [`super::rules`] says |
 //! | segments | their clauses put in, their lists left out, as [`super::segments`] says |
@@ -203,9 +203,13 @@ const fn is_scalar(value: &prost_types::Value) -> bool {
     matches!(value.kind, Some(Kind::BoolValue(_) | Kind::NumberValue(_) | Kind::StringValue(_)))
 }
 
+const fn serves_safe(flag: &v1::Flag) -> bool {
+    flag.trip.is_some() || flag.disabled && flag.disabled_serves_safe && flag.safe_variant.is_some()
+}
+
 /// A flag without its key. A tripped flag has one answer for everybody.
 fn definition(flag: &v1::Flag, targeting: Option<Json>) -> Json {
-    let tripped = flag.trip.is_some();
+    let tripped = serves_safe(flag);
     let mut fields = Map::new();
     let state = if flag.disabled && !tripped { "DISABLED" } else { "ENABLED" };
     fields.insert("state".to_owned(), Json::from(state));
@@ -229,7 +233,7 @@ fn rule_of(flag: &v1::Flag, form: &SyncForm<'_>, others: Others<'_>) -> Option<O
     if flag.archived {
         return None;
     }
-    if flag.trip.is_some() {
+    if serves_safe(flag) {
         return Some(None);
     }
     Some(prerequisites::under(flag, own_rule(flag, form), form, others))

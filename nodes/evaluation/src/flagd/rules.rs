@@ -25,6 +25,7 @@
 //! * an attribute's key with a backslash, or `constructor`, `__proto__` and their kin, in JavaScript;
 //! * receipts (a client on its own serves the bucket's arm) and staleness.
 
+use crate::bound::{self, Bound};
 use featureops_proto::v1::{self, condition::Operator, rule};
 use prost_types::{Value, value::Kind};
 use serde_json::{Value as Json, json};
@@ -268,6 +269,13 @@ pub(super) fn condition(given: &v1::Condition, segments: &Inlining<'_, '_>) -> O
             not(found)
         });
     }
+    if let Some(bound) = Bound::of(given) {
+        return by_bound(given.operator(), &x, &bound);
+    }
+    let any = |test: &dyn Fn(&Value) -> Option<Json>| {
+        let mut tests = given.values.iter().map(test).collect::<Option<Vec<_>>>()?;
+        if tests.len() > 1 { Some(json!({ "or": tests })) } else { tests.pop() }
+    };
     Some(match given.operator() {
         Operator::Unspecified => return None,
         Operator::InSegment | Operator::NotInSegment => segments.condition(given)?,
@@ -279,9 +287,9 @@ pub(super) fn condition(given: &v1::Condition, segments: &Inlining<'_, '_>) -> O
         Operator::LessOrEqual => ordered("<=", &x, first?)?,
         Operator::Greater => ordered(">", &x, first?)?,
         Operator::GreaterOrEqual => ordered(">=", &x, first?)?,
-        Operator::StartsWith => json!({ "starts_with": [x, text(first?)?] }),
-        Operator::EndsWith => json!({ "ends_with": [x, text(first?)?] }),
-        Operator::Contains => contains(&x, first?)?,
+        Operator::StartsWith => any(&|part| Some(json!({ "starts_with": [x, text(part)?] })))?,
+        Operator::EndsWith => any(&|part| Some(json!({ "ends_with": [x, text(part)?] })))?,
+        Operator::Contains => any(&|part| contains(&x, part))?,
         Operator::Exists => is_there(&x),
         Operator::NotExists => json!({ "===": [x, null] }),
     })
@@ -376,6 +384,35 @@ fn ordered(operator: &str, x: &Json, bound: &Value) -> Option<Json> {
     Some(json!({
         "and": [is_there(x), is_no_list(x), not(is_text(x)), begins_like_a_number(x), compared]
     }))
+}
+
+/// Engines do not agree on the order of texts, so a date's digits are compared as a number.
+fn by_bound(operator: Operator, x: &Json, bound: &Bound) -> Option<Json> {
+    let sign = bound::sign(operator)?;
+    let (day, start) = match bound {
+        Bound::Version(version) => {
+            return Some(json!({ "and": [is_text(x), { "sem_ver": [x, sign, version] }] }));
+        }
+        Bound::Date(day, start) => (day, *start),
+    };
+    let part = |start: u8, length: u8| json!({ "substr": [x, start, length] });
+    let digits: Vec<String> = (0..10).map(|digit| format!("{digit}")).collect();
+    let mut of_text = vec![is_text(x)];
+    of_text.extend((0..10).map(|at| match at {
+        4 | 7 => json!({ "===": [part(at, 1), "-"] }),
+        _ => json!({ "in": [part(at, 1), digits] }),
+    }));
+    of_text.push(json!({ sign: [{ "+": [{ "cat": [part(0, 4), part(5, 2), part(8, 2)] }] }, day] }));
+    let (sign, second) = match operator {
+        Operator::Less => ("<", start),
+        Operator::LessOrEqual => ("<", start + bound::DAY_SECONDS),
+        Operator::Greater => (">=", start + bound::DAY_SECONDS),
+        _ => (">=", start),
+    };
+    let limit = json!({ "if": [{ "<": [x, bound::MAX_UNIX_SECONDS as i64] }, second, second * 1_000] });
+    let of_number =
+        json!([is_there(x), is_no_list(x), not(is_text(x)), begins_like_a_number(x), { sign: [x, limit] }]);
+    Some(json!({ "or": [{ "and": of_text }, { "and": of_number }] }))
 }
 
 /// A text in a text, or a scalar in a list.

@@ -3,6 +3,7 @@
 //! Wanted: everything that is told is true. Where a rule's result cannot be told without a context (JsonLogic may compute
 //! it), nothing is told about it. `shadow` says when one rule leaves nothing to another.
 
+mod audiences;
 mod nature;
 mod shadow;
 
@@ -12,6 +13,7 @@ use crate::flagd::always_decides;
 use featureops_proto::v1::{self, rule};
 use serde_json::{Value as Json, json};
 
+pub use audiences::{Audience, Shares, audiences, shares_of_everyone_else};
 pub use nature::{Nature, Natures};
 
 /// Levels of targeting that are looked through; deeper ones are taken for computed.

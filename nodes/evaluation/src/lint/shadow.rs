@@ -94,7 +94,10 @@ fn excludes(one: &Condition, other: &Condition) -> bool {
             return true;
         }
         // Types never convert: no text is a number, and no list either.
-        let (of_texts, of_numbers) = (is_of_texts(given.operator()), is_of_numbers(wanted.operator()));
+        let (of_texts, of_numbers) = (
+            is_of_texts(given.operator()),
+            is_of_numbers(wanted.operator()) && number(wanted.values.first()).is_some(),
+        );
         if of_texts && of_numbers {
             return true;
         }
@@ -141,14 +144,19 @@ fn holds(operator: Op, values: &[Value], seen: &Value) -> bool {
         Op::NotEquals | Op::NotIn => !values.contains(seen),
         Op::Exists => true,
         Op::NotExists | Op::Unspecified | Op::InSegment | Op::NotInSegment => false,
-        Op::StartsWith | Op::EndsWith | Op::Contains => match (text(Some(seen)), text(first)) {
-            (Some(seen), Some(part)) => match operator {
-                Op::StartsWith => seen.starts_with(part),
-                Op::EndsWith => seen.ends_with(part),
-                _ => seen.contains(part),
-            },
-            _ => false,
-        },
+        Op::StartsWith | Op::EndsWith | Op::Contains => {
+            values.iter().any(|part| match (text(Some(seen)), text(Some(part))) {
+                (Some(seen), Some(part)) => match operator {
+                    Op::StartsWith => seen.starts_with(part),
+                    Op::EndsWith => seen.ends_with(part),
+                    _ => seen.contains(part),
+                },
+                _ => false,
+            })
+        }
+        _ if text(first).is_some() => text(first)
+            .and_then(crate::Bound::parse)
+            .is_some_and(|bound| bound.holds(operator, &crate::context::Seen::of(Some(seen)))),
         Op::Less | Op::LessOrEqual | Op::Greater | Op::GreaterOrEqual => {
             match (number(Some(seen)), number(first)) {
                 (Some(seen), Some(bound)) => match operator {
@@ -182,7 +190,8 @@ fn number(value: Option<&Value>) -> Option<f64> {
 }
 
 fn texts<'c>(one: &'c Condition, other: &'c Condition) -> Option<(&'c str, &'c str)> {
-    Some((text(one.values.first())?, text(other.values.first())?))
+    let ([one], [other]) = (one.values.as_slice(), other.values.as_slice()) else { return None };
+    Some((text(Some(one))?, text(Some(other))?))
 }
 
 fn numbers(one: &Condition, other: &Condition) -> Option<(f64, f64)> {

@@ -23,7 +23,7 @@ mod inputs;
 mod lists;
 mod node;
 mod parse;
-mod semver;
+pub(crate) mod semver;
 mod value;
 
 use featureops_proto::v1::EvaluationError;

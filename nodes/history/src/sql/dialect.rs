@@ -177,11 +177,14 @@ impl Property<'_> {
             Some(Kind::NumberValue(number)) => format!("{} {sign} {number:e}", self.number()),
             _ => "false".to_owned(),
         };
-        let affix = |duckdb: &str, clickhouse: &str| match first {
-            Some(Kind::StringValue(text)) => {
-                format!("{}({}, {})", dialect.pick(duckdb, clickhouse), self.text(), dialect.literal(text))
-            }
-            _ => "false".to_owned(),
+        let affix = |duckdb: &str, clickhouse: &str| {
+            let texts = condition.values.iter().filter_map(|value| match &value.kind {
+                Some(Kind::StringValue(text)) => Some(dialect.literal(text)),
+                _ => None,
+            });
+            let tests =
+                texts.map(|text| format!("{}({}, {text})", dialect.pick(duckdb, clickhouse), self.text()));
+            joined(tests, "or", "false")
         };
         let operator = condition.operator();
         let holds = match operator {

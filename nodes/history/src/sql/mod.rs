@@ -43,7 +43,14 @@ fn interpolate(levels: &[f64], values: &[f64], wanted: f64) -> Option<f64> {
 #[must_use]
 pub fn obstacle(plan: &Plan) -> Option<&'static str> {
     let holdout = (!plan.subject.holdout.is_empty()).then_some("a holdout's query runs only on the node");
-    holdout.or(plan.per_user.then_some("a query per user runs only on the node"))
+    let has_bound =
+        |condition: &featureops_proto::v1::Condition| featureops_evaluation::Bound::of(condition).is_some();
+    let measures = plan.metrics.iter().flat_map(|metric| &metric.measures);
+    let compares_text = measures.flat_map(|measure| &measure.metric.filter).any(has_bound)
+        || plan.audience.rules.iter().any(|rule| rule.any_condition(has_bound));
+    holdout
+        .or(plan.per_user.then_some("a query per user runs only on the node"))
+        .or(compares_text.then_some("a query that compares versions or dates runs only on the node"))
 }
 
 struct Writer<'a> {

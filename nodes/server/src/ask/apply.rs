@@ -1,12 +1,5 @@
 //! Authorizes, dry-runs and executes a plan. A plan comes from the client, so each step is checked like a request of its own.
 
-use std::sync::Arc;
-
-use featureops_api::rpc::administration_service_server::AdministrationService as _;
-use featureops_api::rpc::flag_service_server::FlagService as _;
-use featureops_api::rpc::guardrail_service_server::GuardrailService as _;
-use featureops_api::rpc::metric_service_server::MetricService as _;
-use featureops_api::rpc::schedule_service_server::ScheduleService as _;
 use featureops_proto::ErrorCode;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self, Entry, reply};
@@ -20,12 +13,9 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Caller, describe};
 use crate::refusal;
-use crate::services::administration::Administration;
-use crate::services::flag::{Flags, definition};
-use crate::services::guardrail::Guardrails;
-use crate::services::metric::Metrics;
+use crate::services::flag::definition;
 use crate::services::required;
-use crate::services::schedule::{Schedules, changed};
+use crate::services::schedule::changed;
 
 const MAX_STEPS: usize = 64;
 
@@ -77,6 +67,7 @@ pub fn authorize(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
                 set.guard.as_ref().is_some_and(|guard| guard.name == caller.name("guards", &plan.flag)),
             ),
             Step::Announce(_) => ("ScheduleService/CreateSchedule", at > 0),
+            _ => ("this operation", false),
         };
         if !belongs {
             return Err(refusal::invalid(
@@ -179,30 +170,16 @@ fn command(state: &State, environment: &str, key: &str, step: Step) -> Result<Op
         }
         Step::SetMetric(set) => Command::SetMetric(log::SetMetric { metric: set.metric, etag: set.etag }),
         Step::SetGuard(set) => crate::services::guardrail::set_command(&set)?,
-        Step::Announce(_) => return Ok(None),
+        _ => return Ok(None),
     }))
 }
 
 /// Runs the steps through the ordinary handlers.
 pub async fn execute(caller: &Caller, plan: &AskPlan, request_id: &str) -> Result<(), Status> {
     for (at, step) in plan.steps.iter().enumerate() {
-        macro_rules! call {
-            ($service:ident . $method:ident ($request:ident)) => {{
-                let mut request = $request.clone();
-                (request.request_id, request.validate_only) = (step_id(request_id, at), false);
-                $service(Arc::clone(&caller.host)).$method(caller.request(request)).await.map(drop)
-            }};
-        }
         let result = match required(step.request.as_ref(), "plan.steps.request")? {
-            Step::SetFlag(request) => call!(Flags.set_flag(request)),
-            Step::ArchiveFlag(request) => call!(Flags.archive_flag(request)),
-            Step::TripFlag(request) => call!(Administration.trip_flag(request)),
-            Step::ResumeFlag(request) => call!(Administration.resume_flag(request)),
-            Step::CreateSchedule(request) => call!(Schedules.create_schedule(request)),
-            Step::CancelSchedule(request) => call!(Schedules.cancel_schedule(request)),
-            Step::SetMetric(request) => call!(Metrics.set_metric(request)),
-            Step::SetGuard(request) => call!(Guardrails.set_guard(request)),
             Step::Announce(_) => Box::pin(announce(caller, plan)).await,
+            step => crate::changes::operation::call(caller, step, step_id(request_id, at), false).await,
         };
         match result {
             // The details are dropped because they may say that nothing was written.

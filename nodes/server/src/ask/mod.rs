@@ -31,9 +31,9 @@ const MAX_REPLY_TOKENS: u32 = 1_024;
 /// Who asks, and in which environment.
 #[derive(Clone)]
 pub struct Caller {
-    host: Arc<Host>,
-    environment: String,
-    principal: Principal,
+    pub(crate) host: Arc<Host>,
+    pub(crate) environment: String,
+    pub(crate) principal: Principal,
     metadata: MetadataMap,
     extensions: Extensions,
 }
@@ -50,12 +50,12 @@ impl Caller {
         Ok(Self { host: Arc::clone(host), environment, principal, metadata, extensions })
     }
 
-    fn grant(&self) -> Option<&Arc<Grant>> {
+    pub(crate) fn grant(&self) -> Option<&Arc<Grant>> {
         granted(&self.extensions)
     }
 
     /// Applies the access rule of a method that is about to be called without the middleware.
-    fn may_call(&self, method: &str) -> Result<(), Status> {
+    pub(crate) fn may_call(&self, method: &str) -> Result<(), Status> {
         let rule = rules::of(&format!("/featureops.v1.{method}"))
             .ok_or_else(|| Status::internal(format!("{method} has no access rule")))?;
         let Some(grant) = self.grant() else { return Ok(()) };
@@ -63,15 +63,15 @@ impl Caller {
         if rule.flags == rules::Flags::All { grant.check_all_flags() } else { Ok(()) }
     }
 
-    fn request<T>(&self, message: T) -> Request<T> {
+    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
-    fn parent(&self) -> String {
+    pub(crate) fn parent(&self) -> String {
         format!("environments/{}", self.environment)
     }
 
-    fn name(&self, collection: &str, id: &str) -> String {
+    pub(crate) fn name(&self, collection: &str, id: &str) -> String {
         format!("{}/{collection}/{id}", self.parent())
     }
 
@@ -99,7 +99,7 @@ impl Caller {
     }
 
     /// Pending schedules of one flag, or of all if the key is empty, earliest first.
-    fn schedules(&self, key: &str) -> Vec<Schedule> {
+    pub(crate) fn schedules(&self, key: &str) -> Vec<Schedule> {
         let mut schedules =
             self.host.replica.read(|state| state.schedules(&self.environment, "", usize::MAX, key, false));
         schedules.sort_by_key(|schedule| schedule.time.as_ref().map(unix_ms));

@@ -196,12 +196,12 @@ impl AdministrationService for Administration {
     ) -> Result<Response<ListAuditResponse>, Status> {
         let request = request.into_inner();
         let page = Page::of(request.page_size, &request.page_token, &["audit"])?;
-        page.before()?;
-        let read = |before: &str, limit| {
-            self.0.replica.read(|state| state.audit(before.parse().unwrap_or_default(), limit))
-        };
-        let (records, next_page_token) = page.read(read, |record| record.number.to_string());
-        Ok(Response::new(ListAuditResponse { records, next_page_token }))
+        let before = page.before()?;
+        featureops_core::offload(&self.0, move |host| {
+            let found = matching_audit(&host.replica.copy(), &request, before, page);
+            Ok(Response::new(found))
+        })
+        .await
     }
 
     type TailAuditStream = Streamed<AuditRecord>;
@@ -258,4 +258,26 @@ impl AdministrationService for Administration {
     ) -> Result<Response<NodeHealth>, Status> {
         Ok(Response::new(doctor::look_around(&self.0).await))
     }
+}
+
+fn matching_audit(
+    state: &featureops_state::State,
+    request: &ListAuditRequest,
+    before: u64,
+    page: Page,
+) -> ListAuditResponse {
+    const BATCH: usize = 256;
+    let [resource, principal] = [&request.resource, &request.principal].map(|text| text.to_lowercase());
+    let [start_ms, end_ms] =
+        [&request.start_time, &request.end_time].map(|time| time.as_ref().map(featureops_proto::unix_ms));
+    let time_ms = |record: &AuditRecord| record.time.as_ref().map(featureops_proto::unix_ms);
+    let next = |batch: &Vec<AuditRecord>| Some(state.audit(batch.last()?.number, BATCH));
+    let records = std::iter::successors(Some(state.audit(before, BATCH)), next).flatten();
+    let matching = records.take_while(|record| time_ms(record) >= start_ms).filter(|record| {
+        (end_ms.is_none() || time_ms(record) < end_ms)
+            && record.resource.to_lowercase().contains(&resource)
+            && record.principal.as_ref().map_or("", |own| &own.id).to_lowercase().contains(&principal)
+    });
+    let (records, next_page_token) = page.cut(matching, |record| record.number.to_string());
+    ListAuditResponse { records, next_page_token }
 }

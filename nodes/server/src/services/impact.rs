@@ -73,7 +73,8 @@ impl ImpactService for Impacts {
     ) -> Result<Response<ContextSample>, Status> {
         let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
         self.0.usage.samples.refresh(&self.0.replica);
-        Ok(Response::new(self.0.usage.samples.status(environment)))
+        let samples = &self.0.usage.samples;
+        Ok(Response::new(ContextSample { seen: samples.seen(environment), ..samples.status(environment) }))
     }
 
     async fn set_context_sample(
@@ -82,7 +83,7 @@ impl ImpactService for Impacts {
     ) -> Result<Response<ContextSample>, Status> {
         let (from, v1::SetContextSampleRequest { parent, sample, request_id, validate_only }) = sent(request);
         let environment = environment_of(&parent).map_err(refusal::bad_name("parent"))?;
-        let sample = ContextSample { sampled_users: 0, ..required(sample, "sample")? };
+        let sample = ContextSample { sampled_users: 0, seen: Vec::new(), ..required(sample, "sample")? };
         let is_valid = |name: &String| (1..=MAX_ATTRIBUTE_BYTES).contains(&name.len());
         if sample.attributes.len() > MAX_ATTRIBUTES || !sample.attributes.iter().all(is_valid) {
             let message =

@@ -12,6 +12,7 @@ pub mod administration;
 pub mod ask;
 pub mod backup;
 pub mod campaign;
+pub mod change;
 pub mod clock;
 pub mod cluster;
 pub mod compiled;

@@ -1,5 +1,6 @@
 //! Overviews: the caller, counts, flag search and change notifications.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 const ENVIRONMENTS_MAX: usize = 100;
 const WEEKLY_DECISIONS_MAX: usize = 10;
 const QUERY_WORDS_MAX: usize = 16;
+const LABELS_MAX: usize = 200;
 const POINTS_MAX: usize = 1_000;
 
 /// The service.
@@ -53,6 +55,7 @@ impl OverviewService for Overviews {
             roles: roles.iter().map(|role| i32::from(*role)).collect(),
             environments,
             revision: self.0.replica.read(revision),
+            feature_level: self.0.replica.read(State::feature_level),
         }))
     }
 
@@ -78,16 +81,32 @@ impl OverviewService for Overviews {
         if words.len() > QUERY_WORDS_MAX {
             return Err(refusal::invalid("query", &query, format!("has more than {QUERY_WORDS_MAX} words")));
         }
-        let scope = ["flag matches", environment, &query, filter.as_str_name()];
+        let scope = ["flag matches", environment, &query, filter.as_str_name(), &request.owner, &request.tag];
         let page = Page::of(request.page_size, &request.page_token, &scope)?;
         Ok(Response::new(self.0.replica.read(|state| {
-            let keys = search::flag_keys(state, environment, prefix, filter, &words);
+            let mut keys = search::flag_keys(state, environment, prefix, filter, &words);
+            let (mut owners, mut tags, mut labelled) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+            for record in
+                state.environment_flags(environment).filter(|record| record.flag.starts_with(prefix))
+            {
+                let Some(flag) = &record.definition else { continue };
+                owners.extend(Some(&flag.owner).filter(|owner| !owner.is_empty()));
+                tags.extend(&flag.tags);
+                if (request.owner.is_empty() || flag.owner == request.owner)
+                    && (request.tag.is_empty() || flag.tags.contains(&request.tag))
+                {
+                    labelled.insert(record.flag.as_str());
+                }
+            }
+            keys.retain(|key| request.owner.is_empty() && request.tag.is_empty() || labelled.contains(key));
+            let [owners, tags] =
+                [owners, tags].map(|labels| labels.into_iter().take(LABELS_MAX).cloned().collect());
             let remaining = keys.iter().filter(|key| **key > page.after.as_str());
             let (flags, next_page_token) = page
                 .cut(remaining.filter_map(|key| state.flag(environment, key)), |flag| {
                     key_of(&flag.name).to_owned()
                 });
-            v1::ListFlagMatchesResponse { flags, next_page_token, total: keys.len() as u64 }
+            v1::ListFlagMatchesResponse { flags, next_page_token, total: keys.len() as u64, owners, tags }
         })))
     }
 
@@ -178,6 +197,15 @@ fn overview(state: &State, environment: &str, prefix: &str, since_ms: i64) -> v1
     let campaigns = state.stored_in::<v1::Campaign>(environment, "").map(|stored| stored.value);
     overview.proposals = campaigns
         .filter(|campaign| campaign.flag.starts_with(prefix) && awaits_approval(state, environment, campaign))
+        .count() as u64;
+    let changes = state
+        .stored_in::<featureops_proto::log::ChangeRecord>(environment, "")
+        .filter_map(|stored| stored.value.request);
+    overview.proposals += changes
+        .filter(|change| {
+            change.state() == v1::change_request::State::Pending
+                && change.flags.iter().all(|flag| flag.starts_with(prefix))
+        })
         .count() as u64;
     for found in
         state.environment_decisions(environment).filter(|found| key_of(&found.flag).starts_with(prefix))

@@ -201,6 +201,7 @@ fn differing(one: &Flag, other: &Flag) -> Vec<String> {
         ("safe_variant", one.safe_variant == other.safe_variant),
         ("rules", without_maps(&one.rules) == without_maps(&other.rules)),
         ("disabled", one.disabled == other.disabled),
+        ("disabled_serves_safe", one.disabled_serves_safe == other.disabled_serves_safe),
         ("description", one.description == other.description),
         ("owner", one.owner == other.owner),
         ("tags", one.tags == other.tags),

@@ -21,7 +21,7 @@ use url::Url;
 use crate::host::{Host, Write};
 use crate::services::sent::sent;
 use crate::webhooks::template::{check_headers, check_template};
-use crate::webhooks::{GUARDRAIL_TYPES, SECRET_PREFIX, TYPES, selects};
+use crate::webhooks::{CHANGE_TYPES, GUARDRAIL_TYPES, SECRET_PREFIX, TYPES, selects};
 use crate::{refusal, services, store};
 
 /// Leaves room in the record for the delivery status.
@@ -96,15 +96,16 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
     Format::try_from(given.format)
         .map_err(|_| refusal::invalid("format", given.format, "must be GENERIC or SLACK"))?;
     given.flags.iter().try_for_each(|flag| check_id(flag)).map_err(refusal::bad_name("flags"))?;
-    if let Some(unknown) = given
-        .events
-        .iter()
-        .find(|filter| !TYPES.iter().chain(GUARDRAIL_TYPES).any(|known| selects(filter, known)))
-    {
+    if let Some(unknown) = given.events.iter().find(|filter| {
+        !TYPES.iter().chain(GUARDRAIL_TYPES).chain(CHANGE_TYPES).any(|known| selects(filter, known))
+    }) {
         return Err(refusal::invalid(
             "events",
             unknown,
-            format!("must be a group or one of {}", [&TYPES[..], GUARDRAIL_TYPES].concat().join(", ")),
+            format!(
+                "must be a group or one of {}",
+                [&TYPES[..], GUARDRAIL_TYPES, CHANGE_TYPES].concat().join(", ")
+            ),
         ));
     }
     let mut key = [0_u8; 32];

@@ -163,10 +163,11 @@ impl FlagSyncService for Sync {
         &self,
         request: Request<SyncFlagsRequest>,
     ) -> Result<Response<Self::SyncFlagsStream>, Status> {
+        let reports_exposures = request.get_ref().provider_id == OWN_SDK;
         let scope = self.scope(request, |message| message.selector)?;
         let follower = Follower::new(Arc::clone(&self.0), scope);
         let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(run(Arc::clone(&self.0), follower, self.static_context(), sender));
+        tokio::spawn(run(Arc::clone(&self.0), follower, self.static_context(), reports_exposures, sender));
         Ok(Response::new(until_drain(&self.0, ReceiverStream::new(receiver), None)))
     }
 
@@ -191,14 +192,18 @@ impl FlagSyncService for Sync {
     }
 }
 
+/// The `provider_id` of the featureops providers.
+const OWN_SDK: &str = "featureops-sdk";
+
 async fn run(
     host: Arc<Host>,
     mut follower: Follower,
     sync_context: Option<Struct>,
+    reports_exposures: bool,
     sender: Sender<Result<SyncFlagsResponse, Status>>,
 ) {
     let deadline = host.fronts.settings.stream_deadline.map(|deadline| Instant::now() + deadline);
-    let mut stream = in_process::Stream::open(&host, follower.scope().clone());
+    let mut stream = (!reports_exposures).then(|| in_process::Stream::open(&host, follower.scope().clone()));
     let mut sent: Option<Arc<str>> = None;
     loop {
         // A place first: who reads slowly gets the newest document, not every one.
@@ -212,7 +217,7 @@ async fn run(
                         sync_context: sync_context.clone(),
                     }));
                     sent = Some(document);
-                    stream.warn();
+                    stream.iter_mut().for_each(in_process::Stream::warn);
                 }
             }
             Err(status) => return place.send(Err(status)),

@@ -116,7 +116,12 @@ fn learning_records_read_and_write_their_golden_bytes() {
         create_time: time,
         ..Default::default()
     };
-    let sample = v1::ContextSample { attributes: vec![text("country")], disabled: true, sampled_users: 2 };
+    let sample = v1::ContextSample {
+        attributes: vec![text("country")],
+        disabled: true,
+        sampled_users: 2,
+        seen: Default::default(),
+    };
     for (name, command) in [
         ("model", put_record("", "stale", &model, "")),
         ("cleanup", put_record("production", "a", &cleanup, "")),

@@ -6,7 +6,7 @@ use v1::bandit_settings::Algorithm;
 use v1::experiment::Policy;
 
 use crate::pages::prelude::*;
-use crate::pages::{create_button, flags, metrics};
+use crate::pages::{create_button, flags, layers, metrics, segments};
 
 /// By the name of the policy or, for a bandit, of its algorithm.
 const POLICIES: [(&str, &str); 9] = [
@@ -20,7 +20,9 @@ const POLICIES: [(&str, &str); 9] = [
     ("LINUCB", "Personalization: LinUCB"),
     ("GAUSSIAN_PROCESS", "Tune continuous parameters"),
 ];
-const DEFAULT_CAP_PERCENT: f64 = 20.0;
+/// In basis points: the API's default cap on new variants, and none.
+const DEFAULT_CAP: u32 = 2_000;
+const NO_CAP: u32 = 10_000;
 
 fn policy_name(experiment: &v1::Experiment) -> &'static str {
     let algorithm = experiment
@@ -50,7 +52,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let mut draft = v1::Experiment {
         flag: key.clone(),
         policy: Policy::Fixed.into(),
-        new_arm_cap_basis_points: Some(basis_points(DEFAULT_CAP_PERCENT)),
+        new_arm_cap_basis_points: Some(NO_CAP),
         ..Default::default()
     };
     let others = flag.variants.keys().map(String::as_str).filter(|variant| *variant != control);
@@ -89,7 +91,15 @@ async fn form(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Result<M
         html! {}
     };
     let hypothesis = cx.field("hypothesis", "Hypothesis").example("A shorter form raises purchases by 5%");
+    let (audience, secondary) = (audience_fields(cx, draft).await?, metrics::all(cx).await?);
+    let secondary = secondary.iter().map(|metric| key_of(&metric.name));
+    let unlisted = draft
+        .secondary_metrics
+        .iter()
+        .map(String::as_str)
+        .filter(|own| secondary.clone().all(|key| key != *own));
     let form = cx.post(html! {
+        button hidden name="action" value="check" formnovalidate {}
         (hidden("flag", &draft.flag))
         @if !is_new { (hidden("etag", cx.form.get("etag").filter(|_| cx.posted).unwrap_or(&draft.etag))) }
         (card("Goal", html! {
@@ -100,7 +110,12 @@ async fn form(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Result<M
                 (hypothesis.initial(&draft.hypothesis))
             }
             (metrics)
+            fieldset.choices {
+                legend { "Secondary metrics: shown, but decide nothing" }
+                @for key in secondary.clone().chain(unlisted) { (cx.checkbox("secondary", key, key, draft.secondary_metrics.iter().any(|own| own == key))) }
+            }
         }))
+        (card("Audience", audience))
         (card("Variants and traffic", traffic_fields(cx, flag, draft)))
         (card("Sample size", html! {
             @if !is_new { p.muted { (text::plural(draft.planned_units, "user")) " are planned. Enter a baseline to replace that with a new estimate." } }
@@ -142,7 +157,12 @@ pub async fn flag_picker(cx: &Context) -> Result<Markup> {
 fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Markup {
     let bandit = draft.bandit.clone().unwrap_or_default();
     let control = draft.arms.first().map_or("", |arm| arm.variant.as_str());
-    let cap = draft.new_arm_cap_basis_points.map(|cap| (f64::from(cap) / 100.0).to_string());
+    let cap = match (draft.policy(), draft.new_arm_cap_basis_points) {
+        (Policy::Fixed, Some(NO_CAP)) => None,
+        (Policy::Fixed, None) => Some(DEFAULT_CAP),
+        (_, cap) => cap,
+    };
+    let shown = if cx.posted { with_traffic(cx, draft.clone()).unwrap_or_default() } else { draft.clone() };
     let parameters: Vec<String> = bandit.parameters.iter().map(parameter_text).collect();
     // A ramp's steps have no fields here, so only a draft that is one already can stay one.
     let policies = POLICIES.into_iter().chain((draft.policy() == Policy::Ramp).then_some(("RAMP", "Ramp")));
@@ -150,18 +170,65 @@ fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Mark
         div.fields {
             (cx.field("policy", "Policy").initial(policy_name(draft)).select(policies))
             (cx.field("control", "Control").initial(control).select(flag.variants.keys().map(|name| (name, name))))
-            (cx.field("cap", "Cap on new variants (%)").kind("number").initial(cap.unwrap_or_default()).example("Default").hint("100 allows an even split."))
+            (cx.field("cap", "Traffic to new variants (%)").kind("number").initial(cap.map(text::percent_field).unwrap_or_default()).example("Automatic").hint("At most. Automatic is an even split, or 20% for a bandit."))
         }
         fieldset.choices {
             legend { "Variants to include" }
             @for name in flag.variants.keys() { (cx.checkbox("arm", name, name, draft.arms.iter().any(|arm| arm.variant == *name))) }
         }
+        div data-check="split" aria-live="polite" { (starting_split(&shown)) }
         div data-when="policy" data-is="TREE LINUCB" { (cx.field("attributes", "Attributes to personalize on").initial(bandit.attributes.join(", ")).example("country, device, visits")) }
         div data-when="policy" data-is="GAUSSIAN_PROCESS" {
             (cx.field("parameters", "Parameters").initial(parameters.join("\n")).example("discount 0.0 0.3\npage_size 10 50 integer").hint("One per line: name, minimum and maximum. Trials take the place of the variants above.").area())
         }
         (cx.field("dimensions", "Segment attributes").initial(draft.dimensions.join(", ")).example("country, plan").hint("Recorded for segment and uplift analysis. Categories only, never personal data."))
     }
+}
+
+pub fn starting_split(draft: &v1::Experiment) -> Markup {
+    let (variants, established): (Vec<_>, Vec<_>) =
+        draft.arms.iter().map(|arm| (arm.variant.clone(), arm.established)).unzip();
+    let is_plain = draft.policy() != Policy::Ramp
+        && draft.bandit.as_ref().is_none_or(|own| !own.is_contextual() && !own.is_search());
+    let cap = draft.new_arm_cap_basis_points.unwrap_or(DEFAULT_CAP);
+    let weights = featureops_proto::initial_weights(&established, draft.control_floor_basis_points, cap)
+        .filter(|_| is_plain);
+    html! { @if let Some(weights) = weights { (chart::split(&variants, &weights)) } }
+}
+
+async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
+    let (segments, (layers, mut holdouts)) = (segments::all(cx).await?, layers::all(cx).await?);
+    holdouts.retain(|holdout| {
+        !holdout.everywhere || draft.holdouts.iter().any(|own| own == key_of(&holdout.name))
+    });
+    let choices = |none: &'static str, names: Vec<&String>| {
+        let keys = names.into_iter().map(|name| (key_of(name).to_owned(), key_of(name).to_owned()));
+        [(String::new(), none.to_owned())].into_iter().chain(keys).collect::<Vec<_>>()
+    };
+    let share = if draft.layer.is_empty() { NO_CAP / 2 } else { draft.layer_share_basis_points };
+    Ok(html! {
+        @if cx.has_changes() { div.fields {
+            (cx.field("audience", "Who takes part").initial(&draft.audience).hint("A segment. Users who match one of the flag's rules never do.").select(choices("Everyone", segments.iter().map(|own| &own.name).collect())))
+            (cx.field("unit", "Randomize by").initial(&draft.unit_attribute).example("The user's key").hint("An attribute such as accountId, so that its users get one variant."))
+        } }
+        @if !layers.is_empty() { div.fields {
+            (cx.field("layer", "Layer").initial(&draft.layer).select(choices("None", layers.iter().map(|own| &own.name).collect())))
+            (cx.field("layer_share", "Share of the layer (%)").kind("number").initial(text::percent_field(share)))
+        } }
+        @if !holdouts.is_empty() { fieldset.choices {
+            legend { "Holdouts" }
+            @for key in holdouts.iter().map(|own| key_of(&own.name)) { (cx.checkbox("holdout", key, key, draft.holdouts.iter().any(|own| own == key))) }
+        } }
+    })
+}
+
+/// In basis points; `None` leaves it to the API.
+fn cap(cx: &Context) -> Result<Option<u32>> {
+    Ok(cx
+        .form
+        .number("cap")?
+        .map(basis_points)
+        .or_else(|| (cx.form.raw("policy") == "FIXED").then_some(NO_CAP)))
 }
 
 /// Control first.
@@ -180,7 +247,7 @@ async fn sample_size(cx: &Context) -> Result<Option<u64>> {
         standard_deviation,
         minimum_effect: cx.form.number("effect")?.unwrap_or_default() / 100.0,
         arms: variants(cx).len() as u32,
-        new_arm_cap: cx.form.number("cap")?.unwrap_or(DEFAULT_CAP_PERCENT) / 100.0,
+        new_arm_cap: f64::from(cap(cx)?.unwrap_or(DEFAULT_CAP)) / 10_000.0,
     };
     Ok(Some(cx.read(request).await?.users))
 }
@@ -210,7 +277,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() != "create" {
         return Ok(Outcome::Show(html! {}));
     }
-    let key = cx.form.text("key");
+    let key = cx.form.key("key")?;
     let new = v1::Experiment {
         name: cx.name("experiments", &key),
         flag: cx.form.text("flag"),
@@ -235,7 +302,14 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
 async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Experiment> {
     draft.hypothesis = cx.form.text("hypothesis");
     draft.primary_metric = cx.form.text("metric");
-    draft.new_arm_cap_basis_points = cx.form.number("cap")?.map(basis_points);
+    draft.secondary_metrics = cx.form.all("secondary").to_vec();
+    draft
+        .secondary_metrics
+        .retain(|key| *key != draft.primary_metric && !cx.form.all("guardrail").contains(key));
+    (draft.audience, draft.unit_attribute) = (cx.form.text("audience"), cx.form.text("unit"));
+    (draft.layer, draft.holdouts) = (cx.form.text("layer"), cx.form.all("holdout").to_vec());
+    draft.layer_share_basis_points =
+        cx.form.number("layer_share")?.filter(|_| !draft.layer.is_empty()).map_or(0, basis_points);
     draft.dimensions = cx.form.list("dimensions");
     draft.planned_units = sample_size(cx).await?.unwrap_or(draft.planned_units);
 
@@ -243,7 +317,11 @@ async fn submitted(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Experi
     draft.guardrails.retain(|known| chosen.iter().any(|own| own.metric == known.metric));
     chosen.retain(|own| draft.guardrails.iter().all(|known| known.metric != own.metric));
     draft.guardrails.extend(chosen);
+    with_traffic(cx, draft)
+}
 
+fn with_traffic(cx: &Context, mut draft: v1::Experiment) -> Result<v1::Experiment> {
+    draft.new_arm_cap_basis_points = cap(cx)?;
     let mut variants = variants(cx);
     if let Some((_, treatments)) = variants.split_first_mut() {
         treatments.sort_by_key(|variant| {

@@ -2,17 +2,20 @@
 
 pub mod create;
 mod effects;
+pub mod explore;
 mod phases;
 mod policy;
 mod results;
 mod segments;
 mod setup;
 pub mod shipping;
+mod traffic;
 mod uplift;
 
 use featureops_text::check::ship_point;
 use v1::experiment::State;
 
+use super::changes::submit as change;
 use super::create_button;
 use crate::pages::prelude::*;
 
@@ -71,7 +74,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
     Ok(Page::new("Experiments", content)
         .summary("A/B tests and bandits, with results that are valid whenever you look.")
         .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
-        .actions(create_button(cx, "experiments", "Create experiment"))
+        .actions(html! { a.button href=(cx.url("layers")) { "Layers and holdouts" } (create_button(cx, "experiments", "Create experiment")) })
         .live())
 }
 
@@ -83,6 +86,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let content = match if has_started { cx.segment(2) } else { "setup" } {
         "setup" => setup::show(cx, &experiment, &current, &check),
         "segments" => segments::show(cx, &analysis(cx, &experiment, true).await?),
+        "explore" => explore::show(cx, &experiment).await?,
         "uplift" => uplift::show(cx, &experiment).await?,
         _ => {
             let (analysis, limit) =
@@ -90,19 +94,26 @@ pub async fn show(cx: &Context) -> Result<Page> {
             results::show(cx, &experiment, &current, &analysis, limit).await?
         }
     };
-    let tabs = [("", "Results"), ("/segments", "Segments"), ("/uplift", "Uplift"), ("/setup", "Setup")];
+    let tabs = [
+        ("", "Results"),
+        ("/explore", "Breakdown"),
+        ("/segments", "Segments"),
+        ("/uplift", "Uplift"),
+        ("/setup", "Setup"),
+    ];
     let tabs = tabs.map(|(tab, label)| (format!("experiments/{}{tab}", cx.key()), label));
     let summary = html! {
         @if !experiment.hypothesis.is_empty() { (experiment.hypothesis) " · " }
         "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (experiment.flag) }
         @if has_started { " · " (text::plural(current.exposed_units, "user")) " · Started " (cx.time(experiment.start_time)) }
     };
-    Ok(Page::new(cx.key(), content)
+    let page = Page::new(cx.key(), content)
         .status(status(&experiment))
         .summary(summary)
         .tabs(html! { @if has_started { (cx.tabs(&tabs)) } })
-        .actions(html! { @if cx.may(Role::Edit) && experiment.state() != State::Stopped { (actions(cx, &experiment, &current, &check)) } })
-        .live())
+        .actions(html! { @if cx.may(Role::Edit) && experiment.state() != State::Stopped { (actions(cx, &experiment, &current, &check)) } });
+    // A query reads the whole history, so it runs only when asked.
+    Ok(if cx.segment(2) == "explore" { page } else { page.live() })
 }
 
 /// An archived experiment's results are in its summary.
@@ -129,9 +140,16 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     match cx.action() {
         "start" => {
             let autonomy = cx.form.choice("autonomy");
-            cx.write(v1::StartExperimentRequest { name, autonomy, ..Default::default() })
-                .await
-                .and(cx.done("The experiment is running"))
+            change::one(
+                cx,
+                Operation::StartExperiment(v1::StartExperimentRequest {
+                    name,
+                    autonomy,
+                    ..Default::default()
+                }),
+                "The experiment is running",
+            )
+            .await
         }
         "pause" => cx
             .write(v1::PauseExperimentRequest { name, ..Default::default() })
@@ -142,19 +160,29 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .await
             .and(cx.done("Experiment stopped")),
         "ship" => {
-            let serve = Some(cx.form.raw("winner").to_owned());
-            let stopped = cx.write(v1::StopExperimentRequest { name, serve, ..Default::default() }).await?;
-            cx.done(if shipping::is_model_shipped(&stopped) {
+            let shipped = v1::Experiment {
+                shipped_variant: cx.form.raw("winner").to_owned(),
+                ..cx.read(v1::GetExperimentRequest { name: name.clone() }).await?
+            };
+            let notice = if shipping::is_model_shipped(&shipped) {
                 "Rules added to the flag"
             } else {
                 "Variant shipped"
-            })
+            };
+            let serve = Some(shipped.shipped_variant);
+            change::one(
+                cx,
+                Operation::StopExperiment(v1::StopExperimentRequest { name, serve, ..Default::default() }),
+                notice,
+            )
+            .await
         }
         "discard" => {
             cx.write(v1::DiscardExperimentRequest { name, etag: cx.form.text("etag"), ..Default::default() })
                 .await?;
             cx.done_at("experiments", "Draft discarded")
         }
+        "weights" | "layer" => traffic::act(cx).await,
         "train" => uplift::train(cx).await,
         _ => unknown_action(),
     }
@@ -190,8 +218,10 @@ fn actions(
                 p { "Users in " strong { (cx.environment) } " are assigned from now on." }
                 @for point in check.points.iter().filter(|point| point.id == "flag" && point.open) { (shipping::notice(point)) }
                 (cx.field("autonomy", "Autonomy").hint("A2 asks for approval, A4 moves traffic by itself, and A5 also ships the winner.").select(levels))
+                (change::reason(cx))
             })),
-            State::Running => (cx.post(submit("pause", "Pause", ""))),
+            State::Running => { (traffic::dialogs(cx, experiment)) (cx.post(submit("pause", "Pause", ""))) }
+            State::Paused if cx.requires_approval => (cx.confirm("start", "Resume", "", change::reason(cx))),
             State::Paused => (cx.post(submit("start", "Resume", ""))),
             _ => {},
         }
@@ -206,6 +236,7 @@ fn actions(
                 (shipping::model_note(experiment))
                 @for point in experiment.arms.iter().filter_map(|arm| ship_point(check, &arm.variant)) { (shipping::notice(point)) }
                 (cx.field("winner", "Variant").initial(winner.unwrap_or_default()).select(arms))
+                (change::reason(cx))
             }))
         }
     }

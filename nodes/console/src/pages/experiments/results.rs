@@ -49,6 +49,7 @@ pub async fn show(
         }
         @if analysis.stale { p.banner.warning { "This node cannot reach the leader, so these results may be out of date." } }
         (effects::show(experiment, &current.arms, analysis, true))
+        p { a href=(cx.url(&format!("experiments/{}/explore", cx.key()))) { "See the change over time, by country or another attribute, or for another metric" } }
         (over_time(experiment, current, &history, is_partly_shipped))
         @if analysis.results.iter().any(|result| result.metric != experiment.primary_metric) { (effects::show(experiment, &current.arms, analysis, false)) }
         @if let Some(status) = &current.bandit { (policy::show(experiment, status, is_early)) }
@@ -88,7 +89,7 @@ fn verdict(
             (Tone::Neutral, "Ended without shipping".to_owned())
         }
         (State::Stopped, _) if ship_limit.is_some_and(|point| point.open) => {
-            (Tone::Warning, format!("Shipped {}, but not to everyone", experiment.shipped_variant))
+            (Tone::Warning, format!("Shipped `{}`, but not to everyone", experiment.shipped_variant))
         }
         (State::Stopped, _)
             if analysis
@@ -96,9 +97,9 @@ fn verdict(
                 .iter()
                 .any(|arm| arm.early && arm.variant == experiment.shipped_variant) =>
         {
-            (Tone::Warning, format!("Shipped {} on an early reading", experiment.shipped_variant))
+            (Tone::Warning, format!("Shipped `{}` on an early reading", experiment.shipped_variant))
         }
-        (State::Stopped, _) => (Tone::Good, format!("Shipped {}", experiment.shipped_variant)),
+        (State::Stopped, _) => (Tone::Good, format!("Shipped `{}`", experiment.shipped_variant)),
         (State::Tripped, _) => (Tone::Bad, "Rolled back to the safe variant".to_owned()),
         (_, Some(arm)) if arm.early && arm.verdict() == Verdict::KeepRunning => {
             (Tone::Info, "Early reading: no verdict yet".to_owned())
@@ -115,21 +116,21 @@ fn verdict(
     let explained =
         leading.filter(|arm| !is_early || matches!(arm.verdict(), Verdict::Kill | Verdict::Blocked));
     html! { section.banner.verdict.(tone) {
-        h2 { (title) }
+        h2 { (ui::prose(&title)) }
         @if shipping::is_model_shipped(experiment) { (shipping::model_note(experiment)) }
         @if let Some(point) = ship_limit { p { (shipping::sentence(point)) " " a href=(cx.url_of("flags", &experiment.flag)) { "See the flag" } } }
-        @for sentence in explained.map(reasons).iter().flatten().take(2) { p { (sentence.trim_start_matches("Ship: ")) } }
-        @if let Some(follow_up) = follow_up { p { (follow_up.text) } }
+        @for sentence in explained.map(reasons).iter().flatten().take(2) { p { (ui::prose(sentence.trim_start_matches("Ship: "))) } }
+        @if let Some(follow_up) = follow_up { p { (ui::prose(&follow_up.text)) } }
         @if experiment.state() == State::Tripped { p { a href=(cx.url_of("flags", &experiment.flag)) { "See why, and resume the flag" } } }
         @if leading.is_some() { details {
             summary { "Reasoning for each variant" }
-            @for arm in &analysis.decisions { h3 { (advice(arm).1) } (ui::bullets(&reasons(arm))) }
+            @for arm in &analysis.decisions { h3 { (ui::prose(&advice(arm).1)) } (ui::bullets(&reasons(arm))) }
         } }
     } }
 }
 
 fn advice(arm: &v1::ArmDecision) -> (Tone, String) {
-    let variant = &arm.variant;
+    let variant = format!("`{}`", arm.variant);
     match arm.verdict() {
         Verdict::Ship => (Tone::Good, format!("Ship {variant}")),
         Verdict::Kill => (Tone::Bad, format!("Do not ship {variant}")),

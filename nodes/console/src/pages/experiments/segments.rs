@@ -14,7 +14,7 @@ pub fn show(cx: &Context, analysis: &v1::ExperimentAnalysis) -> Markup {
     let empty = if search.unavailable.is_empty() {
         ui::empty(
             "No segment stands out",
-            html! { a href=(cx.url(&format!("experiments/{}/uplift", cx.key()))) { "Train an uplift model" } " to look at all attributes together." },
+            html! { a href=(cx.url(&format!("experiments/{}/explore", cx.key()))) { "Break the result down" } " by any attribute, or " a href=(cx.url(&format!("experiments/{}/uplift", cx.key()))) { "train an uplift model" } " to look at all attributes together." },
         )
     } else {
         ui::empty("Segments cannot be searched", text::sentence(&search.unavailable))

@@ -24,12 +24,16 @@ pub fn show(
     html! {
         (card("Design", html! { dl.facts {
             (fact("Variants, control first", html! { @for (index, arm) in experiment.arms.iter().enumerate() { p { (chart::swatch(index, &arm.variant)) } } }))
+            @if experiment.start_time.is_none() { (fact("Starting split", super::create::starting_split(experiment))) }
+            (fact("Audience", cx.link("segments", &experiment.audience)))
+            (fact("Randomized by", &experiment.unit_attribute))
+            (fact("Holdouts", experiment.holdouts.join(", ")))
             (fact("Primary metric", &experiment.primary_metric))
             (fact("Guardrails", html! { @for guardrail in &experiment.guardrails { p { (guardrail.metric) } } }))
             (fact("Secondary metrics", experiment.secondary_metrics.join(", ")))
             (fact("Policy", super::create::policy_label(experiment)))
             (fact("Autonomy", text::autonomy(current.autonomy.unwrap_or_default().growth)))
-            (fact("Cap on new variants", experiment.new_arm_cap_basis_points.map(text::share).unwrap_or_default()))
+            (fact("Cap on new variants", experiment.new_arm_cap_basis_points.filter(|cap| *cap < 10_000).map(text::share).unwrap_or_default()))
             @if experiment.planned_units > 0 { (fact("Planned users", text::count(experiment.planned_units))) }
             (fact("Segment attributes", experiment.dimensions.join(", ")))
             (fact("Layer", &experiment.layer))

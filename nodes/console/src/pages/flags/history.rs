@@ -44,8 +44,9 @@ fn restore(cx: &Context, flag: &v1::Flag, version: &v1::FlagVersionRecord) -> Ma
         (cx.confirm("revert", &format!("Revert to version {}", version.flag_version), "", html! {
             (hidden("version", &version.flag_version.to_string()))
             (hidden("etag", &flag.etag))
-            p { "This takes effect in " strong { (cx.environment) } " at once." }
+            @if !cx.requires_approval { p { "This takes effect in " strong { (cx.environment) } " at once." } }
             (ui::diff(&changes))
+            (crate::pages::changes::submit::reason(cx))
         }))
     } }
 }

@@ -1,42 +1,53 @@
 //! One flag: its heading, tabs and kill switch.
 
 pub mod create;
+mod exceptions;
 mod explain;
 mod history;
 pub mod list;
+mod pending;
 mod review;
 mod rule_form;
 mod settings;
 mod targeting;
 mod usage;
 
-use super::guardrails;
+use super::changes::submit as change;
+use super::{environments, guardrails};
 use crate::pages::prelude::*;
 
 pub async fn show(cx: &Context) -> Result<Page> {
-    let flag = cx.read(v1::GetFlagRequest { name: cx.resource() }).await?;
+    let flag = match cx.read(v1::GetFlagRequest { name: cx.resource() }).await {
+        Err(status) if status.code() == tonic::Code::NotFound => {
+            return environments::missing_flag(cx, status).await;
+        }
+        flag => flag?,
+    };
     let content = match cx.segment(2) {
-        "settings" => settings::show(cx, &flag).await,
+        "settings" => settings::show(cx, &flag).await?,
+        "environments" => environments::of_flag(cx).await?,
         "usage" => usage::show(cx).await?,
         "explain" => explain::show(cx),
         "history" => history::show(cx, &flag).await?,
         "guardrails" => guardrails::of_flag(cx).await?,
-        _ => targeting::show(cx, &flag).await,
+        _ => targeting::show(cx, &flag).await?,
     };
     let tabs = [
         ("", "Targeting"),
         ("/guardrails", "Guardrails"),
+        ("/environments", "Environments"),
         ("/usage", "Usage"),
         ("/explain", "Test a user"),
         ("/history", "History"),
         ("/settings", "Settings"),
     ];
-    let page = Page::new(cx.key(), html! { (warnings(cx, &flag)) (content) })
-        .status(status(&flag))
-        .summary(&flag.description)
-        .actions(actions(cx, &flag))
-        .tabs(cx.tabs(&tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label))))
-        .live();
+    let page =
+        Page::new(cx.key(), html! { (warnings(cx, &flag)) (pending::show(cx, &flag).await?) (content) })
+            .status(status(&flag))
+            .summary(&flag.description)
+            .actions(actions(cx, &flag))
+            .tabs(cx.tabs(&tabs.map(|(tab, label)| (format!("flags/{}{tab}", cx.key()), label))))
+            .live();
     Ok(if cx.segment(2) == "explain" { page.result_last() } else { page })
 }
 
@@ -47,18 +58,33 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .write(v1::TripFlagRequest { name, reason, ..Default::default() })
             .await
             .and(cx.done("Everyone now gets the safe variant")),
-        (_, "resume") => cx
-            .write(v1::ResumeFlagRequest { name, reason, ..Default::default() })
+        (_, "resume") => {
+            change::one(
+                cx,
+                Operation::ResumeFlag(v1::ResumeFlagRequest { name, reason, ..Default::default() }),
+                "Flag resumed",
+            )
             .await
-            .and(cx.done("Flag resumed")),
-        (_, "archive") => cx
-            .write(v1::ArchiveFlagRequest { name, etag, ..Default::default() })
+        }
+        (_, "archive") => {
+            change::one(
+                cx,
+                Operation::ArchiveFlag(v1::ArchiveFlagRequest { name, etag, ..Default::default() }),
+                "Flag archived",
+            )
             .await
-            .and(cx.done("Flag archived")),
+        }
         (_, "revert") => {
             let to_version = cx.form.raw("version").parse().unwrap_or_default();
-            cx.write(v1::RevertFlagRequest { name, etag, to_version, ..Default::default() }).await?;
-            cx.done(&format!("Restored version {to_version}"))
+            let revert =
+                Operation::RevertFlag(v1::RevertFlagRequest { name, etag, to_version, ..Default::default() });
+            change::one(cx, revert, &format!("Restored version {to_version}")).await
+        }
+        (_, "unschedule") => {
+            let name = cx.name("schedules", &cx.form.text("schedule"));
+            cx.write(v1::CancelScheduleRequest { name, ..Default::default() })
+                .await
+                .and(cx.done("Scheduled change cancelled"))
         }
         (_, "autonomy") => {
             let autonomy = Some(v1::AutonomyLevels {
@@ -81,6 +107,7 @@ fn status(flag: &v1::Flag) -> Markup {
     match flag {
         v1::Flag { archived: true, .. } => ui::state("archived"),
         v1::Flag { trip: Some(_), .. } => ui::state("tripped"),
+        v1::Flag { disabled: true, disabled_serves_safe: true, .. } => ui::state("off"),
         v1::Flag { disabled: true, .. } => ui::state("disabled"),
         v1::Flag { allocation: Some(_), .. } => ui::badge(Tone::Info, "Experiment"),
         _ => ui::badge(Tone::Good, "Enabled"),
@@ -89,11 +116,12 @@ fn status(flag: &v1::Flag) -> Markup {
 
 fn actions(cx: &Context, flag: &v1::Flag) -> Markup {
     html! { @if !flag.archived {
+        a.button.quiet href=(cx.url_with("connect", &[("flag", cx.key())])) { "Code" }
         @if cx.may(Role::Edit) && flag.allocation.is_none() && flag.trip.is_none() {
             a.button href=(cx.url_with("new/experiments", &[("flag", cx.key())])) { "Create experiment" }
         }
         @if cx.may(Role::Operate) && flag.trip.is_some() {
-            (cx.confirm("resume", "Resume", "primary", html! { p { "The flag's rules and experiment apply again." } @if flag.allocation.as_ref().is_some_and(|own| !own.salt.is_empty()) { p { "The experiment starts a new phase. " (featureops_text::results::NEW_PHASE) } } (cx.field("reason", "Reason").required()) }))
+            (cx.confirm("resume", "Resume", "primary", html! { p { "The flag's rules and experiment apply again." } @if flag.allocation.as_ref().is_some_and(|own| !own.salt.is_empty()) { p { "The experiment starts a new phase. " (featureops_text::results::NEW_PHASE) } } (cx.field("reason", "Reason").required().hint(if cx.requires_approval { "Nothing changes until another person approves." } else { "" })) }))
         } @else if cx.may(Role::Operate) {
             (cx.confirm("trip", "Kill switch", "danger", html! {
                 @if let Some(safe) = &flag.safe_variant {
@@ -111,7 +139,7 @@ fn warnings(cx: &Context, flag: &v1::Flag) -> Markup {
     html! {
         @if let Some(trip) = &flag.trip {
             (ui::banner(Tone::Bad, &format!("Everyone gets the safe variant, {}", flag.safe_variant()), html! {
-                p { (trip.reason) }
+                p { (text::rounded(&trip.reason)) }
                 p {
                     "Tripped by " (text::author(trip.principal.as_ref())) " " (cx.time(trip.time)) ". "
                     @if !trip.decision.is_empty() { a href=(cx.url_of("decisions", &trip.decision)) { "See the evidence" } }

@@ -1,10 +1,13 @@
 //! A flag's description, variants, autonomy and archival.
 
+use std::collections::BTreeMap;
+
 use prost_types::value::Kind;
 use v1::{Purpose, ValueType};
 
 use super::{review, variant_choices};
 use crate::form::Form;
+use crate::pages::changes;
 use crate::pages::prelude::*;
 
 pub const PURPOSES: [(i32, &str); 5] = [
@@ -15,7 +18,7 @@ pub const PURPOSES: [(i32, &str); 5] = [
     (Purpose::Unspecified as i32, "Not set"),
 ];
 
-pub fn parse_value(kind: ValueType, variant: &str, text: &str) -> Result<prost_types::Value> {
+fn parse_value(kind: ValueType, variant: &str, text: &str) -> Result<prost_types::Value> {
     let expected = match kind {
         ValueType::String => return Ok(text.into()),
         ValueType::Boolean => "true or false",
@@ -23,25 +26,54 @@ pub fn parse_value(kind: ValueType, variant: &str, text: &str) -> Result<prost_t
         _ => "JSON",
     };
     let json = serde_json::from_str(text).map_err(|error| {
-        Status::invalid_argument(format!("The value of {} must be {expected}: {error}", variant.trim()))
+        let place = if expected == "JSON" {
+            format!("; check line {}, column {}", error.line(), error.column())
+        } else {
+            String::new()
+        };
+        invalid("variants", format!("The value of {} must be {expected}{place}.", variant.trim()))
     })?;
     Ok(featureops_text::json::value(json))
 }
 
-fn submitted_variants(form: &Form) -> impl Iterator<Item = (String, String)> {
+pub fn parse_variants(
+    kind: ValueType,
+    rows: impl IntoIterator<Item = (String, String)>,
+) -> Result<BTreeMap<String, prost_types::Value>> {
+    let mut variants = BTreeMap::new();
+    for (name, value) in rows.into_iter().filter(|(name, _)| !name.trim().is_empty()) {
+        if variants.insert(name.trim().to_owned(), parse_value(kind, &name, &value)?).is_some() {
+            return Err(invalid("variants", format!("Two variants are named {name}.")));
+        }
+    }
+    Ok(variants)
+}
+
+/// A name and a value for each variant, and the button that adds one.
+pub fn variant_fields(cx: &Context, mut variants: Vec<(String, String)>, hint: &str) -> Markup {
+    if cx.action() == "add-variant" {
+        variants.push(Default::default());
+    }
+    html! {
+        @for (name, value) in &variants { div.pair {
+            input name="variant" value=(name) aria-label="Variant name" placeholder="Name";
+            textarea name="value" rows=(value.lines().count().clamp(1, 12)) aria-label="Variant value" placeholder="Value" { "
+    " (value) }
+        } }
+        (ui::field_error(cx.error_of("variants")))
+        div.actions { button.quiet name="action" value="add-variant" formnovalidate { "+ Add variant" } small { (hint) } }
+    }
+}
+
+pub fn submitted_variants(form: &Form) -> impl Iterator<Item = (String, String)> {
     let rows = form.all("variant").iter().cloned().zip(form.all("value").iter().cloned());
     rows.filter(|(name, value)| !name.is_empty() || !value.is_empty())
 }
 
-pub fn edit(form: &Form, flag: v1::Flag) -> Result<v1::Flag> {
-    let mut variants = std::collections::BTreeMap::new();
-    for (name, value) in submitted_variants(form).filter(|(name, _)| !name.trim().is_empty()) {
-        if variants.insert(name.trim().to_owned(), parse_value(flag.r#type(), &name, &value)?).is_some() {
-            return Err(Status::invalid_argument(format!("Two variants are named {name}.")));
-        }
-    }
+pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
+    let form = &cx.form;
     Ok(v1::Flag {
-        variants,
+        variants: parse_variants(flag.r#type(), submitted_variants(form))?,
         description: form.text("description"),
         owner: form.text("owner"),
         // A tag set through the API may hold a comma.
@@ -52,10 +84,13 @@ pub fn edit(form: &Form, flag: v1::Flag) -> Result<v1::Flag> {
     })
 }
 
-pub async fn show(cx: &Context, flag: &v1::Flag) -> Markup {
-    let editor = review::editor(cx, flag, edit, fields(cx, flag)).await;
+pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let review = review::panel(cx, flag, edit).await;
+    let editor = review::editor(cx, flag, fields(cx, flag), review);
+    let usage =
+        cx.optional(v1::GetFlagUsageRequest { name: cx.resource(), days: 7 }).await?.unwrap_or_default();
     let levels = flag.autonomy.unwrap_or_default();
-    html! { div.columns.with-aside { (editor) div.stack {
+    Ok(html! { div.columns.with-aside { (editor) div.stack {
         (card("Autonomy", cx.post(html! { fieldset.stack disabled[!cx.may(Role::Operate)] {
             (cx.field("growth", "Growth").initial(levels.growth).hint("Giving a variant more traffic.").select(text::AUTONOMY))
             (cx.field("protection", "Protection").initial(levels.protection).hint("Reducing traffic and rolling back.").select(text::AUTONOMY))
@@ -63,21 +98,27 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Markup {
         } })))
         @if cx.may(Role::Edit) && !flag.archived { (card("Archive", html! {
             p.muted { "Remove the flag from your code first. " a href=(cx.url_of("stale", cx.key())) { "Check whether it is still used." } }
-            (cx.confirm("archive", "Archive flag", "danger", html! { (hidden("etag", &flag.etag)) p { "Clients will use the default in their code. The history is kept." } }))
+            (cx.confirm("archive", "Archive flag", "danger", html! { (hidden("etag", &flag.etag))
+                @if usage.evaluations > 0 {
+                    p.banner.warning { "It is still in use: " (text::plural(usage.evaluations, "evaluation")) " in the last 7 days, the latest " (cx.time(usage.last_use_time)) "." }
+                } @else { p { "No single evaluations were counted in the last 7 days." } }
+                @if usage.hidden_clients { p { "Some clients read all flags at once, so they may use it without being counted." } }
+                p { "Clients get the error \"flag not found\" and use the default in their code. The history is kept." }
+                (changes::submit::reason(cx))
+            }))
         })) }
-    } } }
+    } } })
 }
 
 fn fields(cx: &Context, flag: &v1::Flag) -> Markup {
     let stored = flag.variants.iter().map(|(name, value)| match &value.kind {
         Some(Kind::StringValue(text)) if flag.r#type() == ValueType::String => (name.clone(), text.clone()),
-        _ => (name.clone(), text::value_text(value)),
+        _ => (
+            name.clone(),
+            serde_json::to_string_pretty(&featureops_text::json::Json(value)).unwrap_or_default(),
+        ),
     });
-    let mut variants: Vec<_> =
-        if review::is_editing(cx) { submitted_variants(&cx.form).collect() } else { stored.collect() };
-    if cx.action() == "add-variant" {
-        variants.push(Default::default());
-    }
+    let variants = if cx.is_editing() { submitted_variants(&cx.form).collect() } else { stored.collect() };
     html! {
         (card("Details", html! {
             (cx.field("description", "Description").initial(&flag.description).area())
@@ -88,12 +129,8 @@ fn fields(cx: &Context, flag: &v1::Flag) -> Markup {
             }
         }))
         (card("Variants", html! {
-            @for (name, value) in &variants { div.pair {
-                input name="variant" value=(name) aria-label="Variant name" placeholder="Name";
-                textarea name="value" rows="1" aria-label="Variant value" placeholder="Value" { "\n" (value) }
-            } }
-            div.actions { (submit("add-variant", "+ Add variant", "quiet")) small { "Clear a name to remove that variant." } }
-            (cx.field("safe", "Safe variant").initial(flag.safe_variant()).hint("Served by the kill switch and after a rollback.").select(variant_choices(flag, "None")))
+            (variant_fields(cx, variants, "Clear a name to remove that variant."))
+            (cx.field("safe", "Safe variant").initial(flag.safe_variant()).hint("Served while the flag is off, by the kill switch, and after a rollback.").select(variant_choices(flag, "None")))
         }))
     }
 }

@@ -1,57 +1,64 @@
 //! The rule editor.
 
-use v1::condition::Operator;
+use featureops_evaluation::lint;
 
-use super::rule_form::{ConditionForm, RuleForm, VARIANT};
-use super::{review, variant_choices};
-use crate::form::Form;
+use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix};
+use super::{exceptions, review, variant_choices};
+use crate::pages::conditions::{self, ConditionForm, Known};
 use crate::pages::prelude::*;
 
-const OPERATORS: [(Operator, &str); 15] = [
-    (Operator::In, "is one of"),
-    (Operator::NotIn, "is not one of"),
-    (Operator::Equals, "equals"),
-    (Operator::NotEquals, "does not equal"),
-    (Operator::Less, "is less than"),
-    (Operator::LessOrEqual, "is at most"),
-    (Operator::Greater, "is more than"),
-    (Operator::GreaterOrEqual, "is at least"),
-    (Operator::StartsWith, "starts with"),
-    (Operator::EndsWith, "ends with"),
-    (Operator::Contains, "contains"),
-    (Operator::Exists, "is set"),
-    (Operator::NotExists, "is not set"),
-    (Operator::InSegment, "is in segment"),
-    (Operator::NotInSegment, "is not in segment"),
-];
-
-pub fn edit(form: &Form, flag: v1::Flag) -> Result<v1::Flag> {
+pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
+    let form = &cx.form;
+    let disabled = form.get("enabled").is_none();
+    // A flag that was disabled elsewhere keeps its way of being off.
+    let disabled_serves_safe = if disabled == flag.disabled {
+        flag.disabled_serves_safe
+    } else {
+        disabled && cx.has_changes() && flag.safe_variant.is_some()
+    };
     Ok(v1::Flag {
-        rules: RuleForm::read_all(form).iter().map(RuleForm::parse).collect::<Result<_>>()?,
+        rules: RuleForm::read_all(form)
+            .iter()
+            .enumerate()
+            .map(|(index, rule)| rule.parse(index))
+            .collect::<Result<_>>()?,
         targeting: form.raw("targeting").to_owned(),
         default_variant: Some(form.raw("default").to_owned()).filter(|variant| !variant.is_empty()),
-        disabled: form.get("enabled").is_none(),
+        forced: exceptions::overrides(form)?,
+        prerequisites: exceptions::prerequisites(form)?,
+        disabled,
+        disabled_serves_safe,
         ..flag
     })
 }
 
-pub async fn show(cx: &Context, flag: &v1::Flag) -> Markup {
-    let (mut rules, enabled, has_logic) = if review::is_editing(cx) {
+pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let (mut rules, enabled, has_logic) = if cx.is_editing() {
         (RuleForm::read_all(&cx.form), cx.form.get("enabled").is_some(), cx.form.get("targeting").is_some())
     } else {
         (flag.rules.iter().map(RuleForm::of).collect(), !flag.disabled, !flag.targeting.is_empty())
     };
     rearrange(&mut rules, flag, cx.action());
+    let review = review::panel(cx, flag, edit).await;
+    let known = Known::of_users(cx).await?;
+    let lints = lints(flag, &rules, &known);
+    let serves_safe = flag.safe_variant.is_some()
+        && if flag.disabled { flag.disabled_serves_safe } else { cx.has_changes() };
     let fields = html! {
         div.card { label.check {
             input.switch type="checkbox" role="switch" name="enabled" checked[enabled];
-            span { strong { "Enabled" } small { "The first matching rule decides. While disabled, clients use the default in their code." } }
+            span { strong { "Enabled" } small {
+                "The first matching rule decides. Off keeps the rules, and everyone gets "
+                @if serves_safe { (ui::chip(flag.safe_variant())) } @else { "the default in their code" } "."
+            } }
         } }
-        @for (index, rule) in rules.iter().enumerate() { (rule_fields(flag, rule, index, rules.len())) }
+        (exceptions::fields(cx, flag).await?)
+        (known.suggestions())
+        @for (index, rule) in rules.iter().enumerate() { (rule_fields(cx, (flag, &known, &lints), rule, (index, rules.len()))) }
         @if has_logic {
             (card("", cx.field("targeting", "Targeting (JsonLogic)").initial(&flag.targeting).hint("Clear it and save to use rules instead.").area()))
         } @else {
-            (submit("add-rule", "+ Add rule", "add"))
+            div.adds { (submit("add-rule", "+ Add rule", "add")) (submit("add-rollout", "+ Add percentage rollout", "add")) }
         }
         (card("Everyone else", html! {
             @if let Some(allocation) = &flag.allocation {
@@ -61,44 +68,93 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Markup {
             (cx.field("default", "Default variant").initial(flag.default_variant()).select(variant_choices(flag, "The default in code")))
         }))
     };
-    let editor = review::editor(cx, flag, edit, fields).await;
-    html! { div.columns.with-aside { (editor) (about(cx, flag)) } }
+    Ok(html! { div.columns.with-aside { (review::editor(cx, flag, fields, review)) (about(cx, flag)) } })
 }
 
-/// Applies a button that adds, moves or removes a row. Its value is `VERB[:RULE[:CONDITION]]`.
+/// Findings about the rules as they are typed. One that is not finished is taken to match nobody in particular.
+fn lints(flag: &v1::Flag, rules: &[RuleForm], known: &Known) -> Vec<lint::Finding> {
+    let rule = |(index, rule): (usize, &RuleForm)| {
+        let unfinished = || {
+            vec![v1::Condition {
+                attribute: format!("unfinished {index}"),
+                operator: v1::condition::Operator::Exists.into(),
+                values: Vec::new(),
+            }]
+        };
+        v1::Rule {
+            id: rule.id.clone(),
+            conditions: conditions::parse(&rule.conditions, "").unwrap_or_else(|_| unfinished()),
+            serve: None,
+        }
+    };
+    let draft = v1::Flag {
+        rules: rules.iter().enumerate().map(rule).collect(),
+        allocation: flag.allocation.clone(),
+        ..Default::default()
+    };
+    lint::findings(&[draft], &v1::Environment::default(), known.segments.as_deref().unwrap_or_default())
+}
+
+/// Applies a button that adds, moves or removes a row.
 fn rearrange(rules: &mut Vec<RuleForm>, flag: &v1::Flag, action: &str) -> Option<()> {
-    if action == "add-rule" {
+    for (index, rule) in rules.iter_mut().enumerate() {
+        conditions::rearrange(&mut rule.conditions, &prefix(index), action);
+    }
+    if matches!(action, "add-rule" | "add-rollout") {
+        let stem = action.trim_start_matches("add-");
         let id = (rules.len() + 1..)
-            .map(|number| format!("rule-{number}"))
+            .map(|number| format!("{stem}-{number}"))
             .find(|id| rules.iter().all(|rule| rule.id != *id))?;
         let variant = flag.variants.keys().min_by_key(|variant| *variant == flag.default_variant())?;
-        let (serve, conditions) = (format!("{VARIANT}{variant}"), vec![ConditionForm::default()]);
-        rules.push(RuleForm { id, serve, conditions, sticky: true, ..RuleForm::default() });
+        let rule = RuleForm { id, sticky: true, ..RuleForm::default() };
+        if action == "add-rollout" {
+            let rest = flag
+                .variants
+                .keys()
+                .filter(|other| *other != variant)
+                .max_by_key(|other| *other == flag.default_variant());
+            let shares = [(variant.clone(), "0".to_owned())]
+                .into_iter()
+                .chain(rest.map(|rest| (rest.clone(), "100".to_owned())));
+            rules.push(RuleForm { serve: "split".to_owned(), shares: shares.collect(), ..rule });
+        } else {
+            // After a rule for everyone it would be unreachable.
+            let place = rules.iter().position(|rule| rule.conditions.is_empty()).unwrap_or(rules.len());
+            rules.insert(
+                place,
+                RuleForm {
+                    serve: format!("{VARIANT}{variant}"),
+                    conditions: vec![ConditionForm::default()],
+                    ..rule
+                },
+            );
+        }
     }
-    let mut parts = action.split(':');
-    let verb = parts.next()?;
-    let mut position = |length: usize| parts.next()?.parse().ok().filter(|index: &usize| *index < length);
-    let index = position(rules.len())?;
+    let (verb, index) = action.split_once(':')?;
+    let index = index.parse().ok().filter(|index: &usize| *index < rules.len())?;
     match verb {
         "raise" => rules.swap(index.checked_sub(1)?, index),
         "remove-rule" => drop(rules.remove(index)),
-        "add-condition" => rules.get_mut(index)?.conditions.push(ConditionForm::default()),
-        "remove-condition" => {
-            let conditions = &mut rules.get_mut(index)?.conditions;
-            conditions.remove(position(conditions.len())?);
-        }
         _ => {}
     }
     Some(())
 }
 
-fn rule_fields(flag: &v1::Flag, rule: &RuleForm, index: usize, total: usize) -> Markup {
-    let name = |field: &str| format!("rule.{index}.{field}");
+fn rule_fields(
+    cx: &Context,
+    (flag, known, lints): (&v1::Flag, &Known, &[lint::Finding]),
+    rule: &RuleForm,
+    (index, total): (usize, usize),
+) -> Markup {
+    let name = |field: &str| format!("{}.{field}", prefix(index));
     let variants = flag.variants.keys().map(|variant| (format!("{VARIANT}{variant}"), variant.as_str()));
     let choices =
         variants.chain([("split".to_owned(), "A percentage rollout"), ("ramp".to_owned(), "A timed ramp")]);
     let unused = flag.variants.keys().filter(|variant| rule.shares.iter().all(|(used, _)| used != *variant));
     let shares = rule.shares.iter().cloned().chain(unused.map(|variant| (variant.clone(), String::new())));
+    let is_own = |finding: &&lint::Finding| {
+        finding.code.contains("-never-") && finding.path.starts_with(&format!("rules[{index}]"))
+    };
     html! { fieldset.card.rule aria-label={ "Rule " (index + 1) } {
         div.rule-head {
             span.order { (index + 1) }
@@ -107,33 +163,34 @@ fn rule_fields(flag: &v1::Flag, rule: &RuleForm, index: usize, total: usize) -> 
             button.quiet name="action" value={ "raise:" (index + 1) } disabled[index + 1 == total] aria-label="Move down" { "↓" }
             (submit(&format!("remove-rule:{index}"), "Remove", "quiet"))
         }
-        @for (position, condition) in rule.conditions.iter().enumerate() { div.clause {
-            span { @if position == 0 { "If" } @else { "and" } }
-            input name=(name("attribute")) value=(condition.attribute) placeholder="Attribute" aria-label="Attribute";
-            select name=(name("operator")) aria-label="Operator" {
-                (ui::options(OPERATORS.map(|(operator, label)| (operator.as_str_name(), label)), condition.operator.as_str_name()))
-            }
-            input name=(name("values")) value=(condition.values) placeholder="Values" aria-label="Values";
-            button.quiet name="action" value={ "remove-condition:" (index) ":" (position) } aria-label="Remove condition" { "×" }
-        } }
-        div.actions.indented {
-            (submit(&format!("add-condition:{index}"), "+ Add condition", "quiet"))
-            small { @if rule.conditions.is_empty() { "This rule matches everyone." } @else { "Separate values with commas. Quote digits that are text: \"10115\"." } }
-        }
+        div.lints data-check=(name("lints")) { @for finding in lints.iter().filter(is_own) { p.banner.warning { (text::sentence(&finding.message)) "." } } }
+        (conditions::fields(cx, known, &prefix(index), &rule.conditions, "This rule matches everyone."))
         div.clause { span { "Serve" } select name=(name("serve")) aria-label="Serve" { (ui::options(choices, &rule.serve)) } }
-        div.stack.indented data-when=(name("serve")) data-is="split" {
-            div.fields { @for (variant, share) in shares {
+        div.stack.indented.shares data-when=(name("serve")) data-is="split" {
+            @for (variant, share) in shares {
                 (hidden(&name("variant"), &variant))
-                label.field { span { (variant) " (%)" } input name=(name("share")) value=(share) inputmode="decimal" placeholder="0"; }
-            } }
+                div.share {
+                    label { span { (variant) " (%)" } input name=(name("share")) value=(share) inputmode="decimal" placeholder="0"; }
+                    input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (variant) } data-needs-script hidden;
+                }
+            }
             label.check { input type="checkbox" name=(name("sticky")) checked[rule.sticky]; "Move as few users as possible when the shares change" }
         }
-        label.field.indented data-when=(name("serve")) data-is="ramp" {
-            span { "Schedule" }
-            input name=(name("ramp")) value=(rule.ramp);
-            small { r#"For example: on from 5% at "2030-01-01T09:00:00Z" to 100% at "2030-01-08T09:00:00Z""# }
-        }
+        div.fields.indented data-when=(name("serve")) data-is="ramp" { (ramp_fields(flag, rule, &name)) }
+        div.indented { (ui::field_error(cx.error_of(&name("serve")))) }
     } }
+}
+
+fn ramp_fields(flag: &v1::Flag, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Markup {
+    let labels = ["Growing variant", "The rest get", "From (%)", "Start (UTC)", "To (%)", "End (UTC)"];
+    html! { @for (at, ((field, label), value)) in RAMP_FIELDS.iter().zip(labels).zip(&rule.ramp).enumerate() { label.field {
+        span { (label) }
+        @match at {
+            0 | 1 => select name=(name(field)) { (ui::options(variant_choices(flag, if at == 0 { "Choose…" } else { "The default variant" }), value)) },
+            2 | 4 => { input name=(name(field)) value=(value) inputmode="decimal" placeholder=(if at == 2 { "0" } else { "100" }); }
+            _ => { input name=(name(field)) value=(value) type="datetime-local" step="1"; }
+        }
+    } } }
 }
 
 fn about(cx: &Context, flag: &v1::Flag) -> Markup {
@@ -144,8 +201,6 @@ fn about(cx: &Context, flag: &v1::Flag) -> Markup {
                 p.clipped { (ui::chip(name)) " " (text::value_text(value).chars().take(100).collect::<String>()) }
             } }))
             (fact("Safe variant", ui::chip(flag.safe_variant())))
-            (fact("Requires", html! { @for other in &flag.prerequisites { p { (cx.link("flags", &other.flag)) " is " (other.variants.join(" or ")) } } }))
-            @if !flag.forced.is_empty() { (fact("Overrides, before all rules", text::plural(flag.forced.len() as u64, "user"))) }
             (fact("Owner", &flag.owner))
             (fact("Tags", html! { @for tag in &flag.tags { span.tag { (tag) } " " } }))
             (fact("Purpose", text::label(flag.purpose().as_str_name())))

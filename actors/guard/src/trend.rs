@@ -1,0 +1,52 @@
+//! A guardrail's comparisons over time, for charts. No decision reads them.
+
+use featureops_proto::timestamp;
+use featureops_proto::v1::guard_trend::Point;
+use featureops_proto::v1::{GuardEvidence, GuardInputs, GuardPeriod, GuardSeries, GuardTrend};
+
+const MAX_TRENDS: usize = 8;
+
+#[must_use]
+pub fn trends(inputs: &GuardInputs) -> Vec<GuardTrend> {
+    let time = |period: i64| Some(timestamp(period.saturating_mul(inputs.period_ms)));
+    let compared = inputs.series.iter().map(|series| GuardTrend {
+        rule: series.rule.clone(),
+        variant: series.variant.clone(),
+        points: series
+            .periods
+            .iter()
+            .map(|period| Point { time: time(period.period), ..point(series, period) })
+            .collect(),
+    });
+    let totals = inputs.totals.iter().map(|totals| {
+        let limit = totals.rule.as_ref().and_then(|rule| rule.bound);
+        let point = |(period, value): (&i64, &f64)| Point {
+            time: time(*period),
+            value: Some(*value),
+            expected: None,
+            limit,
+        };
+        GuardTrend {
+            rule: totals.rule.clone(),
+            variant: String::new(),
+            points: totals.periods.iter().zip(&totals.values).map(point).collect(),
+        }
+    });
+    compared.chain(totals).filter(|trend| !trend.points.is_empty()).take(MAX_TRENDS).collect()
+}
+
+fn point(series: &GuardSeries, period: &GuardPeriod) -> Point {
+    let Some(rule) = &series.rule else { return Point::default() };
+    if crate::quantile_of(rule).is_some() {
+        return Point { time: None, value: Some(period.harm), expected: None, limit: Some(1.0) };
+    }
+    let mean = |sums: &[f64]| Some(sums.get(1)? / sums.first().filter(|count| **count > 0.0)?);
+    let (control, treated) = period.counts.split_at_checked(2).unwrap_or((&period.control, &period.treated));
+    if series.evidence() == GuardEvidence::Limit {
+        return Point { time: None, value: mean(treated), expected: None, limit: rule.bound };
+    }
+    let (expected, worse) = (mean(control), if rule.higher_is_better() { -1.0 } else { 1.0 });
+    let limit =
+        expected.map(|expected| expected + worse * (expected.abs() * series.margin).max(rule.minimum_change));
+    Point { time: None, value: mean(treated), expected, limit }
+}

@@ -1,0 +1,399 @@
+//! Submits, approves, rejects and cancels change requests.
+//!
+//! ```text
+//!   submit ─┬─ PENDING ─┬─ approve ──┬─> APPLIED
+//!           │           ├─> REJECTED └─> SCHEDULED: its steps became schedules
+//!           │           └─> CANCELLED
+//!           └─ no approval needed: as if approved
+//! ```
+//!
+//! A change that cannot be applied is refused as a whole, and a pending one stays pending.
+
+use featureops_proto::log::entry::Command as C;
+use featureops_proto::log::review_change::Verdict;
+use featureops_proto::log::{
+    CancelSchedule, ChangeRecord, CreateSchedule, DeleteRecord, Entry, PutRecord, Refusal, ReviewChange,
+    SubmitChange, change_record,
+};
+use featureops_proto::v1::change_request::State as Phase;
+use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{ChangeRequest, Principal, Schedule, principal, schedule};
+use featureops_proto::{Collection, ErrorCode, Name, timestamp, unix_ms};
+use prost::Message as _;
+
+use super::{Context, Outcome, described, refuse};
+use crate::State;
+use crate::changes::part;
+use crate::effect::Effect;
+use crate::flags::check_etag;
+use crate::state::key;
+use crate::store::{ABSENT, Resource, Stored, parse_record_name, record_name};
+
+const MAX_STEPS: usize = 64;
+const MAX_TEXT_BYTES: usize = 2_000;
+const MAX_PENDING: usize = 500;
+
+fn is_same(one: &Principal, other: &Principal) -> bool {
+    (one.kind, &one.id) == (other.kind, &other.id)
+}
+
+fn decode(step: &change_record::Step, environment: &str) -> Result<Entry, Refusal> {
+    let entry = Entry::decode(step.entry.as_slice()).unwrap_or_default();
+    match &entry.command {
+        None | Some(C::SubmitChange(_) | C::ReviewChange(_) | C::TripFlag(_)) => {}
+        Some(command) if part(&described(command).1, 1) == environment => return Ok(entry),
+        Some(_) => {}
+    }
+    refuse(ErrorCode::InvalidArgument, "change.operations", "", "must all be changes within this environment")
+}
+
+fn check_text(text: &str, field: &str) -> Result<(), Refusal> {
+    if text.len() > MAX_TEXT_BYTES {
+        return refuse(
+            ErrorCode::InvalidArgument,
+            field,
+            "",
+            format!("must have at most {MAX_TEXT_BYTES} bytes"),
+        );
+    }
+    Ok(())
+}
+
+impl State {
+    /// Refuses a command that must come as a change request.
+    pub(super) fn check_approval(&self, ctx: &Context, command: &C) -> Result<(), Refusal> {
+        if ctx.principal.kind() == principal::Kind::System || !self.needs_approval(command) {
+            return Ok(());
+        }
+        let message = format!(
+            "{} requires approval for this change; request it with 'featureops change submit'",
+            part(&described(command).1, 1)
+        );
+        refuse(ErrorCode::NotPermitted, "", "", message)
+    }
+
+    /// Applies a command as a step of an approved change would. For a copy of the state, to see what a change does.
+    ///
+    /// # Errors
+    /// The command is refused.
+    pub fn rehearse_step(&mut self, author: &Principal, command: &C) -> Result<(), Refusal> {
+        self.position += 1;
+        let ctx = Context {
+            position: self.position,
+            now_ms: self.clock.now_ms(),
+            principal: author.clone(),
+            owner: None,
+        };
+        self.check_level(command, described(command).0)?;
+        self.execute(&ctx, command, &mut Vec::new()).map(drop)
+    }
+
+    /// Runs `work` on a copy first, so that a refusal halfway leaves nothing behind.
+    pub(super) fn atomically(
+        &mut self,
+        effects: &mut Vec<Effect>,
+        work: impl Fn(&mut Self, &mut Vec<Effect>) -> Result<Outcome, Refusal>,
+    ) -> Result<Outcome, Refusal> {
+        work(&mut self.clone(), &mut Vec::new())?;
+        work(self, effects)
+    }
+
+    pub(super) fn submit_change(
+        &mut self,
+        ctx: &Context,
+        c: &SubmitChange,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        let mut record = c.record.clone().unwrap_or_default();
+        let given = record.request.take().unwrap_or_default();
+        let (environment, id) = parse_record_name::<ChangeRecord>(&given.name)?;
+        check_text(&given.reason, "change.reason")?;
+        let earlier = self.replaced_change(ctx, (environment, id), &c.etag)?;
+        if !(1..=MAX_STEPS).contains(&record.steps.len()) {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "change.operations",
+                "",
+                format!("must be 1 to {MAX_STEPS}"),
+            );
+        }
+        let entries =
+            record.steps.iter().map(|step| decode(step, environment)).collect::<Result<Vec<_>, _>>()?;
+        let needs_approval = given.request_approval
+            || given.apply_time.is_some() && self.requires_approval(environment)
+            || entries.iter().flat_map(|entry| &entry.command).any(|command| self.needs_approval(command));
+        if needs_approval && given.reason.trim().is_empty() {
+            return refuse(
+                ErrorCode::InvalidArgument,
+                "change.reason",
+                "",
+                "is missing; tell the reviewer why",
+            );
+        }
+        if needs_approval && earlier.is_none() && self.changes_in(Phase::Pending).count() >= MAX_PENDING {
+            let message = format!("{MAX_PENDING} changes wait for approval; approve or reject some");
+            return refuse(ErrorCode::LimitReached, "", "", message);
+        }
+        let request = ChangeRequest {
+            state: Phase::Pending.into(),
+            author: Some(ctx.principal.clone()),
+            create_time: Some(timestamp(ctx.now_ms)),
+            needs_approval,
+            ..given.clone()
+        };
+        record.schedules.clear();
+        self.atomically(effects, |state, effects| {
+            let (mut record, mut request) = (record.clone(), request.clone());
+            state.cancel_schedules(ctx, earlier.as_ref(), effects)?;
+            state.make_room_for_change(ctx)?;
+            let touched = if needs_approval {
+                Vec::new()
+            } else {
+                state.run_change(ctx, &mut record, &mut request, effects)?
+            };
+            state.store_change(ctx, record, request, touched)
+        })
+    }
+
+    fn replaced_change(
+        &self,
+        ctx: &Context,
+        (environment, id): (&str, &str),
+        etag: &str,
+    ) -> Result<Option<ChangeRecord>, Refusal> {
+        let Some(stored) = self.stored::<ChangeRecord>(environment, id) else {
+            return check_etag(etag, ABSENT).map(|()| None);
+        };
+        if etag.is_empty() {
+            return refuse(ErrorCode::AlreadyExists, "change.name", id, "is taken; choose another id");
+        }
+        check_etag(etag, &stored.etag)?;
+        let earlier = self.open_change(&stored)?;
+        if !earlier.author.is_some_and(|author| is_same(&author, &ctx.principal)) {
+            return refuse(
+                ErrorCode::NotPermitted,
+                "",
+                "",
+                "only its author can edit a change; submit one of your own",
+            );
+        }
+        Ok(Some(stored.value))
+    }
+
+    fn open_change(&self, stored: &Stored<ChangeRecord>) -> Result<ChangeRequest, Refusal> {
+        let change = self.change_view(stored.clone());
+        if matches!(change.state(), Phase::Pending | Phase::Scheduled) {
+            return Ok(change);
+        }
+        let message = format!("this change is already {}", change.state().as_str_name().to_lowercase());
+        refuse(ErrorCode::WrongState, "", "", message)
+    }
+
+    pub(super) fn review_change(
+        &mut self,
+        ctx: &Context,
+        c: &ReviewChange,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        let (environment, id) = parse_record_name::<ChangeRecord>(&c.name)?;
+        let Some(stored) = self.stored::<ChangeRecord>(environment, id) else {
+            return refuse(ErrorCode::NotFound, "name", &c.name, "no such change");
+        };
+        check_text(&c.comment, "comment")?;
+        check_etag(&c.etag, &stored.etag)?;
+        let mut request = self.open_change(&stored)?;
+        let is_own = request.author.as_ref().is_some_and(|author| is_same(author, &ctx.principal));
+        let has_role = |role| {
+            let mut flags = request
+                .flags
+                .iter()
+                .map(String::as_str)
+                .chain(stored.value.steps.iter().map(|step| step.flag.as_str()));
+            flags.all(|flag| self.may(&ctx.principal, role, &key(environment, flag)))
+        };
+        let problem = match c.verdict() {
+            Verdict::Cancel if is_own => None,
+            _ if !ctx.is_human() => Some("only a person can review someone's change"),
+            Verdict::Cancel => (!has_role(Role::Edit) && !has_role(Role::Operate))
+                .then_some("you may not edit what it changes"),
+            _ if request.state() != Phase::Pending => {
+                Some("this change is already approved; cancel it instead")
+            }
+            _ if is_own => Some("you cannot review your own change; ask another person"),
+            _ if !has_role(Role::Approve) => Some("you need the approve role for everything that it changes"),
+            Verdict::Approve if c.etag.is_empty() => Some("send the etag of the version that you reviewed"),
+            Verdict::Unspecified => Some("approve, reject or cancel it"),
+            _ => None,
+        };
+        if let Some(problem) = problem {
+            return refuse(ErrorCode::NotPermitted, "", "", problem);
+        }
+        (request.reviewer, request.review_time) = (Some(ctx.principal.clone()), Some(timestamp(ctx.now_ms)));
+        request.comment.clone_from(&c.comment);
+        self.atomically(effects, |state, effects| {
+            let (mut record, mut request, mut touched) = (stored.value.clone(), request.clone(), Vec::new());
+            if c.verdict() == Verdict::Approve {
+                touched = state.run_change(ctx, &mut record, &mut request, effects)?;
+            } else {
+                state.cancel_schedules(ctx, Some(&record), effects)?;
+                request.set_state(if c.verdict() == Verdict::Reject {
+                    Phase::Rejected
+                } else {
+                    Phase::Cancelled
+                });
+            }
+            state.store_change(ctx, record, request, touched)
+        })
+    }
+
+    /// Why a pending change could not be applied now. It may alter this state, which must be a copy.
+    #[must_use]
+    pub fn change_conflict(&mut self, mut record: ChangeRecord) -> Option<Refusal> {
+        let mut request = record.request.take()?;
+        self.position += 1;
+        let ctx = Context {
+            position: self.position,
+            now_ms: self.clock.now_ms(),
+            principal: Principal::default(),
+            owner: None,
+        };
+        self.run_change(&ctx, &mut record, &mut request, &mut Vec::new()).err()
+    }
+
+    /// Applies or schedules the steps in the author's name. Returns the experiments that were touched.
+    fn run_change(
+        &mut self,
+        ctx: &Context,
+        record: &mut ChangeRecord,
+        request: &mut ChangeRequest,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Vec<u32>, Refusal> {
+        let name = request.name.clone();
+        let (environment, id) = parse_record_name::<ChangeRecord>(&name)?;
+        let author = Context { principal: request.author.clone().unwrap_or_default(), ..ctx.clone() };
+        let outdated = |what: &str| {
+            let message =
+                format!("{what} has changed since this change was reviewed; its author must refresh it");
+            refuse(ErrorCode::WrongState, "", "", message)
+        };
+        for (flag, etag) in &record.flag_etags {
+            if self.flag(environment, flag).unwrap_or_default().etag != *etag {
+                return outdated(flag);
+            }
+        }
+        let time = request.apply_time.filter(|time| unix_ms(time) > ctx.now_ms);
+        let mut commands = Vec::new();
+        for (at, step) in record.steps.iter().enumerate() {
+            if !step.roles().any(|role| self.may(&author.principal, role, &key(environment, &step.flag))) {
+                let message = format!("{} no longer has the right to make this change", author.principal.id);
+                return refuse(ErrorCode::NotPermitted, "", "", message);
+            }
+            let entry = decode(step, environment)?;
+            if entry.compiled_against.is_some_and(|against| self.check_compiled(&against).is_err()) {
+                return outdated(environment);
+            }
+            let Some(time) = time else {
+                commands.extend(entry.command);
+                continue;
+            };
+            let name =
+                Name::format(environment, Collection::Schedules, format!("change-{}-{at}", ctx.position));
+            record.schedules.push(name.clone());
+            let schedule =
+                Some(Schedule { name, time: Some(time), ..step.schedule.clone().unwrap_or_default() });
+            commands.push(C::CreateSchedule(CreateSchedule { schedule }));
+        }
+        let approver =
+            request.reviewer.as_ref().map(|by| format!(", approved by {}", by.id)).unwrap_or_default();
+        let mut touched = Vec::new();
+        for command in &commands {
+            let outcome = self.execute(&author, command, effects)?;
+            let (action, resource) = described(command);
+            let (named, detail) =
+                (self.record_action(command), format!("change {id}{approver}: {}", outcome.detail));
+            self.record(
+                &author,
+                named.as_deref().unwrap_or(action),
+                resource,
+                detail,
+                String::new(),
+                effects,
+            );
+            touched.extend(outcome.touched);
+        }
+        request.set_state(if time.is_some() { Phase::Scheduled } else { Phase::Applied });
+        Ok(touched)
+    }
+
+    fn cancel_schedules(
+        &mut self,
+        ctx: &Context,
+        record: Option<&ChangeRecord>,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
+        for name in record.iter().flat_map(|record| &record.schedules) {
+            if self
+                .schedule(part(name, 1), part(name, 3))
+                .is_some_and(|own| own.state() == schedule::State::Pending)
+            {
+                self.execute(
+                    ctx,
+                    &C::CancelSchedule(CancelSchedule { name: name.clone(), etag: String::new() }),
+                    effects,
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    fn changes_in(&self, phase: Phase) -> impl Iterator<Item = ChangeRequest> {
+        self.all_stored::<ChangeRecord>()
+            .map(|stored| self.change_view(stored))
+            .filter(move |change| change.state() == phase)
+    }
+
+    /// Forgets the oldest change that is over.
+    fn make_room_for_change(&mut self, ctx: &Context) -> Result<(), Refusal> {
+        if self.stored_count::<ChangeRecord>() < ChangeRecord::MAX_RECORDS {
+            return Ok(());
+        }
+        let Some(oldest) = self.all_stored::<ChangeRecord>().find(|stored| self.open_change(stored).is_err())
+        else {
+            return Ok(());
+        };
+        let name = record_name::<ChangeRecord>(&oldest.environment, &oldest.id);
+        self.delete_record(ctx, &DeleteRecord { name, etag: String::new() }).map(drop)
+    }
+
+    fn store_change(
+        &mut self,
+        ctx: &Context,
+        mut record: ChangeRecord,
+        mut request: ChangeRequest,
+        touched: Vec<u32>,
+    ) -> Result<Outcome, Refusal> {
+        if request.state() != Phase::Pending {
+            (record.steps, record.flag_etags) = Default::default();
+        }
+        // The review says what was done, and the flag's history holds its definitions.
+        if !matches!(request.state(), Phase::Pending | Phase::Scheduled) {
+            request.operations.clear();
+        }
+        let summary = request.review.as_ref().map_or("", |review| review.summary.as_str());
+        let detail =
+            format!("{}: {summary} {}", request.state().as_str_name().to_lowercase(), request.reason);
+        let name = request.name.clone();
+        record.request = Some(ChangeRequest { etag: String::new(), version: 0, ..request });
+        let outcome =
+            self.put_record(ctx, &PutRecord { name, value: record.encode_to_vec(), etag: String::new() })?;
+        Ok(Outcome { detail: detail.trim_end().to_owned(), touched, ..outcome })
+    }
+}
+
+pub(super) fn action(c: &ReviewChange) -> &'static str {
+    match c.verdict() {
+        Verdict::Approve => "change.approve",
+        Verdict::Reject => "change.reject",
+        Verdict::Cancel | Verdict::Unspecified => "change.cancel",
+    }
+}

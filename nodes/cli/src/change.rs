@@ -1,0 +1,277 @@
+//! `change submit|list|show|approve|reject|cancel|refresh|policy`.
+
+use clap::{Args, Subcommand};
+use featureops_api::rpc::change_service_client::ChangeServiceClient;
+use featureops_proto::v1::change_request::State;
+use featureops_proto::v1::{self, ChangeRequest};
+use featureops_terminal::recording::Recording;
+use featureops_text::words;
+use prost_types::Timestamp;
+
+use crate::failure::Failure;
+use crate::page::{Cell, Page, Tone};
+use crate::render::{key_of, word_of};
+use crate::session::{Session, WriteArgs, principal_text, rehearsed};
+
+/// Separates the commands of one change.
+const AND: &str = "+";
+
+#[derive(Debug, Subcommand)]
+pub enum ChangeCommand {
+    /// Submit commands as one change, with a reason. It waits for approval where the environment requires that.
+    Submit(SubmitArgs),
+    /// List changes, newest first.
+    List {
+        /// Only those that wait for approval.
+        #[arg(long)]
+        pending: bool,
+        /// Only changes to this flag.
+        #[arg(long, value_name = "KEY")]
+        flag: Option<String>,
+        /// The most changes to show.
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(i32).range(1..=1_000))]
+        limit: i32,
+    },
+    /// Show a change with its diff, audiences and warnings.
+    Show {
+        /// The change's id.
+        id: String,
+    },
+    /// Approve another person's change, which applies or schedules it.
+    Approve(ReviewArgs),
+    /// Reject another person's change.
+    Reject(ReviewArgs),
+    /// Withdraw a change that is pending or scheduled.
+    Cancel(ReviewArgs),
+    /// Review your pending change again, after its flag has changed.
+    Refresh(ReviewArgs),
+    /// Show or set whether the environment requires approval.
+    Policy {
+        /// Whether changes to what users get need a second person. A trip never does.
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+        require_approval: Option<bool>,
+        #[command(flatten)]
+        write: WriteArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops change submit --reason 'Beta is stable' -- flag set checkout --update --default on
+  featureops change submit --reason Launch --at +2h -- flag set checkout --update --default on
+  featureops change submit --reason 'New testers' -- segment add beta ann + segment remove beta bob")]
+pub struct SubmitArgs {
+    /// Why, for the reviewer and the audit log.
+    #[arg(long)]
+    reason: String,
+    /// When to apply it: RFC 3339, Unix seconds, or an offset such as +2h [default: at once, or on approval].
+    #[arg(long, value_name = "TIME", value_parser = crate::schedule::moment)]
+    at: Option<Timestamp>,
+    /// Wait for approval although the environment does not require it.
+    #[arg(long)]
+    request_approval: bool,
+    /// The change's id [default: generated].
+    #[arg(long)]
+    id: Option<String>,
+    /// Replace your pending or scheduled change of this id. That voids its approval.
+    #[arg(long, requires = "id")]
+    replace: bool,
+    #[command(flatten)]
+    write: WriteArgs,
+    /// The commands, without `featureops`, separated by +.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    commands: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct ReviewArgs {
+    /// The change's id.
+    id: String,
+    /// Shown to the author.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    comment: String,
+    /// The etag of the version that you reviewed. Required to approve a change that was edited.
+    #[arg(long)]
+    etag: Option<String>,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+macro_rules! method {
+    ($name:ident) => {
+        |channel, request| async move { ChangeServiceClient::new(channel).$name(request).await }
+    };
+}
+
+fn name(session: &Session, id: &str) -> String {
+    if id.contains('/') { id.to_owned() } else { format!("{}/changes/{id}", session.parent()) }
+}
+
+async fn get(session: &Session, id: &str) -> Result<ChangeRequest, Failure> {
+    session.client.read(v1::GetChangeRequest { name: name(session, id) }, method!(get_change)).await
+}
+
+pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failure> {
+    macro_rules! review {
+        ($args:ident, $method:ident) => {{
+            let (id, request) = review_request(session, &$args)?;
+            (session.client.write(&id, request, method!($method)).await?, Some($args.write))
+        }};
+    }
+    let (change, write) = match command {
+        ChangeCommand::Submit(args) => (submit(session, &args).await?, Some(args.write)),
+        ChangeCommand::Show { id } => (get(session, &id).await?, None),
+        ChangeCommand::Approve(args) => {
+            let current = get(session, &args.id).await?;
+            if args.etag.is_none() && current.state() == State::Pending && current.version > 1 {
+                let hint = format!(
+                    "read it with 'featureops change show {}', then add --etag {}",
+                    args.id, current.etag
+                );
+                return Err(Failure::usage("this change was edited after it was requested").note(hint));
+            }
+            let args = ReviewArgs { etag: args.etag.or(Some(current.etag)), ..args };
+            review!(args, approve_change)
+        }
+        ChangeCommand::Reject(args) => review!(args, reject_change),
+        ChangeCommand::Cancel(args) => review!(args, cancel_change),
+        ChangeCommand::Refresh(args) => review!(args, refresh_change),
+        ChangeCommand::List { pending, flag, limit } => {
+            let state = if pending { State::Pending } else { State::Unspecified }.into();
+            let (parent, flag) = (session.parent(), flag.unwrap_or_default());
+            let request =
+                v1::ListChangesRequest { parent, flag, state, page_size: limit, page_token: String::new() };
+            let all = session.client.read(request, method!(list_changes)).await?;
+            let headings = ["CHANGE", "STATE", "AUTHOR", "SUBMITTED", "SUMMARY", "REASON"];
+            return session.show(&all, |page| {
+                page.table(&headings, all.changes.iter().map(row).collect(), "no changes")
+            });
+        }
+        ChangeCommand::Policy { require_approval, write } => {
+            return policy(session, require_approval, &write).await;
+        }
+    };
+    session.show(&change, |page| {
+        describe(page, &change);
+        write.iter().for_each(|write| rehearsed(page, write));
+    })
+}
+
+async fn submit(session: &Session, args: &SubmitArgs) -> Result<ChangeRequest, Failure> {
+    let recording = Recording::default();
+    for words in args.commands.split(|word| word == AND) {
+        Box::pin(crate::record(&session.recording_into(&recording), words)).await?;
+    }
+    let (request_id, operations) = (args.write.id()?, recording.take());
+    if operations.is_empty() {
+        return Err(Failure::usage("these commands change nothing"));
+    }
+    // A retry with the same request id must name the same change.
+    let id = args
+        .id
+        .clone()
+        .unwrap_or_else(|| format!("{:010x}", xxhash_rust::xxh3::xxh3_64(request_id.as_bytes()) >> 24));
+    let etag = if args.replace { get(session, &id).await?.etag } else { String::new() };
+    let change = ChangeRequest {
+        name: name(session, &id),
+        reason: args.reason.clone(),
+        operations,
+        apply_time: args.at,
+        request_approval: args.request_approval,
+        ..ChangeRequest::default()
+    };
+    let request = v1::SubmitChangeRequest {
+        change: Some(change),
+        etag,
+        request_id: request_id.clone(),
+        validate_only: args.write.dry_run,
+    };
+    session.client.write(&request_id, request, method!(submit_change)).await
+}
+
+fn review_request(
+    session: &Session,
+    args: &ReviewArgs,
+) -> Result<(String, v1::ReviewChangeRequest), Failure> {
+    let request = v1::ReviewChangeRequest {
+        name: name(session, &args.id),
+        etag: args.etag.clone().unwrap_or_default(),
+        comment: args.comment.clone(),
+        request_id: args.write.id()?,
+        validate_only: args.write.dry_run,
+    };
+    Ok((request.request_id.clone(), request))
+}
+
+async fn policy(session: &Session, require_approval: Option<bool>, write: &WriteArgs) -> Result<(), Failure> {
+    let (parent, id) = (session.parent(), write.id()?);
+    let policy = match require_approval {
+        None => {
+            session.client.read(v1::GetChangePolicyRequest { parent }, method!(get_change_policy)).await?
+        }
+        Some(require_approval) => {
+            let policy = Some(v1::ChangePolicy { require_approval });
+            let request = v1::SetChangePolicyRequest {
+                parent,
+                policy,
+                request_id: id.clone(),
+                validate_only: write.dry_run,
+            };
+            session.client.write(&id, request, method!(set_change_policy)).await?
+        }
+    };
+    session.show(&policy, |page| {
+        let verb = if policy.require_approval { "requires" } else { "does not require" };
+        page.line(Tone::Plain, format!("{} {verb} approval", session.settings.environment));
+        rehearsed(page, write);
+    })
+}
+
+fn row(change: &ChangeRequest) -> Vec<Cell> {
+    let summary = change.review.as_ref().map_or("", |review| &review.summary);
+    let (state, author) = (word_of(change.state().as_str_name(), ""), principal_text(change.author.as_ref()));
+    [
+        key_of(&change.name),
+        &state,
+        &author,
+        &words::time(change.create_time.as_ref()),
+        summary,
+        &change.reason,
+    ]
+    .map(Cell::new)
+    .into()
+}
+
+fn describe(page: &mut Page, change: &ChangeRequest) {
+    let (review, id) = (change.review.clone().unwrap_or_default(), key_of(&change.name));
+    page.heading(&format!("Change {id}: {}", review.summary));
+    page.facts([
+        ("state", word_of(change.state().as_str_name(), "")),
+        ("reason", change.reason.clone()),
+        ("author", principal_text(change.author.as_ref())),
+        ("applies at", change.apply_time.map(|time| words::time(Some(&time))).unwrap_or_default()),
+        ("reviewer", change.reviewer.as_ref().map(|own| principal_text(Some(own))).unwrap_or_default()),
+        ("comment", change.comment.clone()),
+        ("etag", change.etag.clone()),
+    ]);
+    page.blank();
+    review.diff.lines().for_each(|line| page.line(Tone::Plain, line));
+    if !review.audiences.is_empty() {
+        let row = |own: &v1::AudienceShare| {
+            [&own.flag, &own.audience, &words::shares(&own.before), &words::shares(&own.after)]
+                .map(Cell::new)
+                .into()
+        };
+        page.blank();
+        page.table(&["FLAG", "AUDIENCE", "BEFORE", "AFTER"], review.audiences.iter().map(row).collect(), "");
+    }
+    for warning in review.warnings.iter().chain([&change.conflict]).filter(|text| !text.is_empty()) {
+        page.line(Tone::Warn, warning);
+    }
+    if change.state() == State::Pending {
+        page.line(
+            Tone::Warn,
+            format!("Nothing has changed yet. Another person must run 'featureops change approve {id}'."),
+        );
+    }
+}

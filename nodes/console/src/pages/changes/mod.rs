@@ -1,0 +1,157 @@
+//! The list of change requests, and one with its review.
+
+pub mod submit;
+
+use v1::change_request::State;
+
+use crate::pages::prelude::*;
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let (parent, state) = (cx.parent(), cx.form.choice("filter"));
+    let page = cx
+        .read(v1::ListChangesRequest {
+            parent,
+            state,
+            page_size: PAGE_SIZE,
+            page_token: cx.page_token(),
+            ..Default::default()
+        })
+        .await?;
+    let rows = page.changes.iter().map(|change| {
+        row![
+            ui::titled(link(cx, change), &change.reason),
+            badge(change),
+            text::author(change.author.as_ref()),
+            cx.time(change.create_time)
+        ]
+    });
+    let empty = ui::empty(
+        "No changes",
+        "Edits of flags, segments and experiments appear here, with their reasons and approvals.",
+    );
+    let policy =
+        if cx.requires_approval { "need a second person's approval" } else { "apply without approval" };
+    let filters = [
+        (State::Unspecified, "All"),
+        (State::Pending, "Awaiting approval"),
+        (State::Scheduled, "Scheduled"),
+        (State::Applied, "Applied"),
+    ];
+    Ok(Page::new("Changes", html! { (card("", table(&["Change", "Status", "By", "Submitted"], rows, empty))) (cx.pager(&page.next_page_token)) })
+        .summary(html! { "Changes to " (cx.environment) " " a href=(cx.url("settings")) { (policy) } "." })
+        .tabs(cx.filters(&filters.map(|(state, label)| (state.into(), label))))
+        .live())
+}
+
+pub fn summary(change: &v1::ChangeRequest) -> &str {
+    change.review.as_ref().map_or("", |review| review.summary.trim_end_matches('.'))
+}
+
+pub fn link(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+    html! { a.key href=(cx.url_of("changes", &change.name)) { (summary(change)) } }
+}
+
+pub fn badge(change: &v1::ChangeRequest) -> Markup {
+    match change.state() {
+        State::Pending => ui::badge(Tone::Warning, "Awaiting approval"),
+        state => ui::state(state.as_str_name()),
+    }
+}
+
+/// Of one flag, or of all if the key is empty.
+pub async fn pending(cx: &Context, flag: &str) -> Result<Vec<v1::ChangeRequest>> {
+    let request = v1::ListChangesRequest {
+        parent: cx.parent(),
+        flag: flag.to_owned(),
+        state: State::Pending.into(),
+        page_size: PAGE_SIZE,
+        ..Default::default()
+    };
+    Ok(cx.optional(request).await?.unwrap_or_default().changes)
+}
+
+/// The same for pending schedules, earliest first.
+pub async fn schedules(cx: &Context, flag: &str) -> Result<Vec<v1::Schedule>> {
+    let request = v1::ListSchedulesRequest {
+        parent: cx.parent(),
+        flag: flag.to_owned(),
+        page_size: 1_000,
+        ..Default::default()
+    };
+    let mut schedules = cx.optional(request).await?.unwrap_or_default().schedules;
+    schedules.sort_by_key(|schedule| schedule.time.map(|time| time.seconds));
+    Ok(schedules)
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let change = cx.read(v1::GetChangeRequest { name: cx.resource() }).await?;
+    let is_overdue = change.state() == State::Pending
+        && change.apply_time.is_some_and(|time| time.seconds * 1_000 <= cx.now_ms);
+    let content = html! {
+        @if !change.conflict.is_empty() { (ui::banner(Tone::Warning, "This change cannot be approved as it is", ui::prose(&change.conflict))) }
+        @if is_overdue { p.banner.warning { "Its time has passed, so approving it applies it at once." } }
+        @if change.state() == State::Failed { (ui::banner(Tone::Bad, "It was not applied", ui::prose(&change.comment))) }
+        div.columns.with-aside {
+            (card("What changes", submit::review(&change)))
+            (card("About", html! { dl.facts {
+                (fact("Reason", &change.reason))
+                (fact("Requested by", html! { (text::author(change.author.as_ref())) ", " (cx.time(change.create_time)) }))
+                @if change.apply_time.is_some() { (fact("Applies on", text::utc(change.apply_time))) }
+                @if change.reviewer.is_some() {
+                    @let verb = match change.state() { State::Rejected => "Rejected by", State::Cancelled => "Last reviewed by", _ => "Approved by" };
+                    (fact(verb, html! { (text::author(change.reviewer.as_ref())) ", " (cx.time(change.review_time)) }))
+                    (fact("Comment", &change.comment))
+                }
+                (fact("Flags", html! { @for flag in change.flags.iter().take(20) { p { (cx.link("flags", flag)) } } }))
+            } }))
+        }
+    };
+    Ok(Page::new(summary(&change), content).status(badge(&change)).actions(actions(cx, &change)).live())
+}
+
+fn actions(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+    // Without authentication everybody in the console is the same person.
+    let me = if cx.caller.id.is_empty() { "local" } else { &cx.caller.id };
+    let (is_own, is_pending) =
+        (change.author.as_ref().is_some_and(|author| author.id == me), change.state() == State::Pending);
+    let dialog = |action, label, style, explanation: &str| {
+        cx.confirm(
+            action,
+            label,
+            style,
+            html! { (hidden("etag", &change.etag)) p { (explanation) } (cx.field("comment", "Comment")) },
+        )
+    };
+    html! {
+        @if is_pending && is_own {
+            span.muted { "Another person must approve it." }
+            @if !change.conflict.is_empty() { (cx.post(html! { (hidden("etag", &change.etag)) (submit("refresh", "Refresh", "primary")) })) }
+        }
+        @if (is_pending || change.state() == State::Scheduled) && (cx.may(Role::Edit) || cx.may(Role::Operate)) {
+            (dialog("cancel", "Withdraw", "", "Nothing of it will be applied."))
+        }
+        @if is_pending && !is_own && cx.may(Role::Approve) {
+            (dialog("reject", "Reject", "danger", "Its author can submit another."))
+            @if change.conflict.is_empty() {
+                (dialog("approve", "Approve", "primary", if change.apply_time.is_some() { "It is applied at its time." } else { "It is applied at once." }))
+            }
+        }
+    }
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let (method, notice) = match cx.action() {
+        "approve" => ("ChangeService/ApproveChange", "Change approved"),
+        "reject" => ("ChangeService/RejectChange", "Change rejected"),
+        "cancel" => ("ChangeService/CancelChange", "Change withdrawn"),
+        "refresh" => ("ChangeService/RefreshChange", "Review refreshed"),
+        _ => return unknown_action(),
+    };
+    let request = v1::ReviewChangeRequest {
+        name: cx.resource(),
+        etag: cx.form.text("etag"),
+        comment: cx.form.text("comment"),
+        ..Default::default()
+    };
+    cx.write_method(method, request).await.and(cx.done(notice))
+}

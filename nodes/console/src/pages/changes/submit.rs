@@ -1,0 +1,157 @@
+//! How every page that changes what users get previews its operations and submits them as a change request.
+
+use prost::Message as _;
+use v1::change_request::State;
+
+use crate::pages::prelude::*;
+use crate::session::fingerprint;
+
+/// Operations, with the reason and time from the fields of [`panel`] or [`reason`].
+pub struct Change(v1::ChangeRequest);
+
+impl Change {
+    pub fn new(cx: &Context, operations: impl IntoIterator<Item = Operation>) -> Result<Self> {
+        let step = |operation| v1::AskStep { description: String::new(), request: Some(operation) };
+        let change = v1::ChangeRequest {
+            reason: cx.form.text("reason"),
+            operations: operations.into_iter().map(step).collect(),
+            apply_time: cx.form.time("apply_time")?,
+            request_approval: cx.form.get("request_approval").is_some(),
+            ..Default::default()
+        };
+        // A form that is sent twice names the same change.
+        let id = fingerprint(&[cx.form.raw("csrf").as_bytes(), &change.encode_to_vec()].concat());
+        Ok(Self(v1::ChangeRequest { name: cx.name("changes", id.get(..10).unwrap_or(&id)), ..change }))
+    }
+
+    /// The review does not depend on the time, which is entered after it.
+    pub async fn preview(&self, cx: &Context) -> Result<v1::ChangeRequest> {
+        let change = Some(v1::ChangeRequest { apply_time: None, request_approval: false, ..self.0.clone() });
+        cx.api
+            .call_method(
+                "ChangeService/PreviewChange",
+                v1::SubmitChangeRequest { change, ..Default::default() },
+            )
+            .await
+    }
+
+    pub async fn was_submitted(&self, cx: &Context) -> Result<bool> {
+        Ok(cx.optional(v1::GetChangeRequest { name: self.0.name.clone() }).await?.is_some())
+    }
+
+    /// Goes on to `path` if the change was applied or scheduled, and otherwise to the change.
+    pub async fn submit(self, cx: &Context, path: &str, notice: &str) -> Result<Outcome> {
+        if !cx.has_changes() {
+            for operation in self.0.operations.into_iter().filter_map(|step| step.request) {
+                write_directly(cx, operation).await?;
+            }
+            return cx.done_at(path, notice);
+        }
+        let stored = cx.write(v1::SubmitChangeRequest { change: Some(self.0), ..Default::default() }).await?;
+        match stored.state() {
+            State::Pending => cx.done_at(&format!("changes/{}", key_of(&stored.name)), "Approval requested"),
+            State::Scheduled => cx.done_at(path, "Change scheduled"),
+            _ => cx.done_at(path, notice),
+        }
+    }
+
+    /// For a form that is reviewed first. Applies the change if the user confirmed this very review, and otherwise returns it.
+    pub async fn confirmed(
+        self,
+        cx: &Context,
+        path: &str,
+        notice: &str,
+    ) -> Result<Result<Outcome, v1::ChangeRequest>> {
+        let is_confirmed = cx.action() == "save";
+        if is_confirmed && self.was_submitted(cx).await? {
+            return self.submit(cx, path, notice).await.map(Ok);
+        }
+        let preview = self.preview(cx).await?;
+        if is_confirmed && cx.form.raw("reviewed") == reviewed(&preview) {
+            return self.submit(cx, path, notice).await.map(Ok);
+        }
+        Ok(Err(preview))
+    }
+}
+
+/// Submits one operation from a dialog that has [`reason`] in it.
+pub async fn one(cx: &Context, operation: Operation, notice: &str) -> Result<Outcome> {
+    Change::new(cx, [operation])?.submit(cx, &cx.path, notice).await
+}
+
+/// Below feature level 5, which has no change requests.
+async fn write_directly(cx: &Context, operation: Operation) -> Result<()> {
+    macro_rules! write {
+        ($($variant:ident),*) => {
+            match operation {
+                $(Operation::$variant(request) => Box::pin(cx.write(request)).await.map(drop),)*
+                _ => unknown_action(),
+            }
+        };
+    }
+    write!(
+        SetFlag,
+        ArchiveFlag,
+        RevertFlag,
+        ResumeFlag,
+        SetSegment,
+        DeleteSegment,
+        UpdateSegmentUnits,
+        StartExperiment,
+        StopExperiment,
+        SetAllocation,
+        SetLayerShare,
+        SetHoldout,
+        SetEnvironment,
+        ImportFlags,
+        PromoteFlags
+    )
+}
+
+/// Covers what the reader saw. Users' ids and a running experiment's weights are not part of it.
+fn reviewed(preview: &v1::ChangeRequest) -> String {
+    let review = preview.review.clone().unwrap_or_default();
+    fingerprint(format!("{}\n{}", review.summary, review.diff).as_bytes())
+}
+
+/// The reason field of a dialog whose change may need approval.
+pub fn reason(cx: &Context) -> Markup {
+    let field = cx.field("reason", "Reason");
+    html! { @if cx.requires_approval {
+        (field.required().hint("Nothing changes until another person approves."))
+    } @else if cx.has_changes() { (field.example("Optional")) } }
+}
+
+pub fn review(change: &v1::ChangeRequest) -> Markup {
+    let review = change.review.clone().unwrap_or_default();
+    let rows = review.audiences.iter().take(200).map(|own| {
+        let audience = html! { @if change.flags.len() > 1 { (ui::chip(&own.flag)) " " } (own.audience) };
+        let after = html! { @if own.before == own.after && !own.after.is_empty() { span.muted { "No change" } } @else { strong { (words::shares(&own.after)) } } };
+        row![audience, words::shares(&own.before), after]
+    });
+    html! {
+        @if !review.warnings.is_empty() { div.banner.warning { (ui::bullets(&review.warnings)) } }
+        (table(&["Audience", "Before", "After"], rows, ""))
+        @if review.audiences.len() > 200 { p.muted { (text::plural(review.audiences.len() as u64 - 200, "more audience")) " are not shown." } }
+        @if review.diff.is_empty() { p { (review.summary) } } @else { (ui::diff(&review.diff)) }
+    }
+}
+
+/// The review and the button that confirms it, inside the form that led to it.
+pub fn panel(cx: &Context, preview: &v1::ChangeRequest, can_schedule: bool, more: Markup) -> Markup {
+    let reason = cx.field("reason", "Reason");
+    html! { section #review .card tabindex="-1" {
+        h2 { "Review changes to " (cx.environment) }
+        (review(preview))
+        (more)
+        (hidden("reviewed", &reviewed(preview)))
+        @if cx.has_changes() {
+            div.fields {
+                (if preview.needs_approval { reason.hint("For the reviewer. Nothing changes until another person approves.") } else { reason.example("Optional") })
+                @if can_schedule { (cx.field("apply_time", "Apply on (UTC)").kind("datetime-local").hint("Leave empty to apply it as soon as possible.")) }
+            }
+            @if !preview.needs_approval { (cx.checkbox("request_approval", "on", "Ask another person to approve it first", false)) }
+        }
+        div.actions { (submit("save", if preview.needs_approval { "Request approval" } else { "Save changes" }, "primary")) }
+    } }
+}

@@ -1,0 +1,109 @@
+//! Incoming events and telemetry, with the reason when something does not count.
+
+use featureops_text::nearest::nearest;
+use v1::Verdict;
+
+use crate::pages::metrics;
+use crate::pages::prelude::*;
+
+const NAMES_MAX: usize = 100;
+const LATEST_MAX: usize = 25;
+const SERIES_MAX: usize = 50;
+
+fn outcome(verdict: Verdict) -> String {
+    match verdict {
+        Verdict::Waiting => "The user has not seen a variant yet".to_owned(),
+        Verdict::NoExposure => "The user saw no variant".to_owned(),
+        Verdict::Unused => "No running experiment uses it".to_owned(),
+        Verdict::UnknownMetric => "No metric reads it".to_owned(),
+        Verdict::BeforeExposure => "Before the user saw a variant".to_owned(),
+        Verdict::OutsideWindow => "After the metric's window".to_owned(),
+        Verdict::MissingUnit => "No user key".to_owned(),
+        Verdict::MissingValue => "No value".to_owned(),
+        Verdict::Filtered => "Meets no metric's filter".to_owned(),
+        Verdict::Early => "Its time is in the future".to_owned(),
+        other => text::label(other.as_str_name()),
+    }
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let mut events =
+        cx.optional(v1::ListEventsRequest { parent: cx.parent() }).await?.unwrap_or_default().events;
+    let latest = cx
+        .optional(v1::TailEventsRequest { parent: cx.parent(), after: 0 })
+        .await?
+        .unwrap_or_default()
+        .events;
+    let metrics = metrics::all(cx).await?;
+    let read = || {
+        metrics
+            .iter()
+            .map(|metric| if metric.event.is_empty() { key_of(&metric.name) } else { &metric.event })
+    };
+    events.sort_by_key(|event| std::cmp::Reverse(event.received));
+    let names = events.iter().take(NAMES_MAX).map(|event| {
+        let reasons = html! {
+            @for reason in &event.reasons { p { (text::count(reason.events)) ": " (outcome(reason.verdict())) } }
+            @if let Some(near) = nearest(&event.name, read()).filter(|_| event.metrics.is_empty()) { small { "Did you mean " (ui::chip(near)) "?" } }
+        };
+        let metrics = html! {
+            @for key in event.metrics.iter().take(5) { p { (cx.link("metrics", key)) } }
+            @if event.metrics.is_empty() && cx.may(Role::Edit) { a href=(cx.url_with("new/metrics", &[("event", &event.name)])) { "Create a metric" } }
+        };
+        row![html! { strong { (event.name) } }, text::count(event.received), text::count(event.counted), reasons, metrics, cx.time(event.last_time)]
+    });
+    let latest = latest.iter().rev().take(LATEST_MAX).map(|event| {
+        let tone = if event.verdict() == Verdict::Counted { Tone::Good } else { Tone::Neutral };
+        let properties: String = event.properties.chars().take(200).collect();
+        row![
+            ui::titled(&event.name, properties),
+            event.value.map(text::number).unwrap_or_default(),
+            ui::badge(tone, &outcome(event.verdict())),
+            cx.time(event.time)
+        ]
+    });
+    let empty = ui::empty(
+        "No events yet",
+        html! { "Send one with " code { "track" } ", as " a href=(cx.url("connect")) { "the code" } " shows." },
+    );
+    let content = html! {
+        (card("Events", html! {
+            (table(&["Event", "#Received", "#Counted", "Not counted on arrival", "Metrics", "Last seen"], names, empty))
+            @if events.len() > NAMES_MAX { p.muted { "These are the most frequent of " (events.len()) " names." } }
+        }))
+        @if !events.is_empty() { (card("Latest events", table(&["Event", "#Value", "Result", "Received"], latest, ""))) }
+        (telemetry(cx).await?)
+    };
+    Ok(Page::new("Connect", content)
+        .summary(format!("What arrives in {}, and why it does or does not count.", cx.environment))
+        .tabs(cx.tabs(&super::TABS))
+        .live())
+}
+
+async fn telemetry(cx: &Context) -> Result<Markup> {
+    let report = cx
+        .optional(v1::GetTelemetryRequest { parent: cx.parent(), ..Default::default() })
+        .await?
+        .unwrap_or_default();
+    let rows = report.series.iter().take(SERIES_MAX).map(|series| {
+        let traffic = html! { @if series.flag.is_empty() { "All traffic" } @else { (cx.link("flags", &series.flag)) " " (ui::chip(&series.variant)) } };
+        row![series.metric, traffic, text::number(series.count), text::number(series.mean.unwrap_or(series.sum)), cx.time(series.last_time)]
+    });
+    let points: Vec<String> = report
+        .points
+        .iter()
+        .map(|(result, count)| format!("{} {}", text::count(*count), result.replace('_', " ")))
+        .collect();
+    let empty = ui::empty(
+        "No telemetry in the last 15 minutes",
+        html! { "Point an OpenTelemetry exporter at " code { (cx.origin) } "." },
+    );
+    Ok(card(
+        "Telemetry",
+        html! {
+            @if !points.is_empty() { p.muted { "Data points in the last 15 minutes: " (points.join(", ")) "." } }
+            (table(&["Metric", "Of", "#Observations", "#Mean or total", "Last seen"], rows, empty))
+            @if report.series.len() > SERIES_MAX { p.muted { (report.series.len() - SERIES_MAX + report.omitted_series as usize) " more series are not shown." } }
+        },
+    ))
+}

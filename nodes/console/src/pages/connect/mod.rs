@@ -1,0 +1,92 @@
+//! Connecting an application: a token, code to copy, and whether its first evaluation has arrived.
+
+pub mod events;
+mod snippets;
+
+use super::tokens;
+use crate::pages::prelude::*;
+
+pub const TABS: [(&str, &str); 2] = [("connect", "Set up"), ("connect/events", "Incoming data")];
+const FLAGS_MAX: i32 = 200;
+
+pub async fn usage(cx: &Context) -> Result<v1::ListFlagUsageResponse> {
+    Ok(cx
+        .optional(v1::ListFlagUsageRequest {
+            parent: cx.parent(),
+            page_size: FLAGS_MAX,
+            ..Default::default()
+        })
+        .await?
+        .unwrap_or_default())
+}
+
+pub fn is_connected(usage: &v1::ListFlagUsageResponse) -> bool {
+    !usage.unknown_keys.is_empty()
+        || usage.flags.iter().any(|flag| flag.last_use_time.is_some() || flag.hidden_clients)
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let usage = usage(cx).await?;
+    let key = cx
+        .form
+        .get("flag")
+        .or_else(|| usage.flags.first().map(|first| key_of(&first.flag)))
+        .unwrap_or("my-flag");
+    let flag = cx.optional(v1::GetFlagRequest { name: cx.name("flags", key) }).await?;
+    let own = cx
+        .optional(v1::GetFlagUsageRequest { name: cx.name("flags", key), days: 0 })
+        .await?
+        .unwrap_or_default();
+    let language = snippets::LANGUAGES
+        .iter()
+        .find(|known| known.name == cx.form.raw("language"))
+        .unwrap_or(&snippets::LANGUAGES[0]);
+    let content = html! {
+        (card("1. Create a token", token_step(cx)))
+        (card("2. Add the code", html! {
+            nav.tabs aria-label="Languages" { @for other in &snippets::LANGUAGES {
+                a href=(cx.url_with("connect", &[("flag", key), ("language", other.name)])) aria-current=[(other.name == language.name).then_some("page")] { (other.name) }
+            } }
+            p.muted { (ui::prose(language.setup)) }
+            (ui::command(&language.code(cx, key, flag.as_ref())))
+        }))
+        (card("3. Run it", html! {
+            @if own.last_use_time.is_some() {
+                (ui::banner(Tone::Good, "First evaluation received", html! { (cx.link("flags", key)) " was last evaluated " (cx.time(own.last_use_time)) "." }))
+            } @else if own.hidden_clients {
+                (ui::banner(Tone::Good, "A client has fetched the flags", "It evaluates them by itself, so single evaluations may not show here."))
+            } @else {
+                (ui::banner(Tone::Neutral, "Waiting for the first evaluation", html! { "Of " (ui::chip(key)) ". It can take a minute to show here." }))
+            }
+            @for unknown in usage.unknown_keys.iter().take(3) { p.muted { "Clients also ask for " (ui::chip(&unknown.key)) ", which is no flag in " (cx.environment) "." } }
+            @if flag.is_none() { p { a href=(cx.url("new/flags")) { "Create a flag" } " for the code to read." } }
+        }))
+    };
+    Ok(Page::new("Connect", content)
+        .summary(format!("Read flags of {} and send events from your application.", cx.environment))
+        .tabs(cx.tabs(&TABS))
+        .live())
+}
+
+fn token_step(cx: &Context) -> Markup {
+    html! {
+        @if cx.caller.id.is_empty() {
+            p.muted { "Authentication is off, so no token is needed yet. " a href=(cx.url("settings/people")) { "Add a person" } " to turn it on." }
+        } @else if cx.may(Role::Admin) {
+            p.muted { "It works only in " (cx.environment) ", and cannot change anything." }
+            div.actions { (cx.confirm("create", "Create token", "primary", html! {
+                (cx.field("name", "Application").example("shop").required())
+                (cx.field("kind", "It runs").select([("server", "On a server: keep the token secret"), ("browser", "In a browser or an app: the token cannot read rules")]))
+            })) }
+        } @else {
+            p.muted { "Ask an admin to create one on this page." }
+        }
+    }
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let roles: &[Role] =
+        if cx.form.raw("kind") == "browser" { &[Role::Browser] } else { &[Role::Evaluate, Role::Track] };
+    tokens::create(cx, roles, v1::Token { environments: vec![cx.environment.clone()], ..Default::default() })
+        .await
+}

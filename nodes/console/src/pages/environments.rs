@@ -1,0 +1,181 @@
+//! Environments side by side, and copying a flag from one to another.
+
+use super::changes::submit::{self as change, Change};
+use super::flags;
+use crate::pages::prelude::*;
+
+/// Besides the current one.
+const OTHERS_MAX: usize = 3;
+const FLAGS_PER_PAGE: i32 = 25;
+
+fn url(path: &str, pairs: &[(&str, &str)]) -> String {
+    format!(
+        "/console/{path}?{}",
+        url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish()
+    )
+}
+
+fn copy_link(key: &str, from: &str, to: &str, label: &str) -> Markup {
+    html! { a.button href=(url("environments/copy", &[("env", to), ("from", from), ("flag", key)])) { (label) } }
+}
+
+fn others(cx: &Context) -> impl Iterator<Item = &str> {
+    cx.caller.environments.iter().map(String::as_str).filter(|id| *id != cx.environment)
+}
+
+async fn flag_in(cx: &Context, environment: &str, key: &str) -> Result<Option<v1::Flag>> {
+    let flag =
+        cx.optional(v1::GetFlagRequest { name: format!("environments/{environment}/flags/{key}") }).await?;
+    Ok(flag.filter(|flag| !flag.archived))
+}
+
+/// What a copy takes along, in words.
+fn definition(flag: &v1::Flag) -> String {
+    words::flag(&v1::Flag { forced: std::collections::BTreeMap::new(), ..flag.clone() })
+}
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let request = v1::ListFlagMatchesRequest {
+        parent: cx.parent(),
+        query: cx.form.text("q"),
+        page_size: FLAGS_PER_PAGE,
+        page_token: cx.page_token(),
+        ..Default::default()
+    };
+    let found = cx.read(request).await?;
+    let compared: Vec<&str> = others(cx).take(OTHERS_MAX).collect();
+    let mut rows = Vec::new();
+    for flag in &found.flags {
+        let key = key_of(&flag.name);
+        let mut cells = row![
+            html! { a.key href=(cx.url(&format!("flags/{key}/environments"))) { (key) } },
+            flags::list::serving(flag)
+        ];
+        for id in &compared {
+            cells.push(match flag_in(cx, id, key).await? {
+                Some(other) if definition(&other) == definition(flag) => flags::list::serving(&other),
+                Some(other) => {
+                    html! { (flags::list::serving(&other)) p { (ui::badge(Tone::Warning, "Differs")) } }
+                }
+                None => html! { span.muted { "Not there" } },
+            });
+        }
+        rows.push(cells);
+    }
+    let headings = [&["Flag", &cx.environment][..], &compared].concat();
+    let content = html! {
+        (cx.search("Search flags"))
+        (card("", table(&headings, rows, ui::empty("No flags found", "Switch to another environment to copy its flags here."))))
+        @if others(cx).count() > OTHERS_MAX { p.muted { "Open a flag to see it in more environments." } }
+        (cx.pager(&found.next_page_token))
+    };
+    let create = html! { @if cx.may(Role::Edit) { (cx.confirm("create", "Create environment", "primary", html! {
+        (cx.field("key", "Key").example("staging").hint("It starts empty, with its own flags, segments and metrics.").required())
+    })) } };
+    Ok(Page::new("Environments", content)
+        .summary(format!("The flags of {}, side by side. Open one to copy it.", cx.environment))
+        .actions(create)
+        .live())
+}
+
+pub async fn create(cx: &Context) -> Result<Outcome> {
+    let key = cx.form.key("key")?;
+    if cx.caller.environments.contains(&key) {
+        return Err(invalid("key", format!("The environment {key} already exists.")));
+    }
+    let environment = Some(v1::Environment { name: format!("environments/{key}"), ..Default::default() });
+    cx.write(v1::SetEnvironmentRequest { environment, ..Default::default() })
+        .await
+        .and(cx.done("Environment created"))
+}
+
+/// The tab of a flag.
+pub async fn of_flag(cx: &Context) -> Result<Markup> {
+    let (key, here) = (cx.key(), cx.environment.as_str());
+    let own = flag_in(cx, here, key).await?.as_ref().map(definition);
+    let mut cards = vec![card(
+        here,
+        ui::diff(
+            &own.iter().flat_map(|text| text.lines()).flat_map(|line| ["  ", line, "\n"]).collect::<String>(),
+        ),
+    )];
+    for id in others(cx).take(20) {
+        let other = flag_in(cx, id, key).await?.as_ref().map(definition);
+        cards.push(card(id, html! {
+            @match (&own, &other) {
+                (_, None) => p.muted { "The flag is not there." },
+                _ if own == other => p.muted { "The same as in " (here) "." },
+                (_, Some(other)) => (ui::diff(&featureops_diff::lines(own.as_deref().unwrap_or_default(), other, None))),
+            }
+            div.actions {
+                @if cx.may(Role::Edit) && own != other {
+                    @if own.is_some() { (copy_link(key, here, id, &format!("Copy to {id}"))) }
+                    @if other.is_some() { (copy_link(key, id, here, &format!("Copy from {id}"))) }
+                }
+                @if other.is_some() { a.button.quiet href=(url(&format!("flags/{key}"), &[("env", id)])) { "Open in " (id) } }
+            }
+        }));
+    }
+    if cards.len() == 1 {
+        cards.push(card(
+            "",
+            ui::empty(
+                "There is no other environment",
+                html! { a href=(cx.url("environments")) { "Create one" } },
+            ),
+        ));
+    }
+    Ok(html! { div.columns { @for card in cards { (card) } } })
+}
+
+/// In place of a flag that only other environments have.
+pub async fn missing_flag(cx: &Context, status: Status) -> Result<Page> {
+    let mut links = Vec::new();
+    for id in others(cx).take(20) {
+        links.extend(
+            flag_in(cx, id, cx.key())
+                .await?
+                .map(|_| copy_link(cx.key(), id, &cx.environment, &format!("Copy from {id}"))),
+        );
+    }
+    if links.is_empty() {
+        return Err(status);
+    }
+    let content = ui::empty(
+        &format!("This flag is not in {}", cx.environment),
+        html! { @for link in links { (link) " " } },
+    );
+    Ok(Page::new(cx.key(), card("", content)))
+}
+
+fn copying(cx: &Context) -> Result<Change> {
+    let (from, flags) = (format!("environments/{}", cx.form.key("from")?), vec![cx.form.key("flag")?]);
+    Change::new(
+        cx,
+        [Operation::PromoteFlags(v1::PromoteFlagsRequest {
+            from,
+            to: cx.parent(),
+            flags,
+            ..Default::default()
+        })],
+    )
+}
+
+pub async fn show_copy(cx: &Context) -> Result<Page> {
+    let (from, key) = (cx.form.raw("from"), cx.form.raw("flag"));
+    let content = match copying(cx)?.preview(cx).await {
+        Ok(preview) => cx.post(html! {
+            (hidden("from", from))
+            (hidden("flag", key))
+            (change::panel(cx, &preview, false, html! { p.muted { "Overrides, experiments, guardrails and the kill switch are not copied." } }))
+        }),
+        Err(error) => ui::error(&error),
+    };
+    Ok(Page::new(&format!("Copy {key}"), html! { div.narrow { (content) } })
+        .summary(format!("From {from} to {}.", cx.environment)))
+}
+
+pub async fn copy(cx: &Context) -> Result<Outcome> {
+    let done = copying(cx)?.confirmed(cx, &format!("flags/{}", cx.form.raw("flag")), "Flag copied").await?;
+    Ok(done.unwrap_or_else(|_| Outcome::Show(html! { p.banner.warning role="alert" { "The flag has changed since you opened this page. Review it again." } })))
+}

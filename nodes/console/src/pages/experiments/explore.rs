@@ -1,0 +1,147 @@
+//! Questions to the event history: any metric, any breakdown, and the change by day.
+
+use std::collections::BTreeMap;
+
+use v1::condition::Operator;
+
+use crate::pages::conditions::ConditionForm;
+use crate::pages::prelude::*;
+use crate::pages::{metrics, segments};
+
+const ROWS_MAX: usize = 120;
+
+pub async fn of_holdout(cx: &Context) -> Result<Page> {
+    Ok(Page::new(cx.key(), show(cx, &v1::Experiment::default()).await?)
+        .summary("Users in this holdout, compared with everyone else."))
+}
+
+pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+    let (metrics, segments) = (metrics::all(cx).await?, segments::all(cx).await?);
+    let history = cx.optional(v1::GetHistoryRequest {}).await?.unwrap_or_default();
+    let settings = history.settings.unwrap_or_default();
+    let seen =
+        cx.optional(v1::GetContextSampleRequest { parent: cx.parent() }).await?.unwrap_or_default().seen;
+    let kept = history.default_keep.iter().filter(|name| seen.iter().any(|own| own.name == **name));
+    let attributes: std::collections::BTreeSet<_> =
+        experiment.dimensions.iter().chain(&settings.keep).chain(kept).collect();
+    let key = cx.form.get("metric").unwrap_or(&experiment.primary_metric);
+    let keys = metrics.iter().map(|metric| key_of(&metric.name));
+    let answer = match metrics.iter().find(|metric| key_of(&metric.name) == key) {
+        None => html! {},
+        Some(metric) => match query(cx, key).await {
+            Ok(result) => results(metric, &result),
+            Err(_) if !settings.enabled => card(
+                "",
+                ui::empty(
+                    "The event history is off",
+                    html! { a href=(cx.url("settings/history")) { "Turn it on" } " to break down experiments from then on." },
+                ),
+            ),
+            Err(error) => cx.reject(&error),
+        },
+    };
+    let form = cx.query(html! {
+        (ui::suggestions("attributes", attributes))
+        div.fields {
+            (cx.field("metric", "Metric").select([key].into_iter().chain(keys.filter(|other| *other != key)).filter(|key| !key.is_empty()).map(|key| (key, key))))
+            (cx.field("by", "Break down by").list("attributes").example("country"))
+            (cx.field("exclude", "Leave out").select([("", "Nobody")].into_iter().chain(segments.iter().map(|own| (key_of(&own.name), key_of(&own.name))))))
+        }
+        div.fields {
+            (cx.field("attribute", "Only users whose").list("attributes").example("plan"))
+            (cx.field("values", "Is one of").example("pro, team"))
+            (cx.field("cap", "Cap per user").kind("number").example("The metric's own"))
+        }
+        div.actions { button.primary { "Show" } }
+    });
+    Ok(html! { (card("", form)) (answer) })
+}
+
+async fn query(cx: &Context, metric: &str) -> Result<v1::QueryResult> {
+    let condition = ConditionForm {
+        attribute: cx.form.text("attribute"),
+        operator: Operator::In,
+        values: cx.form.text("values"),
+        ..Default::default()
+    };
+    let is_filtered = !condition.attribute.is_empty() || !condition.values.is_empty();
+    cx.read(v1::QueryExperimentRequest {
+        name: cx.resource(),
+        metrics: vec![metric.to_owned()],
+        by: cx.form.text("by"),
+        filter: is_filtered
+            .then(|| condition.parse())
+            .transpose()
+            .map_err(|problem| invalid("values", problem))?
+            .into_iter()
+            .collect(),
+        exclude_segments: cx.form.list("exclude"),
+        cap: cx.form.number("cap")?,
+        ..Default::default()
+    })
+    .await
+}
+
+fn lift(row: &v1::QueryRow) -> [f64; 3] {
+    [row.lift_lower, row.lift, row.lift_upper].map(|value| value.unwrap_or(f64::NAN))
+}
+
+fn rows(
+    metric: &v1::Metric,
+    rows: &[v1::QueryRow],
+    heading: &str,
+    label: fn(&v1::QueryRow) -> &str,
+) -> Markup {
+    let is_rate = metric.kind() == v1::metric::Kind::Proportion;
+    let format = if is_rate { text::percent } else { text::number };
+    let scale = chart::scale(rows.iter().flat_map(lift)).min(2.0);
+    let cells = rows.iter().take(ROWS_MAX).map(|row| {
+        let [lower, _, upper] = lift(row);
+        let is_better = (upper < 0.0) == (metric.direction() == v1::metric::Direction::LowerIsBetter);
+        let tone = match lower > 0.0 || upper < 0.0 {
+            true if is_better => Tone::Good,
+            true => Tone::Bad,
+            false => Tone::Neutral,
+        };
+        let conversions = html! { @if is_rate { (text::number(row.total)) " converted" } };
+        let change = html! { @if row.lift.is_some() { div.figure.(tone) { (text::estimate(lift(row), text::lift)) } } };
+        row![html! { strong { (label(row)) } }, ui::chip(&row.variant), text::count(row.users.into()), ui::titled(format(row.mean.unwrap_or(f64::NAN)), conversions), change, chart::interval(lift(row), scale, tone)]
+    });
+    let headings =
+        [heading, "Variant", "#Users", &format!("#{}", key_of(&metric.name)), "#Change", "95% interval"];
+    html! {
+        (table(&headings, cells, ui::empty("Waiting for users", "The history holds no user who matches.")))
+        @if rows.len() > ROWS_MAX { p.muted { (text::plural((rows.len() - ROWS_MAX) as u64, "more row")) " are not shown. Narrow the question to see them." } }
+    }
+}
+
+fn results(metric: &v1::Metric, result: &v1::QueryResult) -> Markup {
+    let mut lines: BTreeMap<&str, Vec<(i64, [f64; 3])>> = BTreeMap::new();
+    for row in result.by_day.iter().filter(|row| row.lift.is_some()) {
+        let noon = crate::form::time("", &format!("{}T12:00", row.day)).ok().flatten();
+        lines.entry(&row.variant).or_default().extend(noon.map(|noon| (noon.seconds, lift(row))));
+    }
+    let mut daily = chart::Chart::default();
+    for (variant, days) in &lines {
+        let points = |at: usize| {
+            days.iter().filter_map(move |(time, lift)| {
+                Some((*time, lift.get(at).filter(|value| value.is_finite())? * 100.0))
+            })
+        };
+        daily.line(variant, points(1));
+        if lines.len() == 1 {
+            daily.line("Lower end", points(0));
+            daily.line("Upper end", points(2));
+        }
+    }
+    html! {
+        @if !result.complete { (ui::banner(Tone::Warning, "Some events are missing", ui::bullets(result.gaps.iter().map(|gap| &gap.text)))) }
+        (card("", html! {
+            (rows(metric, &result.rows, "Users", |row| &row.segment))
+            @if result.exploratory { small { "This question was chosen after the start. Confirm a finding with a new experiment before acting on it." } }
+            div.muted { (ui::bullets(result.notes.iter().map(|note| &note.text))) }
+        }))
+        @if !result.steps.is_empty() { (card("Funnel steps", rows(metric, &result.steps, "Step", |row| &row.step))) }
+        (daily.card("Change over time (%), by the day that users joined", "It appears once both variants have users who converted."))
+    }
+}

@@ -1,0 +1,109 @@
+//! The parts of the rule editor that come before the rules: overrides and prerequisites.
+
+use std::collections::BTreeMap;
+
+use crate::form::Form;
+use crate::pages::conditions::values::{item_text, items};
+use crate::pages::prelude::*;
+
+fn texts(field: &str, text: &str) -> Result<Vec<String>> {
+    Ok(items(text).map_err(|problem| invalid(field, problem))?.into_iter().map(|item| item.text).collect())
+}
+
+fn pairs<'a>(form: &'a Form, first: &str, second: &str) -> impl Iterator<Item = (String, String)> + use<'a> {
+    form.all(first).iter().cloned().zip(form.all(second).iter().cloned())
+}
+
+pub fn overrides(form: &Form) -> Result<BTreeMap<String, String>> {
+    let mut forced = BTreeMap::new();
+    for (variant, users) in pairs(form, "forced_variant", "forced") {
+        for user in texts("forced", &users)? {
+            if let Some(other) =
+                forced.insert(user.clone(), variant.clone()).filter(|other| *other != variant)
+            {
+                return Err(invalid(
+                    "forced",
+                    format!("The user {user} is listed for both {other} and {variant}."),
+                ));
+            }
+        }
+    }
+    Ok(forced)
+}
+
+pub fn prerequisites(form: &Form) -> Result<Vec<v1::Prerequisite>> {
+    let rows = pairs(form, "required_flag", "required_variants").filter(|(flag, _)| !flag.trim().is_empty());
+    rows.map(|(flag, variants)| {
+        Ok(v1::Prerequisite { flag: flag.trim().to_owned(), variants: texts("prerequisites", &variants)? })
+    })
+    .collect()
+}
+
+pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+    let (mut forced, mut required): (Vec<_>, Vec<_>);
+    if cx.is_editing() {
+        forced = pairs(&cx.form, "forced_variant", "forced").collect();
+        required = pairs(&cx.form, "required_flag", "required_variants")
+            .filter(|(flag, _)| !flag.is_empty())
+            .collect();
+    } else {
+        let users = |variant: &String| {
+            flag.forced
+                .iter()
+                .filter(|(_, own)| *own == variant)
+                .map(|(user, _)| item_text(user))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        forced = flag
+            .variants
+            .keys()
+            .filter(|_| !flag.forced.is_empty())
+            .map(|variant| (variant.clone(), users(variant)))
+            .collect();
+        let row = |own: &v1::Prerequisite| {
+            (
+                own.flag.clone(),
+                own.variants.iter().map(|variant| item_text(variant)).collect::<Vec<_>>().join(", "),
+            )
+        };
+        required = flag.prerequisites.iter().map(row).collect();
+    }
+    match cx.action() {
+        "add-override" => {
+            forced = flag.variants.keys().map(|variant| (variant.clone(), String::new())).collect()
+        }
+        "add-prerequisite" => required.push((String::new(), "on".to_owned())),
+        _ => {}
+    }
+    let mut others = Vec::new();
+    if !required.is_empty() {
+        others = cx
+            .read(v1::ListFlagsRequest { parent: cx.parent(), page_size: 1_000, ..Default::default() })
+            .await?
+            .flags;
+    }
+    Ok(html! {
+        @if !forced.is_empty() { (card("Overrides", html! {
+            p.muted { "These users get a variant whatever the rules say, and take part in no experiment. Separate keys with commas or lines." }
+            @for (variant, users) in &forced {
+                (hidden("forced_variant", variant))
+                label.field { span { "Always " (variant) " for" } textarea name="forced" rows="1" { "\n" (users) } }
+            }
+            (ui::field_error(cx.error_of("forced")))
+        })) }
+        @if !required.is_empty() { (card("Prerequisites", html! {
+            p.muted { "Users for whom one of these does not hold get the default variant. Clear a flag to remove it." }
+            (ui::suggestions("flags", others.iter().map(|other| key_of(&other.name)).filter(|key| *key != cx.key())))
+            @for (key, variants) in &required { div.fields {
+                label.field { span { "Required flag" } input name="required_flag" value=(key) list="flags" autocomplete="off"; }
+                label.field { span { "Must serve" } input name="required_variants" value=(variants); }
+            } }
+            (ui::field_error(cx.error_of("prerequisites")))
+        })) }
+        div.actions {
+            @if forced.is_empty() { (submit("add-override", "+ Override users", "quiet")) }
+            (submit("add-prerequisite", "+ Add prerequisite", "quiet"))
+        }
+    })
+}

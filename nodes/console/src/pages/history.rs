@@ -1,0 +1,71 @@
+//! What is kept about events and users: the event history and the sampled attributes.
+
+use crate::pages::prelude::*;
+
+const GIB: f64 = 1_073_741_824.0;
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let history = cx.optional(v1::GetHistoryRequest {}).await?;
+    let sample = cx.read(v1::GetContextSampleRequest { parent: cx.parent() }).await?;
+    let seen: Vec<&str> = sample.seen.iter().map(|own| own.name.as_str()).take(40).collect();
+    let content = html! { div.stack.narrow {
+        @if let Some(history) = &history { fieldset disabled[!cx.may(Role::Admin)] { (history_form(cx, history)) } }
+        fieldset disabled[!cx.may(Role::Operate)] { (card("Sampled attributes", cx.post(html! {
+            p.muted { "A sample of users in " (cx.environment) " gives the rule editor its suggestions, and a review its predicted impact. Choose categories, never personal data." }
+            (cx.field("attributes", "Attributes").initial(sample.attributes.join(", ")).example("country, plan"))
+            @if !seen.is_empty() { small { "Clients send: " (seen.join(", ")) } }
+            div.actions { (submit("sample", "Save attributes", "primary")) }
+        }))) }
+    } };
+    Ok(Page::new("Settings", content)
+        .summary("What is kept about events and users.")
+        .tabs(cx.tabs(&super::settings::TABS)))
+}
+
+fn history_form(cx: &Context, history: &v1::History) -> Markup {
+    let settings = history.settings.clone().unwrap_or_default();
+    card("Event history", cx.post(html! {
+        (hidden("etag", &history.etag))
+        @if !history.problem.is_empty() { p.banner.bad { (ui::prose(&text::sentence(&history.problem))) } }
+        p.muted { "It lets you break an experiment down, or add a metric, after the start. It holds " (text::plural(history.events + history.buffered_events, "event")) " of all environments." }
+        (cx.checkbox("enabled", "on", "Keep events", settings.enabled))
+        (cx.field("url", "Location").initial(&settings.url).example("The node's data folder").hint("A cluster needs a folder that all nodes share, or s3://bucket/prefix."))
+        div.fields {
+            (cx.field("retention_days", "Keep for (days)").kind("number").initial(settings.retention_days))
+            (cx.field("max_bytes", "At most (GiB)").kind("number").initial(settings.max_bytes as f64 / GIB))
+        }
+        (cx.field("keep", "More properties and attributes to keep").initial(settings.keep.join(", ")))
+        small { "Always kept: " (history.default_keep.join(", ")) ", and what metrics read." }
+        div.actions { (submit("history", "Save history", "primary")) }
+    }))
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    if cx.action() == "sample" {
+        let stored = cx.read(v1::GetContextSampleRequest { parent: cx.parent() }).await?;
+        let sample = Some(v1::ContextSample {
+            attributes: cx.form.list("attributes"),
+            disabled: stored.disabled,
+            ..Default::default()
+        });
+        return cx
+            .write(v1::SetContextSampleRequest { parent: cx.parent(), sample, ..Default::default() })
+            .await
+            .and(cx.done("Settings saved"));
+    }
+    let settings = v1::HistorySettings {
+        enabled: cx.form.get("enabled").is_some(),
+        url: cx.form.text("url"),
+        retention_days: cx.form.number("retention_days")?.unwrap_or_default().ceil() as u32,
+        max_bytes: (cx.form.number("max_bytes")?.unwrap_or_default() * GIB).round() as u64,
+        keep: cx.form.list("keep"),
+        ..cx.read(v1::GetHistoryRequest {}).await?.settings.unwrap_or_default()
+    };
+    cx.write(v1::SetHistoryRequest {
+        settings: Some(settings),
+        etag: cx.form.text("etag"),
+        ..Default::default()
+    })
+    .await
+    .and(cx.done("Settings saved"))
+}

@@ -1,0 +1,97 @@
+//! Imports flags from a flagd file or another tool's export.
+
+use std::collections::BTreeMap;
+
+use super::changes::submit::{self as change, Change};
+use crate::pages::prelude::*;
+
+const NOTES_MAX: usize = 100;
+
+struct Import {
+    request: v1::ImportFlagsRequest,
+    notes: Vec<String>,
+}
+
+async fn read(cx: &Context) -> Result<Import> {
+    let select = Some(cx.form.text("source")).filter(|source| !source.is_empty());
+    let problem = |error: String| invalid("document", format!("The file {}.", error.trim_end_matches('.')));
+    let mut file = featureops_flagfile::read(cx.form.raw("document"), select.as_deref()).map_err(problem)?;
+    let (mut live, mut page_token) = (Vec::new(), String::new());
+    loop {
+        let page = cx
+            .read(v1::ListFlagsRequest {
+                parent: cx.parent(),
+                page_size: 1_000,
+                page_token,
+                ..Default::default()
+            })
+            .await?;
+        live.extend(page.flags.into_iter().filter_map(|flag| Some((flag.name, flag.safe_variant?))));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            break;
+        }
+    }
+    let live: BTreeMap<&str, String> = live.iter().map(|(name, safe)| (key_of(name), safe.clone())).collect();
+    let without_safe = file.set_safe_variants(&live, &cx.form.list("safe"));
+    let mut notes: Vec<_> =
+        file.skipped.iter().map(|note| format!("Left out: `{}`: {}", note.path, note.message)).collect();
+    notes.extend(file.notes.iter().map(|note| format!("`{}`: {}", note.path, note.message)));
+    if let Some(first) = without_safe.first() {
+        let flags = text::plural(without_safe.len() as u64, "flag");
+        notes.push(format!(
+            "The kill switch will not work on {flags} without a safe variant, such as `{first}`."
+        ));
+    }
+    Ok(Import {
+        request: v1::ImportFlagsRequest {
+            parent: cx.parent(),
+            document: file.document.to_string(),
+            ..Default::default()
+        },
+        notes,
+    })
+}
+
+async fn review(cx: &Context) -> Result<Markup> {
+    let Import { request, mut notes } = read(cx).await?;
+    let preview = Change::new(cx, [Operation::ImportFlags(request)])?.preview(cx).await?;
+    let total = notes.len();
+    notes.truncate(NOTES_MAX);
+    let more = html! { @if total > 0 { (ui::banner(Tone::Warning, &format!("{} on the file", text::plural(total as u64, "note")), ui::bullets(&notes))) } };
+    Ok(change::panel(cx, &preview, false, more))
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let review = if cx.is_editing() {
+        review(cx).await.unwrap_or_else(|error| cx.reject(&error))
+    } else {
+        html! {}
+    };
+    let form = cx.editor("review", html! {
+        (card("", html! {
+            (ui::file_picker("Upload a file", "document"))
+            (cx.field("document", "Flags").example("JSON or YAML").required().area())
+            div.fields {
+                (cx.field("source", "Environment in the file").hint("For an export that holds several."))
+                (cx.field("safe", "Safe variants").initial("off, default").hint("For the kill switch, if the file names none. A flag gets the first of these that it has."))
+            }
+        }))
+        div.actions { (submit("review", "Review import", if review.0.is_empty() { "primary" } else { "" })) }
+        (review)
+    });
+    Ok(Page::new("Import flags", html! { div.narrow { (form) } })
+        .summary("From flagd, LaunchDarkly, Unleash, GrowthBook or Flipt. Flags with the same key are replaced, and no other flag changes."))
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    if cx.action() == "save"
+        && let Ok(import) = read(cx).await
+        && let Ok(done) = Change::new(cx, [Operation::ImportFlags(import.request)])?
+            .confirmed(cx, "flags", "Flags imported")
+            .await?
+    {
+        return Ok(done);
+    }
+    Ok(Outcome::Show(html! {}))
+}

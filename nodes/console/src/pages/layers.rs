@@ -1,0 +1,126 @@
+//! Layers, which keep experiments apart, and holdouts, which keep users out of them.
+
+use super::changes::submit as change;
+use crate::pages::prelude::*;
+
+const LISTED_MAX: i32 = 100;
+
+pub async fn all(cx: &Context) -> Result<(Vec<v1::Layer>, Vec<v1::Holdout>)> {
+    let layers = cx
+        .optional(v1::ListLayersRequest { parent: cx.parent(), page_size: LISTED_MAX, ..Default::default() })
+        .await?;
+    let holdouts = cx
+        .optional(v1::ListHoldoutsRequest {
+            parent: cx.parent(),
+            page_size: LISTED_MAX,
+            ..Default::default()
+        })
+        .await?;
+    Ok((layers.unwrap_or_default().layers, holdouts.unwrap_or_default().holdouts))
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let (layers, holdouts) = all(cx).await?;
+    let may_edit = cx.may(Role::Edit);
+    let delete = |action, name: &str, etag: &str| {
+        html! { @if may_edit { (cx.confirm(action, "Delete", "quiet", html! {
+            (hidden("id", key_of(name))) (hidden("etag", etag))
+            p { strong { (key_of(name)) } " is deleted. That works only while no experiment uses it." }
+        })) } }
+    };
+    let layer_rows = layers.iter().map(|layer| {
+        let occupants = html! { @for own in &layer.occupants { p { (cx.link("experiments", &own.experiment)) " " (text::share(own.basis_points)) } } };
+        let name = ui::titled(html! { strong { (key_of(&layer.name)) } }, &layer.description);
+        row![name, occupants, text::share(layer.free_basis_points), delete("delete-layer", &layer.name, &layer.etag)]
+    });
+    let holdout_rows = holdouts.iter().map(|holdout| {
+        let scope = html! { @if holdout.everywhere { "All experiments" } @else { @for own in &holdout.experiments { p { (cx.link("experiments", own)) } } } };
+        let resize = html! { @if may_edit { (cx.confirm("resize", "Resize", "quiet", html! {
+            (hidden("id", key_of(&holdout.name))) (hidden("etag", &holdout.etag))
+            (cx.field("share", "Share of users (%)").kind("number").initial(text::percent_field(holdout.basis_points)).hint("It can only grow while an experiment uses it.").required())
+            (change::reason(cx))
+        })) } };
+        let actions = html! { div.actions.end { (resize) (delete("delete-holdout", &holdout.name, &holdout.etag)) } };
+        row![ui::titled(cx.link("holdouts", &holdout.name), &holdout.description), scope, text::share(holdout.basis_points), actions]
+    });
+    let identity = || html! { (cx.field("key", "Key").required()) (cx.field("description", "Description")) };
+    let content = html! {
+        (card("Layers", html! {
+            p.muted { "Experiments in one layer never share a user. Choose the layer when you create an experiment." }
+            (table(&["Layer", "Experiments", "#Free", "#Actions"], layer_rows, ""))
+            @if may_edit { div.actions { (cx.confirm("layer", "Create layer", "", identity())) } }
+        }))
+        (card("Holdouts", html! {
+            p.muted { "Users in a holdout take part in no experiment that uses it. Open one to compare them with everyone else." }
+            (table(&["Holdout", "Held out of", "#Users", "#Actions"], holdout_rows, ""))
+            @if may_edit { div.actions { (cx.confirm("holdout", "Create holdout", "", html! {
+                (identity())
+                (cx.field("share", "Share of users (%)").kind("number").initial(5).required())
+                (cx.checkbox("everywhere", "on", "Hold them out of all experiments", true))
+                (change::reason(cx))
+            })) } }
+        }))
+    };
+    Ok(Page::new("Layers and holdouts", content).summary("Who may be in which experiments.").live())
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let (layers, holdouts) = all(cx).await?;
+    let (id, etag, description) = (cx.form.text("id"), cx.form.text("etag"), cx.form.text("description"));
+    let share = || Ok::<_, Status>(basis_points(cx.form.number("share")?.unwrap_or_default()));
+    let new_name = |collection| {
+        let name = cx.name(collection, &cx.form.key("key")?);
+        let is_taken =
+            layers.iter().any(|own| own.name == name) || holdouts.iter().any(|own| own.name == name);
+        if is_taken { Err(invalid("key", "This key is taken. Choose another.")) } else { Ok(name) }
+    };
+    let holdout = match cx.action() {
+        "layer" => {
+            let layer = Some(v1::Layer { name: new_name("layers")?, description, ..Default::default() });
+            return cx
+                .write(v1::SetLayerRequest { layer, ..Default::default() })
+                .await
+                .and(cx.done("Layer created"));
+        }
+        "delete-layer" => {
+            return cx
+                .write(v1::DeleteLayerRequest { name: cx.name("layers", &id), etag, ..Default::default() })
+                .await
+                .and(cx.done("Layer deleted"));
+        }
+        "delete-holdout" => {
+            return cx
+                .write(v1::DeleteHoldoutRequest {
+                    name: cx.name("holdouts", &id),
+                    etag,
+                    ..Default::default()
+                })
+                .await
+                .and(cx.done("Holdout deleted"));
+        }
+        "holdout" => {
+            let everywhere = cx.form.get("everywhere").is_some();
+            v1::Holdout {
+                name: new_name("holdouts")?,
+                description,
+                basis_points: share()?,
+                everywhere,
+                ..Default::default()
+            }
+        }
+        "resize" => {
+            let stored = holdouts
+                .iter()
+                .find(|own| key_of(&own.name) == id)
+                .ok_or_else(|| Status::not_found("This holdout was deleted."))?;
+            v1::Holdout { basis_points: share()?, ..stored.clone() }
+        }
+        _ => return unknown_action(),
+    };
+    change::one(
+        cx,
+        Operation::SetHoldout(v1::SetHoldoutRequest { holdout: Some(holdout), etag, ..Default::default() }),
+        "Holdout saved",
+    )
+    .await
+}

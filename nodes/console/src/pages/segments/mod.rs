@@ -1,0 +1,259 @@
+//! Segments: the list, and the editor for one segment's conditions and listed users.
+
+mod upload;
+
+use super::changes::submit::{self as change, Change};
+use super::conditions::{self, ConditionForm, Known};
+use super::create_button;
+use crate::pages::prelude::*;
+
+const CHOICES_MAX: i32 = 1_000;
+/// As many as one `UpdateSegmentUnits` takes.
+const CHUNK: usize = 10_000;
+
+/// For pickers.
+pub async fn all(cx: &Context) -> Result<Vec<v1::Segment>> {
+    let request =
+        v1::ListSegmentsRequest { parent: cx.parent(), page_size: CHOICES_MAX, ..Default::default() };
+    Ok(cx.optional(request).await?.unwrap_or_default().segments)
+}
+
+pub async fn list(cx: &Context) -> Result<Page> {
+    let page = cx
+        .read(v1::ListSegmentsRequest {
+            parent: cx.parent(),
+            page_size: PAGE_SIZE,
+            page_token: cx.page_token(),
+        })
+        .await?;
+    let rows = page.segments.iter().map(|segment| {
+        let groups = html! { @for clause in segment.clauses.iter().take(3) { p.clipped { (words::conditions(&clause.conditions).chars().take(160).collect::<String>()) } } };
+        row![ui::titled(cx.link("segments", &segment.name), &segment.description), groups, text::count(segment.unit_count), used_by(cx, segment, 3), cx.time(segment.update_time)]
+    });
+    let empty = ui::empty(
+        "No segments yet",
+        "A segment is a group of users that many flags can target, such as staff or beta testers.",
+    );
+    let content = html! { (card("", table(&["Segment", "Conditions", "#Listed users", "Used by", "Updated"], rows, empty))) (cx.pager(&page.next_page_token)) };
+    Ok(Page::new("Segments", content)
+        .summary("Groups of users, by their attributes or from a list.")
+        .actions(create_button(cx, "segments", "Create segment"))
+        .live())
+}
+
+fn used_by(cx: &Context, segment: &v1::Segment, most: usize) -> Markup {
+    let flags = segment.used_by_flags.iter().map(|key| cx.link("flags", key));
+    let links: Vec<_> =
+        flags.chain(segment.used_by_segments.iter().map(|key| cx.link("segments", key))).collect();
+    html! {
+        @for link in links.iter().take(most) { p { (link) } }
+        @if links.len() > most { small { "and " (links.len() - most) " more" } }
+    }
+}
+
+/// A segment without a name is a new one.
+async fn stored(cx: &Context) -> Result<v1::Segment> {
+    if cx.segment(0) == "new" {
+        Ok(v1::Segment::default())
+    } else {
+        cx.read(v1::GetSegmentRequest { name: cx.resource() }).await
+    }
+}
+
+fn prefix(index: usize) -> String {
+    format!("rule.{index}")
+}
+
+fn submitted_groups(cx: &Context) -> Vec<Vec<ConditionForm>> {
+    let count = cx.form.all("group").len().min(conditions::ITEMS_MAX);
+    (0..count).map(|index| conditions::read(&cx.form, &prefix(index))).collect()
+}
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let segment = stored(cx).await?;
+    let review = match cx.action() {
+        "review" | "save" => review(cx, &segment).await.unwrap_or_else(|error| cx.reject(&error)),
+        _ => html! {},
+    };
+    let editor = editor(cx, &segment, &Known::of_users(cx).await?, review);
+    if segment.name.is_empty() {
+        return Ok(Page::new("Create segment", html! { div.narrow { (editor) } })
+            .summary("A user is in it if they meet one group of conditions, or are on its list."));
+    }
+    let about = card(
+        "About",
+        html! { dl.facts {
+            (fact("Listed users", text::count(segment.unit_count)))
+            (fact("Used by", used_by(cx, &segment, 20)))
+            (fact("Updated", cx.time(segment.update_time)))
+        } },
+    );
+    let actions = html! {
+        (cx.confirm("test", "Test a user", "", html! { (cx.field("user", "User key")) (cx.field("attributes", "Attributes").example(r#"{"country": "DE"}"#).area()) }))
+        @if cx.may(Role::Edit) { (cx.confirm("delete", "Delete", "danger", html! {
+            (hidden("etag", &segment.etag))
+            p { "The segment and its list are deleted for good. That works only while no flag uses it." }
+            (change::reason(cx))
+        })) }
+    };
+    Ok(Page::new(cx.key(), html! { div.columns.with-aside { (editor) (about) } })
+        .summary(&segment.description)
+        .actions(actions))
+}
+
+fn editor(cx: &Context, segment: &v1::Segment, known: &Known, review: Markup) -> Markup {
+    let is_new = segment.name.is_empty();
+    let mut groups = if cx.is_editing() {
+        submitted_groups(cx)
+    } else {
+        segment
+            .clauses
+            .iter()
+            .map(|clause| clause.conditions.iter().map(ConditionForm::of).collect())
+            .collect()
+    };
+    for (index, group) in groups.iter_mut().enumerate() {
+        conditions::rearrange(group, &prefix(index), cx.action());
+    }
+    groups.retain(|group| !group.is_empty());
+    groups.extend((cx.action() == "add-group").then(|| vec![ConditionForm::default()]));
+    cx.editor("review", html! {
+        (hidden("base", if cx.is_editing() { cx.form.raw("base") } else { &segment.etag }))
+        fieldset.stack disabled[!cx.may(Role::Edit)] {
+            (card("", html! {
+                @if is_new { (cx.field("key", "Key").example("beta-testers").required()) }
+                (cx.field("description", "Description").initial(&segment.description))
+            }))
+            (known.suggestions())
+            @for (index, group) in groups.iter().enumerate() { fieldset.card.rule aria-label={ "Group " (index + 1) } {
+                (hidden("group", ""))
+                h2 { @if index == 0 { "Users who match" } @else { "Or who match" } }
+                (conditions::fields(cx, known, &prefix(index), group, ""))
+            } }
+            (submit("add-group", "+ Add a group of conditions", "add"))
+            (card("Listed users", html! {
+                p.muted { "The list holds the keys that your application sends as " code { "targetingKey" } ". It is stored as hashes, so it cannot be shown." }
+                (ui::file_picker("Upload a CSV or text file", "add"))
+                (cx.field("add", "Users to add").example("One key per line").area())
+                (cx.field("column", "Column with the keys").example("Automatic").hint("For a table: the column's heading or number."))
+                @if !is_new { (cx.field("remove", "Users to remove").example("One key per line").area()) }
+            }))
+        }
+        @if cx.may(Role::Edit) { div.actions {
+            (submit("review", "Review changes", if review.0.is_empty() { "primary" } else { "" }))
+            a.button.quiet data-discard href=(cx.url(if is_new { "segments" } else { &cx.path })) { "Discard" }
+        } }
+        (review)
+    })
+}
+
+struct Edit {
+    key: String,
+    operations: Vec<Operation>,
+    /// How the lists were read.
+    notes: Vec<String>,
+}
+
+fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
+    let key = if stored.name.is_empty() { cx.form.key("key")? } else { cx.key().to_owned() };
+    let name = cx.name("segments", &key);
+    let clause = |(index, group): (usize, &Vec<ConditionForm>)| {
+        Ok(v1::SegmentClause { conditions: conditions::parse(group, &prefix(index))? })
+    };
+    let clauses = submitted_groups(cx).iter().enumerate().map(clause).collect::<Result<_>>()?;
+    let draft = v1::Segment {
+        name: name.clone(),
+        clauses,
+        description: cx.form.text("description"),
+        ..stored.clone()
+    };
+    let (mut operations, mut notes) = (Vec::new(), Vec::new());
+    if draft != *stored {
+        operations.push(Operation::SetSegment(v1::SetSegmentRequest {
+            segment: Some(draft),
+            etag: cx.form.text("base"),
+            ..Default::default()
+        }));
+    }
+    for field in ["add", "remove"] {
+        let list = upload::read(cx.form.raw(field), &cx.form.text("column"))
+            .map_err(|problem| invalid(field, problem))?;
+        notes.extend(list.describe(field));
+        operations.extend(list.keys.chunks(CHUNK).map(|keys| {
+            let (add, remove) =
+                if field == "add" { (keys.to_vec(), Vec::new()) } else { (Vec::new(), keys.to_vec()) };
+            Operation::UpdateSegmentUnits(v1::UpdateSegmentUnitsRequest {
+                name: name.clone(),
+                add,
+                remove,
+                ..Default::default()
+            })
+        }));
+    }
+    Ok(Edit { key, operations, notes })
+}
+
+/// `SetSegment` alone would replace a segment with the same key.
+async fn check_free(cx: &Context, stored: &v1::Segment, key: &str) -> Result<()> {
+    if stored.name.is_empty()
+        && cx.optional(v1::GetSegmentRequest { name: cx.name("segments", key) }).await?.is_some()
+    {
+        return Err(invalid("key", format!("The segment {key} already exists. Choose another key.")));
+    }
+    Ok(())
+}
+
+async fn review(cx: &Context, stored: &v1::Segment) -> Result<Markup> {
+    let Edit { key, operations, notes } = edit(cx, stored)?;
+    if operations.is_empty() {
+        return Ok(html! { p #review .banner.neutral tabindex="-1" { "There are no changes to save." } });
+    }
+    check_free(cx, stored, &key).await?;
+    let preview = Change::new(cx, operations)?.preview(cx).await?;
+    Ok(change::panel(cx, &preview, false, ui::bullets(&notes)))
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    match cx.action() {
+        "test" => {
+            let tested = cx
+                .read(v1::TestSegmentRequest { name: cx.resource(), context: Some(cx.form.user_context()?) })
+                .await?;
+            let (tone, title) = if tested.contained {
+                (Tone::Good, "This user is in the segment")
+            } else {
+                (Tone::Neutral, "This user is not in the segment")
+            };
+            let steps: Vec<_> = tested
+                .steps
+                .iter()
+                .map(|step| format!("{}: {}", text::sentence(&step.subject), step.finding))
+                .collect();
+            return Ok(Outcome::Show(ui::banner(tone, title, ui::bullets(&steps))));
+        }
+        "delete" => {
+            let delete = v1::DeleteSegmentRequest {
+                name: cx.resource(),
+                etag: cx.form.text("etag"),
+                ..Default::default()
+            };
+            return Change::new(cx, [Operation::DeleteSegment(delete)])?
+                .submit(cx, "segments", "Segment deleted")
+                .await;
+        }
+        "save" => {
+            let stored = stored(cx).await?;
+            if let Ok(Edit { key, operations, .. }) = edit(cx, &stored) {
+                let change = Change::new(cx, operations)?;
+                if (check_free(cx, &stored, &key).await.is_ok() || change.was_submitted(cx).await?)
+                    && let Ok(done) =
+                        change.confirmed(cx, &format!("segments/{key}"), "Segment saved").await?
+                {
+                    return Ok(done);
+                }
+            }
+        }
+        _ => {}
+    }
+    Ok(Outcome::Show(html! {}))
+}

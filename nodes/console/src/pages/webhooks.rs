@@ -1,0 +1,119 @@
+//! Notifications to Slack and other webhooks.
+
+use v1::webhook::Format;
+
+use crate::pages::prelude::*;
+
+/// Prefixes of event types.
+const EVENTS: [(&str, &str); 8] = [
+    ("change", "Change requests"),
+    ("flag", "Kill switch"),
+    ("rollout", "Rollout steps"),
+    ("decision", "Automatic decisions"),
+    ("guardrail", "Guardrails without data"),
+    ("incident", "Incidents"),
+    ("campaign", "Campaigns"),
+    ("digest", "Weekly digest"),
+];
+
+pub async fn show(cx: &Context) -> Result<Page> {
+    let page = cx
+        .read(v1::ListWebhooksRequest {
+            parent: cx.parent(),
+            page_size: PAGE_SIZE,
+            page_token: cx.page_token(),
+        })
+        .await?;
+    let may_change = cx.may(Role::Operate);
+    let rows = page.webhooks.iter().map(|webhook| {
+        let (id, delivery) = (key_of(&webhook.name), webhook.delivery.clone().unwrap_or_default());
+        let label = |event: &String| EVENTS.iter().find(|(prefix, _)| prefix == event).map_or_else(|| event.clone(), |(_, label)| (*label).to_owned());
+        let events = if webhook.events.is_empty() { "Everything".to_owned() } else { webhook.events.iter().map(label).collect::<Vec<_>>().join(", ") };
+        let status = match delivery {
+            v1::WebhookDelivery { attempts: 1.., .. } => ui::titled(ui::badge(Tone::Bad, "Failing"), &delivery.last_error),
+            v1::WebhookDelivery { failed: 1.., .. } => ui::titled(ui::badge(Tone::Warning, &format!("{} given up", delivery.failed)), &delivery.last_error),
+            _ => ui::titled(text::plural(delivery.delivered, "message"), cx.time(delivery.last_attempt_time)),
+        };
+        let actions = html! { @if may_change { div.actions.end {
+            (cx.post(html! { (hidden("id", id)) (submit("ping", "Send a test", "quiet")) }))
+            (cx.confirm("delete", "Delete", "quiet", html! { (hidden("id", id)) p { strong { (id) } " gets no more messages." } }))
+        } } };
+        row![ui::titled(html! { strong { (id) } }, &webhook.url), ui::titled(events, webhook.flags.join(", ")), status, actions]
+    });
+    let empty = ui::empty(
+        "No notifications yet",
+        "Tell a Slack channel or another service about approvals, rollbacks and incidents.",
+    );
+    let content = html! {
+        @if may_change { div.actions { (create_dialog(cx)) } }
+        (card("", table(&["Name", "Events", "Delivered", "#Actions"], rows, empty)))
+        (cx.pager(&page.next_page_token))
+    };
+    Ok(Page::new("Settings", content)
+        .summary(format!("Who hears about events in {}.", cx.environment))
+        .tabs(cx.tabs(&super::settings::TABS))
+        .live())
+}
+
+fn create_dialog(cx: &Context) -> Markup {
+    cx.confirm("create", "Add notification", "primary", html! {
+        div.fields {
+            (cx.field("key", "Name").example("releases").required())
+            (cx.field("format", "Send to").select([(Format::Slack as i32, "Slack"), (Format::Generic as i32, "A webhook, as JSON")]))
+        }
+        (cx.field("url", "Address").kind("url").hint("For Slack, the URL of an incoming webhook.").required())
+        fieldset.choices { legend { "Events (none: everything)" } @for (prefix, label) in EVENTS { (cx.checkbox("event", prefix, label, false)) } }
+        (cx.field("flags", "Only these flags").example("All"))
+        div.stack data-when="format" data-is=(Format::Generic as i32) {
+            (cx.field("headers", "Headers").example("Name: value").hint("One per line.").area())
+            (cx.field("template", "Body template").example(r#"{"text": "{{summary}}"}"#).area())
+        }
+    })
+}
+
+pub async fn act(cx: &Context) -> Result<Outcome> {
+    let name = cx.name("webhooks", &cx.form.text("id"));
+    match cx.action() {
+        "ping" => cx
+            .write(v1::PingWebhookRequest { name, ..Default::default() })
+            .await
+            .and(cx.done("Test message queued")),
+        "delete" => cx
+            .write(v1::DeleteWebhookRequest { name, ..Default::default() })
+            .await
+            .and(cx.done("Notification deleted")),
+        "create" => create(cx).await,
+        _ => unknown_action(),
+    }
+}
+
+async fn create(cx: &Context) -> Result<Outcome> {
+    let header = |line: &str| {
+        let (name, value) =
+            line.split_once(':').ok_or_else(|| invalid("headers", "Write each header as Name: value."))?;
+        Ok((name.trim().to_owned(), value.trim().to_owned()))
+    };
+    let mut webhook = v1::Webhook {
+        name: cx.name("webhooks", &cx.form.key("key")?),
+        url: cx.form.text("url"),
+        format: cx.form.choice("format"),
+        events: cx.form.all("event").to_vec(),
+        flags: cx.form.list("flags"),
+        ..Default::default()
+    };
+    let is_slack = webhook.format() == Format::Slack;
+    if !is_slack {
+        webhook.headers = cx.form.text("headers").lines().map(header).collect::<Result<_>>()?;
+        webhook.body_template = cx.form.text("template");
+    }
+    let secret =
+        cx.write(v1::CreateWebhookRequest { webhook: Some(webhook), ..Default::default() }).await?.secret;
+    if is_slack || secret.is_empty() {
+        return cx.done("Notification added");
+    }
+    Ok(Outcome::Show(ui::banner(
+        Tone::Good,
+        "Copy the signing secret now. It will not be shown again.",
+        html! { pre.secret { (secret) } },
+    )))
+}

@@ -1,0 +1,37 @@
+//! Runs a request's handler up to its write, to get the command that it would propose.
+//!
+//! A change request stores these commands, so its operations are checked and compiled by the same code as direct requests.
+
+use std::cell::RefCell;
+
+use featureops_proto::log::Entry;
+use tonic::Status;
+
+tokio::task_local! {
+    static CAPTURED: RefCell<Option<Entry>>;
+}
+
+/// # Errors
+/// The handler's, if it fails before its write.
+pub async fn capture(handler: impl Future<Output = Result<(), Status>>) -> Result<Entry, Status> {
+    let run = async {
+        let result = handler.await;
+        match CAPTURED.with(RefCell::take) {
+            Some(entry) => Ok(entry),
+            None => result.and(Err(Status::internal("the operation proposed no change"))),
+        }
+    };
+    CAPTURED.scope(RefCell::default(), run).await
+}
+
+/// Ends the handler if its write is being captured.
+pub(crate) fn divert(entry: &Entry) -> Result<(), Status> {
+    let kept = || Entry {
+        command: entry.command.clone(),
+        compiled_against: entry.compiled_against.clone(),
+        ..Entry::default()
+    };
+    CAPTURED
+        .try_with(|slot| slot.replace(Some(kept())))
+        .map_or(Ok(()), |_| Err(Status::cancelled("captured")))
+}

@@ -1,0 +1,119 @@
+//! What each audience of a flag gets, worked out from its rules alone.
+
+use std::collections::BTreeMap;
+
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Condition, Flag};
+
+use super::shadow;
+
+/// More audiences are not compared in pairs.
+const MAX_PAIRED: usize = 16;
+
+/// Shares of 1 by variant. The empty name is the default in the caller's code. No entry: it cannot be told.
+pub type Shares = BTreeMap<String, f64>;
+
+/// Users who meet these conditions, and those of no other rule unless that follows from them.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Audience {
+    /// Empty: everyone else.
+    pub conditions: Vec<Condition>,
+    pub before: Shares,
+    pub after: Shares,
+}
+
+/// One audience for each set of conditions in either definition, and everyone else last. Overrides and prerequisites are left aside.
+#[must_use]
+pub fn audiences(before: &Flag, after: &Flag) -> Vec<Audience> {
+    let audience = |conditions: Vec<Condition>| Audience {
+        before: shares(before, &conditions),
+        after: shares(after, &conditions),
+        conditions,
+    };
+    let mut all: Vec<Audience> = Vec::new();
+    for rule in after.rules.iter().chain(&before.rules).filter(|rule| !rule.conditions.is_empty()) {
+        if all.iter().all(|known| known.conditions != rule.conditions) {
+            all.push(audience(rule.conditions.clone()));
+        }
+    }
+    // The order of two rules shows only in the users who match both.
+    let unchanged: Vec<&Audience> =
+        all.iter().filter(|own| own.before == own.after).take(MAX_PAIRED).collect();
+    let pairs = unchanged.iter().enumerate().flat_map(|(at, one)| {
+        unchanged.iter().skip(at + 1).map(|other| [&one.conditions[..], &other.conditions].concat())
+    });
+    let possible = pairs.filter(|both| shadow::contradiction(both).is_none());
+    let overlaps: Vec<Audience> = possible.map(audience).filter(|own| own.before != own.after).collect();
+    all.extend(overlaps);
+    all.push(audience(Vec::new()));
+    all
+}
+
+/// What users get who meet no rule's conditions.
+#[must_use]
+pub fn shares_of_everyone_else(flag: &Flag) -> Shares {
+    shares(flag, &[])
+}
+
+fn shares(flag: &Flag, conditions: &[Condition]) -> Shares {
+    let whole = |variant: &str| vec![(variant.to_owned(), crate::BUCKETS)];
+    let rule = flag.rules.iter().find(|rule| shadow::covers(&rule.conditions, conditions));
+    let parts = match (rule.and_then(|rule| rule.serve.as_ref()), &flag.allocation) {
+        _ if flag.archived => whole(""),
+        _ if flag.trip.is_some() || flag.disabled && flag.disabled_serves_safe => whole(flag.safe_variant()),
+        _ if flag.disabled => whole(""),
+        _ if !flag.targeting.is_empty() => Vec::new(),
+        (Some(Serve::Variant(variant)), _) => whole(variant),
+        (Some(Serve::Split(split)), _) => {
+            split.variants.iter().map(|part| (part.variant.clone(), part.weight_basis_points)).collect()
+        }
+        (Some(Serve::Ramp(ramp)), _) => {
+            let last = ramp.end_basis_points.unwrap_or(crate::BUCKETS).min(crate::BUCKETS);
+            let otherwise = if ramp.otherwise.is_empty() { flag.default_variant() } else { &ramp.otherwise };
+            vec![(ramp.variant.clone(), last), (otherwise.to_owned(), crate::BUCKETS - last)]
+        }
+        (None, Some(allocation)) => {
+            allocation.variants.iter().cloned().zip(allocation.weights_basis_points.iter().copied()).collect()
+        }
+        (None, None) => whole(flag.default_variant()),
+    };
+    let mut shares = Shares::new();
+    for (variant, weight) in parts.into_iter().filter(|(_, weight)| *weight > 0) {
+        *shares.entry(variant).or_default() += f64::from(weight) / f64::from(crate::BUCKETS);
+    }
+    shares
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_text::rule::{describe_clause, parse_rule};
+
+    use super::*;
+
+    fn changes(before: &[&str], after: &[&str]) -> Vec<String> {
+        let flag = |rules: &[&str]| Flag {
+            rules: rules.iter().map(|text| parse_rule(text, "rule").unwrap()).collect(),
+            default_variant: Some("off".to_owned()),
+            ..Flag::default()
+        };
+        let on = |shares: &Shares| shares.get("on").copied().unwrap_or(0.0);
+        let line = |own: &Audience| {
+            format!("{}: {} to {}", describe_clause(&own.conditions), on(&own.before), on(&own.after))
+        };
+        audiences(&flag(before), &flag(after)).iter().map(line).collect()
+    }
+
+    #[test]
+    fn a_rollout_after_a_rule_reaches_everyone_else_and_one_before_it_hides_the_rule() {
+        let (pro, fifth) = (r#"plan = "pro" -> on"#, "always -> split on=20%,off=80%");
+        assert_eq!(changes(&[pro], &[pro, fifth]), [r#"plan = "pro": 1 to 1"#, ": 0 to 0.2"]);
+        assert_eq!(changes(&[pro], &[fifth, pro]), [r#"plan = "pro": 1 to 0.2"#, ": 0 to 0.2"]);
+    }
+
+    #[test]
+    fn a_new_order_shows_in_users_who_match_two_rules() {
+        let (pro, german) = (r#"plan = "pro" -> on"#, r#"country = "DE" -> off"#);
+        assert_eq!(changes(&[german, pro], &[pro, german])[2], r#"plan = "pro" and country = "DE": 0 to 1"#);
+    }
+}

@@ -1,0 +1,330 @@
+//! What a reviewer reads: the change in words, each audience's share before and after, and warnings.
+
+use std::collections::BTreeSet;
+
+use featureops_evaluation::lint;
+use featureops_proto::log::change_record::Step;
+use featureops_proto::log::entry::Command;
+use featureops_proto::unix_ms;
+use featureops_proto::v1::{AudienceShare, ChangeRequest, ChangeReview, Flag, schedule};
+use featureops_state::State;
+use featureops_text::format::{count_text, key_of, plural};
+use featureops_text::words;
+
+use crate::ask::Caller;
+
+const CONTEXT_LINES: usize = 2;
+/// Bounds a review, which is stored. What is left out is counted in a warning.
+const MAX_FLAGS: usize = 200;
+const MAX_TEXT_BYTES: usize = 256 << 10;
+const USAGE_DAYS: i64 = 7;
+
+/// The keys of the flags that the steps name, and of those that an import changes.
+pub fn changed_flags(
+    environment: &str,
+    before: &State,
+    after: &State,
+    commands: &[Command],
+    steps: &[Step],
+) -> Vec<String> {
+    let mut keys: BTreeSet<String> =
+        steps.iter().map(|step| step.flag.clone()).filter(|key| !key.is_empty()).collect();
+    if commands.iter().any(|command| matches!(command, Command::ImportFlags(_))) {
+        let all = after.flags(environment, "", usize::MAX, true).into_iter();
+        let changed = all.filter(|flag| before.flag(environment, key_of(&flag.name)).as_ref() != Some(flag));
+        keys.extend(changed.map(|flag| key_of(&flag.name).to_owned()));
+    }
+    keys.into_iter().collect()
+}
+
+pub fn of(
+    caller: &Caller,
+    (before, after): (&State, &State),
+    commands: &[Command],
+    change: &ChangeRequest,
+) -> ChangeReview {
+    let environment = caller.environment.as_str();
+    let mut review = ChangeReview::default();
+    let mut actions: Vec<String> =
+        commands.iter().map(|command| action(environment, before, command)).collect();
+    actions.dedup();
+    review.summary = actions.join(", then ").replace(char::is_control, " ") + ".";
+    if let Some(first) = review.summary.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    let segments: BTreeSet<&str> = commands.iter().filter_map(segment_of).collect();
+    for key in segments {
+        let [old, new] = [before, after].map(|state| state.segment(environment, key));
+        add_diff(
+            &mut review,
+            &format!("Segment {key}"),
+            [&old, &new].map(|own| own.as_ref().map(words::segment)),
+        );
+        let users = old.map(|old| [old.used_by_flags, old.used_by_segments].concat()).unwrap_or_default();
+        if !users.is_empty() {
+            review.warnings.push(format!("The segment {key} is used by {}.", users.join(", ")));
+        }
+    }
+    let mut shown = 0;
+    for key in change.flags.iter().take(MAX_FLAGS) {
+        if review.diff.len() + review.audiences.iter().map(|own| own.audience.len()).sum::<usize>()
+            > MAX_TEXT_BYTES
+        {
+            break;
+        }
+        shown += 1;
+        let absent = Flag { archived: true, ..Flag::default() };
+        let [old, new] =
+            [before, after].map(|state| state.flag(environment, key).unwrap_or_else(|| absent.clone()));
+        add_diff(
+            &mut review,
+            &format!("Flag {key}"),
+            [&old, &new].map(|flag| (!flag.archived).then(|| words::flag(flag))),
+        );
+        add_audiences(&mut review, key, &old, &new);
+        review
+            .warnings
+            .extend(lints(environment, (before, &old), (after, &new)).map(|lint| format!("{key}: {lint}.")));
+        review.warnings.extend(conflicts(environment, before, (&old, &new), change));
+    }
+    if shown < change.flags.len() {
+        review.warnings.push(format!(
+            "It also changes {} that this review has no room for.",
+            plural((change.flags.len() - shown) as u64, "flag")
+        ));
+    }
+    review
+}
+
+/// What a pending schedule shows on its flag.
+pub fn schedule_description(review: &ChangeReview, reason: &str) -> String {
+    let changed = review.audiences.iter().filter(|own| own.before != own.after);
+    let mut parts: Vec<String> =
+        changed.map(|own| format!("{}: {}", own.audience, words::shares(&own.after))).collect();
+    if parts.is_empty() {
+        parts.push(review.summary.trim_end_matches('.').to_owned());
+    }
+    parts.extend((!reason.is_empty()).then(|| reason.to_owned()));
+    parts.join(". ").chars().take(1_000).collect()
+}
+
+fn segment_of(command: &Command) -> Option<&str> {
+    match command {
+        Command::SetSegment(set) => set.segment.as_ref().map(|segment| key_of(&segment.name)),
+        Command::UpdateSegmentUnits(update) => Some(key_of(&update.name)),
+        Command::DeleteSegment(delete) => Some(key_of(&delete.name)),
+        _ => None,
+    }
+}
+
+fn add_diff(review: &mut ChangeReview, title: &str, [before, after]: [Option<String>; 2]) {
+    let lines =
+        featureops_diff::lines(&before.unwrap_or_default(), &after.unwrap_or_default(), Some(CONTEXT_LINES));
+    if !lines.is_empty() {
+        review.diff += &format!(" {title}\n{}\n", lines.trim_end_matches('\n'));
+    }
+}
+
+fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag) {
+    let audiences = lint::audiences(old, new);
+    if audiences.iter().all(|own| own.before == own.after) && old.targeting == new.targeting {
+        return;
+    }
+    let rest = if audiences.len() > 1 { "Everyone else" } else { "Everyone" };
+    review.audiences.extend(audiences.into_iter().map(|own| AudienceShare {
+        flag: key.to_owned(),
+        audience: if own.conditions.is_empty() {
+            rest.to_owned()
+        } else {
+            format!("If {}", words::conditions(&own.conditions))
+        },
+        before: own.before,
+        after: own.after,
+    }));
+    if !new.prerequisites.is_empty() || !new.forced.is_empty() {
+        review
+            .warnings
+            .push(format!("{key}: the shares leave out its overrides and prerequisites, which come first."));
+    }
+}
+
+/// The findings about rules that the change adds.
+fn lints(environment: &str, before: (&State, &Flag), after: (&State, &Flag)) -> impl Iterator<Item = String> {
+    let [old, new] = [before, after].map(|(state, flag)| {
+        let segments = state.segments(environment, "", usize::MAX);
+        let findings = lint::findings(std::slice::from_ref(flag), &state.environment(environment), &segments);
+        let about_serving = findings.into_iter().filter(|own| {
+            matches!(own.code, "rule-never-matches" | "allocation-never-reached" | "never-buckets")
+        });
+        let describe = |own: lint::Finding| {
+            let index = own
+                .path
+                .strip_prefix("rules[")
+                .and_then(|rest| rest.strip_suffix(']')?.parse::<usize>().ok());
+            match index.and_then(|index| flag.rules.get(index)) {
+                Some(rule) => format!(
+                    "rule {} {}",
+                    rule.id,
+                    own.message.replacen("unreachable:", "is unreachable, because", 1)
+                ),
+                None => own.message,
+            }
+        };
+        about_serving.map(describe).collect::<Vec<_>>()
+    });
+    new.into_iter().filter(move |finding| !old.contains(finding))
+}
+
+/// What the flag's state, usage and schedules mean for the change.
+fn conflicts(
+    environment: &str,
+    state: &State,
+    (old, new): (&Flag, &Flag),
+    change: &ChangeRequest,
+) -> Vec<String> {
+    let (key, mut warnings) = (key_of(&new.name), Vec::new());
+    if new.archived && !old.archived {
+        let usage = crate::usage::read::flag_usage(state, environment, key, USAGE_DAYS).evaluations;
+        warnings.extend((usage > 0).then(|| {
+            format!("{key} was evaluated {} times in the last {USAGE_DAYS} days. Those clients will get the default in their code.", count_text(usage))
+        }));
+    }
+    if old.rules == new.rules
+        && old.disabled == new.disabled
+        && old.default_variant == new.default_variant
+        && !new.archived
+    {
+        return warnings;
+    }
+    warnings.extend(
+        new.trip
+            .as_ref()
+            .map(|_| format!("{key} is tripped, so everyone keeps its safe variant until it is resumed.")),
+    );
+    for pending in state.schedules(environment, "", usize::MAX, key, false) {
+        let is_later = pending.time.as_ref().map(unix_ms) > change.apply_time.as_ref().map(unix_ms);
+        let effect = match pending.action {
+            Some(schedule::Action::Change(_)) if is_later => {
+                "It overwrites what it sets, also after this change"
+            }
+            Some(schedule::Action::Change(_)) => "This change overwrites what both set",
+            _ => "It archives the flag",
+        };
+        warnings.push(format!(
+            "{key} has a scheduled change on {} ({}). {effect}.",
+            words::time(pending.time.as_ref()),
+            pending.description
+        ));
+    }
+    warnings
+}
+
+fn action(environment: &str, state: &State, command: &Command) -> String {
+    let key = |name: &str| key_of(name).to_owned();
+    match command {
+        Command::SetFlag(set) => {
+            let key = set.flag.as_ref().map_or("", |flag| key_of(&flag.name));
+            format!(
+                "{} the flag {key}",
+                if state.flag(environment, key).is_some() { "change" } else { "create" }
+            )
+        }
+        Command::ArchiveFlag(archive) => format!("archive the flag {}", key(&archive.name)),
+        Command::RevertFlag(revert) => {
+            format!("revert the flag {} to version {}", key(&revert.name), revert.to_version)
+        }
+        Command::ResumeFlag(resume) => format!("resume the flag {}", key(&resume.name)),
+        Command::SetSegment(_) => format!("save the segment {}", segment_of(command).unwrap_or_default()),
+        Command::DeleteSegment(delete) => format!("delete the segment {}", key(&delete.name)),
+        Command::UpdateSegmentUnits(update) => {
+            let parts = [("add", &update.add), ("remove", &update.remove)]
+                .into_iter()
+                .filter(|(_, users)| !users.is_empty());
+            let parts: Vec<String> =
+                parts.map(|(verb, users)| format!("{verb} {}", plural(users.len() as u64, "user"))).collect();
+            format!("{} in the segment {}", parts.join(" and "), key(&update.name))
+        }
+        Command::CreateSchedule(create) => describe_schedule(state, environment, create.schedule.as_ref()),
+        Command::CancelSchedule(cancel) => format!("cancel the scheduled change {}", key(&cancel.name)),
+        Command::CreateExperiment(create) => {
+            format!("draft the experiment {}", create.experiment.as_ref().map_or("", |own| key_of(&own.name)))
+        }
+        Command::StartExperiment(start) => {
+            let level = featureops_text::format::word_of(start.autonomy().as_str_name(), "");
+            let autonomy = if start.autonomy == 0 {
+                String::new()
+            } else {
+                format!(" at autonomy {}", level.replace(['_', '-'], " "))
+            };
+            format!("start the experiment {}{autonomy}", key(&start.name))
+        }
+        Command::PauseExperiment(pause) => format!("pause the experiment {}", key(&pause.name)),
+        Command::StopExperiment(stop) => match &stop.serve {
+            Some(variant) => format!("end the experiment {} and ship its variant {variant}", key(&stop.name)),
+            None => format!("stop the experiment {}", key(&stop.name)),
+        },
+        Command::SetAllocation(set) => {
+            format!(
+                "set the traffic of the experiment {}{}",
+                key(&set.name),
+                if set.new_users_only { " for new users" } else { "" }
+            )
+        }
+        Command::SetLayerShare(set) => format!(
+            "give the experiment {} {} of its layer",
+            key(&set.name),
+            words::basis_points(set.basis_points)
+        ),
+        Command::SetHoldout(set) => set
+            .holdout
+            .iter()
+            .map(|own| {
+                let scope = if own.everywhere { "all experiments" } else { "the experiments that name it" };
+                format!(
+                    "let the holdout {} keep {} of users out of {scope}",
+                    key(&own.name),
+                    words::basis_points(own.basis_points)
+                )
+            })
+            .collect(),
+        Command::SetMetric(set) => {
+            format!("save the metric {}", set.metric.as_ref().map_or("", |own| key_of(&own.name)))
+        }
+        Command::PutRecord(put) => format!("set the guardrails of {}", key(&put.name)),
+        Command::ImportFlags(import) if import.promoted_from.is_empty() => {
+            format!("import {}", plural(import.flags.len() as u64, "flag"))
+        }
+        Command::ImportFlags(import) => {
+            format!("copy {} from {}", plural(import.flags.len() as u64, "flag"), key(&import.promoted_from))
+        }
+        Command::SetEnvironment(set) => {
+            let shared = set
+                .environment
+                .iter()
+                .flat_map(|own| &own.evaluators)
+                .map(|(name, logic)| format!(", with the shared rule {name} = {logic}"));
+            format!("replace the settings of {environment}{}", shared.collect::<String>())
+        }
+        _ => "make another change".to_owned(),
+    }
+}
+
+/// A reviewer must see what a schedule writes, not only what its author says about it.
+fn describe_schedule(
+    state: &State,
+    environment: &str,
+    schedule: Option<&featureops_proto::v1::Schedule>,
+) -> String {
+    let Some(schedule) = schedule else { return String::new() };
+    let (key, time) = (&schedule.flag, words::time(schedule.time.as_ref()));
+    let Some(schedule::Action::Change(change)) = &schedule.action else {
+        return format!("archive the flag {key} on {time}");
+    };
+    let old = state.flag(environment, key).unwrap_or_default();
+    let [old, new] = [Some(old.clone()), featureops_core::definition::changed(old, change).ok()]
+        .map(|flag| flag.as_ref().map(words::flag).unwrap_or_default());
+    let only = |own: &str, other: &str| {
+        own.lines().filter(|line| !other.lines().any(|known| known == *line)).collect::<Vec<_>>().join("; ")
+    };
+    format!("change the flag {key} on {time} from [{}] to [{}]", only(&old, &new), only(&new, &old))
+}

@@ -1,0 +1,261 @@
+//! Change requests, and whether an environment requires their approval.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use featureops_api::rpc::change_service_server::ChangeService;
+use featureops_core::offload;
+use featureops_proto::log::entry::Command;
+use featureops_proto::log::review_change::Verdict;
+use featureops_proto::log::{self, ChangeRecord, Done};
+use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::{self, ChangePolicy, ChangeRequest, change_request};
+use featureops_proto::{ErrorCode, environment_of, unix_ms};
+use featureops_state::State;
+use featureops_state::changes::POLICY;
+use featureops_state::store::{Stored, parse_record_name, put_record};
+use tonic::{Request, Response, Status};
+
+use crate::access::grant::{Grant, granted};
+use crate::ask::Caller;
+use crate::host::{Host, Write};
+use crate::services::page::Page;
+use crate::services::required;
+use crate::services::sent::{Sent, sent};
+use crate::{changes, refusal};
+
+/// The service.
+pub struct Changes(pub Arc<Host>);
+
+fn parse(name: &str) -> Result<(&str, &str), Status> {
+    match parse_record_name::<ChangeRecord>(name).map_err(|error| refusal::refused(&error))? {
+        ("", _) => Err(refusal::invalid("name", name, "must be environments/{environment}/changes/{id}")),
+        parsed => Ok(parsed),
+    }
+}
+
+fn named(state: &State, done: &Done) -> Option<ChangeRequest> {
+    let (environment, id) = parse(&done.name).ok()?;
+    Some(state.change_view(state.stored(environment, id)?))
+}
+
+/// A token for some flags sees only the changes that are about those alone.
+fn is_visible(grant: Option<&Arc<Grant>>, record: &ChangeRecord) -> bool {
+    let flags = record.request.as_ref().map_or(&[][..], |request| &request.flags);
+    grant.is_none_or(|grant| {
+        grant.flag_prefix().is_empty()
+            || !flags.is_empty() && flags.iter().all(|flag| grant.covers_flag(flag))
+    })
+}
+
+/// Makes an operation apply to its resource as that is now.
+fn drop_etag(operation: &mut Operation) -> Result<(), Status> {
+    match operation {
+        // Without a mask it would undo whatever else has changed; the new review shows that.
+        Operation::SetFlag(own) => own.etag.clear(),
+        Operation::ArchiveFlag(own) => own.etag.clear(),
+        Operation::RevertFlag(own) => own.etag.clear(),
+        Operation::SetSegment(own) => own.etag.clear(),
+        Operation::UpdateSegmentUnits(_) | Operation::ImportFlags(_) => {
+            return Err(refusal::coded(
+                ErrorCode::WrongState,
+                "uploaded files are not kept; cancel this change and upload the file again".to_owned(),
+            ));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+impl Changes {
+    fn caller<T>(&self, request: &Request<T>, name: &str) -> Result<Caller, Status> {
+        let parent = format!("environments/{}", parse(name)?.0);
+        Caller::new(&self.0, &parent, request.metadata().clone(), request.extensions().clone())
+    }
+
+    fn stored(&self, grant: Option<&Arc<Grant>>, name: &str) -> Result<Stored<ChangeRecord>, Status> {
+        let (environment, id) = parse(name)?;
+        let stored = self.0.replica.read(|state| state.stored::<ChangeRecord>(environment, id));
+        stored
+            .filter(|stored| is_visible(grant, &stored.value))
+            .ok_or_else(|| refusal::not_found("name", name))
+    }
+
+    async fn write(
+        &self,
+        from: &Sent,
+        (request_id, validate_only): (&str, bool),
+        command: Command,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        self.0.write(Write { from, request_id, validate_only, command }, named).await.map(Response::new)
+    }
+
+    async fn review(
+        &self,
+        request: Request<v1::ReviewChangeRequest>,
+        verdict: Verdict,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        let (from, v1::ReviewChangeRequest { name, etag, comment, request_id, validate_only }) =
+            sent(request);
+        self.stored(from.grant.as_ref(), &name)?;
+        let command =
+            Command::ReviewChange(log::ReviewChange { name, etag, verdict: verdict.into(), comment });
+        self.write(&from, (&request_id, validate_only), command).await
+    }
+}
+
+#[tonic::async_trait]
+impl ChangeService for Changes {
+    async fn preview_change(
+        &self,
+        request: Request<v1::SubmitChangeRequest>,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        let change = required(request.get_ref().change.clone(), "change")?;
+        let record = changes::prepare(&self.caller(&request, &change.name)?, change).await?;
+        Ok(Response::new(record.request.unwrap_or_default()))
+    }
+
+    async fn submit_change(
+        &self,
+        request: Request<v1::SubmitChangeRequest>,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        let change = required(request.get_ref().change.clone(), "change")?;
+        let caller = self.caller(&request, &change.name)?;
+        let (from, request) = sent(request);
+        // A repeated request would be compiled against what its first attempt has changed. The state machine knows its id.
+        let is_repeat = request.etag.is_empty() && self.stored(caller.grant(), &change.name).is_ok();
+        let record = if is_repeat {
+            let request = Some(featureops_core::definition::change(change));
+            ChangeRecord { request, ..ChangeRecord::default() }
+        } else {
+            if change.apply_time.as_ref().is_some_and(|time| unix_ms(time) <= self.0.log_time_ms()) {
+                return Err(refusal::invalid(
+                    "change.apply_time",
+                    "",
+                    "is in the past; choose a later time, or none",
+                ));
+            }
+            changes::prepare(&caller, change).await?
+        };
+        let command = Command::SubmitChange(log::SubmitChange { record: Some(record), etag: request.etag });
+        self.write(&from, (&request.request_id, request.validate_only), command).await
+    }
+
+    async fn refresh_change(
+        &self,
+        request: Request<v1::ReviewChangeRequest>,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        let caller = self.caller(&request, &request.get_ref().name)?;
+        let (from, request) = sent(request);
+        let stored = self.stored(caller.grant(), &request.name)?;
+        let mut change = stored.value.request.unwrap_or_default();
+        if change.state() != change_request::State::Pending {
+            return Err(refusal::coded(
+                ErrorCode::WrongState,
+                "only a change that waits for approval can be refreshed".to_owned(),
+            ));
+        }
+        change.operations.iter_mut().filter_map(|step| step.request.as_mut()).try_for_each(drop_etag)?;
+        let etag = if request.etag.is_empty() { stored.etag } else { request.etag };
+        let command = Command::SubmitChange(log::SubmitChange {
+            record: Some(changes::prepare(&caller, change).await?),
+            etag,
+        });
+        self.write(&from, (&request.request_id, request.validate_only), command).await
+    }
+
+    async fn get_change(
+        &self,
+        request: Request<v1::GetChangeRequest>,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        let stored = self.stored(granted(request.extensions()), &request.get_ref().name)?;
+        offload(&self.0, move |host| {
+            let mut state = host.replica.copy();
+            let mut change = state.change_view(stored.clone());
+            if change.state() == change_request::State::Pending
+                && let Some(refused) = state.change_conflict(stored.value)
+            {
+                refusal::refused(&refused).message().clone_into(&mut change.conflict);
+            }
+            Ok(Response::new(change))
+        })
+        .await
+    }
+
+    async fn list_changes(
+        &self,
+        request: Request<v1::ListChangesRequest>,
+    ) -> Result<Response<v1::ListChangesResponse>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let page = Page::of(
+            request.page_size,
+            &request.page_token,
+            &["changes", environment, &request.flag, request.state().as_str_name()],
+        )?;
+        let state = self.0.replica.copy();
+        let visible = state
+            .stored_in::<ChangeRecord>(environment, "")
+            .filter(|stored| is_visible(granted(&extensions), &stored.value));
+        let place = |change: &ChangeRequest| {
+            format!("{:016} {}", change.create_time.as_ref().map_or(0, unix_ms), change.name)
+        };
+        let mut changes: Vec<ChangeRequest> = visible
+            .map(|stored| ChangeRequest { operations: Vec::new(), ..state.change_view(stored) })
+            .filter(|change| request.state == 0 || change.state == request.state)
+            .filter(|change| request.flag.is_empty() || change.flags.contains(&request.flag))
+            .filter(|change| page.after.is_empty() || place(change) < page.after)
+            .collect();
+        changes.sort_by_cached_key(|change| Reverse(place(change)));
+        let (changes, next_page_token) = page.cut(changes.into_iter(), place);
+        Ok(Response::new(v1::ListChangesResponse { changes, next_page_token }))
+    }
+
+    async fn approve_change(
+        &self,
+        request: Request<v1::ReviewChangeRequest>,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        self.review(request, Verdict::Approve).await
+    }
+
+    async fn reject_change(
+        &self,
+        request: Request<v1::ReviewChangeRequest>,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        self.review(request, Verdict::Reject).await
+    }
+
+    async fn cancel_change(
+        &self,
+        request: Request<v1::ReviewChangeRequest>,
+    ) -> Result<Response<ChangeRequest>, Status> {
+        self.review(request, Verdict::Cancel).await
+    }
+
+    async fn get_change_policy(
+        &self,
+        request: Request<v1::GetChangePolicyRequest>,
+    ) -> Result<Response<ChangePolicy>, Status> {
+        let environment = environment_of(&request.get_ref().parent).map_err(refusal::bad_name("parent"))?;
+        Ok(Response::new(ChangePolicy {
+            require_approval: self.0.replica.read(|state| state.requires_approval(environment)),
+        }))
+    }
+
+    async fn set_change_policy(
+        &self,
+        request: Request<v1::SetChangePolicyRequest>,
+    ) -> Result<Response<ChangePolicy>, Status> {
+        let (from, request) = sent(request);
+        let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
+        let policy = required(request.policy, "policy")?;
+        let command = put_record(environment, POLICY, &policy, "");
+        let write = Write {
+            from: &from,
+            request_id: &request.request_id,
+            validate_only: request.validate_only,
+            command,
+        };
+        self.0.write(write, |_, _| Some(policy)).await.map(Response::new)
+    }
+}

@@ -1,0 +1,189 @@
+//! Rules, flags and segments in words, for reviews and histories.
+
+use featureops_evaluation::Bound;
+use featureops_evaluation::lint::Shares;
+use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Condition, Flag, Rule, Segment};
+use prost_types::Timestamp;
+use prost_types::value::Kind;
+
+use crate::format::{plural, value_text};
+use crate::span::{moment_text, span_text};
+
+pub const CODE_DEFAULT: &str = "the default in code";
+
+/// A share of 1, to a hundredth of a percent.
+#[must_use]
+pub fn percent(share: f64) -> String {
+    format!("{}%", (share * 10_000.0).round() / 100.0)
+}
+
+#[must_use]
+pub fn basis_points(points: u32) -> String {
+    percent(f64::from(points) / 10_000.0)
+}
+
+#[must_use]
+pub fn time(moment: Option<&Timestamp>) -> String {
+    moment_text(moment).replacen('T', " ", 1).replace(":00Z", "Z").replace('Z', " UTC")
+}
+
+/// As `10% on, 90% off`.
+#[must_use]
+pub fn shares(shares: &Shares) -> String {
+    let part = |(variant, share): (&String, &f64)| {
+        format!("{} {}", percent(*share), if variant.is_empty() { CODE_DEFAULT } else { variant })
+    };
+    if shares.is_empty() {
+        return "depends on the JsonLogic targeting".to_owned();
+    }
+    shares.iter().rev().map(part).collect::<Vec<_>>().join(", ")
+}
+
+fn condition(condition: &Condition) -> String {
+    let is_text = |text: &str| {
+        condition
+            .values
+            .iter()
+            .any(|value| matches!(&value.kind, Some(Kind::StringValue(own)) if own == text))
+    };
+    // A value that is listed as text and as a number is shown once, without quotes.
+    let plain: Vec<String> = condition
+        .values
+        .iter()
+        .filter(|value| !matches!(value.kind, Some(Kind::StringValue(_))))
+        .map(value_text)
+        .collect();
+    let bound = Bound::of(condition);
+    let show = |value: &prost_types::Value| match &value.kind {
+        Some(Kind::StringValue(text)) if bound.is_some() || plain.contains(text) => Some(text.clone()),
+        Some(Kind::StringValue(_)) => Some(value_text(value)),
+        _ => Some(value_text(value)).filter(|text| !is_text(text)),
+    };
+    let values: Vec<String> = condition.values.iter().filter_map(show).collect();
+    let [number, version, date] = match condition.operator() {
+        Operator::Less => ["is less than", "is below version", "is before"],
+        Operator::LessOrEqual => ["is at most", "is at most version", "is on or before"],
+        Operator::Greater => ["is more than", "is above version", "is after"],
+        Operator::GreaterOrEqual => ["is at least", "is at least version", "is on or after"],
+        Operator::In if values.len() > 1 => ["is one of"; 3],
+        Operator::NotIn if values.len() > 1 => ["is none of"; 3],
+        Operator::Equals | Operator::In | Operator::Unspecified => ["is"; 3],
+        Operator::NotEquals | Operator::NotIn => ["is not"; 3],
+        Operator::StartsWith => ["starts with"; 3],
+        Operator::EndsWith => ["ends with"; 3],
+        Operator::Contains => ["contains"; 3],
+        Operator::Exists => ["is set"; 3],
+        Operator::NotExists => ["is not set"; 3],
+        Operator::InSegment => ["the user is in segment"; 3],
+        Operator::NotInSegment => ["the user is not in segment"; 3],
+    };
+    let verb = match bound {
+        None => number,
+        Some(Bound::Version(_)) => version,
+        Some(_) => date,
+    };
+    let separator =
+        if matches!(condition.operator(), Operator::In | Operator::NotIn) { ", " } else { " or " };
+    format!("{} {verb} {}", condition.attribute, values.join(separator)).trim().to_owned()
+}
+
+#[must_use]
+pub fn conditions(conditions: &[Condition]) -> String {
+    conditions.iter().map(condition).collect::<Vec<_>>().join(" and ")
+}
+
+#[must_use]
+pub fn rule(rule: &Rule) -> String {
+    let served = match &rule.serve {
+        Some(Serve::Variant(variant)) => variant.clone(),
+        Some(Serve::Split(split)) => {
+            let parts = split
+                .variants
+                .iter()
+                .map(|part| format!("{} {}", basis_points(part.weight_basis_points), part.variant));
+            parts.collect::<Vec<_>>().join(", ") + if split.sticky { "" } else { " (not sticky)" }
+        }
+        Some(Serve::Ramp(ramp)) => format!(
+            "{} to {} on {}, rising to {} on {}{}{}",
+            ramp.variant,
+            basis_points(ramp.start_basis_points),
+            time(ramp.start_time.as_ref()),
+            basis_points(ramp.end_basis_points.unwrap_or(10_000)),
+            time(ramp.end_time.as_ref()),
+            if ramp.otherwise.is_empty() { "" } else { ", and the rest " },
+            ramp.otherwise
+        ),
+        None => "nothing".to_owned(),
+    };
+    match conditions(&rule.conditions).as_str() {
+        "" => format!("serve everyone {served}"),
+        conditions => format!("if {conditions}, serve {served}"),
+    }
+}
+
+#[derive(Default)]
+struct Lines(String);
+
+impl Lines {
+    fn add(&mut self, label: &str, value: &str) {
+        if !value.is_empty() {
+            // A line break in a description could otherwise pass for a line of a diff.
+            self.0 += &(format!("{label}: {value}").replace(char::is_control, " ") + "\n");
+        }
+    }
+}
+
+/// A flag's definition, one line per setting and rule.
+#[must_use]
+pub fn flag(flag: &Flag) -> String {
+    let mut lines = Lines::default();
+    lines.add("Description", &flag.description);
+    lines.add("Owner", &flag.owner);
+    lines.add("Tags", &flag.tags.join(", "));
+    lines.add(
+        "Purpose",
+        &if flag.purpose == 0 { String::new() } else { flag.purpose().as_str_name().to_lowercase() },
+    );
+    for (name, value) in flag.metadata.iter().flat_map(|metadata| &metadata.fields) {
+        lines.add(&format!("Metadata {name}"), &value_text(value));
+    }
+    if flag.stale_after_seconds > 0 {
+        lines.add("Serves the safe variant once a node is behind by", &span_text(flag.stale_after_seconds));
+    }
+    for (name, value) in &flag.variants {
+        lines.add(&format!("Variant {name}"), &value_text(value));
+    }
+    lines.add("Safe variant", flag.safe_variant());
+    let off = if flag.disabled_serves_safe {
+        "off, serving the safe variant"
+    } else {
+        "off, serving the default in code"
+    };
+    lines.add("State", if flag.disabled { off } else { "on" });
+    for (user, variant) in &flag.forced {
+        lines.add(&format!("Override for {user}"), variant);
+    }
+    for prerequisite in &flag.prerequisites {
+        lines.add(&format!("Requires {} to serve", prerequisite.flag), &prerequisite.variants.join(" or "));
+    }
+    for own in &flag.rules {
+        lines.add(&format!("Rule {}", own.id), &rule(own));
+    }
+    lines.add("JsonLogic targeting", &flag.targeting);
+    lines.add("Everyone else", flag.default_variant.as_deref().unwrap_or(CODE_DEFAULT));
+    lines.0
+}
+
+/// The same for a segment.
+#[must_use]
+pub fn segment(segment: &Segment) -> String {
+    let mut lines = Lines::default();
+    lines.add("Description", &segment.description);
+    lines.add("Owner", &segment.owner);
+    lines.add("Tags", &segment.tags.join(", "));
+    segment.clauses.iter().for_each(|clause| lines.add("Includes users if", &conditions(&clause.conditions)));
+    lines.add("List", &plural(segment.unit_count, "user"));
+    lines.0
+}
