@@ -1,5 +1,5 @@
 // Reports a purchase for each user, with the JDK only (17 or later).
-// Usage: FEATUREOPS_URL=http://a:7400,http://b:7400 FEATUREOPS_TOKEN=... java Events.java USER...
+// Usage: FLAG_NODES=http://a:7400,http://b:7400 FEATUREOPS_TOKEN=... java Events.java USER...
 
 import java.io.IOException;
 import java.net.URI;
@@ -85,7 +85,7 @@ public final class Events {
     }
 
     public static void main(String[] users) throws IOException, InterruptedException {
-        var events = new Events(List.of(System.getenv("FEATUREOPS_URL").split(",")), System.getenv("FEATUREOPS_TOKEN"));
+        var events = new Events(List.of(System.getenv("FLAG_NODES").split(",")), System.getenv("FEATUREOPS_TOKEN"));
         for (String user : users) {
             events.track("purchase", user, 19.9);
         }

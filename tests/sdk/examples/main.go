@@ -1,6 +1,6 @@
 // Evaluates a flag and reports a purchase for each user, with the standard library only.
 //
-// Usage: FEATUREOPS_URL=http://a:7400,http://b:7400 FEATUREOPS_TOKEN=... go run main.go USER...
+// Usage: FLAG_NODES=http://a:7400,http://b:7400 FEATUREOPS_TOKEN=... go run main.go USER...
 package main
 
 import (
@@ -111,7 +111,7 @@ func (c *Client) send(address string, body []byte, answer any) (retry bool, err 
 }
 
 func main() {
-	client, err := NewClient(strings.Split(os.Getenv("FEATUREOPS_URL"), ","), os.Getenv("FEATUREOPS_TOKEN"))
+	client, err := NewClient(strings.Split(os.Getenv("FLAG_NODES"), ","), os.Getenv("FEATUREOPS_TOKEN"))
 	if err != nil {
 		log.Fatal(err)
 	}

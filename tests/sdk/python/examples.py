@@ -13,7 +13,7 @@ class Examples(NodeTest):
     def run_example(self, command: list[str], users: list[str]) -> subprocess.CompletedProcess[str]:
         """The first address is dead, and the second loses the node's answers, so every event is sent twice."""
         urls = [f"http://127.0.0.1:{free_port()}", self.relay("unanswered").url, self.url]
-        variables = ENVIRONMENT | {"FEATUREOPS_URL": ",".join(urls), "FEATUREOPS_TOKEN": self.token}
+        variables = ENVIRONMENT | {"FLAG_NODES": ",".join(urls), "FEATUREOPS_TOKEN": self.token}
         return subprocess.run(
             [*command, *users], cwd=FOLDER, env=variables, capture_output=True, text=True, check=False
         )
