@@ -10,7 +10,7 @@ from openfeature import api
 from openfeature.evaluation_context import EvaluationContext
 
 FLAG, PORT = os.environ["FLAG"], int(os.environ["PORT"])
-options: dict[str, Any] = {"token": os.environ["TOKEN"], "timeout": 60, "in_process": FLAG == "in-process"}
+options: dict[str, Any] = {"token": os.environ["TOKEN"], "timeout": 60, "in_process": FLAG.endswith("in-process")}
 if FLAG == "flagd":
     from openfeature.contrib.provider.flagd import FlagdProvider
     from openfeature.contrib.provider.flagd.config import ResolverType

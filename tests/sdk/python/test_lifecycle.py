@@ -76,6 +76,17 @@ class Lifecycle(NodeTest):
         process.join()
         self.assertEqual(process.exitcode, 0)
 
+    def test_multiprocessing_children_flush_when_they_end(self) -> None:
+        flag, (_, client) = self.experiment("children"), self.connect()
+        served = serve(client, flag, ["ada", "ben", "cleo"])
+        for user in served:
+            process = multiprocessing.get_context("fork").Process(
+                target=client.track, args=["orders", EvaluationContext(user)]
+            )
+            process.start()
+            process.join()
+        self.expect_counts(flag, served)
+
     def set_again(self, flag: str, **options: Any) -> None:
         self.experiment(flag)
         provider, client = self.provider(**options), api.get_client()

@@ -58,6 +58,23 @@ class Values(NodeTest):
             self.assertTrue(provider.flush(60))
             self.assertEqual(provider.dropped, 0)
 
+    def test_a_key_that_no_flag_can_have_is_not_an_outage(self) -> None:
+        for in_process in (False, True):
+            _, client = self.connect(in_process=in_process)
+            for flag in ("", ".", "..", "/", " ", "é" * 1_024, "x" * 100_000):
+                self.assertEqual(client.get_boolean_details(flag, False).error_code, ErrorCode.FLAG_NOT_FOUND)
+            self.assertEqual(set(self.events) - {"READY"}, set())
+
+    def test_track_does_not_throw(self) -> None:
+        class Unprintable:
+            def __str__(self) -> str:
+                raise RuntimeError
+
+        provider, client = self.connect()
+        attributes: Any = {"cart": Unprintable()}
+        client.track("orders", EvaluationContext("ada", attributes))
+        self.assertEqual(provider.dropped, 1)
+
     def test_values_have_the_type_that_was_asked_for(self) -> None:
         self.cli("flag set factor --type number --variant full=3.0 --variant less=2.5 --default full")
         self.cli("""flag set theme --type object --variant dark='{"size":2}' --default dark""")

@@ -6,6 +6,7 @@ The stream is read over HTTP: flagd's gRPC client sends no token, knows one addr
 import json
 import struct
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
@@ -17,6 +18,7 @@ from openfeature.flag_evaluation import FlagResolutionDetails
 from requests import Response
 
 from .nodes import FAILURES, Nodes, Unavailable, pauses
+from .process import is_uwsgi_loader
 from .remote import Kind
 from .status import Status
 
@@ -29,6 +31,8 @@ PREFIX = struct.Struct(">BI")
 MESSAGE = b'{"providerId":"featureops-sdk"}'
 REQUEST = PREFIX.pack(0, len(MESSAGE)) + MESSAGE
 MAX_MESSAGE_BYTES = 256 << 20
+# A worker that starts its stream on first use has rules as old as its fork. It waits this long for the current ones.
+CATCH_UP_SECONDS = 1
 
 
 def _messages(response: Response) -> Iterator[dict[str, Any]]:
@@ -55,6 +59,7 @@ class InProcess:
         self._context: dict[str, Any] = {}
         self._problem = "the provider is not initialized"
         self._loaded = threading.Event()
+        self._catch_up_until = 0.0
         self._stop: threading.Event | None = None
 
     @property
@@ -64,10 +69,13 @@ class InProcess:
     def start(self) -> None:
         if self._stop is None:
             self._loaded, self._stop = threading.Event(), threading.Event()
-            threading.Thread(target=self._run, args=[self._stop], name="featureops", daemon=True).start()
+            if is_uwsgi_loader():
+                self._run(self._stop, follow=False)
+            else:
+                threading.Thread(target=self._run, args=[self._stop], name="featureops", daemon=True).start()
 
     def wait(self) -> None:
-        if not self._loaded.wait(self._timeout):
+        if not self._loaded.wait(0 if is_uwsgi_loader() else self._timeout):
             self._status.failed(Unavailable(self._problem), has_values=False)
             raise ProviderNotReadyError(f"cannot load the flags ({self._problem}); retrying")
 
@@ -82,8 +90,21 @@ class InProcess:
         self._core = FlagdCore()
         self._core.set_flags(self._rules or "{}")
         if self._stop:
-            self._stop = None
-            self.start()
+            self.restart()
+
+    def after_patch(self) -> None:
+        self._nodes.reset()
+        if self._stop:
+            self._stop.set()
+            self.restart()
+
+    def restart(self) -> None:
+        self._stop, self._catch_up_until = None, time.monotonic() + min(CATCH_UP_SECONDS, self._timeout)
+        self.start()
+
+    def catch_up(self) -> None:
+        if (remaining := self._catch_up_until - time.monotonic()) > 0:
+            self._loaded.wait(remaining)
 
     def resolve(self, kind: Kind, flag: str, default: object, fields: dict[str, Any]) -> FlagResolutionDetails[Any]:
         if not self.has_rules:
@@ -93,7 +114,7 @@ class InProcess:
         details: FlagResolutionDetails[Any] = getattr(self._core, f"resolve_{kind}_value")(flag, default, context)
         return details
 
-    def _run(self, stop: threading.Event) -> None:
+    def _run(self, stop: threading.Event, *, follow: bool = True) -> None:
         waits = pauses()
         while not stop.is_set():
             try:
@@ -108,8 +129,11 @@ class InProcess:
                     return
                 self._status.succeeded()
                 self._loaded.set()
-                self._follow(stop)
+                if follow:
+                    self._follow(stop)
                 waits = pauses(first=1)
+            if not follow:
+                return
             stop.wait(next(waits))
 
     def _load(self, response: Response) -> None:

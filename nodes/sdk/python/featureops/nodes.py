@@ -11,7 +11,8 @@ from requests.adapters import HTTPAdapter
 T = TypeVar("T")
 CONNECTIONS = 32
 # What a lost connection raises, and an answer that is not a node's.
-FAILURES = (OSError, ValueError, LookupError, TypeError, AttributeError)
+# TLS raises RecursionError if gevent patched `ssl` after its import.
+FAILURES = (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
 class Unavailable(Exception):

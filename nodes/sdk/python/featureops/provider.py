@@ -23,9 +23,10 @@ from openfeature.track import TrackingEventDetails
 
 from .context import flatten, with_text_keys
 from .nodes import CONNECTIONS, Nodes, parse_urls
+from .process import Runtime, WorkerExit
 from .remote import Kind, Remote
 from .reporter import Reporter
-from .status import Status
+from .status import Status, renew_lock
 
 if TYPE_CHECKING:
     from .in_process import InProcess
@@ -43,9 +44,15 @@ def _before_fork() -> None:
 
 def _after_fork() -> None:
     for provider in list(_providers):
-        provider._after_fork()
+        provider._adopt()
 
 
+def _at_worker_exit() -> None:
+    for provider in list(_providers):
+        provider._exit(exiting=False)
+
+
+_worker_exit = WorkerExit(_at_worker_exit)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_before_fork, after_in_child=_after_fork)
 
@@ -102,15 +109,18 @@ class FeatureOpsProvider(AbstractProvider):
         self._pool = ThreadPoolExecutor(CONNECTIONS, "featureops")
         self._lock = threading.Lock()
         self._is_open = self._is_initializing = False
+        self._runtime = self._adopting = Runtime.current()
         _providers.add(self)
 
     @property
     def dropped(self) -> int:
         """Events lost to a full queue, invalid input or a rejection. Each cause is logged once."""
+        self._adopt()
         return self._reporter.dropped
 
     def flush(self, timeout: float = 5) -> bool:
         """Waits until a node has answered for every earlier event. Returns False on timeout."""
+        self._adopt()
         return self._reporter.flush(timeout)
 
     async def flush_async(self, timeout: float = 5) -> bool:
@@ -123,15 +133,20 @@ class FeatureOpsProvider(AbstractProvider):
         evaluation_context: EvaluationContext | None = None,
         tracking_event_details: TrackingEventDetails | None = None,
     ) -> None:
-        self._open()
-        details = tracking_event_details or TrackingEventDetails()
-        properties = {name: value for name, value in details.attributes.items() if name != "targetingKey"}
-        self._reporter.track(tracking_event_name, flatten(evaluation_context, properties), details.value)
+        try:
+            self._open()
+            details = tracking_event_details or TrackingEventDetails()
+            properties = {name: value for name, value in details.attributes.items() if name != "targetingKey"}
+            self._reporter.track(tracking_event_name, flatten(evaluation_context, properties), details.value)
+        except Exception as error:  # noqa: BLE001 - OpenFeature passes errors of `track` on to the application.
+            self._reporter.drop(1, f"tracking failed with {type(error).__name__}")
 
     def get_metadata(self) -> Metadata:
         return Metadata(name="featureops")
 
     def get_provider_hooks(self) -> list[Hook]:
+        # OpenFeature asks for these even while it takes the provider for not ready.
+        self._adopt()
         return self._local.get_provider_hooks() if self._local else []
 
     def attach(self, on_emit: Callable[[FeatureProvider, ProviderEvent, ProviderEventDetails], None]) -> None:
@@ -151,6 +166,7 @@ class FeatureOpsProvider(AbstractProvider):
             self._is_initializing = False
 
     def shutdown(self) -> None:
+        self._adopt()
         with self._lock:
             self._is_open = False
             atexit.unregister(self._exit)
@@ -167,19 +183,22 @@ class FeatureOpsProvider(AbstractProvider):
         headers = self._headers | ({"flagd-selector": selector} if selector else {})
         return InProcess(Nodes(self._urls, headers), self._status, self._timeout)
 
-    def _replace_grpc(self) -> bool:
+    def _replace_grpc(self, *, is_inherited: bool = False) -> bool:
         """flagd's channel cannot be reopened, and crashes forked children. Its rules serve until ours are loaded."""
         local: Any = self._local
         if not self._local_has_grpc:
             return False
         self._local_has_grpc = False
         local.detach()
-        local.shutdown()
+        if not is_inherited:
+            local.shutdown()
         self._in_process = self._follow_rules(local.config.selector)
         return True
 
     def _open(self) -> None:
         """Any use opens the provider, because OpenFeature may shut it down in a thread after it was set again."""
+        self._adopt()
+        _worker_exit.watch()
         if not self._is_open:
             with self._lock:
                 self._is_open = True
@@ -188,10 +207,41 @@ class FeatureOpsProvider(AbstractProvider):
                 if self._in_process:
                     self._in_process.start()
 
-    def _exit(self) -> None:
-        self._reporter.close(self._timeout, exiting=True)
+    def _exit(self, *, exiting: bool = True) -> None:
+        # A child that never used the provider still has its parent's queue.
+        if self._runtime.pid == os.getpid():
+            self._reporter.close(self._timeout, exiting=exiting)
+
+    def _adopt(self) -> None:
+        """Renews threads, locks and connections if they belong to another runtime.
+
+        Each use checks this, because uWSGI forks without Python's hooks, and gunicorn lets gevent patch after them.
+        """
+        runtime = Runtime.current()
+        if runtime == self._runtime:
+            return
+        with runtime.lock():
+            if runtime == self._adopting:
+                return
+            self._adopting = runtime
+            try:
+                self._lock, self._pool = threading.Lock(), ThreadPoolExecutor(CONNECTIONS, "featureops")
+                if runtime.pid == self._runtime.pid:
+                    self._after_patch()
+                else:
+                    self._after_fork()
+            finally:
+                self._runtime = runtime
+
+    def _after_patch(self) -> None:
+        """Unlike after a fork, the earlier threads still run, and the queue is this process's to send."""
+        self._reporter.after_patch()
+        self._remote.after_patch()
+        if self._in_process:
+            self._in_process.after_patch()
 
     def _before_fork(self) -> None:
+        self._adopt()
         with self._lock:
             if not (self._replace_grpc() and self._in_process and self._is_open):
                 return
@@ -202,7 +252,7 @@ class FeatureOpsProvider(AbstractProvider):
             self._in_process.wait()
 
     def _after_fork(self) -> None:
-        self._lock, self._pool = threading.Lock(), ThreadPoolExecutor(CONNECTIONS, "featureops")
+        renew_lock()
         self._reporter.reset()
         self._remote.after_fork()
         if self._is_initializing:
@@ -210,6 +260,9 @@ class FeatureOpsProvider(AbstractProvider):
             self._status.assume(None)
         if self._in_process:
             self._in_process.after_fork()
+        elif self._replace_grpc(is_inherited=True) and self._in_process and self._is_open:
+            self._status.assume(None)
+            self._in_process.restart()
         if self._is_initializing:
             self._open()
             if not self._in_process:
@@ -225,6 +278,8 @@ class FeatureOpsProvider(AbstractProvider):
         variant = None
         try:
             details: FlagResolutionDetails[T]
+            if self._in_process and not _in_asyncio():
+                self._in_process.catch_up()
             if self._in_process and (self._in_process.has_rules or not local):
                 details = self._in_process.resolve(kind, flag, default, fields)
             else:
@@ -238,6 +293,7 @@ class FeatureOpsProvider(AbstractProvider):
         self, kind: Kind, flag: str, default: T, context: EvaluationContext | None
     ) -> FlagResolutionDetails[T]:
         """Requests wait in a pool of their own, so that a node that hangs cannot exhaust the loop's default one."""
+        self._adopt()
         if self._in_process or not _in_asyncio():
             return self._resolve(kind, flag, default, context)
         call = partial(self._resolve, kind, flag, default, context, time.monotonic())

@@ -9,13 +9,14 @@ from contextlib import suppress
 from typing import Any, Literal
 from urllib.parse import quote
 
-from openfeature.exception import ErrorCode, GeneralError, OpenFeatureError, TypeMismatchError
+from openfeature.exception import ErrorCode, FlagNotFoundError, GeneralError, OpenFeatureError, TypeMismatchError
 from openfeature.flag_evaluation import FlagResolutionDetails, Reason
 from requests import Response
 
 from .context import RECEIPT, encode, text
 from .last_known import LastKnown
 from .nodes import Nodes, Unavailable, pauses
+from .process import is_uwsgi_loader
 from .reporter import Reporter
 from .status import Status
 
@@ -34,6 +35,9 @@ REPLAY_MAX = 5_000
 # While nodes hang, the probe waits for them, and so does one evaluation this often: a serverless process may be frozen
 # before any probe ends.
 ATTEMPT_SECONDS = 10
+# No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage.
+UNROUTABLE_KEYS = ("", ".", "..")
+MAX_KEY_LENGTH = 1_024
 
 
 def _read(response: Response) -> tuple[dict[str, Any], bytes]:
@@ -79,6 +83,14 @@ class Remote:
         if self._outage:
             self._failed(self._outage)
 
+    def after_patch(self) -> None:
+        self._nodes.reset()
+        if self._stop_probe:
+            self._stop_probe.set()
+        self._lock, self._stop_probe = threading.Lock(), None
+        if self._outage:
+            self._failed(self._outage)
+
     def stop(self) -> None:
         with self._lock:
             if self._stop_probe:
@@ -88,7 +100,10 @@ class Remote:
     def resolve(
         self, kind: Kind, flag: str, default: object, fields: dict[str, Any], deadline: float
     ) -> FlagResolutionDetails[Any]:
-        body, path = encode({"context": fields}).encode(), PATH + quote(text(flag), safe="")
+        flag = text(flag)
+        if flag in UNROUTABLE_KEYS or len(flag) > MAX_KEY_LENGTH:
+            raise FlagNotFoundError(f"flag {flag[:100]!r} does not exist")
+        body, path = encode({"context": fields}).encode(), PATH + quote(flag, safe="")
         if (outage := self._outage) and outage.busy and time.monotonic() < self._next_attempt:
             return self._recall(kind, flag, default, fields, body, outage)
         self._next_attempt = time.monotonic() + self._timeout + ATTEMPT_SECONDS
@@ -136,7 +151,7 @@ class Remote:
         self._status.failed(error)
         with self._lock:
             self._outage = error
-            if self._stop_probe is None:
+            if self._stop_probe is None and not is_uwsgi_loader():
                 self._stop_probe = threading.Event()
                 threading.Thread(target=self._probe, args=[self._stop_probe], name="featureops", daemon=True).start()
 

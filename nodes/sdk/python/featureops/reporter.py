@@ -6,7 +6,7 @@ import threading
 import time
 import uuid
 from collections import Counter, OrderedDict
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import Any, Literal
 
@@ -15,6 +15,7 @@ from requests import Response
 from .context import RECEIPT, encode, reportable, text
 from .log import warn
 from .nodes import Nodes, Unavailable, pauses
+from .process import is_uwsgi_loader
 
 Kind = Literal["evaluations", "outcomes"]
 PATH = "/featureops.v1.TrackingService/ReportActivity"
@@ -42,6 +43,12 @@ class Event:
         return {**json.loads(self.body), **counted, "eventTime": _stamp(self.time)}
 
 
+@dataclass
+class Batch:
+    events: list[Event]
+    id: str = field(default_factory=lambda: uuid.uuid4().hex)
+
+
 class Reporter:
     def __init__(self, nodes: Nodes, environment: str, max_queue: int) -> None:
         self._nodes = nodes
@@ -60,6 +67,19 @@ class Reporter:
         self._added = self._finished = self._flush_to = 0
         # Stops the sending thread. None while there is no such thread.
         self._stop: threading.Event | None = None
+        self._sending: Batch | None = None
+        self._is_cut_off = False
+
+    def after_patch(self) -> None:
+        """Hands the queue and the unanswered batch to a greenlet. A native lock does not keep greenlets apart."""
+        with self._changed:
+            if self._stop:
+                self._stop.set()
+            self._changed.notify_all()
+            self._changed, self._stop = threading.Condition(), None
+        self._nodes.reset()
+        with self._changed:
+            self._start()
 
     def track(self, name: str, fields: dict[str, Any], value: Any) -> None:
         metric, unit = text(name), fields.pop("targetingKey", "")
@@ -68,9 +88,9 @@ class Reporter:
         except (TypeError, ValueError, OverflowError):
             value = math.nan
         if value is not None and not math.isfinite(value):
-            self._drop(1, f"the value of {metric!r} must be a finite number")
+            self.drop(1, f"the value of {metric!r} must be a finite number")
         elif not 0 < len(unit) <= 1_024:
-            self._drop(1, f"tracking {metric!r} needs a targeting key of 1 to 1,024 characters")
+            self.drop(1, f"tracking {metric!r} needs a targeting key of 1 to 1,024 characters")
         else:
             outcome = {"metric": metric[:1_024], "unit": unit, "value": value, "attributes": reportable(fields)}
             self._add(Event("outcomes", encode(outcome), time.time()))
@@ -89,6 +109,7 @@ class Reporter:
     def flush(self, timeout: float) -> bool:
         with self._changed:
             target = self._flush_to = self._added
+            self._start()
             dropped, stop = self.dropped, self._stop
             self._changed.notify_all()
             finished = self._changed.wait_for(lambda: self._finished >= target, timeout)
@@ -101,7 +122,8 @@ class Reporter:
             while self._finished < self._added and time.monotonic() < deadline:
                 self.flush(deadline - time.monotonic())
             if unsent := self._added - self._finished:
-                self._drop(unsent, f"{unsent} were not acknowledged before shutdown")
+                self.drop(unsent, f"{unsent} were not acknowledged before shutdown")
+            self._sending = None
             self._queue.clear()
             self._sizes.clear()
             if self._stop:
@@ -110,59 +132,90 @@ class Reporter:
             self._changed.notify_all()
 
     def _add(self, event: Event) -> None:
-        """Never waits. Each kind has its own limit, so evaluations cannot displace outcomes."""
+        """Waits only in uWSGI's loader. Each kind has its own limit, so evaluations cannot displace outcomes."""
         key = event.body if event.kind == "evaluations" else object()
         with self._changed:
             if queued := self._queue.get(key):
                 queued.count += 1
                 queued.time = min(queued.time, event.time)
             elif self._exiting:
-                self._drop(1, "the process is exiting")
+                self.drop(1, "the process is exiting")
             elif self._sizes[event.kind] >= self._max_queue:
-                self._drop(1, "the queue is full; check that the server is reachable, or raise max_queue")
+                self.drop(1, "the queue is full; check that the server is reachable, or raise max_queue")
             else:
                 self._queue[key] = event
                 self._sizes[event.kind] += 1
                 self._added += 1
-                if self._stop is None:
-                    self._stop = threading.Event()
-                    threading.Thread(target=self._run, args=[self._stop], name="featureops", daemon=True).start()
+                self._start()
                 if len(self._queue) in (1, BATCH_EVENTS):
                     self._changed.notify_all()
 
-    def _drop(self, events: int, reason: str) -> None:
+    def _start(self) -> None:
+        if is_uwsgi_loader():
+            self._send_now()
+        elif self._stop is None and self._finished < self._added:
+            stop = self._stop = threading.Event()
+            try:
+                threading.Thread(target=self._run, args=[stop, self._changed], name="featureops", daemon=True).start()
+            except RuntimeError as error:
+                self._stop = None
+                warn(f"cannot report events ({error}); retrying")
+
+    def _send_now(self) -> None:
+        """Sends without a thread. After a failure the loader drops its events, so that an outage delays it once."""
+        once = threading.Event()
+        once.set()
+        while self._queue:
+            batch = self._take_batch()
+            self._is_cut_off = self._is_cut_off or not self._send(batch.events, batch.id, once)
+            if self._is_cut_off:
+                self.drop(len(batch.events), "no node answered while uWSGI loaded the application")
+            self._finished += len(batch.events)
+
+    def drop(self, events: int, reason: str) -> None:
         with self._changed:
             self.dropped += events
         warn(f"dropped events: {reason}")
 
-    def _run(self, stop: threading.Event) -> None:
-        while batch := self._next_batch(stop):
-            self._send(batch, stop)
-            with self._changed:
+    def _run(self, stop: threading.Event, changed: threading.Condition) -> None:
+        while batch := self._next_batch(stop, changed):
+            self._send(batch.events, batch.id, stop)
+            with changed:
                 if not stop.is_set():
-                    self._finished += len(batch)
-                    self._changed.notify_all()
+                    self._finished += len(batch.events)
+                    self._sending = None
+                    changed.notify_all()
 
-    def _next_batch(self, stop: threading.Event) -> list[Event]:
-        batch: list[Event] = []
-        size = 0
-        with self._changed:
-            self._changed.wait_for(lambda: self._queue or stop.is_set())
-            self._changed.wait_for(
-                lambda: len(self._queue) >= BATCH_EVENTS or self._flush_to > self._finished, LINGER_SECONDS
+    def _next_batch(self, stop: threading.Event, changed: threading.Condition) -> Batch | None:
+        with changed:
+            if self._sending and not stop.is_set():
+                return self._sending
+            changed.wait_for(lambda: self._queue or stop.is_set())
+            changed.wait_for(
+                lambda: stop.is_set() or len(self._queue) >= BATCH_EVENTS or self._flush_to > self._finished,
+                LINGER_SECONDS,
             )
-            while self._queue and len(batch) < BATCH_EVENTS and size < BATCH_BYTES and not stop.is_set():
-                event = self._queue.popitem(last=False)[1]
-                self._sizes[event.kind] -= 1
-                size += len(event.body)
-                batch.append(event)
-        return batch
+            if stop.is_set():
+                return None
+            self._sending = self._take_batch()
+            return self._sending
 
-    def _send(self, batch: list[Event], stop: threading.Event) -> None:
+    def _take_batch(self) -> Batch:
+        events: list[Event] = []
+        size = 0
+        while self._queue and len(events) < BATCH_EVENTS and size < BATCH_BYTES:
+            event = self._queue.popitem(last=False)[1]
+            self._sizes[event.kind] -= 1
+            size += len(event.body)
+            events.append(event)
+        return Batch(events)
+
+    def _send(self, batch: list[Event], batch_id: str, stop: threading.Event) -> bool:
+        """Retries until a node answers or `stop` is set. Returns whether one answered."""
         outcomes = [event.fields() for event in batch if event.kind == "outcomes"]
         request = {
             "environment": self._environment,
-            "batchId": uuid.uuid4().hex,
+            "batchId": batch_id,
             "evaluations": [event.fields() for event in batch if event.kind == "evaluations"],
             "outcomes": outcomes,
         }
@@ -172,21 +225,24 @@ class Reporter:
 
         def read(response: Response) -> None:
             if not response.ok:
-                return self._drop(len(batch), f"HTTP {response.status_code}: {response.text[:300]}")
+                return self.drop(len(batch), f"HTTP {response.status_code}: {response.text[:300]}")
             for verdict in response.json()["verdicts"]:
                 if verdict["verdict"] in MISTAKES:
                     reason = f"{outcomes[verdict['index']]['metric']!r}: {verdict['detail']}"
                     if verdict.get("stored"):
                         warn(reason)
                     else:
-                        self._drop(1, reason)
+                        self.drop(1, reason)
 
         for pause in pauses():
             try:
-                return self._nodes.post(PATH, body, read, REQUEST_SECONDS)
+                self._nodes.post(PATH, body, read, REQUEST_SECONDS)
+                return True
             except Unavailable as error:
                 if error.rejected:
-                    return self._drop(len(batch), str(error))
+                    self.drop(len(batch), str(error))
+                    return True
                 warn(f"cannot report events ({error}); retrying")
             if stop.wait(pause):
-                return
+                break
+        return False

@@ -17,8 +17,18 @@ GRACE_SECONDS = 5
 
 # Held during a fork, so that no child inherits OpenFeature's locks from a thread that was emitting an event.
 _lock = threading.RLock()
+
+
+def renew_lock() -> None:
+    """For a forked child, in which the thread that held the lock may be gone."""
+    global _lock
+    _lock = threading.RLock()
+
+
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
+    os.register_at_fork(
+        before=lambda: _lock.acquire(), after_in_parent=lambda: _lock.release(), after_in_child=renew_lock
+    )
 
 
 class Status:
