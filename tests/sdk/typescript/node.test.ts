@@ -2,10 +2,13 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { createServer } from "node:http";
+import { createRequire } from "node:module";
 import { text } from "node:stream/consumers";
 import { describe, type TestContext, test } from "node:test";
 import { promisify } from "node:util";
+import { runInNewContext } from "node:vm";
 import { type EvaluationContext, OpenFeature, ProviderEvents } from "@openfeature/server-sdk";
+import { build } from "esbuild";
 import { FeatureOpsProvider, type NodeOptions } from "featureops/node";
 import { eventually, listen, Node, type Served, unusedUrl, users } from "./harness.js";
 
@@ -181,6 +184,29 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     const { served, dropped } = JSON.parse(stdout);
     assert.deepEqual([Object.keys(served).length, dropped], [12, 0]);
     await node.expectCounts(flag, served);
+  });
+
+  test("does not take a key that no flag can have for an outage", async (t) => {
+    const { client, events } = await connected(t);
+    for (const flag of ["", ".", "..", "x".repeat(100_000)]) {
+      assert.equal((await client.getBooleanDetails(flag, false)).errorCode, "FLAG_NOT_FOUND");
+    }
+    assert.deepEqual(events, ["Ready"]);
+  });
+
+  test("evaluates and tracks in an edge runtime, which has few of Node's modules", async () => {
+    const flag = await node.experiment("edge");
+    const stdin = { contents: 'export * from "featureops/node"', resolveDir: new URL(".", import.meta.url).pathname };
+    const external = ["node:events", "async_hooks", "node:async_hooks"];
+    const { outputFiles } = await build({ stdin, external, bundle: true, write: false, globalName: "sdk" });
+    const web = { fetch, AbortController, TextEncoder, TextDecoder, crypto, performance, setTimeout, clearTimeout, console };
+    const globals = { ...web, EdgeRuntime: "edge-runtime", process: { env: {} }, require: createRequire(import.meta.url) };
+    const EdgeProvider: typeof FeatureOpsProvider = runInNewContext(`${outputFiles[0].text}; sdk.FeatureOpsProvider`, globals);
+    const [provider, user] = [new EdgeProvider({ url: node.url, token: node.token, timeoutMs: 30_000 }), { targetingKey: "ada" }];
+    const { value } = await provider.resolveStringEvaluation(flag, "fallback", user, console);
+    provider.track("orders", user);
+    await provider.onClose();
+    await node.expectCounts(flag, { ada: value });
   });
 
   test("lets a process exit while no node answers, and says what is lost", async () => {

@@ -51,6 +51,26 @@ describe("the browser provider", { concurrency: 3 }, async () => {
     await node.expectCounts(flag, served);
   });
 
+  test("keeps the variant when a node finds the visitor's exposure late", async (t) => {
+    const [flag, { page, call, visit }] = [await node.experiment("lookup"), await device(t)];
+    let isLate = false;
+    // Without the link, the node answers as it does before it knows the visitor.
+    await page.route("**/evaluate/flags", (route) => {
+      const { anonymousId, ...context } = route.request().postDataJSON().context;
+      const postData = isLate && anonymousId ? { context } : undefined;
+      if (postData) isLate = false;
+      return route.continue({ postData });
+    });
+    await visit({});
+    for (const [number, visitor] of users(flag, 12).entries()) {
+      await call("become", { targetingKey: visitor, anonymous: true });
+      const [variant, user] = [await call("read", flag), { targetingKey: `late-${number}` }];
+      isLate = true;
+      await (number % 2 ? call("become", user) : call("flush").then(() => visit(user)));
+      assert.equal(await call("read", flag), variant);
+    }
+  });
+
   test("does not link two people who share a device", async (t) => {
     const [flag, { call, visit }] = [await node.experiment("shared"), await device(t)];
     const served: Served = {};

@@ -1,8 +1,9 @@
 // All flags for a page's context: fetched through OFREP, refreshed, and kept for outages.
-import type { Fields } from "./context.js";
+import { type Fields, RECEIPT } from "./context.js";
 import { type Nodes, pause, type Unavailable } from "./nodes.js";
 import { type Answer, PATH } from "./ofrep.js";
 import { type Options, timeout } from "./options.js";
+import type { Variants } from "./sign-in.js";
 import type { Status } from "./status.js";
 import { digest, Stored } from "./storage.js";
 
@@ -16,6 +17,16 @@ type Values = { owner: string; flags: Flags; etag?: string; at: number };
 
 const STORED_MS = 30 * 86_400_000;
 const LONGEST_RETRY_MS = 30_000;
+/** A node acknowledges a visitor's exposure before it can look it up. These are the pauses before a sign-in asks again. */
+const SIGN_IN_PAUSES_MS = [50, 100, 200, 400, 750];
+
+/** Whether an experiment gave another variant or none. A rule or a trip decides the same however long the page waits. */
+function hasSwitched(flags: Flags, expected: Variants): boolean {
+  return Object.entries(expected).some(([flag, variant]) => {
+    const answer: Answer | undefined = flags[flag];
+    return answer?.variant !== variant && Boolean(answer?.metadata?.[RECEIPT] || answer?.reason === "DEFAULT");
+  });
+}
 
 function changes(before: Flags = {}, after: Flags = {}): string[] {
   const served = (answer?: Answer): string => JSON.stringify([answer?.value, answer?.variant]);
@@ -29,6 +40,8 @@ export class Bulk {
   private values?: Values;
   private stored?: Stored<Values>;
   private after?: Promise<unknown>;
+  /** The visitor's variants, until the user's first load ends. */
+  private expected: Variants = {};
   private failures = 0;
   private request?: AbortController;
   private latest?: Promise<Unavailable | undefined>;
@@ -61,8 +74,8 @@ export class Bulk {
   }
 
   /** Fetches once `after` settles. Rejects if there are no values for this user, from a node or from earlier. Loading goes on. */
-  async load(fields: Fields, after?: Promise<unknown>): Promise<void> {
-    [this.fields, this.after] = [fields, after];
+  async load(fields: Fields, expected: Variants, after?: Promise<unknown>): Promise<void> {
+    [this.fields, this.expected, this.after] = [fields, expected, after];
     this.owners = [digest(fields.targetingKey ?? fields), ...(fields.anonymousId ? [digest(fields.anonymousId)] : [])];
     const error = await this.refresh(true);
     if (error && !this.values) throw error;
@@ -86,8 +99,9 @@ export class Bulk {
     const previous = this.flags;
     let error: Unavailable | undefined;
     await this.after;
-    const values = await this.fetch(signal).catch((reason) => void (error = reason));
+    const values = await this.fetchExpected(signal).catch((reason) => void (error = reason));
     if (signal.aborted) return this.latest;
+    this.expected = {};
     this.values = values ?? this.lastKnown();
     this.stored?.set(this.values);
     this.failures = error ? this.failures + 1 : 0;
@@ -100,6 +114,18 @@ export class Bulk {
     const changed = changes(previous, this.flags);
     if (!isNewContext && changed.length > 0) this.onChange(changed);
     return error;
+  }
+
+  private async fetchExpected(signal: AbortSignal): Promise<Values> {
+    let values = await this.fetch(signal);
+    for (const ms of SIGN_IN_PAUSES_MS) {
+      if (!hasSwitched(values.flags, this.expected)) break;
+      await new Promise((resolve) => setTimeout(resolve, ms));
+      const next = await this.fetch(signal).catch(() => undefined);
+      if (!next) break;
+      values = next;
+    }
+    return values;
   }
 
   private fetch(signal: AbortSignal): Promise<Values> {

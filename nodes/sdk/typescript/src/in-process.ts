@@ -1,6 +1,5 @@
 // Evaluates with flagd's own evaluator, on rules that follow a node's sync stream.
 // The stream is read over HTTP, because flagd's gRPC client sends no token and knows one address.
-import { setTimeout as delay } from "node:timers/promises";
 import { FlagdCore } from "@openfeature/flagd-core";
 import type { EvaluationContext, FlagValue, FlagValueType, Logger, ResolutionDetails } from "@openfeature/server-sdk";
 import type { Fields } from "./context.js";
@@ -61,9 +60,10 @@ export class InProcess {
 
   /** Rejects if the rules do not arrive in time. Loading goes on. */
   async wait(): Promise<void> {
-    const timer = new AbortController();
-    const isLate = await Promise.race([this.loaded, delay(this.timeoutMs, true, { signal: timer.signal })]);
-    timer.abort();
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const late = new Promise<boolean>((resolve) => (timer = setTimeout(() => resolve(true), this.timeoutMs)));
+    const isLate = await Promise.race([this.loaded, late]);
+    clearTimeout(timer);
     if (!isLate) return;
     this.status.assume("Error");
     throw new Error(`cannot load the flags (${this.problem}); retrying`);

@@ -38,6 +38,9 @@ const METHODS = {
   object: "resolveObjectEvaluation",
 } as const;
 
+/** An edge runtime has no exit events. Its `process` is missing, or has methods that throw. */
+const host: NodeJS.Process | undefined = "EdgeRuntime" in globalThis ? undefined : globalThis.process;
+
 export class FeatureOpsProvider implements Provider {
   readonly runsOn = "server";
   readonly metadata = { name: "featureops" };
@@ -93,7 +96,7 @@ export class FeatureOpsProvider implements Provider {
 
   async onClose(): Promise<void> {
     this.isOpen = false;
-    process.off("beforeExit", this.beforeExit).off("exit", this.exit);
+    host?.off("beforeExit", this.beforeExit).off("exit", this.exit);
     this.inProcess?.stop();
     this.remote.stop();
     const local = this.local;
@@ -128,7 +131,7 @@ export class FeatureOpsProvider implements Provider {
   private open(): void {
     if (this.isOpen) return;
     this.isOpen = true;
-    process.on("beforeExit", this.beforeExit).on("exit", this.exit);
+    host?.on("beforeExit", this.beforeExit).on("exit", this.exit);
     this.inProcess?.start();
   }
 

@@ -17,6 +17,9 @@ const REPLAY_MAX = 5_000;
  * before any probe ends.
  */
 const ATTEMPT_MS = 10_000;
+/** No flag has such a key. As a path it would reach another endpoint or none, which would look like an outage. */
+const UNROUTABLE_KEYS = ["", ".", ".."];
+const MAX_KEY_LENGTH = 1_024;
 
 async function read(response: Response): Promise<Answer> {
   const answer = await response.json();
@@ -44,12 +47,16 @@ export class Remote {
   }
 
   async resolve<T>(flag: string, fallback: T, fields: Fields): Promise<ResolutionDetails<T>> {
+    const key = text(flag);
+    if (UNROUTABLE_KEYS.includes(key) || key.length > MAX_KEY_LENGTH) {
+      return failure(fallback, "FLAG_NOT_FOUND", `flag '${key.slice(0, 100)}' does not exist`);
+    }
     const [at, body] = [Date.now(), JSON.stringify({ context: fields })];
     if (this.outage?.busy && performance.now() < this.nextAttempt) return this.recall(flag, fallback, fields, body);
     this.nextAttempt = performance.now() + this.timeoutMs + ATTEMPT_MS;
     let answer: Answer;
     try {
-      const path = `${PATH}/${encodeURIComponent(text(flag))}`;
+      const path = `${PATH}/${encodeURIComponent(key)}`;
       answer = await this.nodes.post({ path, body: () => body, read, timeoutMs: this.timeoutMs, onFailure: () => this.replay() });
     } catch (error) {
       this.failed(error as Unavailable);

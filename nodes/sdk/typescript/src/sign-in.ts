@@ -25,3 +25,28 @@ export class SignIn {
     return device?.user === digest(key) ? { anonymousId: device.visitor, ...fields } : fields;
   }
 }
+
+/** Variants by flag. */
+export type Variants = Record<string, string>;
+
+/** After this time, a node knows an exposure or has lost it. */
+const RECENT_MS = 30_000;
+
+/** The variants that experiments just showed to the page's user. Stored, because a sign-in often loads a new page. */
+export class RecentExposures {
+  private readonly stored = new Stored<{ owner: string; variants: Variants; at: number }>("featureops:exposures");
+  /** What this page has noted for its latest key, so that repeated reads do not touch the storage. */
+  private noted?: { key: string; variants: Variants };
+
+  note(key: string, flag: string, variant: string): void {
+    if (this.noted?.key !== key) this.noted = { key, variants: {} };
+    if (this.noted.variants[flag] === variant) return;
+    this.noted.variants[flag] = variant;
+    this.stored.set({ owner: digest(key), variants: { ...this.of(key), [flag]: variant }, at: Date.now() });
+  }
+
+  of(key: string | undefined): Variants {
+    const latest = key === undefined ? undefined : this.stored.get();
+    return latest && latest.owner === digest(key) && Date.now() - latest.at < RECENT_MS ? latest.variants : {};
+  }
+}

@@ -15,7 +15,7 @@ import { Nodes } from "./nodes.js";
 import { type Answer, details, failure } from "./ofrep.js";
 import { Log } from "./options.js";
 import { Reporter } from "./reporter.js";
-import { mayBeUnlinkedSignIn, SignIn } from "./sign-in.js";
+import { mayBeUnlinkedSignIn, RecentExposures, SignIn } from "./sign-in.js";
 import { Status } from "./status.js";
 
 export type { WebOptions };
@@ -30,6 +30,7 @@ export class FeatureOpsProvider implements Provider {
       finally: ({ flagKey }, { errorCode, variant, flagMetadata }) => {
         const receipt = this.bulk.isCurrent ? flagMetadata[RECEIPT] : undefined;
         if (receipt) this.exposed = this.bulk.fields.targetingKey;
+        if (receipt && variant && this.exposed) this.recent.note(this.exposed, flagKey, variant);
         this.reporter.evaluated(flagKey, errorCode ? undefined : variant, this.bulk.fields, { receipt });
       },
     },
@@ -39,6 +40,7 @@ export class FeatureOpsProvider implements Provider {
   private readonly bulk: Bulk;
   private readonly reporter: Reporter;
   private readonly signIn = new SignIn();
+  private readonly recent = new RecentExposures();
   private listeners?: AbortController;
   private isClosed = false;
   /** The key that was last exposed to an experiment. */
@@ -80,7 +82,8 @@ export class FeatureOpsProvider implements Provider {
     this.bulk.storeFor(domain);
     this.health.assume("Ready");
     this.open();
-    await this.bulk.load(this.signIn.enter(flatten(context, this.log)));
+    const fields = this.signIn.enter(flatten(context, this.log));
+    await this.bulk.load(fields, this.recent.of(fields.anonymousId));
   }
 
   /** Until this settles, the application still reads the previous context's values. */
@@ -92,7 +95,7 @@ export class FeatureOpsProvider implements Provider {
     this.open();
     // A node gives the user the visitor's variants only if it has the visitor's exposures.
     const isSignIn = this.exposed !== undefined && this.exposed === next.anonymousId;
-    await this.bulk.load(next, isSignIn && !this.bulk.isStale ? this.reporter.flush() : undefined);
+    await this.bulk.load(next, this.recent.of(next.anonymousId), isSignIn && !this.bulk.isStale ? this.reporter.flush() : undefined);
   }
 
   async onClose(): Promise<void> {
