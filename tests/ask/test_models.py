@@ -77,7 +77,7 @@ class Models(unittest.TestCase):
             ((401, API_KEY), "HTTP 401"),
             (completion(query="x" * 100_000), "larger than"),
             (completion(approved=True), "schema"),
-            (completion(percent=120), "percentage"),
+            (completion(percent=120), "not a possible share"),
             (completion(flag="payments"), "flag differs"),
             (completion(action="archive"), "rejected"),
         ]:

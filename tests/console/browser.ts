@@ -24,6 +24,7 @@ export class Tab {
     page.on("console", (message) => message.type() === "error" && this.problems.push(message.text()));
     page.on("pageerror", (error) => this.problems.push(error.message));
     page.on("request", (request) => request.url().startsWith(url) || this.problems.push(request.url()));
+    page.setDefaultTimeout(Number(process.env.BROWSER_TIMEOUT_MS ?? 30_000));
     page.on("dialog", (dialog) => dialog.accept());
   }
 

@@ -28,7 +28,7 @@ const turnOn = (key: string) => `flag set ${key} --update --default on`;
 const read = (id: string) => node.call("ChangeService/GetChange", { name: `${PRODUCTION}/changes/${id}` });
 
 test("no direct write changes what users get, but a trip and a description do not wait", async () => {
-  for (const command of [turnOn("a"), "flag archive a", "segment add beta user-1", "flag force a --unit user-1 --variant on"]) {
+  for (const command of [turnOn("a"), "flag archive a", "segment add beta --unit user-1", "flag force a --unit user-1 --variant on"]) {
     assert.throws(() => node.run(command), /approval/, command);
   }
   node.run("flag set a --update --description Hello");
@@ -66,7 +66,8 @@ test("a change whose flag has changed since its review applies nothing", async (
   assert.throws(() => node.run("change approve first"));
   assert.equal(await node.variant("c"), "off");
   as(author, () => node.run("change refresh first"));
-  node.run("change approve first");
+  assert.throws(() => node.run("change approve first"), /was edited/);
+  node.run(`change approve first --etag ${(await read("first")).etag}`);
   assert.equal(await node.variant("c"), "on");
   assert.deepEqual((await node.call("FlagService/GetFlag", { name: `${PRODUCTION}/flags/d` })).forced, { "user-2": "on" });
 });
@@ -90,4 +91,38 @@ test("what was scheduled after single sign-on outlives the session", async () =>
   await until("the schedule", async () => (await read("later")).state !== "SCHEDULED");
   assert.equal(await node.variant("e"), "on");
   assert.throws(() => as(session, () => node.run("flag list")));
+});
+
+test("what a review rests on cannot be swapped while it waits", async () => {
+  await node.setFlag("g", { defaultVariant: "off" });
+  node.run("metric set buy --kind proportion --direction higher");
+  node.run("experiment create test --flag g --arm off --arm on --primary-metric buy --policy fixed --new-arm-cap 5%");
+  submit("start", "-- experiment start test");
+  node.run("experiment edit test --new-arm-cap 100%");
+  assert.throws(() => node.run("change approve start"), /test has changed/);
+
+  submit("staff", "-- segment set staff --description Staff");
+  node.run("segment set staff --description Others");
+  assert.match((await read("staff")).conflict, /staff has changed/);
+
+  const campaign = "campaign create g --primary-metric buy --idea on --no-generation";
+  assert.throws(() => node.run(campaign), /approval/);
+  submit("campaign", `-- ${campaign}`);
+  assert.match((await read("campaign")).review.summary, /tests and ships: on/);
+});
+
+test("a schedule and a refresh keep the rules that others have added", async () => {
+  await node.setFlag("h", { defaultVariant: "off" });
+  const addRule = (id: string, options: string, country: string) =>
+    as(author, () => node.run(`change submit --id ${id} --reason test ${options}-- flag set h --update --rule`, `country = "${country}" -> on`));
+  addRule("scheduled", "--at +5s ", "AT");
+  node.run("change approve scheduled");
+  addRule("one", "", "BE");
+  addRule("other", "", "CH");
+  node.run("change approve one");
+  await until("the schedule", async () => (await read("scheduled")).state !== "SCHEDULED");
+  as(author, () => node.run("change refresh other"));
+  node.run(`change approve other --etag ${(await read("other")).etag}`);
+  const served = await Promise.all(["AT", "BE", "CH", "DK"].map((country) => node.variant("h", { country })));
+  assert.deepEqual(served, ["on", "on", "on", "off"]);
 });

@@ -16,7 +16,8 @@ const JARGON = /\s--[a-z]|[`']featureops |\b[a-z]+\.[a-z_]+\[\d|basis.points|\bA
 for (const path of PAGES) {
   test(`/console/${path} is accessible, and in plain words`, async () => {
     assert.equal(await visit(tab, path), 200);
-    if (!path.startsWith("connect")) assert.doesNotMatch((await tab.page.textContent("main")) ?? "", JARGON);
+    // These two show code and operators' commands.
+    if (!/^(connect|cluster)/.test(path)) assert.doesNotMatch((await tab.page.textContent("main")) ?? "", JARGON);
     for (const [size, colorScheme] of [
       [PHONE, "dark"],
       [DESKTOP, "light"],

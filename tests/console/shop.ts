@@ -98,7 +98,7 @@ export async function populate(node: Node): Promise<void> {
     sample: { attributes: ["country", "platform", "email"] },
   });
   node.run("segment set staff --clause", 'email ends_with "@example.com"');
-  node.run("environment set staging");
+  node.run("environment set staging --description Staging");
   node.run("layer set checkout");
   node.run("holdout set year --share 2% --everywhere true");
   node.run("experiment create dark-test --flag dark-mode --arm on --arm off --primary-metric purchase");

@@ -85,9 +85,17 @@ test("a scheduled change shows on its flag until it is cancelled", async () => {
   await tab.fill({ "Apply on": new Date(Date.now() + 86_400_000).toISOString().slice(0, 16) });
   await tab.press("Save changes");
   await tab.see("Pending changes");
+  await tab.press("Review changes");
+  await tab.fill({ "Apply on": new Date(Date.now() + 2 * 86_400_000).toISOString().slice(0, 16) });
+  await tab.press("Save changes");
+  await tab.see("Everyone else gets off");
   assert.equal(await node.variant("later"), "off");
-  await tab.confirm("Cancel change");
-  await tab.see("Scheduled change cancelled");
+  for (const button of [1, 0]) {
+    await tab.page.getByRole("button", { name: "Cancel change" }).nth(button).click();
+    await tab.page.locator("dialog:popover-open .primary").click();
+    await tab.page.waitForLoadState();
+  }
+  await tab.page.getByText("Pending changes").waitFor({ state: "detached" });
   assert.deepEqual((await node.call("ScheduleService/ListSchedules", { parent: PRODUCTION })).schedules, []);
 });
 

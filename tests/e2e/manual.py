@@ -45,6 +45,10 @@ def unknown_words(words: list[str], known: dict[str, set[str]]) -> Iterator[str]
         if f"{command} {word}" in known:
             command += f" {word}"
             options |= known[command]
+        elif word in ("--", "+"):
+            # The commands of a change request.
+            yield from unknown_words(words[words.index(word) + 1 :], known)
+            return
         elif word.startswith("--"):
             if word.split("=")[0] not in options:
                 yield word

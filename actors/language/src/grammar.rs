@@ -14,11 +14,12 @@ use crate::token::Token;
 
 /// Bounds the time of a parse. Every position must fit in a `u128`.
 pub const MAX_TOKENS: usize = 64;
-const SOURCES: [&str; 4] = [
+const SOURCES: [&str; 5] = [
     include_str!("../grammar/words.txt"),
     include_str!("../grammar/changes.txt"),
     include_str!("../grammar/reasons.txt"),
     include_str!("../grammar/questions.txt"),
+    include_str!("../grammar/tasks.txt"),
 ];
 
 enum Pattern {
@@ -56,9 +57,10 @@ pub static RESERVED: LazyLock<BTreeSet<&str>> =
     LazyLock::new(|| &words_of(["reserved"]) - &words_of(["unreserved"]));
 pub static CLOSED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["closed"]));
 pub static SPELLING: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["spelling"]));
-/// The words of all rules but those for first names.
-pub static VOCABULARY: LazyLock<BTreeSet<&str>> =
-    LazyLock::new(|| words_of(RULES.keys().copied().filter(|name| *name != "first_name")));
+/// The words of all rules but those for first names and tasks.
+pub static VOCABULARY: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
+    words_of(RULES.keys().copied().filter(|name| *name != "first_name" && !name.starts_with("task_")))
+});
 
 fn group(symbols: &mut std::vec::IntoIter<&'static str>, close: Option<&str>) -> Pattern {
     let (mut alternatives, mut sequence) = (Vec::new(), Vec::new());

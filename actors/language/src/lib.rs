@@ -3,7 +3,9 @@
 mod audience;
 mod catalog;
 mod change;
+mod chat;
 mod clauses;
+pub mod conversation;
 pub mod corpus;
 mod creation;
 mod dates;
@@ -14,7 +16,9 @@ pub mod model;
 mod numbers;
 mod questions;
 mod reasons;
+pub mod request;
 mod tagging;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod token;

@@ -118,7 +118,7 @@ impl Parser {
     }
 
     /// A change must keep everything that the parser recognized, and add no number.
-    fn check_grounding(&self, intent: &Intent, tokens: &[Token]) -> Result<(), String> {
+    pub(crate) fn check_grounding(&self, intent: &Intent, tokens: &[Token]) -> Result<(), String> {
         let text = tokens.text();
         let is_mentioned = normalize(&text).contains(&normalize(&intent.flag))
             || self.similar_flags(&text).contains(&intent.flag);

@@ -69,7 +69,7 @@ impl Parser {
             intent.query = topic(&tokens, "variation_word");
             intent.flag = exact.or_else(|| self.find_flag(&intent.query).ok()).unwrap_or_default();
             Action::Variations
-        } else if tokens.has("improve") && !tokens.has("about_state") {
+        } else if tokens.has("improve") && !tokens.has("about_state") && !tokens.has("fact_question") {
             text.trim().clone_into(&mut intent.query);
             Action::Improve
         } else if tokens.has("advice") {
@@ -103,7 +103,7 @@ impl Parser {
                     .map(|token| Condition::new(USER, &token.raw)),
             );
             if intent.audience.is_empty() { Action::Status } else { Action::Explain }
-        } else if is_question && tokens.has("goal") {
+        } else if is_question && tokens.has("goal") && !tokens.has("fact_question") {
             text.trim().clone_into(&mut intent.query);
             Action::Improve
         } else {
@@ -112,7 +112,7 @@ impl Parser {
         Ok(Some(intent))
     }
 
-    fn period(&self, tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<(), String> {
+    pub(crate) fn period(&self, tokens: &mut Vec<Token>, intent: &mut Intent) -> Result<(), String> {
         let read = |clause: &[Token]| {
             dates::period(clause, self.catalog.now)
                 .ok_or_else(|| format!("\"{}\" is not a date.", clause.text()))

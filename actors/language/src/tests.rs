@@ -49,7 +49,7 @@ fn the_scorer_tells_a_wrong_change_from_a_miss() {
 }
 
 /// Qualifiers that no plan can express. Each is tried after a request and as a clause before it.
-const QUALIFIERS: &str = "unless legal objects|once the fix is deployed|if it is still slow|provided QA agrees|supposing errors spike|\
+pub const QUALIFIERS: &str = "unless legal objects|once the fix is deployed|if it is still slow|provided QA agrees|supposing errors spike|\
     the moment it breaks|next time it crashes|whenever payments are failing|subject to approval|pending review|as soon as tests are green|\
     except admins|skipping broken accounts|other than the big tenants|save for partners|whichever regions are failing|admins aside|\
     for left-handed users|tablets especially|in the sandbox|overseas|the broken half|it is approved for canary|the weekend is fine|\

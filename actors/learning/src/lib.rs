@@ -11,6 +11,7 @@ mod model;
 mod scores;
 pub mod stale;
 mod training;
+pub mod wording;
 
 pub use classifier::{Algorithm, Factor};
 pub use logistic::Linear;

@@ -397,6 +397,20 @@ pub fn design_with_funnel(
     environment: &Environment,
     steps: &dyn Fn() -> Vec<(String, f64)>,
 ) -> Result<GoalDesign, Error> {
+    design_with_ideas(request, memory, environment, steps, &[])
+}
+
+/// The same with changes that a language model proposed. They come after what the data suggests, and before common patterns.
+///
+/// # Errors
+/// As for [`design`].
+pub fn design_with_ideas(
+    request: &DesignExperimentRequest,
+    memory: &Memory,
+    environment: &Environment,
+    steps: &dyn Fn() -> Vec<(String, f64)>,
+    ideas: &[String],
+) -> Result<GoalDesign, Error> {
     let metrics = environment.metrics;
     check(request, metrics)?;
     let subject = Some(subject(&request.goal))
@@ -440,6 +454,14 @@ pub fn design_with_funnel(
         weak_segments(&observed.segments, key(metric), lower_is_better, best.unwrap_or("simplification"));
     opportunities.extend(funnel_drop(&plan.funnel));
     opportunities.extend(patterns);
+    opportunities.extend(ideas.iter().map(|idea| Opportunity {
+        source: "model",
+        pattern: memory.pattern_of(idea).to_owned(),
+        change: idea.clone(),
+        evidence: "proposed by the language model; no data supports it yet".to_owned(),
+        segment: None,
+    }));
+    opportunities.sort_by_key(|own| own.source == "pattern");
     opportunities.truncate(if request.limit == 0 { 5 } else { request.limit as usize });
 
     let (mut hypotheses, mut ids) = (Vec::new(), BTreeSet::new());
@@ -453,6 +475,9 @@ pub fn design_with_funnel(
         hypotheses.push(plan.hypothesis(opportunity, &id));
     }
     let mut notes = plan.notes(&hypotheses);
+    if hypotheses.is_empty() {
+        notes.push("Neither your data nor a common pattern suggests a change for this goal. A language model can propose some; set llm.model.".to_owned());
+    }
     if existing.is_none() {
         notes.push(format!(
             "No metric matches the goal, so {} would be created. Choose another with --metric.",

@@ -159,7 +159,7 @@ pub fn check_import(entries: &[MemoryEntry]) -> Result<(), Error> {
     })
 }
 
-/// The text that is searched and embedded.
+/// The text that is searched by keyword.
 pub fn text(entry: &MemoryEntry) -> String {
     let mut parts = vec![entry.description.as_str(), &entry.id, &entry.flag];
     parts.extend(entry.tags.iter().map(String::as_str));
@@ -197,4 +197,12 @@ pub(crate) fn normalize(entry: &mut MemoryEntry) {
             effect.pattern = found.unwrap_or(patterns::OTHER).to_owned();
         }
     }
+}
+
+/// The text that is embedded: what was tested, without the ids and labels that would blur its meaning.
+pub fn meaning(entry: &MemoryEntry) -> String {
+    let copies = entry.effects.iter().filter(|effect| !effect.secondary).map(copy).take(3);
+    let parts: Vec<&str> =
+        [entry.description.as_str()].into_iter().chain(copies).filter(|part| !part.is_empty()).collect();
+    if parts.is_empty() { text(entry) } else { parts.join(". ") }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bm25::{Embedder, EmbedderBuilder, Scorer, Tokenizer};
+use featureops_learning::wording::Predictor;
 use featureops_proto::v1::{MemoryEffect, MemoryEntry, MemoryForecast, MemoryMatch};
 
 use crate::prior::{Prior, count_experiments, group_by, observations, overstates};
@@ -15,8 +16,8 @@ const OWN_PRIOR: usize = 20;
 const MAX_QUERY_TERMS: usize = 32;
 /// Below this, embeddings count as unrelated.
 const MIN_COSINE: f64 = 0.2;
-/// The constant of reciprocal rank fusion (Cormack, Clarke and Büttcher 2009).
-const FUSION: f64 = 60.0;
+/// The weight of keywords beside the cosine. They decide between near ties, and find keys and rare words.
+const KEYWORD_WEIGHT: f64 = 0.15;
 
 /// Reads text that is already stemmed.
 #[derive(Default)]
@@ -69,6 +70,9 @@ pub struct Memory {
     by_metric: BTreeMap<String, Prior>,
     /// Built by the first search.
     text: OnceLock<TextIndex>,
+    /// Trained by the first forecast that reads a text.
+    pub(crate) on_words: OnceLock<Option<Predictor>>,
+    pub(crate) on_embeddings: OnceLock<Option<Predictor>>,
 }
 
 /// Best first, and newest first among equals.
@@ -78,7 +82,15 @@ fn sort(ranking: &mut [(usize, f64)]) {
 
 /// The 20 embeddings with the highest cosine similarity to the query's, for [`Query::semantic`].
 pub fn nearest(query: &[f32], embeddings: &[(usize, Arc<[f32]>)]) -> Vec<(usize, f64)> {
-    let dot = |a: &[f32], b: &[f32]| f64::from(a.iter().zip(b).map(|(x, y)| x * y).sum::<f32>());
+    let dot = |a: &[f32], b: &[f32]| {
+        // Separate sums, which the compiler can vectorize.
+        let ((a_chunks, a_rest), (b_chunks, b_rest)) = (a.as_chunks::<8>(), b.as_chunks::<8>());
+        let mut sums = [0.0; 8];
+        for (a, b) in a_chunks.iter().zip(b_chunks) {
+            sums.iter_mut().zip(a.iter().zip(b)).for_each(|(sum, (x, y))| *sum += x * y);
+        }
+        f64::from(sums.into_iter().chain(a_rest.iter().zip(b_rest).map(|(x, y)| x * y)).sum::<f32>())
+    };
     let length = dot(query, query);
     let comparable = embeddings.iter().filter(|(_, vector)| vector.len() == query.len());
     let mut ranking: Vec<_> = comparable
@@ -207,10 +219,9 @@ impl Memory {
         let mut ranking = ranked(scores.into_iter().enumerate().collect());
         if !query.semantic.is_empty() {
             let mut fused = BTreeMap::<usize, f64>::new();
-            for list in [ranking, ranked(query.semantic.to_vec())] {
-                for (rank, (at, _)) in list.into_iter().enumerate() {
-                    *fused.entry(at).or_default() += 0.5 * FUSION / (FUSION + rank as f64);
-                }
+            for (weight, list) in [(KEYWORD_WEIGHT, ranking), (1.0 - KEYWORD_WEIGHT, query.semantic.to_vec())]
+            {
+                list.into_iter().for_each(|(at, score)| *fused.entry(at).or_default() += weight * score);
             }
             ranking = ranked(fused.into_iter().collect());
         }

@@ -4,6 +4,7 @@
 
 pub mod design;
 pub mod entry;
+pub mod forecast;
 mod index;
 pub mod meta;
 pub mod opportunities;

@@ -23,8 +23,11 @@ const PLAYBOOKS: &[(&str, &[&str])] = &[
         &["progress", "reminder", "personalization", "performance"],
     ),
     ("revenue|pric|upgrade|subscri", &["pricing", "benefit", "personalization", "social-proof"]),
+    (
+        "conver|sign|regist|click|ctr |lead|trial|download|install|book|donat|sale|demo |form |bounce|abandon",
+        &["simplification", "benefit", "social-proof", "copy", "layout"],
+    ),
 ];
-const DEFAULT_PLAYBOOK: &[&str] = &["simplification", "benefit", "social-proof", "copy", "layout"];
 
 pub(crate) struct Opportunity<'a> {
     pub source: &'static str,
@@ -160,7 +163,7 @@ pub(crate) fn promising_patterns(memory: &Memory, goal: &str, metric: &str) -> V
     }
     let words = spaced(&format!("{goal} {metric}"));
     let playbook = PLAYBOOKS.iter().find(|(keywords, _)| mentions(&words, keywords) > 0);
-    for pattern in playbook.map_or(DEFAULT_PLAYBOOK, |(_, patterns)| *patterns) {
+    for pattern in playbook.iter().flat_map(|(_, patterns)| *patterns) {
         let tested = groups.iter().find(|group| group.pattern == *pattern);
         if tested.is_none_or(|group| pooled(group).upper > 0.0)
             && found.iter().all(|known| known.pattern != *pattern)

@@ -38,7 +38,7 @@ fn sign(effect: &MemoryEffect) -> f64 {
     if effect.lower_is_better { -1.0 } else { 1.0 }
 }
 
-fn study(effect: &MemoryEffect) -> Study {
+pub fn study(effect: &MemoryEffect) -> Study {
     Study {
         effect: sign(effect) * effect.lift.ln_1p(),
         standard_error: effect.standard_error / (1.0 + effect.lift),
@@ -303,6 +303,7 @@ impl Prior {
             pattern: pattern.to_owned(),
             experiments: self.experiments as u32,
             pattern_experiments: center.experiments as u32,
+            basis: crate::forecast::BASE_RATE.to_owned(),
         }
     }
 }

@@ -73,6 +73,9 @@ impl State {
                 self.holdout(environment, id).is_some() || set.holdout.iter().any(|own| own.everywhere)
             }
             C::StopExperiment(stop) => stop.serve.is_some(),
+            C::ChangeCampaign(change) => {
+                matches!(change.change, Some(featureops_proto::log::change_campaign::Change::Create(_)))
+            }
             C::ArchiveFlag(_)
             | C::RevertFlag(_)
             | C::ResumeFlag(_)
@@ -85,6 +88,22 @@ impl State {
             _ => false,
         };
         self.requires_approval(environment) && changes_serving()
+    }
+
+    /// What identifies the definition of an experiment or a segment, which a review rests on. Empty: there is none.
+    #[must_use]
+    pub fn pin(&self, name: &str) -> String {
+        let (environment, id) = (part(name, 1), part(name, 3));
+        let found = match part(name, 2) {
+            "segments" => self.segment(environment, id).map(|own| {
+                format!("{:?} {}", own.create_time.as_ref().map(featureops_proto::unix_ms), own.etag)
+            }),
+            // Only a draft can be edited, and a running experiment's etag changes with its traffic.
+            _ => self.experiment(environment, id).map(|own| {
+                format!("{} {}", own.number, if own.start_time.is_none() { &own.etag } else { "" })
+            }),
+        };
+        found.unwrap_or_default()
     }
 
     /// The maps of sticky splits are not sent with a definition.

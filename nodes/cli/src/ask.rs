@@ -14,12 +14,16 @@ use super::settings::Output;
 
 /// Longer than the node's default model timeout, so that its fallback answer arrives.
 pub const DEFAULT_TIMEOUT: &str = "30s";
+const REMEMBERED_TURNS: usize = 6;
 
 #[derive(Debug, Args)]
 pub struct AskArgs {
     /// The request, in English. Say "help" for examples.
-    #[arg(required = true, value_name = "TEXT")]
+    #[arg(required_unless_present = "chat", value_name = "TEXT")]
     words: Vec<String>,
+    /// Read one request per line until the input ends. A language model then understands follow-up questions.
+    #[arg(long, conflicts_with = "words")]
+    chat: bool,
     /// Show the plan without applying it.
     #[arg(long, alias = "dry-run", conflicts_with = "yes")]
     plan_only: bool,
@@ -35,21 +39,51 @@ pub struct AskArgs {
 }
 
 pub async fn run(session: &Session, args: AskArgs) -> Result<(), Failure> {
-    let text = args.words.join(" ");
+    let mut history = Vec::new();
+    if !args.chat {
+        return turn(session, &args, args.words.join(" "), &mut history).await;
+    }
+    let mut line = String::new();
+    while std::io::stdin().read_line(&mut line).is_ok_and(|bytes| bytes > 0) {
+        match turn(session, &args, std::mem::take(&mut line).trim().to_owned(), &mut history).await {
+            Err(failure) if matches!(failure.exit, Exit::Usage | Exit::Refused) => progress(&failure.message),
+            result => result?,
+        }
+    }
+    Ok(())
+}
+
+async fn turn(
+    session: &Session,
+    args: &AskArgs,
+    text: String,
+    history: &mut Vec<v1::AskTurn>,
+) -> Result<(), Failure> {
     if text.len() > featureops_language::MAX_TEXT_BYTES {
         return Err(Failure::usage(format!(
             "the request is longer than {} bytes; ask for one thing at a time",
             featureops_language::MAX_TEXT_BYTES
         )));
     }
-    let request = v1::AskRequest { parent: session.parent(), text, no_model: args.no_model };
+    let request = v1::AskRequest {
+        parent: session.parent(),
+        text: text.clone(),
+        no_model: args.no_model,
+        history: history.clone(),
+    };
     let call = |channel, request| async move { AskServiceClient::new(channel).ask(request).await };
     let response = session.client.read(request, call).await?;
+    history.push(v1::AskTurn { request: text, response: response.text.clone() });
+    history.drain(..history.len().saturating_sub(REMEMBERED_TURNS));
     session.say(|page| describe(page, &response))?;
+    let mut pending = String::new();
     let outcome = match &response.plan {
         Some(plan) if !args.plan_only => {
             let is_confirmed = args.yes && (args.trust_model || response.source != "model");
-            apply(session, plan, is_confirmed, args.yes).await.map(|()| true)
+            apply(session, plan, is_confirmed, args.yes).await.map(|done| {
+                pending = done.pending_change;
+                pending.is_empty()
+            })
         }
         _ if response.kind() == Kind::Clarification => {
             Err(Failure::usage("the request needs clarification; nothing was changed"))
@@ -61,8 +95,17 @@ pub async fn run(session: &Session, args: AskArgs) -> Result<(), Failure> {
         serde_json::from_str(&render::json(&response)?)
             .map_err(|error| Failure::internal(error.to_string()))?;
     json.insert("applied".to_owned(), applied.into());
+    json.extend((!pending.is_empty()).then(|| ("pendingChange".to_owned(), pending.as_str().into())));
     session.show_value(&json.into(), |page| {
-        if applied {
+        if !pending.is_empty() {
+            page.line(
+                Tone::Warn,
+                format!(
+                    "It waits for another person: featureops change approve {}",
+                    render::key_of(&pending)
+                ),
+            );
+        } else if applied {
             page.line(Tone::Good, "Applied.");
         } else if args.plan_only && response.plan.is_some() {
             page.line(Tone::Plain, "Nothing was applied.");
@@ -76,7 +119,7 @@ async fn apply(
     plan: &v1::AskPlan,
     is_confirmed: bool,
     has_yes: bool,
-) -> Result<(), Failure> {
+) -> Result<v1::ApplyPlanResponse, Failure> {
     if !is_confirmed {
         let refused = Failure::new(Exit::Refused, "the plan was not confirmed; nothing was changed");
         if !std::io::stdin().is_terminal() || session.settings.output != Output::Table {
@@ -98,11 +141,15 @@ async fn apply(
         parent: session.parent(),
         plan: Some(plan.clone()),
         request_id: super::client::new_request_id()?,
-        validate_only: false,
+        ..Default::default()
     };
     let call = |channel, request| async move { AskServiceClient::new(channel).apply_plan(request).await };
-    let repeat_with = &format!("check with: featureops ask \"status of {}\"", plan.flag);
-    session.client.call(super::client::Intent::Write { repeat_with }, request, call).await.map(drop)
+    let repeat_with = &if plan.flag.is_empty() {
+        "check with: featureops change list".to_owned()
+    } else {
+        format!("check with: featureops ask \"status of {}\"", plan.flag)
+    };
+    session.client.call(super::client::Intent::Write { repeat_with }, request, call).await
 }
 
 fn describe(page: &mut Page, response: &v1::AskResponse) {
@@ -125,6 +172,10 @@ fn describe(page: &mut Page, response: &v1::AskResponse) {
             page.line(tone, line);
         }
         page.blank();
+        if !plan.audiences.is_empty() {
+            plan.audiences.iter().for_each(|line| page.line(Tone::Plain, line));
+            page.blank();
+        }
     }
     response.notes.iter().for_each(|note| page.line(Tone::Warn, format!("note: {note}")));
 }

@@ -1,4 +1,6 @@
-//! `model list|show|train|rollback`.
+//! `model list|show|train|rollback|fetch`.
+
+mod download;
 
 use std::time::Duration;
 
@@ -44,6 +46,8 @@ pub enum ModelCommand {
         #[command(flatten)]
         write: WriteArgs,
     },
+    /// Download the built-in embedding model (91 MB) from huggingface.co. Needs no server.
+    Fetch(download::FetchArgs),
     /// Serve an earlier version, and pause scheduled training until the next `model train`.
     Rollback {
         #[command(flatten)]
@@ -58,6 +62,7 @@ pub enum ModelCommand {
 
 pub async fn run(session: &Session, command: ModelCommand) -> Result<(), Failure> {
     match command {
+        ModelCommand::Fetch(args) => download::run(session, &args).await,
         ModelCommand::List => list(session).await,
         ModelCommand::Show(name) => {
             let model = fetch(session, &name).await?;

@@ -127,7 +127,7 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
         }
         (false, false) => {
             let update_mask = Some(FieldMask { paths });
-            Action::Change(ScheduledChange { flag: Some(flag), update_mask })
+            Action::Change(ScheduledChange { base: None, flag: Some(flag), update_mask })
         }
     };
     let id = args.id.unwrap_or_else(|| format!("{}-{}", args.flag, args.at.seconds));

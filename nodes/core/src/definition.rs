@@ -82,7 +82,11 @@ pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, St
 /// # Errors
 /// A path of the mask is no field that can be written.
 pub fn changed(held: Flag, change: &ScheduledChange) -> Result<Flag, Status> {
-    let written = Flag { name: held.name.clone(), ..change.flag.clone().unwrap_or_default() };
+    let mut written = Flag { name: held.name.clone(), ..change.flag.clone().unwrap_or_default() };
+    if let Some(base) = &change.base {
+        written.rules = crate::rebase::rules(&base.rules, &written.rules, &held.rules)
+            .map_err(Status::failed_precondition)?;
+    }
     let paths = change.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     let whole = paths.is_empty() || paths.iter().any(|path| path == "*");
     Ok(flag(if whole { written } else { merge(held, written, paths)? }))

@@ -14,6 +14,7 @@ pub mod observation;
 pub mod page;
 pub mod paths;
 pub mod publish;
+pub mod rebase;
 pub mod refusal;
 pub mod replication;
 pub mod request;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use genai::adapter::AdapterKind;
-use genai::chat::{ChatOptions, ChatRequest, JsonSpec};
+use genai::chat::{ChatOptions, ChatRequest, JsonSpec, StopReason};
 use genai::resolver::{AuthData, Endpoint};
 use genai::{ModelIden, ServiceTarget, webc};
 use serde_json::{Value, json};
@@ -20,6 +20,9 @@ const MAX_CONCURRENT_CALLS: usize = 4;
 const RETRY_DELAYS_MS: [u64; 2] = [200, 800];
 const MAX_CHAT_BYTES: usize = 64 << 10;
 const MAX_IMAGE_BYTES: usize = 8 << 20;
+/// Reasoning models spend thousands before they reply.
+const DEFAULT_MAX_TOKENS: u32 = 4_096;
+const MAX_REASON_CHARACTERS: usize = 300;
 const EMBEDDING_BATCH: usize = 64;
 
 /// Boxed, so that callers do not compile genai's futures.
@@ -62,26 +65,57 @@ impl Llm {
         !self.settings.embedding_model.is_empty()
     }
 
+    /// The folder of the built-in embedding model, if that is the configured one.
+    pub fn embedding_folder(&self) -> Option<&str> {
+        self.settings.embedding_model.strip_prefix("folder:")
+    }
+
     pub fn has_images(&self) -> bool {
         !self.settings.image_model.is_empty()
     }
 
     /// Returns the JSON object that the model replied with. It may not match the schema.
     pub fn chat(&self, prompt: Prompt) -> Reply<'_, Value> {
-        self.limited(Box::pin(async move {
-            let target = self.target(&self.settings.model, "llm.model")?;
-            let client = genai::Client::builder().with_reqwest(self.http()?).build();
-            let request =
-                ChatRequest::from_user(self.redact(&prompt.user)).with_system(self.redact(&prompt.system));
-            let options = ChatOptions::default()
-                .with_max_tokens(prompt.max_tokens)
-                .with_response_format(JsonSpec::new("reply", prompt.schema));
-            let response = retry(|| async {
-                client.exec_chat(target.clone(), request.clone(), Some(&options)).await.map_err(classify)
+        Box::pin(async move { self.complete(prompt).await.map_err(|fault| fault.error) })
+    }
+
+    /// The same, but an error is a message that includes the provider's own reason.
+    pub fn chat_or_explain(
+        &self,
+        prompt: Prompt,
+    ) -> Pin<Box<dyn Future<Output = Result<Value, String>> + Send + '_>> {
+        Box::pin(async move {
+            self.complete(prompt).await.map_err(|Fault { error, reason, .. }| match error {
+                Error::Status(code) if !reason.is_empty() => format!(
+                    "the provider answered with HTTP {code}: {}",
+                    self.redact(&reason).chars().take(MAX_REASON_CHARACTERS).collect::<String>()
+                ),
+                error => error.to_string(),
             })
-            .await?;
-            json_object(response.first_text().unwrap_or_default())
-        }))
+        })
+    }
+
+    async fn complete(&self, prompt: Prompt) -> Result<Value, Fault> {
+        let (model, max_tokens) = self.settings.chat_model();
+        let target = self.target(model, "llm.model")?;
+        let client = genai::Client::builder().with_reqwest(self.http()?).build();
+        let request =
+            ChatRequest::from_user(self.redact(&prompt.user)).with_system(self.redact(&prompt.system));
+        let options = ChatOptions::default()
+            .with_max_tokens(max_tokens.unwrap_or_else(|| prompt.max_tokens.max(DEFAULT_MAX_TOKENS)))
+            .with_response_format(JsonSpec::new("reply", prompt.schema));
+        let call = || async {
+            client.exec_chat(target.clone(), request.clone(), Some(&options)).await.map_err(classify)
+        };
+        let response =
+            self.limited(Box::pin(async { Ok(retry(self.settings.timeout, call).await) })).await??;
+        json_object(response.first_text().unwrap_or_default()).map_err(|error| match response.stop_reason {
+            Some(StopReason::MaxTokens(_)) => Error::Malformed(
+                "it ran out of tokens; allow more with llm.model = \"NAME?max_tokens=32000\"",
+            )
+            .into(),
+            _ => error.into(),
+        })
     }
 
     /// Returns one finite vector per text, in order and all of one length.
@@ -92,10 +126,11 @@ impl Llm {
             let mut vectors = Vec::new();
             for batch in texts.chunks(EMBEDDING_BATCH) {
                 let batch: Vec<String> = batch.iter().map(|text| self.redact(text)).collect();
-                let mut response = retry(|| async {
+                let mut response = retry(self.settings.timeout, || async {
                     client.embed_batch(target.clone(), batch.clone(), None).await.map_err(classify)
                 })
-                .await?;
+                .await
+                .map_err(|fault| fault.error)?;
                 response.embeddings.sort_by_key(|embedding| embedding.index);
                 vectors.extend(response.into_vectors());
             }
@@ -121,7 +156,9 @@ impl Llm {
             } else {
                 json!({"model": model, "prompt": prompt, "response_format": "b64_json"})
             };
-            let reply = retry(|| self.post_image(&body)).await?;
+            let reply = retry(self.settings.timeout, || async { Ok(self.post_image(&body).await?) })
+                .await
+                .map_err(|fault| fault.error)?;
             decode_image(&reply).ok_or(Error::Malformed("expected a base64 PNG, JPEG or WebP image"))
         }))
     }
@@ -187,28 +224,64 @@ impl Llm {
     }
 }
 
-async fn retry<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Error> {
-    for delay in RETRY_DELAYS_MS {
-        match call().await {
-            Err(Error::Unreachable | Error::Status(408 | 429 | 500..)) => {}
+/// A failed call, with what the provider said about it.
+struct Fault {
+    error: Error,
+    reason: String,
+    retry_after: Option<Duration>,
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Self {
+        Self { error, reason: String::new(), retry_after: None }
+    }
+}
+
+/// Waits as long as the provider asks, and gives up at once if that would take most of the time allowed.
+async fn retry<T, F: Future<Output = Result<T, Fault>>>(
+    allowed: Duration,
+    call: impl Fn() -> F,
+) -> Result<T, Fault> {
+    let mut waited = Duration::ZERO;
+    for delay in RETRY_DELAYS_MS.map(Duration::from_millis) {
+        let fault = match call().await {
+            Err(fault @ Fault { error: Error::Unreachable | Error::Status(408 | 429 | 500..), .. }) => fault,
             result => return result,
+        };
+        waited += fault.retry_after.unwrap_or(delay);
+        if fault.retry_after.is_some() && waited > allowed * 3 / 4 {
+            return Err(fault);
         }
-        tokio::time::sleep(Duration::from_millis(delay)).await;
+        tokio::time::sleep(fault.retry_after.unwrap_or(delay)).await;
     }
     call().await
 }
 
-/// genai's messages quote prompts and replies, so only the kind of failure is kept.
-fn classify(error: genai::Error) -> Error {
+/// genai's own messages quote prompts and replies, so only the kind of failure and the provider's message are kept.
+fn classify(error: genai::Error) -> Fault {
     match error {
         genai::Error::WebModelCall {
-            webc_error: webc::Error::ResponseFailedStatus { status, .. }, ..
-        } => Error::Status(status.as_u16()),
-        genai::Error::WebModelCall { webc_error: webc::Error::Reqwest(_), .. } => Error::Unreachable,
-        genai::Error::AdapterNotSupported { feature, .. } => {
-            Error::Setup(format!("this provider has no {feature}"))
+            webc_error: webc::Error::ResponseFailedStatus { status, body, headers },
+            ..
+        } => {
+            let body: Value = serde_json::from_str(&body).unwrap_or_default();
+            let reason = ["/error/message", "/error", "/message"]
+                .into_iter()
+                .find_map(|path| body.pointer(path)?.as_str())
+                .unwrap_or_default();
+            let seconds =
+                headers.get("retry-after").and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+            Fault {
+                error: Error::Status(status.as_u16()),
+                reason: reason.replace(char::is_control, " "),
+                retry_after: seconds.map(|seconds| Duration::from_secs(seconds.into())),
+            }
         }
-        _ => Error::Malformed("it does not follow the protocol of llm.provider"),
+        genai::Error::WebModelCall { webc_error: webc::Error::Reqwest(_), .. } => Error::Unreachable.into(),
+        genai::Error::AdapterNotSupported { feature, .. } => {
+            Error::Setup(format!("this provider has no {feature}")).into()
+        }
+        _ => Error::Malformed("it does not follow the protocol of llm.provider").into(),
     }
 }
 

@@ -49,6 +49,15 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// The chat model's name, and the limit after its `?max_tokens=`.
+    pub(crate) fn chat_model(&self) -> (&str, Option<u32>) {
+        let limited = self
+            .model
+            .split_once("?max_tokens=")
+            .and_then(|(name, limit)| Some((name, Some(limit.parse().ok()?))));
+        limited.unwrap_or((&self.model, None))
+    }
+
     pub(crate) fn base_url(&self) -> &str {
         self.endpoint.as_deref().unwrap_or(match self.provider {
             Provider::OpenAi => "https://api.openai.com/v1/",

@@ -100,8 +100,8 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "propose_change",
-        description: "Plan a change to one flag: create, target, roll out, guard, kill, resume or archive. Returns validated steps and a diff, \
-                      or a question. Nothing is applied: a person does that by running `featureops ask` with the same text.",
+        description: "Plan a change, for example to a flag: create, target, roll out, guard, kill, resume or archive. Returns validated steps and a diff, \
+                      or a question. Nothing is stored; queue_change does that.",
         effect: Effect::None,
         parameters: &[required(
             "text",
@@ -109,7 +109,65 @@ pub const TOOLS: &[Tool] = &[
             "For example \"enable dark-mode for 10% of premium users\".",
         )],
         method: "AskService/Ask",
-        build: |args| json!({"parent": args.parent, "text": args.text("text"), "no_model": true}),
+        build: ask,
+    },
+    Tool {
+        name: "ask",
+        description: "Get a short answer about experiments, results, incidents, decisions, approvals, usage, segments or recent changes.",
+        effect: Effect::None,
+        parameters: &[required(
+            "text",
+            "string",
+            "For example \"is onboarding-test significant yet?\" or \"what changed in the last hour?\".",
+        )],
+        method: "AskService/Ask",
+        build: ask,
+    },
+    Tool {
+        name: "list_metrics",
+        description: "List the metrics that experiments and guardrails can use.",
+        effect: Effect::None,
+        parameters: &[PAGE],
+        method: "MetricService/ListMetrics",
+        build: Arguments::with_parent,
+    },
+    Tool {
+        name: "list_changes",
+        description: "List change requests, newest first, with their reviews and whether they wait for approval.",
+        effect: Effect::None,
+        parameters: &[optional("flag", "string", "Only changes to this flag."), PAGE],
+        method: "ChangeService/ListChanges",
+        build: |args| json!({"parent": args.parent, "flag": args.text("flag"), "page_token": args.text("page_token"), "page_size": 10}),
+    },
+    Tool {
+        name: "get_incident",
+        description: "Get an incident's findings, suspected flags, affected segments, logs, related changes and similar incidents.",
+        effect: Effect::None,
+        parameters: &[required("incident", "string", "The incident's number.")],
+        method: "IncidentService/GetIncident",
+        build: |args| json!({"name": args.resource("incident")}),
+    },
+    Tool {
+        name: "create_flag",
+        description: "Create a flag that is off. It never replaces an existing flag.",
+        effect: Effect::Adds,
+        parameters: &[
+            FLAG,
+            optional("variants", "array", "For a string flag: its values, the default first."),
+        ],
+        method: "AskService/Ask",
+        build: new_flag,
+    },
+    Tool {
+        name: "queue_change",
+        description: "Plan a change to flags, segments or experiments, and store it for a person to approve. Nothing changes for users until then.",
+        effect: Effect::Adds,
+        parameters: &[
+            required("text", "string", "For example \"start onboarding-test\" or \"set dark-mode to 25%\"."),
+            optional("reason", "string", "Why, for the approver."),
+        ],
+        method: "AskService/Ask",
+        build: ask,
     },
     Tool {
         name: "write_runbook",
@@ -125,7 +183,7 @@ pub const TOOLS: &[Tool] = &[
         effect: Effect::None,
         parameters: &[PAGE],
         method: "StaleFlagService/GetStaleReport",
-        build: Arguments::with_parent,
+        build: |args| json!({"parent": args.parent, "page_token": args.text("page_token"), "page_size": 1_000}),
     },
     Tool {
         name: "list_experiments",
@@ -175,7 +233,7 @@ pub const TOOLS: &[Tool] = &[
         effect: Effect::None,
         parameters: &[
             required("element", "string", "For example \"checkout button\"."),
-            optional("current", "string", "The current text."),
+            optional("current", "string", "The current text or price."),
             optional("count", "integer", "At most 20."),
             optional("max_length", "integer", "In characters."),
             optional("banned_words", "array", "Words that must not appear."),
@@ -208,6 +266,24 @@ pub const TOOLS: &[Tool] = &[
         build: |args| json!({"name": args.resource("flag"), "source": "mcp", "reason": args.text("reason")}),
     },
 ];
+
+fn ask(args: &Arguments) -> Value {
+    json!({"parent": args.parent, "text": args.text("text"), "no_model": true})
+}
+
+fn new_flag(args: &Arguments) -> Value {
+    let quoted = |name: &str| format!("\"{}\"", name.replace(['"', '“', '”'], " "));
+    let variants: Vec<String> = args
+        .get("variants")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .map(|name| quoted(name.as_str().unwrap_or_default()))
+        .collect();
+    let list =
+        if variants.is_empty() { String::new() } else { format!(" with variants {}", variants.join(", ")) };
+    json!({"parent": args.parent, "text": format!("create a flag called {}{list}", quoted(args.text("flag"))), "no_model": true})
+}
 
 fn draft(args: &Arguments) -> Value {
     let variants = args.get("variants").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
@@ -280,7 +356,8 @@ mod tests {
                 .map(|parameter| (parameter.name.to_owned(), examples[parameter.kind].clone()));
             let input = crate::rpc::method(tool.method).unwrap().input();
             assert_eq!(
-                input.get_field_by_name("request_id").is_some(),
+                input.get_field_by_name("request_id").is_some()
+                    || crate::calls::APPLYING.contains(&tool.name),
                 tool.effect != Effect::None,
                 "{}",
                 tool.name

@@ -345,6 +345,7 @@ impl Operator {
         let ahead_ms = i64::try_from(self.dice.between(100, 4_000)).unwrap_or(100);
         let flag = if self.dice.percent(50) { flag } else { PLAIN_FLAG };
         let change = v1::ScheduledChange {
+            base: None,
             flag: Some(v1::Flag { description: format!("by {request_id}"), ..v1::Flag::default() }),
             update_mask: Some(prost_types::FieldMask { paths: vec!["description".to_owned()] }),
         };

@@ -24,6 +24,7 @@ const LAYERS: &[(&str, Names, &[Names])] = &[
             "actors/bayesopt",
             "actors/decision",
             "actors/detection",
+            "actors/embedding",
             "actors/guard",
             "actors/language",
             "actors/learning",

@@ -69,6 +69,24 @@ pub(super) fn check_banned(brief: &VariationBrief, text: &str) -> Result<(), Err
     }
 }
 
+/// Those in braces, as `{{name}}` and `${name}`, and those like `%s` and `%(name)s`.
+fn placeholders(text: &str) -> std::collections::BTreeSet<&str> {
+    let found = text.match_indices(['{', '%']).filter_map(|(at, opening)| {
+        let rest = text.get(at..)?;
+        let length = match opening {
+            "{" => rest.find('}').map_or(1, |end| end + 1),
+            _ if rest.starts_with("%(") => rest.find(')')? + 2,
+            _ => rest
+                .get(1..)?
+                .trim_start_matches(|c: char| c.is_ascii_digit() || c == '$')
+                .strip_prefix(['s', 'd', '@'])
+                .map(|tail| rest.len() - tail.len())?,
+        };
+        rest.get(..length)
+    });
+    found.collect()
+}
+
 /// Checks text against a resolved brief.
 ///
 /// # Errors
@@ -82,6 +100,10 @@ pub fn check_text(brief: &VariationBrief, text: &str) -> Result<(), Error> {
     require(text.chars().count() <= brief.max_length as usize, "it is too long")?;
     require(!text.chars().any(is_invisible), "it has invisible characters")?;
     check_banned(brief, text)?;
+    require(
+        placeholders(text) == placeholders(current_text(brief)),
+        "its placeholders differ from the original's",
+    )?;
     require(!makes_new_claim(brief, text), "it makes a claim that was not supplied")
 }
 

@@ -40,21 +40,29 @@ const ACTIONS: &[(&str, &[&str])] = &[
 const VERBS: &str = "add become begin book build buy check choose complete confirm contact continue contribute create discover donate \
     download explore find finish get grow join keep learn make manage order pay place plan put read register request run save see send \
     set ship shop sign start submit subscribe take track try upgrade view watch";
-/// Sentences to put after a headline, with their patterns.
-const FOLLOW_UPS: &[(&str, &str)] = &[
-    ("See how it works.", "copy"),
-    ("Get started today.", "urgency"),
-    ("Ready to start?", "question"),
-    ("Take a look →", "direction"),
-    ("See what it can do for you.", "benefit"),
-    ("See for yourself.", "copy"),
-    ("Start now.", "urgency"),
-    ("Want to know more?", "question"),
-];
+/// Words that any label may have without becoming another action.
+const NEUTRAL: &str =
+    "a an the my your our to it this now today free here go proceed yes ready start get securely basket bag";
+/// Words of an element whose action is the opposite of, or other than, the one that its keywords suggest.
+const OTHER_ACTIONS: &str = "cancel|unsub|remov|delet|stop |end |close |leave |declin|reject|manag|view |track|edit|pause|skip|back |return|refund|downgrad|uninstall|sign out|log ";
+/// Common words of other languages, in texts that start with a word that English shares.
+const FOREIGN: &str =
+    "jetzt |und |der |das |starten |nu |maintenant |le |les |et |ahora |el |los |agora |ora |il |de ";
 
+/// Other labels for the same action. Every word of the current text must belong to it: "Cancel subscription" is not "Subscribe".
 fn labels(brief: &VariationBrief) -> &'static [&'static str] {
-    let find = |text: &str| ACTIONS.iter().find(|(keywords, _)| mentions(&spaced(text), keywords) > 0);
-    find(current_text(brief)).or_else(|| find(&brief.element)).map_or(&[], |(_, labels)| *labels)
+    let (current, element) = (spaced(&undecorated(current_text(brief), brief)), spaced(&brief.element));
+    let is_same = |(keywords, labels): &&(&str, &[&str])| {
+        let known = spaced(&format!("{} {NEUTRAL}", labels.join(" ")));
+        let belongs = |word: &str| known.contains(&spaced(word)) || mentions(&spaced(word), keywords) > 0;
+        mentions(&current, keywords) > 0 && current.split_whitespace().all(belongs)
+    };
+    let is_named = |(keywords, _): &&(&str, &[&str])| {
+        matches!(current.trim(), "" | "submit")
+            && mentions(&element, keywords) > 0
+            && mentions(&element, OTHER_ACTIONS) == 0
+    };
+    ACTIONS.iter().find(is_same).or_else(|| ACTIONS.iter().find(is_named)).map_or(&[], |(_, labels)| *labels)
 }
 
 pub fn is_button(brief: &VariationBrief) -> bool {
@@ -67,14 +75,22 @@ pub fn is_button(brief: &VariationBrief) -> bool {
 }
 
 fn is_instruction(text: &str) -> bool {
-    text.split_whitespace()
-        .next()
-        .is_some_and(|first| VERBS.split(' ').any(|verb| verb.eq_ignore_ascii_case(first)))
+    let is_english =
+        text.chars().all(|c| c.is_ascii() || !c.is_alphabetic()) && mentions(&spaced(text), FOREIGN) == 0;
+    is_english
+        && text
+            .split_whitespace()
+            .next()
+            .is_some_and(|first| VERBS.split(' ').any(|verb| verb.eq_ignore_ascii_case(first)))
 }
 
 pub fn resolve(brief: &mut VariationBrief, notes: &mut Vec<String>) -> Result<(), Error> {
     if brief.current.is_none()
-        && let Some(usual) = labels(brief).first().copied().or(is_button(brief).then_some("Continue"))
+        && let Some(usual) = labels(brief)
+            .first()
+            .copied()
+            .or((is_button(brief) && mentions(&spaced(&brief.element), OTHER_ACTIONS) == 0)
+                .then_some("Continue"))
     {
         notes.push(format!("The current text is assumed to be \"{usual}\". Set it with --current."));
         brief.current = Some(usual.into());
@@ -97,11 +113,7 @@ fn undecorated(text: &str, brief: &VariationBrief) -> String {
     {
         text = start;
     }
-    for ending in FOLLOW_UPS
-        .iter()
-        .map(|(ending, _)| *ending)
-        .chain(["→", "!", ".", " now", " Now", " today", " Today"])
-    {
+    for ending in ["→", "!", ".", " now", " Now", " today", " Today"] {
         text = text.strip_suffix(ending).filter(|rest| !rest.is_empty()).unwrap_or(text).trim_end();
     }
     let inner = text
@@ -116,7 +128,7 @@ fn rewrites(text: &str, brief: &VariationBrief) -> Vec<(String, &'static str)> {
     let (base, is_button) = (undecorated(text, brief), is_button(brief));
     let mut found: Vec<_> =
         brief.claims.iter().map(|claim| (format!("{base} – {claim}"), "benefit")).collect();
-    if is_button || is_instruction(&base) {
+    if is_instruction(&base) && !base.contains([',', '.', '?']) {
         found.extend([
             (format!("{base} now"), "urgency"),
             (format!("{base} today"), "urgency"),
@@ -135,9 +147,6 @@ fn rewrites(text: &str, brief: &VariationBrief) -> Vec<(String, &'static str)> {
     }
     if is_button {
         found.push((base, "copy"));
-    } else {
-        let stop = if base.ends_with(['?', '。']) { "" } else { "." };
-        found.extend(FOLLOW_UPS.iter().map(|(ending, pattern)| (format!("{base}{stop} {ending}"), *pattern)));
     }
     found
 }

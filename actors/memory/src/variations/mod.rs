@@ -146,6 +146,9 @@ pub fn generate(
             brief.count
         ));
     }
+    if brief.kind() == Kind::Copy && from_model.is_empty() && variations.len() < brief.count as usize {
+        notes.push("Templates only rephrase English calls to action. Other texts need a language model; set llm.model.".to_owned());
+    }
     notes.extend(memory.history_note());
     Ok(VariationSet { kind: brief.kind, variations, notes, ..VariationSet::default() })
 }

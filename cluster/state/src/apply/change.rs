@@ -281,6 +281,9 @@ impl State {
                 return outdated(flag);
             }
         }
+        if let Some((name, _)) = record.pins.iter().find(|(name, pin)| self.pin(name) != **pin) {
+            return outdated(part(name, 3));
+        }
         let time = request.apply_time.filter(|time| unix_ms(time) > ctx.now_ms);
         let mut commands = Vec::new();
         for (at, step) in record.steps.iter().enumerate() {
@@ -373,7 +376,7 @@ impl State {
         touched: Vec<u32>,
     ) -> Result<Outcome, Refusal> {
         if request.state() != Phase::Pending {
-            (record.steps, record.flag_etags) = Default::default();
+            (record.steps, record.flag_etags, record.pins) = Default::default();
         }
         // The review says what was done, and the flag's history holds its definitions.
         if !matches!(request.state(), Phase::Pending | Phase::Scheduled) {

@@ -232,7 +232,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let guard = self.stored::<Guard>(&id.0, &id.1).filter(|_| self.feature_level() >= EVIDENCE_LEVEL);
         let (Some(guard), Some(old)) = (guard, &record.definition) else { return Ok(()) };
-        let change = || ScheduledChange { flag: Some(new.clone()), update_mask: None };
+        let change = || ScheduledChange { base: None, flag: Some(new.clone()), update_mask: None };
         let safe = old.safe_variant.as_ref().unwrap_or(&guard.value.control);
         if ctx.principal.kind() == Kind::Agent
             && self.guard_hold_ms(id) != 0

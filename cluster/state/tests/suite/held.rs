@@ -157,7 +157,7 @@ fn a_schedule_writes_a_held_flags_forced_units_only_for_a_person() {
         let mut changed = d.state.flag("production", "checkout").unwrap();
         changed.forced.insert("qa-1".to_owned(), "on".to_owned());
         let due = prost_types::Timestamp { seconds: d.now_ms / 1_000 + 60, nanos: 0 };
-        let change = v1::ScheduledChange { flag: Some(changed.clone()), ..Default::default() };
+        let change = v1::ScheduledChange { base: None, flag: Some(changed.clone()), ..Default::default() };
         let schedule = v1::Schedule {
             name: name.clone(),
             flag: "checkout".to_owned(),
@@ -316,7 +316,7 @@ fn numbers_that_stand_for_nothing_are_kept_nowhere() {
     };
     let scheduled = {
         let change = v1::Flag { purpose: 99, name: String::new(), ..flag("apart") };
-        let change = v1::ScheduledChange { flag: Some(change), ..Default::default() };
+        let change = v1::ScheduledChange { base: None, flag: Some(change), ..Default::default() };
         entry::Command::CreateSchedule(log::CreateSchedule {
             schedule: Some(v1::Schedule {
                 name: "environments/production/schedules/s".to_owned(),

@@ -31,7 +31,7 @@ fn encoded(command: Command) -> Vec<u8> {
 fn entries(depth: usize) -> [(&'static str, Vec<u8>); 3] {
     let flag = |above| Some(v1::Flag { metadata: metadata(depth - above), ..boolean_flag("deep") });
     let environment = v1::Environment { metadata: metadata(depth - 3), ..Default::default() };
-    let change = v1::ScheduledChange { flag: flag(5), update_mask: None };
+    let change = v1::ScheduledChange { base: None, flag: flag(5), update_mask: None };
     let schedule = v1::Schedule { action: Some(Action::Change(change)), ..Default::default() };
     let set_environment = log::SetEnvironment { environment: Some(environment), etag: String::new() };
     [

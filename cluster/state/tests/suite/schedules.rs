@@ -18,7 +18,7 @@ fn schedule(id: &str, at_ms: i64, default: &str) -> Schedule {
         name: format!("environments/production/schedules/{id}"),
         flag: "checkout".to_owned(),
         time: Some(timestamp(at_ms)),
-        action: Some(Action::Change(ScheduledChange { flag: Some(flag), update_mask })),
+        action: Some(Action::Change(ScheduledChange { base: None, flag: Some(flag), update_mask })),
         ..Schedule::default()
     }
 }

@@ -24,7 +24,7 @@ pub fn apply(current: &Flag, draft: Option<FlagDraft>) -> Result<Flag, Status> {
             _ => Err(refusal::invalid("draft", "", "describe the change with --default, --rule or --file")),
         };
     };
-    let mut next = definition::changed(current.clone(), &ScheduledChange { flag, update_mask })?;
+    let mut next = definition::changed(current.clone(), &ScheduledChange { base: None, flag, update_mask })?;
     featureops_state::settle_sticky_splits(&mut next, Some(current))
         .map_err(|error| refusal::refused(&error))?;
     Ok(Flag { allocation: current.allocation.clone(), trip: current.trip.clone(), ..next })

@@ -1,92 +1,201 @@
-//! Semantic search with the configured embedding model. Each node caches the vectors in memory.
+//! Search by meaning, with the built-in or a remote embedding model. Each node caches the vectors in memory.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use featureops_core::offload;
-use featureops_memory::{Memory, entry, nearest};
+use featureops_embedding::{FILES, Model};
+use featureops_memory::forecast::Vectors;
+use featureops_memory::{Memory, nearest};
+use featureops_proto::v1::MemoryForecast;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
+use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Automation;
 
-/// The time that one search spends on the endpoint. Later searches embed what is left.
+pub const HOW_TO_ADD: &str = "To also search by meaning, run `featureops model fetch`.";
+/// The time that one search spends on embedding. The built-in model goes on in the background, a remote one with the next search.
 const BUDGET: Duration = Duration::from_secs(5);
 const BATCH: usize = 32;
-/// The newest experiments that are embedded.
-const MAX_EXPERIMENTS: usize = 10_000;
-const MAX_VECTORS: usize = 2 * MAX_EXPERIMENTS;
+/// The last texts of a list that are embedded.
+const MAX_TEXTS: usize = 10_000;
+const MAX_VECTORS: usize = 4 * MAX_TEXTS;
 const MAX_DIMENSIONS: usize = 4_096;
 const MAX_CHARACTERS: usize = 1_000;
 
-/// Vectors by the hash of their text.
-pub type Cache = Mutex<BTreeMap<u64, Arc<[f32]>>>;
+#[derive(Default)]
+pub struct Cache {
+    /// By the hash of their text.
+    vectors: Mutex<BTreeMap<u64, Arc<[f32]>>>,
+    /// Locked while it runs, so it takes one core at most.
+    model: Mutex<Option<Model>>,
+    is_catching_up: AtomicBool,
+}
 
-async fn embed(
-    automation: &Automation,
-    texts: Vec<String>,
-    deadline: Instant,
-) -> Result<Vec<Vec<f32>>, String> {
-    let count = texts.len();
-    let reply = timeout_at(deadline, automation.llm.embed(texts))
+impl Cache {
+    fn get(&self, text: &str) -> Option<Arc<[f32]>> {
+        self.vectors.lock().get(&xxh3_64(text.as_bytes())).cloned()
+    }
+
+    /// Loads the model if it is not loaded, so a repaired folder needs no restart.
+    fn run(&self, folder: &Path, texts: &[String]) -> Result<Vec<Vec<f32>>, String> {
+        let mut slot = self.model.lock();
+        let load = || {
+            let [vocabulary, weights] = FILES.map(|(name, _)| {
+                std::fs::read(folder.join(name)).map_err(|error| format!("cannot read {name}: {error}"))
+            });
+            Model::load([vocabulary?, weights?])
+        };
+        let explain = |error| {
+            format!("in the folder of llm.embedding_model, {error}; run `featureops model fetch` again")
+        };
+        let model = slot.take().map_or_else(load, Ok).map_err(explain)?;
+        let model = slot.insert(model);
+        texts.iter().map(|text| model.embed(text)).collect()
+    }
+}
+
+fn message(status: Status) -> String {
+    status.message().to_owned()
+}
+
+/// Embeds the texts and caches their vectors.
+async fn embed(automation: &Arc<Automation>, texts: &[String]) -> Result<(), String> {
+    let clipped: Vec<String> = texts.iter().map(|text| text.chars().take(MAX_CHARACTERS).collect()).collect();
+    let vectors = match automation.llm.embedding_folder().map(str::to_owned) {
+        Some(folder) => offload(automation, move |own: &Automation| {
+            Ok(own.memory.embeddings.run(Path::new(&folder), &clipped))
+        })
         .await
-        .map_err(|_| "the endpoint is too slow".to_owned())?;
-    let vectors = reply.map_err(|error| error.to_string())?;
-    if vectors.len() != count || vectors.iter().any(|vector| vector.len() > MAX_DIMENSIONS) {
+        .map_err(message)??,
+        None => automation.llm.embed(clipped).await.map_err(|error| error.to_string())?,
+    };
+    if vectors.len() != texts.len() || vectors.iter().any(|vector| vector.len() > MAX_DIMENSIONS) {
         return Err(format!(
             "the endpoint must return one vector per text, of at most {MAX_DIMENSIONS} dimensions"
         ));
     }
-    Ok(vectors)
-}
-
-/// The entries nearest to the text, and a note if some could not be embedded.
-pub async fn rank(
-    automation: &Arc<Automation>,
-    memory: Arc<Memory>,
-    text: &str,
-) -> Result<(Vec<(usize, f64)>, Option<String>), String> {
-    let deadline = Instant::now() + BUDGET;
-    let clip = |text: &str| text.chars().take(MAX_CHARACTERS).collect::<String>();
-    let query = embed(automation, vec![clip(text)], deadline).await?.pop().unwrap_or_default();
-    let list = move |automation: &Automation| {
-        let (mut keys, mut missing) = (Vec::new(), Vec::new());
-        for (at, entry) in memory.entries().iter().enumerate().rev().take(MAX_EXPERIMENTS) {
-            let text = clip(&entry::text(entry));
-            let key = xxh3_64(text.as_bytes());
-            keys.push((at, key));
-            missing.extend((!automation.memory.embeddings.lock().contains_key(&key)).then_some(text));
-        }
-        Ok((keys, missing))
-    };
-    let (keys, missing) = offload(automation, list).await.map_err(|status| status.message().to_owned())?;
-    let mut note = None;
-    for batch in missing.chunks(BATCH) {
-        match embed(automation, batch.to_vec(), deadline).await {
-            Ok(vectors) => store(automation, batch, vectors),
-            Err(error) => {
-                note = Some(format!(
-                    "Some experiments were matched by keyword only: {error}. The next search embeds more."
-                ));
-                break;
-            }
-        }
-    }
-    let compare = move |automation: &Automation| {
-        let vector = |(at, key): (usize, u64)| {
-            automation.memory.embeddings.lock().get(&key).map(|vector| (at, Arc::clone(vector)))
-        };
-        Ok(nearest(&query, &keys.into_iter().filter_map(vector).collect::<Vec<_>>()))
-    };
-    Ok((offload(automation, compare).await.map_err(|status| status.message().to_owned())?, note))
-}
-
-fn store(automation: &Automation, texts: &[String], vectors: Vec<Vec<f32>>) {
-    let mut cache = automation.memory.embeddings.lock();
+    let mut cache = automation.memory.embeddings.vectors.lock();
     if cache.len() >= MAX_VECTORS {
         cache.clear();
     }
     cache.extend(texts.iter().zip(vectors).map(|(text, vector)| (xxh3_64(text.as_bytes()), vector.into())));
+    Ok(())
+}
+
+/// Embeds those that are not cached, last first. Fails if some are left at the deadline.
+async fn ensure(automation: &Arc<Automation>, texts: &[String], deadline: Instant) -> Result<(), String> {
+    let cache = &automation.memory.embeddings;
+    let mut missing: Vec<String> = texts.iter().filter(|text| cache.get(text).is_none()).cloned().collect();
+    while !missing.is_empty() {
+        if missing.len() > BATCH && cache.is_catching_up.load(Ordering::Relaxed) {
+            return Err(format!("{} texts are still being embedded", missing.len()));
+        }
+        let batch = missing.split_off(missing.len().saturating_sub(BATCH));
+        match timeout_at(deadline, embed(automation, &batch)).await {
+            Ok(result) => result?,
+            Err(_) if automation.llm.embedding_folder().is_none() => {
+                return Err("the endpoint is too slow".to_owned());
+            }
+            Err(_) => {
+                missing.extend(batch);
+                catch_up(automation, missing);
+                return Err("some texts are still being embedded".to_owned());
+            }
+        }
+    }
+    Ok(())
+}
+
+fn catch_up(automation: &Arc<Automation>, texts: Vec<String>) {
+    if automation.memory.embeddings.is_catching_up.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let handle = Arc::downgrade(automation);
+    tokio::spawn(async move {
+        // Small batches let queries in between.
+        for batch in texts.rchunks(BATCH / 8) {
+            let Some(automation) = handle.upgrade() else { return };
+            if embed(&automation, batch).await.is_err() {
+                break;
+            }
+        }
+        handle.upgrade().inspect(|automation| {
+            automation.memory.embeddings.is_catching_up.store(false, Ordering::Relaxed)
+        });
+    });
+}
+
+/// The positions and cosines of the texts nearest to the query, and a note if some could not be embedded.
+///
+/// # Errors
+/// The query could not be embedded.
+pub async fn rank(
+    automation: &Arc<Automation>,
+    query: &str,
+    mut texts: Vec<String>,
+) -> Result<(Vec<(usize, f64)>, Option<String>), String> {
+    let (deadline, skipped) = (Instant::now() + BUDGET, texts.len().saturating_sub(MAX_TEXTS));
+    texts.drain(..skipped);
+    // The first call loads the built-in model, which takes as long as it takes.
+    let own_deadline =
+        deadline + if automation.llm.embedding_folder().is_some() { 3 * BUDGET } else { Duration::ZERO };
+    ensure(automation, &[query.to_owned()], own_deadline).await?;
+    let query = automation.memory.embeddings.get(query).unwrap_or_default();
+    let note = ensure(automation, &texts, deadline)
+        .await
+        .err()
+        .map(|error| format!("Some were matched by keyword only: {error}. The next search embeds more."));
+    let compare = move |automation: &Automation| {
+        let vectors = (skipped..)
+            .zip(&texts)
+            .filter_map(|(at, text)| Some((at, automation.memory.embeddings.get(text)?)));
+        Ok(nearest(&query, &vectors.collect::<Vec<_>>()))
+    };
+    Ok((offload(automation, compare).await.map_err(message)?, note))
+}
+
+/// The positions of the texts that clearly mean what the query does, best first. Empty without a working model.
+pub async fn closest(
+    automation: &Arc<Automation>,
+    query: &str,
+    texts: Vec<String>,
+    min_cosine: f64,
+) -> Vec<usize> {
+    if !automation.llm.has_embeddings() {
+        return Vec::new();
+    }
+    let (ranking, _) = rank(automation, query, texts).await.unwrap_or_default();
+    ranking.into_iter().filter(|(_, cosine)| *cosine >= min_cosine).map(|(at, _)| at).take(5).collect()
+}
+
+/// Lets each forecast read its text, with embeddings if all that are needed are ready.
+///
+/// # Errors
+/// Training crashed.
+pub async fn read_texts(
+    automation: &Arc<Automation>,
+    memory: &Arc<Memory>,
+    mut forecasts: Vec<(String, MemoryForecast)>,
+) -> Result<Vec<MemoryForecast>, Status> {
+    let mut is_embedded = automation.llm.has_embeddings() && !forecasts.is_empty();
+    if is_embedded {
+        let mut texts = if memory.has_learned_embeddings() { Vec::new() } else { memory.wordings() };
+        texts.extend(forecasts.iter().map(|(text, _)| text.clone()));
+        is_embedded = ensure(automation, &texts, Instant::now() + BUDGET).await.is_ok();
+    }
+    let memory = Arc::clone(memory);
+    offload(automation, move |automation: &Automation| {
+        let vectors: Vectors = &|text| automation.memory.embeddings.get(text);
+        forecasts
+            .iter_mut()
+            .for_each(|(text, forecast)| memory.read_text(forecast, text, is_embedded.then_some(vectors)));
+        Ok(forecasts.into_iter().map(|(_, forecast)| forecast).collect())
+    })
+    .await
 }

@@ -1,7 +1,7 @@
 //! Connects `featureops_memory` to the cluster's summaries and imports, and to the configured models.
 
 pub mod design;
-mod embeddings;
+pub mod embeddings;
 pub mod search;
 pub(crate) mod summary;
 pub mod text;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use featureops_core::{offload, refusal};
-use featureops_memory::{MAX_TEXT_BYTES, Memory, Query, entry};
+use featureops_memory::{MAX_TEXT_BYTES, Memory, Query, entry, forecast};
 use featureops_proto::environment_of;
 use featureops_proto::v1::{FindSimilarExperimentsRequest, MemoryMatches, SearchMemoryRequest};
 use tonic::Status;
@@ -31,9 +31,15 @@ async fn prepare(
     let mut response = MemoryMatches { searched: memory.entries().len() as u32, ..MemoryMatches::default() };
     response.notes.extend(memory.history_note());
     if !automation.llm.has_embeddings() || text.trim().is_empty() || memory.entries().is_empty() {
+        response.notes.extend(
+            (!text.trim().is_empty() && !memory.entries().is_empty())
+                .then(|| embeddings::HOW_TO_ADD.to_owned()),
+        );
         return (response, Vec::new());
     }
-    let ranked = Box::pin(embeddings::rank(automation, Arc::clone(memory), text)).await;
+    let ranked =
+        Box::pin(embeddings::rank(automation, text, memory.entries().iter().map(entry::meaning).collect()))
+            .await;
     response.used_embeddings = ranked.is_ok();
     let (semantic, note) =
         ranked.unwrap_or_else(|error| (Vec::new(), Some(format!("Matched by keyword only: {error}."))));
@@ -54,7 +60,8 @@ pub async fn search(
     let run = move |_: &Automation| {
         let SearchMemoryRequest { query: text, metric, pattern, .. } = &request;
         let matches = memory.search(&Query { text, metric, pattern, except: "", semantic: &semantic, limit });
-        Ok(MemoryMatches { matches, ..response })
+        let (results, wins) = forecast::record(&matches);
+        Ok(MemoryMatches { matches, results, wins, ..response })
     };
     offload(automation, run).await
 }
@@ -93,8 +100,12 @@ pub async fn similar(
     let memory = current(automation, environment).await?;
     let (text, own_metric, pattern) = subject(automation, &memory, environment, &request.query);
     let (response, semantic) = prepare(automation, &memory, &text).await;
+    let metric = if request.metric.is_empty() { own_metric } else { request.metric.clone() };
+    let base_rate = memory.forecast_pattern(&pattern, &metric).map(|forecast| (text.clone(), forecast));
+    let mut forecast =
+        Box::pin(embeddings::read_texts(automation, &memory, base_rate.into_iter().collect())).await?.pop();
     let run = move |_: &Automation| {
-        let metric = if request.metric.is_empty() { &own_metric } else { &request.metric };
+        let metric = &metric;
         let query = Query {
             text: &text,
             metric,
@@ -103,11 +114,10 @@ pub async fn similar(
             semantic: &semantic,
             limit,
         };
-        Ok(MemoryMatches {
-            matches: memory.similar(&query),
-            forecast: memory.forecast_pattern(&pattern, metric),
-            ..response
-        })
+        let matches = memory.similar(&query);
+        forecast.iter_mut().for_each(|forecast| memory.weigh_repeats(forecast, &text, &matches));
+        let (results, wins) = forecast::record(&matches);
+        Ok(MemoryMatches { matches, forecast, results, wins, ..response })
     };
     offload(automation, run).await
 }

@@ -16,12 +16,21 @@ pub fn lift(estimate: MemoryEstimate) -> String {
     format!("{} ({} to {})", percent(estimate.estimate), percent(estimate.lower), percent(estimate.upper))
 }
 
+fn basis(prior: &MemoryForecast) -> &'static str {
+    match prior.basis.as_str() {
+        featureops_memory::forecast::SIMILAR => "from nearly equal experiments",
+        featureops_memory::forecast::TEXT => "from a model of the wording",
+        _ => "base rate",
+    }
+}
+
 fn forecast(prior: &MemoryForecast) -> String {
     format!(
-        "{:+.1}% (standard deviation {:.1}%), {:.0}% likely to be better; from {} experiments, {} of them {}",
+        "{:+.1}% (standard deviation {:.1}%), {:.0}% likely to be better ({}); from {} experiments, {} of them {}",
         prior.improvement * 100.0,
         prior.standard_deviation * 100.0,
         prior.probability_better * 100.0,
+        basis(prior),
         prior.experiments,
         prior.pattern_experiments,
         prior.pattern
@@ -73,9 +82,19 @@ pub fn matches(found: &MemoryMatches) -> String {
     if lines.is_empty() {
         lines.push(format!("No match among {} past experiments.", found.searched));
     }
+    if found.results > 0 {
+        lines.extend([
+            String::new(),
+            format!("{} of these {} results were significant wins.", found.wins, found.results),
+        ]);
+    }
     if let Some(prior) = &found.forecast {
         let success = format!("Chance of a significant win: {:.0}%", prior.probability_of_success * 100.0);
-        lines.extend([String::new(), format!("Expected improvement: {}", forecast(prior)), success]);
+        lines.extend([
+            String::new(),
+            format!("Expected improvement: {}", forecast(prior)),
+            format!("{success} ({})", basis(prior)),
+        ]);
     }
     finish(lines, &found.notes)
 }
@@ -104,7 +123,7 @@ fn details(hypothesis: &GoalHypothesis) -> Vec<String> {
         ("Duration", hypothesis.duration.map(duration)),
         (
             "Chance of success",
-            hypothesis.probability_of_success.map(|chance| format!("{:.0}%", chance * 100.0)),
+            hypothesis.probability_of_success.map(|chance| format!("{:.0}% (base rate)", chance * 100.0)),
         ),
     ];
     rows.into_iter().filter_map(|(label, value)| Some(format!("   {label}: {}", value?))).collect()

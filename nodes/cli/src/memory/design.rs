@@ -50,6 +50,7 @@ pub struct GoalArgs {
 
 pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
     let request = v1::DesignExperimentRequest {
+        no_model: false,
         parent: session.parent(),
         goal: args.goal.join(" "),
         metric: args.metric.unwrap_or_default(),

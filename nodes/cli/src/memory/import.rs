@@ -12,20 +12,21 @@ use featureops_proto::v1::{ImportMemoryRequest, MemoryEffect, MemoryEntry, Memor
 use featureops_state::store::Resource as _;
 use prost::Message as _;
 
+use super::sheet::{self, Counts, Measure, find};
 use crate::constraints::parse_value;
 use crate::failure::Failure;
 use crate::page::Tone;
 use crate::session::{Session, WriteArgs, progress, verb};
 use crate::table_args::{RowReport, TableArgs, in_file};
 
-const EFFECT: &[&str] = &["effect", "lift"];
-const ERROR: &[&str] = &["se", "standard_error"];
-
 #[derive(Debug, Args)]
 #[command(after_help = "Each row is one variant against control on one metric.
-Required columns: effect (the relative lift; 0.05 is +5%) and se (its standard error).
+Its result is one of:
+  effect (the relative lift; 0.05 or 5%), with se, with ci_lower and ci_upper (95%), or with p_value (two-sided)
+  control_visitors, control_conversions, variant_visitors and variant_conversions
+  visitors and conversions, with one row per arm, control first
 Optional columns: experiment, description, metric, variant, pattern, flag, tags, date, lower_is_better, value, control_value.
-An experiment's first metric is its primary one.")]
+An experiment's first metric is its primary one. Without lower_is_better, a metric has the direction that it has here.")]
 pub struct ImportArgs {
     /// A table of results; `-` reads standard input.
     file: PathBuf,
@@ -44,22 +45,45 @@ pub struct ImportArgs {
     table: TableArgs,
 }
 
-fn find(table: &Table, names: &[&str]) -> Option<usize> {
-    names.iter().find_map(|name| table.find(name))
-}
+/// Control's counts by experiment and metric, in a table with one row per arm.
+type Controls = BTreeMap<(String, String), Counts>;
 
-/// The row's experiment without effects, and its effect.
-fn parse(row: Row<'_>) -> Result<(MemoryEntry, MemoryEffect), String> {
+/// The row's experiment without effects, and its effect. `None` for the row of a control.
+fn parse(
+    row: Row<'_>,
+    controls: &mut Controls,
+    costs: &[String],
+) -> Result<Option<(MemoryEntry, MemoryEffect)>, String> {
     // A column that the table lacks reads as missing.
     let column = |names: &[&str]| find(row.table(), names).unwrap_or(usize::MAX);
     let text = |names: &[&str]| row.text(column(names)).unwrap_or_default().to_owned();
+    let (id, metric) = (
+        text(&["experiment", "experiment_id", "experiment_name", "id", "name", "test", "test_name"]),
+        text(&["metric"]),
+    );
+    let variant = text(&["variant", "arm", "variation", "group"]);
+    let (lift, standard_error) = match sheet::measure(row)? {
+        Measure::Lift(lift, error) => (lift, error),
+        Measure::Arm(counts) => match controls.get(&(id.clone(), metric.clone())) {
+            Some(_) if sheet::is_control(&variant) => {
+                return Err("control must be its experiment's first row; sort the rows so".to_owned());
+            }
+            Some(control) => sheet::lift(*control, counts)?,
+            None => {
+                controls.insert((id, metric), counts);
+                return Ok(None);
+            }
+        },
+    };
     let effect = MemoryEffect {
-        metric: text(&["metric"]),
-        variant: text(&["variant", "arm"]),
+        lower_is_better: row
+            .boolean(column(&["lower_is_better"]))?
+            .unwrap_or_else(|| costs.iter().any(|own| featureops_datafile::same_name(own, &metric))),
+        metric,
+        variant,
         pattern: text(&["pattern", "change_type", "category"]),
-        lift: row.number(column(EFFECT))?.ok_or("the effect is missing")?,
-        standard_error: row.number(column(ERROR))?.ok_or("the standard error is missing")?,
-        lower_is_better: row.boolean(column(&["lower_is_better"]))?.unwrap_or(false),
+        lift,
+        standard_error,
         value: row.text(column(&["value"])).map(parse_value),
         ..MemoryEffect::default()
     };
@@ -72,7 +96,7 @@ fn parse(row: Row<'_>) -> Result<(MemoryEntry, MemoryEffect), String> {
     let descriptions =
         ["title", "description", "hypothesis"].into_iter().filter_map(|name| row.text(column(&[name])));
     let entry = MemoryEntry {
-        id: text(&["experiment", "experiment_id", "id", "name"]),
+        id,
         flag: text(&["flag"]),
         description: descriptions.collect::<Vec<_>>().join("; "),
         tags: text(&["tags"])
@@ -81,26 +105,26 @@ fn parse(row: Row<'_>) -> Result<(MemoryEntry, MemoryEffect), String> {
             .filter(|tag| !tag.is_empty())
             .map(str::to_owned)
             .collect(),
-        end_time: row.time(column(&["date", "end_time", "end_date"]))?,
+        end_time: sheet::date(row, column(&["date", "end_time", "end_date", "ended"]))?,
         control_value: row.text(column(&["control_value"])).map(parse_value),
         ..MemoryEntry::default()
     };
-    Ok((entry, effect))
+    Ok(Some((entry, effect)))
 }
 
-fn read(args: &ImportArgs, source: &str) -> Result<Vec<MemoryEntry>, Failure> {
+/// `costs` are the metrics for which lower is better.
+fn read(args: &ImportArgs, source: &str, costs: &[String]) -> Result<Vec<MemoryEntry>, Failure> {
     let in_file = in_file(&args.file);
-    let expected = EFFECT.iter().chain(ERROR).map(|name| (*name).to_owned()).collect();
+    let expected = sheet::headings();
     let mut table =
         Table::open(&args.file, &Options { expected, ..args.table.options() }).map_err(in_file)?;
-    for names in [EFFECT, ERROR] {
-        let name = names.iter().find(|name| table.find(name).is_some()).or(names.first());
-        table.column(name.copied().unwrap_or_default()).map_err(in_file)?;
-    }
+    sheet::check(&table).map_err(in_file)?;
+    let mut controls = Controls::new();
     let (mut entries, mut positions, mut bytes) = (Vec::<MemoryEntry>::new(), BTreeMap::new(), 0);
     let report = RowReport::read(&mut table, &args.file, |row| {
-        let (mut entry, mut effect) = match parse(row) {
-            Ok(parsed) => parsed,
+        let (mut entry, mut effect) = match parse(row, &mut controls, costs) {
+            Ok(Some(parsed)) => parsed,
+            Ok(None) => return Ok(Ok(())),
             Err(message) => return Ok(Err(message)),
         };
         if entry.id.is_empty() {
@@ -134,6 +158,19 @@ fn read(args: &ImportArgs, source: &str) -> Result<Vec<MemoryEntry>, Failure> {
     Ok(entries)
 }
 
+async fn costs(session: &Session) -> Result<Vec<String>, Failure> {
+    use featureops_api::rpc::metric_service_client::MetricServiceClient;
+    use featureops_proto::v1::{ListMetricsRequest, metric::Direction};
+    let call =
+        |channel, request| async move { MetricServiceClient::new(channel).list_metrics(request).await };
+    let listed = session
+        .client
+        .read(ListMetricsRequest { parent: session.parent(), page_size: 1_000, ..Default::default() }, call)
+        .await?;
+    let costs = listed.metrics.iter().filter(|metric| metric.direction() == Direction::LowerIsBetter);
+    Ok(costs.map(|metric| crate::render::key_of(&metric.name).to_owned()).collect())
+}
+
 pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
     let stem = args
         .file
@@ -148,7 +185,7 @@ pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
     let id = args.write.id()?;
     let request = ImportMemoryRequest {
         name: super::import_name(session, &source),
-        entries: read(args, &source)?,
+        entries: read(args, &source, &costs(session).await?)?,
         benchmark: args.benchmark,
         request_id: id.clone(),
         validate_only: args.write.dry_run,

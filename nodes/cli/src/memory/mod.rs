@@ -3,6 +3,7 @@
 pub mod design;
 mod import;
 mod meta;
+mod sheet;
 pub mod variation;
 
 use clap::{Args, Subcommand};

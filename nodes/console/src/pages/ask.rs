@@ -2,56 +2,63 @@
 
 use v1::ask_response::Kind;
 
-use super::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
 
-const EXAMPLES: [&str; 3] =
-    ["Which flags are stale?", "What changed this week?", "Enable new-checkout for 10% of users in Germany"];
+const EXAMPLES: [&str; 4] = [
+    "Which flags are stale?",
+    "What changed this week?",
+    "Any incidents open?",
+    "Enable new-checkout for 10% of users in Germany",
+];
+const REMEMBERED_TURNS: usize = 6;
+/// Lets the result add the conversation so far to the form above it.
+const FORM: &str = "ask";
 
 pub fn show(cx: &Context) -> Page {
-    let form = cx.post(html! {
+    let form = html! { form.stack id=(FORM) method="post" action=(cx.url("ask")) {
+        (hidden("csrf", &cx.csrf))
         (cx.field("text", "Question or change").example("Ask, or describe a change").required())
         div.actions {
             (submit("ask", "Ask", "primary"))
             @for example in EXAMPLES { a.tag href=(cx.url_with("ask", &[("text", example)])) { (example) } }
         }
-    });
+    } };
     Page::new("Ask", card("", form))
         .summary("Nothing changes until you have seen the plan and applied it.")
         .result_last()
 }
 
-/// The first write holds the plan to the flag as it was when it was made.
-fn change_of(cx: &Context, plan: v1::AskPlan) -> Result<Change> {
-    let mut operations: Vec<_> = plan.steps.into_iter().filter_map(|step| step.request).collect();
-    if let Some(Operation::SetFlag(set)) =
-        operations.iter_mut().find(|operation| matches!(operation, Operation::SetFlag(_)))
+async fn apply(cx: &Context) -> Result<Outcome> {
+    let plan: v1::AskPlan = cx.form.message("plan")?;
+    let path = if plan.flag.is_empty() { "changes".to_owned() } else { format!("flags/{}", plan.flag) };
+    match cx
+        .write(v1::ApplyPlanRequest { parent: cx.parent(), plan: Some(plan), ..Default::default() })
+        .await?
+        .pending_change
+        .as_str()
     {
-        set.etag = plan.etag;
+        "" => cx.done_at(&path, "Plan applied"),
+        change => cx.done_at(&format!("changes/{}", key_of(change)), "Approval requested"),
     }
-    Change::new(cx, operations)
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() == "apply" {
-        let plan: v1::AskPlan = cx.form.message("plan")?;
-        let path = format!("flags/{}", plan.flag);
-        if cx.requires_approval {
-            return change_of(cx, plan)?.submit(cx, &path, "Plan applied").await;
-        }
-        return cx
-            .write(v1::ApplyPlanRequest { parent: cx.parent(), plan: Some(plan), ..Default::default() })
-            .await
-            .and(cx.done_at(&path, "Plan applied"));
+        return apply(cx).await;
     }
+    let turns = cx.form.all("request").iter().zip(cx.form.all("response"));
+    let mut history: Vec<_> = turns
+        .map(|(request, response)| v1::AskTurn { request: request.clone(), response: response.clone() })
+        .collect();
     let response = cx
-        .read(v1::AskRequest { parent: cx.parent(), text: cx.form.text("text"), ..Default::default() })
+        .read(v1::AskRequest {
+            parent: cx.parent(),
+            text: cx.form.text("text"),
+            history: history.clone(),
+            ..Default::default()
+        })
         .await?;
-    let preview = match &response.plan {
-        Some(plan) => change_of(cx, plan.clone())?.preview(cx).await.ok(),
-        None => None,
-    };
-    let needs_approval = preview.as_ref().is_some_and(|preview| preview.needs_approval);
+    history.push(v1::AskTurn { request: cx.form.text("text"), response: response.text.clone() });
     let title = match response.kind() {
         Kind::Plan => "Plan",
         Kind::Clarification => "More detail is needed",
@@ -60,18 +67,22 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     Ok(Outcome::Show(card(
         title,
         html! {
-            p.lines { (ui::prose(&response.text)) }
+            @for turn in history.iter().skip(history.len().saturating_sub(REMEMBERED_TURNS)) {
+                input type="hidden" form=(FORM) name="request" value=(turn.request);
+                input type="hidden" form=(FORM) name="response" value=(turn.response);
+            }
+            p.lines { @for line in response.text.lines() { (ui::prose(line)) "\n" } }
             @if !response.notes.is_empty() { div.banner.warning { (ui::bullets(&response.notes)) } }
             @if let Some(plan) = &response.plan {
-                ol.bullets { @for step in &plan.steps { li { (ui::prose(&step.description)) } } }
-                @match &preview { Some(preview) => (change::review(preview)), None => (ui::diff(&plan.diff)) }
-                @if !plan.runbook.is_empty() { details { summary { "Runbook" } (ui::command(&plan.runbook)) } }
+                ol.bullets { @for step in &plan.steps { li { (step.description) } } }
+                @if !plan.audiences.is_empty() { h3 { "Who gets what, before and after" } (ui::bullets(&plan.audiences)) }
+                @if !plan.diff.is_empty() { details { summary { "Definition" } (ui::diff(&plan.diff)) } }
                 @if cx.may(Role::Edit) || cx.may(Role::Operate) { (cx.post(html! {
                     (hidden("text", cx.form.raw("text")))
                     (ui::hidden_message("plan", plan))
-                    @if needs_approval { (change::reason(cx)) }
-                    div.actions { (submit("apply", &if needs_approval { "Request approval".to_owned() } else { format!("Apply to {}", cx.environment) }, "primary")) }
+                    div.actions { (submit("apply", &format!("Apply to {}", cx.environment), "primary")) }
                 })) }
+                @if !plan.runbook.is_empty() { details { summary { "Runbook" } (ui::command(&plan.runbook)) } }
             } @else {
                 div.actions { @for flag in &response.flags { a.button href=(cx.url_of("flags", flag)) { (flag) } } }
             }

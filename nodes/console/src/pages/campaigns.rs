@@ -164,6 +164,7 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
         (metrics)
         (variations::constraint_fields(cx))
         (cx.field("autonomy", "Autonomy").hint("New variants get at most 20% of traffic, and 5% of users keep the original.").select(levels))
+        (super::changes::submit::reason(cx))
         div.actions { (submit("create", "Start campaign", "primary")) a.button href=(cx.url("campaigns")) { "Cancel" } }
     });
     Ok(Page::new("Create campaign", html! { div.narrow { (card("", form)) } })
@@ -181,6 +182,11 @@ pub async fn create(cx: &Context) -> Result<Outcome> {
         autonomy: cx.form.choice("autonomy"),
         ..Default::default()
     };
-    cx.write(v1::CreateCampaignRequest { campaign: Some(campaign), ..Default::default() }).await?;
-    cx.done_at(&format!("campaigns/{key}"), "Campaign started")
+    let create = Operation::CreateCampaign(v1::CreateCampaignRequest {
+        campaign: Some(campaign),
+        ..Default::default()
+    });
+    super::changes::submit::Change::new(cx, [create])?
+        .submit(cx, &format!("campaigns/{key}"), "Campaign started")
+        .await
 }

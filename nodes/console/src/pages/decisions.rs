@@ -117,7 +117,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
 fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
     let numbers = |heading, numbers: &[v1::Number]| {
         let rows = numbers.iter().map(|number| {
-            row![number.name, number.value.parse().map_or_else(|_| number.value.clone(), text::number)]
+            let (name, format): (_, fn(f64) -> String) = match number.name.strip_suffix("_basis_points") {
+                Some(name) => (name, |points| text::percent(points / 10_000.0)),
+                None => (number.name.as_str(), text::number),
+            };
+            row![name, number.value.parse().map_or_else(|_| number.value.clone(), format)]
         });
         table(&[heading, "#Value"], rows, "")
     };

@@ -42,7 +42,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             p.muted { span.tag { (text::label(&idea.source)) } " " (idea.evidence) }
             dl.facts {
                 (fact("Metric", idea.experiment.as_ref().map_or(&design.metric, |experiment| &experiment.primary_metric)))
-                (fact("Chance of a clear win", idea.probability_of_success.map(text::probability).unwrap_or_default()))
+                (fact("Base rate of a clear win", idea.probability_of_success.map(text::probability).unwrap_or_default()))
                 (fact("Detects", idea.minimum_effect.map(text::lift).unwrap_or_default()))
                 (fact("Users needed", idea.sample_size.map(text::number).unwrap_or_default()))
                 (fact("Days", idea.duration.map(|duration| text::number(duration.days.ceil())).unwrap_or_default()))

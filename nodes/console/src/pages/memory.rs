@@ -38,6 +38,7 @@ pub async fn search(cx: &Context) -> Result<Page> {
                 ("Expected improvement", text::lift(forecast.improvement)),
                 ("Chance that it helps", text::probability(forecast.probability_better)),
                 ("Chance of a clear win", text::probability(forecast.probability_of_success)),
+                ("Based on", match forecast.basis.as_str() { "similar" => "Close matches", "text" => "The wording", _ => "The base rate" }.to_owned()),
                 ("Experiments behind this", text::count(forecast.experiments.into())),
             ])) }
             (card("", table(&["Experiment", "Measured change", "Shipped", "Ended"], rows, nothing_found())))

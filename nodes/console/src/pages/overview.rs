@@ -132,7 +132,7 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
         items.push(item(
             &cx.url("cluster"),
             &text::label(&check.name),
-            &check.detail,
+            ui::prose(&check.detail),
             ui::badge(Tone::Warning, "Cluster"),
         ));
     }

@@ -18,19 +18,64 @@ fn ask_back(status: Status) -> Result<AskResponse, Status> {
     }
 }
 
-pub async fn design(caller: &Caller, intent: &Intent) -> Result<AskResponse, Status> {
+async fn ideas(caller: &Caller, intent: &Intent, no_model: bool) -> Result<v1::GoalDesign, Status> {
     caller.may_call("MemoryService/DesignExperiment")?;
     let request = v1::DesignExperimentRequest {
         parent: caller.parent(),
         goal: intent.query.clone(),
+        no_model,
         ..Default::default()
     };
-    let design = match Box::pin(memory::design::design(&caller.host, request)).await {
+    Box::pin(memory::design::design(&caller.host, request)).await
+}
+
+pub async fn design(caller: &Caller, intent: &Intent, no_model: bool) -> Result<AskResponse, Status> {
+    let next = format!("To start one: featureops design goal {} --start NUMBER", shell_word(&intent.query));
+    ideas(caller, intent, no_model).await.map_or_else(ask_back, |design| {
+        Ok(answer(
+            &[memory::text::design(&design)]
+                .into_iter()
+                .chain((!design.hypotheses.is_empty()).then_some(next))
+                .collect::<Vec<_>>(),
+        ))
+    })
+}
+
+/// The ideas for a goal, with a plan that drafts the first.
+pub async fn draft(caller: &Caller, intent: &Intent, no_model: bool) -> Result<AskResponse, Status> {
+    use v1::ask_step::Request as Operation;
+    let design = match ideas(caller, intent, no_model).await {
         Ok(design) => design,
         Err(status) => return ask_back(status),
     };
-    let next = format!("To start one: featureops design goal {} --start NUMBER", shell_word(&intent.query));
-    Ok(answer(&[memory::text::design(&design), next]))
+    let text = memory::text::design(&design);
+    let Some(first) = design.hypotheses.into_iter().next() else { return Ok(answer(&[text])) };
+    let key = first.experiment.as_ref().map(|own| own.flag.clone()).unwrap_or_default();
+    let metric = design.new_metric.map(|metric| {
+        (
+            format!("Create the metric {}", design.metric),
+            Operation::SetMetric(v1::SetMetricRequest { metric: Some(metric), ..Default::default() }),
+        )
+    });
+    let steps = metric.into_iter().chain([
+        (
+            format!("Create the flag {key}, which is off"),
+            Operation::SetFlag(v1::SetFlagRequest { flag: first.flag, ..Default::default() }),
+        ),
+        (
+            format!("Draft the experiment {key} for idea 1"),
+            Operation::CreateExperiment(v1::CreateExperimentRequest {
+                experiment: first.experiment,
+                ..Default::default()
+            }),
+        ),
+    ]);
+    let plan = super::operations::plan_of(
+        caller,
+        steps.collect(),
+        vec![format!("No user is affected until you say \"start the {key} experiment\".")],
+    );
+    Ok(AskResponse { text: format!("{text}\n{}", plan.text), ..plan })
 }
 
 pub async fn variations(caller: &Caller, intent: &Intent, no_model: bool) -> Result<AskResponse, Status> {

@@ -25,6 +25,16 @@ const HELP: &str = "Changes are shown as a plan before they are applied. Example
   gradually roll out dark mode to enterprise customers over two weeks
   roll back dark-mode if errors rise by 10%
   pause dark-mode (or kill, resume, revert, archive)
+  disable search-v2 and promo-banner for the next 2 hours
+  make payments the owner of dark-mode
+  add user 42 to beta-testers
+  run an A/B test on dark-mode with purchase as the metric
+  stop the onboarding experiment (or start, pause)
+  is the onboarding experiment significant yet?
+  any incidents open?
+  what is waiting for approval?
+  what did the system decide this week?
+  is anyone still using dark-mode?
   which checkout flags changed last week?
   why does user 42 on the premium plan in the US get checkout?
   write a runbook for dark-mode
@@ -50,17 +60,31 @@ pub async fn give(
         Action::Explain | Action::Status => Ok(status(caller, &setup()?)),
         Action::History => Ok(history(caller, intent)),
         Action::Runbook => Ok(answer(&[describe::runbook(caller, &setup()?)])),
-        Action::Improve => advice::design(caller, intent).await,
+        Action::Improve => advice::design(caller, intent, no_model).await,
         Action::Variations => advice::variations(caller, intent, no_model).await,
         Action::Recall => advice::recall(caller, intent).await,
         _ => Ok(answer(&[HELP.to_owned()])),
     }
 }
 
+/// The example that is closest in meaning to a request that was not understood.
+pub async fn suggestion(caller: &Caller, text: &str) -> Option<String> {
+    let examples: Vec<String> = HELP.lines().skip(1).map(|line| line.trim().to_owned()).collect();
+    let closest = crate::memory::embeddings::closest(&caller.host, text, examples.clone(), 0.3).await;
+    Some(format!("A request like this one would work: {}", examples.get(*closest.first()?)?))
+}
+
 fn status(caller: &Caller, setup: &Setup) -> AskResponse {
     let mut lines =
         vec![format!("{} is {}.", key_of(&setup.flag.name), search::state_text(&setup.flag, caller.now()))];
     lines.extend(setup.lines().iter().skip(1).map(|line| format!("  {line}")));
+    let shares = featureops_evaluation::lint::shares_of_everyone_else(&setup.flag);
+    let audience = if setup.flag.rules.iter().any(|rule| !rule.conditions.is_empty()) {
+        "users who match no condition get"
+    } else {
+        "users get"
+    };
+    lines.push(format!("  {audience}: {}", featureops_text::words::shares(&shares)));
     answer(&lines)
 }
 
@@ -69,6 +93,9 @@ fn context(intent: &Intent, values: &Values) -> Struct {
     for condition in intent.audience.iter().filter(|condition| condition.attribute.matches('.').count() < 8) {
         if let Some(text) = condition.values.first() {
             insert(&mut context, &condition.attribute, &values.typed(&condition.attribute, text));
+            if values.means_email(condition) {
+                insert(&mut context, super::catalog::EMAIL, &text.as_str().into());
+            }
         }
     }
     context

@@ -17,7 +17,7 @@ use crate::services::flag::definition;
 use crate::services::required;
 use crate::services::schedule::changed;
 
-const MAX_STEPS: usize = 64;
+pub(super) const MAX_STEPS: usize = 64;
 
 /// Checks that every step is about the plan's flag and that the caller may take it.
 pub fn authorize(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
@@ -81,7 +81,7 @@ pub fn authorize(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
     Ok(())
 }
 
-fn step_id(request_id: &str, at: usize) -> String {
+pub(super) fn step_id(request_id: &str, at: usize) -> String {
     if request_id.is_empty() {
         String::new()
     } else {

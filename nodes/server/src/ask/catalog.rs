@@ -13,6 +13,7 @@ use prost_types::{Struct, Value};
 
 use super::Caller;
 
+pub const EMAIL: &str = "email";
 const MAX_ATTRIBUTES: usize = 256;
 const MAX_VALUES: usize = 256;
 const MAX_TEXT_CHARS: usize = 200;
@@ -73,7 +74,17 @@ impl Values {
         }
     }
 
+    /// Whether a condition names users by an address, in an environment that has the attribute `email`.
+    pub fn means_email(&self, condition: &language::Condition) -> bool {
+        condition.attribute == USER
+            && self.0.contains_key(EMAIL)
+            && condition.values.iter().all(|value| value.contains('@'))
+    }
+
     pub fn condition(&self, condition: &language::Condition) -> Condition {
+        if self.means_email(condition) {
+            return self.condition(&language::Condition { attribute: EMAIL.to_owned(), ..condition.clone() });
+        }
         let (is_segment, is_single) = (condition.attribute == SEGMENT, condition.values.len() == 1);
         let operator = match condition.operator {
             language::Operator::In if is_segment => Operator::InSegment,
@@ -111,7 +122,7 @@ fn parser_for(catalog: Catalog) -> Arc<Parser> {
     parser
 }
 
-pub fn load(caller: &Caller) -> (Arc<Parser>, Values) {
+pub fn load(caller: &Caller) -> (Arc<Parser>, Values, language::request::Names) {
     let (host, environment) = (&caller.host, &caller.environment);
     let flags = caller.flags(false);
     let (segments, metrics) = host.replica.read(|state| {
@@ -152,5 +163,29 @@ pub fn load(caller: &Caller) -> (Arc<Parser>, Values) {
             .map(|(name, known)| (name.clone(), known.keys().cloned().collect()))
             .collect(),
     };
-    (parser_for(catalog), values)
+    let mut names = experiments(caller);
+    names.number_flags.extend(
+        flags
+            .iter()
+            .filter(|flag| flag.r#type() == ValueType::Number)
+            .map(|flag| key_of(&flag.name).to_owned()),
+    );
+    (parser_for(catalog), values, names)
+}
+
+fn experiments(caller: &Caller) -> language::request::Names {
+    let mut names = language::request::Names::default();
+    let experiments =
+        caller.host.replica.read(|state| state.experiments(&caller.environment, "", usize::MAX));
+    for own in
+        experiments.iter().filter(|own| caller.grant().is_none_or(|grant| grant.covers_flag(&own.flag)))
+    {
+        names.add_experiment(
+            key_of(&own.name),
+            &own.flag,
+            own.arms.iter().map(|arm| arm.variant.clone()).collect(),
+            own.end_time.is_some(),
+        );
+    }
+    names
 }

@@ -42,7 +42,10 @@ impl Setup {
         ];
         let mut lines: Vec<String> = fields.iter().map(|(name, value)| format!("{name}: {value}")).collect();
         lines.extend(flag.archived.then(|| "archived".to_owned()));
-        lines.extend(flag.disabled.then(|| "disabled".to_owned()));
+        lines.extend(flag.disabled.then(|| {
+            if flag.disabled_serves_safe { "off: everyone gets the safe variant" } else { "disabled" }
+                .to_owned()
+        }));
         lines.extend(flag.trip.iter().map(|trip| format!("killed: \"{}\"", trip.reason)));
         lines.extend((!flag.forced.is_empty()).then(|| format!("user overrides: {}", flag.forced.len())));
         lines.extend(

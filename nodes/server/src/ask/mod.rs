@@ -4,29 +4,32 @@ mod advice;
 mod answers;
 pub mod apply;
 mod catalog;
+mod conversation;
 mod describe;
+mod operations;
 mod plan;
+mod proposal;
+mod reports;
 mod search;
+pub mod submit;
 mod targeting;
 
 use std::sync::Arc;
 
 use featureops_automation::tasks::precondition;
 use featureops_core::offload;
-use featureops_language::{Intent, Parser, model};
-use featureops_llm::Prompt;
+use featureops_language::request::{Names, Verb};
+use featureops_language::{Intent, Parser};
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{AskRequest, AskResponse, Flag, Principal, Schedule};
 use featureops_proto::{environment_of, unix_ms};
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Extensions, Request, Status};
+use tonic::{Extensions, Request, Status};
 
 use crate::access::grant::{Grant, granted};
 use crate::access::rules;
 use crate::host::Host;
 use crate::refusal;
-
-const MAX_REPLY_TOKENS: u32 = 1_024;
 
 /// Who asks, and in which environment.
 #[derive(Clone)]
@@ -118,65 +121,79 @@ fn clarification(text: String) -> AskResponse {
 pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskResponse, Status> {
     let text = featureops_text::secret::redact(&request.text);
     let owned = caller.clone();
-    let (parser, values) = offload(&caller.host, move |_| Ok(catalog::load(&owned))).await?;
-    let (mut source, mut notes) = ("parser", Vec::new());
-    let mut parsed = parser.parse(&text);
-    if parsed.as_ref().is_err_and(|back| back.is_wording) && caller.host.llm.has_chat() && !request.no_model {
-        match consult_model(caller, &parser, &text).await {
-            Ok(intent) => {
-                notes.push("A language model interpreted this request; check the result.".to_owned());
-                (source, parsed) = ("model", Ok(intent));
-            }
+    let (parser, values, names) = offload(&caller.host, move |_| Ok(catalog::load(&owned))).await?;
+    let turn = Turn {
+        caller,
+        parser: &parser,
+        values: &values,
+        names: &names,
+        text: &text,
+        no_model: request.no_model,
+    };
+    let (read, mut notes) = (parser.read(&text, &names), Vec::new());
+    let has_model = caller.host.llm.has_chat() && !request.no_model;
+    if has_model
+        && read.as_ref().map_or_else(|back| back.is_wording, |read| conversation::needs_model(read, request))
+    {
+        match Box::pin(conversation::consult(&turn, &request.history, read.as_ref().ok())).await? {
+            Ok(response) => return Ok(AskResponse { source: "model".to_owned(), ..response }),
             Err(note) => notes.push(note),
         }
     }
-    let mut response = match &parsed {
-        Err(back) => clarification(back.question.clone()),
-        Ok(intent) if intent.action.is_change() => Box::pin(propose(caller, intent, &values, &text)).await?,
-        Ok(intent) => Box::pin(answers::give(caller, intent, &values, request.no_model)).await?,
+    let mut response = match read {
+        Ok(read) => Box::pin(turn.serve(&read)).await?,
+        Err(back) => {
+            if back.is_wording {
+                notes.extend(Box::pin(answers::suggestion(caller, &text)).await);
+            }
+            AskResponse { intent: Intent::default().to_json().to_string(), ..clarification(back.question) }
+        }
     };
-    let intent = parsed.unwrap_or_default();
-    if response.flags.is_empty() && !intent.flag.is_empty() {
-        response.flags.push(intent.flag.clone());
-    }
-    response.intent = intent.to_json().to_string();
-    response.notes = [notes, intent.notes, response.notes].concat();
-    Ok(AskResponse { source: source.to_owned(), ..response })
+    response.notes.splice(..0, notes);
+    Ok(AskResponse { source: "parser".to_owned(), ..response })
 }
 
-async fn consult_model(caller: &Caller, parser: &Parser, text: &str) -> Result<Intent, String> {
-    let prompt = Prompt {
-        system: model::INSTRUCTIONS.to_owned(),
-        // Redacted before parsing, which would separate a secret from its label.
-        user: parser.model_input(&caller.host.llm.redact(text)),
-        schema: model::schema(),
-        max_tokens: MAX_REPLY_TOKENS,
-    };
-    let reply =
-        caller.host.llm.chat(prompt).await.map_err(|error| format!("The language model failed: {error}."))?;
-    parser
-        .read_model_reply(text, reply)
-        .map_err(|reason| format!("The language model's reply was rejected. {reason}"))
+/// One request, and what it may refer to.
+struct Turn<'a> {
+    caller: &'a Caller,
+    parser: &'a Parser,
+    values: &'a catalog::Values,
+    names: &'a Names,
+    text: &'a str,
+    no_model: bool,
 }
 
-async fn propose(
-    caller: &Caller,
-    intent: &Intent,
-    values: &catalog::Values,
-    text: &str,
-) -> Result<AskResponse, Status> {
-    crate::access::grant::check(caller.grant(), &caller.environment, &intent.flag)?;
-    let mut response = plan::build(caller, intent, values, text).unwrap_or_else(clarification);
-    let Some(plan) = &response.plan else { return Ok(response) };
-    match apply::dry_run(caller, plan, "").await.and_then(|_| apply::authorize(caller, plan)) {
-        Ok(()) => {}
-        Err(status) if status.code() == Code::PermissionDenied => {
-            response.notes.push(format!("Someone else must apply this plan: {}", status.message()))
+impl Turn<'_> {
+    /// Answers the question or plans the change.
+    async fn serve(&self, read: &featureops_language::request::Request) -> Result<AskResponse, Status> {
+        let Some(first) = read.steps.first() else {
+            return Ok(clarification("What would you like to do?".to_owned()));
+        };
+        let mut response = match first.verb {
+            _ if read.is_change() => Box::pin(proposal::propose(self, &read.steps)).await?,
+            Verb::Flag => {
+                Box::pin(answers::give(self.caller, &first.intent, self.values, self.no_model)).await?
+            }
+            _ => Box::pin(reports::give(self.caller, first)).await?,
+        };
+        if response.flags.is_empty() {
+            response.flags.extend(
+                read.steps.iter().map(|step| step.intent.flag.clone()).filter(|flag| !flag.is_empty()),
+            );
         }
-        Err(status) if matches!(status.code(), Code::Internal | Code::Unavailable) => return Err(status),
-        Err(status) => {
-            return Ok(clarification(format!("That change is not possible: {}", status.message())));
+        let mut intent = first.to_json();
+        if let (Some(fields), [_, more @ ..]) =
+            (intent.as_object_mut().filter(|_| read.steps.len() > 1), read.steps.as_slice())
+        {
+            fields.insert("more".to_owned(), more.iter().map(|step| step.to_json()).collect());
         }
+        response.intent = intent.to_string();
+        response.notes.splice(
+            ..0,
+            read.notes.iter().chain(read.steps.iter().flat_map(|step| &step.intent.notes)).cloned(),
+        );
+        let mut seen = std::collections::BTreeSet::new();
+        response.notes.retain(|note| seen.insert(note.clone()));
+        Ok(response)
     }
-    Ok(response)
 }

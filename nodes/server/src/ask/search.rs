@@ -109,16 +109,63 @@ pub async fn find(caller: &Caller, intent: &Intent) -> Result<AskResponse, Statu
         }
         _ => BTreeSet::new(),
     };
-    let (owned, intent) = (caller.clone(), intent.clone());
-    offload(&caller.host, move |_| {
+    let (owned, mut intent) = (caller.clone(), intent.clone());
+    let (mut response, query, candidates) = offload(&caller.host, move |_| {
         let mut flags = owned.flags(intent.state == Some(FlagState::Archived));
+        let query = std::mem::take(&mut intent.query);
+        let is_filtered =
+            Intent { action: intent.action, notes: intent.notes.clone(), ..Intent::default() } != intent;
+        // Beside another filter, a word that no flag has is more likely not understood than a topic.
+        let (known, unknown): (Vec<&str>, Vec<&str>) = query
+            .split_whitespace()
+            .partition(|word| !is_filtered || flags.iter().any(|flag| mentions(&searched(flag), word)));
         flags.retain(|flag| {
             is_in_state(flag, &intent, &listed, owned.now()) && matches(&owned, flag, &intent)
         });
         flags.sort_by_key(|flag| std::cmp::Reverse(flag.update_time.unwrap_or_default().seconds));
-        Ok(report(&owned, &intent, &flags))
+        intent.query = known.join(" ");
+        let (found, others): (Vec<_>, Vec<_>) =
+            flags.into_iter().partition(|flag| mentions(&searched(flag), &intent.query));
+        let mut response = report(&owned, &intent, &found);
+        response.notes.extend((!unknown.is_empty()).then(|| {
+            format!("No flag mentions \"{}\", so that was left out of the search.", unknown.join(" "))
+        }));
+        if found.is_empty() && is_filtered && !others.is_empty() {
+            response.text += &format!(
+                "
+Without those words: {}",
+                report(&owned, &Intent { query: String::new(), ..intent }, &others).text
+            );
+        }
+        let candidates: Vec<_> = others
+            .iter()
+            .filter(|_| found.is_empty() && !is_filtered)
+            .map(|flag| (key_of(&flag.name).to_owned(), searched(flag).replace(['-', '_'], " ")))
+            .collect();
+        Ok((response, query, candidates))
     })
-    .await
+    .await?;
+    if !candidates.is_empty() {
+        let (keys, texts): (Vec<String>, _) = candidates.into_iter().unzip();
+        let closest = Box::pin(crate::memory::embeddings::closest(&caller.host, &query, texts, 0.3)).await;
+        response.flags = closest.into_iter().filter_map(|at| keys.get(at).cloned()).collect();
+        if !response.flags.is_empty() {
+            response.text += &format!(
+                "
+Closest in meaning: {}",
+                response.flags.join(", ")
+            );
+        }
+        response.notes.extend(
+            (!caller.host.llm.has_embeddings())
+                .then(|| format!("Only words were compared. {}", crate::memory::embeddings::HOW_TO_ADD)),
+        );
+    }
+    Ok(response)
+}
+
+fn searched(flag: &Flag) -> String {
+    format!("{} {} {}", key_of(&flag.name), flag.description, flag.tags.join(" "))
 }
 
 fn is_in_state(flag: &Flag, intent: &Intent, listed: &BTreeSet<String>, now: i64) -> bool {
@@ -157,10 +204,7 @@ fn matches(caller: &Caller, flag: &Flag, intent: &Intent) -> bool {
         name.as_ref()
             .is_none_or(|name| if name == "me" { text == caller.principal.id } else { mentions(text, name) })
     };
-    if !(mentions(&format!("{key} {} {tags}", flag.description), &intent.query)
-        && is_named(&flag.owner, &intent.owner)
-        && is_named(&tags, &intent.tag))
-    {
+    if !(is_named(&flag.owner, &intent.owner) && is_named(&tags, &intent.tag)) {
         return false;
     }
     let happened = match (&intent.author, intent.since, intent.until) {

@@ -91,6 +91,18 @@ impl Target {
         })?;
         let mut conditions: Vec<Condition> =
             intent.audience.iter().map(|condition| values.condition(condition)).collect();
+        for named in intent
+            .audience
+            .iter()
+            .filter(|own| own.attribute == USER && own.values.iter().any(|value| value.contains('@')))
+        {
+            let attribute =
+                if values.means_email(named) { "the attribute email" } else { "the targeting key" };
+            notes.push(format!(
+                "Assumed that your application sends {} as {attribute}.",
+                named.values.join(" and ")
+            ));
+        }
         let is_whole =
             intent.action != Action::Rollout && intent.percent.is_none_or(|percent| percent == 100.0);
         if flag.allocation.is_some() {
@@ -182,6 +194,7 @@ impl Target {
         // Lifting `disabled` must not revive the old rules.
         if std::mem::take(&mut flag.disabled) {
             flag.rules.clear();
+            flag.disabled_serves_safe = false;
             flag.default_variant = Some(self.other.clone());
         }
         if self.is_exclusive {
@@ -236,7 +249,8 @@ impl Target {
         let catch_all = rules.iter().position(|rule| rule.conditions.is_empty()).unwrap_or(rules.len());
         let at = if self.turns_off
             || conditions.iter().any(|condition| {
-                condition.attribute == USER && matches!(condition.operator(), Operator::Equals | Operator::In)
+                [USER, super::catalog::EMAIL].contains(&condition.attribute.as_str())
+                    && matches!(condition.operator(), Operator::Equals | Operator::In)
             }) {
             0
         } else if basis_points == ALL && !conditions.is_empty() {

@@ -4,12 +4,15 @@ pub mod operation;
 mod review;
 
 use featureops_core::capture::capture;
+use featureops_core::{definition, rebase};
 use featureops_proto::log::{ChangeRecord, Entry, change_record};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{ChangeRequest, Schedule, ScheduledChange, schedule};
+use featureops_proto::v1::{Flag, SetFlagRequest};
 use featureops_state::State;
 use featureops_text::format::key_of;
 use prost::Message as _;
+use prost_types::FieldMask;
 use tonic::Status;
 
 use crate::access::grant::check;
@@ -26,6 +29,7 @@ fn flag_of(state: &State, operation: &Operation, name: &str) -> String {
     match (operation, name.split('/').nth(2)) {
         (Operation::CreateSchedule(create), _) => create.schedule.as_ref().map(|own| own.flag.clone()),
         (Operation::CreateExperiment(create), _) => create.experiment.as_ref().map(|own| own.flag.clone()),
+        (Operation::CreateCampaign(create), _) => create.campaign.as_ref().map(|own| own.flag.clone()),
         (_, Some("flags" | "guards")) => Some(id.to_owned()),
         (_, Some("schedules")) => state.schedule(environment, id).map(|own| own.flag),
         (_, Some("experiments")) => state.experiment(environment, id).map(|own| own.flag),
@@ -62,13 +66,44 @@ fn authorize(caller: &Caller, operation: &Operation) -> Result<change_record::St
     })
 }
 
+/// The write as a change of only the fields that it alters. One that alters nothing keeps its own mask.
+fn edit_of(set: &SetFlagRequest, base: &Flag) -> ScheduledChange {
+    let flag = set.flag.clone().map(definition::flag).unwrap_or_default();
+    let altered =
+        Some(FieldMask { paths: rebase::changed_fields(base, &flag) }).filter(|mask| !mask.paths.is_empty());
+    let own = set.update_mask.clone().filter(|mask| !mask.paths.is_empty() && mask.paths != ["*"]);
+    ScheduledChange { flag: Some(flag), update_mask: own.or(altered), base: None }
+}
+
+/// Makes a write that was made from `base` apply to the flag as it is now.
+pub fn rebase_write(caller: &Caller, set: &mut SetFlagRequest, base: &Flag) -> Result<(), Status> {
+    let Some(current) = caller.flag(key_of(&base.name)) else { return Ok(()) };
+    let ScheduledChange { flag, update_mask, .. } = edit_of(set, base);
+    let mut flag = flag.unwrap_or_default();
+    if update_mask.as_ref().is_some_and(|mask| mask.paths.iter().any(|path| path == "rules")) {
+        flag.rules =
+            rebase::rules(&base.rules, &flag.rules, &current.rules).map_err(Status::failed_precondition)?;
+    }
+    (set.flag, set.update_mask) = (Some(flag), update_mask);
+    Ok(())
+}
+
 /// The schedule that does later what the operation does now.
 fn as_schedule(caller: &Caller, operation: &Operation, flag: &str) -> Result<Schedule, Status> {
     let action = match operation {
-        Operation::SetFlag(set) if caller.flag(flag).is_some() => schedule::Action::Change(ScheduledChange {
-            flag: set.flag.clone().map(featureops_core::definition::flag),
-            update_mask: set.update_mask.clone(),
-        }),
+        Operation::SetFlag(set) if caller.flag(flag).is_some() => {
+            let base = definition::flag(caller.flag(flag).unwrap_or_default());
+            let change = edit_of(set, &base);
+            let edits_rules = change.flag.as_ref().is_some_and(|own| own.rules != base.rules)
+                && change
+                    .update_mask
+                    .as_ref()
+                    .is_some_and(|mask| mask.paths.iter().any(|path| path == "rules"));
+            schedule::Action::Change(ScheduledChange {
+                base: edits_rules.then(|| Flag { rules: base.rules, ..Flag::default() }),
+                ..change
+            })
+        }
         Operation::ArchiveFlag(_) => schedule::Action::Archive(true),
         _ => {
             return Err(refusal::invalid(
@@ -98,6 +133,18 @@ pub async fn prepare(caller: &Caller, given: ChangeRequest) -> Result<ChangeReco
         let mut step = authorize(caller, operation)?;
         step.entry = capture(operation::call(caller, operation, String::new(), true)).await?.encode_to_vec();
         step.schedule = given.apply_time.map(|_| as_schedule(caller, operation, &step.flag)).transpose()?;
+        match (operation, operation::target(operation)) {
+            (Operation::SetFlag(_), _) => {
+                step.base = state.flag(&caller.environment, &step.flag).map(definition::flag)
+            }
+            (
+                Operation::SetSegment(_) | Operation::StartExperiment(_) | Operation::StopExperiment(_),
+                Some((_, name)),
+            ) => {
+                record.pins.insert(name.to_owned(), state.pin(name));
+            }
+            _ => {}
+        }
         record.steps.push(step);
     }
     let mut request = featureops_core::definition::change(given);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::administration_service_server::AdministrationService as _;
+use featureops_api::rpc::campaign_service_server::CampaignService as _;
 use featureops_api::rpc::environment_service_server::EnvironmentService as _;
 use featureops_api::rpc::experiment_service_server::ExperimentService as _;
 use featureops_api::rpc::flag_service_server::FlagService as _;
@@ -17,6 +18,7 @@ use tonic::Status;
 
 use crate::ask::Caller;
 use crate::services::administration::Administration;
+use crate::services::campaign::Campaigns;
 use crate::services::environment::Environments;
 use crate::services::experiment::Experiments;
 use crate::services::flag::Flags;
@@ -71,5 +73,6 @@ operations! {
     SetEnvironment, "EnvironmentService", Environments.set_environment, |r| r.environment.as_ref().map_or("", |own| &own.name);
     ImportFlags, "EnvironmentService", Environments.import_flags, |r| &r.parent;
     PromoteFlags, "EnvironmentService", Environments.promote_flags, |r| &r.to;
+    CreateCampaign, "CampaignService", Campaigns.create_campaign, |r| r.campaign.as_ref().map_or("", |own| &own.name);
     CreateExperiment, "ExperimentService", Experiments.create_experiment, |r| r.experiment.as_ref().map_or("", |own| &own.name);
 }

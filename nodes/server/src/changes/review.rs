@@ -85,6 +85,9 @@ pub fn of(
         review
             .warnings
             .extend(lints(environment, (before, &old), (after, &new)).map(|lint| format!("{key}: {lint}.")));
+        review.warnings.extend(
+            commands.iter().flat_map(|command| differing_segments(environment, before, command, &new)),
+        );
         review.warnings.extend(conflicts(environment, before, (&old, &new), change));
     }
     if shown < change.flags.len() {
@@ -94,6 +97,28 @@ pub fn of(
         ));
     }
     review
+}
+
+/// A copied rule means other users where the two environments define its segment differently.
+fn differing_segments(environment: &str, state: &State, command: &Command, flag: &Flag) -> Vec<String> {
+    let Command::ImportFlags(import) = command else { return Vec::new() };
+    let from = key_of(&import.promoted_from);
+    let conditions = flag
+        .rules
+        .iter()
+        .flat_map(|rule| &rule.conditions)
+        .filter(|own| own.attribute.is_empty() && !from.is_empty());
+    let keys: BTreeSet<String> = conditions
+        .flat_map(|own| &own.values)
+        .map(|value| featureops_text::format::value_text(value).replace('"', ""))
+        .collect();
+    let members = |place: &str, key: &str| state.segment(place, key).map(|own| (own.clauses, own.unit_count));
+    let differing = keys.into_iter().filter(|key| members(from, key) != members(environment, key));
+    differing
+        .map(|key| {
+            format!("The segment {key} has other users in {environment} than in {from}, and is not copied.")
+        })
+        .collect()
 }
 
 /// What a pending schedule shows on its flag.
@@ -205,9 +230,11 @@ fn conflicts(
         let is_later = pending.time.as_ref().map(unix_ms) > change.apply_time.as_ref().map(unix_ms);
         let effect = match pending.action {
             Some(schedule::Action::Change(_)) if is_later => {
-                "It overwrites what it sets, also after this change"
+                "Where both change the same rule or setting, that one wins"
             }
-            Some(schedule::Action::Change(_)) => "This change overwrites what both set",
+            Some(schedule::Action::Change(_)) => {
+                "Where both change the same rule or setting, this change wins"
+            }
             _ => "It archives the flag",
         };
         warnings.push(format!(
@@ -287,6 +314,31 @@ fn action(environment: &str, state: &State, command: &Command) -> String {
                 )
             })
             .collect(),
+        Command::ChangeCampaign(change) => match &change.change {
+            Some(featureops_proto::log::change_campaign::Change::Create(own)) => {
+                let ideas = own.ideas.iter().map(|idea| {
+                    format!(
+                        "{} {}",
+                        idea.variant,
+                        idea.value.as_ref().map(featureops_text::format::value_text).unwrap_or_default()
+                    )
+                });
+                let generated = (!own.no_generation).then(|| {
+                    format!(
+                        "generated variants {} approval",
+                        if own.no_approval { "without" } else { "after" }
+                    )
+                });
+                let tested: Vec<String> = ideas.chain(generated).collect();
+                format!(
+                    "start the campaign {} on the flag {}, which tests and ships: {}",
+                    key(&change.name),
+                    own.flag,
+                    tested.join("; ")
+                )
+            }
+            _ => "change a campaign".to_owned(),
+        },
         Command::SetMetric(set) => {
             format!("save the metric {}", set.metric.as_ref().map_or("", |own| key_of(&own.name)))
         }

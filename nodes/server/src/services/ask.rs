@@ -26,7 +26,10 @@ impl AskService for Asks {
     ) -> Result<Response<ApplyPlanResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
         let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
-        let (plan, id) = (required(request.plan, "plan")?, request_id(&request.request_id)?);
+        let (plan, id) = (required(request.plan.clone(), "plan")?, request_id(&request.request_id)?);
+        if plan.flag.is_empty() || request.request_approval || ask::submit::needs_review(&caller, &plan) {
+            return Box::pin(ask::submit::apply(&caller, &plan, &request)).await.map(Response::new);
+        }
         ask::apply::authorize(&caller, &plan)?;
         self.0.accepts_writes()?;
         let mut flag = ask::apply::dry_run(&caller, &plan, &id).await?;
@@ -37,6 +40,7 @@ impl AskService for Asks {
         Ok(Response::new(ApplyPlanResponse {
             applied: plan.steps.into_iter().map(|step| step.description).collect(),
             flag,
+            pending_change: String::new(),
         }))
     }
 }

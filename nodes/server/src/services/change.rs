@@ -51,7 +51,6 @@ fn is_visible(grant: Option<&Arc<Grant>>, record: &ChangeRecord) -> bool {
 /// Makes an operation apply to its resource as that is now.
 fn drop_etag(operation: &mut Operation) -> Result<(), Status> {
     match operation {
-        // Without a mask it would undo whatever else has changed; the new review shows that.
         Operation::SetFlag(own) => own.etag.clear(),
         Operation::ArchiveFlag(own) => own.etag.clear(),
         Operation::RevertFlag(own) => own.etag.clear(),
@@ -156,6 +155,11 @@ impl ChangeService for Changes {
             ));
         }
         change.operations.iter_mut().filter_map(|step| step.request.as_mut()).try_for_each(drop_etag)?;
+        for (operation, step) in change.operations.iter_mut().zip(&stored.value.steps) {
+            if let (Some(Operation::SetFlag(set)), Some(base)) = (&mut operation.request, &step.base) {
+                changes::rebase_write(&caller, set, base)?;
+            }
+        }
         let etag = if request.etag.is_empty() { stored.etag } else { request.etag };
         let command = Command::SubmitChange(log::SubmitChange {
             record: Some(changes::prepare(&caller, change).await?),

@@ -44,6 +44,7 @@ impl ScheduleService for Schedules {
         if let Some(Action::Change(change)) = &mut schedule.action {
             let written = change.flag.take().unwrap_or_default();
             change.flag = Some(Flag { name: flag, ..definition(written) });
+            change.base = None;
         }
         let command = entry::Command::CreateSchedule(log::CreateSchedule { schedule: Some(schedule) });
         let write = Write {

@@ -357,7 +357,7 @@ async fn the_deepest_values_survive_the_commands_that_copy_them() {
     // They run in the order of their names. The first copies the flag's own metadata into its entry.
     for path in ["description", "metadata"] {
         let update_mask = Some(FieldMask { paths: vec![path.to_owned()] });
-        let change = v1::ScheduledChange { flag: Some(scheduled.clone()), update_mask };
+        let change = v1::ScheduledChange { base: None, flag: Some(scheduled.clone()), update_mask };
         let schedule = Some(v1::Schedule {
             name: format!("environments/test/schedules/{path}"),
             flag: "checkout".to_owned(),

@@ -38,7 +38,7 @@ fn change(id: &str, at: Option<Timestamp>, flag: Flag, path: &str) -> CreateSche
         name: name(id),
         flag: "checkout".to_owned(),
         time: at,
-        action: Some(Action::Change(ScheduledChange { flag: Some(flag), update_mask })),
+        action: Some(Action::Change(ScheduledChange { base: None, flag: Some(flag), update_mask })),
         ..Schedule::default()
     };
     CreateScheduleRequest { schedule: Some(schedule), ..CreateScheduleRequest::default() }

@@ -457,6 +457,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                     time: Some(prost_types::Timestamp { seconds: 1_780_272_120, nanos: 500_000_000 }),
                     description: text("the launch"),
                     action: Some(v1::schedule::Action::Change(v1::ScheduledChange {
+                        base: None,
                         flag: Some(v1::Flag { default_variant: Some(text("blue")), ..v1::Flag::default() }),
                         update_mask: Some(prost_types::FieldMask { paths: vec![text("default_variant")] }),
                     })),

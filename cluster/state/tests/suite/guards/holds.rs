@@ -94,7 +94,7 @@ fn stage(driver: &mut Driver, percent: u32, minutes: i64) {
         name: format!("environments/production/schedules/to-{percent}"),
         flag: "checkout".into(),
         time: Some(timestamp(driver.now_ms + minutes * MINUTE_MS)),
-        action: Some(Action::Change(v1::ScheduledChange { flag, update_mask })),
+        action: Some(Action::Change(v1::ScheduledChange { base: None, flag, update_mask })),
         ..Default::default()
     };
     driver.done(Command::CreateSchedule(log::CreateSchedule { schedule: Some(schedule) }));

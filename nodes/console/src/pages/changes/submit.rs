@@ -104,7 +104,8 @@ async fn write_directly(cx: &Context, operation: Operation) -> Result<()> {
         SetHoldout,
         SetEnvironment,
         ImportFlags,
-        PromoteFlags
+        PromoteFlags,
+        CreateCampaign
     )
 }
 

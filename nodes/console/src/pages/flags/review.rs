@@ -51,13 +51,37 @@ fn same_conditions(one: &v1::Flag, other: &v1::Flag) -> bool {
         .all(|(one, other)| one.id == other.id && one.conditions == other.conditions)
 }
 
+/// A form without changes, given a later time, takes back what pending schedules write: on on Friday, and off again on Monday.
+async fn restoring(cx: &Context, current: &v1::Flag) -> Result<Option<Operation>> {
+    let mut paths = std::collections::BTreeSet::new();
+    for schedule in crate::pages::changes::schedules(cx, cx.key()).await? {
+        if let Some(v1::schedule::Action::Change(change)) = schedule.action {
+            paths.extend(change.update_mask.map_or_else(|| vec!["*".to_owned()], |mask| mask.paths));
+        }
+    }
+    let flag = Some(v1::Flag { flag_version: 0, update_time: None, allocation: None, ..current.clone() });
+    let update_mask = Some(FieldMask { paths: paths.into_iter().collect() })
+        .filter(|mask| !mask.paths.is_empty() && cx.has_changes());
+    Ok(update_mask.map(|mask| {
+        Operation::SetFlag(v1::SetFlagRequest {
+            flag,
+            update_mask: Some(mask),
+            etag: current.etag.clone(),
+            ..Default::default()
+        })
+    }))
+}
+
 /// Saves only what was reviewed: if the input or the stored flag has changed since, the review is shown again.
 pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
     if cx.action() != "save" {
         return Ok(Outcome::Show(html! {}));
     }
     let current = cx.read(v1::GetFlagRequest { name: cx.resource() }).await?;
-    let operation = edit(cx, current.clone()).ok().and_then(|draft| operation(&current, draft));
+    let operation = match edit(cx, current.clone()).map(|draft| operation(&current, draft)) {
+        Ok(None) if !cx.form.raw("apply_time").is_empty() => restoring(cx, &current).await?,
+        operation => operation.ok().flatten(),
+    };
     if operation.is_some()
         && cx.form.raw("reviewed_etag") == current.etag
         && let Ok(done) = Change::new(cx, operation)?.confirmed(cx, &cx.path, "Changes saved").await?
@@ -95,6 +119,13 @@ pub async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Markup {
 async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Markup> {
     let draft = edit(cx, current.clone())?;
     let Some(operation) = operation(current, draft.clone()) else {
+        if let Some(operation) = restoring(cx, current).await? {
+            let more = html! {
+                (hidden("reviewed_etag", &current.etag))
+                p.banner.info { "The form shows the flag as it is today. Enter a time to return to this state after its scheduled changes." }
+            };
+            return Ok(change::panel(cx, &Change::new(cx, [operation])?.preview(cx).await?, true, more));
+        }
         return Ok(html! { p #review .banner.neutral tabindex="-1" { "There are no changes to save." } });
     };
     let preview = Change::new(cx, [operation])?.preview(cx).await?;
@@ -125,16 +156,14 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
     let estimate = |interval: Option<v1::impact_assessment::Interval>| {
         interval.map_or(f64::NAN, |interval| interval.estimate)
     };
-    let affected = stage.affected_share.map_or_else(
-        || "Too little data".to_owned(),
-        |share| {
-            format!(
-                "{} ({} to {})",
-                text::percent(share.estimate),
-                text::percent(share.low),
-                text::percent(share.high)
-            )
-        },
+    let Some(share) = stage.affected_share else {
+        return html! { p.muted { "Too few users were sampled to predict it." } };
+    };
+    let affected = format!(
+        "{} ({} to {})",
+        text::percent(share.estimate),
+        text::percent(share.low),
+        text::percent(share.high)
     );
     let plan: Vec<String> =
         assessment.recommended_stages.iter().map(|stage| text::percent(stage.share)).collect();
@@ -151,9 +180,7 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
     figures.retain(|(_, value)| value != text::MISSING);
     html! {
         (ui::stats(&figures))
-        @if stage.affected_share.is_some() {
-            p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) ", with a 90% interval." }
-        }
+        p.muted { "From " (text::plural(assessment.sampled_users, "sampled user")) ", with a 90% interval." }
         (table(&["Segment", "Affected"], segments, ""))
         @if plan.len() > 1 { p { "Suggested rollout: " (plan.join(" → ")) } }
         div.muted { (ui::bullets(&assessment.notes)) }

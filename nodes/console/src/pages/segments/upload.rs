@@ -6,7 +6,7 @@ use crate::ui::text::{count, plural};
 
 const KEYS_MAX: usize = 100_000;
 /// Headings of a column of keys, in lower case and without separators.
-const HEADINGS: [&str; 14] = [
+const HEADINGS: [&str; 16] = [
     "targetingkey",
     "key",
     "id",
@@ -20,6 +20,8 @@ const HEADINGS: [&str; 14] = [
     "accountid",
     "email",
     "emails",
+    "emailaddress",
+    "userids",
     "users",
 ];
 
@@ -58,13 +60,22 @@ fn is_heading(cell: &str) -> bool {
 
 /// What a spreadsheet makes of a long number, as `1.23457E+11`.
 fn is_rounded(key: &str) -> bool {
-    key.split_once("E+").is_some_and(|(digits, exponent)| {
+    key.to_uppercase().split_once("E+").is_some_and(|(digits, exponent)| {
         digits.replace(',', ".").parse::<f64>().is_ok() && exponent.parse::<u8>().is_ok()
     })
 }
 
+/// A whole number that was exported as a decimal, as `1001.0`, or as a formula, as `="007"`.
+fn unwrapped(cell: &str) -> &str {
+    let whole = cell
+        .strip_suffix(".0")
+        .filter(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()));
+    whole.or_else(|| cell.strip_prefix("=\"")?.strip_suffix('"')).unwrap_or(cell)
+}
+
 fn rows(text: &str) -> Result<Vec<Vec<String>>, String> {
     let first = text.lines().next().unwrap_or_default();
+    let text = if first.starts_with("sep=") { text.get(first.len()..).unwrap_or_default() } else { text };
     let delimiter = ['\t', ';'].into_iter().find(|mark| first.contains(*mark)).unwrap_or(',');
     let mut reader = csv::ReaderBuilder::new()
         .has_headers(false)
@@ -74,7 +85,7 @@ fn rows(text: &str) -> Result<Vec<Vec<String>>, String> {
         .from_reader(text.as_bytes());
     let row = |record: csv::Result<csv::StringRecord>| {
         record
-            .map(|cells| cells.iter().map(str::to_owned).collect())
+            .map(|cells| cells.iter().map(|cell| unwrapped(cell).to_owned()).collect())
             .map_err(|error| format!("The list cannot be read: {error}."))
     };
     reader.records().map(row).collect()
@@ -82,14 +93,22 @@ fn rows(text: &str) -> Result<Vec<Vec<String>>, String> {
 
 /// `column` is a heading, a number from 1, or empty.
 pub fn read(text: &str, column: &str) -> Result<List, String> {
-    if text.contains(['\0', '\u{fffd}']) {
+    if text.contains('\0') {
         return Err("This is not a text file in UTF-8. Save it as CSV UTF-8 and try again.".to_owned());
     }
     let mut rows = rows(text.trim_start_matches(['\u{feff}', '\n', '\r']))?;
-    if let [only] = rows.as_mut_slice() {
+    if let [only] = rows.as_mut_slice()
+        && !only.iter().any(|cell| is_heading(cell))
+    {
         rows = only.drain(..).map(|key| vec![key]).collect();
     }
     let Some(first) = rows.first() else { return Ok(List::default()) };
+    if let Some(wide) = rows.iter().find(|row| row.iter().skip(first.len()).any(|cell| !cell.is_empty())) {
+        return Err(format!(
+            "The line {} has more columns than the first. Remove separators within keys, such as in 1,001.",
+            wide.join(",")
+        ));
+    }
     let named = first.iter().position(|cell| !column.is_empty() && cell.eq_ignore_ascii_case(column));
     let numbered = column
         .parse::<usize>()
@@ -120,6 +139,9 @@ pub fn read(text: &str, column: &str) -> Result<List, String> {
                     key.lines().next().unwrap_or_default()
                 ));
             }
+            Some(key) if key.contains('\u{fffd}') => {
+                return Err(format!("The key {key} is not in UTF-8. Save the file as CSV UTF-8."));
+            }
             Some(key) if is_rounded(key) => {
                 return Err(format!("A spreadsheet has rounded the key {key}. Export the column as text."));
             }
@@ -149,6 +171,7 @@ mod tests {
             ("\u{feff}User ID\r\n1\r\n2\r\n", "", vec!["1", "2"]),
             ("Name;user_id\n\"Doe; J\";u1\nRoe;\n", "", vec!["u1"]),
             ("id\temail\n1\ta@b.example\n", "Email", vec!["a@b.example"]),
+            ("sep=;\nEmail Address;Name\n=\"007\";J\u{fffd}\n12.0;K", "", vec!["007", "12"]),
             ("x,u1\ny,u2", "2", vec!["u1", "u2"]),
         ] {
             assert_eq!(read(text, column).unwrap().keys, keys, "{text}");
@@ -163,6 +186,8 @@ mod tests {
             ("a\n\"b\nc\n", "closing quote"),
             ("P\0K\0", "not a text file"),
             ("id\n", "no users"),
+            ("id,name\n", "no users"),
+            ("User ID\n1,001\n1,002", "more columns"),
         ] {
             assert!(read(text, "").unwrap_err().contains(problem), "{text}");
         }

@@ -85,6 +85,7 @@ pub fn schedule() -> ScheduleRecord {
             time: Some(at(1_780_272_120)),
             description: text("the launch"),
             action: Some(v1::schedule::Action::Change(v1::ScheduledChange {
+                base: None,
                 flag: Some(changed),
                 update_mask: Some(prost_types::FieldMask { paths }),
             })),

@@ -1,5 +1,8 @@
 //! Turns an intent into the API requests that carry it out.
 
+mod serving;
+
+use featureops_language::request::{self, Verb};
 use featureops_language::{Action, Guardrail, Intent};
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::ask_step::Request as Step;
@@ -8,16 +11,15 @@ use featureops_proto::v1::{
     self, AskPlan, AskResponse, AskStep, Flag, GuardRule, Schedule, metric, schedule,
 };
 use featureops_text::format::key_of;
-use prost_types::{FieldMask, Timestamp};
+use prost_types::Timestamp;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::Values;
 use super::describe::{self, Setup, time_text};
-use super::precondition::{self, SCHEDULE_PREFIX};
-use super::targeting::{self, ALL, Target};
+use super::precondition::SCHEDULE_PREFIX;
+use super::targeting;
 use super::{Caller, answer};
 use crate::services::flag::definition;
-use crate::services::schedule::changed;
 
 const HEALTH_WORDS: [&str; 4] = ["error", "crash", "latency", "fail"];
 const MAX_DEFAULT_GUARDRAILS: usize = 3;
@@ -25,6 +27,9 @@ const MAX_DEFAULT_GUARDRAILS: usize = 3;
 struct Planner<'a> {
     caller: &'a Caller,
     intent: &'a Intent,
+    request: &'a request::Step,
+    /// The flag once every stage has run, and the variant that the request gives or takes.
+    outcome: Option<(Flag, String)>,
     /// The state after the steps so far.
     setup: Setup,
     /// The flag's etag, until a step writes the flag.
@@ -70,7 +75,13 @@ fn new_flag(caller: &Caller, intent: &Intent) -> Flag {
 }
 
 /// Returns the plan, or a question back.
-pub fn build(caller: &Caller, intent: &Intent, values: &Values, text: &str) -> Result<AskResponse, String> {
+pub fn build(
+    caller: &Caller,
+    request: &request::Step,
+    values: &Values,
+    text: &str,
+) -> Result<AskResponse, String> {
+    let intent = &request.intent;
     let key = &intent.flag;
     let before = Setup::read(caller, key);
     if before.as_ref().is_some_and(|setup| setup.flag.archived) {
@@ -79,8 +90,16 @@ pub fn build(caller: &Caller, intent: &Intent, values: &Values, text: &str) -> R
     let setup =
         before.clone().unwrap_or_else(|| Setup { flag: new_flag(caller, intent), ..Setup::default() });
     let etag = setup.flag.etag.clone();
-    let mut planner =
-        Planner { caller, intent, setup, etag: etag.clone(), steps: Vec::new(), notes: Vec::new() };
+    let mut planner = Planner {
+        caller,
+        intent,
+        request,
+        outcome: None,
+        setup,
+        etag: etag.clone(),
+        steps: Vec::new(),
+        notes: Vec::new(),
+    };
     if before.is_none() {
         let flag = planner.setup.flag.clone();
         planner.write(format!("Create {key}, serving \"{}\" by default", flag.default_variant()), flag);
@@ -90,8 +109,13 @@ pub fn build(caller: &Caller, intent: &Intent, values: &Values, text: &str) -> R
         planner.guard()?;
     }
     match intent.action {
+        _ if request.verb == Verb::SetValue => planner.set_value(values)?,
+        _ if request.verb == Verb::CancelSchedules => planner.cancel_schedules(true),
+        _ if !matches!(request.verb, Verb::Flag | Verb::AddShare | Verb::ScaleShare) => planner.label(),
         Action::Create if intent.percent.is_none_or(|percent| percent == 0.0) => {}
-        Action::Create | Action::Enable | Action::Disable | Action::Rollout => planner.target(values)?,
+        Action::Create | Action::Enable | Action::Disable | Action::Rollout => {
+            planner.target(intent, values)?
+        }
         Action::Kill => planner.kill(text)?,
         Action::Resume => planner.resume(text)?,
         Action::Pause => planner.pause()?,
@@ -99,7 +123,18 @@ pub fn build(caller: &Caller, intent: &Intent, values: &Values, text: &str) -> R
         Action::Archive => planner.archive(),
         _ => {}
     }
-    let Planner { setup, steps, mut notes, .. } = planner;
+    let Planner { setup, steps, mut notes, outcome, .. } = planner;
+    if setup.flag.trip.is_some() && intent.action == Action::Enable && steps.is_empty() {
+        return Err(format!(
+            "{key} is killed, so it serves \"{}\" to everyone. Say \"resume {key}\" to apply its rules again.",
+            setup.flag.safe_variant()
+        ));
+    }
+    let (outcome, variant) = outcome.unwrap_or_else(|| (setup.flag.clone(), String::new()));
+    let first = before
+        .as_ref()
+        .map_or_else(|| Flag { archived: true, ..Flag::default() }, |before| before.flag.clone());
+    let audiences = super::proposal::audiences(&first, &outcome, request.direction, &variant)?;
     if setup.flag.trip.is_some() && intent.action != Action::Kill {
         notes.push(format!(
             "{key} is killed, and serves \"{}\" until someone resumes it.",
@@ -121,7 +156,15 @@ pub fn build(caller: &Caller, intent: &Intent, values: &Values, text: &str) -> R
     Ok(AskResponse {
         kind: Kind::Plan.into(),
         text: format!("Plan for {key} in {}", caller.environment),
-        plan: Some(AskPlan { flag: key.clone(), etag, steps, diff, runbook }),
+        plan: Some(AskPlan {
+            flag: key.clone(),
+            etag,
+            steps,
+            diff,
+            runbook,
+            audiences,
+            reason: String::new(),
+        }),
         notes,
         ..AskResponse::default()
     })
@@ -189,77 +232,27 @@ impl Planner<'_> {
         }
     }
 
-    fn target(&mut self, values: &Values) -> Result<(), String> {
-        let intent = self.intent;
-        self.cancel_schedules(false);
-        let start = intent.start.unwrap_or_else(|| self.caller.now());
-        let mut flag = self.setup.flag.clone();
-        for earlier in
-            self.setup.schedules.iter().filter(|schedule| intent.start.is_some() && seconds(schedule) < start)
-        {
-            if let Some(schedule::Action::Change(change)) = &earlier.action {
-                flag = changed(flag, change).map_err(|status| status.message().to_owned())?;
+    fn label(&mut self) {
+        let (mut flag, value) = (self.setup.flag.clone(), &self.request.value);
+        let description = match self.request.verb {
+            Verb::SetOwner => {
+                flag.owner.clone_from(if value == "me" { &self.caller.principal.id } else { value });
+                format!("Make {} the owner", flag.owner)
             }
-        }
-        let target = Target::new(&flag, intent, values, &mut self.notes)?;
-        let mut stages =
-            vec![intent.percent.filter(|_| intent.action != Action::Disable).map_or(ALL, basis_points)];
-        if intent.action == Action::Rollout {
-            let current = target.current_share(&flag, start);
-            stages =
-                intent.rollout_stages(f64::from(current) / 100.0).into_iter().map(basis_points).collect();
-            if stages.first() < Some(&current) || stages.last() <= Some(&current) {
-                return Err(format!(
-                    "{} already serves {}. Lower that first, or give larger stages.",
-                    intent.flag,
-                    target.describe(current)
-                ));
+            Verb::AddTag => {
+                flag.tags.extend((!flag.tags.contains(value)).then(|| value.clone()));
+                format!("Add the tag {value}")
             }
-        }
-        let interval = intent.rollout_hours() * 3_600.0 / (stages.len().max(2) - 1) as f64;
-        for (index, share) in stages.iter().enumerate() {
-            let next = target.apply(&flag, *share);
-            let suffix = precondition::suffix(&flag, &next, intent.action == Action::Disable);
-            flag = next;
-            let description = match stages.len() {
-                1 => format!("Serve {}", target.describe(*share)),
-                count => format!("Stage {} of {count}: serve {}", index + 1, target.describe(*share)),
-            };
-            if index == 0 {
-                self.notes.extend(target.caveats(&flag));
+            Verb::RemoveTag => {
+                flag.tags.retain(|tag| tag != value);
+                format!("Remove the tag {value}")
             }
-            if index == 0 && intent.start.is_none() {
-                self.write_if_changed(description, flag.clone());
-                continue;
+            _ => {
+                flag.description.clone_from(value);
+                "Change the description".to_owned()
             }
-            // Later stages leave `disabled` alone, so that they cannot turn the flag back on.
-            let paths = ["rules", "default_variant", "targeting", "disabled"].iter().take(if index == 0 {
-                4
-            } else {
-                2
-            });
-            let change = v1::ScheduledChange {
-                flag: Some(Flag {
-                    rules: flag.rules.clone(),
-                    default_variant: flag.default_variant.clone(),
-                    ..Flag::default()
-                }),
-                update_mask: Some(FieldMask { paths: paths.map(|path| (*path).to_owned()).collect() }),
-            };
-            self.schedule(
-                start + (interval * index as f64).round() as i64,
-                &suffix,
-                description,
-                schedule::Action::Change(change),
-            );
-        }
-        if intent.action == Action::Rollout {
-            self.push(
-                "Notify webhooks now, at each stage and when a guardrail acts".to_owned(),
-                Step::Announce(true),
-            );
-        }
-        Ok(())
+        };
+        self.write_if_changed(description, flag);
     }
 
     fn require_safe_variant(&mut self) -> Result<(), String> {

@@ -1,0 +1,377 @@
+//! Reads a message as people write it in a chat: with greetings, reasons, several flags or a time limit.
+
+use crate::grammar::{Match, remove, take};
+use crate::request::{Direction, Names, Request, Step, Verb};
+use crate::token::{self, Kind, Token};
+use crate::{Action, Clarification, Parser};
+
+const MAX_STEPS: usize = 10;
+
+/// The tokens as text that is split into the same tokens again.
+pub fn sentence(tokens: &[Token]) -> String {
+    let word = |token: &Token| match &token.kind {
+        Kind::Quoted => format!("\"{}\"", token.raw),
+        Kind::Flag(key) => key.clone(),
+        _ => token.raw.clone(),
+    };
+    tokens.iter().map(word).collect::<Vec<_>>().join(" ")
+}
+
+fn wording(question: String) -> Clarification {
+    Clarification { question, is_wording: true }
+}
+
+/// Without greetings and emoji, and with "could someone" as "could you".
+fn tidy(text: &str) -> String {
+    let original = token::split(text);
+    let mut tokens = original.clone();
+    tokens.retain(|token| {
+        token.kind == Kind::Quoted
+            || !token
+                .raw
+                .starts_with(|c: char| c >= '\u{2600}' && !c.is_alphanumeric() && !"？。、".contains(c))
+    });
+    while remove(&mut tokens, "task_chatter") || tokens.first().is_some_and(|first| first.word == ",") {
+        take(&mut tokens, "task_leading_comma");
+    }
+    if let Some(range) = tokens.locate("task_have_it", 0)
+        && let Some(done) = tokens.locate("task_done", range.end + 1)
+    {
+        let verb = match tokens.remove(done.start).word.as_str() {
+            "enabled" => "enable",
+            "disabled" => "disable",
+            "killed" => "kill",
+            _ => "turn",
+        };
+        let comma = (range.start > 0).then_some(",");
+        tokens.splice(range, comma.into_iter().chain(["could", "you", verb]).map(Token::new));
+    }
+    // "Would someone on the free plan get it" asks about a user.
+    let asks_anyone = tokens
+        .locate("task_polite", 0)
+        .filter(|range| tokens.get(range.end).is_none_or(|next| !next.is("task_someone_else")));
+    let asks_us = tokens.locate("task_polite_we", 0).filter(|range| {
+        tokens.get(range.end).is_some_and(|verb| verb.is("command")) && !tokens.has("task_final")
+    });
+    if let Some(range) = asks_anyone.or(asks_us) {
+        let comma = (range.start > 0).then_some(",");
+        tokens.splice(range, comma.into_iter().chain(["could", "you"]).map(Token::new));
+    }
+    if tokens == original { text.to_owned() } else { sentence(&tokens) }
+}
+
+pub(crate) fn direction(step: &Step, tokens: &[Token]) -> Option<Direction> {
+    match step.intent.action {
+        Action::Disable | Action::Kill => Some(Direction::Down),
+        Action::Enable | Action::Rollout if step.verb == Verb::Flag && tokens.has("task_down") => {
+            Some(Direction::Down)
+        }
+        Action::Enable | Action::Rollout
+            if step.verb == Verb::Flag && tokens.has("task_up") && !step.intent.only =>
+        {
+            Some(Direction::Up)
+        }
+        _ => step.direction,
+    }
+}
+
+impl Parser {
+    /// Reads one question, or operations that belong together. Unlike [`Parser::parse`], it knows the whole catalogue.
+    pub fn read(&self, text: &str, names: &Names) -> Result<Request, Clarification> {
+        if text.len() > crate::MAX_TEXT_BYTES || text.contains(|c: char| c.is_control() && !c.is_whitespace())
+        {
+            return self.step(text, names).map(Request::from);
+        }
+        let text = tidy(text);
+        let whole = self.clause(&text, names);
+        if whole.as_ref().is_ok_and(Request::is_change) {
+            return whole;
+        }
+        let tokens = self.tokens(&text).unwrap_or_default();
+        let whole = self.checked(whole, &tokens, names);
+        let parts = parts(&tokens);
+        if let Some(request) = self.with_reasons(&parts, names) {
+            return Ok(request);
+        }
+        // What stands beside a question is no search term.
+        let asked = parts.iter().rfind(|part| part.tokens.has("question")).filter(|_| parts.len() > 1);
+        let alone = asked
+            .and_then(|part| self.step(&sentence(part.tokens), names).ok())
+            .filter(|step| !step.is_change());
+        match (whole, alone) {
+            (Ok(whole), Some(alone)) if alone.verb == Verb::Flag && alone.intent.action == Action::Search && whole.steps.iter().all(|step| step.intent.action == Action::Search) => Ok(alone.into()),
+            (Err(back), Some(alone)) if back.is_wording && !parts.iter().any(|part| part.is_command()) => Ok(alone.into()),
+            // An instruction that was not understood is not answered with a status.
+            (Ok(whole), _) if parts.iter().any(Part::is_command) && whole.steps.iter().any(|step| step.verb == Verb::Flag && matches!(step.intent.action, Action::Status | Action::Explain | Action::History)) => {
+                Err(wording("That sounds like a change, but I did not understand all of it. Send the instruction alone.".to_owned()))
+            }
+            (whole, _) => whole,
+        }
+    }
+
+    /// Withholds an answer that would leave out part of the question, and names an experiment that was taken for a flag.
+    fn checked(
+        &self,
+        read: Result<Request, Clarification>,
+        tokens: &[Token],
+        names: &Names,
+    ) -> Result<Request, Clarification> {
+        let request = read.map_err(|back| {
+            let is_experiment = |key: &&String| names.experiments.contains_key(*key) && !self.catalog.flags.contains_key(*key);
+            match tokens.iter().map(|token| &token.raw).find(is_experiment).filter(|_| back.is_wording) {
+                Some(key) => wording(format!(
+                    "{key} is an experiment. I can show its results, or start, pause, stop or ship it now. For anything else, use the console or `featureops experiment`."
+                )),
+                None => back,
+            }
+        })?;
+        let asks =
+            |action| request.steps.iter().any(|step| step.verb == Verb::Flag && step.intent.action == action);
+        let flags: std::collections::BTreeSet<_> = tokens.iter().filter_map(Token::flag).collect();
+        let is_about_one = asks(Action::Status) || asks(Action::Explain) || asks(Action::History);
+        let is_list = asks(Action::Search)
+            || (!flags.is_empty() && request.steps.iter().any(|step| step.verb == Verb::Approvals));
+        let question = if is_about_one && tokens.has("task_proposal") {
+            "That sounds like a change. Say it as an instruction, such as \"set FLAG to 25%\"."
+        } else if is_about_one && flags.len() > 1 {
+            "That names several flags. Ask about one at a time."
+        } else if is_list && tokens.has("task_unanswerable") {
+            "I cannot answer that. `featureops flag list` shows owners and tags, and the console shows which environments need approval."
+        } else {
+            return Ok(request);
+        };
+        Err(wording(question.to_owned()))
+    }
+
+    /// One operation or question, without anything around it.
+    fn step(&self, text: &str, names: &Names) -> Result<Step, Clarification> {
+        let is_instruction = self.prepare(text).is_ok_and(|(_, is_question)| !is_question);
+        let parsed = self.parse(text);
+        let invalid = |question| Clarification { question, is_wording: false };
+        if is_instruction && let Some(step) = self.task_change(text, names).map_err(invalid)? {
+            return Ok(step);
+        }
+        if !parsed.as_ref().map_or_else(|back| !back.is_wording, |intent| intent.action.is_change())
+            && let Some(step) = self.task_question(text, names).map_err(invalid)?
+        {
+            return Ok(step);
+        }
+        let (intent, mut tokens) = (parsed?, self.tokens(text).unwrap_or_default());
+        if names.number_flags.contains(&intent.flag)
+            && intent.percent.is_some()
+            && !tokens.iter().any(|token| token.is_in_class("PERCENT"))
+        {
+            return Err(invalid(format!(
+                "{0} holds a number. Say \"set {0} to NUMBER\" for a value, or write a share with %.",
+                intent.flag
+            )));
+        }
+        crate::reasons::Reasons::take(&mut tokens);
+        remove(&mut tokens, "guardrail");
+        let step = Step { intent, restores: tokens.has("task_again"), ..Step::default() };
+        Ok(Step { direction: direction(&step, &tokens), ..step })
+    }
+
+    /// One step, also with a time limit, or several that are joined.
+    fn clause(&self, text: &str, names: &Names) -> Result<Request, Clarification> {
+        let single = self.step(text, names);
+        if single.as_ref().is_ok_and(Step::is_change) {
+            return single.map(Request::from);
+        }
+        let tokens = self.tokens(text).unwrap_or_default();
+        let steps = self
+            .limited(&tokens, names)
+            .or_else(|| self.listed(&tokens, names))
+            .or_else(|| self.joined(&tokens, names));
+        steps
+            .filter(|steps| steps.len() <= MAX_STEPS)
+            .map(|steps| Request { steps, notes: Vec::new() })
+            .map_or_else(|| single.map(Request::from), Ok)
+    }
+
+    fn change_step(&self, tokens: &[Token], names: &Names) -> Option<Step> {
+        self.step(&sentence(tokens), names).ok().filter(Step::is_change)
+    }
+
+    /// "Turn it on for the next 24 hours."
+    fn limited(&self, tokens: &[Token], names: &Names) -> Option<Vec<Step>> {
+        let mut tokens = tokens.to_vec();
+        let limit = take(&mut tokens, "task_for_a_while")?;
+        let lasts_hours = limit
+            .iter()
+            .filter(|token| !token.word.ends_with('s'))
+            .find_map(Token::hours)
+            .filter(|hours| *hours > 0.0);
+        let step = self.change_step(&tokens, names).filter(|step| {
+            matches!(step.intent.action, Action::Enable | Action::Disable) && step.intent.start.is_none()
+        })?;
+        lasts_hours.map(|_| vec![Step { lasts_hours, ..step }])
+    }
+
+    /// "Disable A, B and C."
+    fn listed(&self, tokens: &[Token], names: &Names) -> Option<Vec<Step>> {
+        let flags: Vec<usize> = (0..tokens.len())
+            .filter(|at| tokens.get(*at).is_some_and(|token| token.flag().is_some()))
+            .collect();
+        let [first, .., last] = flags.as_slice() else { return None };
+        let is_joint = |token: &Token| {
+            matches!(token.word.as_str(), "," | "and" | "plus" | "the" | "also" | "flag") && token.raw != "."
+        };
+        let list = tokens
+            .get(*first..=*last)
+            .filter(|list| list.iter().all(|token| token.flag().is_some() || is_joint(token)))?;
+        let is_plural = |token: &&Token| matches!(token.word.as_str(), "both" | "flags");
+        let (before, after) = (tokens.get(..*first)?, tokens.get(last + 1..)?);
+        let one = |flag: &Token| {
+            let own: Vec<Token> =
+                before.iter().chain([flag]).chain(after).filter(|token| !is_plural(token)).cloned().collect();
+            self.limited(&own, names)
+                .and_then(|mut steps| steps.pop())
+                .or_else(|| self.change_step(&own, names))
+                .filter(|step| Some(step.intent.flag.as_str()) == flag.flag())
+        };
+        distinct(list.iter().filter(|token| token.flag().is_some()).map(one).collect::<Option<_>>()?)
+    }
+
+    /// "Disable A and enable B." With an audience or a time, it would be unclear which of them it belongs to.
+    fn joined(&self, tokens: &[Token], names: &Names) -> Option<Vec<Step>> {
+        let joints = std::iter::successors(tokens.locate("task_joint", 1), |joint| {
+            tokens.locate("task_joint", joint.end)
+        });
+        joints.take(4).find_map(|joint| {
+            let (first, rest) =
+                (self.change_step(tokens.get(..joint.start)?, names)?, tokens.get(joint.end..)?);
+            let second = self.change_step(rest, names)?;
+            let is_scoped = |step: &Step| !step.intent.audience.is_empty() || step.intent.start.is_some();
+            let is_clear = !is_scoped(&second)
+                || is_scoped(&first)
+                || first.intent.everyone
+                || first.intent.percent.is_some();
+            distinct(vec![first, second]).filter(|_| is_clear && rest.iter().all(|token| token.word != "it"))
+        })
+    }
+
+    /// The one run of parts that is a change, if every other part only gives a reason for it.
+    fn with_reasons(&self, parts: &[Part], names: &Names) -> Option<Request> {
+        let runs = (1..parts.len().min(6))
+            .rev()
+            .flat_map(|length| (0..=parts.len() - length).map(move |at| at..at + length));
+        runs.take(20).find_map(|run| {
+            let reasons: Vec<(&Part, bool)> = (parts.iter().enumerate().filter(|(at, _)| !run.contains(at)))
+                .map(|(at, part)| {
+                    (
+                        part,
+                        part.is_cause
+                            || (at < run.start
+                                && parts.get(run.start).is_some_and(|first| first.is_consequence)),
+                    )
+                })
+                .collect();
+            if !reasons.iter().all(|(part, _)| part.is_statement()) || parts.get(run.start)?.is_cause {
+                return None;
+            }
+            let mut tokens: Vec<Token> =
+                parts.get(run)?.iter().flat_map(|part| part.tokens.iter().chain(part.end)).cloned().collect();
+            let mut named =
+                reasons.iter().flat_map(|(part, _)| part.tokens).filter(|token| token.flag().is_some());
+            if let (Some(flag), None) = (named.next(), named.next())
+                && tokens.iter().all(|token| token.flag().is_none())
+                && !reasons.iter().any(|(part, _)| part.tokens.has("qualified_flag"))
+                && let Some(pronoun) = tokens.iter_mut().find(|token| token.word == "it")
+            {
+                *pronoun = flag.clone();
+            }
+            let mut request = self.clause(&sentence(&tokens), names).ok().filter(Request::is_change)?;
+            let withdraws = request.steps.iter().all(Step::withdraws);
+            let fits = |(part, is_marked): &(&Part, bool)| match withdraws {
+                true => {
+                    !part.tokens.has("task_good_news")
+                        && (*is_marked || part.tokens.has("task_bad_news") || !part.has_audience())
+                }
+                false => {
+                    !part.tokens.has("task_bad_news") | part.tokens.has("task_good_news")
+                        && !part.has_audience()
+                        && (*is_marked || !part.tokens.has("task_restriction"))
+                }
+            };
+            request.notes.extend(reasons.iter().map(|(part, _)| {
+                format!("Read \"{}\" as the reason. It does not limit who is affected.", part.tokens.text())
+            }));
+            reasons.iter().all(fits).then_some(request)
+        })
+    }
+}
+
+/// Two steps on one flag would each be planned without the other.
+fn distinct(steps: Vec<Step>) -> Option<Vec<Step>> {
+    let subjects: std::collections::BTreeSet<_> = steps
+        .iter()
+        .map(|step| if step.intent.flag.is_empty() { &step.key } else { &step.intent.flag })
+        .collect();
+    (subjects.len() == steps.len()).then_some(steps)
+}
+
+/// A clause of a message.
+struct Part<'a> {
+    tokens: &'a [Token],
+    /// Its punctuation.
+    end: Option<&'a Token>,
+    /// It follows "because".
+    is_cause: bool,
+    /// It follows "so".
+    is_consequence: bool,
+}
+
+impl Part<'_> {
+    fn is_command(&self) -> bool {
+        let mut tokens = self.tokens.to_vec();
+        let is_polite = tokens.has("polite_request");
+        take(&mut tokens, "opening");
+        (tokens.has("imperative") && !tokens.has("document_request") && !tokens.has_word("if"))
+            || (is_polite
+                && tokens
+                    .first()
+                    .is_some_and(|verb| verb.is("command") && verb.word != "give" && verb.word != "pull"))
+    }
+
+    /// Whether it only reports something, and so cannot qualify or withdraw the request.
+    fn is_statement(&self) -> bool {
+        let mut tokens = self.tokens.to_vec();
+        let is_harmless = remove(&mut tokens, "task_harmless_negation");
+        let is_question = self.end.is_some_and(|end| end.raw == "?") || tokens.has("question");
+        let has_verb =
+            is_harmless || self.is_cause || tokens.iter().skip(1).any(|token| token.is("task_verb"));
+        has_verb && !is_question && !self.is_command() && !tokens.has("task_qualifier")
+    }
+
+    fn has_audience(&self) -> bool {
+        self.tokens.iter().any(|token| token.condition().is_some())
+    }
+}
+
+fn parts(tokens: &[Token]) -> Vec<Part<'_>> {
+    let is_boundary = |token: &Token| token.word == "," || token.word == "so" || token.is("task_cause");
+    let (mut parts, mut lead): (Vec<Part>, Option<&Token>) = (Vec::new(), None);
+    for chunk in tokens.split_inclusive(is_boundary) {
+        let (end, own) = chunk
+            .split_last()
+            .filter(|(last, _)| is_boundary(last))
+            .map_or((None, chunk), |(last, own)| (Some(last), own));
+        let is_filler = own.iter().all(|token| token.is("greeting") || token.is("courtesy"));
+        if !is_filler {
+            let (is_cause, is_consequence) =
+                (lead.is_some_and(|lead| lead.is("task_cause")), lead.is_some_and(|lead| lead.word == "so"));
+            parts.push(Part {
+                tokens: own,
+                end: end.filter(|end| end.word == ","),
+                is_cause,
+                is_consequence,
+            });
+        }
+        lead = end.filter(|end| end.word != ",").or(lead.filter(|_| is_filler));
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,170 @@
+//! The catalogue of what can be asked for: typed operations and questions, whether the parser or a model read them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Action, Intent};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Verb {
+    /// What the intent's action says.
+    #[default]
+    Flag,
+    SetValue,
+    AddShare,
+    ScaleShare,
+    SetOwner,
+    AddTag,
+    RemoveTag,
+    SetDescription,
+    CancelSchedules,
+    CreateSegment,
+    AddToSegment,
+    RemoveFromSegment,
+    CreateMetric,
+    CreateExperiment,
+    StartExperiment,
+    PauseExperiment,
+    StopExperiment,
+    ShipVariant,
+    /// Proposes experiments for a goal, and drafts the first.
+    DraftForGoal,
+    Results,
+    Experiments,
+    Incidents,
+    Decisions,
+    Approvals,
+    Usage,
+    Segments,
+    Metrics,
+    Campaigns,
+}
+
+/// Which way a request's own words say that exposure moves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Direction {
+    Up,
+    Down,
+}
+
+/// One operation or question.
+#[derive(Debug, Clone, PartialEq, Default)]
+#[non_exhaustive]
+pub struct Step {
+    pub verb: Verb,
+    /// The flag, audience, period and search words. For [`Verb::Flag`], everything.
+    pub intent: Intent,
+    /// The experiment, segment or metric.
+    pub key: String,
+    /// A value as JSON, an owner, a tag, a description, a variant, a metric, or a state to list.
+    pub value: String,
+    /// Percentage points, or a factor.
+    pub amount: f64,
+    pub direction: Option<Direction>,
+    /// It is undone after this many hours.
+    pub lasts_hours: Option<f64>,
+    /// It asks for the flag to be as it was before it was turned off.
+    pub restores: bool,
+}
+
+impl Step {
+    pub(crate) fn of(verb: Verb, flag: &str) -> Self {
+        Self { verb, intent: Intent { flag: flag.to_owned(), ..Intent::default() }, ..Self::default() }
+    }
+
+    pub fn is_change(&self) -> bool {
+        use Verb::*;
+        match self.verb {
+            Flag => self.intent.action.is_change(),
+            verb => !matches!(
+                verb,
+                Results
+                    | Experiments
+                    | Incidents
+                    | Decisions
+                    | Approvals
+                    | Usage
+                    | Segments
+                    | Metrics
+                    | Campaigns
+            ),
+        }
+    }
+
+    /// Whether it only takes something away from users, or stops it from growing.
+    pub(crate) fn withdraws(&self) -> bool {
+        self.direction == Some(Direction::Down)
+            || matches!(self.verb, Verb::PauseExperiment | Verb::StopExperiment | Verb::CancelSchedules)
+            || (self.verb == Verb::Flag
+                && matches!(
+                    self.intent.action,
+                    Action::Kill | Action::Disable | Action::Pause | Action::Revert
+                ))
+    }
+
+    /// The intent's JSON, with the verb as its action.
+    pub fn to_json(&self) -> serde_json::Value {
+        let mut json = self.intent.to_json();
+        if let Some(fields) = json.as_object_mut() {
+            fields.extend(
+                (self.verb != Verb::Flag).then(|| ("action".to_owned(), serde_json::json!(self.verb))),
+            );
+            let texts =
+                [("key", &self.key), ("value", &self.value)].into_iter().filter(|(_, text)| !text.is_empty());
+            fields.extend(texts.map(|(name, text)| (name.to_owned(), text.as_str().into())));
+            fields.extend((self.amount != 0.0).then(|| ("amount".to_owned(), self.amount.into())));
+            fields.extend(self.lasts_hours.map(|hours| ("lasts_hours".to_owned(), hours.into())));
+        }
+        json
+    }
+}
+
+/// One question, or operations that belong together.
+#[derive(Debug, Clone, PartialEq, Default)]
+#[non_exhaustive]
+pub struct Request {
+    pub steps: Vec<Step>,
+    /// What was assumed or skipped.
+    pub notes: Vec<String>,
+}
+
+impl From<Step> for Request {
+    fn from(step: Step) -> Self {
+        Self { steps: vec![step], notes: Vec::new() }
+    }
+}
+
+impl Request {
+    pub fn is_change(&self) -> bool {
+        self.steps.iter().any(Step::is_change)
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct KnownExperiment {
+    pub flag: String,
+    pub variants: Vec<String>,
+    pub has_ended: bool,
+}
+
+/// What an environment has besides its [`crate::Catalog`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Names {
+    pub experiments: BTreeMap<String, KnownExperiment>,
+    /// The flags whose values are numbers.
+    pub number_flags: BTreeSet<String>,
+}
+
+impl Names {
+    pub fn add_experiment(&mut self, key: &str, flag: &str, variants: Vec<String>, has_ended: bool) {
+        self.experiments
+            .insert(key.to_owned(), KnownExperiment { flag: flag.to_owned(), variants, has_ended });
+    }
+}

@@ -1,0 +1,125 @@
+//! Learns from past tests which wordings win: ridge regression on differences of text features, then calibration.
+
+use linfa::Dataset;
+use linfa::traits::Fit as _;
+use linfa_linear::LinearRegression;
+use ndarray::{Array1, Array2, Axis};
+
+use crate::logistic::{self, Linear};
+use crate::scores::Scores;
+
+const PENALTY: f64 = 10.0;
+/// Added to each result's variance for its weight: the part of true effects that no text explains.
+const UNEXPLAINED_VARIANCE: f64 = 0.1;
+pub const MIN_RESULTS: usize = 200;
+/// Among the held-out results, of each class.
+const MIN_WINS: usize = 10;
+/// The held-out AUC must exceed 0.5 by this many standard errors.
+const Z: f64 = 1.645;
+
+/// One variant against its control.
+pub struct Example {
+    pub features: Vec<f64>,
+    /// `None`: the control's text is unknown.
+    pub control: Option<Vec<f64>>,
+    /// The improvement as a log ratio, and its standard error.
+    pub effect: (f64, f64),
+    pub is_win: bool,
+}
+
+pub struct Predictor {
+    weights: Array1<f64>,
+    /// The mean score of the results that it was fitted to.
+    center: f64,
+    win: Linear,
+    better: Linear,
+    /// For a significant win, on the newest quarter of the history, which a first fit did not see.
+    pub auc: f64,
+}
+
+fn score(weights: &Array1<f64>, features: &[f64]) -> f64 {
+    weights.iter().zip(features).map(|(weight, x)| weight * x).sum()
+}
+
+/// The weights, and the mean score.
+fn ridge(examples: &[Example]) -> Option<(Array1<f64>, f64)> {
+    let shape = (examples.len(), examples.first()?.features.len());
+    let mut rows =
+        Array2::from_shape_vec(shape, examples.iter().flat_map(|own| own.features.iter().copied()).collect())
+            .ok()?;
+    let mean = rows.mean_axis(Axis(0))?;
+    for (mut row, example) in rows.outer_iter_mut().zip(examples) {
+        row.iter_mut()
+            .zip(example.control.as_deref().or(mean.as_slice())?)
+            .for_each(|(own, control)| *own -= control);
+    }
+    let mut precision: Array1<f64> =
+        examples.iter().map(|own| (own.effect.1.powi(2) + UNEXPLAINED_VARIANCE).recip()).collect();
+    precision /= precision.mean()?;
+    let effects: Array1<f64> = examples.iter().map(|own| own.effect.0).collect();
+    let (count, root) = (examples.len() as f64, precision.sqrt());
+    let rows = (&rows - precision.dot(&rows) / count) * root.view().insert_axis(Axis(1));
+    let effects = (&effects - precision.dot(&effects) / count) * root;
+    // The normal equations have one row per feature, however long the history is.
+    let equations =
+        Dataset::new(rows.t().dot(&rows) + Array2::<f64>::eye(shape.1) * PENALTY, rows.t().dot(&effects));
+    let weights = LinearRegression::new().with_intercept(false).fit(&equations).ok()?.params().clone();
+    let center = weights.dot(&mean);
+    Some((weights, center))
+}
+
+impl Predictor {
+    /// Takes the history, oldest first. `None` unless a fit on the older part beats the base rate on the newer.
+    pub fn fit(examples: &[Example]) -> Option<Self> {
+        let (older, newer) =
+            examples.split_at_checked(examples.len() * 3 / 4).filter(|_| examples.len() >= MIN_RESULTS)?;
+        let wins: Vec<bool> = newer.iter().map(|own| own.is_win).collect();
+        let [won, lost] = [true, false].map(|class| wins.iter().filter(|win| **win == class).count());
+        let (weights, center) = (won.min(lost) >= MIN_WINS).then(|| ridge(older))??;
+        let scores: Vec<f64> = newer.iter().map(|own| score(&weights, &own.features) - center).collect();
+        let ranked: Vec<_> =
+            scores.iter().map(|score| logistic::sigmoid(*score)).zip(wins.iter().copied()).collect();
+        let auc = Scores::new(&ranked, 0.5).auc;
+        if auc - 0.5 <= Z * ((won + lost + 1) as f64 / (12 * won * lost) as f64).sqrt() {
+            return None;
+        }
+        let scores = Array1::from(scores).insert_axis(Axis(1));
+        let calibrate = |labels: &[bool]| logistic::fit(&scores, labels, &|| false).ok();
+        let (win, better) =
+            (calibrate(&wins)?, calibrate(&newer.iter().map(|own| own.effect.0 > 0.0).collect::<Vec<_>>())?);
+        let (weights, center) = ridge(examples)?;
+        Some(Self { weights, center, win, better, auc })
+    }
+
+    /// The chances of a significant win and of any improvement.
+    pub fn chances(&self, features: &[f64]) -> (f64, f64) {
+        let score = [score(&self.weights, features) - self.center];
+        (self.win.probability(&score), self.better.probability(&score))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng as _, SeedableRng as _};
+
+    use super::*;
+
+    fn history(seed: u64, strength: f64) -> Vec<Example> {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut example = || {
+            let features: Vec<f64> = (0..8).map(|_| random.gen_range(-1.0..1.0)).collect();
+            let effect = strength * features[0] + random.gen_range(-0.2..0.2);
+            Example { features, control: None, effect: (effect, 0.07), is_win: effect > 0.14 }
+        };
+        (0..400).map(|_| example()).collect()
+    }
+
+    #[test]
+    fn it_serves_only_where_the_text_matters() {
+        let learned = Predictor::fit(&history(1, 0.15)).unwrap();
+        assert!(learned.chances(&[0.9]).0 > 3.0 * learned.chances(&[-0.9]).0);
+        let served_noise = (0..100).filter(|seed| Predictor::fit(&history(*seed, 0.0)).is_some()).count();
+        assert!(served_noise <= 10, "{served_noise}");
+    }
+}

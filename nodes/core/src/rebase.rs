@@ -1,0 +1,127 @@
+//! Carries an edit over to a flag that others have changed since, without undoing what they did.
+
+use featureops_proto::v1::{Flag, Rule};
+
+use crate::definition::clear_maps;
+
+/// The fields in which two definitions differ, as the paths of an update mask.
+pub fn changed_fields(before: &Flag, after: &Flag) -> Vec<String> {
+    macro_rules! differing {
+        ($($field:ident),*) => { [$((stringify!($field), before.$field != after.$field)),*] };
+    }
+    let fields = differing!(
+        r#type,
+        variants,
+        default_variant,
+        safe_variant,
+        rules,
+        targeting,
+        disabled,
+        disabled_serves_safe,
+        prerequisites,
+        forced,
+        description,
+        owner,
+        tags,
+        purpose,
+        metadata
+    );
+    fields
+        .iter()
+        .filter(|(_, differs)| *differs)
+        .map(|(name, _)| name.trim_start_matches("r#").to_owned())
+        .collect()
+}
+
+fn find<'a>(rules: &'a [Rule], id: &str) -> Option<&'a Rule> {
+    rules.iter().find(|rule| rule.id == id)
+}
+
+/// `current` with the difference between `base` and `edited`. Where both changed one part of a rule, `edited` wins.
+///
+/// # Errors
+/// Says why the two cannot be combined.
+pub fn rules(base: &[Rule], edited: &[Rule], current: &[Rule]) -> Result<Vec<Rule>, String> {
+    let mut merged = current.to_vec();
+    clear_maps(&mut merged);
+    if merged == base {
+        return Ok(edited.to_vec());
+    }
+    let shared = |own: &[Rule], other: &[Rule]| -> Vec<String> {
+        own.iter().filter(|rule| find(other, &rule.id).is_some()).map(|rule| rule.id.clone()).collect()
+    };
+    if shared(base, edited) != shared(edited, base) {
+        return Err("it reorders rules that have been changed since; make the change again".to_owned());
+    }
+    merged.retain(|rule| find(base, &rule.id).is_none() || find(edited, &rule.id).is_some());
+    for (at, rule) in edited.iter().enumerate() {
+        let before = find(base, &rule.id);
+        // Editors number new rules alike, so an equal id alone does not make two new rules the same.
+        let is_same = |own: &&mut Rule| {
+            if before.is_some() {
+                own.id == rule.id
+            } else {
+                own.conditions == rule.conditions && find(base, &own.id).is_none()
+            }
+        };
+        match (before, merged.iter_mut().find(is_same)) {
+            (Some(before), _) if before == rule => {}
+            (Some(_), None) => {
+                return Err(format!(
+                    "it changes the rule {}, which has been removed since; make the change again",
+                    rule.id
+                ));
+            }
+            (before, Some(own)) => {
+                if before.is_none_or(|before| before.serve != rule.serve) {
+                    own.serve.clone_from(&rule.serve);
+                }
+                if before.is_some_and(|before| before.conditions != rule.conditions) {
+                    own.conditions.clone_from(&rule.conditions);
+                }
+            }
+            (None, None) => insert(&mut merged, rule, edited.get(at + 1..).unwrap_or_default(), base),
+        }
+    }
+    Ok(merged)
+}
+
+/// After what others have added, but before the rules that followed it and any that would take its users.
+fn insert(merged: &mut Vec<Rule>, rule: &Rule, following: &[Rule], base: &[Rule]) {
+    let follows = |own: &Rule| find(following, &own.id).is_some() && find(base, &own.id).is_some();
+    let is_last = |own: &Rule| {
+        !rule.conditions.is_empty() && (own.conditions.is_empty() || own.id.starts_with("outside-"))
+    };
+    let at = merged.iter().position(|own| follows(own) || is_last(own)).unwrap_or(merged.len());
+    let mut ids = std::iter::once(rule.id.clone())
+        .chain((2..=merged.len() + 2).map(|number| format!("{}-{number}", rule.id)));
+    let id = ids.find(|id| find(merged, id).is_none()).unwrap_or_default();
+    merged.insert(at, Rule { id, ..rule.clone() });
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_text::rule::parse_rule;
+
+    use super::*;
+
+    fn list(text: &str) -> Vec<Rule> {
+        text.split("; ").filter(|rule| !rule.is_empty()).map(|rule| parse_rule(rule, "r").unwrap()).collect()
+    }
+
+    #[test]
+    fn both_edits_survive() {
+        let (tenth, half) = ("all: always -> split on=10%,off=90%", "all: always -> split on=50%,off=50%");
+        let (de, fr) = (r#"a: country = "DE" -> off"#, r#"a: country = "FR" -> on"#);
+        for (base, edited, current, merged) in [
+            (tenth, half, format!("{de}; {tenth}"), format!("{de}; {half}")),
+            ("", fr, de.to_owned(), format!(r#"{de}; a-2: country = "FR" -> on"#)),
+            ("", half, tenth.to_owned(), half.to_owned()),
+            ("", fr, tenth.to_owned(), format!("{fr}; {tenth}")),
+            (de, "", format!("{de}; {tenth}"), tenth.to_owned()),
+        ] {
+            assert_eq!(rules(&list(base), &list(edited), &list(&current)), Ok(list(&merged)), "{merged}");
+        }
+        assert!(rules(&list(tenth), &list(half), &list(de)).unwrap_err().contains("removed"));
+    }
+}

@@ -1,0 +1,254 @@
+//! The steps that change who gets which variant: at once, in stages, or for a while.
+
+use featureops_evaluation::lint;
+use featureops_language::request::Verb;
+use featureops_language::{Action, Intent};
+use featureops_proto::v1::ask_step::Request as Step;
+use featureops_proto::v1::{self, Flag, schedule};
+use prost_types::FieldMask;
+
+use super::{Planner, basis_points, seconds};
+use crate::ask::catalog::Values;
+use crate::ask::precondition;
+use crate::ask::targeting::{ALL, Target, off_variant};
+use crate::services::schedule::changed;
+
+const SERVING: [&str; 5] = ["rules", "default_variant", "targeting", "disabled", "disabled_serves_safe"];
+const MAX_LIMIT_HOURS: f64 = 366.0 * 24.0;
+
+fn writing(flag: &Flag, paths: &[&str]) -> schedule::Action {
+    let Flag { rules, default_variant, targeting, disabled, disabled_serves_safe, .. } = flag.clone();
+    schedule::Action::Change(v1::ScheduledChange {
+        flag: Some(Flag {
+            rules,
+            default_variant,
+            targeting,
+            disabled,
+            disabled_serves_safe,
+            ..Flag::default()
+        }),
+        update_mask: Some(FieldMask { paths: paths.iter().map(|path| (*path).to_owned()).collect() }),
+        base: None,
+    })
+}
+
+/// Whether anybody gets something other than the variant that means off.
+fn serves_anybody(flag: &Flag) -> bool {
+    let off = off_variant(flag).map_or("", String::as_str);
+    lint::audiences(flag, flag).iter().any(|own| {
+        own.after.is_empty()
+            || own.after.iter().any(|(variant, share)| *share > 0.0 && variant != off && !variant.is_empty())
+    })
+}
+
+impl Planner<'_> {
+    /// Off without losing the rules needs feature level 5.
+    fn can_switch(&self) -> bool {
+        self.caller.host.replica.read(|state| state.feature_level()) >= 5
+    }
+
+    fn serving_paths(&self) -> &'static [&'static str] {
+        if self.can_switch() { &SERVING } else { SERVING.split_last().map_or(&[], |(_, older)| older) }
+    }
+
+    /// Serves the value, as a new variant if none has it.
+    pub(super) fn set_value(&mut self, values: &Values) -> Result<(), String> {
+        let text = &self.request.value;
+        let value = serde_json::from_str(text)
+            .map(featureops_text::json::value)
+            .map_err(|_| format!("{text} is not a value."))?;
+        let mut flag = self.setup.flag.clone();
+        let variant = if let Some((name, _)) = flag.variants.iter().find(|(_, own)| **own == value) {
+            name.clone()
+        } else {
+            let stem: String = text
+                .trim_matches('"')
+                .chars()
+                .take(40)
+                .map(|c| if c.is_ascii_alphanumeric() || ".-".contains(c) { c } else { '-' })
+                .collect();
+            let mut names = [stem.clone()]
+                .into_iter()
+                .chain((2..=flag.variants.len() + 2).map(|number| format!("{stem}-{number}")));
+            let name = names.find(|name| !flag.variants.contains_key(name)).unwrap_or_default();
+            flag.variants.insert(name.clone(), value);
+            self.write(format!("Add the variant \"{name}\" with the value {text}"), flag);
+            name
+        };
+        self.target(&Intent { variant: Some(variant), ..self.intent.clone() }, values)
+    }
+
+    /// The flag as a plain "off" or "on" leaves it: only switched, so that its rules survive.
+    fn switched(&self, flag: &Flag, intent: &Intent) -> Option<(Flag, &'static str)> {
+        let is_plain = intent.audience.is_empty()
+            && intent.percent.is_none()
+            && intent.variant.is_none()
+            && self.request.verb == Verb::Flag;
+        let has_targeting = !flag.rules.is_empty()
+            || !flag.targeting.is_empty()
+            || !flag.forced.is_empty()
+            || flag.allocation.is_some();
+        let off = off_variant(flag).filter(|off| flag.safe_variant.as_ref().is_none_or(|safe| safe == *off));
+        let on = Flag { disabled: false, disabled_serves_safe: false, ..flag.clone() };
+        match intent.action {
+            _ if !is_plain => None,
+            Action::Disable if flag.disabled => Some((flag.clone(), "Keep it off")),
+            Action::Disable if has_targeting && self.can_switch() => {
+                let off = Flag {
+                    disabled: true,
+                    disabled_serves_safe: true,
+                    safe_variant: Some(off?.clone()),
+                    ..flag.clone()
+                };
+                Some((off, "Turn it off for everyone, and keep its rules"))
+            }
+            Action::Enable
+                if !intent.everyone
+                    && (flag.disabled || self.request.restores)
+                    && serves_anybody(&Flag { trip: None, ..on.clone() }) =>
+            {
+                Some((on, "Turn it back on, with the rules that it had"))
+            }
+            _ => None,
+        }
+    }
+
+    /// The share of each stage, in basis points.
+    fn stages(&self, intent: &Intent, target: &Target, current: u32) -> Result<Vec<u32>, String> {
+        let relative = match self.request.verb {
+            Verb::AddShare => f64::from(current) / 100.0 + self.request.amount,
+            Verb::ScaleShare => f64::from(current) / 100.0 * self.request.amount,
+            _ if intent.action != Action::Rollout => {
+                return Ok(vec![
+                    intent.percent.filter(|_| intent.action != Action::Disable).map_or(ALL, basis_points),
+                ]);
+            }
+            _ => {
+                let stages: Vec<u32> =
+                    intent.rollout_stages(f64::from(current) / 100.0).into_iter().map(basis_points).collect();
+                if stages.first() < Some(&current) || stages.last() <= Some(&current) {
+                    return Err(format!(
+                        "{} already serves {}. Lower that first, or give larger stages.",
+                        intent.flag,
+                        target.describe(current)
+                    ));
+                }
+                return Ok(stages);
+            }
+        };
+        if !(0.0..=100.0).contains(&relative) {
+            return Err(format!(
+                "{} serves {}, so that would be {relative}%. Which share do you mean?",
+                intent.flag,
+                target.describe(current)
+            ));
+        }
+        Ok(vec![basis_points(relative)])
+    }
+
+    pub(super) fn target(&mut self, intent: &Intent, values: &Values) -> Result<(), String> {
+        self.cancel_schedules(false);
+        let start = intent.start.unwrap_or_else(|| self.caller.now());
+        let mut flag = self.setup.flag.clone();
+        for earlier in
+            self.setup.schedules.iter().filter(|schedule| intent.start.is_some() && seconds(schedule) < start)
+        {
+            if let Some(schedule::Action::Change(change)) = &earlier.action {
+                flag = changed(flag, change).map_err(|status| status.message().to_owned())?;
+            }
+        }
+        let original = flag.clone();
+        if let Some((next, description)) = self.switched(&flag, intent) {
+            if next.disabled && flag.allocation.is_some() {
+                self.notes.push("Its experiment gets no users while it is off.".to_owned());
+            }
+            if intent.start.is_some() {
+                self.require_safe_variant()?;
+                let suffix =
+                    if next.disabled { String::new() } else { precondition::suffix(&flag, &next, false) };
+                self.schedule(
+                    start,
+                    &suffix,
+                    description.to_owned(),
+                    writing(&next, self.serving_paths().get(3..).unwrap_or_default()),
+                );
+            } else {
+                self.write_if_changed(description.to_owned(), next.clone());
+            }
+            self.outcome = Some((next, String::new()));
+        } else {
+            self.retarget(intent, values, flag, start)?;
+        }
+        self.undo_later(&original, start)
+    }
+
+    fn retarget(
+        &mut self,
+        intent: &Intent,
+        values: &Values,
+        mut flag: Flag,
+        start: i64,
+    ) -> Result<(), String> {
+        // A relative share continues the current rollout, as an absolute one does.
+        let is_relative = matches!(self.request.verb, Verb::AddShare | Verb::ScaleShare);
+        let target = Target::new(
+            &flag,
+            &Intent { percent: intent.percent.or(is_relative.then_some(1.0)), ..intent.clone() },
+            values,
+            &mut self.notes,
+        )?;
+        let stages = self.stages(intent, &target, target.current_share(&flag, start))?;
+        let interval = intent.rollout_hours() * 3_600.0 / (stages.len().max(2) - 1) as f64;
+        for (index, share) in stages.iter().enumerate() {
+            let next = target.apply(&flag, *share);
+            let suffix = precondition::suffix(&flag, &next, intent.action == Action::Disable);
+            flag = next;
+            let description = match stages.len() {
+                1 => format!("Serve {}", target.describe(*share)),
+                count => format!("Stage {} of {count}: serve {}", index + 1, target.describe(*share)),
+            };
+            if index == 0 {
+                self.notes.extend(target.caveats(&flag));
+            }
+            if index == 0 && intent.start.is_none() {
+                self.write_if_changed(description, flag.clone());
+                continue;
+            }
+            // Later stages leave `disabled` alone, so that they cannot turn the flag back on.
+            let paths = if index == 0 { self.serving_paths() } else { &["rules", "default_variant"] };
+            self.schedule(
+                start + (interval * index as f64).round() as i64,
+                &suffix,
+                description,
+                writing(&flag, paths),
+            );
+        }
+        if intent.action == Action::Rollout {
+            self.push(
+                "Notify webhooks now, at each stage and when a guardrail acts".to_owned(),
+                Step::Announce(true),
+            );
+        }
+        self.outcome =
+            Some((flag, if intent.action == Action::Disable { String::new() } else { target.variant }));
+        Ok(())
+    }
+
+    /// Ends a change with a time limit, unless someone edits the targeting before then.
+    fn undo_later(&mut self, original: &Flag, start: i64) -> Result<(), String> {
+        let Some(hours) = self.request.lasts_hours.filter(|_| !self.steps.is_empty()) else { return Ok(()) };
+        if hours > MAX_LIMIT_HOURS {
+            return Err("A time limit can be at most a year.".to_owned());
+        }
+        let temporary = self.outcome.as_ref().map_or(original, |(flag, _)| flag);
+        let suffix = precondition::suffix(temporary, original, !serves_anybody(original));
+        let earlier = crate::services::flag::definition(original.clone());
+        self.schedule(
+            start + (hours * 3_600.0).round() as i64,
+            &suffix,
+            "Restore the earlier targeting".to_owned(),
+            writing(&earlier, self.serving_paths()),
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,130 @@
+//! Plans a request's steps together, shows who gets what, and rejects a plan that goes against its own verb.
+
+use featureops_evaluation::lint;
+use featureops_language::request::{Direction, Step, Verb};
+use featureops_proto::v1::ask_response::Kind;
+use featureops_proto::v1::{AskPlan, AskResponse, Flag};
+use featureops_text::format::key_of;
+use featureops_text::words;
+use tonic::{Code, Status};
+
+use super::{Turn, advice, apply, clarification, operations, plan, submit};
+
+/// One line for each audience, if any of them gets something else. `variant` is what the request gives or takes.
+pub fn audiences(
+    before: &Flag,
+    after: &Flag,
+    direction: Option<Direction>,
+    variant: &str,
+) -> Result<Vec<String>, String> {
+    let (key, all) = (key_of(&after.name), lint::audiences(before, after));
+    let name = |own: &lint::Audience| match own.conditions.as_slice() {
+        [] if all.len() > 1 => "everyone else".to_owned(),
+        [] => "everyone".to_owned(),
+        conditions => format!("users where {}", words::conditions(conditions)),
+    };
+    let lines: Vec<String> = all
+        .iter()
+        .map(|own| {
+            format!("{key}, {}: {} -> {}", name(own), words::shares(&own.before), words::shares(&own.after))
+        })
+        .collect();
+    let goes_against = |own: &&lint::Audience| {
+        let [before, after] =
+            [&own.before, &own.after].map(|shares| shares.get(variant).copied().unwrap_or_default());
+        !own.before.is_empty()
+            && !own.after.is_empty()
+            && direction.is_some_and(|direction| {
+                if direction == Direction::Up { after < before - 1e-9 } else { after > before + 1e-9 }
+            })
+    };
+    if let Some(own) = all.iter().find(goes_against) {
+        let (asked, result) =
+            if direction == Some(Direction::Up) { ("more", "fewer") } else { ("fewer", "more") };
+        return Err(format!(
+            "You asked for {asked} users, but {result} of {} would get \"{variant}\":\n  {}\nName the audience, or say \"set {key} to ...\" if you mean this.",
+            name(own),
+            lines.join("\n  ")
+        ));
+    }
+    Ok(if all.iter().any(|own| own.before != own.after) { lines } else { Vec::new() })
+}
+
+pub async fn propose(turn: &Turn<'_>, steps: &[Step]) -> Result<AskResponse, Status> {
+    let (caller, mut responses) = (turn.caller, Vec::new());
+    for step in steps {
+        if !step.intent.flag.is_empty() {
+            crate::access::grant::check(caller.grant(), &caller.environment, &step.intent.flag)?;
+        }
+        let response = match step.verb {
+            Verb::DraftForGoal => Box::pin(advice::draft(caller, &step.intent, turn.no_model)).await?,
+            Verb::Flag
+            | Verb::SetValue
+            | Verb::AddShare
+            | Verb::ScaleShare
+            | Verb::SetOwner
+            | Verb::AddTag
+            | Verb::RemoveTag
+            | Verb::SetDescription
+            | Verb::CancelSchedules => {
+                plan::build(caller, step, turn.values, turn.text).unwrap_or_else(clarification)
+            }
+            _ => Box::pin(operations::build(caller, step, turn.values)).await?.unwrap_or_else(clarification),
+        };
+        if response.kind() == Kind::Clarification {
+            return Ok(response);
+        }
+        responses.push(response);
+    }
+    let mut response = combine(responses);
+    let Some(plan) = &mut response.plan else { return Ok(response) };
+    turn.text.clone_into(&mut plan.reason);
+    let checked = if plan.flag.is_empty() || submit::needs_review(caller, plan) {
+        Box::pin(submit::preview(caller, plan)).await.map(|notes| response.notes.extend(notes))
+    } else {
+        apply::dry_run(caller, plan, "").await.and_then(|_| apply::authorize(caller, plan))
+    };
+    match checked {
+        Ok(()) => {}
+        Err(status) if status.code() == Code::PermissionDenied => {
+            response.notes.push(format!("Someone else must apply this plan: {}", status.message()))
+        }
+        Err(status) if matches!(status.code(), Code::Internal | Code::Unavailable) => return Err(status),
+        Err(status) => {
+            return Ok(clarification(format!("That change is not possible: {}", status.message())));
+        }
+    }
+    Ok(response)
+}
+
+fn combine(mut responses: Vec<AskResponse>) -> AskResponse {
+    if responses.len() == 1 {
+        return responses.remove(0);
+    }
+    let (mut all, mut notes) = (AskPlan::default(), Vec::new());
+    for response in &responses {
+        notes.extend(
+            response.notes.iter().cloned().chain(response.plan.is_none().then(|| response.text.clone())),
+        );
+        if let Some(plan) = response.plan.clone() {
+            let label = if plan.flag.is_empty() { String::new() } else { format!("{}: ", plan.flag) };
+            all.steps.extend(plan.steps.into_iter().map(|step| featureops_proto::v1::AskStep {
+                description: format!("{label}{}", step.description),
+                ..step
+            }));
+            all.audiences.extend(plan.audiences);
+            all.diff += &plan.diff;
+            all.runbook += &plan.runbook;
+        }
+    }
+    if all.steps.is_empty() {
+        return super::answer(&notes);
+    }
+    AskResponse {
+        kind: Kind::Plan.into(),
+        text: format!("Plan for {} changes", responses.len()),
+        plan: Some(all),
+        notes,
+        ..AskResponse::default()
+    }
+}

@@ -1,0 +1,136 @@
+//! Applies a plan as a change request: one that is about several things, or that must wait for approval.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::change_service_server::ChangeService as _;
+use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::{self, ApplyPlanResponse, AskPlan, AskStep, ChangeRequest, change_request};
+use featureops_text::format::key_of;
+use featureops_text::words;
+use prost::Message as _;
+use tonic::Status;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Caller;
+use crate::services::change::Changes;
+use crate::{changes, refusal};
+
+fn is_trip(step: &AskStep) -> bool {
+    matches!(step.request, Some(Operation::TripFlag(_)))
+}
+
+/// A kill switch never waits.
+pub fn needs_review(caller: &Caller, plan: &AskPlan) -> bool {
+    caller.host.replica.read(|state| state.requires_approval(&caller.environment))
+        && !plan.steps.iter().any(is_trip)
+}
+
+/// All but trips and announcements. The same request id gives the same name.
+fn change_of(caller: &Caller, plan: &AskPlan, request_id: &str) -> Option<ChangeRequest> {
+    let operations: Vec<_> = plan
+        .steps
+        .iter()
+        .filter(|step| !is_trip(step) && !matches!(step.request, Some(Operation::Announce(_))))
+        .cloned()
+        .collect();
+    let unique = if request_id.is_empty() {
+        caller.host.replica.read(|state| state.position()).to_string()
+    } else {
+        request_id.to_owned()
+    };
+    let id = xxh3_64(&[unique.as_bytes(), &plan.encode_to_vec()].concat());
+    let change = ChangeRequest {
+        name: caller.name("changes", &format!("{:010x}", id >> 24)),
+        reason: plan.reason.clone(),
+        operations,
+        ..ChangeRequest::default()
+    };
+    (!change.operations.is_empty()).then_some(change)
+}
+
+fn authorize_trips(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
+    for trip in plan.steps.iter().filter_map(|step| {
+        if let Some(Operation::TripFlag(trip)) = &step.request { Some(trip) } else { None }
+    }) {
+        if trip.name != caller.name("flags", key_of(&trip.name)) {
+            return Err(refusal::invalid("plan.steps", &trip.name, "is not a flag of this environment"));
+        }
+        caller.may_call("AdministrationService/TripFlag")?;
+        crate::access::grant::check(caller.grant(), &caller.environment, key_of(&trip.name))?;
+    }
+    Ok(())
+}
+
+/// Tries the plan, completes it from the review, and returns the review's warnings.
+pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<Vec<String>, Status> {
+    authorize_trips(caller, plan)?;
+    let Some(change) = change_of(caller, plan, "") else { return Ok(Vec::new()) };
+    let change = changes::prepare(caller, change).await?.request.unwrap_or_default();
+    let mut review = change.review.unwrap_or_default();
+    if plan.diff.is_empty() {
+        plan.diff = review.diff;
+        let line = |own: &v1::AudienceShare| {
+            format!(
+                "{}, {}: {} -> {}",
+                own.flag,
+                own.audience.replacen("If", "users where", 1),
+                words::shares(&own.before),
+                words::shares(&own.after)
+            )
+        };
+        plan.audiences = review.audiences.iter().map(line).collect();
+    }
+    review.warnings.extend(
+        change
+            .needs_approval
+            .then(|| format!("In {}, another person must approve this.", caller.environment)),
+    );
+    Ok(review.warnings)
+}
+
+pub async fn apply(
+    caller: &Caller,
+    plan: &AskPlan,
+    request: &v1::ApplyPlanRequest,
+) -> Result<ApplyPlanResponse, Status> {
+    if !(1..=super::apply::MAX_STEPS).contains(&plan.steps.len())
+        || (request.request_approval && plan.steps.iter().any(is_trip))
+    {
+        return Err(refusal::invalid(
+            "plan.steps",
+            plan.steps.len(),
+            "must be 1 to 64, and a kill cannot wait for approval",
+        ));
+    }
+    authorize_trips(caller, plan)?;
+    let mut response = ApplyPlanResponse::default();
+    for (at, step) in plan.steps.iter().enumerate().filter(|(_, step)| is_trip(step)) {
+        let operation = crate::services::required(step.request.as_ref(), "plan.steps.request")?;
+        changes::operation::call(
+            caller,
+            operation,
+            super::apply::step_id(&request.request_id, at),
+            request.validate_only,
+        )
+        .await?;
+        response.applied.push(step.description.clone());
+    }
+    if let Some(change) = change_of(caller, plan, &request.request_id) {
+        let descriptions: Vec<_> = change.operations.iter().map(|step| step.description.clone()).collect();
+        let change = Some(ChangeRequest { request_approval: request.request_approval, ..change });
+        let submit = v1::SubmitChangeRequest {
+            change,
+            request_id: request.request_id.clone(),
+            validate_only: request.validate_only,
+            ..Default::default()
+        };
+        let stored =
+            Changes(Arc::clone(&caller.host)).submit_change(caller.request(submit)).await?.into_inner();
+        if stored.state() == change_request::State::Pending {
+            response.pending_change = stored.name;
+        } else {
+            response.applied.extend(descriptions);
+        }
+    }
+    Ok(ApplyPlanResponse { flag: caller.flag(&plan.flag), ..response })
+}
