@@ -310,6 +310,7 @@ async fn record(session: &Session, words: &[String]) -> Result<(), Failure> {
         Command::Guardrail(command) => Box::pin(guardrail::run(session, command)).await,
         Command::Experiment(command) => experiment::run(session, command).await,
         Command::Holdout(command) => layer::run_holdout(session, command).await,
+        Command::Campaign(command) => Box::pin(campaign::run(session, command)).await,
         Command::Resume(args) => trip::resume(session, args).await,
         _ => Err(featureops_terminal::recording::unsupported()),
     }

@@ -31,7 +31,7 @@ pub async fn start_experiment(
     let id = request.request_id.clone();
     session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             ExperimentServiceClient::new(channel).start_experiment(request).await
         })
         .await
@@ -48,7 +48,7 @@ pub async fn create_experiment(
         v1::CreateExperimentRequest { experiment: Some(experiment), request_id: id.clone(), validate_only };
     session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             ExperimentServiceClient::new(channel).create_experiment(request).await
         })
         .await
@@ -84,7 +84,7 @@ pub async fn set_metric(
 ) -> Result<v1::Metric, Failure> {
     session
         .client
-        .write(&id, request, |channel, request| async move {
+        .change(&id, request, |channel, request| async move {
             MetricServiceClient::new(channel).set_metric(request).await
         })
         .await
@@ -122,7 +122,7 @@ pub async fn save_flag(session: &Session, flag: v1::Flag) -> Result<(), Failure>
         ..Default::default()
     };
     let call = |channel, request| async move { FlagServiceClient::new(channel).set_flag(request).await };
-    let saved = session.client.write(&id, request, call).await?;
+    let saved = session.client.change(&id, request, call).await?;
     progress(&format!("saved flag {}, version {}", key_of(&saved.name), saved.flag_version));
     Ok(())
 }

@@ -26,7 +26,8 @@ impl Recording {
             DeleteSegment DeleteSegmentRequest, UpdateSegmentUnits UpdateSegmentUnitsRequest, CreateExperiment CreateExperimentRequest,
             StartExperiment StartExperimentRequest, PauseExperiment PauseExperimentRequest, StopExperiment StopExperimentRequest,
             SetAllocation SetAllocationRequest, SetLayerShare SetLayerShareRequest, SetHoldout SetHoldoutRequest,
-            SetEnvironment SetEnvironmentRequest, ImportFlags ImportFlagsRequest, PromoteFlags PromoteFlagsRequest
+            SetEnvironment SetEnvironmentRequest, ImportFlags ImportFlagsRequest, PromoteFlags PromoteFlagsRequest,
+            CreateCampaign CreateCampaignRequest
         );
         let step = AskStep { description: String::new(), request: Some(operation.ok_or_else(unsupported)?) };
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(step);

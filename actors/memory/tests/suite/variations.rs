@@ -40,7 +40,7 @@ fn copy_respects_length_and_banned_words() {
     );
     assert!(run(&VariationBrief { max_length: 2, ..limited }, &[]).is_empty());
     assert_eq!(run(&VariationBrief { current: None, ..brief("checkout button", "") }, &[]).len(), 5);
-    assert_eq!(run(&brief("headline", "The 5 best notes apps"), &[]).len(), 5);
+    assert!(run(&brief("headline", "The 5 best notes apps"), &[]).is_empty(), "no template fits a headline");
 }
 
 #[test]

@@ -102,5 +102,5 @@ pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, F
     };
     let call =
         |channel, request| async move { CampaignServiceClient::new(channel).create_campaign(request).await };
-    session.client.write(&id, request, call).await
+    session.client.change(&id, request, call).await
 }

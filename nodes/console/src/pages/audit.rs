@@ -71,6 +71,8 @@ fn verb(action: &str, collection: &str) -> String {
     known(action).unwrap_or_else(|| match action {
         "record.put" => format!("saved {}", noun()),
         "record.delete" => format!("deleted {}", noun()),
+        _ if action.ends_with(".set") => format!("saved {}", noun()),
+        _ if action.ends_with(".delete") => format!("deleted {}", noun()),
         _ => format!("recorded \"{}\" for", action.replace(['.', '_'], " ")),
     })
 }

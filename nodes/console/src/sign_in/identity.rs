@@ -184,14 +184,15 @@ mod tests {
 
     #[test]
     fn different_people_get_different_valid_token_names() {
-        let long = "a".repeat(200);
+        let long = "a".repeat(200) + "@example.com";
         let addresses =
             ["ab@example.com", "a+b@example.com", "ab:example.com", "ä@example.com", "ö@example.com", &long];
         let ids: std::collections::BTreeSet<String> = addresses
             .iter()
             .flat_map(|email| [true, false].map(|verified| identity(email, verified, &[]).token_id()))
             .collect();
-        assert_eq!(ids.len(), 2 * addresses.len());
+        // Text without an @ is no address, so verifying it makes no other person.
+        assert_eq!(ids.len(), 2 * addresses.len() - 1);
         assert!(
             ids.contains("sso:ab:example.com") && ids.iter().all(|id| featureops_proto::check_id(id).is_ok())
         );

@@ -576,6 +576,7 @@ mod tests {
                 "Test",
                 "Explain",
                 "Replay",
+                "Preview",
                 "Analyze",
                 "Check",
                 "Ask",

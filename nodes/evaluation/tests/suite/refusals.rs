@@ -144,7 +144,7 @@ fn a_refusal_names_path_value_and_way_out() {
         ("rules[0].conditions[0].values[0]", "NaN", "finite", |f| {
             set(f, 0).values[0] = Value::from(f64::NAN)
         }),
-        ("rules[0].conditions[1].values[0]", "1.10", "Unix seconds", |f| {
+        ("rules[0].conditions[1].values[0]", "1.10", "versions such as", |f| {
             set(f, 1).values[0] = Value::from("1.10")
         }),
         ("rules[0].conditions[1].values[0]", "18", "quotes", |f| {

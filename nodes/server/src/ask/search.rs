@@ -38,10 +38,16 @@ fn state(flag: &Flag, now: i64) -> FlagState {
         _ if flag.trip.is_some() => FlagState::Killed,
         _ if flag.disabled => FlagState::Off,
         _ if flag.allocation.is_some() => FlagState::Experiment,
-        [ALL] if flag.targeting.is_empty() => FlagState::Off,
+        [ALL] if flag.targeting.is_empty() && !is_setting(flag) => FlagState::Off,
+        [ALL] if flag.targeting.is_empty() => FlagState::Full,
         [0] if flag.targeting.is_empty() => FlagState::Full,
         _ => FlagState::Partial,
     }
+}
+
+/// A number or a text whose safe variant is a value like any other, so that serving it is not "off".
+fn is_setting(flag: &Flag) -> bool {
+    flag.r#type() != featureops_proto::v1::ValueType::Boolean && !flag.variants.contains_key("off")
 }
 
 pub fn state_text(flag: &Flag, now: i64) -> &'static str {
@@ -50,6 +56,7 @@ pub fn state_text(flag: &Flag, now: i64) -> &'static str {
         FlagState::Killed => "killed",
         FlagState::Off => "off",
         FlagState::Experiment => "in an experiment",
+        FlagState::Full | FlagState::Partial if is_setting(flag) => "serving values",
         FlagState::Full => "on for everyone",
         _ => "on for some users",
     }

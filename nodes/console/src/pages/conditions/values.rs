@@ -268,7 +268,10 @@ mod tests {
     }
 
     fn matches(form: &ConditionForm, value: Value) -> bool {
-        let (filter, value) = (Filter::new(&[form.parse().unwrap()], "").unwrap(), json::value(value));
+        // An event filter runs the evaluator's conditions, but takes none on user ids.
+        let mut condition = form.parse().unwrap();
+        condition.attribute = "sent".to_owned();
+        let (filter, value) = (Filter::new(&[condition], "").unwrap(), json::value(value));
         filter.holds(&|_| Some(&value))
     }
 

@@ -124,7 +124,8 @@ pub fn build(
         _ => {}
     }
     let Planner { setup, steps, mut notes, outcome, .. } = planner;
-    if setup.flag.trip.is_some() && intent.action == Action::Enable && steps.is_empty() {
+    if setup.flag.trip.is_some() && intent.action == Action::Enable && (steps.is_empty() || request.restores)
+    {
         return Err(format!(
             "{key} is killed, so it serves \"{}\" to everyone. Say \"resume {key}\" to apply its rules again.",
             setup.flag.safe_variant()
