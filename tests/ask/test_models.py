@@ -78,7 +78,7 @@ class Models(unittest.TestCase):
             (completion(query="x" * 100_000), "larger than"),
             (completion(approved=True), "schema"),
             (completion(percent=120), "not a possible share"),
-            (completion(flag="payments"), "flag differs"),
+            (completion(flag="payments"), "no such flag"),
             (completion(action="archive"), "rejected"),
         ]:
             self.replies = [reply]

@@ -252,11 +252,11 @@ impl ConditionForm {
 
 #[cfg(test)]
 mod tests {
-    use featureops_evaluation::events::Filter;
+    use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
     use featureops_text::rule::{describe_clause, parse_clause};
     use proptest::prelude::*;
 
-    use super::{ConditionForm, Operator, Value, item_text, json};
+    use super::{ConditionForm, Operator, Value, item_text, json, v1};
 
     fn form(attribute: &str, operator: Operator, values: &str) -> ConditionForm {
         ConditionForm {
@@ -268,11 +268,23 @@ mod tests {
     }
 
     fn matches(form: &ConditionForm, value: Value) -> bool {
-        // An event filter runs the evaluator's conditions, but takes none on user ids.
-        let mut condition = form.parse().unwrap();
-        condition.attribute = "sent".to_owned();
-        let (filter, value) = (Filter::new(&[condition], "").unwrap(), json::value(value));
-        filter.holds(&|_| Some(&value))
+        let rule = v1::Rule {
+            id: "typed".to_owned(),
+            conditions: vec![form.parse().unwrap()],
+            serve: Some(v1::rule::Serve::Variant("on".to_owned())),
+            ..Default::default()
+        };
+        let flag = v1::Flag {
+            name: "environments/test/flags/a".to_owned(),
+            r#type: v1::ValueType::Boolean.into(),
+            variants: [("on".to_owned(), true.into())].into(),
+            rules: vec![rule],
+            ..Default::default()
+        };
+        let (flag, snapshot) = (compile(&flag, &v1::Environment::default()).unwrap(), Snapshot::empty());
+        let attributes =
+            prost_types::Struct { fields: [(form.attribute.clone(), json::value(value))].into() };
+        evaluate_flag(&snapshot, &flag, &Context::new(&attributes), 0).variant.is_some()
     }
 
     #[test]
