@@ -101,7 +101,7 @@ test("what a review rests on cannot be swapped while it waits", async () => {
   node.run("experiment edit test --new-arm-cap 100%");
   assert.throws(() => node.run("change approve start"), /test has changed/);
 
-  submit("staff", "-- segment set staff --description Staff");
+  submit("staff", "--request-approval -- segment set staff --description Staff");
   node.run("segment set staff --description Others");
   assert.match((await read("staff")).conflict, /staff has changed/);
 
