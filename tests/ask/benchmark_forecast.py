@@ -1,0 +1,49 @@
+"""Imports the first 70% of past tests by date, and scores the chance of a significant win that `memory similar` gives the rest.
+
+FEATUREOPS_BIN=target/release/featureops python3 tests/ask/benchmark_forecast.py FILE [--model FOLDER]
+"""
+
+import argparse
+import csv
+import statistics
+import tempfile
+from collections import Counter
+from typing import Any
+
+from node import PARENT, Node, serve, wait_for
+
+
+def forecast(node: Node, row: dict[str, str]) -> Any:
+    return node.call("MemoryService/FindSimilarExperiments", parent=PARENT, query=row["value"], metric=row["metric"], limit=1)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("file", help="CSV with experiment, date, metric, variant, control_value, value, effect and se")
+    parser.add_argument("--model", help="folder of the built-in embedding model")
+    arguments = parser.parse_args()
+    with open(arguments.file, encoding="utf-8", newline="") as file:
+        rows = sorted(csv.DictReader(file), key=lambda row: row["date"])
+    cut = rows[len(rows) * 7 // 10]["date"]
+    past, future = [row for row in rows if row["date"] < cut], [row for row in rows if row["date"] >= cut]
+    settings = [f"llm.embedding_model=folder:{arguments.model}"] if arguments.model else []
+    with serve(*settings) as node, tempfile.NamedTemporaryFile("w", encoding="utf-8", suffix=".csv", newline="") as sheet:
+        writer = csv.DictWriter(sheet, list(rows[0]))
+        writer.writeheader()
+        writer.writerows(past)
+        sheet.flush()
+        node.run(f"memory import {sheet.name} --source past")
+        if arguments.model:
+            wait_for("the embeddings", lambda: "being embedded" not in str(forecast(node, past[0])), seconds=3_600)
+        forecasts = [forecast(node, row)["forecast"] for row in future]
+    wins: list[float] = []
+    others: list[float] = []
+    for row, own in zip(future, forecasts, strict=True):
+        (wins if float(row["effect"]) > 1.96 * float(row["se"]) else others).append(own["probabilityOfSuccess"])
+    auc = statistics.fmean((win > other) + (win == other) / 2 for win in wins for other in others)
+    bases = dict(Counter(own["basis"] for own in forecasts))
+    print(f"AUC {auc:.3f} on {len(future)} results with {len(wins)} wins, after {len(past)}; basis: {bases}")
+
+
+if __name__ == "__main__":
+    main()
