@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -155,6 +156,19 @@ class Outages(NodeTest):
         self.expect_counts(flag, served, orders_each=0)
         self.cli(f"trip {flag} --reason test")
         eventually(lambda: (set(serve(client, flag, served).values()), changed[-1:]), ({"a"}, [flag]))
+
+    def test_in_process_asks_a_node_about_flags_that_use_a_list(self) -> None:
+        variants = "--type string --variant a=a --variant b=b"
+        self.cli("segment set banned --description Banned")
+        self.cli(f"flag set listed {variants} --default a --rule in-segment(banned)->b")
+        self.cli(f"flag set dependent {variants} --default b --safe b --rule always->a --prerequisite listed=a")
+        _, client = self.connect(in_process=True)
+        self.assertEqual(serve(client, "listed", ["kim"]), {"kim": "a"})
+        with tempfile.NamedTemporaryFile("w") as file:
+            print("kim", file=file, flush=True)
+            self.cli(f"segment add banned --file {file.name}")
+        eventually(lambda: serve(client, "listed", ["kim", "lee"]), {"kim": "b", "lee": "a"})
+        eventually(lambda: serve(client, "dependent", ["kim", "lee"]), {"kim": "b", "lee": "a"})
 
     def test_in_process_recovers_from_a_failed_first_load(self) -> None:
         flag, relay = self.experiment("late"), self.relay("down")

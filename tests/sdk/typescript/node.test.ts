@@ -1,8 +1,11 @@
 // The Node.js provider against a real node.
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { describe, type TestContext, test } from "node:test";
 import { promisify } from "node:util";
@@ -148,6 +151,17 @@ describe("the Node.js provider", { concurrency: 4 }, () => {
     assert.match((await client.getBooleanDetails("any", false)).errorMessage ?? "", /401/);
     buy(["ada"]);
     await eventually(() => [events, provider.dropped], [["Ready", "Error"], 1]);
+  });
+
+  test("asks a node about a flag that uses a segment's list", async (t) => {
+    const folder = await mkdtemp(join(tmpdir(), "list-"));
+    t.after(() => rm(folder, { recursive: true }));
+    await writeFile(join(folder, "users.txt"), "kim\n");
+    await node.cli("segment set banned --description Banned");
+    await node.cli("flag set listed --type string --variant a=a --variant b=b --default a --rule in-segment(banned)->b");
+    const { serve } = await connected(t, { url: node.url, inProcess: true });
+    await node.cli(`segment add banned --file ${join(folder, "users.txt")}`);
+    await eventually(() => serve("listed", ["kim", "lee"]), { kim: "b", lee: "a" });
   });
 
   test("follows a trip in process through another node, and again after it was closed", async (t) => {

@@ -56,6 +56,7 @@ class InProcess:
         self._nodes, self._status, self._timeout = nodes, status, timeout
         self._core = FlagdCore()
         self._rules = ""
+        self._incomplete: set[str] = set()
         self._context: dict[str, Any] = {}
         self._problem = "the provider is not initialized"
         self._loaded = threading.Event()
@@ -65,6 +66,10 @@ class InProcess:
     @property
     def has_rules(self) -> bool:
         return bool(self._rules)
+
+    def needs_node(self, flag: str) -> bool:
+        """Whether the flag's rules lack something that only a node has, such as a segment's list."""
+        return flag in self._incomplete
 
     def start(self) -> None:
         if self._stop is None:
@@ -151,6 +156,8 @@ class InProcess:
     def _apply(self, message: dict[str, Any]) -> None:
         rules, self._context = message["flagConfiguration"], message.get("syncContext") or {}
         if rules != self._rules:
+            flags = json.loads(rules).get("flags", {})
+            self._incomplete = {key for key, own in flags.items() if own.get("metadata", {}).get("featureopsIncomplete")}
             try:
                 changed = self._core.set_flags_and_get_changed_keys(rules)
             except OpenFeatureError as error:

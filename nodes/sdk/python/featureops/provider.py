@@ -273,13 +273,13 @@ class FeatureOpsProvider(AbstractProvider):
     ) -> FlagResolutionDetails[T]:
         self._open()
         fields, local = flatten(context), self._local
-        if not (self._in_process or local):
+        if self._in_process and not _in_asyncio():
+            self._in_process.catch_up()
+        if self._in_process.needs_node(flag) if self._in_process else not local:
             return self._remote.resolve(kind, flag, default, fields, (queued_at or time.monotonic()) + self._timeout)
         variant = None
         try:
             details: FlagResolutionDetails[T]
-            if self._in_process and not _in_asyncio():
-                self._in_process.catch_up()
             if self._in_process and (self._in_process.has_rules or not local):
                 details = self._in_process.resolve(kind, flag, default, fields)
             else:
@@ -294,7 +294,7 @@ class FeatureOpsProvider(AbstractProvider):
     ) -> FlagResolutionDetails[T]:
         """Requests wait in a pool of their own, so that a node that hangs cannot exhaust the loop's default one."""
         self._adopt()
-        if self._in_process or not _in_asyncio():
+        if (self._in_process and not self._in_process.needs_node(flag)) or not _in_asyncio():
             return self._resolve(kind, flag, default, context)
         call = partial(self._resolve, kind, flag, default, context, time.monotonic())
         return await asyncio.get_running_loop().run_in_executor(self._pool, copy_context().run, call)

@@ -74,6 +74,11 @@ export class InProcess {
     this.running = undefined;
   }
 
+  /** Whether the flag's rules lack something that only a node has, such as a segment's list. */
+  needsNode(flag: string): boolean {
+    return this.core.getFlag(flag)?.metadata.featureopsIncomplete === true;
+  }
+
   resolve<T extends FlagValue>(type: FlagValueType, flag: string, fallback: T, fields: Fields, logger: Logger): ResolutionDetails<T> {
     if (!this.rules) return failure(fallback, "PROVIDER_NOT_READY", `the flags are not loaded yet (${this.problem})`);
     return this.core.resolve(type, flag, fallback, { ...fields, ...this.context } as EvaluationContext, logger);

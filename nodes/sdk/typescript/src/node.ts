@@ -114,7 +114,7 @@ export class FeatureOpsProvider implements Provider {
     const [flag, fallback, context = {}, logger] = call;
     this.open();
     const fields = flatten(context, this.log);
-    if (!this.inProcess && !this.local) return this.remote.resolve(flag, fallback, fields);
+    if (this.inProcess ? this.inProcess.needsNode(flag) : !this.local) return this.remote.resolve(flag, fallback, fields);
     let details: ResolutionDetails<T> | undefined;
     try {
       const resolveLocally = this.local?.[METHODS[type]] as unknown as (...call: Call<T>) => Promise<ResolutionDetails<T>>;

@@ -8,14 +8,14 @@
 //! ahead comes again with its own publication. A client that takes 4 MiB a message, as most do by default, has to be told
 //! to take more, or to ask for a part by a selector: the node says so in its log when a document grows beyond.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use featureops_core::limits::SYNC_SCOPES_MAX;
 use featureops_core::publish::publisher::{Published, READ_MAX};
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::usage;
-use featureops_evaluation::flagd::SyncForm;
+use featureops_evaluation::flagd::{SyncForm, left_out_of};
 use featureops_proto::v1::Flag;
 use featureops_proto::{Collection, Name};
 use featureops_state::MAX_SEGMENTS;
@@ -118,12 +118,19 @@ fn export(host: &Host, scope: &Scope, published: &Published) -> String {
                 (page, below)
             });
             let others = |id: &str| below.get(id);
+            let required: Vec<Flag> = below.values().cloned().collect();
+            let left_out = left_out_of(&required, &shared, &segments);
             for flag in &page {
                 let Some(id) = id(flag) else { continue };
                 // Another environment's flag may stand over it, or the selector leave it out. One that State has and the
                 // publication not yet comes with the next.
                 let seen = selection.find(id).is_some_and(|seen| seen.environment() == environment);
-                if let Some(written) = seen.then(|| form.flag(flag, &others)).flatten() {
+                if let Some(mut written) = seen.then(|| form.flag(flag, &others)).flatten() {
+                    if flag.trip.is_none()
+                        && with_prerequisites(flag, &below).iter().any(|own| !left_out(own).is_empty())
+                    {
+                        mark_incomplete(&mut written);
+                    }
                     let comma = if document.ends_with('{') { "" } else { "," };
                     document.push_str(&format!("{comma}{}:{written}", serde_json::Value::from(id)));
                 }
@@ -137,6 +144,31 @@ fn export(host: &Host, scope: &Scope, published: &Published) -> String {
     }
     document.push_str("}}");
     document
+}
+
+/// The flag, and those that it depends on directly or indirectly.
+fn with_prerequisites<'f>(flag: &'f Flag, others: &'f BTreeMap<String, Flag>) -> Vec<&'f Flag> {
+    let (mut found, mut waiting, mut seen) = (Vec::new(), vec![flag], BTreeSet::new());
+    while let Some(flag) = waiting.pop() {
+        waiting.extend(
+            flag.prerequisites
+                .iter()
+                .filter(|own| seen.insert(&own.flag))
+                .filter_map(|own| others.get(&own.flag)),
+        );
+        found.push(flag);
+    }
+    found
+}
+
+/// Tells the featureops providers to evaluate the flag on a node, because its exported rules lack a list or a prerequisite.
+fn mark_incomplete(definition: &mut serde_json::Value) {
+    let metadata = definition
+        .as_object_mut()
+        .map(|fields| fields.entry("metadata").or_insert_with(|| serde_json::json!({})));
+    if let Some(metadata) = metadata.and_then(serde_json::Value::as_object_mut) {
+        metadata.insert("featureopsIncomplete".to_owned(), true.into());
+    }
 }
 
 fn id(flag: &Flag) -> Option<&str> {
