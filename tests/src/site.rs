@@ -57,12 +57,13 @@ impl fmt::Display for Ended {
 
 /// A port nobody listens on now, from below those that the system gives to outgoing connections. One of those could be
 /// taken by a client that tries to reach the node between two of its lives, even by connecting to itself.
+/// Ports are handed out in sequence, so a test never gets the same one twice before it has bound the first.
 fn free_port() -> u16 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let own = u64::from(std::process::id()) << 16;
+    let first = Chance::new(u64::from(std::process::id())).below(20_000);
     for _ in 0..1_000 {
         let turn = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = u16::try_from(10_000 + Chance::new(own + turn).below(20_000)).unwrap();
+        let port = u16::try_from(10_000 + (first + turn) % 20_000).unwrap();
         if std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }
