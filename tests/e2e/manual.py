@@ -1,4 +1,4 @@
-"""Checks the Markdown files: links resolve, every page of the manual is linked, and commands match docs/cli.md."""
+"""Checks the Markdown files: links resolve, the index lists every page, and commands match the command reference."""
 
 import re
 import subprocess
@@ -25,7 +25,7 @@ def links(page: Path) -> Iterator[tuple[Path, str]]:
 
 def reference() -> dict[str, set[str]]:
     """The options of each command."""
-    sections = re.split(r"^##+ ", (ROOT / "docs/cli.md").read_text(), flags=re.MULTILINE)[1:]
+    sections = re.split(r"^##+ ", (ROOT / "docs/reference/cli.md").read_text(), flags=re.MULTILINE)[1:]
     return {text.split("\n")[0]: set(re.findall(r"^- `(--[\w-]+)", text, re.MULTILINE)) for text in sections}
 
 
@@ -60,10 +60,11 @@ def unknown_words(words: list[str], known: dict[str, set[str]]) -> Iterator[str]
 
 def problems() -> Iterator[str]:
     names = subprocess.check_output(["git", "ls-files", "-co", "--exclude-standard", "*.md"], cwd=ROOT, text=True)
-    known, unlinked = reference(), set(ROOT.glob("docs/*.md"))
+    known, unlinked = reference(), set(ROOT.glob("docs/*/*.md"))
     for name in names.splitlines():
         for target, anchor in links(ROOT / name):
-            unlinked.discard(target)
+            if name == "docs/README.md":
+                unlinked.discard(target)
             if not target.exists():
                 yield f"{name}: {target} does not exist"
             elif anchor and target.suffix == ".md" and anchor not in anchors(target):
@@ -72,7 +73,7 @@ def problems() -> Iterator[str]:
             for word in unknown_words(words, known):
                 yield f"{name}: unknown '{word}' in: featureops {' '.join(words)}"
     for page in sorted(unlinked):
-        yield f"docs/{page.name}: no page links to it; add it to README.md"
+        yield f"{page.relative_to(ROOT)}: add it to docs/README.md"
 
 
 if __name__ == "__main__":

@@ -13,9 +13,9 @@ use featureops_tests::{binary, runtime};
 /// Longest time of one fence: a dozen commands.
 const PATIENCE: Duration = Duration::from_secs(300);
 const README: &str = "README.md";
-const FLAGS: &str = "docs/flags.md";
-const EXPERIMENTS: &str = "docs/experiments.md";
-const OPERATIONS: &str = "docs/operations.md";
+const FLAGS: &str = "docs/guides/flags.md";
+const EXPERIMENTS: &str = "docs/guides/experiments.md";
+const OPERATIONS: &str = "docs/operations/operations.md";
 
 fn read(page: &str) -> String {
     // Cargo sets the variable at run time too, which keeps a moved checkout working.
@@ -107,7 +107,7 @@ fn run(page: &str, commands_min: usize) {
 #[test]
 fn the_first_page() {
     run(README, 11);
-    run("docs/concepts.md", 5);
+    run("docs/start/concepts.md", 5);
 }
 
 /// What the page leaves to a person is done here: to wait a moment, and to kill the first node.
@@ -150,6 +150,6 @@ fn the_guide_to_experiments() {
 #[test]
 fn the_guide_to_operations() {
     run(OPERATIONS, 3);
-    run("docs/security.md", 6);
-    run("docs/backups.md", 4);
+    run("docs/operations/security.md", 6);
+    run("docs/operations/backups.md", 4);
 }
