@@ -27,6 +27,7 @@ pub fn without_log(flag: Flag) -> Flag {
         allocation: None,
         autonomy: None,
         warnings: Vec::new(),
+        origin: None,
         ..flag
     }
 }

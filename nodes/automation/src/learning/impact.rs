@@ -326,6 +326,7 @@ fn message(assessed: impact::Assessment) -> ImpactAssessment {
         affected_share: interval(stage.affected_share),
         affected_users: interval(stage.affected_users),
         revenue_at_risk: stage.revenue_at_risk.and_then(interval),
+        ..Stage::default()
     });
     let segments =
         assessed.segments.into_iter().filter(|segment| segment.sampled >= MIN_SEGMENT_USERS).map(|segment| {

@@ -118,6 +118,7 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
         revenue_per_user: args.revenue_per_user,
         guardrails: args.guardrail,
         start_time: args.at,
+        ..Default::default()
     };
     let call = |channel, request| async move { Client::new(channel).assess_impact(request).await };
     let mut assessed = session.client.read(request, call).await?;

@@ -108,6 +108,7 @@ fn learning_records_read_and_write_their_golden_bytes() {
     let scan = v1::CodeScan {
         references: [(text("checkout"), v1::CodeReferences::default())].into(),
         dynamic_keys: 2,
+        ..Default::default()
     };
     let report = v1::StaleReport {
         flags: vec![v1::StaleAssessment::default()],
@@ -120,7 +121,7 @@ fn learning_records_read_and_write_their_golden_bytes() {
         attributes: vec![text("country")],
         disabled: true,
         sampled_users: 2,
-        seen: Default::default(),
+        ..Default::default()
     };
     for (name, command) in [
         ("model", put_record("", "stale", &model, "")),

@@ -60,6 +60,7 @@ pub fn flag() -> FlagRecord {
         }),
         autonomy: Some(levels()),
         experiment: 3,
+        origin: None,
         cool_down_until_ms: 1_780_272_120_000,
         guard: None,
     }
