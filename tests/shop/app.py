@@ -52,13 +52,14 @@ def must_sign_in() -> bool:
     return "email" not in session and flags.get_boolean_value("sign-in-first", False, visitor())
 
 
-def shipping(items: list[str]) -> int:
-    free = "coffee" in items and flags.get_boolean_value("free-shipping", False, visitor())
-    return 0 if free else SHIPPING
+def shipping(items: list[str], user: EvaluationContext) -> int:
+    if "coffee" in items and flags.get_boolean_value("free-shipping", False, user):
+        return 0
+    return SHIPPING
 
 
 def total(items: list[str]) -> int:
-    return sum(PRODUCTS[item].price for item in items) + shipping(items)
+    return sum(PRODUCTS[item].price for item in items) + shipping(items, visitor())
 
 
 def check_postcode(postcode: str) -> None:
@@ -91,7 +92,7 @@ def product(item: str) -> str:
         abort(404)
     countdown = item == "grinder" and flags.get_boolean_value("countdown", False, visitor())
     return render_template(
-        "product.html", item=item, product=PRODUCTS[item], shipping=shipping([item]), countdown=countdown
+        "product.html", item=item, product=PRODUCTS[item], shipping=shipping([item], visitor()), countdown=countdown
     )
 
 
@@ -124,6 +125,7 @@ def checkout() -> ResponseReturnValue:
     try:
         check_postcode(request.form["postcode"])
     except ValueError:
+        app.logger.error("checkout failed: the postcode is not a number")
         flags.track("checkout_error", visitor())
         return render_template("order.html", failed=True), 500
     amount = total(session.pop("cart"))

@@ -119,7 +119,7 @@ class Deployment:
 
     @contextmanager
     def open_shop(self, **more: str) -> Iterator[None]:
-        """Runs the shop as its README does, with `more` variables. Afterwards the nodes have all of its events."""
+        """Runs the shop as the tutorial does, with `more` variables. Afterwards the nodes have all of its events."""
         entries = [self.entry] if self.balanced else list(self.nodes.values())
         settings = {
             "SHOP_SECRET_KEY": self.secret_key,

@@ -18,6 +18,7 @@ from http.client import HTTPConnection
 from http.cookies import SimpleCookie
 from urllib.parse import urlencode
 
+PRODUCTS = ("coffee", "grinder")
 # The share of visitors who buy, by product and by the offer on its page.
 DEMAND = {
     ("coffee", "plain"): 0.2,
@@ -155,12 +156,16 @@ def main() -> None:
     parser.add_argument("address", nargs="?", default="127.0.0.1:5000")
     parser.add_argument("--days", type=int, default=1)
     parser.add_argument("--visitors", type=int, default=200, help="new visitors per product and day")
+    parser.add_argument("--only", choices=PRODUCTS, help="send visitors for one product")
+    parser.add_argument("--day-length", type=float, default=0, metavar="SECONDS", help="the least time per day")
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     traffic = Traffic(options.address, options.seed)
     for day in range(options.days):
-        counts = traffic.run_day(day, {"coffee": options.visitors, "grinder": options.visitors})
+        end = time.monotonic() + options.day_length
+        counts = traffic.run_day(day, dict.fromkeys([options.only] if options.only else PRODUCTS, options.visitors))
         print(f"day {day}: {describe(counts)}")
+        time.sleep(max(end - time.monotonic(), 0))
 
 
 def describe(counts: Counter[str]) -> str:
