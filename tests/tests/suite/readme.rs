@@ -150,6 +150,7 @@ fn the_guide_to_experiments() {
 #[test]
 fn the_guide_to_operations() {
     run(OPERATIONS, 3);
+    run("docs/operations/upgrades.md", 2);
     run("docs/operations/security.md", 6);
     run("docs/operations/backups.md", 4);
 }
