@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::aliases::{Alias, KEY_FIELDS};
 use crate::names::Role;
+use crate::repository::is_test;
 use crate::sdk;
-use crate::syntax::{CLASSES, Language, Node, Tree, listed, words};
+use crate::syntax::{CLASSES, Language, Node, Tree, contains_any, listed, words};
 
 const MAX_ALIASES: usize = 8;
 /// Members and methods that turn an enum value or a string into its string.
@@ -26,7 +28,7 @@ fn folder(path: &str) -> &str {
 
 fn without_extension(path: &str) -> &str {
     path.rsplit_once('.')
-        .filter(|(_, end)| listed("js jsx mjs cjs ts tsx mts cts py go java rs", end))
+        .filter(|(_, end)| listed("js jsx mjs cjs ts tsx mts cts vue py go java cs rs", end))
         .map_or(path, |(stem, _)| stem)
 }
 
@@ -48,6 +50,16 @@ impl Origin {
             path: name.tree.path.clone(),
             language: name.language(),
             owner: owner.map(|node| node.text().to_owned()),
+        }
+    }
+
+    pub fn alias(&self, name: &str, key: &str, is_constant: bool) -> Alias {
+        Alias {
+            name: name.to_owned(),
+            key: key.to_owned(),
+            path: self.path.clone(),
+            owner: self.owner.clone(),
+            is_constant,
         }
     }
 
@@ -149,11 +161,40 @@ pub fn defined_value(name: Node<'_>) -> Option<Node<'_>> {
         {
             parent.parent()?.field("right")
         }
+        // A key in a Python dictionary is a use of the name.
+        ("pair", _) if name.language() == Language::Python && name.is_name() => None,
         (_, "name" | "left" | "key") | ("field_definition", _) => {
-            name.initializer().filter(|_| !name.is_local()).map(Node::unwrapped)
+            let value = name.initializer().filter(|_| !name.is_local())?.unwrapped();
+            Some(flag_object_key(value).unwrap_or(value))
         }
         _ => None,
     }
+}
+
+/// The key in the definition of a flag object, such as `&Flag{Name: "key"}` or `new Feature("key", false)`.
+fn flag_object_key(value: Node<'_>) -> Option<Node<'_>> {
+    let value = if value.is("unary_expression") { value.first()? } else { value };
+    let (kind, parts) = match value.call() {
+        Some(call)
+            if sdk::method(&call).or_else(|| sdk::conventional(&call)).is_none_or(|_| {
+                value.token("new").is_some()
+                    || call.name.text().starts_with(char::is_uppercase) && call.name.text().ends_with("Flag")
+            }) =>
+        {
+            (call.name, call.arguments)
+        }
+        None if value.is("composite_literal") => (value.first()?, value.field("body")?.children().collect()),
+        _ => return None,
+    };
+    let mut strings = parts.into_iter().filter_map(|part| {
+        let is_named = part.is("keyed_element keyword_argument");
+        let held = if is_named { part.field("value")? } else { part };
+        let held = held.first().filter(|_| held.is("literal_element")).unwrap_or(held);
+        let names_key = !is_named || listed("key Key name Name id ID", part.first()?.text());
+        held.string().filter(|key| names_key && !key.contains(' ')).map(|_| held)
+    });
+    (contains_any(kind.text(), "flag feature toggle") && !kind.text().contains('['))
+        .then(|| strings.next())?
 }
 
 /// The SDK call in an accessor that the OpenFeature CLI generates for Go.
@@ -193,7 +234,7 @@ impl Constants {
                     value: Self::default().resolve(value).filter(|_| fixed()),
                     assignable: holder.is(
                         "assignment var_spec pair field_declaration field_definition public_field_definition",
-                    ) && !holder.has_modifier("final"),
+                    ) && !holder.has_modifier("final const readonly"),
                     accessor: accessor(value),
                 };
                 self.by_name.entry(name.to_owned()).or_default().push(constant);
@@ -216,13 +257,45 @@ impl Constants {
         }
     }
 
+    /// Every constant with a fixed string, as an alias of that string.
+    pub fn aliases(&self) -> impl Iterator<Item = Alias> {
+        let all =
+            self.by_name.iter().flat_map(|(name, all)| all.iter().map(move |constant| (name, constant)));
+        all.filter_map(|(name, constant)| {
+            let key = constant.value.as_ref().or(constant.accessor.as_ref().map(|(key, _)| key))?;
+            // In `{ name: "key" }` the field is no name of the flag.
+            let is_field = listed(KEY_FIELDS, name) || name == "type";
+            (!is_field && !is_test(&constant.origin.path)).then(|| constant.origin.alias(name, key, true))
+        })
+    }
+
+    pub fn holds_other_string(&self, name: &str, key: &str) -> bool {
+        let mut all = self.by_name.get(name).into_iter().flatten();
+        all.any(|constant| constant.value.as_ref().is_some_and(|value| value != key))
+    }
+
     pub fn is_assigned(&self, name: Node<'_>) -> bool {
         self.assigned.contains(&(name.language(), name.string().unwrap_or(name.text()).to_owned()))
     }
 
     fn candidates(&self, qualifier: Option<Node<'_>>, name: Node<'_>) -> Vec<&Constant> {
         let all = self.by_name.get(name.string().unwrap_or_else(|| original_name(name)));
-        best(all.map_or(&[], Vec::as_slice), |constant| constant.origin.rank(qualifier, name))
+        let all = all.map_or(&[][..], Vec::as_slice);
+        let found = best(all, |constant| constant.origin.rank(qualifier, name));
+        // The import goes through a path alias or an index file.
+        let root = qualifier.map_or(name, |qualifier| {
+            qualifier.descendants().find(|part| part.is_name()).unwrap_or(qualifier)
+        });
+        if found.is_empty()
+            && name.language() == Language::Script
+            && root.declaration().is_some_and(|own| own.import().is_some())
+        {
+            let owner = qualifier.map(original_name);
+            return best(all, |Constant { origin, .. }| {
+                usize::from(origin.language == Language::Script && origin.owner.as_deref() == owner)
+            });
+        }
+        found
     }
 
     fn lookup(&self, qualifier: Option<Node<'_>>, name: Node<'_>) -> Option<String> {

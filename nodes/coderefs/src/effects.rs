@@ -1,6 +1,7 @@
 //! Decides whether an expression can be dropped without losing a side effect.
 
 use crate::sdk;
+use crate::spelling::{is_one_of, subwords};
 use crate::syntax::{Call, FUNCTIONS, Language, Node, listed, words};
 
 const EFFECTS: &str = "await await_expression yield yield_expression update_expression named_expression macro_invocation \
@@ -9,10 +10,14 @@ const EFFECTS: &str = "await await_expression yield yield_expression update_expr
 /// SDK and standard types and packages whose constructors and builders only build a value.
 const BUILDERS: &str = "EvaluationContext ImmutableContext MutableContext LDContext LDUser LDValue UnleashContext \
     ContextBuilder Context ldcontext lduser ldvalue HashMap Map List Value String Vec";
-const FUNCTIONS_WITHOUT_EFFECT: &str =
-    "Some Boolean str string len bool dict isinstance useFlags useLDClient";
+const FUNCTIONS_WITHOUT_EFFECT: &str = "Some Boolean str string len bool dict isinstance useFlags useLDClient useTreatments useSplitTreatments useGrowthBook \
+    usePostHog useFeatureFlags useFeatures useToggles getFeatureFlags";
 const METHODS_WITHOUT_EFFECT: &str = "NewEvaluationContext NewTargetlessEvaluationContext WithContext WithFallback Background \
     TODO Context equals isEmpty is_empty len startsWith startswith includes contains toString to_string to_owned as_str clone into";
+
+/// Words in the names of calls that change something or write output.
+const ACTIONS: &str = "print println printf log info write push append add insert put send post publish emit track record \
+    audit save update delete remove pop inc increment count notify dispatch execute capture report";
 
 fn builds_value(call: &Call<'_>) -> bool {
     match call.receiver {
@@ -70,4 +75,47 @@ pub fn effects(node: Node<'_>) -> Vec<Node<'_>> {
 
 pub fn is_pure(node: Node<'_>) -> bool {
     effects(node).is_empty()
+}
+
+/// Whether a call's name says that it only fetches a flag client, or builds the context of an evaluation.
+pub fn prepares_evaluation(call: &Call<'_>) -> bool {
+    const SUBJECTS: &str =
+        "context ctx user client attributes account tenant ld flag flags feature features toggle toggles";
+    let parts: Vec<_> = subwords(call.name.text()).collect();
+    let has = |list| parts.iter().any(|word| is_one_of(list, word));
+    let Some(verb) = parts.first() else { return false };
+    !has("and or next")
+        && (is_one_of("get is has to as current", verb) && (call.arguments.is_empty() || has(SUBJECTS))
+            || is_one_of("use build convert from with", verb) && has(SUBJECTS)
+            || is_one_of("create make new", verb) && has("context ld attributes")
+            || parts
+                .iter()
+                .all(|word| is_one_of(SUBJECTS, word) || is_one_of("evaluation unleash id instance", word)))
+}
+
+/// Whether a function evidently changes something or writes output.
+pub fn acts(function: Node<'_>) -> bool {
+    function.descendants().any(|node| {
+        let changes_other = || {
+            let target = node.field("left").or(node.first()).filter(|target| !target.is("expression_list"));
+            let mut names =
+                target.into_iter().flat_map(Node::descendants).filter(|name| name.is("identifier this"));
+            names.next().is_some_and(|name| name.declaration().is_none_or(|found| !function.contains(found)))
+        };
+        match node.kind() {
+            "global_statement" | "nonlocal_statement" => true,
+            "update_expression"
+            | "inc_statement"
+            | "dec_statement"
+            | "augmented_assignment"
+            | "augmented_assignment_expression"
+            | "compound_assignment_expr" => changes_other(),
+            "expression_statement" => node.first().and_then(Node::call).is_some_and(|call| {
+                let is_local =
+                    call.receiver.and_then(Node::declaration).is_some_and(|name| function.contains(name));
+                !is_local && subwords(call.name.text()).any(|word| is_one_of(ACTIONS, word))
+            }),
+            _ => false,
+        }
+    })
 }

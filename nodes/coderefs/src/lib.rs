@@ -1,8 +1,14 @@
 //! Finds feature flag evaluations in source code and writes patches that remove a flag.
 
+mod aliases;
 mod constants;
+mod copy;
+mod dialects;
+mod dynamic;
 mod effects;
 mod evaluations;
+mod index;
+mod mentions;
 mod names;
 mod remove;
 mod repository;
@@ -10,10 +16,13 @@ mod rewrite;
 mod sarif;
 mod scan;
 mod sdk;
+mod spelling;
 mod syntax;
+mod wrappers;
 
+pub use copy::write_patched_copy;
 pub use remove::{Change, Removal, remove};
 pub use repository::{Note, Progress, Repository};
 pub use sarif::sarif;
-pub use scan::{Kind, Reference, Scan, scan};
+pub use scan::{Kind, Reference, Scan, Survey, scan, survey};
 pub use sdk::Wrapper;

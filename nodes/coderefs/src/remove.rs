@@ -2,11 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::evaluations::{DynamicKeys, Index};
-use crate::repository::{Note, Progress, Repository};
-use crate::rewrite::{Rewriter, remove_definitions};
-use crate::scan::mentions;
+use crate::dynamic::{self, DynamicKeys};
+use crate::evaluations::Evaluation;
+use crate::index::Index;
+use crate::mentions::{Mention, Search};
+use crate::repository::{Note, Progress, Repository, Source, is_document, is_test};
+use crate::rewrite::{Rewriter, Rewritten};
+use crate::scan::Reference;
 use crate::sdk::Wrapper;
+use crate::syntax::{FUNCTIONS, has_word};
+
+const MAX_MENTIONS: usize = 1_000;
+/// A name in more files than this is a common one.
+const MAX_RECEIVERS: usize = 12;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
@@ -64,6 +72,148 @@ fn relocate(mut notes: Vec<Note>, before: &str, after: &str) -> Vec<Note> {
     notes
 }
 
+/// A copy of the sources that the steps of a removal edit.
+#[derive(Clone)]
+struct Draft<'a> {
+    rewriter: &'a Rewriter<'a>,
+    search: &'a Search<'a>,
+    /// The positions of the files that mention or evaluate the flag.
+    relevant: &'a [usize],
+    sources: Vec<Source>,
+    /// With the line numbers before the patch.
+    notes: Vec<Note>,
+    carriers: BTreeSet<String>,
+}
+
+impl Draft<'_> {
+    fn for_each(&mut self, mut step: impl FnMut(&mut Source, &Source) -> Vec<Note>) {
+        for position in self.relevant {
+            if let Some((source, before)) =
+                self.sources.get_mut(*position).zip(self.rewriter.repository.sources.get(*position))
+            {
+                let notes = step(source, before);
+                self.notes.extend(relocate(notes, &before.text, &source.text));
+            }
+        }
+    }
+
+    /// The first pass leaves getters, which may go as a whole, and tests. The last one reports what stays.
+    fn fold(&mut self, is_last: bool) {
+        let rewriter = self.rewriter;
+        let is_getter = |found: &Evaluation<'_>| {
+            found.node.enclosing(FUNCTIONS).is_some() && rewriter.index.reader_around(found).is_some()
+        };
+        let mut all_carriers = BTreeSet::new();
+        self.for_each(|source, _| {
+            let Some(tree) = source.parse().ok().filter(|_| is_last || !is_test(&source.path)) else {
+                return Vec::new();
+            };
+            let rewrite = || rewriter.file(&tree, &|found| is_last || !is_getter(found));
+            match source.read_only.map_or_else(rewrite, |reason| Err(reason.to_owned())) {
+                Ok(Rewritten { text, refused, constants, carriers }) => {
+                    all_carriers.extend(carriers);
+                    source.text = text;
+                    refused.into_iter().filter(|_| is_last).chain(constants).collect()
+                }
+                Err(reason) => {
+                    let evaluations = rewriter.evaluations(&tree).into_iter().filter(|_| is_last);
+                    evaluations.map(|found| Note::new(&source.path, found.node.line(), &reason)).collect()
+                }
+            }
+        });
+        self.carriers.extend(all_carriers);
+    }
+
+    /// The first line in each file that reads a property to which the flag's value is passed.
+    fn receivers(&self) -> Vec<Note> {
+        let of_name = |name: &String| {
+            let files = self
+                .sources
+                .iter()
+                .filter(|source| !is_document(&source.path) && has_word(&source.text, name));
+            let note = |source: &Source| {
+                let line = source.text.lines().position(|line| has_word(line, name)).unwrap_or(0) + 1;
+                Note::new(&source.path, line, format!("`{name}` may now always have the flag's value"))
+            };
+            Some(files.map(note).take(MAX_RECEIVERS + 1).collect::<Vec<_>>())
+                .filter(|notes| notes.len() <= MAX_RECEIVERS)
+        };
+        self.carriers.iter().filter_map(of_name).flatten().collect()
+    }
+
+    /// Removes what only existed for the flag. Defaults and mocks only go with its last use.
+    fn finish(&mut self, is_last_use: bool) {
+        let rewriter = self.rewriter;
+        if rewriter.repository.single_file {
+            return self.fold(true);
+        }
+        if is_last_use {
+            self.for_each(|source, before| {
+                if is_test(&source.path) {
+                    rewriter.delete_mocks(source);
+                }
+                rewriter.delete_entries(source, &before.text);
+                Vec::new()
+            });
+        }
+        // An import that a deleted mock referred to can go now.
+        let current = self.sources.clone();
+        self.for_each(|source, _| {
+            Rewriter { sources: &current, ..*rewriter }.delete_unused_imports(source);
+            Vec::new()
+        });
+        rewriter.delete_unused_getters(&mut self.sources);
+        self.fold(true);
+        rewriter.delete_unused_getters(&mut self.sources);
+        rewriter.remove_definitions(&mut self.sources, is_last_use);
+    }
+
+    /// Whether no use of the flag would be left outside tests, comments and documents.
+    fn removes_every_use(&self) -> bool {
+        let mut trial = self.clone();
+        trial
+            .sources
+            .iter_mut()
+            .filter(|source| is_test(&source.path))
+            .for_each(|source| source.text.clear());
+        trial.finish(true);
+        let is_definition = |Mention { reference, alias, .. }: &Mention| {
+            alias.is_some() && reference.code.contains(&reference.key) && !reference.code.contains('(')
+        };
+        trial.mentions().iter().all(|mention| mention.is_prose() || is_definition(mention))
+    }
+
+    fn mentions(&self) -> Vec<Mention> {
+        let sources = self.relevant.iter().filter_map(|position| self.sources.get(*position));
+        sources.flat_map(|source| self.search.mentions(source)).filter(|mention| !mention.ambiguous).collect()
+    }
+
+    /// Adds notes that have the line numbers after the patch.
+    fn add_notes(&mut self, notes: Vec<Note>) {
+        for (before, after) in self.rewriter.repository.sources.iter().zip(&self.sources) {
+            let own = notes.iter().filter(|note| note.path == after.path).cloned().collect();
+            self.notes.extend(relocate(own, &before.text, &after.text));
+        }
+    }
+}
+
+fn mention_note(mention: &Mention, source: Option<&Source>) -> Note {
+    let Reference { path, line, test, .. } = &mention.reference;
+    let subject = mention
+        .alias
+        .as_ref()
+        .map_or("the flag".to_owned(), |name| format!("`{name}`, which stands for the flag,"));
+    let message = match source {
+        Some(Source { read_only: Some(reason), .. }) => (*reason).to_owned(),
+        _ if mention.ambiguous => "this may be the flag, or something else with its name".to_owned(),
+        _ if mention.is_prose() => format!("{subject} is still mentioned in a comment or document"),
+        _ if *test => format!("{subject} is still mentioned in a test; update or delete it"),
+        Some(source) if source.language().is_some() => format!("{subject} is still mentioned"),
+        _ => format!("{subject} is mentioned in a kind of file that is not patched"),
+    };
+    Note::new(path, *line, message)
+}
+
 /// Rewrites the code as if the flag always had this value. No file is written.
 pub fn remove(
     repository: &Repository,
@@ -73,49 +223,76 @@ pub fn remove(
     progress: Progress<'_>,
 ) -> Removal {
     let index = Index::build(repository, wrappers, &[key.to_owned()], progress);
-    let rewriter = Rewriter { repository, index: &index, key, value };
-    let mut removal = Removal::default();
-    let mut dynamic = DynamicKeys::default();
-    let mut sources = repository.sources.clone();
-    for (done, source) in sources.iter_mut().enumerate() {
-        progress(repository.sources.len() + done, 2 * repository.sources.len());
-        let Some(Ok(tree)) = index.may_evaluate(source).then(|| source.parse()) else { continue };
-        let mut evaluations = index.evaluations(&tree);
-        evaluations.iter().for_each(|evaluation| dynamic.add(evaluation));
-        evaluations.retain(|evaluation| evaluation.key.as_deref() == Some(key));
-        if evaluations.is_empty() {
-            continue;
+    let rewriter = Rewriter { repository, sources: &repository.sources, index: &index, key, value };
+    let search = index.search(repository, &BTreeSet::from([key]));
+    let (mut dynamic, mut relevant) = (DynamicKeys::default(), Vec::new());
+    for (position, source) in repository.sources.iter().enumerate() {
+        progress(repository.sources.len() + position, 2 * repository.sources.len());
+        let tree = index.may_evaluate(source).then(|| source.parse().ok()).flatten();
+        let evaluations = tree.as_ref().map(|tree| index.evaluations(tree)).unwrap_or_default();
+        evaluations.iter().for_each(|evaluation| dynamic.add(&index.constants, evaluation));
+        if !index.is_parsed(source) {
+            dynamic.add_text(source);
         }
-        match source.read_only.map_or_else(|| rewriter.file(&tree), |reason| Err(reason.to_owned())) {
-            Ok((text, notes)) => {
-                removal.remaining.extend(relocate(notes, &source.text, &text));
-                source.text = text;
-            }
-            Err(reason) => removal
-                .remaining
-                .extend(evaluations.iter().map(|found| Note::new(&source.path, found.node.line(), &reason))),
+        if evaluations.iter().any(|found| found.key.as_deref() == Some(key))
+            || !search.mentions(source).is_empty()
+        {
+            relevant.push(position);
         }
     }
-    remove_definitions(repository, &mut sources, key);
-    for (before, after) in repository.sources.iter().zip(sources) {
-        if after.text.contains(key) {
-            let reason = after.read_only.unwrap_or(match after.language() {
-                Some(_) => {
-                    "the key is still mentioned; if a function evaluates it here, name it with --wrapper"
-                }
-                None => "the key is mentioned in a language that is not supported",
-            });
-            let notes = mentions(&after, &BTreeSet::from([key]))
-                .iter()
-                .map(|found| Note::new(&found.path, found.line, reason))
-                .collect();
-            removal.remaining.extend(relocate(notes, &before.text, &after.text));
-        }
-        if before.text != after.text {
-            removal.changes.push(Change { path: after.path, before: before.text.clone(), after: after.text });
-        }
+    let mut dynamic = dynamic.into_sites();
+    dynamic.retain(|site| dynamic::matches(&site.pattern, key));
+    let may_be_built = dynamic.iter().any(|site| site.pattern != "*");
+    let sources = repository.sources.clone();
+    let mut draft = Draft {
+        rewriter: &rewriter,
+        search: &search,
+        relevant: &relevant,
+        sources,
+        notes: Vec::new(),
+        carriers: BTreeSet::new(),
+    };
+    draft.fold(false);
+    draft.finish(!may_be_built && draft.removes_every_use());
+    let mut notes = if repository.single_file {
+        Vec::new()
+    } else {
+        rewriter.delete_unused_functions(&mut draft.sources)
+    };
+    let mut mentions = draft.mentions();
+    let is_unchanged =
+        || repository.sources.iter().zip(&draft.sources).all(|(before, after)| before.text == after.text);
+    if mentions.is_empty() && draft.notes.is_empty() && is_unchanged() {
+        mentions.extend(draft.sources.iter().flat_map(|source| search.mentions(source)));
     }
-    removal.remaining.sort_by(|a, b| (&a.path, a.line).cmp(&(&b.path, b.line)));
-    removal.remaining.dedup_by(|a, b| a.path == b.path && a.line == b.line);
-    Removal { dynamic: dynamic.into_notes(), skipped: index.notes, ..removal }
+    let source = |path: &str| draft.sources.iter().find(|source| source.path == path);
+    notes.extend(
+        mentions
+            .iter()
+            .take(MAX_MENTIONS)
+            .map(|mention| mention_note(mention, source(&mention.reference.path))),
+    );
+    notes.extend(draft.receivers());
+    draft.add_notes(notes);
+    let mut remaining = draft.notes;
+    remaining.sort_by(|a, b| (&a.path, a.line).cmp(&(&b.path, b.line)));
+    remaining.dedup_by(|a, b| a.path == b.path && a.line == b.line);
+    if mentions.len() > MAX_MENTIONS {
+        remaining.push(Note::new(
+            ".",
+            0,
+            format!("{} more mentions are not listed", mentions.len() - MAX_MENTIONS),
+        ));
+    }
+    let changed =
+        repository.sources.iter().zip(draft.sources).filter(|(before, after)| before.text != after.text);
+    let changes = changed
+        .map(|(before, after)| Change { path: after.path, before: before.text.clone(), after: after.text })
+        .collect();
+    Removal {
+        changes,
+        remaining,
+        dynamic: dynamic.into_iter().map(|site| site.note).collect(),
+        skipped: index.notes.clone(),
+    }
 }

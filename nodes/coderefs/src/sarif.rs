@@ -6,7 +6,7 @@ use crate::scan::{Kind, Scan};
 
 const RULES: [(&str, &str); 5] = [
     ("flag-reference", "A feature flag is evaluated."),
-    ("flag-mention", "A string equals the key of a feature flag."),
+    ("flag-mention", "The text mentions a feature flag."),
     ("undefined-flag", "The flag is not among the known flags."),
     ("dynamic-key", "The flag key is only known at run time."),
     ("skipped-file", "The file was not fully scanned."),

@@ -1,20 +1,26 @@
 //! Lists the flag references of a repository.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::evaluations::{DynamicKeys, Index};
-use crate::repository::{Note, Progress, Repository, Source, is_test};
+use crate::dynamic::{self, DynamicKeys};
+use crate::index::Index;
+use crate::mentions::Mention;
+use crate::repository::{Note, Progress, Repository, is_test};
 use crate::sdk::Wrapper;
 use crate::syntax::Node;
+
+/// Per key.
+const MAX_MENTIONS: usize = 500;
+const MAX_AMBIGUOUS_MENTIONS: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// An SDK or a wrapper evaluates the flag.
     Call,
-    /// A string equals a known key for which no call was found.
+    /// A known key, or a constant or getter of it, occurs outside a recognized call.
     Mention,
 }
 
@@ -73,81 +79,118 @@ fn reference(node: Node<'_>, key: String, kind: Kind) -> Reference {
     }
 }
 
-/// Strings that equal one of the keys. Files that do not parse are searched as text.
-pub(crate) fn mentions(source: &Source, keys: &BTreeSet<&str>) -> Vec<Reference> {
-    let mut found = Vec::new();
-    // A shell script's arguments need no quotes.
-    let separators: &[char] = if source.path.ends_with(".sh") {
-        &['"', '\'', '`', ' ', '/', '=', ')', ';']
-    } else {
-        &['"', '\'', '`']
-    };
-    for (number, line) in source.text.lines().enumerate() {
-        let mut column = 0;
-        for part in line.split(separators) {
-            if column > 0 && keys.contains(part) {
-                let (path, test) = (source.path.clone(), is_test(&source.path));
-                found.push(Reference {
-                    key: part.into(),
-                    path,
-                    line: number + 1,
-                    column,
-                    kind: Kind::Mention,
-                    test,
-                    code: excerpt(line),
-                });
-            }
-            column += part.chars().count() + 1;
-        }
-    }
-    if !found.is_empty()
-        && let Ok(tree) = source.parse()
-        && tree.error_line.is_none()
-    {
-        let mention =
-            |node: Node<'_>| Some(reference(node, (*keys.get(node.string()?)?).to_owned(), Kind::Mention));
-        return tree.nodes().filter_map(mention).collect();
-    }
-    found
+/// A scan, with what limits the conclusion that a key is not in the code.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Survey {
+    #[serde(flatten)]
+    pub scan: Scan,
+    /// Globs of the keys that are built at run time, such as `exp-*`.
+    pub dynamic_patterns: Vec<String>,
+    /// Paths that were not searched at all.
+    pub unread: Vec<String>,
+    /// Known keys without a reference that a dynamic key or an unread file may use.
+    pub uncertain: Vec<String>,
 }
 
-/// Finds every evaluation. `known_keys` may be empty.
+/// Finds every evaluation, and every mention of the known keys. `known_keys` may be empty.
 pub fn scan(
     repository: &Repository,
     wrappers: &[Wrapper],
     known_keys: &[String],
     progress: Progress<'_>,
 ) -> Scan {
+    survey(repository, wrappers, known_keys, progress).scan
+}
+
+/// Like [`scan`], and says what the scan cannot rule out.
+pub fn survey(
+    repository: &Repository,
+    wrappers: &[Wrapper],
+    known_keys: &[String],
+    progress: Progress<'_>,
+) -> Survey {
     let index = Index::build(repository, wrappers, known_keys, progress);
-    let mut scan = Scan { files: repository.sources.len(), ..Scan::default() };
-    let mut dynamic = DynamicKeys::default();
+    let known: BTreeSet<&str> = known_keys.iter().map(String::as_str).collect();
+    let search = index.search(repository, &known);
+    let mut scan = Scan { files: repository.sources.len(), skipped: index.notes.clone(), ..Scan::default() };
+    let (mut dynamic, mut mentions) = (DynamicKeys::default(), BTreeMap::<String, Mentions>::new());
     for (done, source) in repository.sources.iter().enumerate() {
         progress(scan.files + done, 2 * scan.files);
         scan.lines += source.text.lines().count();
+        let mut calls = BTreeSet::new();
+        if !index.is_parsed(source) {
+            dynamic.add_text(source);
+        }
         if index.may_evaluate(source)
             && let Ok(tree) = source.parse()
         {
             for evaluation in index.evaluations(&tree) {
-                dynamic.add(&evaluation);
-                scan.references.extend(evaluation.key.map(|key| reference(evaluation.node, key, Kind::Call)));
+                dynamic.add(&index.constants, &evaluation);
+                let Some(key) = evaluation.key else { continue };
+                calls.extend([evaluation.node, evaluation.key_node].map(|node| (key.clone(), node.line())));
+                scan.references.push(reference(evaluation.node, key, Kind::Call));
+            }
+        }
+        for Mention { reference, ambiguous, .. } in search.mentions(source) {
+            if !calls.contains(&(reference.key.clone(), reference.line)) {
+                mentions.entry(reference.key.clone()).or_default().add(reference, ambiguous);
             }
         }
     }
-    let known: BTreeSet<&str> = known_keys.iter().map(String::as_str).collect();
-    if !known.is_empty() {
-        let mut uncalled = known.clone();
-        for reference in scan.references.iter().filter(|reference| !reference.test) {
-            uncalled.remove(reference.key.as_str());
+    let called: BTreeSet<_> =
+        scan.references.iter().filter(|found| !found.test).map(|found| found.key.clone()).collect();
+    for (key, Mentions { clear, ambiguous, dropped }) in mentions {
+        let is_known_use = called.contains(&key) || clear.iter().any(|found| !found.test);
+        scan.references.extend(clear.into_iter().chain(ambiguous.into_iter().filter(|_| !is_known_use)));
+        if dropped > 0 {
+            scan.skipped.push(Note::new(
+                ".",
+                0,
+                format!("{dropped} more mentions of '{key}' are not listed"),
+            ));
         }
-        for source in &repository.sources {
-            let keys = if source.language().is_some() { &uncalled } else { &known };
-            scan.references.extend(mentions(source, keys).into_iter().filter(|mention| !mention.test));
-        }
-        let referenced: BTreeSet<&str> =
-            scan.references.iter().map(|reference| reference.key.as_str()).collect();
-        scan.unreferenced = known.difference(&referenced).map(|key| (*key).to_owned()).collect();
-        scan.undefined = referenced.difference(&known).map(|key| (*key).to_owned()).collect();
     }
     scan.references.sort();
-    Scan { dynamic: dynamic.into_notes(), skipped: index.notes, ..scan }
+    let sites = dynamic.into_sites();
+    let patterns: BTreeSet<_> =
+        sites.iter().filter(|site| !is_test(&site.note.path)).map(|site| site.pattern.clone()).collect();
+    scan.dynamic = sites.into_iter().map(|site| site.note).collect();
+    let referenced: BTreeSet<&str> = scan.references.iter().map(|found| found.key.as_str()).collect();
+    let mut unread = repository.unread.clone();
+    unread.extend((!search.is_usable()).then(|| ".".to_owned()));
+    let may_be_used = |key: &String| {
+        !unread.is_empty() || patterns.iter().any(|pattern| pattern != "*" && dynamic::matches(pattern, key))
+    };
+    let (uncertain, unreferenced) =
+        known.difference(&referenced).map(|key| (*key).to_owned()).partition(may_be_used);
+    let undefined =
+        referenced.difference(&known).filter(|_| !known.is_empty()).map(|key| (*key).to_owned()).collect();
+    let scan = Scan { unreferenced, undefined, ..scan };
+    Survey { scan, dynamic_patterns: patterns.into_iter().collect(), unread, uncertain }
+}
+
+/// The mentions of one key.
+#[derive(Default)]
+struct Mentions {
+    clear: Vec<Reference>,
+    ambiguous: Vec<Reference>,
+    dropped: usize,
+}
+
+impl Mentions {
+    fn add(&mut self, reference: Reference, ambiguous: bool) {
+        let (list, limit) = if ambiguous {
+            (&mut self.ambiguous, MAX_AMBIGUOUS_MENTIONS)
+        } else {
+            (&mut self.clear, MAX_MENTIONS)
+        };
+        // Mentions in tests must not crowd out the first one in other code.
+        if list.len() < limit || !reference.test && list.iter().all(|found| found.test) {
+            list.push(reference);
+        } else {
+            self.dropped += usize::from(!ambiguous);
+        }
+    }
 }

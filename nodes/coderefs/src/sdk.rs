@@ -1,5 +1,6 @@
-//! The evaluation methods of the OpenFeature, LaunchDarkly and Unleash SDKs.
+//! The evaluation methods of the flag SDKs, and the names that teams give their own.
 
+use crate::spelling::{is_one_of, subwords};
 use crate::syntax::{Call, Language, Node, contains_any, listed, words};
 
 /// A function that returns a flag's value and has no other effect, written `[RECEIVER.]NAME[:POSITION]`.
@@ -57,9 +58,12 @@ pub struct Method {
     /// Returns a promise in the JavaScript server SDKs, and a plain value in the browser SDKs.
     pub promise_on_server: bool,
     pub asynchronous: bool,
+    /// Returns the opposite of the flag's value.
+    pub negated: bool,
 }
 
-pub const FLAG_WORDS: &str = "flag feature toggle unleash launchdarkly ldclient";
+pub const FLAG_WORDS: &str =
+    "flag feature toggle unleash launchdarkly ldclient growthbook statsig posthog flipt flipper";
 
 fn value_type(name: &str) -> Option<Type> {
     Some(match name {
@@ -103,6 +107,9 @@ pub fn method(call: &Call<'_>) -> Option<Method> {
             || suggests(subject, "client")
             || words(subject.text()).any(|word| listed("ld ff", word))
     };
+    if let Some(method) = vendor_method(call, name, plain) {
+        return Some(method);
+    }
     match name {
         "isenabled" | "isenabledstr" => {
             return on_client().then_some(Method { value: Type::Boolean, ..plain });
@@ -153,12 +160,88 @@ pub fn method(call: &Call<'_>) -> Option<Method> {
     matches.then_some(Method { value, field, fallible: rust, promise_on_server, ..plain })
 }
 
+/// GrowthBook, Flipt, Statsig, Split and PostHog.
+fn vendor_method(call: &Call<'_>, name: &str, plain: Method) -> Option<Method> {
+    let is_on = |hints| suggests(call.receiver.unwrap_or(call.name), hints);
+    let (boolean, go) = (Method { value: Type::Boolean, ..plain }, call.name.language() == Language::Go);
+    // The server SDKs take the user first.
+    let after_user = usize::from(call.arguments.get(1).is_some_and(|second| !second.is("object dictionary")));
+    Some(match name {
+        "ison" | "isoff" if is_on("growthbook gb") => Method { negated: name == "isoff", ..boolean },
+        "usefeatureison" | "usefeatureflagenabled" | "usegatevalue" | "usefliptboolean" => boolean,
+        "getfeaturevalue" | "usefeaturevalue" => plain,
+        "evalfeature" => Method { position: usize::from(go), field: Some("value"), ..plain },
+        "checkgate" | "checkgatesync" => {
+            Method { position: after_user, promise_on_server: name == "checkgate", ..boolean }
+        }
+        "usegate" | "usefeaturegate" | "getfeaturegate" if is_on("statsig") => {
+            Method { position: after_user, field: Some("value"), ..boolean }
+        }
+        "gettreatment" | "treatment" if name != "treatment" || go && is_on("split") => {
+            Method { position: after_user, value: Type::String, ..plain }
+        }
+        "isfeatureenabled" | "featureenabled" | "getfeatureflag" if is_on("posthog") => Method {
+            value: if name == "getfeatureflag" { Type::Any } else { Type::Boolean },
+            fallible: go,
+            asynchronous: call.name.language() == Language::Script && after_user == 1,
+            ..plain
+        },
+        "usefeatureflagvariantkey" | "usefliptvariant" => Method { value: Type::String, ..plain },
+        "evaluateboolean" | "boolean" if is_on("flipt") || name != "boolean" && is_on("client") => {
+            Method { position: usize::from(go), field: Some("enabled"), ..boolean }
+        }
+        "evaluatevariant" | "variant" if is_on("flipt") || name != "variant" && is_on("client") => {
+            Method { position: usize::from(go), value: Type::String, field: Some("variantKey"), ..plain }
+        }
+        _ => return None,
+    })
+}
+
+/// Recognizes a function that reads a flag by its name, such as `isFeatureEnabled`, `has_feature` or `flags.Bool`.
+pub fn conventional(call: &Call<'_>) -> Option<Method> {
+    const ANSWERS: &str = "is has enabled active on bool boolean disabled off";
+    const OTHERS: &str = "use get check lookup feature features flag flags flagged toggle toggled switch gate experiment value \
+        for by in current cached async sync variation ld user org organization team account tenant project workspace";
+    let name = call.name.text();
+    let has = |list| subwords(name).any(|word| is_one_of(list, word));
+    let is_named = subwords(name).all(|word| is_one_of(ANSWERS, word) || is_one_of(OTHERS, word));
+    let is_setter = name.starts_with("toggle") && !has("enabled is");
+    if !is_named || is_setter || name.contains('$') || call.arguments.is_empty() && call.receiver.is_none() {
+        return None;
+    }
+    let is_about_flags = has("feature flag toggle switch gate experiment")
+        || call.receiver.is_some_and(|receiver| suggests(receiver, FLAG_WORDS))
+        || call
+            .arguments
+            .iter()
+            .any(|key| key.member().is_some_and(|(owner, _)| contains_any(owner.text(), FLAG_WORDS)));
+    is_about_flags.then(|| Method {
+        value: if has(ANSWERS) && name != "has" { Type::Boolean } else { Type::Any },
+        negated: has("disabled off"),
+        asynchronous: has("async"),
+        ..Method::default()
+    })
+}
+
 /// The argument that holds the key, given by position or by one of the keywords.
 pub fn key_argument<'t>(call: &Call<'t>, position: usize, keywords: &str) -> Option<Node<'t>> {
     let mut named = call.arguments.iter().filter(|node| node.is("keyword_argument"));
     match named.find(|node| node.first().is_some_and(|name| listed(keywords, name.text()))) {
         Some(argument) => argument.field("value"),
-        None => call.arguments.get(position).copied().filter(|node| !node.is("keyword_argument")),
+        None => {
+            let argument =
+                call.arguments.get(position).copied().filter(|node| !node.is("keyword_argument"))?;
+            // Flipt and PostHog's Go SDK take a request object.
+            let request = if argument.is("unary_expression") { argument.first()? } else { argument };
+            let fields = request.token("literal_value").unwrap_or(request).children();
+            let field = fields.filter(|field| field.is("pair keyed_element")).find(|field| {
+                field.first().is_some_and(|name| listed("flagKey FlagKey flag_key Key", name.text()))
+            });
+            let value = field.and_then(|field| field.field("value"));
+            Some(value.map_or(argument, |value| {
+                value.first().filter(|_| value.is("literal_element")).unwrap_or(value)
+            }))
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Syntax trees, parsed by ast-grep and flattened so that parents and descendants are cheap to visit.
 
+use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -7,12 +8,14 @@ use std::sync::OnceLock;
 use ast_grep_core::AstGrep;
 use ast_grep_language::{LanguageExt as _, SupportLang};
 
+use crate::dialects;
 use crate::names::Names;
 
 /// Bounds every recursion over a tree.
 const MAX_DEPTH: usize = 400;
+const MAX_REPAIRS: usize = 8;
 
-/// JavaScript, TypeScript and TSX import each other, so they count as one language.
+/// JavaScript, TypeScript and TSX import each other, so they count as one language. C# follows Java's rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Language {
     Script,
@@ -30,13 +33,14 @@ pub struct Grammar {
     names: OnceLock<(Vec<String>, Vec<String>)>,
 }
 
-static GRAMMARS: [Grammar; 7] = [
+static GRAMMARS: [Grammar; 8] = [
     Grammar::new(Language::Script, SupportLang::JavaScript, "js jsx mjs cjs"),
-    Grammar::new(Language::Script, SupportLang::TypeScript, "ts mts cts"),
+    Grammar::new(Language::Script, SupportLang::TypeScript, "ts mts cts vue"),
     Grammar::new(Language::Script, SupportLang::Tsx, "tsx"),
     Grammar::new(Language::Python, SupportLang::Python, "py"),
     Grammar::new(Language::Go, SupportLang::Go, "go"),
     Grammar::new(Language::Java, SupportLang::Java, "java"),
+    Grammar::new(Language::Java, SupportLang::CSharp, "cs"),
     Grammar::new(Language::Rust, SupportLang::Rust, "rs"),
 ];
 
@@ -98,6 +102,8 @@ pub struct Tree {
     pub language: Language,
     pub error_line: Option<usize>,
     pub names: OnceCell<Names>,
+    /// What the parser was not shown.
+    hidden: String,
     entries: Vec<Entry>,
 }
 
@@ -114,7 +120,47 @@ impl Tree {
                 return Ok(tree);
             }
         }
-        Self::flatten(grammar, path, text, text)
+        let flatten = |input: &str| {
+            let mut tree = Self::flatten(grammar, path, text, input)?;
+            let is_hidden = |at: usize| input.as_bytes().get(at) != text.as_bytes().get(at);
+            if input != text {
+                tree.hidden = dialects::masked(text, |at| !is_hidden(at));
+            }
+            Ok::<_, String>(tree)
+        };
+        let input = if path.ends_with(".vue") {
+            let scripts = dialects::script_ranges(text);
+            Cow::Owned(dialects::masked(text, |at| !scripts.iter().any(|script| script.contains(&at))))
+        } else if grammar.language == Language::Script && text.contains(">`") {
+            let types = dialects::template_type_arguments(text);
+            Cow::Owned(dialects::masked(text, |at| types.iter().any(|range| range.contains(&at))))
+        } else {
+            Cow::Borrowed(text)
+        };
+        let tree = flatten(&input)?;
+        let (mut input, mut error_line) = (input, tree.error_line);
+        for _ in 0..if grammar.language == Language::Script { MAX_REPAIRS } else { 0 } {
+            let next = error_line.map(|line| dialects::without_ampersands(&input, line));
+            let Some(next) = next.filter(|next| *next != input) else { break };
+            let repaired = flatten(&next)?;
+            // A `+` that parses as an operator was not in text.
+            let changes_code = repaired
+                .entries
+                .iter()
+                .any(|entry| entry.kind == "+" && text.get(entry.range.clone()) == Some("&"));
+            if repaired.error_line.is_none() && !changes_code {
+                return Ok(repaired);
+            }
+            (input, error_line) = (Cow::Owned(next), repaired.error_line);
+        }
+        Ok(tree)
+    }
+
+    /// Whether text that was not parsed, such as a Vue template, may use a name.
+    pub fn template_uses(&self, name: &str) -> bool {
+        !self.hidden.is_empty()
+            && (has_word(&self.hidden, name)
+                || !crate::spelling::Spellings::new([name]).find(&self.hidden).is_empty())
     }
 
     fn flatten(grammar: &'static Grammar, path: &str, text: &str, input: &str) -> Result<Self, String> {
@@ -122,27 +168,36 @@ impl Tree {
         let (kinds, fields) = grammar.names();
         let root = parsed.root().get_inner_node();
         let mut cursor = root.walk();
-        let (mut entries, mut open, mut error_line) = (Vec::<Entry>::new(), Vec::new(), None);
+        let (mut entries, mut open, mut error_line) =
+            (Vec::<Entry>::new(), Vec::<Option<usize>>::new(), None);
         'nodes: loop {
             let node = cursor.node();
             let line = node.start_position().row + 1;
             if node.is_error() || node.is_missing() {
                 error_line.get_or_insert(line);
             }
-            entries.push(Entry {
-                kind: kinds.get(usize::from(node.kind_id())).map_or("ERROR", String::as_str),
-                field: cursor
-                    .field_id()
-                    .and_then(|id| fields.get(usize::from(id.get())))
-                    .map_or("", String::as_str),
-                named: node.is_named() && !node.is_extra(),
+            let parent = open.iter().rev().find_map(|id| *id);
+            let kind = kinds.get(usize::from(node.kind_id())).map_or("ERROR", String::as_str);
+            let field =
+                cursor.field_id().and_then(|id| fields.get(usize::from(id.get()))).map_or("", String::as_str);
+            let shape = if grammar.parser == SupportLang::CSharp {
+                let parent = parent.and_then(|id| entries.get(id)).map_or("", |entry| entry.kind);
+                dialects::csharp((kind, field), parent, text.get(node.byte_range()).unwrap_or_default())
+            } else {
+                Some((kind, field))
+            };
+            let (id, named) = (entries.len(), node.is_named() && !node.is_extra());
+            entries.extend(shape.map(|(kind, field)| Entry {
+                kind,
+                field,
+                named,
                 range: node.byte_range(),
                 line,
-                parent: open.last().copied(),
-                after: entries.len() + 1,
-            });
+                parent,
+                after: id + 1,
+            }));
             if cursor.goto_first_child() {
-                open.push(entries.len() - 1);
+                open.push(shape.map(|_| id));
                 if open.len() > MAX_DEPTH {
                     return Err(format!("the code is nested more than {MAX_DEPTH} levels deep"));
                 }
@@ -150,8 +205,10 @@ impl Tree {
             }
             while !cursor.goto_next_sibling() {
                 let after = entries.len();
-                let Some(parent) = open.pop().and_then(|id| entries.get_mut(id)) else { break 'nodes };
-                parent.after = after;
+                let Some(id) = open.pop() else { break 'nodes };
+                if let Some(parent) = id.and_then(|id| entries.get_mut(id)) {
+                    parent.after = after;
+                }
                 cursor.goto_parent();
             }
         }
@@ -161,6 +218,7 @@ impl Tree {
             language: grammar.language,
             error_line: error_line.or(root.has_error().then_some(1)),
             names: OnceCell::new(),
+            hidden: String::new(),
             entries,
         })
     }
@@ -209,7 +267,7 @@ pub struct Call<'t> {
 
 pub const FUNCTIONS: &str = "function_declaration function_expression arrow_function method_definition \
     generator_function generator_function_declaration function_definition lambda method_declaration func_literal \
-    constructor_declaration lambda_expression function_item closure_expression";
+    constructor_declaration lambda_expression function_item closure_expression property_declaration";
 pub const CLASSES: &str = "class_declaration abstract_class_declaration class_definition enum_declaration \
     interface_declaration record_declaration impl_item trait_item mod_item internal_module";
 pub const STRINGS: &str =
@@ -323,6 +381,14 @@ impl<'t> Node<'t> {
 
     pub fn has_modifier(self, modifier: &str) -> bool {
         self.token("modifiers function_modifiers").unwrap_or(self).token(modifier).is_some()
+    }
+
+    /// The decorators or annotations of a declaration.
+    pub fn decorators(self) -> impl Iterator<Item = Self> {
+        let holder = self.token("modifiers").unwrap_or(self.or_parent("decorated_definition"));
+        let above = std::iter::successors(self.previous(), |node| node.previous());
+        let above = above.take_while(move |node| holder == self && node.is("decorator attribute_item"));
+        holder.children().filter(|node| node.is("decorator annotation marker_annotation")).chain(above)
     }
 
     /// The statements of a block; any other statement stands for itself.

@@ -6,6 +6,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use featureops_tests::binary::featureops;
+use featureops_tests::runtime;
+use featureops_tests::site::Site;
 use serde_json::Value;
 
 const CODE: &str = "if (client.getBooleanValue('banner', false)) {\r\n  show();\r\n}\r\ndone();";
@@ -31,7 +33,10 @@ fn cli(folder: &Path, line: &str) -> Command {
 }
 
 fn stale(folder: &Path, token: &str, line: &str) -> Output {
-    cli(folder, &format!("stale {line}")).env("GITHUB_TOKEN", token).output().unwrap()
+    let mut command = cli(folder, &format!("stale {line}"));
+    // No node listens on this port, so a developer's own is never asked.
+    command.env("FEATUREOPS_SERVER", format!("http://127.0.0.1:{}", Site::new().port));
+    command.env("GITHUB_TOKEN", token).output().unwrap()
 }
 
 fn repository() -> tempfile::TempDir {
@@ -79,6 +84,53 @@ fn scans_and_prints_a_patch_that_applies_in_a_subfolder() {
     .unwrap();
     run(&web, "git apply patch");
     assert_eq!(std::fs::read_to_string(web.join("my app.js")).unwrap(), "show();\r\ndone();");
+}
+
+#[test]
+fn follows_the_server_the_settings_and_the_projects_check() {
+    let (site, root) = (Site::new(), repository());
+    let _node = runtime().block_on(site.start()).unwrap();
+    let root = root.path();
+    let served = |line: &str| {
+        let mut command = cli(root, line);
+        command.env("FEATUREOPS_SERVER", format!("http://127.0.0.1:{}", site.port));
+        command
+    };
+    let output = |line: &str| served(line).output().unwrap();
+    for key in ["banner", "tips"] {
+        stdout(output(&format!(
+            "flag set {key} --type boolean --variant on=true --variant off=false --default on --safe off"
+        )));
+    }
+    assert!(stdout(output("stale remove web --flag banner")).contains("+show();"));
+    let refused = output("stale remove web --flag banner --value false");
+    assert_eq!((refused.status.code(), refused.stdout.len()), (Some(4), 0), "{refused:?}");
+    assert!(!stdout(output("stale remove web --flag banner --value false --force")).contains("+show();"));
+
+    let verified = |check| served("stale remove web --flag banner --verify").arg(check).output().unwrap();
+    assert!(stdout(verified("! grep -q banner *.js && touch built")).contains("+show();"));
+    let failed = verified("grep banner *.js");
+    assert_eq!((failed.status.code(), failed.stdout.len()), (Some(4), 0));
+    assert_eq!(run(root, "git status --porcelain"), "");
+
+    let settings = "repository = 'shop'\nwrappers = ['gate']\nexclude = ['api/src/old.py']\n";
+    for (path, text) in [
+        (".featureops-code.toml", settings),
+        ("web/src/a.hbs", "{{#if (flag 'tips')}}"),
+        ("api/src/a.py", "gate('tips')"),
+        ("api/src/old.py", "gate('tips')"),
+    ] {
+        std::fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+        std::fs::write(root.join(path), text).unwrap();
+    }
+    stdout(output("stale scan web/src --upload"));
+    let table = stdout(output("stale scan api/src --upload"));
+    assert!(table.contains("call") && !table.contains("old.py"), "{table}");
+    let explained = stdout(output("stale explain tips"));
+    assert!(
+        ["shop-web-src", "a.hbs:1", "shop-api-src", "a.py:1"].iter().all(|part| explained.contains(part)),
+        "{explained}"
+    );
 }
 
 struct Server(Child);
@@ -156,7 +208,7 @@ fn opens_a_pull_request_on_gitea() {
 
     let flag = "flag set banner --type boolean --variant on=true --variant off=false --default on --safe off";
     stdout(cli(root, &format!("{flag} --server http://{node}")).output().unwrap());
-    let remove = |token, value| {
+    let remove_with = |token, value: &str| {
         stale(
             root,
             token,
@@ -165,10 +217,12 @@ fn opens_a_pull_request_on_gitea() {
             ),
         )
     };
+    let remove = |token, value: bool| remove_with(token, &value.to_string());
     assert_eq!(remove("wrong", true).status.code(), Some(9));
     assert_eq!(stdout(remove(token, true)), format!("http://{address}/shop/web/pulls/1\n"));
     assert_eq!(remove(token, true).status.code(), Some(5), "the pull request exists");
-    assert_eq!(remove(token, false).status.code(), Some(5), "the branch is not overwritten");
+    assert_eq!(remove(token, false).status.code(), Some(4), "the server serves true");
+    assert_eq!(remove_with(token, "false --force").status.code(), Some(5), "the branch is not overwritten");
     let pull = format!("curl -sf http://{address}/api/v1/repos/shop/web/pulls/1");
     let description = run(root, &pull);
     assert!(description.contains("my app.js") && description.contains("Always serves true"), "{description}");

@@ -1,14 +1,15 @@
 //! `stale scan` and `stale remove`: flags in source code.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use featureops_coderefs::{Kind, Note, Progress, Removal, Repository, Scan, Wrapper};
+use featureops_coderefs::{Kind, Note, Progress, Removal, Repository, Survey, Wrapper};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 
+use super::project::Project;
 use super::pull_request::{PullRequestArgs, Target};
 use crate::failure::{Exit, Failure};
 use crate::page::{Cell, Page, Tone};
@@ -18,6 +19,8 @@ use crate::settings::Output;
 
 /// Warnings of one kind that are printed; JSON output has all of them.
 const MAX_LISTED: usize = 30;
+/// Files that are named in one warning.
+const MAX_NAMED: usize = 5;
 
 #[derive(Debug, Subcommand)]
 pub enum CodeCommand {
@@ -39,7 +42,7 @@ struct SourceArgs {
 
 #[derive(Debug, Args)]
 pub struct ScanArgs {
-    /// A folder of TypeScript, JavaScript, Python, Go, Java or Rust code.
+    /// A folder of source code. Every text file is searched for the known flags.
     pub path: PathBuf,
     /// The known flags: one key per line, or a JSON or YAML list or flag export.
     #[arg(long, value_name = "FILE")]
@@ -47,7 +50,7 @@ pub struct ScanArgs {
     /// Send keys and locations, but no code, to the server for `stale report`.
     #[arg(long)]
     pub upload: bool,
-    /// The name to upload under, which replaces its previous scan [default: the folder's name].
+    /// The name to upload under, which replaces its previous scan [default: the Git repository's name and the path in it].
     #[arg(long, value_name = "NAME", requires = "upload")]
     pub repository: Option<String>,
     #[command(flatten)]
@@ -61,9 +64,15 @@ pub struct RemoveArgs {
     /// The flag to remove.
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub flag: String,
-    /// The value to keep: true, false, a number or a string.
+    /// The value to keep: true, false, a number or a string [default: what the server always serves].
     #[arg(long, allow_negative_numbers = true)]
-    pub value: String,
+    pub value: Option<String>,
+    /// Keep --value even if the server serves something else.
+    #[arg(long, requires = "value")]
+    pub force: bool,
+    /// Run this shell command in a patched copy of the project, and stop if it fails.
+    #[arg(long, value_name = "COMMAND")]
+    verify: Option<String>,
     /// Print a patch for `git apply` in PATH (the default without --pr).
     #[arg(long)]
     diff: bool,
@@ -81,11 +90,15 @@ impl SourceArgs {
     fn analyze<T>(
         &self,
         path: &Path,
-        work: impl FnOnce(&Repository, Progress<'_>) -> T,
+        flag_list: Option<&Path>,
+        work: impl FnOnce(&Repository, &[Wrapper], Progress<'_>) -> T,
     ) -> Result<T, Failure> {
-        let repository = Repository::read(path, &self.exclude).map_err(Failure::usage)?;
+        let project = Project::open(path)?;
+        let wrappers = [self.wrapper.clone(), project.wrappers()?].concat();
+        let repository = project.read(path, &self.exclude, flag_list)?;
         let bar = ProgressBar::new(100);
-        let result = work(&repository, &|done, total| bar.set_position((100 * done / total.max(1)) as u64));
+        let result =
+            work(&repository, &wrappers, &|done, total| bar.set_position((100 * done / total.max(1)) as u64));
         bar.finish_and_clear();
         Ok(result)
     }
@@ -133,8 +146,23 @@ fn warn(notes: &[Note]) {
     }
 }
 
+/// Warns once about all files that share a reason.
+fn warn_about_files(notes: &[Note]) {
+    let mut by_reason = BTreeMap::<&str, Vec<&Note>>::new();
+    notes.iter().for_each(|note| by_reason.entry(&note.message).or_default().push(note));
+    let merged = by_reason.into_iter().flat_map(|(reason, notes)| match notes.len().checked_sub(MAX_NAMED) {
+        None | Some(0) => notes.into_iter().cloned().collect(),
+        Some(more) => {
+            let named: Vec<_> = notes.iter().take(MAX_NAMED).map(|note| note.path.as_str()).collect();
+            let path = format!("{} and {more} more (-o json lists all)", named.join(", "));
+            vec![Note { path, line: 0, message: reason.to_owned() }]
+        }
+    });
+    warn(&merged.collect::<Vec<_>>());
+}
+
 /// Scans and prints the report. `known_keys` adds to those of `--flags`.
-pub fn scan(session: &Session, args: &ScanArgs, known_keys: &[String]) -> Result<Scan, Failure> {
+pub fn scan(session: &Session, args: &ScanArgs, known_keys: &[String]) -> Result<Survey, Failure> {
     let mut keys = known_keys.to_vec();
     if let Some(file) = &args.flags {
         keys.extend(
@@ -142,23 +170,29 @@ pub fn scan(session: &Session, args: &ScanArgs, known_keys: &[String]) -> Result
                 .map_err(|message| Failure::usage(format!("{}: {message}", file.display())))?,
         );
     }
-    let scan = args.source.analyze(&args.path, |code, progress| {
-        featureops_coderefs::scan(code, &args.source.wrapper, &keys, progress)
+    let survey = args.source.analyze(&args.path, args.flags.as_deref(), |code, wrappers, progress| {
+        featureops_coderefs::survey(code, wrappers, &keys, progress)
     })?;
-    warn(&scan.skipped);
+    warn_about_files(&survey.scan.skipped);
+    if keys.is_empty() {
+        progress(
+            "Only recognized calls are listed. With --flags FILE or --upload, every text file is searched for the keys.",
+        );
+    }
     let report = if session.settings.output == Output::Sarif {
-        featureops_coderefs::sarif(&scan)
+        featureops_coderefs::sarif(&survey.scan)
     } else {
-        json!(scan)
+        json!(survey)
     };
-    session.show_value(&report, |page| table(page, &scan))?;
-    Ok(scan)
+    session.show_value(&report, |page| table(page, &survey))?;
+    Ok(survey)
 }
 
-fn table(page: &mut Page, scan: &Scan) {
+fn table(page: &mut Page, survey: &Survey) {
+    let scan = &survey.scan;
     let rows = scan.references.iter().map(|found| {
         let kind = match found.kind {
-            Kind::Call if found.test => "test",
+            _ if found.test => "test",
             Kind::Call => "call",
             Kind::Mention => "mention",
         };
@@ -173,6 +207,7 @@ fn table(page: &mut Page, scan: &Scan) {
     for (heading, lines) in [
         ("Dynamic keys", &dynamic),
         ("Flags without references", &scan.unreferenced),
+        ("Not found, but a dynamic key or an unread file may use them", &survey.uncertain),
         ("Referenced but not defined", &scan.undefined),
     ] {
         if !lines.is_empty() {
@@ -195,18 +230,21 @@ fn table(page: &mut Page, scan: &Scan) {
 }
 
 /// Prints the patch or opens the pull request, whose description lists `evidence`.
-pub fn remove(session: &Session, args: &RemoveArgs, evidence: &[String]) -> Result<(), Failure> {
+pub fn remove(session: &Session, args: &RemoveArgs, value: &str, evidence: &[String]) -> Result<(), Failure> {
     let target = args.pr.then(|| Target::check(&args.path, &args.pull_request)).transpose()?;
-    let removal = args.source.analyze(&args.path, |code, progress| {
-        featureops_coderefs::remove(code, &args.source.wrapper, &args.flag, &args.value, progress)
+    let removal = args.source.analyze(&args.path, None, |code, wrappers, progress| {
+        featureops_coderefs::remove(code, wrappers, &args.flag, value, progress)
     })?;
-    for notes in [&removal.skipped, &removal.dynamic, &removal.remaining] {
-        warn(notes);
-    }
+    warn_about_files(&removal.skipped);
+    warn(&removal.dynamic);
+    warn(&removal.remaining);
     let diff = removal.diff();
+    if let Some(command) = args.verify.as_ref().filter(|_| !diff.is_empty()) {
+        Project::open(&args.path)?.verify(command, &removal)?;
+    }
     let url = target
         .filter(|_| !diff.is_empty())
-        .map(|target| target.open(&args.flag, &diff, &description(args, &removal, evidence)))
+        .map(|target| target.open(&args.flag, &diff, &description(args, value, &removal, evidence)))
         .transpose()?;
     if session.settings.output != Output::Table {
         let files: Vec<_> = removal.changes.iter().map(|change| &change.path).collect();
@@ -238,10 +276,14 @@ pub fn remove(session: &Session, args: &RemoveArgs, evidence: &[String]) -> Resu
     }
 }
 
-fn description(args: &RemoveArgs, removal: &Removal, evidence: &[String]) -> String {
+fn description(args: &RemoveArgs, value: &str, removal: &Removal, evidence: &[String]) -> String {
+    let checked = match args.verify {
+        Some(_) => "The project's check passed on a patched copy.",
+        None => "The changed files parse; they have not been compiled or tested.",
+    };
     let mut text = format!(
-        "Removes the flag `{}` and keeps the behavior for `{}`.\n\nGenerated by `featureops stale remove`. The changed files parse; they have not been compiled or tested.\n",
-        args.flag, args.value
+        "Removes the flag `{}` and keeps the behavior for `{value}`.\n\nGenerated by `featureops stale remove`. {checked}\n",
+        args.flag
     );
     let lines = |notes: &[Note]| notes.iter().map(Note::to_string).collect::<Vec<_>>();
     let sections = [

@@ -12,7 +12,7 @@ use crate::flag::usage::{self, date_text};
 use crate::model::{factors, notes, percent};
 use crate::page::{Cell, Page, Tone};
 use crate::render::{shell_word, value_text};
-use crate::session::{Session, WriteArgs, progress, verb};
+use crate::session::{Session, WriteArgs, verb};
 
 const EVIDENCE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -207,12 +207,13 @@ fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
     notes(page, &flag.notes);
 }
 
-/// The server's assessment for a pull request, which can also be opened without a server.
-pub async fn evidence(session: &Session, key: &str) -> Vec<String> {
-    let Ok(Ok(flag)) = tokio::time::timeout(EVIDENCE_TIMEOUT, explain(session, key)).await else {
-        progress("warning: no server assessed this flag, so the pull request has no usage evidence");
-        return Vec::new();
-    };
+/// The server's assessment for a removal, which also works without a server.
+pub async fn assessment(session: &Session, key: &str) -> Option<v1::StaleAssessment> {
+    tokio::time::timeout(EVIDENCE_TIMEOUT, explain(session, key)).await.ok()?.ok()
+}
+
+/// An assessment as lines of a pull request's description.
+pub fn evidence(session: &Session, flag: v1::StaleAssessment) -> Vec<String> {
     let verdict = title(flag.category());
     let mut lines = vec![format!(
         "{verdict} in {}; probability that removal is safe: {}",

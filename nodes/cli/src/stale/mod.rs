@@ -2,7 +2,9 @@
 
 mod code;
 mod live;
+mod project;
 mod pull_request;
+mod served;
 mod upload;
 
 use clap::Subcommand;
@@ -23,10 +25,20 @@ pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure
     match command {
         StaleCommand::Live(command) => live::run(session, command).await,
         StaleCommand::Code(CodeCommand::Scan(args)) if args.upload => upload::run(session, &args).await,
-        StaleCommand::Code(CodeCommand::Remove(args)) if args.pr => {
-            code::remove(session, &args, &live::evidence(session, &args.flag).await)
-        }
         StaleCommand::Code(CodeCommand::Scan(args)) => code::scan(session, &args, &[]).map(drop),
-        StaleCommand::Code(CodeCommand::Remove(args)) => code::remove(session, &args, &[]),
+        StaleCommand::Code(CodeCommand::Remove(args)) => {
+            let flag = if args.force && !args.pr && args.value.is_some() {
+                None
+            } else {
+                live::assessment(session, &args.flag).await
+            };
+            let value = served::value(session, &args, flag.as_ref())?;
+            code::remove(
+                session,
+                &args,
+                &value,
+                &flag.map(|flag| live::evidence(session, flag)).unwrap_or_default(),
+            )
+        }
     }
 }

@@ -40,7 +40,7 @@ pub struct Target<'a> {
     token: String,
 }
 
-fn git(folder: &Path, index: Option<&Path>, arguments: &[&str]) -> Result<String, Failure> {
+pub fn git(folder: &Path, index: Option<&Path>, arguments: &[&str]) -> Result<String, Failure> {
     let output = Command::new("git")
         .arg("-C")
         .arg(folder)
@@ -59,7 +59,7 @@ fn git(folder: &Path, index: Option<&Path>, arguments: &[&str]) -> Result<String
 }
 
 /// The host and `OWNER/NAME` of an HTTP or SSH remote.
-fn parse_remote(url: &str) -> Option<(&str, String)> {
+pub fn parse_remote(url: &str) -> Option<(&str, String)> {
     let (authority, path) =
         url.split_once("://").map_or(url.split_once(':'), |(_, rest)| rest.split_once('/'))?;
     let mut parts = path.trim_end_matches('/').trim_end_matches(".git").rsplit('/');

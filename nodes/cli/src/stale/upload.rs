@@ -5,6 +5,7 @@ use featureops_proto::v1;
 
 use super::code::{self, ScanArgs};
 use super::live::scan_name;
+use super::project::Project;
 use crate::client::new_request_id;
 use crate::failure::Failure;
 use crate::render::key_of;
@@ -13,19 +14,25 @@ use crate::session::{Session, progress};
 const MAX_LOCATIONS: usize = 3;
 
 pub async fn run(session: &Session, args: &ScanArgs) -> Result<(), Failure> {
-    let folder = || Some(args.path.canonicalize().ok()?.file_name()?.to_str()?.to_owned());
-    let repository = args.repository.clone().or_else(folder).unwrap_or_default();
+    let project = Project::open(&args.path)?;
+    let repository = args.repository.clone().unwrap_or_else(|| project.scan_name(&args.path));
     let flags = crate::flag::fetch_all(session, false).await?.flags;
     let keys: Vec<_> = flags.iter().map(|flag| key_of(&flag.name).to_owned()).collect();
-    let found = code::scan(session, args, &keys)?;
+    let survey = code::scan(session, args, &keys)?;
+    let found = survey.scan;
     if found.files == 0 {
         return Err(Failure::usage("no source files were found, so nothing was uploaded; check the path"));
     }
     featureops_proto::check_id(&repository)
         .map_err(|error| Failure::usage(format!("invalid repository name: {error}; set --repository")))?;
-    // Like a dynamic key, a skipped file may refer to any flag.
-    let dynamic_keys = (found.dynamic.len() + found.skipped.len()) as u32;
-    let mut scan = v1::CodeScan { dynamic_keys, ..v1::CodeScan::default() };
+    let mut scan = v1::CodeScan {
+        // A server that does not know the other fields doubts every key if this is not 0.
+        dynamic_keys: (found.dynamic.len() + survey.unread.len()) as u32,
+        dynamic_patterns: survey.dynamic_patterns,
+        searched_keys: keys,
+        unread_files: survey.unread,
+        ..v1::CodeScan::default()
+    };
     for reference in found.references.into_iter().filter(|reference| !reference.test) {
         let all = scan.references.entry(reference.key).or_default();
         all.count += 1;

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use super::edit::{Edit, check_attributes, ends_line, new_line, reindented};
+use super::edit::{Edit, check_attributes, comments_start, ends_line, new_line, reindented};
 use super::expressions::is_primary;
 use super::flow::{check_dropped, terminates, unreachable_after};
 use super::value::Value;
 use super::{Rule, unsure};
 use crate::names::Role;
-use crate::syntax::{BLOCKS, FUNCTIONS, Language, NUMBERS, Node, STATEMENT_LISTS};
+use crate::syntax::{BLOCKS, FUNCTIONS, Language, NUMBERS, Node, STATEMENT_LISTS, contains_any};
 
 pub fn fold(node: Node<'_>, value: &Value) -> Rule {
     let condition = node.or_parent("parenthesized_expression");
@@ -156,7 +156,9 @@ pub fn splice<'t>(statement: Node<'t>, body: &[Node<'t>], range: Range<usize>) -
             tree.slice(last.end()..range.end).trim_end()
         );
     }
-    Some(Ok(Edit::replace(statement, text)))
+    let start = comments_start(statement);
+    let is_about_flag = contains_any(tree.slice(start..statement.start()), "flag toggle");
+    Some(Ok(Edit::range(if is_about_flag { start } else { statement.start() }..statement.end(), text)))
 }
 
 fn needs_scope<'t>(statement: Node<'t>, body: &[Node<'t>], is_last: bool) -> bool {

@@ -4,23 +4,42 @@ use super::Rewriter;
 use super::edit::{Edit, new_line};
 use super::expressions::substitute;
 use super::value::Value;
-use crate::effects::effects;
-use crate::evaluations::{Evaluation, SERVER_SDKS, unwrapping};
+use crate::effects::{effects, prepares_evaluation};
+use crate::evaluations::{Evaluation, SERVER_SDKS};
 use crate::names::Role;
 use crate::scan::excerpt;
 use crate::sdk::{Method, Type};
 use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, contains_any};
+use crate::wrappers::{Shape, unwrapping};
 
 pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<Edit, String> {
     let Evaluation { node, method, key_node, .. } = *evaluation;
-    if let Some(name) = evaluation.opaque {
-        let option =
-            if method.position == 0 { name.to_owned() } else { format!("{name}:{}", method.position) };
-        return Err(format!(
-            "`{name}` may do more than return the flag's value; if its calls can be dropped, pass --wrapper {option}"
-        ));
+    match evaluation.obstacle {
+        Some((name, Shape::Other)) => {
+            return Err(format!(
+                "`{name}` does not simply return the flag's value; rewrite this use by hand"
+            ));
+        }
+        Some((name, _)) => {
+            let option =
+                if method.position == 0 { name.to_owned() } else { format!("{name}:{}", method.position) };
+            return Err(format!(
+                "`{name}` may do more than return the flag's value; if its calls can be dropped, pass --wrapper {option}"
+            ));
+        }
+        None if node.parent_in("decorator").is_some() => return Err("the call is a decorator".into()),
+        None => {}
     }
-    let value = Value::parse(rewriter.value, result_type(evaluation))?;
+    let value = match Value::parse(rewriter.value, result_type(evaluation))? {
+        Value::Boolean(value) => Value::Boolean(value != method.negated),
+        _ if method.negated => {
+            return Err("the call negates the flag, but --value is not true or false".into());
+        }
+        other => other,
+    };
+    if super::mocks::is_mock(node) {
+        return Err("the call sets up or verifies a mock; update or delete the test".into());
+    }
     let Some(call) = node.call() else {
         return property(node, &value).ok_or_else(|| "the flag's variable is assigned or exported".into());
     };
@@ -44,19 +63,6 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
     if method.field == Some("name") && Value::parse(rewriter.value, Type::Boolean).is_ok() {
         return Err("the call returns a variant, which true or false does not determine".into());
     }
-    let is_stub = |other: Node<'_>| {
-        other.call().is_some_and(|call| matches!(call.name.text(), "when" | "given" | "verify" | "EXPECT"))
-    };
-    if node.ancestors().take(2).chain(call.receiver).any(is_stub) {
-        return Err("the call sets up or verifies a mock".into());
-    }
-    if call
-        .receiver
-        .is_some_and(|receiver| node.tree.slice(receiver.start()..call.name.start()).contains("?."))
-        && (value.truth() || !node.is_tested())
-    {
-        return Err("the call is skipped when its receiver is missing (`?.`)".into());
-    }
     let mut whole = node.or_parent(AWAITS);
     if whole == node && !node.text().starts_with("await ") && may_be_promise(rewriter, node, method) {
         return Err("the call may return a promise or future that is not awaited here".into());
@@ -73,7 +79,7 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
     }
     let operands =
         call.receiver.into_iter().chain(call.arguments).filter(|operand| !operand.contains(key_node));
-    let dropped: Vec<_> = operands.flat_map(effects).collect();
+    let dropped: Vec<_> = operands.flat_map(|operand| operand_effects(rewriter, operand)).collect();
     let hoisted = Edit::hoist(whole, &dropped).ok_or_else(|| {
         format!(
             "`{}` may have a side effect; move it to a variable first",
@@ -106,13 +112,27 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
     Ok(hoisted.and(edit))
 }
 
+/// The effects of an operand, except for calls that only fetch the client or build the context.
+pub fn operand_effects<'t>(rewriter: &Rewriter<'_>, operand: Node<'t>) -> Vec<Node<'t>> {
+    let within = |effect: Node<'t>| match effect.call() {
+        Some(call) if prepares_evaluation(&call) && !rewriter.index.acts(call.name.text()) => call
+            .receiver
+            .into_iter()
+            .chain(call.arguments)
+            .flat_map(|part| operand_effects(rewriter, part))
+            .collect(),
+        _ => vec![effect],
+    };
+    effects(operand).into_iter().flat_map(within).collect()
+}
+
 /// Whether an argument, or the variable that it names, sets OpenFeature hooks.
 fn has_hooks(argument: Node<'_>) -> bool {
     let options = argument.declaration().and_then(Node::initializer).unwrap_or(argument);
     options.descendants().any(|node| node.is_name() && matches!(node.text(), "hook" | "hooks" | "WithHooks"))
 }
 
-fn is_only_tested(node: Node<'_>) -> bool {
+pub fn is_only_tested(node: Node<'_>) -> bool {
     variable_of(node).is_some_and(|name| name.uses().any(Node::is_tested))
 }
 
@@ -124,7 +144,7 @@ pub fn variable_of(value: Node<'_>) -> Option<Node<'_>> {
 }
 
 /// An untyped call has the type of its default value, or is Boolean if it is a condition.
-fn result_type(evaluation: &Evaluation<'_>) -> Type {
+pub fn result_type(evaluation: &Evaluation<'_>) -> Type {
     let default = evaluation
         .node
         .call()
@@ -165,12 +185,20 @@ fn substitute_all(name: Node<'_>, value: &Value) -> Option<Edit> {
 
 /// A flag read from `useFlags()`, or a destructured `value`.
 fn property(node: Node<'_>, value: &Value) -> Option<Edit> {
-    if !node.is_name() {
-        return (node.role() == Role::Read).then(|| Edit::replace(node, value.placeholder()));
+    if !node.is_name() || node.role() == Role::Read {
+        return (node.role() == Role::Read).then(|| {
+            if node.is_name() {
+                substitute(node, value)
+            } else {
+                Some(Edit::replace(node, value.placeholder()))
+            }
+        })?;
     }
     let entry = node.or_parent("pair_pattern object_assignment_pattern");
     let pattern = entry.parent().filter(|pattern| pattern.token("rest_pattern").is_none())?;
-    if pattern.only_child().is_some() {
+    let source = pattern.parent()?.field("value")?;
+    let operands = source.call().map(|call| call.arguments).unwrap_or_default();
+    if pattern.only_child().is_some() && operands.into_iter().all(crate::effects::is_pure) {
         return Some(Edit::replace(pattern.parent()?, format!("{} = {}", node.text(), value.placeholder())));
     }
     node.is_local().then_some(substitute_all(node, value)?.and(Edit::delete_element(entry)))
@@ -185,7 +213,7 @@ fn details(object: Node<'_>, field: &str, value: &Value) -> Option<Edit> {
             .filter(|_| parent.first() == Some(object))?;
         let name = name.string().unwrap_or(name.text()).trim_start_matches("get");
         // LaunchDarkly's Rust SDK wraps the value in an `Option`.
-        (name.eq_ignore_ascii_case(field)
+        (name.replace('_', "").eq_ignore_ascii_case(field)
             && parent.slot() != "function"
             && object.language() != Language::Rust)
             .then(|| Edit::replace(parent, value.placeholder()))

@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use crate::sdk::FLAG_WORDS;
-use crate::syntax::{AWAITS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, contains_any};
+use crate::spelling::{Spellings, is_distinctive};
+use crate::syntax::{AWAITS, FUNCTIONS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, contains_any};
 
 #[derive(Default)]
 pub struct Edit(Vec<(Range<usize>, String)>);
@@ -106,11 +107,34 @@ impl Edit {
         Ok(Self::erase(first.tree, start_with_comments(first, last.end())..last.end()))
     }
 
+    /// Deletes a function, field or member with its decorators and separator.
+    pub fn delete_member(member: Node<'_>) -> Result<Self, String> {
+        let member = member.or_parent("decorated_definition").or_parent("export_statement");
+        if member.language() == Language::Python {
+            return Self::delete(member, member);
+        }
+        let first =
+            member.decorators().filter(|decorator| !member.contains(*decorator)).last().unwrap_or(member);
+        let end = member.end() + usize::from(member.tree.rest_of_line(member.end()).starts_with([';', ',']));
+        Ok(Self::erase(member.tree, start_with_comments(first, end)..end))
+    }
+
     /// Deletes an element of a comma-separated list.
     pub fn delete_element(node: Node<'_>) -> Self {
         let next = node.parent().and_then(|list| list.tokens().find(|token| token.id > node.id));
         match (next.filter(|token| token.is(",")), node.previous()) {
             (Some(comma), _) => Self::erase(node.tree, start_with_comments(node, comma.end())..comma.end()),
+            (None, Some(previous)) if node.tree.slice(previous.end()..node.start()).trim() == "," => {
+                let comment = if starts_line(node) && ends_line(node.tree, node.end()) {
+                    node.tree.rest_of_line(node.end()).trim_end()
+                } else {
+                    ""
+                };
+                Self::range(previous.end()..node.end() + comment.len(), "")
+            }
+            (None, Some(_)) if starts_line(node) && node.parent_in("import_from_statement").is_none() => {
+                Self::erase(node.tree, start_with_comments(node, node.end())..node.end())
+            }
             (None, Some(previous)) => Self::range(previous.end()..node.end(), ""),
             (None, None) => Self::erase(node.tree, node.start()..node.end()),
         }
@@ -165,25 +189,55 @@ pub fn check_attributes(statement: Node<'_>) -> Result<(), String> {
     }
 }
 
-/// Includes the comments directly above if they document the node, or are about a flag and would describe nothing.
-fn start_with_comments(node: Node<'_>, end: usize) -> usize {
+/// Where the comments directly above a node start.
+pub fn comments_start(node: Node<'_>) -> usize {
     let tree = node.tree;
-    let earlier: Vec<_> =
-        node.parent().into_iter().flat_map(Node::tokens).take_while(|token| *token != node).collect();
     let mut start = node.start();
-    for comment in
-        earlier.iter().rev().take_while(|token| token.kind().ends_with("comment") && starts_line(**token))
+    let mut earlier = (0..node.id).rev().filter_map(|id| tree.node(id)).filter(|other| !other.contains(node));
+    while let Some(last) = earlier.find(|other| other.end() <= start)
+        && let comment = last.or_parent("line_comment block_comment")
+        && comment.kind().ends_with("comment")
+        && starts_line(comment)
+        && tree.slice(comment.start() + comment.text().trim_end().len()..start).matches('\n').count() <= 1
     {
-        if tree.slice(comment.start() + comment.text().trim_end().len()..start).matches('\n').count() > 1 {
-            break;
-        }
         start = comment.start();
     }
+    // The first comment of a file is about the file.
+    if tree.slice(0..start).trim().is_empty() && node.language() != Language::Rust {
+        node.start()
+    } else {
+        start
+    }
+}
+
+/// Includes the comments directly above if they are about this node alone.
+fn start_with_comments(node: Node<'_>, end: usize) -> usize {
+    let tree = node.tree;
+    let start = comments_start(node);
     let comments = tree.slice(start..node.start());
-    let orphaned = matches!(tree.rest_of_line(end + tree.rest_of_line(end).len()).trim(), "" | "}" | ")");
-    let attached = node.language() == Language::Rust && comments.starts_with("///")
-        || start > 0 && (comments.starts_with("/**") || orphaned && contains_any(comments, FLAG_WORDS));
-    if attached { start } else { node.start() }
+    let orphaned =
+        matches!(tree.rest_of_line(end + tree.rest_of_line(end).len()).trim(), "" | "}" | ")" | "};");
+    let first_line = node.text().lines().next().unwrap_or_default();
+    let names_it = || {
+        let names = crate::syntax::words(first_line).filter(|name| is_distinctive(name));
+        !Spellings::new(names).find(comments).is_empty()
+    };
+    // Otherwise they may be the heading of a group.
+    let next_is_commented =
+        || tree.rest_of_line(end + tree.rest_of_line(end).len()).trim_start().starts_with(['/', '#']);
+    let attached = comments.starts_with("///")
+        || comments.starts_with("/**")
+        || comments.contains("next-line")
+        || node.is("if_statement")
+        || node.or_parent("decorated_definition").is(FUNCTIONS)
+        || node.is("decorated_definition")
+        || orphaned
+            && (contains_any(comments, FLAG_WORDS)
+                || node.parent_in(STATEMENT_LISTS).is_none()
+                || node.is_local())
+        || next_is_commented()
+        || names_it();
+    if attached && !node.kind().contains("import") { start } else { node.start() }
 }
 
 pub fn indentation(node: Node<'_>) -> &str {

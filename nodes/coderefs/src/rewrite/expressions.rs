@@ -268,7 +268,7 @@ pub fn substitute(read: Node<'_>, value: &Value) -> Option<Edit> {
 pub fn propagate(rewriter: &Rewriter<'_>, node: Node<'_>, value: &Value) -> Rule {
     let name = variable_of(node)?;
     let holder = name.declarator().or_parent("field_declaration local_variable_declaration");
-    if !name.is_local() && node.language() != Language::Script && !holder.has_modifier("final") {
+    if !name.is_local() && node.language() != Language::Script && !holder.has_modifier("final readonly") {
         let elsewhere = || rewriter.others(node.tree).any(|source| has_word(&source.text, name.text()));
         if name.scope().id != 0 || rewriter.index.constants.is_assigned(name) || elsewhere() {
             return None;

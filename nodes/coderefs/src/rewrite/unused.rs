@@ -3,15 +3,20 @@
 use std::collections::BTreeSet;
 
 use super::branches::delete_unreachable;
-use super::calls::go_targets;
+use super::calls::{go_targets, operand_effects};
 use super::edit::{Edit, new_line};
 use super::flow::{terminates, unreachable_after};
 use super::value::Value;
 use super::{Rewriter, Rule, unsure};
+use crate::constants::original_name;
 use crate::effects::is_pure;
 use crate::names::Role;
 use crate::repository::Source;
-use crate::syntax::{FUNCTIONS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, has_word, listed};
+use crate::sdk::FLAG_WORDS;
+use crate::syntax::{
+    FUNCTIONS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, contains_any, has_word, listed,
+};
+use crate::wrappers::is_harmless_decorator;
 
 /// What was dead before the rewrite, and therefore stays.
 pub struct Baseline(BTreeSet<String>);
@@ -65,6 +70,9 @@ fn is_unused(name: Node<'_>) -> bool {
     if name.text() == "_" || name.declaration() != Some(name) {
         return false;
     }
+    if !name.is_local() && name.tree.template_uses(name.text()) {
+        return false;
+    }
     let scope = name.scope();
     if name.language() == Language::Go && name.is_local() {
         return !name
@@ -103,10 +111,23 @@ fn is_unused(name: Node<'_>) -> bool {
 }
 
 impl Rewriter<'_> {
+    /// Whether an imported name is a getter or constant of the flag.
+    fn stands_for_flag(&self, name: Node<'_>) -> bool {
+        self.index.getters().any(|getter| getter.key == self.key && getter.name == original_name(name))
+            || self.index.constants.resolve(name).as_deref() == Some(self.key)
+    }
+
+    pub fn delete_unused_imports(&self, source: &mut Source) {
+        self.edit_repeatedly(source, |tree| {
+            let imported =
+                tree.declarations().filter(|name| name.import().is_some() && self.stands_for_flag(*name));
+            imported.filter(|name| is_unused(*name)).filter_map(|name| import(self, name)?.ok()).collect()
+        });
+    }
+
     /// The other files in the same language.
     pub(super) fn others(&self, tree: &Tree) -> impl Iterator<Item = &Source> {
-        self.repository
-            .sources
+        self.sources
             .iter()
             .filter(|source| source.path != tree.path && source.language() == Some(tree.language))
     }
@@ -158,9 +179,14 @@ fn variable(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
             return None;
         }
     }
+    let prepares = |value: Node<'_>| {
+        let is_about_flags =
+            contains_any(name.text(), FLAG_WORDS) || contains_any(value.text(), "context ldclient");
+        is_about_flags && operand_effects(rewriter, value).is_empty()
+    };
     // A Rust variable may own a guard that was moved into it, and Python code relies on `KeyError`.
     let droppable = |value: Node<'_>| {
-        is_pure(value)
+        (is_pure(value) || prepares(value))
             && !value.is("subscript")
             && !(name.language() == Language::Rust && value.declaration().is_some())
     };
@@ -225,6 +251,10 @@ fn is_used_implicitly(rewriter: &Rewriter<'_>, name: Node<'_>) -> bool {
                 || others.filter(|source| source.text.contains(module)).any(|source| {
                     source.text.contains(&format!("{module}.{text}"))
                         || source.text.contains(&format!("{module} import *"))
+                        || ['"', '\'']
+                            .iter()
+                            .any(|quote| source.text.contains(&format!("{module}, {quote}{text}{quote}")))
+                        || source.text.contains("patch.object") && source.text.contains(&format!("{text}\""))
                         || imports_it(source)
                 })
         }
@@ -252,8 +282,10 @@ fn runs_on_import(rewriter: &Rewriter<'_>, name: Node<'_>) -> bool {
     let is_module = |source: &&Source| {
         let origin =
             crate::constants::Origin { path: source.path.clone(), language: name.language(), owner: None };
-        origin.fit(module, name.tree) > 1
-            || name.language() == Language::Python && source.path.ends_with(&format!("/{original}.py"))
+        let stem = source.path.trim_end_matches(".py").trim_end_matches("/__init__").rsplit('/').next();
+        let is_python = name.language() == Language::Python;
+        origin.fit(module, name.tree) > 1 && (!is_python || stem == module.rsplit('.').next())
+            || is_python && stem == Some(original)
     };
     rewriter.others(name.tree).filter(is_module).filter_map(|source| source.parse().ok()).any(|tree| {
         let mut statements = tree
@@ -262,7 +294,16 @@ fn runs_on_import(rewriter: &Rewriter<'_>, name: Node<'_>) -> bool {
             .flat_map(Node::children)
             .filter(|node| node.is("expression_statement"))
             .filter_map(Node::first);
-        statements.any(|node| node.call().is_some() || node.is("await_expression"))
+        // A decorator may register what it decorates, as a route or a signal handler.
+        let registers = |node: Node<'_>| {
+            node.is("decorator")
+                && node.enclosing("function_definition statement_block").is_none()
+                && !is_harmless_decorator(node)
+        };
+        // A module of flags runs statements to set up its own client.
+        !rewriter.stands_for_flag(name)
+            && statements.any(|node| node.call().is_some() || node.is("await_expression"))
+            || tree.nodes().any(registers)
     })
 }
 

@@ -6,6 +6,8 @@ use crate::sdk::Type;
 use crate::syntax::{Language, NUMBERS, Node, STRINGS, Tree, contains_any};
 
 pub const PLACEHOLDER: &str = "__featureops_";
+/// Names of a Boolean flag's variants. As strings, all of them are true.
+pub const BOOLEAN_WORDS: &str = "on off yes no enabled disabled enable disable active inactive none";
 /// Larger integers cannot be compared exactly as floats.
 const MAX_EXACT: f64 = 9e15;
 
@@ -27,7 +29,10 @@ impl Value {
         let float = || text.parse().ok().filter(|number: &f64| number.abs() < MAX_EXACT).map(Self::Float);
         let string = || Some(Self::String(serde_json::from_str(text).unwrap_or_else(|_| text.to_owned())));
         let (value, name) = match wanted {
-            Type::Boolean => (boolean(), "true or false"),
+            Type::Boolean => {
+                let variant = matches!(text, "on" | "off").then_some(Self::Boolean(text == "on"));
+                (boolean().or(variant), "true or false")
+            }
             Type::String => (string(), "a string"),
             Type::Integer => (integer(), "an integer"),
             Type::Long => (float().and(text.parse().ok().map(Self::Long)), "an integer"),

@@ -1,6 +1,8 @@
 //! Tests of scanning and removal through the crate's public API.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test may fail loudly")]
 
+mod finishing;
+mod following;
 mod patches;
 mod programs;
 mod scanning;

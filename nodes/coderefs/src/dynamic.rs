@@ -1,0 +1,126 @@
+//! Keys that are built at run time, and the patterns of keys that they can produce.
+
+use std::collections::BTreeSet;
+
+use crate::constants::{Constants, original_name};
+use crate::evaluations::Evaluation;
+use crate::repository::{Note, Source, is_test};
+use crate::scan::excerpt;
+use crate::sdk::FLAG_WORDS;
+use crate::syntax::{Node, STRINGS, contains_any, listed};
+use crate::wrappers::{function_name, parameter_of};
+
+const MAX_LINE_BYTES: usize = 500;
+
+/// A string with `*` in place of its substitutions: `${a}`, `#{a}`, `{a}`, `$a` and `%s`.
+fn glob(template: &str) -> String {
+    let (mut pattern, mut rest) = (String::new(), template);
+    while let Some(at) = rest.find(['{', '$', '#', '%']) {
+        let (literal, marked) = rest.split_at(at);
+        pattern.extend([literal, "*"]);
+        let body = marked.trim_start_matches(['$', '#', '%']);
+        rest = match body.strip_prefix('{') {
+            Some(inner) => inner.split_once('}').map_or("", |(_, after)| after.trim_start_matches('}')),
+            None if marked.starts_with('%') => {
+                body.trim_start_matches(char::is_numeric).get(1..).unwrap_or("")
+            }
+            None => body.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_'),
+        };
+    }
+    pattern + rest
+}
+
+/// The keys that an expression can produce, as a glob.
+pub fn pattern(constants: &Constants, key: Node<'_>) -> String {
+    fn parts(constants: &Constants, node: Node<'_>, depth: usize) -> String {
+        let node = node.unwrapped();
+        let inner = |node| if depth < 8 { parts(constants, node, depth + 1) } else { "*".to_owned() };
+        if node.is(STRINGS) || node.is("interpolated_string_expression") {
+            let text = node.text().trim_start_matches(['f', 'F', '$']);
+            return glob(text.trim_matches(['"', '\'', '`']));
+        }
+        match (node.binary(), node.call()) {
+            (Some((left, "+", right)), _) => inner(left) + &inner(right),
+            (Some((left, "%", _)), _) => inner(left),
+            (_, Some(call)) if listed("Sprintf format Format formatted", call.name.text()) => {
+                let template = call.receiver.filter(|receiver| receiver.is(STRINGS));
+                template.or(call.arguments.first().copied()).map_or_else(|| "*".to_owned(), inner)
+            }
+            _ if node.is("reference_expression") => node.field("value").map_or_else(|| "*".to_owned(), inner),
+            _ => constants.resolve(node).unwrap_or_else(|| {
+                let variable = node.declaration().filter(|name| name.never_changes());
+                variable.and_then(Node::initializer).map_or_else(|| "*".to_owned(), inner)
+            }),
+        }
+    }
+    let mut pattern = parts(constants, key, 0);
+    while pattern.contains("**") {
+        pattern = pattern.replace("**", "*");
+    }
+    if pattern.contains(char::is_alphanumeric) { pattern } else { "*".to_owned() }
+}
+
+pub fn matches(pattern: &str, key: &str) -> bool {
+    let Some((prefix, others)) = pattern.split_once('*') else { return pattern == key };
+    let (middle, suffix) = others.rsplit_once('*').unwrap_or(("", others));
+    let rest = key.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
+    rest.and_then(|rest| middle.split('*').try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)))
+        .is_some()
+}
+
+pub struct DynamicKey {
+    pub note: Note,
+    pub pattern: String,
+    /// The function whose parameter is the key.
+    wrapper: Option<String>,
+}
+
+/// Collects dynamic keys. The call inside a wrapper only counts if no caller of the wrapper was found.
+#[derive(Default)]
+pub struct DynamicKeys {
+    sites: Vec<DynamicKey>,
+    called: BTreeSet<String>,
+}
+
+impl DynamicKeys {
+    pub fn add(&mut self, constants: &Constants, evaluation: &Evaluation<'_>) {
+        let Evaluation { node, key_node, .. } = *evaluation;
+        let wrapper = parameter_of(key_node).and_then(|(function, ..)| function_name(function));
+        if wrapper.is_none() {
+            self.called.extend(node.call().map(|call| original_name(call.name).to_owned()));
+        }
+        if evaluation.key.is_none() {
+            let message = format!("dynamic key `{}`", excerpt(key_node.text()));
+            self.sites.push(DynamicKey {
+                note: Note::new(&node.tree.path, node.line(), message),
+                pattern: pattern(constants, key_node),
+                wrapper: wrapper.map(|name| name.text().to_owned()),
+            });
+        }
+    }
+
+    /// Finds an interpolated first argument of a flag call in a file without a syntax tree.
+    pub fn add_text(&mut self, source: &Source) {
+        let lines = source.text.lines().zip(1..).filter(|(line, _)| line.len() < MAX_LINE_BYTES);
+        for (line, number) in lines.filter(|_| source.is_code() && !is_test(&source.path)) {
+            let Some((head, rest)) = line.split_once('"') else { continue };
+            let key = rest.split('"').next().unwrap_or_default();
+            let callee = head.trim_end_matches(['(', ':', ' ']).rsplit([' ', '(']).next().unwrap_or_default();
+            let pattern = glob(key);
+            if pattern.contains('*')
+                && pattern.contains(char::is_alphanumeric)
+                && !pattern.contains([' ', '/'])
+                && (contains_any(callee, FLAG_WORDS) || contains_any(callee, "enabled variation"))
+            {
+                let note = Note::new(&source.path, number, format!("dynamic key `{}`", excerpt(key)));
+                self.sites.push(DynamicKey { note, pattern, wrapper: None });
+            }
+        }
+    }
+
+    pub fn into_sites(self) -> Vec<DynamicKey> {
+        let unresolved =
+            |site: &DynamicKey| site.wrapper.as_ref().is_none_or(|name| !self.called.contains(name));
+        self.sites.into_iter().filter(unresolved).collect()
+    }
+}

@@ -1,0 +1,157 @@
+//! Searches every text file for keys and their aliases, whether or not the file can be parsed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::aliases::{Alias, constant_name, getter_name, owner_name};
+use crate::repository::{Source, is_document, is_test};
+use crate::scan::{Kind, Reference, excerpt};
+use crate::spelling::Spellings;
+use crate::syntax::{Language, words};
+
+/// Characters of a line that are looked at on each side of a mention.
+const REACH: usize = 160;
+/// A getter may call a getter that reads a constant.
+const ALIAS_ROUNDS: usize = 2;
+
+pub struct Mention {
+    pub reference: Reference,
+    /// The text may mean something other than the flag.
+    pub ambiguous: bool,
+    /// The constant or getter that is mentioned in place of the key.
+    pub alias: Option<String>,
+}
+
+impl Mention {
+    /// Whether it is in a comment or a document, where it cannot affect the program.
+    pub fn is_prose(&self) -> bool {
+        is_document(&self.reference.path)
+            || ["//", "# ", "/*", "* ", "{/*", "<!--"]
+                .iter()
+                .any(|mark| self.reference.code.starts_with(mark))
+    }
+}
+
+pub struct Search<'k> {
+    keys: Vec<&'k str>,
+    spellings: Spellings<'k>,
+    aliases: BTreeMap<String, BTreeSet<Alias>>,
+}
+
+struct Hit<'s> {
+    offset: usize,
+    key: &'s str,
+    ambiguous: bool,
+    alias: Option<&'s str>,
+}
+
+impl<'k> Search<'k> {
+    /// Adds to `aliases` those that are defined in the files without a syntax tree.
+    pub fn new<'s>(
+        keys: &BTreeSet<&'k str>,
+        aliases: impl IntoIterator<Item = Alias>,
+        unparsed: impl Iterator<Item = &'s Source>,
+    ) -> Self {
+        let (list, spellings) = (keys.iter().copied().collect(), Spellings::new(keys.iter().copied()));
+        let mut search = Self { keys: list, spellings, aliases: BTreeMap::new() };
+        search.add(aliases.into_iter().filter(|alias| keys.contains(alias.key.as_str())));
+        let code: Vec<_> = unparsed
+            .filter(|source| source.is_code() && !source.is_generated() && !is_test(&source.path))
+            .collect();
+        for _ in 0..ALIAS_ROUNDS {
+            let found: Vec<_> = code.iter().flat_map(|source| search.definitions(source)).collect();
+            search.add(found);
+        }
+        search
+    }
+
+    pub fn is_usable(&self) -> bool {
+        self.spellings.is_usable()
+    }
+
+    fn add(&mut self, aliases: impl IntoIterator<Item = Alias>) {
+        for alias in aliases {
+            self.aliases.entry(alias.name.clone()).or_default().insert(alias);
+        }
+    }
+
+    fn definitions(&self, source: &Source) -> Vec<Alias> {
+        let hits = self.hits(source).into_iter().filter(|hit| !hit.ambiguous);
+        hits.filter_map(|hit| {
+            let before = window(&source.text, hit.offset, 4 * REACH).0;
+            let name = getter_name(before).or_else(|| constant_name(before))?;
+            let owner = owner_name(source.text.get(..hit.offset)?).map(str::to_owned);
+            Some(Alias {
+                name: name.into(),
+                key: hit.key.into(),
+                path: source.path.clone(),
+                owner,
+                is_constant: false,
+            })
+        })
+        .collect()
+    }
+
+    fn hits(&self, source: &Source) -> Vec<Hit<'_>> {
+        let text = source.text.as_str();
+        let spelled = self.spellings.find(text).into_iter().filter_map(|found| {
+            let key = *self.keys.get(found.key)?;
+            // A component is often named after its flag, and outlives it.
+            let is_component = found.ambiguous
+                && source.language() == Some(Language::Script)
+                && text.get(found.range.clone()).is_some_and(|name| {
+                    name != key && name.starts_with(char::is_uppercase) && name.contains(char::is_lowercase)
+                })
+                && !text.get(..found.range.start)?.ends_with('.');
+            let hit = Hit { offset: found.range.start, key, ambiguous: found.ambiguous, alias: None };
+            (!is_component).then_some(hit)
+        });
+        let mut hits: Vec<_> = spelled.collect();
+        for word in words(if self.aliases.is_empty() { "" } else { text }) {
+            for alias in self.aliases.get(word).into_iter().flatten() {
+                let offset = word.as_ptr().addr() - text.as_ptr().addr();
+                if alias.is_meant(&source.path, text, window(text, offset, REACH).0) {
+                    hits.push(Hit { offset, key: &alias.key, ambiguous: false, alias: Some(&alias.name) });
+                }
+            }
+        }
+        hits.sort_by_key(|hit| hit.offset);
+        hits
+    }
+
+    /// One mention per line and key.
+    pub fn mentions(&self, source: &Source) -> Vec<Mention> {
+        let text = source.text.as_str();
+        let mut found = BTreeMap::<_, Mention>::new();
+        let (mut line, mut column, mut done) = (1, 1, 0);
+        for hit in self.hits(source) {
+            for passed in text.get(done..hit.offset).unwrap_or_default().chars() {
+                (line, column) = if passed == '\n' { (line + 1, 1) } else { (line, column + 1) };
+            }
+            done = hit.offset;
+            if found.get(&(line, hit.key)).is_some_and(|first| !first.ambiguous || hit.ambiguous) {
+                continue;
+            }
+            let (before, after) = window(text, hit.offset, REACH);
+            let code = before.rsplit('\n').take(1).chain(after.split('\n').take(1)).collect::<String>();
+            let reference = Reference {
+                key: hit.key.to_owned(),
+                path: source.path.clone(),
+                line,
+                column,
+                kind: Kind::Mention,
+                test: is_test(&source.path),
+                code: excerpt(&code),
+            };
+            let alias = hit.alias.map(str::to_owned);
+            found.insert((line, hit.key), Mention { reference, ambiguous: hit.ambiguous, alias });
+        }
+        found.into_values().collect()
+    }
+}
+
+/// Up to `reach` bytes before and after an offset.
+fn window(text: &str, offset: usize, reach: usize) -> (&str, &str) {
+    let before = (offset.saturating_sub(reach)..=offset).find_map(|start| text.get(start..offset));
+    let after = (offset..=offset + reach).rev().find_map(|end| text.get(offset..end));
+    (before.unwrap_or_default(), after.unwrap_or_default())
+}

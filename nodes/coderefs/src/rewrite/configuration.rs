@@ -1,0 +1,102 @@
+//! Deletes the flag's settings from JSON, YAML, properties and environment files.
+
+use super::Rewriter;
+use super::edit::Edit;
+use crate::repository::{Source, is_test};
+use crate::sdk::FLAG_WORDS;
+use crate::spelling::{FLAG_AFFIXES, is_one_of, normalized, subwords};
+use crate::syntax::{Node, Tree, contains_any, listed};
+
+fn depth(line: &str) -> usize {
+    line.len() - line.trim_start().len()
+}
+
+fn is_setting(line: &&&str) -> bool {
+    !line.trim().is_empty() && !line.trim_start().starts_with('#')
+}
+
+impl Rewriter<'_> {
+    /// Whether a setting's name is the key, alone or after a prefix such as `FEATURE_` or `app.flags.`.
+    fn is_flag_setting(&self, name: &str, is_among_flags: bool) -> bool {
+        let (words, length) = (subwords(name).collect::<Vec<_>>(), subwords(self.key).count());
+        let Some((prefix, rest)) = words.len().checked_sub(length).and_then(|at| words.split_at_checked(at))
+        else {
+            return false;
+        };
+        normalized(&rest.concat()) == normalized(self.key)
+            && prefix.last().map_or(is_among_flags, |word| {
+                is_one_of(FLAG_AFFIXES, word) && !word.to_ascii_lowercase().contains("able")
+            })
+    }
+
+    /// A setting in a test's fixture stays unless it has the value that is kept.
+    fn is_obsolete(&self, path: &str, value: &str) -> bool {
+        let value = value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\'']);
+        is_one_of("true false on off", value) && (!is_test(path) || value.eq_ignore_ascii_case(self.value))
+    }
+
+    fn without_line(&self, source: &Source) -> Option<String> {
+        let lines: Vec<_> = source.text.split_inclusive('\n').collect();
+        lines.iter().enumerate().find_map(|(at, line)| {
+            let (name, value) = line.trim().trim_start_matches("export ").split_once([':', '='])?;
+            let (above, below) = (lines.get(..at)?, lines.get(at + 1..)?);
+            let parent = above.iter().rev().filter(is_setting).find(|other| depth(other) < depth(line));
+            let is_among_flags = contains_any(&source.path, FLAG_WORDS)
+                || parent.is_some_and(|parent| contains_any(parent, FLAG_WORDS));
+            let has_sibling =
+                above.iter().rev().find(is_setting).is_some_and(|other| depth(other) >= depth(line))
+                    || below.iter().find(is_setting).is_some_and(|other| depth(other) == depth(line));
+            let has_children = below.iter().find(is_setting).is_some_and(|other| depth(other) > depth(line));
+            let is_deleted = !name.starts_with(['#', '-'])
+                && self.is_flag_setting(name, is_among_flags)
+                && self.is_obsolete(&source.path, value)
+                && (has_sibling || parent.is_none())
+                && !has_children;
+            is_deleted.then(|| above.concat() + &below.concat())
+        })
+    }
+
+    fn without_json_entry(&self, source: &Source) -> Option<String> {
+        let tree = Tree::parse("settings.js", &format!("({})", source.text))
+            .ok()
+            .filter(|tree| tree.error_line.is_none())?;
+        let is_among_flags = |node: Node<'_>| {
+            let mut names = node.ancestors().filter(|outer| outer.is("pair")).filter_map(Node::first);
+            contains_any(&source.path, FLAG_WORDS) || names.any(|name| contains_any(name.text(), FLAG_WORDS))
+        };
+        let entry = tree.nodes().filter(|node| node.is("pair")).find_map(|pair| {
+            let (name, value) = (pair.first()?.string()?, pair.field("value")?);
+            let is_definition = is_among_flags(pair) && !is_test(&source.path);
+            if listed("key name", name) && value.string() == Some(self.key) {
+                // An element of a flag export.
+                let list = pair.parent()?.parent_in("array")?;
+                let holder = list.parent_in("pair").and_then(Node::first).and_then(Node::string);
+                return pair.parent().filter(|_| {
+                    is_definition && holder.is_none_or(|name| listed("features flags items", name))
+                });
+            }
+            let is_obsolete = self.is_obsolete(&source.path, value.text())
+                || value.is("object") && is_definition && name == self.key;
+            (is_obsolete && self.is_flag_setting(name, is_among_flags(pair))).then_some(pair)
+        })?;
+        let text = Edit::delete_element(entry).apply(&tree).ok()?.text;
+        let text = text.strip_prefix('(')?.strip_suffix(')')?;
+        let is_json = |text: &str| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
+        (is_json(text) || !is_json(&source.text)).then(|| text.to_owned())
+    }
+
+    pub(super) fn delete_settings(&self, source: &mut Source) {
+        let name = source.path.rsplit('/').next().unwrap_or_default();
+        let extension = name.rsplit('.').next().unwrap_or_default();
+        let without = match extension {
+            _ if source.read_only.is_some() => return,
+            "json" => Self::without_json_entry,
+            "yml" | "yaml" | "properties" | "env" => Self::without_line,
+            _ if name.starts_with(".env") => Self::without_line,
+            _ => return,
+        };
+        while let Some(text) = without(self, source) {
+            source.text = text;
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Decides what a function does with the flag's value that it reads: returns it, negates it, or more.
+
+use crate::constants::converted;
+use crate::effects::{effects, is_pure, prepares_evaluation};
+use crate::names::PARAMETERS;
+use crate::sdk::{FLAG_WORDS, Method, Type};
+use crate::spelling::{is_one_of, subwords};
+use crate::syntax::{AWAITS, BLOCKS, FUNCTIONS, Language, Node, contains_any, listed, words};
+
+const MAX_VARIABLES: usize = 4;
+
+/// What a call of a function amounts to, from the best case to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Shape {
+    /// The flag's value, or its opposite.
+    Value,
+    /// Perhaps the value, but the function does more. `--wrapper` declares that its calls can be dropped.
+    Unsure,
+    /// Something else, such as a decorator, middleware or a tuple.
+    Other,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Summary {
+    pub shape: Shape,
+    pub method: Method,
+    /// Functions that it calls, whose names suggest that they have no effect.
+    pub helpers: Vec<String>,
+}
+
+pub fn function_name(function: Node<'_>) -> Option<Node<'_>> {
+    function.field("name").or_else(|| {
+        function
+            .parent_in("variable_declarator pair public_field_definition field_definition")?
+            .field("name key property")
+    })
+}
+
+/// The named function that has this key expression as a parameter, with the parameter and its position.
+pub fn parameter_of(key: Node<'_>) -> Option<(Node<'_>, Node<'_>, usize)> {
+    let name = converted(key).unwrap_or(key).unwrapped().declaration().filter(|name| name.never_changes())?;
+    let function =
+        Some(name.scope()).filter(|scope| scope.is(FUNCTIONS) && function_name(*scope).is_some())?;
+    let list = function.field("parameters parameter").filter(|list| list.contains(name))?;
+    if !list.is(PARAMETERS) {
+        return Some((function, name, 0));
+    }
+    if name.enclosing("object_pattern array_pattern").is_some() {
+        return None;
+    }
+    let position = list
+        .children()
+        .filter(|node| !node.is("self_parameter") && !listed("self cls", node.text()))
+        .flat_map(|node| {
+            if node.is("parameter_declaration") {
+                node.children().filter(|part| part.slot() == "name").collect()
+            } else {
+                vec![node]
+            }
+        })
+        .position(|node| node.contains(name))?;
+    Some((function, name, position))
+}
+
+/// The expression that takes the value out of a Rust `Result`.
+pub fn unwrapping(node: Node<'_>) -> Option<Node<'_>> {
+    node.parent_in("try_expression").or_else(|| {
+        let (outer, call) = node.chained()?;
+        let unwraps = listed("unwrap expect unwrap_or unwrap_or_default unwrap_or_else", call.name.text());
+        (unwraps && call.arguments.into_iter().all(is_pure)).then_some(outer)
+    })
+}
+
+/// The expressions that a function returns.
+fn results(function: Node<'_>) -> Vec<Node<'_>> {
+    let Some(body) = function.field("body value accessors") else { return Vec::new() };
+    let own = body.descendants().filter(|node| node.enclosing(FUNCTIONS) == Some(function));
+    let returns = own.filter(|node| node.is("return_statement return_expression arrow_expression_clause"));
+    let mut results: Vec<_> = returns.map(|node| node.first().unwrap_or(node)).collect();
+    if !body.is(BLOCKS) && !body.is("arrow_expression_clause accessor_list") {
+        results.push(body);
+    } else if function.language() == Language::Rust {
+        results.extend(body.children().last().filter(|last| !last.text().ends_with(';')));
+    }
+    let first = |list: Node<'_>| list.language() == Language::Go && list.is("expression_list");
+    results.into_iter().map(|result| result.first().filter(|_| first(result)).unwrap_or(result)).collect()
+}
+
+/// `Some(true)` if the expression is the opposite of what `read` returns, `Some(false)` if it is the same.
+fn negates<'t>(expression: Node<'t>, read: Node<'t>, field: Option<&str>, depth: usize) -> Option<bool> {
+    let node = expression.unwrapped();
+    let inner = |node| negates(node, read, field, depth);
+    if node == read {
+        return field.is_none().then_some(false);
+    }
+    if let Some((object, name)) = node.member()
+        && field.is_some_and(|field| field.eq_ignore_ascii_case(name.text()))
+    {
+        return negates(object, read, None, depth);
+    }
+    if node.is_negation() || node.is(AWAITS) {
+        return Some(inner(node.children().last()?)? != node.is_negation());
+    }
+    if let Some((left, operator, right)) = node.binary() {
+        return match (operator, right.text().to_ascii_lowercase().as_str()) {
+            ("??", _) | ("||", "false") | ("==" | "===" | "is", "true") | ("!=" | "!==", "false") => {
+                inner(left)
+            }
+            ("==" | "===" | "is", "false") | ("!=" | "!==", "true") => inner(left).map(|negated| !negated),
+            _ => None,
+        };
+    }
+    if let Some(call) = node.call() {
+        return match (call.receiver, call.arguments.as_slice()) {
+            (None, [argument]) if listed("Boolean bool", call.name.text()) => inner(*argument),
+            (Some(receiver), _) if unwrapping(receiver) == Some(node) => inner(receiver),
+            _ => None,
+        };
+    }
+    let name =
+        node.declaration().filter(|name| name.is_local() && name.never_changes() && depth < MAX_VARIABLES)?;
+    // Go's `value, err := call`.
+    let first_result = || {
+        let values = name.declarator().field("right").filter(|_| name.language() == Language::Go)?;
+        values.only_child().filter(|_| name.previous().is_none())
+    };
+    negates(name.initializer().or_else(first_result)?, read, field, depth + 1)
+}
+
+/// Whether code only runs when the flag service fails or is missing. A wrapper may also override keys by name.
+fn is_fallback(node: Node<'_>, function: Node<'_>, key: Option<&str>) -> bool {
+    node.ancestors().take_while(|outer| *outer != function).any(|outer| {
+        let condition = outer.field("condition").filter(|_| outer.is("if_statement if_expression"));
+        outer.is("catch_clause except_clause")
+            || condition.is_some_and(|test| {
+                let is_about = |list| subwords(test.text()).any(|word| is_one_of(list, word));
+                let is_missing = test.unwrapped().is_negation() || is_about("nil null none undefined");
+                !test.contains(node)
+                    && (is_about("err")
+                        || is_missing
+                            && (is_about("client initialized") || contains_any(test.text(), FLAG_WORDS))
+                        || key.is_some_and(|key| {
+                            words(test.text()).any(|word| word == key) || is_about("env override overrides")
+                        }))
+            })
+    })
+}
+
+/// Whether a returned expression is evidently not a plain value.
+fn is_composite(result: Node<'_>) -> bool {
+    let result = result.unwrapped();
+    result.is(FUNCTIONS)
+        || result.is("array object tuple list dictionary expression_list tuple_expression jsx_element jsx_self_closing_element")
+        || result.declaration().is_some_and(|name| name.declarator().is(FUNCTIONS) || name.initializer().is_some_and(|value| value.is(FUNCTIONS)))
+}
+
+/// What a function's signature says about its result, and whether that is a plain value.
+fn signature(function: Node<'_>, inner: Method) -> (Method, bool) {
+    const PLAIN: &str = "bool boolean string str int integer long float double number f64 i64 int64 float64 t any unknown \
+        error err undefined null none optional result promise task valuetask ok";
+    let declared = function.field("result return_type type").map_or("", Node::text);
+    let is_boolean = words(declared).any(|word| is_one_of("bool boolean", word));
+    let method = Method {
+        fallible: words(declared).any(|word| listed("error Result", word)),
+        asynchronous: inner.asynchronous && !is_boolean
+            || function.has_modifier("async")
+            || words(declared).any(|word| listed("Promise Task ValueTask", word)),
+        promise_on_server: inner.promise_on_server && !is_boolean,
+        value: if is_boolean && inner.value == Type::Any { Type::Boolean } else { inner.value },
+        ..inner
+    };
+    let is_plain = !declared.contains(['[', '{'])
+        && !declared.contains("=>")
+        && !declared.contains("func")
+        && (declared.contains("Result") || words(declared).all(|word| is_one_of(PLAIN, word)));
+    (method, is_plain)
+}
+
+/// What is known of a function that reads flags without a recognized call.
+pub fn outline(function: Node<'_>) -> Summary {
+    let (method, is_plain) = signature(function, Method::default());
+    let shape = if !is_plain || results(function).into_iter().any(is_composite) {
+        Shape::Other
+    } else if crate::effects::acts(function) {
+        Shape::Unsure
+    } else {
+        Shape::Value
+    };
+    Summary { shape, method, helpers: Vec::new() }
+}
+
+/// Summarizes a function that contains the evaluation `read`. `key` is its parameter that holds the key, if any.
+pub fn summarize<'t>(function: Node<'t>, read: Node<'t>, inner: Method, key: Option<&str>) -> Summary {
+    let (mut method, is_plain) = signature(function, inner);
+    let results = results(function);
+    let returned =
+        |field| -> Vec<_> { results.iter().filter_map(|result| negates(*result, read, field, 0)).collect() };
+    let mut polarities = returned(None);
+    let field = method.field.filter(|_| polarities.is_empty());
+    if field.is_some() {
+        (polarities, method.field) = (returned(field), None);
+    }
+    let is_mixed = polarities.contains(&true) && polarities.contains(&false);
+    method.negated ^= polarities.contains(&true);
+    let mut helpers = Vec::new();
+    let others: Vec<_> =
+        results.iter().copied().filter(|result| negates(*result, read, field, 0).is_none()).collect();
+    let shape = if !is_plain && method.field.is_none()
+        || is_mixed
+        || results.is_empty()
+        || others.iter().any(|other| is_composite(*other) || other.contains(read))
+        || read.is_tested() && polarities.is_empty()
+    {
+        Shape::Other
+    } else if !polarities.is_empty()
+        && others.iter().all(|other| is_fallback(*other, function, key))
+        && !is_conditional(function, read, key)
+        && function.decorators().all(is_harmless_decorator)
+        && only_prepares(function, function, read, key, &mut helpers)
+    {
+        Shape::Value
+    } else {
+        Shape::Unsure
+    };
+    Summary { shape, method, helpers }
+}
+
+/// Whether the function can end without reading the flag.
+fn is_conditional(function: Node<'_>, read: Node<'_>, key: Option<&str>) -> bool {
+    let mut outer = read.ancestors().take_while(|outer| *outer != function);
+    outer.any(|outer| outer.is(FUNCTIONS) || outer.is("if_statement if_expression"))
+        && !is_fallback(read, function, key)
+}
+
+pub fn is_harmless_decorator(decorator: Node<'_>) -> bool {
+    let harmless = "staticmethod classmethod property cached_property cache lru_cache dataclass overload wraps \
+        contextmanager abstractmethod Deprecated inline must_use";
+    words(decorator.text().split('(').next().unwrap_or_default())
+        .next_back()
+        .is_some_and(|name| listed(harmless, name))
+}
+
+/// Whether everything in `node` only prepares the evaluation or handles its failure.
+fn only_prepares<'t>(
+    function: Node<'t>,
+    node: Node<'t>,
+    read: Node<'t>,
+    key: Option<&str>,
+    helpers: &mut Vec<String>,
+) -> bool {
+    node.children().filter(|child| !child.is("decorator modifiers annotation")).all(|child| {
+        let is_own = |target: Node<'_>| {
+            let name = target.descendants().find(|name| name.is("identifier this"));
+            name.and_then(Node::declaration).is_some_and(|name| function.contains(name))
+        };
+        let allowed = if child == read || child.is(BLOCKS) || child.is(AWAITS) || child.is("return_expression") {
+            true
+        } else if let Some(call) = child.call() {
+            let name = call.name.text();
+            let is_log = call.receiver.is_some_and(|receiver| contains_any(receiver.text(), "log console"));
+            if is_log && (is_one_of("debug trace", name) || is_fallback(child, function, key)) {
+                return true;
+            }
+            let prepares = prepares_evaluation(&call);
+            helpers.extend(prepares.then(|| name.to_owned()));
+            prepares || child.contains(read) || !effects(child).contains(&child)
+        } else if child.kind().contains("assignment") {
+            child.field("left").is_some_and(is_own)
+        } else {
+            !child.is("throw_statement raise_statement assert_statement global_statement nonlocal_statement inc_statement dec_statement")
+                && (!effects(child).contains(&child) || child.binary().is_some() || child.ternary().is_some())
+        };
+        allowed && only_prepares(function, child, read, key, helpers)
+    })
+}

@@ -1,0 +1,227 @@
+//! Removals across files: callers, tables, mocks, settings and dead code.
+
+use featureops_coderefs::{Repository, remove};
+
+/// Each file is a path, its text, and its text after the patch. Returns the places to review.
+#[track_caller]
+fn check(value: &str, wrapper: Option<&str>, files: &[(&str, &str, &str)]) -> Vec<String> {
+    let repository = Repository::from_files(files.iter().map(|(path, before, _)| (*path, *before)));
+    let wrappers: Vec<_> = wrapper.map(|name| name.parse().unwrap()).into_iter().collect();
+    let removal = remove(&repository, &wrappers, "fast-pay", value, &|_, _| {});
+    for (path, before, expected) in files {
+        let change = removal.changes.iter().find(|change| change.path == *path);
+        let expected = if *expected == SAME { before } else { expected };
+        assert_eq!(
+            change.map_or(*before, |change| &change.after),
+            *expected,
+            "{path}: {:?}",
+            removal.remaining
+        );
+    }
+    removal.remaining.iter().map(ToString::to_string).collect()
+}
+
+const SAME: &str = "unchanged";
+const NONE: [&str; 0] = [];
+
+#[test]
+fn folds_a_getters_callers_and_deletes_its_stubs_and_obsolete_tests() {
+    let left = check(
+        "true",
+        None,
+        &[
+            (
+                "Gates.java",
+                "class Gates {\n  /** Quick checkout. */\n  boolean quickEnabled() {\n    return ldClient.boolVariation(\"fast-pay\", createContext(), false);\n  }\n}\n",
+                "class Gates {\n}\n",
+            ),
+            (
+                "Till.java",
+                "class Till {\n  Gates gates;\n  int pay() { return gates.quickEnabled() ? 1 : slow(); }\n  private int slow() { return 2; }\n}\n",
+                "class Till {\n  Gates gates;\n  int pay() { return 1; }\n}\n",
+            ),
+            (
+                "TillTest.java",
+                "class TillTest {\n  @Test\n  void pays() {\n    when(gates.quickEnabled()).thenReturn(true);\n    check(1);\n  }\n\n  @Test\n  void paysWithToggleOff() {\n    when(gates.quickEnabled()).thenReturn(false);\n    check(2);\n  }\n}\n",
+                "class TillTest {\n  @Test\n  void pays() {\n    check(1);\n  }\n}\n",
+            ),
+        ],
+    );
+    assert_eq!(left, NONE);
+}
+
+#[test]
+fn deletes_a_python_patch_with_its_parameter() {
+    let left = check(
+        "true",
+        None,
+        &[
+            (
+                "gates.py",
+                "X = 1\n\n\ndef quick_enabled(user):\n    return unleash.is_enabled('fast-pay', {'id': user})\n",
+                "X = 1\n",
+            ),
+            (
+                "till.py",
+                "from gates import quick_enabled\n\n\ndef pay(u):\n    return 1 if quick_enabled(u) else 2\n",
+                "def pay(u):\n    return 1\n",
+            ),
+            (
+                "test_till.py",
+                "@patch('till.quick_enabled')\n@patch('till.clock')\ndef test_pay(clock, quick):\n    quick.return_value = True\n    assert pay(0) == 1\n",
+                "@patch('till.clock')\ndef test_pay(clock):\n    assert pay(0) == 1\n",
+            ),
+        ],
+    );
+    assert_eq!(left, NONE);
+}
+
+const DEFAULTS: &str =
+    "export const KEY = 'fast-pay';\nexport const defaults = {\n  [KEY]: false,\n  other: true,\n};\n";
+const PAGE: (&str, &str, &str) =
+    ("page.js", "import { KEY } from './keys';\nif (unleash.isEnabled(KEY)) a();\n", "a();\n");
+
+#[test]
+fn deletes_defaults_types_and_settings_with_the_last_use() {
+    let left = check(
+        "true",
+        None,
+        &[
+            PAGE,
+            ("keys.js", DEFAULTS, "export const defaults = {\n  other: true,\n};\n"),
+            (
+                "types.ts",
+                "interface Flags {\n  fastPay: boolean;\n  other: boolean;\n}\ntype Name = 'fast-pay' | 'other';\n",
+                "interface Flags {\n  other: boolean;\n}\ntype Name = 'other';\n",
+            ),
+            ("app.yml", "features:\n  fast-pay: true\n  other: false\n", "features:\n  other: false\n"),
+            (".env", "FEATURE_FAST_PAY=false\nPORT=1\n", "PORT=1\n"),
+            (
+                "local.json",
+                "{\"flags\": {\"other\": true, \"fast-pay\": {\"state\": \"ENABLED\"}}}",
+                "{\"flags\": {\"other\": true}}",
+            ),
+        ],
+    );
+    assert_eq!(left, NONE);
+}
+
+#[test]
+fn keeps_defaults_and_constants_while_anything_may_read_the_flag() {
+    let left = check(
+        "true",
+        None,
+        &[PAGE, ("keys.js", DEFAULTS, SAME), ("mail.hbs", "{{#if (flag 'fast-pay')}}", SAME)],
+    );
+    assert!(left.len() == 3 && left[2].starts_with("mail.hbs:1: "), "{left:?}");
+    let story = (".storybook/preview.js", "import { KEY } from '../keys';\nshow(KEY);\n", SAME);
+    assert!(
+        check("true", None, &[PAGE, ("keys.js", DEFAULTS, SAME), story])
+            .iter()
+            .any(|note| note.starts_with(".storybook"))
+    );
+}
+
+#[test]
+fn keeps_a_value_that_is_passed_on_and_lists_it() {
+    let before = "const on = useFlag('fast-pay');\nsendFlags({ fastPay: on });\n";
+    assert_eq!(check("true", None, &[("a.js", before, "sendFlags({ fastPay: true });\n")]).len(), 1);
+}
+
+#[test]
+fn folds_a_negating_wrapper_and_leaves_other_shapes() {
+    let negating = "def hidden(key):\n    return not unleash.is_enabled(key)\n\n\nprint(1 if hidden('fast-pay') else 2)\n";
+    let middleware = "const gate = (key) => (req, res, next) => (unleash.isEnabled(key) ? next() : res.end());\napp.use(gate('fast-pay'));\n";
+    let tuple = "function useGate(key) { return [useFlag(key), false]; }\nshow(useGate('fast-pay'));\n";
+    let combined =
+        "function allowed(key) { return paid && unleash.isEnabled(key); }\nif (allowed('fast-pay')) a();\n";
+    for is_named in [false, true] {
+        let after = negating.replace("1 if hidden('fast-pay') else 2", "2");
+        assert_eq!(check("true", is_named.then_some("hidden"), &[("a.py", negating, &after)]), NONE);
+        for (name, code) in [("gate", middleware), ("useGate", tuple), ("allowed", combined)] {
+            let left = check("true", is_named.then_some(name), &[("a.js", code, SAME)]);
+            assert!(left.len() == 1 && !left[0].contains("--wrapper"), "{left:?}");
+        }
+    }
+}
+
+#[test]
+fn a_function_with_a_condition_of_its_own_is_no_getter() {
+    let gate = "export function quickEnabled(u) {\n  if (!u.paid) return false;\n  return unleash.isEnabled('fast-pay');\n}\n";
+    let caller = ("b.js", "import { quickEnabled } from './a';\nif (quickEnabled(u)) a();\n", SAME);
+    check("true", None, &[("a.js", gate, &gate.replace("unleash.isEnabled('fast-pay')", "true")), caller]);
+}
+
+#[test]
+fn never_reads_a_variants_name_as_a_true_string() {
+    let code = "import { useFlags } from './hooks';\nexport const A = () => {\n  const { fastPay } = useFlags();\n  return fastPay ? 1 : 2;\n};\n";
+    for value in ["off", "no", "disabled"] {
+        assert!(check(value, None, &[("a.js", code, SAME)])[0].contains("pass true or false"));
+        assert!(
+            check(value, Some("gate"), &[("a.js", "show(gate('fast-pay'));", SAME)])[0]
+                .contains("pass true or false")
+        );
+    }
+    assert_eq!(check("false", None, &[("a.js", code, "export const A = () => {\n  return 2;\n};\n")]), NONE);
+}
+
+#[test]
+fn keeps_imports_that_register_something_or_that_a_test_patches() {
+    let till =
+        "from old import slow\n\n\ndef pay():\n    return 1 if unleash.is_enabled('fast-pay') else slow()\n";
+    let till = ("till.py", till, "from old import slow\n\n\ndef pay():\n    return 1\n");
+    check(
+        "true",
+        None,
+        &[till, ("old.py", "@receiver(saved)\ndef note():\n    pass\n\n\ndef slow():\n    pass\n", SAME)],
+    );
+    check(
+        "true",
+        None,
+        &[till, ("test_till.py", "import till\nwith patch.object(till, 'slow'):\n    pass\n", SAME)],
+    );
+}
+
+#[test]
+fn patches_csharp_vue_and_unusual_jsx() {
+    let left = check(
+        "false",
+        None,
+        &[
+            (
+                "Keys.cs",
+                "static class Keys\n{\n    public const string QuickTill = \"fast-pay\";\n}\n",
+                "static class Keys\n{\n}\n",
+            ),
+            (
+                "Till.cs",
+                "class Till\n{\n    async Task<int> Pay()\n    {\n        var quick = await _features.IsEnabledAsync(Keys.QuickTill);\n        if (!quick || Busy())\n        {\n            return await Slow();\n        }\n        return Routes.QuickTill;\n    }\n}\n",
+                "class Till\n{\n    async Task<int> Pay()\n    {\n        return await Slow();\n    }\n}\n",
+            ),
+            (
+                "Till.vue",
+                "<template><till-row :n=\"n\" /></template>\n<script setup>\nimport TillRow from './row';\nconst n = useFlag('fast-pay') ? TillRow.size : 2;\n</script>\n",
+                "<template><till-row :n=\"n\" /></template>\n<script setup>\nimport TillRow from './row';\nconst n = 2;\n</script>\n",
+            ),
+            (
+                "b.tsx",
+                "import { Size } from './size';\nconst A = styled.div<{ size: Size }>`top: 0`;\nf(A, useFlag('fast-pay') ? Size.M : 0);\n",
+                "import { Size } from './size';\nconst A = styled.div<{ size: Size }>`top: 0`;\nf(A, 0);\n",
+            ),
+            (
+                "a.tsx",
+                "f(<p>Q & A {ldClient?.variation('fast-pay', false) ? <A/> : <B/>}</p>);",
+                "f(<p>Q & A <B/></p>);",
+            ),
+        ],
+    );
+    assert_eq!(left, NONE);
+}
+
+#[test]
+fn deletes_comments_with_their_code_and_lists_public_dead_code() {
+    let before = "package till\n\nconst (\n\t// quickTill skips the review.\n\tquickTill = \"fast-pay\"\n\t// tips adds a tip.\n\ttips = \"tips\"\n)\n\nfunc Pay() {\n\t// A review needs the list.\n\tif !unleash.IsEnabled(quickTill) {\n\t\tList()\n\t}\n\tdone()\n}\n\nfunc List() {}\n";
+    let after = "package till\n\nconst (\n\t// tips adds a tip.\n\ttips = \"tips\"\n)\n\nfunc Pay() {\n\tdone()\n}\n\nfunc List() {}\n";
+    let left = check("true", None, &[("till.go", before, after)]);
+    assert!(left.len() == 1 && left[0].starts_with("till.go:18: `List` has lost"), "{left:?}");
+}

@@ -1,0 +1,113 @@
+//! Keys in every kind of file, and the names that stand for them.
+
+use featureops_coderefs::{Kind, Repository, Survey, survey};
+
+fn scanned(repository: &Repository, keys: &[&str]) -> Survey {
+    survey(repository, &[], &keys.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>(), &|_, _| {})
+}
+
+fn places(files: &[(&str, &str)], key: &str) -> Vec<String> {
+    let found = scanned(&Repository::from_files(files.iter().copied()), &[key]).scan.references;
+    found.iter().map(|found| format!("{}:{}", found.path, found.line)).collect()
+}
+
+#[test]
+fn finds_every_usual_spelling_in_any_text_file() {
+    for file in [
+        ("a.html", "<b *ngIf=\"flags.fastSearch\">"),
+        ("a.rb", "Flipper.enabled?(:fast_search)"),
+        ("a.yml", "gate: fast-search"),
+        ("a.twig", "{% if feature('fast-search') %}"),
+        (".env", "SHOP_FEATURE_FAST_SEARCH=1"),
+        ("a.swift", "if settings.isFastSearchEnabled {}"),
+        ("a.properties", "toggles.fast.search=on"),
+        ("Makefile", "run --fast-search"),
+        ("broken.py", "def (: fast_search"),
+        ("a.min.js", "f(a.fastSearch)"),
+    ] {
+        assert_eq!(places(&[file], "fast-search"), [format!("{}:1", file.0)]);
+    }
+    for text in ["breakfast-search", "fast-search-v2", "fastSearchResults", "fast search", "<FastSearch />"] {
+        assert_eq!(places(&[("a.tsx", text)], "fast-search"), [""; 0], "{text}");
+    }
+}
+
+#[test]
+fn follows_constants_flag_objects_and_getters() {
+    let kotlin = [
+        ("Toggle.kt", "enum class Toggle(val id: String) {\n  QUICK(\"shop.q1\"),\n}"),
+        ("Gates.kt", "class Gates {\n  fun isQuickPathEnabled() =\n    unleash.isEnabled(Toggle.QUICK)\n}"),
+        ("Page.kt", "val a = if (gates.isQuickPathEnabled()) 1 else Speed.QUICK\nval b = Speed.QUICK"),
+    ];
+    assert_eq!(places(&kotlin, "shop.q1"), ["Gates.kt:2", "Gates.kt:3", "Page.kt:1", "Toggle.kt:2"]);
+    let go = [
+        ("gates/all.go", "package gates\nvar Quick = &Flag{\n\tName: \"shop.q1\",\n}\n"),
+        (
+            "main.go",
+            "package main\nfunc f() {\n\tif gates.Quick.IsEnabled() {}\n\tshow(gates.Quick)\n\tspeed.Quick()\n}\n",
+        ),
+    ];
+    assert_eq!(places(&go, "shop.q1"), ["gates/all.go:2", "gates/all.go:3", "main.go:3", "main.go:4"]);
+}
+
+#[test]
+fn recognizes_other_vendors() {
+    for file in [
+        ("a.ts", "growthbook.isOn('k');"),
+        ("a.ts", "const on = useFeatureIsOn('k');"),
+        ("a.py", "gb.get_feature_value('k', 1)"),
+        ("a.ts", "fliptClient.evaluateBoolean({ flagKey: 'k', entityId: id });"),
+        ("a.py", "flipt.evaluate_variant(flag_key='k', entity_id=id)"),
+        ("a.py", "statsig.check_gate(user, 'k')"),
+        ("a.ts", "client.checkGate('k');"),
+        ("a.java", "class A { String t = split.getTreatment(user, \"k\"); }"),
+        ("a.ts", "client.getTreatment('k', { plan });"),
+        ("a.py", "posthog.feature_enabled('k', user)"),
+        ("a.tsx", "const on = useFeatureFlagEnabled('k');"),
+    ] {
+        let found = scanned(&Repository::from_files([file]), &[]).scan.references;
+        assert!(
+            matches!(&found[..], [only] if only.key == "k" && only.kind == Kind::Call),
+            "{file:?}: {found:?}"
+        );
+    }
+}
+
+#[test]
+fn a_dynamic_key_casts_doubt_only_on_keys_that_could_match() {
+    let repository = Repository::from_files([
+        ("a.js", "useFlag(`trial-${plan}`); useFlag(anything);"),
+        ("b.go", "package b\nvar on = unleash.IsEnabled(fmt.Sprintf(\"%s-beta\", area))\n"),
+        ("c.rb", "Flipper.enabled?(\"region_#{name}\")"),
+    ]);
+    let survey = scanned(&repository, &["trial-pro", "maps-beta", "region_eu", "gone"]);
+    assert_eq!(survey.dynamic_patterns, ["*", "*-beta", "region_*", "trial-*"]);
+    assert_eq!(survey.uncertain, ["maps-beta", "region_eu", "trial-pro"]);
+    assert_eq!(survey.scan.unreferenced, ["gone"]);
+}
+
+#[test]
+fn reads_hidden_large_and_vendor_sources_and_names_the_rest() {
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, bytes: &[u8]| {
+        std::fs::create_dir_all(folder.path().join(name).parent().unwrap()).unwrap();
+        std::fs::write(folder.path().join(name), bytes).unwrap();
+    };
+    write(".storybook/preview.js", b"f('a-1')");
+    write("src/vendor/portal.ts", b"f('a-2')");
+    write("bundle.js", ("x;".repeat(1_100_000) + "f('a-3')").as_bytes());
+    write("wide.ps1", &"\u{feff}'a-4'".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+    write("vendor/modules.txt", b"a-5");
+    write("store.db", b"\0a-5");
+    let keys = ["a-1", "a-2", "a-3", "a-4", "a-5"];
+    let survey = scanned(&Repository::read(folder.path(), &[]).unwrap(), &keys);
+    assert_eq!(survey.scan.unreferenced, ["a-5"]);
+    let named: Vec<_> = survey.scan.skipped.iter().map(|note| note.path.as_str()).collect();
+    assert_eq!(named, ["bundle.js", "store.db", "vendor"]);
+
+    let elsewhere = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(elsewhere.path(), folder.path().join("shared")).unwrap();
+    let survey = scanned(&Repository::read(folder.path(), &[]).unwrap(), &keys);
+    assert_eq!((survey.unread, survey.uncertain), (vec!["shared".to_owned()], vec!["a-5".to_owned()]));
+    assert!(survey.scan.unreferenced.is_empty());
+}
