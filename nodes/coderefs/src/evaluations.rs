@@ -60,7 +60,13 @@ fn is_condition(node: Node<'_>) -> bool {
 fn holds_values(object: Node<'_>) -> bool {
     let name =
         object.call().map(|call| call.name).or(object.member().map(|(_, name)| name)).unwrap_or(object);
+    // The `features` of a user or a plan are data.
+    let is_data = name.text().eq_ignore_ascii_case("features")
+        && object.member().is_some_and(|(owner, _)| {
+            !contains_any(owner.text(), "this self props config settings window env")
+        });
     name.is_name()
+        && !is_data
         && subwords(name.text()).last().is_some_and(|word| is_one_of("flags features toggles", word))
         && object.call().is_none_or(|call| call.arguments.iter().all(|argument| argument.is("object")))
 }
@@ -184,7 +190,7 @@ impl Index {
         // A table of keys is declared at the top of a module; a parameter holds values.
         let is_passed_in =
             object.declaration().is_some_and(|name| name.is_local() && name.initializer().is_none());
-        let mut add = |node: Node<'t>, key_node, name: Option<&str>| {
+        let mut add = |node: Node<'t>, key_node: Node<'t>, name: Option<&str>| {
             let known = name.and_then(|name| self.key_spelled(name));
             let is_read = || {
                 if node.is_name() {
@@ -195,7 +201,12 @@ impl Index {
                             || is_passed_in && node.parent_in("arguments argument_list").is_none())
                 }
             };
-            if is_certain || known.is_some() && is_read() && self.constants.resolve(node).is_none() {
+            if is_certain
+                || known.is_some()
+                    && is_read()
+                    && self.constants.resolve(node).is_none()
+                    && !self.constants.is_assigned(key_node)
+            {
                 found.push(Evaluation::new(
                     node,
                     known.or(name).map(str::to_owned),

@@ -10,7 +10,7 @@ use crate::mentions::Search;
 use crate::repository::{Note, Progress, Repository, Source, is_test};
 use crate::sdk::{self, FLAG_WORDS, KEY_KEYWORDS, Method, Wrapper};
 use crate::spelling::{is_distinctive, normalized};
-use crate::syntax::{AWAITS, Call, FUNCTIONS, Language, Node, Tree, contains_any, listed, words};
+use crate::syntax::{AWAITS, CLASSES, Call, FUNCTIONS, Language, Node, Tree, contains_any, listed, words};
 use crate::wrappers::{Shape, Summary, function_name, outline, parameter_of, summarize};
 
 /// A getter may call a getter that calls a wrapper.
@@ -290,8 +290,22 @@ impl Index {
 
     /// The wrapper or getter that is called. It is only as good as the worst definition that the call can reach.
     pub fn reader(&self, call: &Call<'_>, name: &str) -> Option<Reader> {
-        let found = self.is_reader_name(name).then(|| self.reachable(call, name))?;
+        let mut found = self.is_reader_name(name).then(|| self.reachable(call, name))?;
         let mut first = found.iter().find_map(|function| function.reader.clone())?;
+        if matches!(first.key, Key::Fixed(_))
+            && call
+                .receiver
+                .is_some_and(|receiver| receiver.declaration().is_none_or(|name| name.import().is_none()))
+        {
+            if !is_distinctive(name) && !found.iter().all(|function| is_owner(call, &function.origin)) {
+                return None;
+            }
+            // The object may be of a subclass.
+            let methods = self.functions.get(name)?.iter().filter(|Function { origin, .. }| {
+                origin.owner.is_some() && origin.language == call.name.language() && !is_test(&origin.path)
+            });
+            found.extend(methods);
+        }
         for function in found {
             let agrees = |other: &&Reader| {
                 (other.summary.method, other.is_property) == (first.summary.method, first.is_property)
@@ -339,4 +353,18 @@ fn exported_variable<'t>(evaluation: &Evaluation<'t>) -> Option<(Node<'t>, Reade
     let summary = Summary { shape: Shape::Value, method, helpers: Vec::new() };
     (is_exported && is_plain)
         .then_some((name, Reader { key: Key::Fixed(evaluation.key.clone()?), summary, is_property: true }))
+}
+
+/// Whether the receiver is evidently of the class that has this definition.
+fn is_owner(call: &Call<'_>, origin: &Origin) -> bool {
+    let receiver = call.receiver.and_then(|receiver| words(receiver.text()).next_back()).unwrap_or_default();
+    let class = call
+        .name
+        .enclosing(CLASSES)
+        .and_then(|class| class.field("name type"))
+        .filter(|_| listed("this self", receiver));
+    origin
+        .owner
+        .as_ref()
+        .is_some_and(|owner| normalized(owner) == normalized(class.map_or(receiver, Node::text)))
 }

@@ -176,12 +176,17 @@ fn signature(function: Node<'_>, inner: Method) -> (Method, bool) {
     (method, is_plain)
 }
 
+fn negates_once(result: Node<'_>) -> bool {
+    let result = result.unwrapped();
+    result.is_negation() && result.children().last().is_some_and(|operand| !negates_once(operand))
+}
+
 /// What is known of a function that reads flags without a recognized call.
 pub fn outline(function: Node<'_>) -> Summary {
     let (method, is_plain) = signature(function, Method::default());
     let shape = if !is_plain || results(function).into_iter().any(is_composite) {
         Shape::Other
-    } else if crate::effects::acts(function) {
+    } else if crate::effects::acts(function) || results(function).into_iter().any(negates_once) {
         Shape::Unsure
     } else {
         Shape::Value

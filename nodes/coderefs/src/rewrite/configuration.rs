@@ -2,6 +2,7 @@
 
 use super::Rewriter;
 use super::edit::Edit;
+use super::entries::is_flag_file;
 use crate::repository::{Source, is_test};
 use crate::sdk::FLAG_WORDS;
 use crate::spelling::{FLAG_AFFIXES, is_one_of, normalized, subwords};
@@ -41,8 +42,8 @@ impl Rewriter<'_> {
             let (name, value) = line.trim().trim_start_matches("export ").split_once([':', '='])?;
             let (above, below) = (lines.get(..at)?, lines.get(at + 1..)?);
             let parent = above.iter().rev().filter(is_setting).find(|other| depth(other) < depth(line));
-            let is_among_flags = contains_any(&source.path, FLAG_WORDS)
-                || parent.is_some_and(|parent| contains_any(parent, FLAG_WORDS));
+            let is_among_flags =
+                is_flag_file(&source.path) || parent.is_some_and(|parent| contains_any(parent, FLAG_WORDS));
             let has_sibling =
                 above.iter().rev().find(is_setting).is_some_and(|other| depth(other) >= depth(line))
                     || below.iter().find(is_setting).is_some_and(|other| depth(other) == depth(line));
@@ -62,7 +63,7 @@ impl Rewriter<'_> {
             .filter(|tree| tree.error_line.is_none())?;
         let is_among_flags = |node: Node<'_>| {
             let mut names = node.ancestors().filter(|outer| outer.is("pair")).filter_map(Node::first);
-            contains_any(&source.path, FLAG_WORDS) || names.any(|name| contains_any(name.text(), FLAG_WORDS))
+            is_flag_file(&source.path) || names.any(|name| contains_any(name.text(), FLAG_WORDS))
         };
         let entry = tree.nodes().filter(|node| node.is("pair")).find_map(|pair| {
             let (name, value) = (pair.first()?.string()?, pair.field("value")?);

@@ -3,7 +3,7 @@
 use super::Rewriter;
 use super::edit::Edit;
 use super::mocks;
-use super::value::Value;
+use super::value::{BOOLEAN_WORDS, Value};
 use crate::repository::{Source, is_test};
 use crate::sdk::{FLAG_WORDS, Type};
 use crate::spelling::{is_one_of, normalized, subwords};
@@ -12,6 +12,12 @@ use crate::syntax::{FUNCTIONS, Node, STATEMENT_LISTS, Tree, contains_any};
 /// The bytes at the start of an enclosing construct in which its name is looked for.
 const HEAD_BYTES: usize = 120;
 
+/// A folder named `features` usually holds a product's modules.
+pub fn is_flag_file(path: &str) -> bool {
+    contains_any(path, "flag toggle unleash")
+        || contains_any(path.rsplit('/').next().unwrap_or_default(), FLAG_WORDS)
+}
+
 /// Whether a construct around the node, or its file, is named as one that holds flags.
 fn is_among_flags(node: Node<'_>) -> bool {
     let is_named = |outer: Node<'_>| {
@@ -19,9 +25,7 @@ fn is_among_flags(node: Node<'_>) -> bool {
         contains_any(head.get(..HEAD_BYTES.min(head.len())).unwrap_or(head), FLAG_WORDS)
     };
     let mut own = node.ancestors().take_while(|outer| !outer.is(STATEMENT_LISTS) && !outer.is(FUNCTIONS));
-    own.any(is_named)
-        || contains_any(&node.tree.path, "flag toggle")
-        || contains_any(node.tree.path.rsplit('/').next().unwrap_or_default(), FLAG_WORDS)
+    own.any(is_named) || is_flag_file(&node.tree.path)
 }
 
 /// Whether a list's name says that it holds all flags. One of enabled or required flags means something.
@@ -75,7 +79,9 @@ impl Rewriter<'_> {
                 let value =
                     value.first().filter(|_| value.is("literal_element")).unwrap_or(value).unwrapped();
                 // A value that the patch wrote is passed on, and a string is the key's definition.
-                let is_default = Value::of(value).is_some()
+                let is_switch = matches!(Value::of(value), Some(Value::Boolean(_)))
+                    || value.string().is_some_and(|word| is_one_of(BOOLEAN_WORDS, word));
+                let is_default = (is_switch || Value::of(value).is_some() && self.is_key(node.first()?))
                     && value.string() != Some(self.key)
                     && original.contains(node.text());
                 let is_definition = value.is("object dictionary")
@@ -83,7 +89,11 @@ impl Rewriter<'_> {
                     && !in_test
                     && !value.descendants().any(|part| part.is(FUNCTIONS) || part.call().is_some());
                 if in_test && self.is_kept(value) != Some(true) && mocks::test_around(node).is_some() {
-                    return self.is_kept(value).and_then(|_| mocks::delete_obsolete_test(node));
+                    let is_alone = node.parent()?.only_child().is_some();
+                    return self
+                        .is_kept(value)
+                        .filter(|_| is_alone)
+                        .and_then(|_| self.delete_obsolete_test(node));
                 }
                 (is_default || is_definition).then(|| Edit::delete_element(node))
             }

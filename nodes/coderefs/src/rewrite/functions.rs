@@ -8,6 +8,7 @@ use super::edit::Edit;
 use super::unused::delete_declarator;
 use crate::repository::{Note, Source, is_document, is_test};
 use crate::sdk::FLAG_WORDS;
+use crate::spelling::is_distinctive;
 use crate::syntax::{FUNCTIONS, Language, Node, Tree, contains_any, has_word, words};
 use crate::wrappers::{function_name, is_harmless_decorator};
 
@@ -116,7 +117,16 @@ impl Rewriter<'_> {
             .filter(|getter| getter.key == self.key && had_callers(&getter.name))
             .collect();
         for _ in 0..MAX_ROUNDS {
-            if getters.iter().filter_map(|getter| self.delete_if_unused(sources, &getter.name, false)).count()
+            if getters
+                .iter()
+                .filter_map(|getter| {
+                    self.delete_if_unused(
+                        sources,
+                        &getter.name,
+                        getter.owner.is_some() && !is_distinctive(&getter.name),
+                    )
+                })
+                .count()
                 == 0
             {
                 break;

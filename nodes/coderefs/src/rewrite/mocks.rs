@@ -47,19 +47,6 @@ fn delete_test(test: Node<'_>) -> Option<Edit> {
     })?
 }
 
-/// Deletes the test that gives the flag the value that is dropped, if its name says that it is about the flag's state.
-pub fn delete_obsolete_test(setting: Node<'_>) -> Option<Edit> {
-    let (test, name) = test_around(setting)?;
-    let has = |list| subwords(name).any(|word| is_one_of(list, word));
-    // A test that sets the flag twice covers both states.
-    let head = setting.text().split(['(', ':', '=']).next().unwrap_or_default();
-    let sets_both = contains_any(test.text(), "true")
-        && contains_any(test.text(), "false")
-        && test.text().matches(head).count() > 1;
-    (has("flag feature toggle toggled ff") && has("off on disabled enabled not without") && !sets_both)
-        .then(|| delete_test(test))?
-}
-
 /// The literal that a statement makes a mock return.
 fn stubbed_value(statement: Node<'_>) -> Option<Node<'_>> {
     let mut calls = statement.descendants().filter_map(Node::call);
@@ -68,6 +55,29 @@ fn stubbed_value(statement: Node<'_>) -> Option<Node<'_>> {
 }
 
 impl Rewriter<'_> {
+    /// Deletes the test that gives the flag the value that is dropped, if its name says that it is about the flag's state.
+    pub(super) fn delete_obsolete_test(&self, setting: Node<'_>) -> Option<Edit> {
+        let (test, name) = test_around(setting)?;
+        let has = |list| subwords(name).any(|word| is_one_of(list, word));
+        let others = self.index.evaluations(test.tree);
+        let patches = test
+            .decorators()
+            .filter(|own| own.text().contains("patch") && contains_any(own.text(), "enabled flag feature"));
+        let sets_other =
+            others.iter().any(|other| test.contains(other.node) && other.key.as_deref() != Some(self.key))
+                || patches.count() > 1;
+        // A test that sets the flag twice covers both states.
+        let head = setting.text().split(['(', ':', '=']).next().unwrap_or_default();
+        let sets_both = contains_any(test.text(), "true")
+            && contains_any(test.text(), "false")
+            && test.text().matches(head).count() > 1;
+        (has("flag feature toggle toggled ff")
+            && has("off on disabled enabled not without")
+            && !sets_both
+            && !sets_other)
+            .then(|| delete_test(test))?
+    }
+
     /// `when(flags.isOn(KEY)).thenReturn(true)` and its relatives.
     fn stub(&self, read: Node<'_>, negated: bool) -> Option<Edit> {
         let statement = read.ancestors().find(|outer| outer.parent_in(STATEMENT_LISTS).is_some())?;
@@ -75,7 +85,7 @@ impl Rewriter<'_> {
             return None;
         }
         match stubbed_value(statement) {
-            Some(value) if self.is_kept(value)? == negated => delete_obsolete_test(statement),
+            Some(value) if self.is_kept(value)? == negated => self.delete_obsolete_test(statement),
             None if statement.descendants().any(|name| name.is_name() && listed(RETURNS, name.text())) => {
                 None
             }
@@ -132,7 +142,7 @@ impl Rewriter<'_> {
         }
         match values.iter().map(|value| self.is_kept(*value)).collect::<Option<Vec<_>>>()?.as_slice() {
             [true] | [true, true] => Some(edit),
-            [false] => delete_obsolete_test(parameter),
+            [false] => self.delete_obsolete_test(parameter),
             _ => None,
         }
     }

@@ -225,3 +225,39 @@ fn deletes_comments_with_their_code_and_lists_public_dead_code() {
     let left = check("true", None, &[("till.go", before, after)]);
     assert!(left.len() == 1 && left[0].starts_with("till.go:18: `List` has lost"), "{left:?}");
 }
+
+#[test]
+fn leaves_what_only_resembles_the_flag() {
+    let getter = "class Gates { boolean quickEnabled() { return unleash.isEnabled(\"fast-pay\"); } }";
+    check(
+        "true",
+        None,
+        &[
+            ("Gates.java", getter, "class Gates { boolean quickEnabled() { return true; } }"),
+            ("Closed.java", "class Closed extends Gates { boolean quickEnabled() { return false; } }", SAME),
+            (
+                "Till.java",
+                "class Till { int pay(Gates gates) { return gates.quickEnabled() ? 1 : 2; } }",
+                SAME,
+            ),
+        ],
+    );
+    let classes = "class A { get enabled() { return useFlag('fast-pay'); } }\nclass B { f() { return this.enabled ? 1 : 2; } }\n";
+    check(
+        "true",
+        None,
+        &[
+            ("a.js", classes, &classes.replace("useFlag('fast-pay')", "true")),
+            ("b.js", "if (plan.features.fastPay) a();\n", SAME),
+            (
+                "c.py",
+                "def is_feature_enabled(key):\n    return not store.get(key)\nif is_feature_enabled('fast-pay'):\n    a()\n",
+                SAME,
+            ),
+        ],
+    );
+    let used = ("a.js", "if (unleash.isEnabled('fast-pay')) a();\n", "a();\n");
+    check("true", None, &[used, ("b.js", "export const featureLinks = { fastPay: '/pay' };\n", SAME)]);
+    let tests = "it('a', () => {});\nit('tips feature is off', () => {\n  mockFlags({ fastPay: false, tips: false });\n});\n";
+    check("true", None, &[used, ("a.test.js", tests, SAME)]);
+}
