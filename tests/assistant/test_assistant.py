@@ -1,11 +1,14 @@
 """Chat-style requests on a real node, each checked by evaluation; a scripted model; an MCP agent; imported sheets."""
 
 import json
+import os
 import subprocess
 import threading
 import time
 import unittest
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 
 from servers import BINARY, Node, Sandbox
 
@@ -113,6 +116,65 @@ class Assistant(unittest.TestCase):
         self.assertIn("1 draft experiment", self.ask("list draft experiments")["text"])
         self.assertNotIn("1. ", self.ask("how can we reduce refund requests?")["text"])
 
+    def test_the_founding_examples_work_as_typed(self):
+        self.start()
+        sheet = self.sandbox.folder / "past.csv"
+        sheet.write_text(
+            "id,description,effect,se\n"
+            "fewer-fields,Simplify the checkout form to four fields,0.08,0.02\n"
+            "one-column,A simpler checkout form in one column,0.01,0.02\n"
+            "photos,Larger photos,0.05,0.02\n"
+        )
+        self.node.run(f"memory import {sheet}")
+        self.do("I want to improve checkout conversion")
+        listed = self.node.call("ExperimentService/ListExperiments", parent=PARENT)
+        self.assertEqual([own["state"] for own in listed["experiments"]], ["DRAFT"])
+        for question in (
+            "What if we simplify the checkout form?",
+            "Should we simplify the checkout form?",
+            "Have we tried simplifying the checkout form?",
+            "Will simplifying the checkout form improve conversion?",
+        ):
+            text = self.ask(question)["text"]
+            for part in ("fewer-fields", "one-column", "1 of these 2 results"):
+                self.assertIn(part, text, question)
+
+    def test_an_answer_covers_the_question_or_says_what_it_left_out(self):
+        self.start()
+        node = self.node
+        node.run("""segment set staff --clause 'email ends_with "@shop.example"'""")
+        node.run(
+            "experiment create tour --flag wizard --arm off --arm on"
+            " --primary-metric purchase --hypothesis 'A tour sells'"
+        )
+        self.do("start tour")
+        self.do("set quarter to 40% and make lena its owner")
+        self.do("give staff reports")
+        for question, part in (
+            ("what's the hypothesis behind tour", "Hypothesis: A tour sells"),
+            ("who started the tour experiment", "start by local"),
+            ("break down tour by country", "tour by country"),
+            ("show the last 2 changes", "The newest 2 of"),
+            ("who owns quarter", "owner: lena"),
+            ("what was quarter set to yesterday", "it did not exist yet"),
+            ("does staff get quarter", "quarter serves: 40% on"),
+            ("what's live for enterprise", "On (1)\n  reports: 100% on"),
+            ("is kim@shop.example in staff", "kim@shop.example is in staff"),
+            ("sample size for a 10% lift on a 5% baseline?", "relative lift 10%"),
+            ("catch me up", "1 running experiment"),
+        ):
+            text = self.ask(question)["text"]
+            self.assertIn(part, text, question)
+            self.assertNotIn("Words not used", text, question)
+        self.assertIn(
+            'Words not used: "hipaa compliant"',
+            self.ask("is reports hipaa compliant?")["text"],
+        )
+        self.do("kill quarter")
+        back = self.ask("re-enable quarter for staff only")
+        self.assertEqual(back["kind"], "CLARIFICATION")
+        self.assertIn("may serve everyone (40% on", back["text"])
+
     def test_a_plan_waits_where_approval_is_required(self):
         self.start()
         self.node.run("change policy --require-approval")
@@ -124,7 +186,8 @@ class Assistant(unittest.TestCase):
         self.do("kill wizard")
         self.assertEqual(self.users_on("wizard"), set())
 
-    def test_a_model_looks_up_answers_and_is_waited_for(self):
+    def start_with_model(self):
+        """Returns the replies to give, and the requests that were seen."""
         replies, seen = [], []
 
         class Model(BaseHTTPRequestHandler):
@@ -166,6 +229,57 @@ class Assistant(unittest.TestCase):
                 "llm.endpoint": f"http://127.0.0.1:{server.server_port}",
             }
         )
+        return replies, seen
+
+    @unittest.skipUnless(os.environ.get("LONG"), ".ci/long.d/assistant runs it")
+    def test_correct_model_replies_become_plans(self):
+        replies, _ = self.start_with_model()
+        node = self.node
+        node.run(f"flag set player {BOOLEAN}")
+        node.run("trip player --reason errors")
+        node.run(f"flag set banner {BOOLEAN}")
+        node.run("flag set quarter --update --tag web")
+        node.run(
+            "flag set retries --type number --variant few=1 --variant many=9 --default few"
+        )
+        node.run(
+            "flag set layout --type string --variant list=list --variant grid=grid"
+            " --variant feed=feed --default list"
+        )
+        node.run("segment set testers")
+        for key, flag in (("tour", "wizard"), ("promo", "banner")):
+            node.run(
+                f"experiment create {key} --flag {flag} --arm off --arm on --primary-metric purchase"
+            )
+        node.run("experiment start tour")
+        self.do("turn off reports in 30 days")
+        # Model-labelled: each line is a request, and the reply that a model should give.
+        lines = (
+            (Path(__file__).parent / "model_replies.jsonl")
+            .read_bytes()
+            .decode()
+            .splitlines()
+        )
+        tomorrow = (datetime.now(UTC) + timedelta(days=1)).strftime(
+            "%Y-%m-%dT09:00:00Z"
+        )
+        asked, missed = 0, []
+        for line in lines:
+            reply = json.loads(line.replace("TOMORROW", tomorrow))
+            text = reply.pop("text")
+            replies[:] = [(200, reply)]
+            response = self.ask(text)
+            asked += not replies
+            if response["kind"] != "PLAN":
+                missed.append((text, response["text"], response.get("notes")))
+        print(
+            f"{len(lines) - len(missed)} of {len(lines)} plans; {asked} asked the model"
+        )
+        self.assertGreaterEqual(asked, 60)
+        self.assertLessEqual(len(missed), 0.05 * asked, missed)
+
+    def test_a_model_looks_up_answers_and_is_waited_for(self):
+        replies, seen = self.start_with_model()
         lookup, history = (
             {"action": "status", "flag": "quarter"},
             [{"request": "earlier words", "response": "ok"}],

@@ -51,7 +51,13 @@ fn tidy(text: &str) -> String {
         .locate("task_polite", 0)
         .filter(|range| tokens.get(range.end).is_none_or(|next| !next.is("task_someone_else")));
     let asks_us = tokens.locate("task_polite_we", 0).filter(|range| {
-        tokens.get(range.end).is_some_and(|verb| verb.is("command")) && !tokens.has("task_final")
+        tokens.get(range.end).is_some_and(|verb| verb.is("task_we_verb")) && !tokens.has("task_final")
+    });
+    // "Can we get it to 50%" is a request, and "can I get the results" a question.
+    let asks_us = asks_us.or_else(|| {
+        let range = tokens.locate("task_have_it", 0)?;
+        let rest = tokens.get(range.end..)?;
+        (!rest.has("task_not_getting")).then(|| range.start..range.end - 1)
     });
     if let Some(range) = asks_anyone.or(asks_us) {
         let comma = (range.start > 0).then_some(",");
@@ -83,24 +89,54 @@ impl Parser {
             return self.step(text, names).map(Request::from);
         }
         let text = tidy(text);
-        let whole = self.clause(&text, names);
+        if self.tokens(&text).is_ok_and(|tokens| tokens.has("task_report")) {
+            return Err(wording(
+                "Is that a report or a request? Start a request with a verb, such as \"set\" or \"enable\"."
+                    .to_owned(),
+            ));
+        }
+        let whole = self.instruction(&text, names);
         if whole.as_ref().is_ok_and(Request::is_change) {
             return whole;
         }
-        let tokens = self.tokens(&text).unwrap_or_default();
-        let whole = self.checked(whole, &tokens, names);
-        let parts = parts(&tokens);
-        if let Some(request) = self.with_reasons(&parts, names) {
+        if let Some(request) = self.rewritten(&text, names) {
             return Ok(request);
         }
+        let request = match self.inquiry(&text, names) {
+            Ok(Some(steps)) => steps.into(),
+            Ok(None) => self.other_question(whole, &text, names)?,
+            Err(question) => return Err(Clarification { question, is_wording: false }),
+        };
+        self.accounted(request, &text, names)
+    }
+
+    /// The change that a message asks for, with or without reasons; otherwise what the message is as one clause.
+    pub(crate) fn instruction(&self, text: &str, names: &Names) -> Result<Request, Clarification> {
+        let whole = self.clause(text, names);
+        if whole.as_ref().is_ok_and(Request::is_change) {
+            return whole;
+        }
+        self.with_reasons(&parts(&self.tokens(text).unwrap_or_default()), names).map_or(whole, Ok)
+    }
+
+    /// Searches, advice and the other questions of [`Parser::parse`].
+    fn other_question(
+        &self,
+        whole: Result<Request, Clarification>,
+        text: &str,
+        names: &Names,
+    ) -> Result<Request, Clarification> {
+        let tokens = self.tokens(text).unwrap_or_default();
+        let whole = self.checked(whole, &tokens, names);
+        let parts = parts(&tokens);
         // What stands beside a question is no search term.
         let asked = parts.iter().rfind(|part| part.tokens.has("question")).filter(|_| parts.len() > 1);
-        let alone = asked
-            .and_then(|part| self.step(&sentence(part.tokens), names).ok())
-            .filter(|step| !step.is_change());
+        let alone = asked.and_then(|part| self.step(&sentence(part.tokens), names).ok()).filter(|step| {
+            !step.is_change() && self.checked(Ok(step.clone().into()), &tokens, names).is_ok()
+        });
         match (whole, alone) {
             (Ok(whole), Some(alone)) if alone.verb == Verb::Flag && alone.intent.action == Action::Search && whole.steps.iter().all(|step| step.intent.action == Action::Search) => Ok(alone.into()),
-            (Err(back), Some(alone)) if back.is_wording && !parts.iter().any(|part| part.is_command()) => Ok(alone.into()),
+            (Err(back), Some(alone)) if back.is_wording && back.question != crate::NEGATED && !parts.iter().any(|part| part.is_command()) => Ok(alone.into()),
             // An instruction that was not understood is not answered with a status.
             (Ok(whole), _) if parts.iter().any(Part::is_command) && whole.steps.iter().any(|step| step.verb == Verb::Flag && matches!(step.intent.action, Action::Status | Action::Explain | Action::History)) => {
                 Err(wording("That sounds like a change, but I did not understand all of it. Send the instruction alone.".to_owned()))
@@ -118,7 +154,7 @@ impl Parser {
     ) -> Result<Request, Clarification> {
         let request = read.map_err(|back| {
             let is_experiment = |key: &&String| names.experiments.contains_key(*key) && !self.catalog.flags.contains_key(*key);
-            match tokens.iter().map(|token| &token.raw).find(is_experiment).filter(|_| back.is_wording) {
+            match tokens.iter().map(|token| &token.raw).find(is_experiment).filter(|_| back.is_wording && back.question != crate::NEGATED) {
                 Some(key) => wording(format!(
                     "{key} is an experiment. I can show its results, or start, pause, stop or ship it now. For anything else, use the console or `featureops experiment`."
                 )),
@@ -129,14 +165,24 @@ impl Parser {
             |action| request.steps.iter().any(|step| step.verb == Verb::Flag && step.intent.action == action);
         let flags: std::collections::BTreeSet<_> = tokens.iter().filter_map(Token::flag).collect();
         let is_about_one = asks(Action::Status) || asks(Action::Explain) || asks(Action::History);
-        let is_list = asks(Action::Search)
-            || (!flags.is_empty() && request.steps.iter().any(|step| step.verb == Verb::Approvals));
-        let question = if is_about_one && tokens.has("task_proposal") {
+        let is_advice = (tokens.has("improve") && !tokens.has("ask_measuring"))
+            || tokens.has("ask_advice")
+            || tokens.has("ask_weak");
+        let is_proposal = tokens.has("task_proposal")
+            || tokens.has("ask_wish")
+            || (tokens.has("task_new_share") && !tokens.has("question"));
+        let question = if is_about_one && is_proposal {
             "That sounds like a change. Say it as an instruction, such as \"set FLAG to 25%\"."
+        } else if asks(Action::Improve) && !is_advice {
+            "I know a metric's values only within an experiment. Name the experiment, or ask how to improve the metric."
         } else if is_about_one && flags.len() > 1 {
             "That names several flags. Ask about one at a time."
-        } else if is_list && tokens.has("task_unanswerable") {
-            "I cannot answer that. `featureops flag list` shows owners and tags, and the console shows which environments need approval."
+        } else if is_about_one
+            && !tokens.has("question")
+            && !tokens.has("ask_opening")
+            && tokens.has("command")
+        {
+            "That sounds like a change, but I did not understand all of it. Send the instruction alone."
         } else {
             return Ok(request);
         };
@@ -146,14 +192,16 @@ impl Parser {
     /// One operation or question, without anything around it.
     fn step(&self, text: &str, names: &Names) -> Result<Step, Clarification> {
         let is_instruction = self.prepare(text).is_ok_and(|(_, is_question)| !is_question);
-        let parsed = self.parse(text);
+        // "Don't let anybody have it" is a request, which a language model may be able to read.
+        let parsed = self.parse(text).map_err(|back| Clarification {
+            is_wording: back.is_wording || back.question == crate::NEGATED,
+            ..back
+        });
         let invalid = |question| Clarification { question, is_wording: false };
         if is_instruction && let Some(step) = self.task_change(text, names).map_err(invalid)? {
             return Ok(step);
         }
-        if !parsed.as_ref().map_or_else(|back| !back.is_wording, |intent| intent.action.is_change())
-            && let Some(step) = self.task_question(text, names).map_err(invalid)?
-        {
+        if let Some(step) = self.goal(text) {
             return Ok(step);
         }
         let (intent, mut tokens) = (parsed?, self.tokens(text).unwrap_or_default());
@@ -182,10 +230,16 @@ impl Parser {
         let steps = self
             .limited(&tokens, names)
             .or_else(|| self.listed(&tokens, names))
-            .or_else(|| self.joined(&tokens, names));
+            .or_else(|| self.joined(&tokens, names))
+            .or_else(|| {
+                self.several_experiments(
+                    &self.prepare(text).ok().filter(|(_, is_question)| !is_question)?.0,
+                    names,
+                )
+            });
         steps
             .filter(|steps| steps.len() <= MAX_STEPS)
-            .map(|steps| Request { steps, notes: Vec::new() })
+            .map(Request::from)
             .map_or_else(|| single.map(Request::from), Ok)
     }
 
@@ -193,19 +247,23 @@ impl Parser {
         self.step(&sentence(tokens), names).ok().filter(Step::is_change)
     }
 
-    /// "Turn it on for the next 24 hours."
+    /// "Turn it on for the next 24 hours", or "until Tuesday".
     fn limited(&self, tokens: &[Token], names: &Names) -> Option<Vec<Step>> {
         let mut tokens = tokens.to_vec();
-        let limit = take(&mut tokens, "task_for_a_while")?;
-        let lasts_hours = limit
-            .iter()
-            .filter(|token| !token.word.ends_with('s'))
-            .find_map(Token::hours)
-            .filter(|hours| *hours > 0.0);
+        let limit = take(&mut tokens, "task_for_a_while").or_else(|| take(&mut tokens, "task_until"))?;
         let step = self.change_step(&tokens, names).filter(|step| {
-            matches!(step.intent.action, Action::Enable | Action::Disable) && step.intent.start.is_none()
+            matches!(step.intent.action, Action::Enable | Action::Disable)
+                && matches!(step.verb, Verb::Flag | Verb::SetValue | Verb::AddShare | Verb::ScaleShare)
         })?;
-        lasts_hours.map(|_| vec![Step { lasts_hours, ..step }])
+        let start = step.intent.start.unwrap_or(self.catalog.now);
+        let lasts_hours = if limit.has("task_until") {
+            // "From Friday until Monday" counts from Friday, but "until tomorrow" from now.
+            let base = if limit.has("task_from_now") { self.catalog.now } else { start };
+            Some((crate::dates::future(&limit, base)? - start) as f64 / 3_600.0)
+        } else {
+            limit.iter().filter(|token| !token.word.ends_with('s')).find_map(Token::hours)
+        };
+        lasts_hours.filter(|hours| *hours > 0.0).map(|_| vec![Step { lasts_hours, ..step }])
     }
 
     /// "Disable A, B and C."
@@ -241,6 +299,9 @@ impl Parser {
         joints.take(4).find_map(|joint| {
             let (first, rest) =
                 (self.change_step(tokens.get(..joint.start)?, names)?, tokens.get(joint.end..)?);
+            if let Some(second) = self.continued(&first, rest, names) {
+                return Some(vec![first, second]);
+            }
             let second = self.change_step(rest, names)?;
             let is_scoped = |step: &Step| !step.intent.audience.is_empty() || step.intent.start.is_some();
             let is_clear = !is_scoped(&second)
@@ -249,6 +310,48 @@ impl Parser {
                 || first.intent.percent.is_some();
             distinct(vec![first, second]).filter(|_| is_clear && rest.iter().all(|token| token.word != "it"))
         })
+    }
+
+    /// A second change to the same flag, where neither can be meant to limit the other.
+    fn continued(&self, first: &Step, rest: &[Token], names: &Names) -> Option<Step> {
+        let flag = Token { kind: Kind::Flag(first.intent.flag.clone()), ..Token::new("") };
+        let rest: Vec<Token> =
+            rest.iter().map(|token| if token.word == "it" { &flag } else { token }).cloned().collect();
+        let second =
+            self.change_step(&rest, names).filter(|second| second.intent.flag == first.intent.flag)?;
+        let is_label = |step: &Step| {
+            matches!(step.verb, Verb::SetOwner | Verb::AddTag | Verb::RemoveTag | Verb::SetDescription)
+        };
+        let serves = |step: &Step| {
+            matches!(step.verb, Verb::Flag | Verb::SetValue)
+                && matches!(step.intent.action, Action::Enable | Action::Disable)
+                && step.lasts_hours.is_none()
+        };
+        let (one, other) = (&first.intent, &second.intent);
+        let is_for_others = !one.audience.is_empty()
+            && one.start.is_none()
+            && (!one.only && !other.only)
+            && if other.audience.is_empty() {
+                other.everyone && other.percent.is_some_and(|share| share < 100.0)
+            } else {
+                one.audience != other.audience
+            };
+        let is_later = other.start > one.start
+            && (one.audience.is_empty() || other.everyone || !other.audience.is_empty());
+        let is_clear = (is_label(&second) && one.start.is_none() && (serves(first) || is_label(first)))
+            || (is_label(first) && serves(&second))
+            || (serves(first) && serves(&second) && (is_for_others || is_later));
+        is_clear.then_some(second)
+    }
+
+    /// The experiment that a reason names, which "it" may then refer to.
+    fn subject(&self, reason: &[Token], names: &Names) -> Option<Token> {
+        let key = [false, true].into_iter().find_map(|is_described| {
+            let mut plain = token::split(&sentence(reason));
+            let key = self.take_experiment(&mut plain, names, is_described).ok()??;
+            (!is_described || plain.has("task_named_test")).then_some(key)
+        })?;
+        Some(Token::new(&format!("the {key} experiment")))
     }
 
     /// The one run of parts that is a change, if every other part only gives a reason for it.
@@ -274,15 +377,26 @@ impl Parser {
                 parts.get(run)?.iter().flat_map(|part| part.tokens.iter().chain(part.end)).cloned().collect();
             let mut named =
                 reasons.iter().flat_map(|(part, _)| part.tokens).filter(|token| token.flag().is_some());
-            if let (Some(flag), None) = (named.next(), named.next())
+            let in_reasons = reasons.iter().find_map(|(part, _)| self.subject(part.tokens, names));
+            if let (Some(flag), None) = (named.next().or(in_reasons.as_ref()), named.next())
                 && tokens.iter().all(|token| token.flag().is_none())
                 && !reasons.iter().any(|(part, _)| part.tokens.has("qualified_flag"))
-                && let Some(pronoun) = tokens.iter_mut().find(|token| token.word == "it")
+                && let Some(pronoun) = tokens.iter_mut().find(|token| token.is("task_pronoun"))
             {
-                *pronoun = flag.clone();
+                *pronoun =
+                    in_reasons.clone().filter(|own| own.flag().is_none()).unwrap_or_else(|| flag.clone());
             }
             let mut request = self.clause(&sentence(&tokens), names).ok().filter(Request::is_change)?;
             let withdraws = request.steps.iter().all(Step::withdraws);
+            // "It is not working" is no reason to serve more users.
+            let releases = |step: &Step| {
+                matches!(step.verb, Verb::StartExperiment | Verb::ShipVariant)
+                    || matches!(step.intent.action, Action::Enable | Action::Rollout | Action::Resume)
+            };
+            let is_doubted = reasons.iter().any(|(part, _)| part.tokens.has("task_bad_negation"));
+            if !withdraws && is_doubted && request.steps.iter().any(releases) {
+                return None;
+            }
             let fits = |(part, is_marked): &(&Part, bool)| match withdraws {
                 true => {
                     !part.tokens.has("task_good_news")
@@ -302,18 +416,18 @@ impl Parser {
     }
 }
 
-/// Two steps on one flag would each be planned without the other.
+/// Two steps on one flag could contradict each other.
 fn distinct(steps: Vec<Step>) -> Option<Vec<Step>> {
     let subjects: std::collections::BTreeSet<_> = steps
         .iter()
-        .map(|step| if step.intent.flag.is_empty() { &step.key } else { &step.intent.flag })
+        .map(|step| (&step.intent.flag, Some(&step.key).filter(|_| step.intent.flag.is_empty())))
         .collect();
     (subjects.len() == steps.len()).then_some(steps)
 }
 
 /// A clause of a message.
-struct Part<'a> {
-    tokens: &'a [Token],
+pub(crate) struct Part<'a> {
+    pub tokens: &'a [Token],
     /// Its punctuation.
     end: Option<&'a Token>,
     /// It follows "because".
@@ -323,7 +437,12 @@ struct Part<'a> {
 }
 
 impl Part<'_> {
-    fn is_command(&self) -> bool {
+    /// "Ship or kill?" is no command.
+    pub fn offers_choice(&self) -> bool {
+        self.end.is_some_and(|end| end.raw == "?") && self.tokens.has("ask_choice")
+    }
+
+    pub fn is_command(&self) -> bool {
         let mut tokens = self.tokens.to_vec();
         let is_polite = tokens.has("polite_request");
         take(&mut tokens, "opening");
@@ -337,7 +456,7 @@ impl Part<'_> {
     /// Whether it only reports something, and so cannot qualify or withdraw the request.
     fn is_statement(&self) -> bool {
         let mut tokens = self.tokens.to_vec();
-        let is_harmless = remove(&mut tokens, "task_harmless_negation");
+        let is_harmless = tokens.is("task_remark") | remove(&mut tokens, "task_harmless_negation");
         let is_question = self.end.is_some_and(|end| end.raw == "?") || tokens.has("question");
         let has_verb =
             is_harmless || self.is_cause || tokens.iter().skip(1).any(|token| token.is("task_verb"));
@@ -349,7 +468,7 @@ impl Part<'_> {
     }
 }
 
-fn parts(tokens: &[Token]) -> Vec<Part<'_>> {
+pub(crate) fn parts(tokens: &[Token]) -> Vec<Part<'_>> {
     let is_boundary = |token: &Token| token.word == "," || token.word == "so" || token.is("task_cause");
     let (mut parts, mut lead): (Vec<Part>, Option<&Token>) = (Vec::new(), None);
     for chunk in tokens.split_inclusive(is_boundary) {

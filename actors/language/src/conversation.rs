@@ -150,7 +150,7 @@ impl Parser {
                 .iter()
                 .map(|flag| self.model_step(&fields, flag, &tokens, names))
                 .collect::<Result<_, _>>()?,
-            notes: Vec::new(),
+            ..Request::default()
         };
         if !request.is_change() {
             request.steps.truncate(1);

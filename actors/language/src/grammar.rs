@@ -14,16 +14,18 @@ use crate::token::Token;
 
 /// Bounds the time of a parse. Every position must fit in a `u128`.
 pub const MAX_TOKENS: usize = 64;
-const SOURCES: [&str; 5] = [
+const SOURCES: [&str; 6] = [
     include_str!("../grammar/words.txt"),
     include_str!("../grammar/changes.txt"),
     include_str!("../grammar/reasons.txt"),
     include_str!("../grammar/questions.txt"),
     include_str!("../grammar/tasks.txt"),
+    include_str!("../grammar/inquiries.txt"),
 ];
 
 enum Pattern {
-    Word(&'static str),
+    /// Any of these, in ascending order.
+    Words(Vec<&'static str>),
     Prefix(&'static str),
     Class(&'static str),
     Rule(&'static str),
@@ -42,12 +44,8 @@ static RULES: LazyLock<BTreeMap<&str, Pattern>> = LazyLock::new(|| {
             rules.push((name, Vec::new()));
             line = body;
         }
-        let is_delimiter = |c: char| " ()[]{}|".contains(c);
-        let symbols = line
-            .split_inclusive(is_delimiter)
-            .flat_map(|piece| <[&str; 2]>::from(piece.split_at(piece.trim_end_matches(is_delimiter).len())));
         if let Some((_, body)) = rules.last_mut() {
-            body.extend(symbols.filter(|symbol| !symbol.trim().is_empty()));
+            body.extend(symbols(line));
         }
     }
     rules.into_iter().map(|(name, body)| (name, group(&mut body.into_iter(), None))).collect()
@@ -57,10 +55,50 @@ pub static RESERVED: LazyLock<BTreeSet<&str>> =
     LazyLock::new(|| &words_of(["reserved"]) - &words_of(["unreserved"]));
 pub static CLOSED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["closed"]));
 pub static SPELLING: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["spelling"]));
-/// The words of all rules but those for first names and tasks.
+pub static ASKED_SPELLING: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words_of(["ask_spelling"]));
+/// The words of all rules but those for first names, tasks and inquiries.
 pub static VOCABULARY: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
-    words_of(RULES.keys().copied().filter(|name| *name != "first_name" && !name.starts_with("task_")))
+    let is_apart =
+        |name: &&str| ["first_name", "task_", "ask_", "answers_"].iter().any(|own| name.starts_with(own));
+    words_of(RULES.keys().copied().filter(|name| !is_apart(name)))
 });
+
+fn symbols(line: &'static str) -> impl Iterator<Item = &'static str> {
+    let is_delimiter = |c: char| " ()[]{}|".contains(c);
+    line.split_inclusive(is_delimiter)
+        .flat_map(move |piece| <[&str; 2]>::from(piece.split_at(piece.trim_end_matches(is_delimiter).len())))
+        .filter(|symbol| !symbol.trim().is_empty())
+}
+
+/// Consecutive patterns, separated by `;`, whose matches are reported one by one.
+pub struct Captures(Vec<Pattern>);
+
+impl Captures {
+    pub fn new(text: &'static str) -> Self {
+        Self(
+            text.split(';')
+                .map(|part| group(&mut symbols(part).collect::<Vec<_>>().into_iter(), None))
+                .collect(),
+        )
+    }
+
+    /// The leftmost match, in which earlier patterns take as much as they can.
+    pub fn find(&self, tokens: &[Token]) -> Option<Vec<Range<usize>>> {
+        let reach =
+            |patterns: &[Pattern], starts| patterns.iter().fold(starts, |at, part| advance(part, tokens, at));
+        if tokens.len() > MAX_TOKENS || reach(&self.0, (1 << tokens.len()) - 1) == 0 {
+            return None;
+        }
+        let mut at = (0..tokens.len()).find(|start| reach(&self.0, 1 << start) != 0)?;
+        let capture = |(index, pattern)| {
+            let (ends, rest) = (advance(pattern, tokens, 1 << at), self.0.get(index + 1..)?);
+            let end =
+                (at..=tokens.len()).rfind(|end| ends & (1 << end) != 0 && reach(rest, 1 << end) != 0)?;
+            Some(std::mem::replace(&mut at, end)..end)
+        };
+        self.0.iter().enumerate().map(capture).collect()
+    }
+}
 
 fn group(symbols: &mut std::vec::IntoIter<&'static str>, close: Option<&str>) -> Pattern {
     let (mut alternatives, mut sequence) = (Vec::new(), Vec::new());
@@ -69,15 +107,34 @@ fn group(symbols: &mut std::vec::IntoIter<&'static str>, close: Option<&str>) ->
             Some("(") => sequence.push(group(symbols, Some(")"))),
             Some("[") => sequence.push(Pattern::Optional(Box::new(group(symbols, Some("]"))))),
             Some("{") => sequence.push(Pattern::Repeat(Box::new(group(symbols, Some("}"))))),
-            Some("|") => alternatives.push(Pattern::Sequence(std::mem::take(&mut sequence))),
+            Some("|") => alternatives.push(in_sequence(std::mem::take(&mut sequence))),
             end @ (None | Some(")" | "]" | "}")) => {
                 debug_assert_eq!(end, close, "unbalanced brackets in the grammar");
-                alternatives.push(Pattern::Sequence(sequence));
-                return Pattern::Either(alternatives);
+                alternatives.push(in_sequence(sequence));
+                return either(alternatives);
             }
-            Some(atoms) => sequence.push(Pattern::Either(atoms.split('/').map(atom).collect())),
+            Some(atoms) => sequence.push(either(atoms.split('/').map(atom).collect())),
         }
     }
+}
+
+fn in_sequence(parts: Vec<Pattern>) -> Pattern {
+    <[Pattern; 1]>::try_from(parts).map_or_else(Pattern::Sequence, |[only]| only)
+}
+
+/// Collects the plain words into one list, so that a token is looked up once.
+fn either(mut pending: Vec<Pattern>) -> Pattern {
+    let (mut words, mut others) = (Vec::new(), Vec::new());
+    while let Some(pattern) = pending.pop() {
+        match pattern {
+            Pattern::Words(own) => words.extend(own),
+            Pattern::Either(parts) => pending.extend(parts),
+            other => others.push(other),
+        }
+    }
+    words.sort_unstable();
+    others.extend((!words.is_empty()).then_some(Pattern::Words(words)));
+    <[Pattern; 1]>::try_from(others).map_or_else(Pattern::Either, |[only]| only)
 }
 
 fn atom(text: &'static str) -> Pattern {
@@ -90,7 +147,7 @@ fn atom(text: &'static str) -> Pattern {
         "_" => Pattern::Prefix(""),
         "..." => Pattern::Repeat(Box::new(Pattern::Prefix(""))),
         _ if text.starts_with(char::is_uppercase) => Pattern::Class(text),
-        _ => text.strip_suffix('*').map_or(Pattern::Word(text), Pattern::Prefix),
+        _ => text.strip_suffix('*').map_or_else(|| Pattern::Words(vec![text]), Pattern::Prefix),
     }
 }
 
@@ -105,7 +162,7 @@ fn words_of(names: impl IntoIterator<Item = &'static str>) -> BTreeSet<&'static 
     let (mut words, mut visited) = (BTreeSet::new(), BTreeSet::new());
     while let Some(pattern) = pending.pop() {
         match pattern {
-            Pattern::Word(word) => words.extend([*word]),
+            Pattern::Words(own) => words.extend(own),
             Pattern::Rule(name) if visited.insert(*name) => pending.extend(rule(name)),
             Pattern::Sequence(parts) | Pattern::Either(parts) => pending.extend(parts),
             Pattern::Optional(inner) | Pattern::Repeat(inner) => pending.push(inner),
@@ -133,11 +190,16 @@ fn advance(pattern: &Pattern, tokens: &[Token], starts: u128) -> u128 {
         return 0;
     }
     match pattern {
-        Pattern::Word(word) => step(tokens, starts, |token| token.word == *word),
+        Pattern::Words(words) => {
+            step(tokens, starts, |token| words.binary_search(&token.word.as_str()).is_ok())
+        }
         Pattern::Prefix(prefix) => step(tokens, starts, |token| token.word.starts_with(prefix)),
         Pattern::Class(class) => step(tokens, starts, |token| token.is_in_class(class)),
         Pattern::Rule(name) => ends(name, tokens, starts),
-        Pattern::Sequence(parts) => parts.iter().fold(starts, |at, part| advance(part, tokens, at)),
+        Pattern::Sequence(parts) => {
+            let next = |at, part| Some(advance(part, tokens, at)).filter(|ends| *ends != 0);
+            parts.iter().try_fold(starts, next).unwrap_or(0)
+        }
         Pattern::Either(parts) => parts.iter().fold(0, |all, part| all | advance(part, tokens, starts)),
         Pattern::Optional(inner) => starts | advance(inner, tokens, starts),
         Pattern::Repeat(inner) => {

@@ -7,9 +7,12 @@ mod chat;
 mod clauses;
 pub mod conversation;
 pub mod corpus;
+mod coverage;
 mod creation;
 mod dates;
+mod experiments;
 mod grammar;
+mod inquiry;
 mod intent;
 mod lookup;
 pub mod model;
@@ -17,6 +20,7 @@ mod numbers;
 mod questions;
 mod reasons;
 pub mod request;
+mod rewriting;
 mod tagging;
 mod tasks;
 #[cfg(test)]
@@ -34,6 +38,7 @@ pub use lookup::is_typo;
 use token::{Kind, Token};
 
 pub const MAX_TEXT_BYTES: usize = 1_000;
+const NEGATED: &str = "That says what not to do, so I planned nothing. What should change?";
 const MAX_DESCRIPTION_WORDS: usize = 20;
 
 /// A question back to the user.
@@ -151,7 +156,7 @@ impl Parser {
             return Err("What would you like to do? Say \"help\" for examples.".to_owned());
         }
         if tokens.has("negated") && !tokens.has("wh") && !tokens.has("harmless_opening") {
-            return Err("That says what not to do, so I planned nothing. What should change?".to_owned());
+            return Err(NEGATED.to_owned());
         }
         let is_question = has_question_mark || tokens.has("question");
         Ok((tokens, is_question))

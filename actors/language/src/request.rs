@@ -16,6 +16,11 @@ pub enum Verb {
     SetValue,
     AddShare,
     ScaleShare,
+    /// Adds to the value of a number flag.
+    AddValue,
+    ScaleValue,
+    /// Divides all users between variants.
+    Split,
     SetOwner,
     AddTag,
     RemoveTag,
@@ -41,6 +46,26 @@ pub enum Verb {
     Segments,
     Metrics,
     Campaigns,
+    /// An experiment's results by the attribute in `value`.
+    Breakdown,
+    /// The users needed for a relative lift of `amount` percent, from the intent's `percent`.
+    SampleSize,
+    WinRate,
+    /// Similar past experiments, and what they suggest for an idea.
+    Forecast,
+    /// The audit log.
+    Changes,
+    Digest,
+    Schedules,
+    Owners,
+    /// Whether changes need approval.
+    Policy,
+    /// Whether a flag can be removed.
+    Removal,
+    /// One segment, and whether a user is in it.
+    Segment,
+    /// What an audience gets from every flag.
+    Audience,
 }
 
 /// Which way a request's own words say that exposure moves.
@@ -70,6 +95,10 @@ pub struct Step {
     pub lasts_hours: Option<f64>,
     /// It asks for the flag to be as it was before it was turned off.
     pub restores: bool,
+    /// The metrics that a question names, or the guardrails of a new experiment.
+    pub metrics: Vec<String>,
+    /// Variants with their percentages, for a split or a new experiment.
+    pub shares: Vec<(String, f64)>,
 }
 
 impl Step {
@@ -92,6 +121,18 @@ impl Step {
                     | Segments
                     | Metrics
                     | Campaigns
+                    | Breakdown
+                    | SampleSize
+                    | WinRate
+                    | Forecast
+                    | Changes
+                    | Digest
+                    | Schedules
+                    | Owners
+                    | Policy
+                    | Removal
+                    | Segment
+                    | Audience
             ),
         }
     }
@@ -118,24 +159,38 @@ impl Step {
                 [("key", &self.key), ("value", &self.value)].into_iter().filter(|(_, text)| !text.is_empty());
             fields.extend(texts.map(|(name, text)| (name.to_owned(), text.as_str().into())));
             fields.extend((self.amount != 0.0).then(|| ("amount".to_owned(), self.amount.into())));
+            fields.extend(
+                (!self.metrics.is_empty()).then(|| ("metrics".to_owned(), self.metrics.join(",").into())),
+            );
+            fields.extend(
+                (!self.shares.is_empty()).then(|| ("shares".to_owned(), serde_json::json!(self.shares))),
+            );
             fields.extend(self.lasts_hours.map(|hours| ("lasts_hours".to_owned(), hours.into())));
         }
         json
     }
 }
 
-/// One question, or operations that belong together.
+/// Questions, or operations that belong together.
 #[derive(Debug, Clone, PartialEq, Default)]
 #[non_exhaustive]
 pub struct Request {
     pub steps: Vec<Step>,
     /// What was assumed or skipped.
     pub notes: Vec<String>,
+    /// The phrases of a question that its answer does not cover.
+    pub unused: Vec<String>,
+}
+
+impl From<Vec<Step>> for Request {
+    fn from(steps: Vec<Step>) -> Self {
+        Self { steps, ..Self::default() }
+    }
 }
 
 impl From<Step> for Request {
     fn from(step: Step) -> Self {
-        Self { steps: vec![step], notes: Vec::new() }
+        vec![step].into()
     }
 }
 
@@ -151,6 +206,8 @@ pub struct KnownExperiment {
     pub flag: String,
     pub variants: Vec<String>,
     pub has_ended: bool,
+    /// It has started and not ended.
+    pub is_running: bool,
 }
 
 /// What an environment has besides its [`crate::Catalog`].
@@ -163,8 +220,18 @@ pub struct Names {
 }
 
 impl Names {
+    /// An experiment that has not started.
+    pub fn add_draft(&mut self, key: &str, flag: &str, variants: Vec<String>) {
+        self.experiments.insert(
+            key.to_owned(),
+            KnownExperiment { flag: flag.to_owned(), variants, ..KnownExperiment::default() },
+        );
+    }
+
     pub fn add_experiment(&mut self, key: &str, flag: &str, variants: Vec<String>, has_ended: bool) {
-        self.experiments
-            .insert(key.to_owned(), KnownExperiment { flag: flag.to_owned(), variants, has_ended });
+        self.experiments.insert(
+            key.to_owned(),
+            KnownExperiment { flag: flag.to_owned(), variants, has_ended, is_running: !has_ended },
+        );
     }
 }

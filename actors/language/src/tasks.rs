@@ -1,13 +1,11 @@
-//! Reads requests about values, ownership, experiments, segments, metrics, incidents and decisions.
+//! Reads requests that change values, splits, labels, segments and metrics.
 
-use crate::catalog::{normalize, words};
+use crate::experiments::experiment_change;
 use crate::grammar::{Match, remove, take};
 use crate::lookup::runs;
 use crate::request::{Direction, Names, Step, Verb};
 use crate::token::{self, Kind, Token, merge};
 use crate::{Action, Condition, Intent, Parser, SEGMENT, audience, validation};
-
-const MAX_NAME_WORDS: usize = 5;
 
 /// `None`: the sentence is no task.
 type Found = Result<Option<Step>, String>;
@@ -20,86 +18,42 @@ fn without_courtesies(mut tokens: Vec<Token>) -> Vec<Token> {
     tokens
 }
 
-fn replace(tokens: &mut Vec<Token>, range: std::ops::Range<usize>, word: &str) {
+pub(crate) fn replace(tokens: &mut Vec<Token>, range: std::ops::Range<usize>, word: &str) {
     tokens.splice(range, [Token::new(word)]);
 }
 
 /// The one word that a rule's own words leave over.
 fn argument(tokens: &[Token]) -> String {
     let found = tokens.iter().find(|token| token.flag().is_none() && !token.is("task_word"));
-    found.map(|token| token.raw.clone()).unwrap_or_default()
+    found
+        .map(|token| token.raw.trim_start_matches(|c| c == '@' && token.kind != Kind::Quoted).to_owned())
+        .unwrap_or_default()
 }
 
 impl Parser {
     /// Tokens in which loose references to flags are marked too.
     fn with_flags(&self, text: &str) -> Result<Vec<Token>, String> {
-        let mut tokens = without_courtesies(self.tokens(text)?);
+        Ok(self.with_loose_flag(without_courtesies(self.tokens(text)?)))
+    }
+
+    pub(crate) fn with_loose_flag(&self, mut tokens: Vec<Token>) -> Vec<Token> {
         if tokens.iter().all(|token| token.flag().is_none()) {
             let names = runs(&tokens, |token| {
                 token.is_name() && token.kind == Kind::Word && !token.is("task_generic")
             });
-            if let Some((run, key)) = names
-                .into_iter()
-                .find_map(|run| Some((run.clone(), self.find_flag(&tokens.get(run)?.text()).ok()?)))
-            {
+            let whole = |run: &std::ops::Range<usize>| {
+                Some((run.clone(), self.find_flag(&tokens.get(run.clone())?.text()).ok()?))
+            };
+            // "The feed layout" names a variant and its flag.
+            let after_variant = |run: &std::ops::Range<usize>| {
+                let (variant, found) = (&tokens.get(run.start)?.word, whole(&(run.start + 1..run.end))?);
+                self.catalog.flags.get(&found.1)?.variants.contains(variant).then_some(found)
+            };
+            if let Some((run, key)) = names.iter().find_map(|run| whole(run).or_else(|| after_variant(run))) {
                 merge(&mut tokens, run, Kind::Flag(key));
             }
         }
-        Ok(tokens)
-    }
-
-    /// Replaces the words that name an experiment by `xname`. Without a word like "test", only its own key counts.
-    fn take_experiment(&self, tokens: &mut Vec<Token>, names: &Names) -> Result<Option<String>, String> {
-        let has_cue = tokens.has("task_test")
-            || tokens.has("task_should_ship")
-            || tokens
-                .iter()
-                .any(|token| token.word.starts_with("significan") || token.word.starts_with("winn"));
-        let spans =
-            || (1..=MAX_NAME_WORDS).rev().flat_map(|length| (0..tokens.len()).map(move |at| at..at + length));
-        let named = spans().find_map(|range| {
-            let phrase = tokens
-                .get(range.clone())
-                .filter(|phrase| phrase.iter().all(|token| token.raw.starts_with(char::is_alphanumeric)))?;
-            let text = normalize(&phrase.text());
-            let key = names
-                .experiments
-                .keys()
-                .find(|key| normalize(key) == text && (has_cue || !self.catalog.flags.contains_key(*key)))?;
-            Some((range, vec![key]))
-        });
-        let described = || {
-            spans().filter(|_| has_cue).find_map(|range| {
-                let phrase = tokens.get(range.clone()).filter(|phrase| {
-                    phrase.iter().all(Token::is_open) && phrase.iter().any(|token| !token.is("task_generic"))
-                })?;
-                let (wanted, flag) = (words(&phrase.text()), self.find_flag(&phrase.text()).ok());
-                let fits = |key: &str, own: &str| {
-                    flag.as_deref() == Some(own)
-                        || wanted.iter().all(|word| words(key).contains(word) || words(own).contains(word))
-                };
-                let keys: Vec<_> = names
-                    .experiments
-                    .iter()
-                    .filter(|(key, own)| fits(key, &own.flag))
-                    .map(|(key, _)| key)
-                    .collect();
-                (!keys.is_empty()).then_some((range, keys))
-            })
-        };
-        let Some((range, mut keys)) = named.or_else(described) else { return Ok(None) };
-        let has_ended = |key: &&String| names.experiments.get(*key).is_some_and(|own| own.has_ended);
-        if !keys.iter().all(has_ended) {
-            keys.retain(|key| !has_ended(key));
-        }
-        let [key] = keys.as_slice() else {
-            return Err(format!(
-                "Which experiment do you mean: {}?",
-                keys.iter().take(10).map(|key| key.as_str()).collect::<Vec<_>>().join(", ")
-            ));
-        };
-        replace(tokens, range, "xname");
-        Ok(Some((*key).clone()))
+        tokens
     }
 
     pub(crate) fn task_change(&self, text: &str, names: &Names) -> Found {
@@ -118,12 +72,12 @@ impl Parser {
         if tokens.is("task_unschedule") {
             return Ok(Some(Step::of(Verb::CancelSchedules, flag)));
         }
-        if tokens.is("task_new_test") {
-            return self.new_experiment(tokens.clone(), flag).map(Some);
-        }
         for found in [
+            self.new_experiment(&tokens, flag),
+            self.split(&tokens, flag),
+            Ok(relative_value(&tokens, flag).filter(|_| names.number_flags.contains(flag))),
             self.new_value(&tokens, flag, names),
-            relative_share(&tokens, flag),
+            relative_share(&tokens, flag).map(|step| step.filter(|_| !names.number_flags.contains(flag))),
             self.segment_change(&tokens, text),
         ] {
             if let Some(step) = found? {
@@ -145,30 +99,17 @@ impl Parser {
                 ..Step::of(Verb::CreateMetric, "")
             }));
         }
-        if let Some(key) = self.take_experiment(&mut plain, names).ok().flatten() {
+        let (is_review, has_cue) =
+            (plain.has("task_review"), plain.has("task_test") || plain.has_word("winner"));
+        if let Some(key) =
+            self.take_experiment(&mut plain, names, has_cue).ok().flatten().filter(|_| !is_review)
+        {
             return Ok(experiment_change(plain, key, names));
         }
-        if plain.has("task_review") || (plain.has("task_elsewhere") && flag.is_empty()) {
+        if is_review || (plain.has("task_elsewhere") && flag.is_empty()) {
             return Err("A person does that after reading it: open it in the console, or use `featureops change`, `decision`, `incident` or `campaign`.".to_owned());
         }
         Ok(None)
-    }
-
-    fn new_experiment(&self, mut tokens: Vec<Token>, flag: &str) -> Result<Step, String> {
-        let after =
-            tokens.split_off(tokens.iter().position(|token| token.flag().is_some()).map_or(0, |at| at + 1));
-        let metric: Vec<Token> = after
-            .into_iter()
-            .filter(|token| !token.is("task_metric_word") && !token.is("flag_noun"))
-            .collect();
-        if metric.is_empty() {
-            let known: Vec<&str> = self.catalog.metrics.iter().take(10).map(String::as_str).collect();
-            return Err(format!(
-                "Which metric decides? Add \"with METRIC as the metric\". There are: {}.",
-                known.join(", ")
-            ));
-        }
-        Ok(Step { value: self.find_metric(&metric.text())?, ..Step::of(Verb::CreateExperiment, flag) })
     }
 
     /// On a number flag a bare number is a value, and on a string flag a new quotation is.
@@ -229,135 +170,62 @@ impl Parser {
         Ok(verb.map(|(_, verb)| Step { verb, intent, key, ..Step::default() }))
     }
 
-    pub(crate) fn task_question(&self, text: &str, names: &Names) -> Found {
-        let (mut tokens, mut plain) = (self.with_flags(text)?, without_courtesies(token::split(text)));
-        if token::split(text).has("task_wants")
-            && tokens.iter().all(|token| token.flag().is_none() || token.raw.contains(' ') || !token.is_key())
+    /// "I want to improve checkout conversion."
+    pub(crate) fn goal(&self, text: &str) -> Option<Step> {
+        let tokens = self.with_flags(text).ok()?;
+        let is_goal = token::split(text).has("task_wants")
+            && tokens
+                .iter()
+                .all(|token| token.flag().is_none() || token.raw.contains(' ') || !token.is_key())
             && tokens.numbers().is_empty()
-        {
-            let intent =
-                Intent { action: Action::Improve, query: text.trim().to_owned(), ..Intent::default() };
-            return Ok(self.parse(text).is_ok_and(|parsed| parsed.action == Action::Improve).then(|| Step {
-                verb: Verb::DraftForGoal,
-                intent,
-                ..Step::default()
-            }));
-        }
-        if plain.has("imperative")
-            || !(text.contains('?') || plain.has("task_asking") || plain.len() <= 3)
-            || plain.has("runbook")
-        {
-            return Ok(None);
-        }
-        let flag = tokens.iter().find_map(Token::flag).unwrap_or_default().to_owned();
-        let is_killed = self.catalog.flags.get(&flag).is_some_and(|known| known.killed);
-        let about_flags =
-            tokens.has_word("flags") || (flag.is_empty() && plain.has("history") && tokens.has("flag_noun"));
-        let mut step = Step::of(Verb::Flag, &flag);
-        step.verb = if plain.has("task_approvals") {
-            Verb::Approvals
-        } else if plain.has("task_campaigns") {
-            Verb::Campaigns
-        } else if (plain.has("task_incidents") && !about_flags)
-            || (is_killed && plain.has("task_why_back") && plain.has_word("why"))
-        {
-            if plain.has("task_open") {
-                "open".clone_into(&mut step.value);
-            }
-            let topic = plain.iter().skip_while(|token| {
-                !matches!(token.word.as_str(), "like" | "about" | "similar" | "involving" | "with" | "where")
-            });
-            step.intent.query = topic
-                .skip(1)
-                .filter(|token| token.is_open() && flag.is_empty())
-                .cloned()
-                .collect::<Vec<_>>()
-                .text();
-            Verb::Incidents
-        } else if plain.has("task_decisions")
-            && !plain.has_word("who")
-            && !plain.has("advice")
-            && !plain.has_word("if")
-        {
-            Verb::Decisions
-        } else if let Some(key) = self.asked_experiment(&mut plain, &flag, names)? {
-            if let Some(own) =
-                names.experiments.get(&key).filter(|_| tokens.iter().any(|token| token.is_in_class("USER")))
-            {
-                return Err(format!("For one user, ask \"what does user ID get for {}?\"", own.flag));
-            }
-            step.key = key;
-            Verb::Results
-        } else if plain.has("task_plural_tests")
-            && plain.has("task_listing")
-            && !plain.has("task_past")
-            && (!flag.is_empty() || !plain.has("task_not_listing") || plain.has_word("going"))
-        {
-            let states = [
-                ("running", "running"),
-                ("live", "running"),
-                ("active", "running"),
-                ("paused", "paused"),
-                ("draft", "draft"),
-                ("drafts", "draft"),
-                ("ended", "stopped"),
-                ("finished", "stopped"),
-            ];
-            step.value = states
-                .into_iter()
-                .find(|(word, _)| plain.has_word(word))
-                .map(|(_, state)| state.to_owned())
-                .unwrap_or_default();
-            Verb::Experiments
-        } else if !flag.is_empty() && plain.has("task_usage") {
-            Verb::Usage
-        } else if flag.is_empty() && !about_flags && plain.has("task_segments") && !plain.has("improve") {
-            Verb::Segments
-        } else if flag.is_empty()
-            && !about_flags
-            && plain.has("task_metrics")
-            && !plain.has("improve")
-            && !plain.has("task_test")
-        {
-            Verb::Metrics
-        } else {
-            return Ok(None);
-        };
-        self.period(&mut tokens, &mut step.intent)?;
-        Ok(Some(step))
+            && self.parse(text).is_ok_and(|parsed| parsed.action == Action::Improve);
+        let intent = Intent { action: Action::Improve, query: text.trim().to_owned(), ..Intent::default() };
+        is_goal.then(|| Step { verb: Verb::DraftForGoal, intent, ..Step::default() })
     }
 
-    /// The experiment that a question is about: the one it names, or the only one that "the experiment" can be.
-    fn asked_experiment(
-        &self,
-        plain: &mut Vec<Token>,
-        flag: &str,
-        names: &Names,
-    ) -> Result<Option<String>, String> {
-        let is_about_flag = !flag.is_empty() && plain.has("history");
-        if (plain.has("task_past") && !plain.iter().any(Token::is_key))
-            || plain.has("task_plural_tests")
-            || plain.has("variations")
-            || is_about_flag
-        {
+    /// "Split it 70/30 between grid and feed."
+    fn split(&self, tokens: &[Token], flag: &str) -> Found {
+        let Some(known) = self.catalog.flags.get(flag).filter(|_| tokens.has("task_splitting")) else {
+            return Ok(None);
+        };
+        let variant = |token: &Token| known.variants.iter().find(|own| own.eq_ignore_ascii_case(&token.raw));
+        let is_part = |token: &Token| {
+            token.flag() == Some(flag) || variant(token).is_some() || token.is("task_split_word")
+        };
+        let mut variants: Vec<String> = tokens.iter().filter_map(variant).cloned().collect();
+        let numbers = tokens.numbers();
+        let is_even = numbers.is_empty()
+            || (numbers.iter().all(|share| Some(share) == numbers.first())
+                && numbers.iter().sum::<f64>() >= 99.0);
+        if variants.is_empty() && is_even {
+            variants.clone_from(&known.variants);
+        }
+        let is_complete =
+            if numbers.is_empty() { tokens.has("task_evenly") } else { numbers.len() == variants.len() };
+        let distinct: std::collections::BTreeSet<_> = variants.iter().collect();
+        if !tokens.iter().all(is_part) || !is_complete || distinct.len() < variants.len().max(2) {
             return Ok(None);
         }
-        let has_own_words = plain.iter().any(|token| token.is_open() && !token.is("task_generic"));
-        if let Some(key) = self.take_experiment(plain, names)? {
-            return Ok(Some(key));
+        let total: f64 = numbers.iter().sum();
+        if !numbers.is_empty()
+            && ((total - 100.0).abs() > if is_even { 1.0 } else { 1e-6 }
+                || numbers.iter().any(|share| *share < 0.0))
+        {
+            return Err(format!("The shares add up to {total}%. Give shares that add up to 100%."));
         }
-        let live: Vec<_> =
-            names.experiments.iter().filter(|(_, own)| !own.has_ended).map(|(key, _)| key.as_str()).collect();
-        match live.as_slice() {
-            _ if has_own_words || !plain.has("task_test_noun") || !plain.has("task_result") => Ok(None),
-            [] => Ok(None),
-            [only] => Ok(Some((*only).to_owned())),
-            _ => Err(format!(
-                "Which experiment do you mean: {}?",
-                live.iter().take(10).copied().collect::<Vec<_>>().join(", ")
-            )),
-        }
+        let shares = if is_even { vec![100.0 / variants.len() as f64; variants.len()] } else { numbers };
+        Ok(Some(Step { shares: variants.into_iter().zip(shares).collect(), ..Step::of(Verb::Split, flag) }))
     }
+}
+
+/// On a number flag, "by 10" and "double" are about the value.
+fn relative_value(tokens: &[Token], flag: &str) -> Option<Step> {
+    let sign = if tokens.has("task_down") { -1.0 } else { 1.0 };
+    if tokens.is("task_scale") && !tokens.has("rollout_noun") {
+        return Some(Step { amount: 2.0_f64.powf(sign), ..Step::of(Verb::ScaleValue, flag) });
+    }
+    let amount = tokens.numbers().pop().filter(|_| tokens.is("task_add_value"))? * sign;
+    Some(Step { amount, ..Step::of(Verb::AddValue, flag) })
 }
 
 fn relative_share(tokens: &[Token], flag: &str) -> Found {
@@ -381,32 +249,4 @@ fn relative_share(tokens: &[Token], flag: &str) -> Found {
     };
     let intent = Intent { action: Action::Enable, flag: flag.to_owned(), ..Intent::default() };
     Ok(Some(Step { verb, intent, amount, direction: Some(direction), ..Step::default() }))
-}
-
-fn experiment_change(mut tokens: Vec<Token>, key: String, names: &Names) -> Option<Step> {
-    let known = names.experiments.get(&key)?;
-    let step = Step { key, ..Step::of(Verb::ShipVariant, &known.flag) };
-    let simple = [
-        ("task_start", Verb::StartExperiment),
-        ("task_pause", Verb::PauseExperiment),
-        ("task_stop", Verb::StopExperiment),
-    ];
-    if let Some((_, verb)) = simple.into_iter().find(|(rule, _)| tokens.is(rule)) {
-        return Some(Step { verb, ..step });
-    }
-    if tokens.is("task_ship") {
-        return Some(step);
-    }
-    // "On" may be the variant or a preposition.
-    (0..tokens.len()).find_map(|at| {
-        let value = known
-            .variants
-            .iter()
-            .find(|variant| tokens.get(at).is_some_and(|token| token.raw.eq_ignore_ascii_case(variant)))?
-            .clone();
-        let original = std::mem::replace(tokens.get_mut(at)?, Token::new("xvariant"));
-        let is_ship = tokens.is("task_ship");
-        *tokens.get_mut(at)? = original;
-        is_ship.then(|| Step { value, ..step.clone() })
-    })
 }

@@ -107,6 +107,7 @@ impl Token {
             | ("ENVIRONMENT", Kind::Environment(_))
             | ("CONDITION", Kind::Condition(_)) => true,
             ("USER", Kind::Condition(condition)) => condition.attribute == crate::USER,
+            ("SEGMENT", Kind::Condition(condition)) => condition.attribute == crate::SEGMENT,
             ("YEAR", Kind::Number(year)) => (1970.0..3000.0).contains(year),
             ("NAME", Kind::Word) => self.is_name(),
             ("METRIC_WORD", Kind::Word | Kind::Quoted) => {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::request::{Names, Request};
+use crate::request::{Names, Request, Step};
 use crate::{KnownFlag, Parser, corpus};
 
 fn read(text: &str) -> Result<Request, String> {
@@ -20,15 +20,54 @@ fn read(text: &str) -> Result<Request, String> {
     KNOWN.0.read(text, &KNOWN.1).map_err(|back| back.question)
 }
 
-/// The sentence, then for each step the fields that it must have.
-const CASES: &str = include_str!("../../corpus/chat.txt");
+fn read_in_shop(text: &str) -> Result<Request, String> {
+    static KNOWN: std::sync::LazyLock<(Parser, Names)> = std::sync::LazyLock::new(|| {
+        let (mut names, arms) = (Names::default(), || vec!["off".into(), "on".into()]);
+        names.number_flags.insert("max-basket-items".into());
+        names.add_experiment("subs-test", "smart-substitutions", arms(), false);
+        names.add_experiment("carousel-test", "recipe-carousel", arms(), false);
+        names.add_draft("tip-nudge", "tip-prompt", arms());
+        (Parser::new(serde_json::from_str(include_str!("../../corpus/shop.json")).unwrap()), names)
+    });
+    KNOWN.0.read(text, &KNOWN.1).map_err(|back| back.question)
+}
 
 #[test]
 fn messages_are_read_as_labelled() {
+    check(include_str!("../../corpus/chat.txt"), read);
+}
+
+const SHOP: &str = include_str!("../../corpus/shop.txt");
+
+#[test]
+fn remarks_in_a_shop_change_nothing() {
+    let remarks: Vec<&str> = SHOP.lines().filter(|line| line.ends_with("no change")).collect();
+    check(&remarks.join("\n"), read_in_shop);
+}
+
+#[test]
+#[ignore = "long; .ci/long.d/assistant runs it"]
+fn messages_in_a_shop_are_read_as_labelled() {
+    check(SHOP, read_in_shop);
+}
+
+/// Each line is a sentence, then for each step the fields that it must have.
+fn check(cases: &str, read: fn(&str) -> Result<Request, String>) {
     let mut wrong = Vec::new();
-    for (text, expected) in CASES.lines().filter_map(|line| line.split_once(" => ")) {
+    for (text, expected) in cases.lines().filter_map(|line| line.split_once(" => ")) {
         let actual = read(text).map(|request| {
-            (request.is_change(), request.steps.iter().map(|step| step.to_json()).collect::<Vec<_>>())
+            let json = |step: &Step| {
+                let (mut json, audience) = (step.to_json(), step.intent.audience.iter());
+                let values: Vec<_> = audience.flat_map(|own| own.values.clone()).collect();
+                let lists =
+                    [("for", values.join(",")), ("unused", request.unused.join(",").replace(' ', "_"))];
+                lists
+                    .into_iter()
+                    .filter(|(_, list)| !list.is_empty())
+                    .for_each(|(name, list)| json[name] = list.into());
+                json
+            };
+            (request.is_change(), request.steps.iter().map(json).collect::<Vec<_>>())
         });
         let has = |(step, wanted): (&Value, &str)| {
             wanted.split(' ').map(|field| field.split_once('=').unwrap_or(("action", field))).all(
@@ -37,6 +76,7 @@ fn messages_are_read_as_labelled() {
                     *own == json!(value)
                         || own.as_f64().is_some_and(|own| Ok(own) == value.parse())
                         || (value.is_empty() && own.is_null())
+                        || (value == "*" && !own.is_null())
                 },
             )
         };

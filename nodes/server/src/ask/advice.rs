@@ -101,6 +101,42 @@ pub async fn variations(caller: &Caller, intent: &Intent, no_model: bool) -> Res
     Ok(answer(&[memory::text::variations(&set), next]))
 }
 
+/// Similar past experiments, their success rate, and what to expect of the idea.
+pub async fn forecast(caller: &Caller, intent: &Intent) -> Result<AskResponse, Status> {
+    caller.may_call("MemoryService/FindSimilarExperiments")?;
+    let request = v1::FindSimilarExperimentsRequest {
+        parent: caller.parent(),
+        query: intent.query.clone(),
+        ..Default::default()
+    };
+    let found = crate::services::memory::Memories(caller.host.clone())
+        .find_similar_experiments(caller.request(request))
+        .await?;
+    Ok(answer(&[
+        format!("Past experiments similar to \"{}\":", intent.query),
+        memory::text::matches(found.get_ref()),
+    ]))
+}
+
+pub async fn win_rate(caller: &Caller) -> Result<AskResponse, Status> {
+    caller.may_call("MemoryService/GetMemoryStats")?;
+    let request = v1::GetMemoryStatsRequest { parent: caller.parent(), ..Default::default() };
+    let stats = crate::services::memory::Memories(caller.host.clone())
+        .get_memory_stats(caller.request(request))
+        .await?
+        .into_inner();
+    let overall = stats.overall.filter(|all| all.variants > 0);
+    let text = overall.map_or_else(
+        || "No past experiment has a result yet, so there is no win rate. `featureops memory import` adds earlier ones.".to_owned(),
+        |all| {
+            let (wins, losses, variants) = (all.wins, all.losses, all.variants);
+            let rate = f64::from(wins) / f64::from(variants) * 100.0;
+            format!("In {} past experiments, {wins} of {variants} variants won significantly ({rate:.0}%) and {losses} lost. `featureops memory stats` has details.", stats.experiments)
+        },
+    );
+    Ok(answer(&[text]))
+}
+
 pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Status> {
     caller.may_call("MemoryService/SearchMemory")?;
     let request = v1::SearchMemoryRequest {
@@ -112,5 +148,26 @@ pub async fn recall(caller: &Caller, intent: &Intent) -> Result<AskResponse, Sta
         .search_memory(caller.request(request))
         .await?
         .into_inner();
-    Ok(answer(&[memory::text::matches(&found)]))
+    let heading = match intent.query.as_str() {
+        "" => "Past experiments:".to_owned(),
+        query => format!("Past experiments about \"{query}\":"),
+    };
+    let mut lines = vec![heading, memory::text::matches(&found)];
+    // Memory holds only experiments that have ended.
+    let wanted = featureops_language::words(&intent.query);
+    let current = caller.host.replica.read(|state| state.experiments(&caller.environment, "", usize::MAX));
+    for own in current.iter().filter(|own| own.end_time.is_none()).take(super::reports::MAX_ITEMS) {
+        let key = featureops_text::format::key_of(&own.name);
+        let known = featureops_language::words(&format!("{key} {}", own.flag));
+        let is_related =
+            wanted.iter().any(|word| known.iter().any(|own| own.len() > 2 && word.starts_with(own)));
+        lines.extend(is_related.then(|| {
+            format!(
+                "Not ended yet: {key} on {} ({}).",
+                own.flag,
+                super::reports::word(own.state().as_str_name())
+            )
+        }));
+    }
+    Ok(answer(&lines))
 }

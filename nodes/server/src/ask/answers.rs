@@ -4,21 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_api::rpc::evaluation_service_server::EvaluationService as _;
-use featureops_language::{Action, Intent, Operator, SEGMENT, USER};
+use featureops_language::{Action, Condition, Intent, Operator, SEGMENT, USER};
 use featureops_proto::v1::{self, AskResponse};
 use featureops_text::format::key_of;
-use featureops_text::span::moment_text;
 use prost_types::Struct;
 use tonic::Status;
 
 use super::catalog::Values;
 use super::describe::{self, Setup};
-use super::{Caller, advice, answer, search};
+use super::{Caller, activity, advice, answer, audiences, reports, search};
 use crate::refusal;
 use crate::services::evaluation::Evaluations;
 use crate::usage::sample::{attribute, insert};
 
-const MAX_VERSIONS: usize = 20;
+const MAX_USERS: usize = 10;
 const HELP: &str = "Changes are shown as a plan before they are applied. Examples:
   create a checkout flag for 10% of premium US users
   set checkout to 25% tomorrow at 14:00
@@ -31,6 +30,11 @@ const HELP: &str = "Changes are shown as a plan before they are applied. Example
   run an A/B test on dark-mode with purchase as the metric
   stop the onboarding experiment (or start, pause)
   is the onboarding experiment significant yet?
+  break down the onboarding experiment by country
+  how many users do we need to detect a 5% lift?
+  catch me up
+  show the last 5 changes
+  what do beta testers get?
   any incidents open?
   what is waiting for approval?
   what did the system decide this week?
@@ -53,12 +57,36 @@ pub async fn give(
     let is_one_user = intent.audience.iter().all(|condition| {
         condition.attribute != SEGMENT && condition.operator == Operator::In && condition.values.len() == 1
     });
+    let users: Vec<String> = intent
+        .audience
+        .iter()
+        .filter(|own| own.attribute == USER)
+        .flat_map(|own| own.values.clone())
+        .collect();
     match intent.action {
         Action::Search => search::find(caller, intent).await,
+        Action::Explain if users.len() > 1 && !intent.flag.is_empty() => {
+            let mut response = answer(&[]);
+            for user in users.into_iter().take(MAX_USERS) {
+                let mut one = intent.clone();
+                one.audience.retain(|own| own.attribute != USER);
+                one.audience.push(Condition {
+                    attribute: USER.to_owned(),
+                    operator: Operator::In,
+                    values: vec![user],
+                });
+                let own = explain(caller, &setup()?, &context(&one, values)).await?;
+                (response.text, response.notes) =
+                    (format!("{}\n{}", response.text, own.text).trim_start().to_owned(), own.notes);
+            }
+            Ok(response)
+        }
         Action::Explain if intent.flag.is_empty() => all_flags(caller, &context(intent, values)).await,
-        Action::Explain if is_one_user => explain(caller, &setup()?, &context(intent, values)).await,
-        Action::Explain | Action::Status => Ok(status(caller, &setup()?)),
-        Action::History => Ok(history(caller, intent)),
+        Action::Explain if is_one_user && !users.is_empty() => {
+            explain(caller, &setup()?, &context(intent, values)).await
+        }
+        Action::Explain | Action::Status => Ok(status(caller, &setup()?, intent, values)),
+        Action::History => Ok(answer(&Box::pin(activity::history(caller, intent)).await?)),
         Action::Runbook => Ok(answer(&[describe::runbook(caller, &setup()?)])),
         Action::Improve => advice::design(caller, intent, no_model).await,
         Action::Variations => advice::variations(caller, intent, no_model).await,
@@ -74,21 +102,47 @@ pub async fn suggestion(caller: &Caller, text: &str) -> Option<String> {
     Some(format!("A request like this one would work: {}", examples.get(*closest.first()?)?))
 }
 
-fn status(caller: &Caller, setup: &Setup) -> AskResponse {
-    let mut lines =
-        vec![format!("{} is {}.", key_of(&setup.flag.name), search::state_text(&setup.flag, caller.now()))];
-    lines.extend(setup.lines().iter().skip(1).map(|line| format!("  {line}")));
-    let shares = featureops_evaluation::lint::shares_of_everyone_else(&setup.flag);
-    let audience = if setup.flag.rules.iter().any(|rule| !rule.conditions.is_empty()) {
-        "users who match no condition get"
-    } else {
-        "users get"
-    };
-    lines.push(format!("  {audience}: {}", featureops_text::words::shares(&shares)));
+/// Everything about one flag, and first what the question's audience gets.
+fn status(caller: &Caller, setup: &Setup, intent: &Intent, values: &Values) -> AskResponse {
+    let (flag, now) = (&setup.flag, caller.now());
+    let key = key_of(&flag.name);
+    let mut lines = audiences::of_flag(flag, intent, values);
+    lines.push(format!("{key} is {}.", search::state_text(flag, now)));
+    let mut facts = vec![format!("users get: {}", describe::serving(flag))];
+    facts.extend(setup.lines().into_iter().skip(1));
+    facts.extend(flag.owner.is_empty().then(|| "owner: none".to_owned()));
+    facts.extend(flag.trip.iter().map(|trip| {
+        let by = trip.principal.as_ref().map_or("", |own| &own.id);
+        format!("killed by {by} at {}", describe::ago(trip.time.unwrap_or_default(), now))
+    }));
+    let experiments =
+        caller.host.replica.read(|state| state.experiments(&caller.environment, "", usize::MAX));
+    let experiments = experiments.iter().filter(|own| own.flag == key && own.end_time.is_none());
+    let before = facts.len();
+    facts.extend(experiments.map(|own| {
+        format!("experiment: {} ({})", key_of(&own.name), reports::word(own.state().as_str_name()))
+    }));
+    let absent = [
+        (facts.len() == before, "experiment"),
+        (setup.guard.rules.is_empty(), "guardrail of its own"),
+        (setup.schedules.is_empty(), "scheduled change"),
+    ];
+    let absent: Vec<_> =
+        absent.into_iter().filter(|(is_absent, _)| *is_absent).map(|(_, what)| what).collect();
+    facts.extend((!absent.is_empty()).then(|| format!("no {}", absent.join(", no "))));
+    facts.extend(flag.create_time.map(|time| format!("created: {}", describe::ago(time, now))));
+    facts.extend(search::versions(caller, key).first().map(|last| {
+        format!(
+            "last changed: {} by {}",
+            describe::ago(last.time.unwrap_or_default(), now),
+            search::author(last)
+        )
+    }));
+    lines.extend(facts.iter().map(|fact| format!("  {fact}")));
     answer(&lines)
 }
 
-fn context(intent: &Intent, values: &Values) -> Struct {
+pub fn context(intent: &Intent, values: &Values) -> Struct {
     let mut context = Struct::default();
     for condition in intent.audience.iter().filter(|condition| condition.attribute.matches('.').count() < 8) {
         if let Some(text) = condition.values.first() {
@@ -125,8 +179,10 @@ async fn evaluate(
 async fn explain(caller: &Caller, setup: &Setup, context: &Struct) -> Result<AskResponse, Status> {
     let flag = &setup.flag;
     let (result, steps) = evaluate(caller, key_of(&flag.name), context).await?;
-    let mut lines = vec![format!("For this user, {result}:")];
+    let user = attribute(context, USER).map_or_else(|| "this user".to_owned(), super::catalog::plain_text);
+    let mut lines = vec![format!("For {user}, {result}:")];
     lines.extend(steps.iter().map(|step| format!("  {}: {}", step.subject, step.finding)));
+    lines.push(format!("In general: {}", describe::serving(flag)));
     let used =
         flag.rules.iter().flat_map(|rule| &rule.conditions).map(|condition| condition.attribute.as_str());
     let missing: BTreeSet<&str> =
@@ -153,33 +209,4 @@ async fn all_flags(caller: &Caller, context: &Struct) -> Result<AskResponse, Sta
         lines.push(format!("  {}", evaluate(caller, key_of(&flag.name), context).await?.0));
     }
     Ok(answer(&lines))
-}
-
-fn history(caller: &Caller, intent: &Intent) -> AskResponse {
-    let versions = search::versions(caller, &intent.flag);
-    let describe = |flag: &v1::Flag| Setup { flag: flag.clone(), ..Setup::default() }.lines();
-    let mut lines = vec![format!("Changes to {}{}, newest first:", intent.flag, search::period_text(intent))];
-    for (at, version) in versions
-        .iter()
-        .enumerate()
-        .filter(|(_, version)| search::in_period(intent, version.time))
-        .take(MAX_VERSIONS)
-    {
-        lines.push(format!(
-            "  {}: {} by {}",
-            moment_text(version.time.as_ref()),
-            version.change,
-            search::author(version)
-        ));
-        let before = versions.iter().skip(at + 1).find_map(|version| version.definition.as_ref());
-        if let Some((before, after)) = before.zip(version.definition.as_ref()) {
-            let diff = describe::diff(&describe(before), &describe(after));
-            lines
-                .extend(diff.lines().filter(|line| !line.starts_with(' ')).map(|line| format!("    {line}")));
-        }
-    }
-    if lines.len() == 1 {
-        lines.push("  none".to_owned());
-    }
-    answer(&lines)
 }

@@ -24,7 +24,7 @@ const MAX_RECENT_PARSERS: usize = 8;
 static RECENT: Mutex<BTreeMap<String, Arc<Parser>>> = Mutex::new(BTreeMap::new());
 
 /// The typed values of each attribute, by their text.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Values(BTreeMap<String, BTreeMap<String, Value>>);
 
 pub fn plain_text(value: &Value) -> String {
@@ -180,12 +180,11 @@ fn experiments(caller: &Caller) -> language::request::Names {
     for own in
         experiments.iter().filter(|own| caller.grant().is_none_or(|grant| grant.covers_flag(&own.flag)))
     {
-        names.add_experiment(
-            key_of(&own.name),
-            &own.flag,
-            own.arms.iter().map(|arm| arm.variant.clone()).collect(),
-            own.end_time.is_some(),
-        );
+        let (key, variants) = (key_of(&own.name), own.arms.iter().map(|arm| arm.variant.clone()).collect());
+        match own.start_time.or(own.end_time) {
+            None => names.add_draft(key, &own.flag, variants),
+            Some(_) => names.add_experiment(key, &own.flag, variants, own.end_time.is_some()),
+        }
     }
     names
 }

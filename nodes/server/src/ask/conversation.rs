@@ -15,11 +15,14 @@ const MAX_LOOKUPS: usize = 3;
 const MAX_TURNS: usize = 6;
 const MAX_QUOTED_CHARACTERS: usize = 4_000;
 
-/// Whether a request that the parser understood asks for an explanation, which it cannot give.
+/// Whether a request that the parser understood has words that it could not use, or asks for an explanation.
 pub fn needs_model(read: &Request, request: &AskRequest) -> bool {
     let text = request.text.to_lowercase();
-    read.steps.iter().any(|step| matches!(step.verb, Verb::Results | Verb::Incidents | Verb::Decisions))
-        && ["why", "explain", "mean", "cause", "should"].iter().any(|word| text.contains(word))
+    let has_numbers =
+        read.steps.iter().any(|step| matches!(step.verb, Verb::Results | Verb::Incidents | Verb::Decisions));
+    !read.unused.is_empty()
+        || (has_numbers
+            && ["why", "explain", "mean", "cause", "should"].iter().any(|word| text.contains(word)))
 }
 
 /// The inner error is a note on why the model was of no use.

@@ -1,15 +1,17 @@
 //! Describes a flag's setup as a status, a diff or a runbook.
 
+use featureops_evaluation::lint;
 use featureops_proto::v1::{Flag, Guard, GuardRule, Schedule, Webhook};
-use featureops_text::format::{key_of, shell_word, value_text};
+use featureops_text::format::{key_of, plural, shell_word, value_text};
 use featureops_text::rule::describe_rule;
 use featureops_text::span::moment_text;
+use featureops_text::words;
 use prost_types::Timestamp;
 
 use super::Caller;
 use crate::refusal::clip;
 
-const DEFAULT_LIMIT_BASIS_POINTS: u32 = 500;
+pub const DEFAULT_LIMIT_BASIS_POINTS: u32 = 500;
 
 /// A flag with its guardrails and pending schedules.
 #[derive(Clone, Default)]
@@ -73,6 +75,47 @@ impl Setup {
             .map(|line| line.replace(char::is_control, " "))
             .collect()
     }
+}
+
+/// Shares by variant, with the values of a number flag.
+pub fn shares(flag: &Flag, shares: &lint::Shares) -> String {
+    let named = |(variant, share): (&String, &f64)| {
+        let value =
+            flag.variants.get(variant).filter(|_| flag.r#type() == featureops_proto::v1::ValueType::Number);
+        (value.map_or_else(|| variant.clone(), |value| format!("{variant} ({})", value_text(value))), *share)
+    };
+    words::shares(&shares.iter().map(named).collect())
+}
+
+/// Who gets what, in one line.
+pub fn serving(flag: &Flag) -> String {
+    let all = lint::audiences(flag, flag);
+    let is_uniform = all.iter().all(|own| Some(&own.after) == all.last().map(|last| &last.after));
+    let part = |own: &lint::Audience| match own.conditions.as_slice() {
+        [] if is_uniform => Some(shares(flag, &own.after)),
+        [] => Some(format!("everyone else: {}", shares(flag, &own.after))),
+        _ if is_uniform => None,
+        conditions => Some(format!("{}: {}", words::conditions(conditions), shares(flag, &own.after))),
+    };
+    let is_ramp =
+        flag.rules.iter().any(|rule| matches!(rule.serve, Some(featureops_proto::v1::rule::Serve::Ramp(_))));
+    let state = match flag.trip {
+        Some(_) => "killed, ",
+        None if is_ramp => "at the end of its ramp, ",
+        None => "",
+    };
+    format!("{state}{}", all.iter().filter_map(part).collect::<Vec<_>>().join("; "))
+        .replace(char::is_control, " ")
+}
+
+/// A time, and how long ago that was.
+pub fn ago(time: Timestamp, now: i64) -> String {
+    let span = match (now - time.seconds).max(0).unsigned_abs() {
+        seconds @ ..7_200 => plural(seconds / 60, "minute"),
+        seconds @ ..172_800 => plural(seconds / 3_600, "hour"),
+        seconds => plural(seconds / 86_400, "day"),
+    };
+    format!("{} ({span} ago)", moment_text(Some(&time)))
 }
 
 pub fn time_text(seconds: i64) -> String {

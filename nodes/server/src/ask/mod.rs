@@ -1,11 +1,14 @@
 //! Plain-language requests: interpret a sentence, then answer it or plan the change.
 
+mod activity;
 mod advice;
 mod answers;
 pub mod apply;
+mod audiences;
 mod catalog;
 mod conversation;
 mod describe;
+mod experiments;
 mod operations;
 mod plan;
 mod proposal;
@@ -18,7 +21,7 @@ use std::sync::Arc;
 
 use featureops_automation::tasks::precondition;
 use featureops_core::offload;
-use featureops_language::request::{Names, Verb};
+use featureops_language::request::{Names, Step, Verb};
 use featureops_language::{Intent, Parser};
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{AskRequest, AskResponse, Flag, Principal, Schedule};
@@ -135,7 +138,8 @@ pub async fn respond(caller: &Caller, request: &AskRequest) -> Result<AskRespons
     if has_model
         && read.as_ref().map_or_else(|back| back.is_wording, |read| conversation::needs_model(read, request))
     {
-        match Box::pin(conversation::consult(&turn, &request.history, read.as_ref().ok())).await? {
+        let understood = read.as_ref().ok().filter(|read| read.unused.is_empty());
+        match Box::pin(conversation::consult(&turn, &request.history, understood)).await? {
             Ok(response) => return Ok(AskResponse { source: "model".to_owned(), ..response }),
             Err(note) => notes.push(note),
         }
@@ -164,18 +168,35 @@ struct Turn<'a> {
 }
 
 impl Turn<'_> {
+    async fn answer(&self, step: &Step) -> Result<AskResponse, Status> {
+        match step.verb {
+            Verb::Flag => {
+                Box::pin(answers::give(self.caller, &step.intent, self.values, self.no_model)).await
+            }
+            _ => Box::pin(reports::give(self.caller, step, self.values)).await,
+        }
+    }
+
     /// Answers the question or plans the change.
     async fn serve(&self, read: &featureops_language::request::Request) -> Result<AskResponse, Status> {
         let Some(first) = read.steps.first() else {
             return Ok(clarification("What would you like to do?".to_owned()));
         };
-        let mut response = match first.verb {
-            _ if read.is_change() => Box::pin(proposal::propose(self, &read.steps)).await?,
-            Verb::Flag => {
-                Box::pin(answers::give(self.caller, &first.intent, self.values, self.no_model)).await?
-            }
-            _ => Box::pin(reports::give(self.caller, first)).await?,
+        let mut response = match read.is_change() {
+            true => Box::pin(proposal::propose(self, &read.steps)).await?,
+            false => self.answer(first).await?,
         };
+        let questions = if read.is_change() { &[] } else { read.steps.as_slice() };
+        for step in questions.iter().skip(1) {
+            let more = self.answer(step).await?;
+            response.text = format!("{}\n{}", response.text, more.text);
+            response.notes.extend(more.notes);
+        }
+        if !read.unused.is_empty() && response.kind() == Kind::Answer {
+            let (reading, unused) = (first.reading(), read.unused.join("\", \""));
+            response.text =
+                format!("Understood as: {reading}. Words not used: \"{unused}\".\n{}", response.text);
+        }
         if response.flags.is_empty() {
             response.flags.extend(
                 read.steps.iter().map(|step| step.intent.flag.clone()).filter(|flag| !flag.is_empty()),

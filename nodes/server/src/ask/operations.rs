@@ -10,7 +10,7 @@ use featureops_text::format::key_of;
 use tonic::Status;
 
 use super::catalog::Values;
-use super::{Caller, reports};
+use super::{Caller, experiments};
 
 /// A plan, or a question back.
 type Planned = Result<AskResponse, String>;
@@ -35,27 +35,28 @@ pub async fn build(caller: &Caller, step: &Step, values: &Values) -> Result<Plan
         |description: String, operation| Ok(plan_of(caller, vec![(description, operation)], Vec::new()));
     let (key, name) = (&step.key, caller.name("experiments", &step.key));
     Ok(match step.verb {
-        Verb::CreateExperiment => new_experiment(caller, &step.intent.flag, &step.value),
+        Verb::CreateExperiment => new_experiment(caller, step),
         Verb::StartExperiment => one(
             format!("Start the experiment {key}"),
             Operation::StartExperiment(v1::StartExperimentRequest { name, ..Default::default() }),
         ),
         Verb::PauseExperiment => one(
-            format!("Pause the experiment {key}"),
+            format!("Pause the experiment {key}: users keep their variants, and automatic decisions stop"),
             Operation::PauseExperiment(v1::PauseExperimentRequest { name, ..Default::default() }),
         ),
         Verb::StopExperiment => one(
             format!("End the experiment {key} for good, without shipping a variant"),
             Operation::StopExperiment(v1::StopExperimentRequest { name, ..Default::default() }),
         ),
-        Verb::ShipVariant => ship(caller, step, &reports::analysis(caller, key).await?),
+        Verb::ShipVariant => ship(caller, step, &experiments::analysis(caller, key).await?),
         Verb::CreateMetric => new_metric(caller, step),
         Verb::CreateSegment => new_segment(caller, step, values),
         _ => members(caller, step),
     })
 }
 
-fn new_experiment(caller: &Caller, key: &str, metric: &str) -> Planned {
+fn new_experiment(caller: &Caller, step: &Step) -> Planned {
+    let (key, metric) = (step.intent.flag.as_str(), &step.value);
     let flag = caller.flag(key).ok_or_else(|| format!("There is no flag {key}."))?;
     let is_free =
         |id: &String| caller.host.replica.read(|state| state.experiment(&caller.environment, id).is_none());
@@ -68,21 +69,41 @@ fn new_experiment(caller: &Caller, key: &str, metric: &str) -> Planned {
         name: caller.name("experiments", &id),
         flag: key.to_owned(),
         primary_metric: metric.to_owned(),
+        guardrails: step
+            .metrics
+            .iter()
+            .map(|metric| v1::Guardrail { metric: metric.clone(), ..Default::default() })
+            .collect(),
         policy: Policy::Fixed.into(),
         new_arm_cap_basis_points: Some(super::targeting::ALL),
         ..Default::default()
     };
     let others =
         flag.variants.keys().map(String::as_str).filter(|variant| *variant != flag.default_variant());
-    let variants: Vec<&str> = [flag.default_variant()].into_iter().chain(others).collect();
+    let mut variants: Vec<&str> = [flag.default_variant()].into_iter().chain(others).collect();
+    // One named variant is tested against the default.
+    let is_named = |variant: &str| step.shares.iter().any(|(own, _)| own == variant);
+    variants.retain(|variant| {
+        step.shares.is_empty()
+            || is_named(variant)
+            || (step.shares.len() == 1 && *variant == flag.default_variant())
+    });
+    let guarded = if step.metrics.is_empty() {
+        String::new()
+    } else {
+        format!(", with {} as a guardrail", step.metrics.join(" and "))
+    };
     featureops_text::draft::set_arms(&mut experiment, variants.iter().copied());
     let description = format!(
-        "Draft the experiment {id}: an even split of {} on {key}, decided by {metric}",
+        "Draft the experiment {id}: an even split of {} on {key}, decided by {metric}{guarded}",
         variants.join(" and ")
     );
-    let mut notes = vec![format!(
-        "No user is affected until you say \"start {id}\". It has no guardrail yet; add one with `featureops experiment edit {id}`."
-    )];
+    let mut notes = vec![format!("No user is affected until you say \"start {id}\".")];
+    notes.extend(
+        step.metrics
+            .is_empty()
+            .then(|| format!("It has no guardrail yet; add one with `featureops experiment edit {id}`.")),
+    );
     if flag.disabled || flag.rules.iter().any(|rule| rule.conditions.is_empty()) {
         notes.push(format!(
             "{key} is off or has a rule for everyone, which would leave the experiment no users."
@@ -92,7 +113,16 @@ fn new_experiment(caller: &Caller, key: &str, metric: &str) -> Planned {
         experiment: Some(experiment),
         ..Default::default()
     });
-    Ok(plan_of(caller, vec![(description, create)], notes))
+    let control = variants.first().copied().unwrap_or_default();
+    let safe = flag.safe_variant.is_none().then(|| {
+        let next = crate::services::flag::definition(v1::Flag {
+            safe_variant: Some(control.to_owned()),
+            ..flag.clone()
+        });
+        let set = v1::SetFlagRequest { flag: Some(next), etag: flag.etag.clone(), ..Default::default() };
+        (format!("Make \"{control}\" the safe variant of {key}"), Operation::SetFlag(set))
+    });
+    Ok(plan_of(caller, safe.into_iter().chain([(description, create)]).collect(), notes))
 }
 
 fn ship(caller: &Caller, step: &Step, analysis: &v1::ExperimentAnalysis) -> Planned {

@@ -51,7 +51,7 @@ pub fn audiences(
 }
 
 pub async fn propose(turn: &Turn<'_>, steps: &[Step]) -> Result<AskResponse, Status> {
-    let (caller, mut responses) = (turn.caller, Vec::new());
+    let (caller, mut responses, mut earlier) = (turn.caller, Vec::new(), None);
     for step in steps {
         if !step.intent.flag.is_empty() {
             crate::access::grant::check(caller.grant(), &caller.environment, &step.intent.flag)?;
@@ -62,12 +62,15 @@ pub async fn propose(turn: &Turn<'_>, steps: &[Step]) -> Result<AskResponse, Sta
             | Verb::SetValue
             | Verb::AddShare
             | Verb::ScaleShare
+            | Verb::AddValue
+            | Verb::ScaleValue
+            | Verb::Split
             | Verb::SetOwner
             | Verb::AddTag
             | Verb::RemoveTag
             | Verb::SetDescription
             | Verb::CancelSchedules => {
-                plan::build(caller, step, turn.values, turn.text).unwrap_or_else(clarification)
+                plan::build(caller, step, turn.values, turn.text, &mut earlier).unwrap_or_else(clarification)
             }
             _ => Box::pin(operations::build(caller, step, turn.values)).await?.unwrap_or_else(clarification),
         };

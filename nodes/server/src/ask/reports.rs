@@ -1,4 +1,4 @@
-//! Answers questions about experiments, incidents, decisions, approvals, usage, segments, metrics and campaigns.
+//! Answers questions about incidents, decisions, approvals, usage, owners, metrics and campaigns, and routes the others.
 
 use std::sync::Arc;
 
@@ -6,30 +6,31 @@ use featureops_api::rpc::campaign_service_server::CampaignService as _;
 use featureops_api::rpc::change_service_server::ChangeService as _;
 use featureops_api::rpc::decision_service_server::DecisionService as _;
 use featureops_api::rpc::incident_service_server::IncidentService as _;
-use featureops_api::rpc::insights_server::Insights as _;
+use featureops_api::rpc::stale_flag_service_server::StaleFlagService as _;
 use featureops_language::request::{Step, Verb};
+use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::{self, AskResponse};
 use featureops_text::format::{count_text, key_of, plural, word_of};
 use featureops_text::span::moment_text;
-use featureops_text::{results, words};
-use tokio_stream::StreamExt as _;
+use featureops_text::words;
 use tonic::Status;
 
+use super::catalog::Values;
 use super::search::{in_period, period_text};
-use super::{Caller, answer};
+use super::{Caller, activity, advice, answer, audiences, experiments};
 use crate::memory::embeddings;
 use crate::services::campaign::Campaigns;
 use crate::services::change::Changes;
 use crate::services::decision::Decisions;
 use crate::services::incident::Incidents;
-use crate::services::insights::Analyses;
+use crate::services::stale::StaleFlags;
 
-const MAX_ITEMS: usize = 20;
+pub const MAX_ITEMS: usize = 20;
 /// The newest records that are searched.
-const PAGE_SIZE: i32 = 500;
+pub const PAGE_SIZE: i32 = 500;
 const USAGE_DAYS: i64 = 30;
 
-fn list(heading: String, items: Vec<String>) -> Vec<String> {
+pub fn list(heading: String, items: Vec<String>) -> Vec<String> {
     let more = (items.len() > MAX_ITEMS).then(|| format!("and {} more", items.len() - MAX_ITEMS));
     [heading]
         .into_iter()
@@ -43,15 +44,15 @@ fn list(heading: String, items: Vec<String>) -> Vec<String> {
         .collect()
 }
 
-fn counted(noun: &str, qualifier: &str, items: Vec<String>) -> Vec<String> {
+pub fn counted(noun: &str, qualifier: &str, items: Vec<String>) -> Vec<String> {
     list(format!("{}{qualifier}", plural(items.len() as u64, noun)), items)
 }
 
-fn word(name: &str) -> String {
+pub fn word(name: &str) -> String {
     word_of(name, "").replace(['_', '-'], " ")
 }
 
-fn sees(caller: &Caller, step: &Step, flag: &str) -> bool {
+pub fn sees(caller: &Caller, step: &Step, flag: &str) -> bool {
     (step.intent.flag.is_empty() || step.intent.flag == key_of(flag))
         && caller.grant().is_none_or(|grant| grant.covers_flag(flag))
 }
@@ -61,16 +62,30 @@ fn scope(step: &Step) -> String {
     flag + &period_text(&step.intent)
 }
 
-pub async fn give(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
+pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskResponse, Status> {
     let (environment, replica) = (&caller.environment, &caller.host.replica);
     let lines = match step.verb {
-        Verb::Results => results(caller, &step.key).await?,
-        Verb::Incidents => incidents(caller, step).await?,
-        Verb::Decisions => counted(
-            "automatic decision",
-            &scope(step),
-            decisions(caller, step, v1::decision::Status::Unspecified).await?,
-        ),
+        Verb::Changes => return Box::pin(activity::changes(caller, &step.intent)).await,
+        Verb::Forecast => return Box::pin(advice::forecast(caller, &step.intent)).await,
+        Verb::WinRate => return Box::pin(advice::win_rate(caller)).await,
+        Verb::Results => Box::pin(experiments::report(caller, step)).await?,
+        Verb::Breakdown => Box::pin(experiments::breakdown(caller, step)).await?,
+        Verb::SampleSize => experiments::sample_size(caller, step).await?,
+        Verb::Incidents => Box::pin(incident_report(caller, step)).await?,
+        Verb::Decisions => Box::pin(all_decisions(caller, step)).await?,
+        Verb::Digest => Box::pin(activity::digest(caller, step)).await?,
+        Verb::Schedules => activity::schedules(caller),
+        Verb::Segment => Box::pin(audiences::segment(caller, step, values)).await?,
+        Verb::Audience => {
+            let (owned, intent, values) = (caller.clone(), step.intent.clone(), values.clone());
+            featureops_core::offload(&caller.host, move |_| {
+                Ok(audiences::of_all_flags(&owned, &intent, &values))
+            })
+            .await?
+        }
+        Verb::Owners => owners(caller),
+        Verb::Policy => vec![policy(caller)],
+        Verb::Removal => removal(caller, &step.intent.flag).await?,
         Verb::Approvals => approvals(caller, step).await?,
         Verb::Usage => usage(caller, &step.intent.flag),
         Verb::Campaigns => {
@@ -100,115 +115,43 @@ pub async fn give(caller: &Caller, step: &Step) -> Result<AskResponse, Status> {
                     .collect();
                 format!("{}: {}", key_of(&own.name), parts.join(", or "))
             };
-            counted(
-                "segment",
-                "",
-                replica.read(|state| state.segments(environment, "", usize::MAX)).iter().map(line).collect(),
-            )
+            let (all, mut lines) =
+                (replica.read(|state| state.segments(environment, "", usize::MAX)), Vec::new());
+            for own in all.iter().take(MAX_ITEMS) {
+                lines.extend(audiences::membership(caller, key_of(&own.name), &step.intent, values).await?);
+            }
+            [lines, counted("segment", "", all.iter().map(line).collect())].concat()
         }
         Verb::Metrics => {
             caller.may_call("MetricService/ListMetrics")?;
+            let mut tests = replica.read(|state| state.experiments(environment, "", usize::MAX));
+            tests.retain(|own| own.end_time.is_none() && sees(caller, step, &own.flag));
             let line = |own: &v1::Metric| {
-                format!(
-                    "{}: {}, {}",
-                    key_of(&own.name),
-                    word(own.kind().as_str_name()),
-                    word(own.direction().as_str_name())
-                )
+                let key = key_of(&own.name).to_owned();
+                let kind = if own.aggregation == 0 {
+                    own.kind().as_str_name()
+                } else {
+                    own.aggregation().as_str_name()
+                };
+                let mut parts = vec![word(kind), word(own.direction().as_str_name())];
+                parts.extend((!own.event.is_empty()).then(|| format!("from the event {}", own.event)));
+                parts.extend((!own.description.is_empty()).then(|| own.description.clone()));
+                let users = tests.iter().filter(|test| experiments::measures(test, &key)).take(MAX_ITEMS);
+                parts.extend(users.map(|test| format!("used by {}", key_of(&test.name))));
+                format!("{key}: {}", parts.join(", "))
             };
-            counted(
-                "metric",
-                "",
-                replica.read(|state| state.metrics(environment, "", usize::MAX)).iter().map(line).collect(),
-            )
-        }
-        _ => {
-            let mut all = replica.read(|state| state.experiments(environment, "", usize::MAX));
+            let mut all = replica.read(|state| state.metrics(environment, "", usize::MAX));
             all.retain(|own| {
-                sees(caller, step, &own.flag)
-                    && (step.value.is_empty() || own.state().as_str_name().eq_ignore_ascii_case(&step.value))
+                step.metrics.is_empty() || step.metrics.iter().any(|key| key == key_of(&own.name))
             });
-            all.sort_by_key(|own| own.end_time.is_some());
-            let line = |own: &v1::Experiment| {
-                format!(
-                    "{}: {} on {}, decided by {}",
-                    key_of(&own.name),
-                    word(own.state().as_str_name()),
-                    own.flag,
-                    own.primary_metric
-                )
-            };
-            let flag =
-                if step.intent.flag.is_empty() { String::new() } else { format!(" on {}", step.intent.flag) };
-            counted(format!("{} experiment", step.value).trim_start(), &flag, all.iter().map(line).collect())
+            counted("metric definition", "", all.iter().map(line).collect())
         }
+        _ => Box::pin(experiments::listing(caller, step)).await?,
     };
     Ok(answer(&lines))
 }
 
-pub async fn analysis(caller: &Caller, key: &str) -> Result<v1::ExperimentAnalysis, Status> {
-    caller.may_call("Insights/AnalyzeExperiment")?;
-    let request =
-        v1::AnalyzeExperimentRequest { name: caller.name("experiments", key), ..Default::default() };
-    match Analyses::new(Arc::clone(&caller.host)).analyze_experiment(caller.request(request)).await {
-        Ok(stream) => {
-            stream.into_inner().next().await.unwrap_or_else(|| Ok(v1::ExperimentAnalysis::default()))
-        }
-        Err(status) if status.code() == tonic::Code::FailedPrecondition => {
-            Ok(v1::ExperimentAnalysis::default())
-        }
-        Err(status) => Err(status),
-    }
-}
-
-async fn results(caller: &Caller, key: &str) -> Result<Vec<String>, Status> {
-    let experiment =
-        caller.host.replica.read(|state| state.experiment(&caller.environment, key)).unwrap_or_default();
-    let mut heading = format!(
-        "{key} is {} on {}, decided by {}",
-        word(experiment.state().as_str_name()),
-        experiment.flag,
-        experiment.primary_metric
-    );
-    if experiment.start_time.is_none() {
-        return Ok(vec![heading + ". It has not started, so it has no results."]);
-    }
-    heading += &if experiment.shipped_variant.is_empty() {
-        ".".to_owned()
-    } else {
-        format!(". It shipped {}.", experiment.shipped_variant)
-    };
-    let (analysis, mut lines) = (analysis(caller, key).await?, Vec::new());
-    let users = analysis.arms.iter().map(|arm| format!("{} {}", arm.variant, count_text(arm.units)));
-    lines.extend(
-        (!analysis.arms.is_empty()).then(|| format!("Users: {}", users.collect::<Vec<_>>().join(", "))),
-    );
-    for decision in &analysis.decisions {
-        lines.push(format!(
-            "Verdict on {}: {}",
-            decision.variant,
-            results::verdict_text(&decision.verdict().as_str_name().to_lowercase(), decision.early)
-        ));
-        lines.extend(
-            results::narrative(decision, analysis.follow_up.as_ref())
-                .into_iter()
-                .map(|sentence| format!("  {}", sentence.text)),
-        );
-    }
-    lines.extend(
-        analysis.decisions.is_empty().then(|| "There is no verdict: it has too little data.".to_owned()),
-    );
-    lines.extend(
-        analysis
-            .follow_up
-            .iter()
-            .map(|own| own.text.clone())
-            .chain(analysis.hygiene.iter().map(|own| format!("Data quality: {}", own.text))),
-    );
-    Ok(list(heading, lines))
-}
-
-async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+pub async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
     caller.may_call("IncidentService/ListIncidents")?;
     let request =
         v1::ListIncidentsRequest { parent: caller.parent(), page_size: PAGE_SIZE, ..Default::default() };
@@ -264,25 +207,36 @@ async fn incidents(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> 
     // A person's kill opens no incident.
     let killed =
         caller.flags(false).into_iter().filter(|flag| sees(caller, step, &flag.name)).filter_map(|flag| {
-            let trip = flag.trip.filter(|trip| in_period(&step.intent, trip.time))?;
+            let trip = flag.trip?;
             Some(format!(
                 "{}: since {}, by {}: {}",
                 key_of(&flag.name),
-                moment_text(trip.time.as_ref()),
+                super::describe::ago(trip.time.unwrap_or_default(), caller.now()),
                 trip.principal.unwrap_or_default().id,
                 trip.reason
             ))
         });
-    lines.extend(
-        Some(killed.collect::<Vec<_>>())
-            .filter(|killed| !killed.is_empty())
-            .into_iter()
-            .flat_map(|killed| counted("killed flag", "", killed)),
-    );
+    let killed: Vec<_> = killed.collect();
+    if !killed.is_empty() {
+        let at = if all.is_empty() && !step.intent.flag.is_empty() { 0 } else { lines.len() };
+        lines.splice(at..at, counted("flag", " killed now", killed));
+    }
+    if !is_open && step.intent.flag.is_empty() {
+        let records = activity::audit(caller, &caller.name("flags", "")).await?.unwrap_or_default();
+        let kills = records.iter().filter(|own| {
+            matches!(own.action.as_str(), "flag.trip" | "flag.resume") && in_period(&step.intent, own.time)
+        });
+        let kills: Vec<_> = kills.map(activity::record_text).collect();
+        lines.extend(if kills.is_empty() {
+            kills
+        } else {
+            list(format!("Kills and resumes{}:", scope(step)), kills)
+        });
+    }
     Ok(lines)
 }
 
-async fn decisions(
+pub async fn decisions(
     caller: &Caller,
     step: &Step,
     status: v1::decision::Status,
@@ -327,36 +281,143 @@ async fn campaigns(caller: &Caller, step: &Step) -> Result<Vec<v1::Campaign>, St
     Ok(all.into_iter().filter(|own| sees(caller, step, &own.flag)).collect())
 }
 
-async fn approvals(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
-    let state = v1::change_request::State::Pending.into();
+pub async fn change_requests(
+    caller: &Caller,
+    flag: &str,
+    state: State,
+) -> Result<Vec<v1::ChangeRequest>, Status> {
     let request = v1::ListChangesRequest {
         parent: caller.parent(),
-        flag: step.intent.flag.clone(),
-        state,
+        flag: flag.to_owned(),
+        state: state.into(),
         page_size: PAGE_SIZE,
         ..Default::default()
     };
-    let changes =
-        Changes(Arc::clone(&caller.host)).list_changes(caller.request(request)).await?.into_inner().changes;
-    let line = |own: v1::ChangeRequest| {
+    Ok(Changes(Arc::clone(&caller.host)).list_changes(caller.request(request)).await?.into_inner().changes)
+}
+
+pub fn change_text(own: &v1::ChangeRequest) -> String {
+    let id = |principal: &v1::Principal| principal.id.clone();
+    let review = own.reviewer.as_ref().map(|by| format!(", reviewed by {}", id(by))).unwrap_or_default();
+    let texts = [own.review.as_ref().map_or("", |own| &own.summary), &own.reason, &own.comment];
+    format!(
+        "change {} by {} ({}, {}{review}): {}",
+        key_of(&own.name),
+        own.author.as_ref().map(id).unwrap_or_default(),
+        word(own.state().as_str_name()),
+        moment_text(own.create_time.as_ref()),
+        texts.join(" ").trim_end()
+    )
+}
+
+fn policy(caller: &Caller) -> String {
+    let environment = &caller.environment;
+    match caller.host.replica.read(|state| state.requires_approval(environment)) {
+        true => format!(
+            "In {environment}, a change needs the approval of another person with the role approve. A kill never waits."
+        ),
+        false => format!(
+            "In {environment}, changes need no approval. One that asks for it can be approved by another person with the role approve."
+        ),
+    }
+}
+
+pub async fn approvals(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    if !step.value.is_empty() {
+        let (state, noun) = if step.value == "rejected" {
+            (State::Rejected, "rejected change request")
+        } else {
+            (State::Unspecified, "change request")
+        };
+        let mut all = change_requests(caller, &step.intent.flag, state).await?;
+        all.retain(|own| in_period(&step.intent, own.review_time.or(own.create_time)));
+        let mut lines = counted(noun, &scope(step), all.iter().map(change_text).collect());
+        if state == State::Rejected {
+            let rejected = decisions(caller, step, v1::decision::Status::Rejected).await?;
+            lines.extend(counted("rejected automatic decision", &scope(step), rejected));
+        }
+        return Ok(lines.into_iter().chain([policy(caller)]).collect());
+    }
+    // What waits is listed however long it has waited.
+    let mut step = step.clone();
+    (step.intent.since, step.intent.until) = (None, None);
+    let mut items: Vec<String> =
+        change_requests(caller, &step.intent.flag, State::Pending).await?.iter().map(change_text).collect();
+    items.extend(decisions(caller, &step, v1::decision::Status::Proposed).await?);
+    let campaigns = campaigns(caller, &step).await?;
+    let waiting = campaigns.iter().filter(|own| own.needs_approval);
+    items.extend(waiting.map(|own| format!("campaign {}: new variants for {}", key_of(&own.name), own.flag)));
+    Ok(counted("item", &format!(" waiting for approval{}", scope(&step)), items))
+}
+
+pub async fn automatic_decisions(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    Ok(counted(
+        "automatic decision",
+        &scope(step),
+        decisions(caller, step, v1::decision::Status::Unspecified).await?,
+    ))
+}
+
+async fn all_decisions(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    let mut lines = automatic_decisions(caller, step).await?;
+    if step.intent.flag.is_empty() {
+        lines.extend(activity::decided_by_people(caller, &step.intent).await?);
+    } else {
+        let mut on_flag = step.clone();
+        (on_flag.intent.since, on_flag.intent.until) = (None, None);
+        lines.extend(Box::pin(experiments::listing(caller, &on_flag)).await?);
+        lines.extend(Box::pin(activity::history(caller, &step.intent)).await?);
+    }
+    Ok(lines)
+}
+
+/// A flag's incidents and kill, with its history as the timeline.
+async fn incident_report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    let (mut lines, key) = (incidents(caller, step).await?, &step.intent.flag);
+    if !key.is_empty() {
+        lines.extend(Box::pin(activity::history(caller, &step.intent)).await?);
+        lines.push("Affected users are not counted; usage gives an idea.".to_owned());
+        lines.extend(usage(caller, key));
+    }
+    Ok(lines)
+}
+
+fn owners(caller: &Caller) -> Vec<String> {
+    let mut owned = std::collections::BTreeMap::<String, Vec<String>>::new();
+    for flag in caller.flags(false) {
+        owned.entry(flag.owner).or_default().push(key_of(&flag.name).to_owned());
+    }
+    let unowned = counted("flag", " without an owner", owned.remove("").unwrap_or_default());
+    let mut owned = Vec::from_iter(owned);
+    owned.sort_by_key(|(_, keys)| std::cmp::Reverse(keys.len()));
+    let line = |(owner, keys): &(String, Vec<String>)| {
         format!(
-            "change {} by {}: {} {}",
-            key_of(&own.name),
-            own.author.unwrap_or_default().id,
-            own.review.unwrap_or_default().summary,
-            own.reason
+            "{owner} ({}): {}",
+            keys.len(),
+            keys.iter().take(MAX_ITEMS).cloned().collect::<Vec<_>>().join(", ")
         )
     };
-    let mut items: Vec<String> = changes.into_iter().map(line).collect();
-    items.extend(decisions(caller, step, v1::decision::Status::Proposed).await?);
-    items.extend(
-        campaigns(caller, step)
-            .await?
-            .iter()
-            .filter(|own| own.needs_approval)
-            .map(|own| format!("campaign {}: new variants for {}", key_of(&own.name), own.flag)),
+    [unowned, counted("owner", "", owned.iter().map(line).collect())].concat()
+}
+
+async fn removal(caller: &Caller, key: &str) -> Result<Vec<String>, Status> {
+    caller.may_call("StaleFlagService/ExplainStaleFlag")?;
+    let request = v1::ExplainStaleFlagRequest { name: caller.name("flags", key) };
+    let found =
+        StaleFlags(Arc::clone(&caller.host)).explain_stale_flag(caller.request(request)).await?.into_inner();
+    let verdict = match found.category() {
+        v1::stale_assessment::Category::SafeToRemove => "looks safe to remove",
+        v1::stale_assessment::Category::Review => "may be stale, but needs a review before it is removed",
+        _ => "is not stale, so it is not known to be safe to remove",
+    };
+    let mut items = Vec::from_iter(
+        caller.flag(key).map(|flag| format!("Users get: {}", super::describe::serving(&flag))),
     );
-    Ok(counted("item", &format!(" waiting for approval{}", scope(step)), items))
+    items.extend(found.stale_time.map(|time| {
+        format!("Flags do not expire; this one is expected to be stale by {}", moment_text(Some(&time)))
+    }));
+    items.extend(found.reasons.into_iter().chain(found.notes));
+    Ok([list(format!("{key} {verdict}."), items), usage(caller, key)].concat())
 }
 
 fn usage(caller: &Caller, key: &str) -> Vec<String> {

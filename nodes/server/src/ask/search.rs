@@ -46,7 +46,7 @@ fn state(flag: &Flag, now: i64) -> FlagState {
 }
 
 /// A number or a text whose safe variant is a value like any other, so that serving it is not "off".
-fn is_setting(flag: &Flag) -> bool {
+pub fn is_setting(flag: &Flag) -> bool {
     flag.r#type() != featureops_proto::v1::ValueType::Boolean && !flag.variants.contains_key("off")
 }
 
@@ -172,7 +172,7 @@ Closest in meaning: {}",
 }
 
 fn searched(flag: &Flag) -> String {
-    format!("{} {} {}", key_of(&flag.name), flag.description, flag.tags.join(" "))
+    format!("{} {} {} {}", key_of(&flag.name), flag.description, flag.tags.join(" "), flag.owner)
 }
 
 fn is_in_state(flag: &Flag, intent: &Intent, listed: &BTreeSet<String>, now: i64) -> bool {
@@ -199,6 +199,7 @@ fn is_in_state(flag: &Flag, intent: &Intent, listed: &BTreeSet<String>, now: i64
     match intent.state {
         None => true,
         Some(FlagState::Stale | FlagState::Scheduled) => listed.contains(key_of(&flag.name)),
+        Some(FlagState::On | FlagState::Full) if is_setting(flag) && actual == FlagState::Full => false,
         Some(FlagState::On) => matches!(actual, FlagState::Full | FlagState::Partial | FlagState::Experiment),
         Some(FlagState::Off) => matches!(actual, FlagState::Off | FlagState::Killed),
         Some(wanted) => wanted == actual,
@@ -252,8 +253,14 @@ fn report(caller: &Caller, intent: &Intent, flags: &[Flag]) -> AskResponse {
         let key = key_of(&flag.name);
         let history = caller.host.replica.read(|state| state.flag_history(&caller.environment, key));
         let last = history.iter().flat_map(|history| history.newest_first()).next().unwrap_or_default();
+        let is_plain = matches!(
+            state(flag, caller.now()),
+            FlagState::Full | FlagState::Off | FlagState::Killed | FlagState::Archived
+        ) && !is_setting(flag);
+        let shares = if is_plain { String::new() } else { format!(" ({})", super::describe::serving(flag)) };
+        let owner = if flag.owner.is_empty() { String::new() } else { format!("; owner {}", flag.owner) };
         lines.push(format!(
-            "  {key}: {}; last changed {} by {}",
+            "  {key}: {}{shares}{owner}; last changed {} by {}",
             state_text(flag, caller.now()),
             moment_text(flag.update_time.as_ref()),
             author(&last)

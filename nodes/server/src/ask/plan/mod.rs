@@ -34,8 +34,30 @@ struct Planner<'a> {
     setup: Setup,
     /// The flag's etag, until a step writes the flag.
     etag: String,
+    /// The steps that earlier parts of the same request have taken on this flag.
+    earlier_steps: usize,
     steps: Vec<AskStep>,
     notes: Vec<String>,
+}
+
+/// What a part of a request leaves behind, for a next part about the same flag.
+pub struct Earlier {
+    setup: Setup,
+    outcome: Flag,
+    steps: usize,
+}
+
+/// Resuming serves the rules as they are, which may reach more users than the request names.
+fn resume_hint(flag: &Flag, intent: &Intent) -> String {
+    let (key, rules) = (&intent.flag, describe::serving(&Flag { trip: None, ..flag.clone() }));
+    let killed = format!("{key} is killed, so it serves \"{}\" to everyone.", flag.safe_variant());
+    if intent.audience.is_empty() && intent.percent.is_none() {
+        return format!("{killed} Say \"resume {key}\" to apply its rules again ({rules}).");
+    }
+    format!(
+        "{killed} \"resume {key}\" alone applies its old rules again, which may serve everyone ({rules}). \
+         To limit it, first say \"restrict {key} to AUDIENCE\" or \"set {key} to N%\", then \"resume {key}\"."
+    )
 }
 
 fn basis_points(percent: f64) -> u32 {
@@ -80,10 +102,13 @@ pub fn build(
     request: &request::Step,
     values: &Values,
     text: &str,
+    earlier: &mut Option<Earlier>,
 ) -> Result<AskResponse, String> {
     let intent = &request.intent;
     let key = &intent.flag;
-    let before = Setup::read(caller, key);
+    let previous = earlier.take().filter(|own| key_of(&own.setup.flag.name) == key && own.steps > 0);
+    let before = previous.as_ref().map(|own| own.setup.clone()).or_else(|| Setup::read(caller, key));
+    let earlier_steps = previous.as_ref().map_or(0, |own| own.steps);
     if before.as_ref().is_some_and(|setup| setup.flag.archived) {
         return Err(format!("{key} is archived, and old code may still read it. Choose another name."));
     }
@@ -96,7 +121,8 @@ pub fn build(
         request,
         outcome: None,
         setup,
-        etag: etag.clone(),
+        etag: if previous.is_some() { String::new() } else { etag.clone() },
+        earlier_steps,
         steps: Vec::new(),
         notes: Vec::new(),
     };
@@ -109,7 +135,9 @@ pub fn build(
         planner.guard()?;
     }
     match intent.action {
-        _ if request.verb == Verb::SetValue => planner.set_value(values)?,
+        _ if request.verb == Verb::SetValue => planner.set_value(&request.value, values)?,
+        _ if matches!(request.verb, Verb::AddValue | Verb::ScaleValue) => planner.adjust_value(values)?,
+        _ if request.verb == Verb::Split => planner.split()?,
         _ if request.verb == Verb::CancelSchedules => planner.cancel_schedules(true),
         _ if !matches!(request.verb, Verb::Flag | Verb::AddShare | Verb::ScaleShare) => planner.label(),
         Action::Create if intent.percent.is_none_or(|percent| percent == 0.0) => {}
@@ -126,15 +154,15 @@ pub fn build(
     let Planner { setup, steps, mut notes, outcome, .. } = planner;
     if setup.flag.trip.is_some() && intent.action == Action::Enable && (steps.is_empty() || request.restores)
     {
-        return Err(format!(
-            "{key} is killed, so it serves \"{}\" to everyone. Say \"resume {key}\" to apply its rules again.",
-            setup.flag.safe_variant()
-        ));
+        return Err(resume_hint(before.as_ref().map_or(&setup.flag, |before| &before.flag), intent));
     }
     let (outcome, variant) = outcome.unwrap_or_else(|| (setup.flag.clone(), String::new()));
     let first = before
         .as_ref()
         .map_or_else(|| Flag { archived: true, ..Flag::default() }, |before| before.flag.clone());
+    let first = previous.map_or(first, |own| own.outcome);
+    *earlier =
+        Some(Earlier { setup: setup.clone(), outcome: outcome.clone(), steps: earlier_steps + steps.len() });
     let audiences = super::proposal::audiences(&first, &outcome, request.direction, &variant)?;
     if setup.flag.trip.is_some() && intent.action != Action::Kill {
         notes.push(format!(
@@ -146,10 +174,12 @@ pub fn build(
         notes.push(describe::notifications(caller, key));
     }
     if steps.is_empty() {
-        return Ok(AskResponse {
-            notes,
-            ..answer(&[format!("Nothing to change: {key} is already in that state.")])
-        });
+        let state = if request.verb == Verb::CancelSchedules {
+            "has no scheduled change"
+        } else {
+            "is already in that state"
+        };
+        return Ok(AskResponse { notes, ..answer(&[format!("Nothing to change: {key} {state}.")]) });
     }
     let diff = describe::diff(&before.map(|setup| setup.lines()).unwrap_or_default(), &setup.lines());
     let runbook =
@@ -197,7 +227,7 @@ impl Planner<'_> {
         let id = format!(
             "{SCHEDULE_PREFIX}{:08x}-{position}-{:02}{suffix}",
             xxh3_64(self.intent.flag.as_bytes()) as u32,
-            self.steps.len()
+            self.earlier_steps + self.steps.len()
         );
         let schedule = Schedule {
             name: self.caller.name("schedules", &id),

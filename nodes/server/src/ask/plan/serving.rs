@@ -6,6 +6,7 @@ use featureops_language::{Action, Intent};
 use featureops_proto::v1::ask_step::Request as Step;
 use featureops_proto::v1::{self, Flag, schedule};
 use prost_types::FieldMask;
+use prost_types::value::Kind;
 
 use super::{Planner, basis_points, seconds};
 use crate::ask::catalog::Values;
@@ -52,8 +53,7 @@ impl Planner<'_> {
     }
 
     /// Serves the value, as a new variant if none has it.
-    pub(super) fn set_value(&mut self, values: &Values) -> Result<(), String> {
-        let text = &self.request.value;
+    pub(super) fn set_value(&mut self, text: &str, values: &Values) -> Result<(), String> {
         let value = serde_json::from_str(text)
             .map(featureops_text::json::value)
             .map_err(|_| format!("{text} is not a value."))?;
@@ -75,7 +75,61 @@ impl Planner<'_> {
             self.write(format!("Add the variant \"{name}\" with the value {text}"), flag);
             name
         };
-        self.target(&Intent { variant: Some(variant), ..self.intent.clone() }, values)
+        self.target(&Intent { action: Action::Enable, variant: Some(variant), ..self.intent.clone() }, values)
+    }
+
+    /// Adds to or multiplies the one number that everybody gets.
+    pub(super) fn adjust_value(&mut self, values: &Values) -> Result<(), String> {
+        let (flag, key) = (&self.setup.flag, &self.intent.flag);
+        let current = match flag.variants.get(flag.default_variant()).and_then(|value| value.kind.as_ref()) {
+            Some(Kind::NumberValue(number))
+                if flag.rules.is_empty() && flag.targeting.is_empty() && !flag.disabled =>
+            {
+                *number
+            }
+            _ => {
+                return Err(format!(
+                    "{key} does not serve one number to everybody. Say \"set {key} to NUMBER\"."
+                ));
+            }
+        };
+        let amount = self.request.amount;
+        let next = if self.request.verb == Verb::AddValue { current + amount } else { current * amount };
+        // Rounding hides the error of binary fractions, as in 0.1 + 0.2.
+        self.set_value(&((next * 1e9).round() / 1e9).to_string(), values)
+    }
+
+    /// Divides the users whom no conditional rule serves.
+    pub(super) fn split(&mut self) -> Result<(), String> {
+        let (mut flag, shares) = (self.setup.flag.clone(), &self.request.shares);
+        if flag.allocation.is_some() || !flag.targeting.is_empty() || flag.disabled {
+            return Err(format!(
+                "{} is off, in an experiment or targeted by JsonLogic, so I cannot split it.",
+                self.intent.flag
+            ));
+        }
+        let weighted = |(variant, percent): &(String, f64)| v1::WeightedVariant {
+            variant: variant.clone(),
+            weight_basis_points: basis_points(*percent),
+        };
+        let mut variants: Vec<_> = shares.iter().map(weighted).collect();
+        if let Some((first, rest)) = variants.split_first_mut() {
+            first.weight_basis_points =
+                ALL.saturating_sub(rest.iter().map(|own| own.weight_basis_points).sum());
+        }
+        let parts: Vec<_> = variants
+            .iter()
+            .map(|own| format!("\"{}\" to {}%", own.variant, f64::from(own.weight_basis_points) / 100.0))
+            .collect();
+        flag.rules.retain(|rule| !rule.conditions.is_empty());
+        let id = (1..=flag.rules.len() + 1)
+            .map(|number| format!("rule-{number}"))
+            .find(|id| flag.rules.iter().all(|rule| rule.id != *id));
+        let serve = Some(v1::rule::Serve::Split(v1::Split { variants, ..Default::default() }));
+        flag.rules.push(v1::Rule { id: id.unwrap_or_default(), conditions: Vec::new(), serve });
+        self.cancel_schedules(false);
+        self.write_if_changed(format!("Serve {} of users", parts.join(" and ")), flag);
+        Ok(())
     }
 
     /// The flag as a plain "off" or "on" leaves it: only switched, so that its rules survive.

@@ -1,0 +1,267 @@
+//! Answers what changed, when and by whom: for one flag, for the environment, and as a digest.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::administration_service_server::AdministrationService as _;
+use featureops_core::offload;
+use featureops_language::Intent;
+use featureops_language::request::Step;
+use featureops_proto::v1::{self, AskResponse, AuditRecord, FlagVersionRecord};
+use featureops_text::format::{key_of, plural};
+use featureops_text::span::moment_text;
+use featureops_text::words;
+use prost_types::Timestamp;
+use tonic::Status;
+
+use super::describe::{self, Setup};
+use super::reports::{self, MAX_ITEMS, PAGE_SIZE, counted, list};
+use super::search::{author, in_period, period_text, versions};
+use super::{Caller, answer, experiments};
+use crate::services::administration::Administration;
+
+const DIGEST_SECONDS: i64 = 7 * 86_400;
+const DIGEST_CHANGES: usize = 10;
+
+/// The newest audit records that took effect and whose resource starts with this. `None`: the caller may not read the log.
+pub async fn audit(caller: &Caller, resource: &str) -> Result<Option<Vec<AuditRecord>>, Status> {
+    if caller.grant().is_some_and(|grant| grant.is_scoped())
+        || caller.may_call("AdministrationService/ListAudit").is_err()
+    {
+        return Ok(None);
+    }
+    let request =
+        v1::ListAuditRequest { resource: resource.to_owned(), page_size: PAGE_SIZE, ..Default::default() };
+    let found = Administration(Arc::clone(&caller.host)).list_audit(caller.request(request)).await?;
+    let records = found.into_inner().records.into_iter();
+    Ok(Some(records.filter(|own| own.refused.is_empty() && own.resource.starts_with(resource)).collect()))
+}
+
+/// The audit records of one resource.
+pub async fn records(caller: &Caller, name: &str) -> Result<Vec<AuditRecord>, Status> {
+    Ok(audit(caller, name).await?.into_iter().flatten().filter(|own| own.resource == name).collect())
+}
+
+fn principal(record: &AuditRecord) -> &str {
+    record.principal.as_ref().map_or("", |own| &own.id)
+}
+
+pub fn record_text(record: &AuditRecord) -> String {
+    let (kind, verb) = record.action.split_once('.').unwrap_or_default();
+    let detail = if record.detail.is_empty() { String::new() } else { format!(" ({})", record.detail) };
+    let (time, key) = (moment_text(record.time.as_ref()), key_of(&record.resource));
+    format!("{time}: {kind} {key}: {} by {}{detail}", verb.replace('_', " "), principal(record))
+}
+
+/// What each version did, with the lines of the definition that it changed.
+fn edits(
+    versions: &[FlagVersionRecord],
+) -> impl Iterator<Item = (&FlagVersionRecord, impl Fn() -> (String, Vec<String>))> {
+    versions.iter().enumerate().map(move |(at, version)| {
+        let describe = move || {
+            let lines = |flag: &v1::Flag| Setup { flag: flag.clone(), ..Setup::default() }.lines();
+            let before = versions.iter().skip(at + 1).find_map(|version| version.definition.as_ref());
+            let diff = before
+                .zip(version.definition.as_ref())
+                .map(|(old, new)| describe::diff(&lines(old), &lines(new)));
+            let what = match (version.change.as_str(), &version.definition) {
+                (_, Some(flag)) if version.flag_version == 1 => {
+                    format!("created ({})", describe::serving(flag))
+                }
+                ("set", _) => "edited".to_owned(),
+                ("trip", _) => "killed".to_owned(),
+                ("resume", _) => "resumed".to_owned(),
+                (change, _) => change.to_owned(),
+            };
+            let changed = diff.iter().flat_map(|diff| diff.lines()).filter(|line| !line.starts_with(' '));
+            (format!("{what} by {}", author(version)), changed.map(str::to_owned).collect())
+        };
+        (version, describe)
+    })
+}
+
+pub async fn history(caller: &Caller, intent: &Intent) -> Result<Vec<String>, Status> {
+    let (key, versions) = (&intent.flag, versions(caller, &intent.flag));
+    let records = records(caller, &caller.name("flags", key)).await?;
+    let mut lines = vec![format!("Changes to {key}{}, newest first:", period_text(intent))];
+    for (version, describe) in edits(&versions).filter(|(own, _)| in_period(intent, own.time)).take(MAX_ITEMS)
+    {
+        let (what, changed) = describe();
+        let is_reason = |own: &&AuditRecord| {
+            own.time == version.time
+                && own.action.ends_with(&version.change)
+                && !own.detail.starts_with("version ")
+                && !own.detail.is_empty()
+        };
+        let reason = records
+            .iter()
+            .find(is_reason)
+            .map(|own| format!(": {}", own.detail.replace(char::is_control, " ")));
+        lines.push(format!("  {}: {what}{}", moment_text(version.time.as_ref()), reason.unwrap_or_default()));
+        lines.extend(changed.iter().map(|line| format!("    {line}")));
+    }
+    if lines.len() == 1 {
+        lines.push("  none".to_owned());
+    }
+    if let Some(since) = intent.since {
+        let earlier = versions.iter().filter(|own| own.time.unwrap_or_default().seconds < since);
+        let was_killed = earlier
+            .clone()
+            .find(|own| matches!(own.change.as_str(), "trip" | "resume"))
+            .is_some_and(|own| own.change == "trip");
+        let state = match earlier.clone().find_map(|own| own.definition.as_ref()) {
+            _ if was_killed => "killed".to_owned(),
+            Some(flag) => describe::serving(flag),
+            None if versions.last().is_some_and(|first| first.flag_version == 1) => {
+                "it did not exist yet".to_owned()
+            }
+            None => "unknown, because older versions are not kept".to_owned(),
+        };
+        lines.push(format!("Before {}: {state}", describe::time_text(since)));
+    }
+    lines.extend(caller.flag(key).map(|flag| format!("Now: {}", describe::serving(&flag))));
+    let kills = versions.iter().filter(|own| own.change == "trip" && in_period(intent, own.time)).count();
+    lines.extend((kills > 0).then(|| format!("It was killed {}.", plural(kills as u64, "time"))));
+    let reasons = reports::change_requests(caller, key, v1::change_request::State::Applied).await?;
+    let reasons: Vec<_> =
+        reasons.iter().filter(|own| in_period(intent, own.create_time)).map(reports::change_text).collect();
+    lines.extend(match reasons.is_empty() {
+        true => vec![
+            "Only kills, resumes and change requests record a reason. There was no change request."
+                .to_owned(),
+        ],
+        false => counted("change request", "", reasons),
+    });
+    Ok(lines)
+}
+
+/// The newest changes to flags, with their keys, and how many there are.
+fn flag_changes(
+    caller: &Caller,
+    intent: &Intent,
+    is_by: impl Fn(&str) -> bool,
+) -> (Vec<(Option<Timestamp>, String, String)>, usize) {
+    let since = intent.since.unwrap_or(i64::MIN);
+    let flags =
+        caller.flags(true).into_iter().filter(|flag| flag.update_time.unwrap_or_default().seconds >= since);
+    let mut found: Vec<(Option<Timestamp>, String, u64)> = Vec::new();
+    for flag in flags {
+        let key = key_of(&flag.name);
+        let own =
+            versions(caller, key).into_iter().filter(|own| in_period(intent, own.time) && is_by(author(own)));
+        found.extend(own.map(|own| (own.time, key.to_owned(), own.flag_version)));
+    }
+    found.sort_by_key(|(time, _, version)| {
+        std::cmp::Reverse((time.as_ref().map(featureops_proto::unix_ms), *version))
+    });
+    let line = |(time, key, number): &(Option<Timestamp>, String, u64)| {
+        let versions = versions(caller, key);
+        let (what, changed) = edits(&versions).find(|(own, _)| own.flag_version == *number)?.1();
+        let changed = if changed.is_empty() { String::new() } else { format!(": {}", changed.join("; ")) };
+        Some((*time, format!("{}: flag {key}: {what}{changed}", moment_text(time.as_ref())), key.clone()))
+    };
+    (found.iter().take(MAX_ITEMS).filter_map(line).collect(), found.len())
+}
+
+/// Changes to flags, experiments, segments and metrics, newest first.
+pub async fn changes(caller: &Caller, intent: &Intent) -> Result<AskResponse, Status> {
+    let wanted = intent
+        .author
+        .as_ref()
+        .map(|name| if name == "me" { &caller.principal.id } else { name }.to_lowercase());
+    let is_by = move |id: &str| wanted.as_ref().is_none_or(|name| id.to_lowercase().contains(name));
+    let (owned, filter, is_author) = (caller.clone(), intent.clone(), is_by.clone());
+    let (mut all, mut total) =
+        offload(&caller.host, move |_| Ok(flag_changes(&owned, &filter, is_author))).await?;
+    let mut notes = Vec::new();
+    for collection in ["experiments", "segments", "metrics"] {
+        let Some(records) = audit(caller, &caller.name(collection, "")).await? else {
+            notes.push("Only flags are covered, because you may not read the audit log.".to_owned());
+            break;
+        };
+        for own in records.iter().filter(|own| in_period(intent, own.time) && is_by(principal(own))) {
+            all.push((own.time, record_text(own), String::new()));
+            total += 1;
+        }
+    }
+    all.sort_by_key(|(time, ..)| std::cmp::Reverse(time.as_ref().map(featureops_proto::unix_ms)));
+    all.truncate(intent.count.unwrap_or(MAX_ITEMS).min(MAX_ITEMS));
+    let by = intent.author.as_ref().map(|name| format!(" by {name}")).unwrap_or_default();
+    let shown = if all.len() < total { format!("The newest {} of ", all.len()) } else { String::new() };
+    let heading = format!("{shown}{}{by}{}", plural(total as u64, "change"), period_text(intent));
+    let mut seen = std::collections::BTreeSet::new();
+    let flags = all
+        .iter()
+        .map(|(.., key)| key.clone())
+        .filter(|key| !key.is_empty() && seen.insert(key.clone()))
+        .collect();
+    Ok(AskResponse {
+        flags,
+        notes,
+        ..answer(&list(heading, all.into_iter().map(|(_, line, _)| line).collect()))
+    })
+}
+
+/// What people decided about experiments and kills, as opposed to what the system did.
+pub async fn decided_by_people(caller: &Caller, intent: &Intent) -> Result<Vec<String>, Status> {
+    let records = audit(caller, &format!("{}/", caller.parent())).await?.unwrap_or_default();
+    let is_decision = |own: &&AuditRecord| {
+        own.principal.as_ref().is_some_and(|by| by.kind() != v1::principal::Kind::System)
+            && [
+                "experiment.stop",
+                "flag.trip",
+                "flag.resume",
+                "change.approve",
+                "change.reject",
+                "decision.resolve",
+            ]
+            .contains(&own.action.as_str())
+            && in_period(intent, own.time)
+    };
+    let lines: Vec<String> = records.iter().filter(is_decision).map(record_text).collect();
+    Ok(if lines.is_empty() {
+        lines
+    } else {
+        list("Kills, reviews and ends of experiments by people:".to_owned(), lines)
+    })
+}
+
+pub fn schedules(caller: &Caller) -> Vec<String> {
+    let mut all = caller.schedules("");
+    all.retain(|own| caller.grant().is_none_or(|grant| grant.covers_flag(&own.flag)));
+    let line = |own: &v1::Schedule| format!("{}: {}", own.flag, describe::schedule_text(own));
+    counted("scheduled change", " in all", all.iter().map(line).collect())
+}
+
+/// What needs attention, then what changed. Without a period, the last seven days.
+pub async fn digest(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    let mut recent = Step::default();
+    (recent.intent.since, recent.intent.until) =
+        (step.intent.since.or(Some(caller.now() - DIGEST_SECONDS)), step.intent.until);
+    let with_value = |value: &str| {
+        let mut own = Step::default();
+        value.clone_into(&mut own.value);
+        own
+    };
+    let mut lines = vec![format!(
+        "{} at {}:",
+        caller.environment,
+        words::time(Some(&Timestamp { seconds: caller.now(), nanos: 0 }))
+    )];
+    let sections = [
+        Box::pin(reports::incidents(caller, &with_value("open"))).await,
+        Box::pin(reports::approvals(caller, &with_value(""))).await,
+        Box::pin(experiments::listing(caller, &with_value("running"))).await,
+        Ok(schedules(caller)),
+        Box::pin(reports::automatic_decisions(caller, &recent)).await,
+    ];
+    for section in sections {
+        match section {
+            Err(status) if status.code() == tonic::Code::PermissionDenied => {
+                lines.push(format!("Left out: {}", status.message()))
+            }
+            section => lines.extend(section?),
+        }
+    }
+    let changed = Box::pin(changes(caller, &Intent { count: Some(DIGEST_CHANGES), ..recent.intent })).await?;
+    Ok(lines.into_iter().chain([changed.text]).chain(changed.notes).collect())
+}

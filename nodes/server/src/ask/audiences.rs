@@ -1,0 +1,151 @@
+//! Answers who is in a segment, and what an audience gets.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::segment_service_server::SegmentService as _;
+use featureops_evaluation::lint;
+use featureops_language::request::Step;
+use featureops_language::{Intent, USER};
+use featureops_proto::v1::{self, Condition, Flag, Rule};
+use featureops_text::format::key_of;
+use featureops_text::words;
+use tonic::Status;
+
+use super::catalog::Values;
+use super::reports::list;
+use super::search::is_setting;
+use super::targeting::off_variant;
+use super::{Caller, activity, answers, describe};
+use crate::services::segment::Segments;
+
+const MAX_EVENTS: usize = 10;
+
+/// The groups of users that a question names. Two values of one attribute, or two segments, are two groups.
+fn groups(intent: &Intent, values: &Values) -> Vec<Vec<Condition>> {
+    let all: Vec<Condition> = intent.audience.iter().map(|own| values.condition(own)).collect();
+    let attributes: std::collections::BTreeSet<_> = all.iter().map(|own| &own.attribute).collect();
+    if attributes.len() == all.len() { vec![all] } else { all.into_iter().map(|own| vec![own]).collect() }
+}
+
+/// What the group gets, and what those of it get who also match another rule. The flag: whether any of them gets more than "off".
+fn served(flag: &Flag, group: &[Condition]) -> (String, bool) {
+    let rule = |conditions: Vec<Condition>| Rule { conditions, ..Rule::default() };
+    let narrower = flag
+        .rules
+        .iter()
+        .filter(|own| !own.conditions.is_empty())
+        .map(|own| [group, &own.conditions].concat());
+    let probe =
+        Flag { rules: [group.to_vec()].into_iter().chain(narrower).map(rule).collect(), ..Flag::default() };
+    let all = lint::audiences(flag, &probe);
+    let Some(whole) = all.first() else { return (String::new(), false) };
+    let is_exception = |own: &&lint::Audience| {
+        let rest = own.conditions.strip_prefix(group).unwrap_or_default();
+        // A user has one plan and one country.
+        let is_other_value = |condition: &Condition| {
+            matches!(condition.operator(), v1::condition::Operator::Equals | v1::condition::Operator::In)
+                && group.iter().any(|own| {
+                    own.attribute == condition.attribute && own.operator() == v1::condition::Operator::Equals
+                })
+        };
+        own.before != whole.before
+            && flag.rules.iter().any(|own| own.conditions == rest)
+            && !rest.is_empty()
+            && !rest.iter().any(is_other_value)
+    };
+    let exceptions = all.iter().filter(is_exception).map(|own| {
+        let rest = own.conditions.strip_prefix(group).unwrap_or_default();
+        format!("; if also {}: {}", words::conditions(rest), describe::shares(flag, &own.before))
+    });
+    let off = off_variant(flag).filter(|_| !is_setting(flag));
+    let is_on = whole.before.is_empty()
+        || whole.before.iter().any(|(variant, share)| *share > 0.0 && Some(variant) != off);
+    (describe::shares(flag, &whole.before) + &exceptions.collect::<String>(), is_on)
+}
+
+pub fn of_flag(flag: &Flag, intent: &Intent, values: &Values) -> Vec<String> {
+    let line = |group: &Vec<Condition>| {
+        format!("If {}, {} serves: {}", words::conditions(group), key_of(&flag.name), served(flag, group).0)
+    };
+    groups(intent, values).iter().filter(|group| !group.is_empty()).map(line).collect()
+}
+
+pub fn of_all_flags(caller: &Caller, intent: &Intent, values: &Values) -> Vec<String> {
+    let flags = caller.flags(false);
+    let lines = |group: &Vec<Condition>| {
+        let (mut whole, mut part, mut settings, mut off) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for flag in &flags {
+            let (text, is_on) = served(flag, group);
+            let section = match is_on {
+                _ if is_setting(flag) => &mut settings,
+                false => &mut off,
+                true if text.starts_with("100%") => &mut whole,
+                true => &mut part,
+            };
+            section.push(format!("{}: {text}", key_of(&flag.name)));
+        }
+        let sections = [("On", whole), ("On for some of them", part), ("Values", settings), ("Off", off)];
+        let sections = sections.into_iter().filter(|(_, items)| !items.is_empty());
+        [format!("If {}:", words::conditions(group))]
+            .into_iter()
+            .chain(sections.flat_map(|(name, items)| list(format!("{name} ({})", items.len()), items)))
+            .collect::<Vec<_>>()
+    };
+    groups(intent, values).iter().flat_map(lines).collect()
+}
+
+/// Whether the question's user is in the segment, if it names one.
+pub async fn membership(
+    caller: &Caller,
+    key: &str,
+    intent: &Intent,
+    values: &Values,
+) -> Result<Vec<String>, Status> {
+    caller.may_call("SegmentService/TestSegment")?;
+    let mut lines = Vec::new();
+    let users: Vec<&String> =
+        intent.audience.iter().filter(|own| own.attribute == USER).flat_map(|own| &own.values).collect();
+    for user in users {
+        let mut one = intent.clone();
+        one.audience
+            .iter_mut()
+            .filter(|own| own.attribute == USER)
+            .for_each(|own| own.values = vec![user.clone()]);
+        let request = v1::TestSegmentRequest {
+            name: caller.name("segments", key),
+            context: Some(answers::context(&one, values)),
+        };
+        let found =
+            Segments(Arc::clone(&caller.host)).test_segment(caller.request(request)).await?.into_inner();
+        lines.push(match found.contained {
+            true => format!("{user} is in {key}."),
+            false => format!("{user} is not in {key}, going by the attributes in the question."),
+        });
+    }
+    Ok(lines)
+}
+
+pub async fn segment(caller: &Caller, step: &Step, values: &Values) -> Result<Vec<String>, Status> {
+    caller.may_call("SegmentService/GetSegment")?;
+    let key = &step.key;
+    let segment =
+        caller.host.replica.read(|state| state.segment(&caller.environment, key)).unwrap_or_default();
+    let mut items: Vec<String> = words::segment(&segment).lines().map(str::to_owned).collect();
+    items.extend((segment.unit_count > 0).then(|| {
+        format!("Listed users are stored as hashes, so they cannot be shown. Ask \"is user ID in {key}?\"")
+    }));
+    let names_it = |condition: &Condition| {
+        condition.attribute.is_empty() && condition.values.contains(&key.as_str().into())
+    };
+    let flags = caller.flags(false);
+    let users = flags.iter().filter(|flag| flag.rules.iter().flat_map(|rule| &rule.conditions).any(names_it));
+    let users: Vec<_> =
+        users.map(|flag| format!("Used by {}: {}", key_of(&flag.name), describe::serving(flag))).collect();
+    items.extend(users.is_empty().then(|| "No flag's rules name it.".to_owned()));
+    items.extend(
+        activity::records(caller, &segment.name).await?.iter().take(MAX_EVENTS).map(activity::record_text),
+    );
+    let mut lines = membership(caller, key, &step.intent, values).await?;
+    lines.extend(list(format!("The segment {key}"), items.into_iter().chain(users).collect()));
+    Ok(lines)
+}

@@ -1,0 +1,330 @@
+//! Answers questions about experiments: one in full, a list, a breakdown, and sample sizes.
+
+use std::sync::Arc;
+
+use featureops_api::rpc::history_service_server::HistoryService as _;
+use featureops_api::rpc::insights_server::Insights as _;
+use featureops_api::rpc::overview_service_server::OverviewService as _;
+use featureops_language::request::Step;
+use featureops_proto::v1::experiment::State;
+use featureops_proto::v1::{self, Experiment};
+use featureops_text::format::{count_text, digits, key_of};
+use featureops_text::{results, words};
+use tokio_stream::StreamExt as _;
+use tonic::{Code, Status};
+
+use super::reports::{self, MAX_ITEMS, counted, list, sees, word};
+use super::search::{in_period, period_text};
+use super::{Caller, activity, describe};
+use crate::services::history::Histories;
+use crate::services::insights::Analyses;
+use crate::services::overview::Overviews;
+
+const USUAL_BASELINES: [f64; 4] = [2.0, 5.0, 10.0, 30.0];
+const USUAL_LIFTS: [f64; 3] = [2.0, 5.0, 10.0];
+const MAX_EVENTS: usize = 5;
+
+pub async fn analysis(caller: &Caller, key: &str) -> Result<v1::ExperimentAnalysis, Status> {
+    caller.may_call("Insights/AnalyzeExperiment")?;
+    let request =
+        v1::AnalyzeExperimentRequest { name: caller.name("experiments", key), ..Default::default() };
+    match Analyses::new(Arc::clone(&caller.host)).analyze_experiment(caller.request(request)).await {
+        Ok(stream) => {
+            stream.into_inner().next().await.unwrap_or_else(|| Ok(v1::ExperimentAnalysis::default()))
+        }
+        Err(status) if status.code() == Code::FailedPrecondition => Ok(v1::ExperimentAnalysis::default()),
+        Err(status) => Err(status),
+    }
+}
+
+fn read(caller: &Caller, key: &str) -> Experiment {
+    caller.host.replica.read(|state| state.experiment(&caller.environment, key)).unwrap_or_default()
+}
+
+pub fn measures(experiment: &Experiment, metric: &String) -> bool {
+    experiment.primary_metric == *metric
+        || experiment.secondary_metrics.contains(metric)
+        || experiment.guardrails.iter().any(|own| own.metric == *metric)
+}
+
+fn or_none(items: &[String]) -> String {
+    if items.iter().all(String::is_empty) { "none".to_owned() } else { items.join(", ") }
+}
+
+fn verdict(decision: &v1::ArmDecision) -> String {
+    results::verdict_text(&decision.verdict().as_str_name().to_lowercase(), decision.early)
+}
+
+fn heading(own: &Experiment) -> String {
+    let shipped = if own.shipped_variant.is_empty() {
+        String::new()
+    } else {
+        format!("; it shipped {}", own.shipped_variant)
+    };
+    format!("{} on {}, decided by {}{shipped}", word(own.state().as_str_name()), own.flag, own.primary_metric)
+}
+
+fn findings(analysis: &v1::ExperimentAnalysis) -> Vec<String> {
+    let users: Vec<_> =
+        analysis.arms.iter().map(|arm| format!("{} {}", arm.variant, count_text(arm.units))).collect();
+    let mut lines = Vec::from_iter((!users.is_empty()).then(|| format!("Users: {}", users.join(", "))));
+    for decision in &analysis.decisions {
+        lines.push(format!("Verdict on \"{}\": {}", decision.variant, verdict(decision)));
+        let narrative = results::narrative(decision, analysis.follow_up.as_ref());
+        lines.extend(narrative.into_iter().map(|sentence| format!("  {}", sentence.text)));
+    }
+    lines.extend(
+        analysis.decisions.is_empty().then(|| "There is no verdict: it has too little data.".to_owned()),
+    );
+    for result in analysis.results.iter().filter(|own| own.control_units > 0.0 && own.treatment_units > 0.0) {
+        let lift = result.relative.as_ref().filter(|own| own.undefined.is_empty()).map(|own| {
+            format!(
+                ", {:+.1}% ({:+.1}% to {:+.1}%), p = {}",
+                own.estimate * 100.0,
+                own.lower * 100.0,
+                own.upper * 100.0,
+                digits(own.p_value, 2)
+            )
+        });
+        let (control, treatment) = (digits(result.control_mean, 3), digits(result.treatment_mean, 3));
+        lines.push(format!(
+            "{}: {treatment} on \"{}\", {control} on control{}",
+            result.metric,
+            result.variant,
+            lift.unwrap_or_default()
+        ));
+    }
+    lines.extend(analysis.follow_up.iter().map(|own| own.text.clone()));
+    if analysis.state() != State::Stopped {
+        let left =
+            analysis.results.first().and_then(|own| own.days_left).filter(|left| left.days.is_finite());
+        lines.push(left.map_or_else(
+            || "Time left: there is no estimate from the data so far".to_owned(),
+            |left| format!("Time left: about {:.0} days at the current traffic", left.days.ceil()),
+        ));
+    }
+    lines.push(match analysis.sample_ratio_p.filter(|_| analysis.arms.iter().any(|arm| arm.units > 0)) {
+        Some(p) if p < analysis.sample_ratio_threshold => {
+            format!("Sample ratio: mismatch (p = {})", digits(p, 2))
+        }
+        Some(p) => format!("Sample ratio: no mismatch found (p = {})", digits(p, 2)),
+        None => "Sample ratio: too few users to test for a mismatch".to_owned(),
+    });
+    lines.extend(analysis.hygiene.iter().map(|own| format!("Data quality: {}", own.text)));
+    lines
+}
+
+fn setup(caller: &Caller, own: &Experiment) -> Vec<String> {
+    let limit =
+        |points| words::basis_points(if points == 0 { describe::DEFAULT_LIMIT_BASIS_POINTS } else { points });
+    let guardrails: Vec<_> = own
+        .guardrails
+        .iter()
+        .map(|own| format!("{} (at most {} worse)", own.metric, limit(own.limit_basis_points)))
+        .collect();
+    let share = |variant: &String| {
+        let split = own.allocation.as_ref()?;
+        let weight =
+            split.variants.iter().zip(&split.weights_basis_points).find(|(own, _)| *own == variant)?.1;
+        Some(format!("{variant} at {}", words::basis_points(*weight)))
+    };
+    let arms: Vec<_> =
+        own.arms.iter().map(|arm| share(&arm.variant).unwrap_or_else(|| arm.variant.clone())).collect();
+    let times = [("Created", own.create_time), ("Started", own.start_time), ("Ended", own.end_time)];
+    let mut lines = vec![
+        format!("Hypothesis: {}", or_none(std::slice::from_ref(&own.hypothesis))),
+        format!(
+            "Metrics: primary {}; secondary {}; guardrails {}",
+            own.primary_metric,
+            or_none(&own.secondary_metrics),
+            or_none(&guardrails)
+        ),
+        format!("Arms, control first: {}", arms.join(", ")),
+        format!(
+            "Owner of its flag: {}",
+            or_none(&Vec::from_iter(caller.flag(&own.flag).map(|flag| flag.owner)))
+        ),
+    ];
+    lines.extend(
+        times
+            .into_iter()
+            .filter_map(|(label, time)| Some(format!("{label}: {}", describe::ago(time?, caller.now())))),
+    );
+    lines
+        .extend((own.planned_units > 0).then(|| format!("Planned users: {}", count_text(own.planned_units))));
+    lines.extend((!own.audience.is_empty()).then(|| format!("Audience: {}", own.audience)));
+    lines.push(match own.layer.as_str() {
+        "" => "Layer: none, so its users may be in other experiments too, assigned independently".to_owned(),
+        layer => format!("Layer: {layer}, so its users are in no other experiment of that layer"),
+    });
+    lines
+}
+
+/// Everything about one experiment, so that any question about it is answered.
+pub async fn report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    let (key, own) = (&step.key, read(caller, &step.key));
+    let mut lines = vec![format!("{key} is {}.", heading(&own))];
+    let mut items = match own.start_time {
+        None => vec!["It has not started, so it has no results.".to_owned()],
+        Some(_) => findings(&analysis(caller, key).await?),
+    };
+    let at = if step.value == "setup" { 0 } else { items.len() };
+    items.splice(at..at, setup(caller, &own));
+    items.extend(
+        activity::records(caller, &own.name).await?.iter().take(MAX_EVENTS).map(activity::record_text),
+    );
+    if caller.may_call("DecisionService/ListDecisions").is_ok() {
+        items.extend(
+            reports::decisions(caller, step, v1::decision::Status::Unspecified)
+                .await?
+                .into_iter()
+                .take(MAX_EVENTS),
+        );
+    }
+    lines.extend(items.iter().map(|item| format!("  {}", item.replace(char::is_control, " "))));
+    let mut others = step.clone();
+    others.value.clear();
+    others.metrics.retain(|metric| !measures(&own, metric));
+    if !others.metrics.is_empty() {
+        lines.insert(1, format!("  It was not set up to measure {}.", others.metrics.join(" or ")));
+        if own.start_time.is_some() {
+            lines.extend(Box::pin(breakdown(caller, &others)).await?);
+        }
+    }
+    Ok(lines)
+}
+
+pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    let mut all = caller.host.replica.read(|state| state.experiments(&caller.environment, "", usize::MAX));
+    let (event, time): (_, fn(&Experiment) -> _) = match step.value.as_str() {
+        "stopped" => ("ended", |own| own.end_time),
+        "draft" => ("created", |own| own.create_time),
+        _ => ("started", |own| own.start_time),
+    };
+    // What runs now also ran "this week", whenever it started.
+    let period = if step.value == "running" { String::new() } else { period_text(&step.intent) };
+    all.retain(|own| {
+        sees(caller, step, &own.flag)
+            && (step.value.is_empty() || own.state().as_str_name().eq_ignore_ascii_case(&step.value))
+            && (step.metrics.is_empty() || step.metrics.iter().any(|metric| measures(own, metric)))
+            && (period.is_empty() || (time(own).is_some() && in_period(&step.intent, time(own))))
+    });
+    all.sort_by_key(|own| own.end_time.is_some());
+    let mut items = Vec::new();
+    for (at, own) in all.iter().enumerate() {
+        let (key, mut parts) = (key_of(&own.name), vec![heading(own)]);
+        let secondary =
+            step.metrics.iter().filter(|metric| **metric != own.primary_metric && measures(own, metric));
+        parts.extend(secondary.map(|metric| format!("also measures {metric}")));
+        parts.extend(own.start_time.map(|time| format!("started {}", describe::ago(time, caller.now()))));
+        parts.extend(own.end_time.map(|time| format!("ended {}", describe::ago(time, caller.now()))));
+        if at < MAX_ITEMS && own.start_time.is_some() && caller.may_call("Insights/AnalyzeExperiment").is_ok()
+        {
+            let analysis = analysis(caller, key).await?;
+            let users = analysis.arms.iter().map(|arm| arm.units).sum();
+            parts.extend((!analysis.arms.is_empty()).then(|| format!("{} users", count_text(users))));
+            parts.extend(
+                analysis
+                    .decisions
+                    .iter()
+                    .map(|own| format!("verdict on \"{}\": {}", own.variant, verdict(own))),
+            );
+        }
+        items.push(format!("{key}: {}", parts.join("; ")));
+    }
+    let filters = [
+        ("on", step.intent.flag.clone()),
+        ("measuring", step.metrics.join(" or ")),
+        (event, period.trim().to_owned()),
+    ];
+    let qualifier: String = filters
+        .iter()
+        .filter(|(_, text)| !text.is_empty())
+        .flat_map(|(word, text)| [" ", word, " ", text])
+        .collect();
+    Ok(counted(format!("{} experiment", step.value).trim_start(), &qualifier, items))
+}
+
+/// Results from the event history: by an attribute, or for a metric that was not declared.
+pub async fn breakdown(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    caller.may_call("HistoryService/QueryExperiment")?;
+    let (key, by) = (&step.key, &step.value);
+    let name = caller.name("experiments", key);
+    let request = v1::QueryExperimentRequest {
+        name,
+        metrics: step.metrics.clone(),
+        by: by.clone(),
+        ..Default::default()
+    };
+    let subject =
+        if by.is_empty() { format!("{key} from the event history") } else { format!("{key} by {by}") };
+    let found = match Histories(Arc::clone(&caller.host)).query_experiment(caller.request(request)).await {
+        Ok(found) => found.into_inner(),
+        Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::InvalidArgument) => {
+            return Ok(vec![format!("Cannot show {subject}: {}", status.message())]);
+        }
+        Err(status) => return Err(status),
+    };
+    let wanted: Vec<&String> = step.intent.audience.iter().flat_map(|own| &own.values).collect();
+    let mut rows = found.rows;
+    rows.sort_by_key(|row| !wanted.contains(&&row.segment));
+    let line = |row: &v1::QueryRow| {
+        let mean = row.mean.map(|mean| format!(", {} {}", row.metric, digits(mean, 3)));
+        let lift = row.lift.zip(row.lift_lower.zip(row.lift_upper)).map(|(lift, (lower, upper))| {
+            format!(", {:+.1}% ({:+.1}% to {:+.1}%)", lift * 100.0, lower * 100.0, upper * 100.0)
+        });
+        let users = count_text(row.users.into());
+        format!(
+            "{}, \"{}\": {users} users{}{}",
+            row.segment,
+            row.variant,
+            mean.unwrap_or_default(),
+            lift.unwrap_or_default()
+        )
+    };
+    let mut lines =
+        list(format!("{subject} (exploratory: chosen after the start)"), rows.iter().map(line).collect());
+    lines.extend(found.notes.iter().map(|note| format!("  {}", note.text)));
+    lines.extend(
+        (!found.complete)
+            .then(|| "  The event history has gaps, so these numbers are incomplete.".to_owned()),
+    );
+    Ok(lines)
+}
+
+/// Where the question gives no baseline or no lift, a few usual ones.
+pub async fn sample_size(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
+    let baselines = step.intent.percent.map_or_else(|| USUAL_BASELINES.to_vec(), |baseline| vec![baseline]);
+    let lifts = if step.amount > 0.0 { vec![step.amount] } else { USUAL_LIFTS.to_vec() };
+    let mut items = Vec::new();
+    let pairs: Vec<_> = baselines
+        .iter()
+        .flat_map(|baseline| lifts.iter().map(move |lift| (baseline / 100.0, lift / 100.0)))
+        .collect();
+    for (baseline, lift) in pairs {
+        let request = v1::GetSampleSizeRequest {
+            parent: caller.parent(),
+            baseline,
+            standard_deviation: None,
+            minimum_effect: lift,
+            arms: 2,
+            new_arm_cap: 0.5,
+        };
+        let users = match Overviews(Arc::clone(&caller.host)).get_sample_size(caller.request(request)).await {
+            Ok(estimate) => format!("{} users", count_text(estimate.into_inner().users)),
+            Err(status) => status.message().to_owned(),
+        };
+        items.push(format!(
+            "baseline {}, relative lift {}: {users}",
+            words::percent(baseline),
+            words::percent(lift)
+        ));
+    }
+    let mut lines = list(
+        "Users needed in all for a conversion rate, with two equal arms, 5% significance and 80% power:"
+            .to_owned(),
+        items,
+    );
+    lines.push("For another baseline, a mean, or the days that it takes, use `featureops design sample-size` and `design duration`.".to_owned());
+    Ok(lines)
+}
