@@ -56,6 +56,7 @@ mod stale;
 mod telemetry;
 mod token;
 mod trip;
+mod typed;
 mod unit;
 mod upgrade;
 mod webhook;
@@ -284,6 +285,9 @@ pub fn run() -> ExitCode {
         Ok(()) => ExitCode::from(Exit::Done as u8),
         Err(failure) if failure.quiet => ExitCode::from(Exit::Done as u8),
         Err(failure) => {
+            let words: Vec<String> =
+                std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+            let failure = typed::reword(failure, &words);
             let _ = std::io::stderr().write_all(failure.render().as_bytes());
             ExitCode::from(failure.exit as u8)
         }

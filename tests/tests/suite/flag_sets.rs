@@ -132,7 +132,7 @@ fn flags_promoted_from_the_command_line() {
         assert_eq!(default(), "off");
         // Refused: what rests on nothing there, what is not there to come, the same place, too much at once.
         line.says(8, "flags.checkout.prerequisites", &with(&["--flag", "checkout"]));
-        line.says(3, "flags[0]", &with(&["--flag", "nothing"]));
+        line.says(3, "error: --flag: ", &with(&["--flag", "nothing"]));
         line.ends(2, &with(&["--flag", "cart", "--prune"]));
         line.says(
             8,
