@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand};
 use featureops_simulation::plan::{Plan, Plant};
 
-/// Runs the real node many times over in a world in a box, breaks it on purpose, and checks what its clients saw.
+/// Runs real nodes on simulated machines, injects faults, and checks what their clients saw.
 #[derive(Parser)]
 #[command(name = "featureops-sim", version, arg_required_else_help = true)]
 struct Line {
@@ -22,38 +22,39 @@ struct Line {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Lives through one world; prints its options, what each checker looked at and found, and the digest of its trace
+    /// Run one seed, and print its options, each checker's result and the digest of its trace
     Run(Run),
-    /// Lives through many worlds, a process each, and adds up what they met; fails when one fails, or when what is rare came never
+    /// Run many seeds. Fails if one fails, or if a rare situation never occurs
     Sweep {
-        /// Seeds from A up to B, without B
+        /// Seeds from A up to B, excluding B
         #[arg(long, value_name = "A..B", value_parser = seeds)]
         seeds: (u64, u64),
-        /// Processes at once
+        /// Parallel processes
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=256))]
         jobs: u32,
         #[command(flatten)]
         kind: Kind,
-        /// Do not fail for what came never: for few seeds
+        /// Pass even if a rare situation never occurs, for short sweeps
         #[arg(long)]
         few: bool,
     },
-    /// Lives through worlds with each planted defect until one is found, and tells how many it took
+    /// Inject each known bug, and count the seeds until a checker finds it
+    #[command(name = "bugs", alias = "plants")]
     Plants {
-        /// This one only
-        #[arg(long, value_name = "NAME", value_parser = plant)]
+        /// Only this bug
+        #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = plant)]
         plant: Option<Plant>,
-        /// Seeds in which each must be found
+        /// The most seeds to try per bug
         #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=100_000))]
         within: u64,
-        /// Simulated seconds under faults, whatever the seed says
+        /// Simulated seconds under faults [default: chosen by the seed]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(8..=3_600))]
         seconds: Option<u64>,
-        /// Processes at once
+        /// Parallel processes
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=256))]
         jobs: u32,
     },
-    /// Lives through one world twice, in two fresh processes, and compares every event of them
+    /// Check determinism: run one seed in two processes and compare every event
     Meta {
         /// The seed
         #[arg(long)]
@@ -61,19 +62,19 @@ enum Command {
         #[command(flatten)]
         kind: Kind,
     },
-    /// Lives again through the worlds that once failed, and through those whose digest is committed
+    /// Run the seeds that once failed
     Replay {
-        /// One seed of them only
+        /// Only this seed
         #[arg(long)]
         seed: Option<u64>,
-        /// Write the list with the digests of this build, for a change that is meant to change what worlds do
+        /// Write the list with this build's digests, after an intended change of behavior
         #[arg(long, value_name = "FILE", conflicts_with = "seed")]
         renew: Option<PathBuf>,
-        /// Processes at once
+        /// Parallel processes
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=256))]
         jobs: u32,
     },
-    /// Finds few faults of a failing world that still make it fail
+    /// Reduce a failing run to a few faults that still make it fail
     Shrink {
         /// The seed
         #[arg(long)]
@@ -81,11 +82,11 @@ enum Command {
         #[command(flatten)]
         kind: Kind,
     },
-    /// Runs a year of experiments through the real decisions, against a truth that they are never told: regret, false winners, trips
+    /// Run a year of experiments with known effects, and report regret, false winners and trips
     Programme(Programme),
-    /// Compares a year of one campaign with back-to-back A/B tests on the same traffic
+    /// Compare a year of one campaign with back-to-back A/B tests on the same traffic
     Campaigns(command::campaigns::Options),
-    /// Lives through one world and draws it: what was done to each machine when, who led, what was found
+    /// Run one seed and draw its faults, leaders and violations over time
     Report {
         /// The seed
         #[arg(long)]
@@ -95,7 +96,7 @@ enum Command {
         /// Leave out all faults but these, as `run` does
         #[arg(long, value_name = "N,N", value_parser = places)]
         faults: Option<Places>,
-        /// Where to, as an HTML page
+        /// The HTML file to write
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
@@ -112,19 +113,19 @@ struct Programme {
     /// The seed
     #[arg(long, default_value_t = 7)]
     seed: u64,
-    /// Teams, each with flags and people of its own
+    /// Teams, each with its own flags and users
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     teams: u32,
     /// Days of the year
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3_650))]
     days: u32,
-    /// Experiments at once, of a team
+    /// Concurrent experiments per team
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64))]
     places: u32,
     /// Longest experiment, in days
     #[arg(long, default_value_t = 28, value_parser = clap::value_parser!(u32).range(1..=365))]
     length: u32,
-    /// Teams at once; the score does not depend on it
+    /// Teams run in parallel; the score does not depend on it
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
     jobs: u32,
     /// Print one JSON object
@@ -140,16 +141,16 @@ impl Programme {
     }
 }
 
-/// What is said of a world beside its seed.
+/// Options that override a seed's choices.
 #[derive(Args, Clone, Copy, Default)]
 pub struct Kind {
-    /// Plants a defect, to see that it is found; a name that is none tells them all
-    #[arg(long, value_name = "NAME", value_parser = plant)]
+    /// Inject a bug, to check that it is found. An unknown name lists them all
+    #[arg(long = "inject", alias = "plant", value_name = "NAME", value_parser = plant)]
     plant: Option<Plant>,
-    /// Nodes that vote, whatever the seed says
+    /// Voting nodes [default: chosen by the seed]
     #[arg(long, value_name = "1|3|5", value_parser = voters)]
     nodes: Option<u64>,
-    /// Simulated seconds under faults, whatever the seed says
+    /// Simulated seconds under faults [default: chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(8..=3_600))]
     seconds: Option<u64>,
 }
@@ -173,7 +174,7 @@ fn voters(text: &str) -> Result<u64, String> {
     }
 }
 
-/// One world.
+/// One run.
 #[derive(Args)]
 struct Run {
     /// The seed
@@ -187,13 +188,13 @@ struct Run {
     /// Write every event to stderr as it comes
     #[arg(long, conflicts_with = "history")]
     trace: bool,
-    /// Write the last events to stderr when something was wrong
+    /// Write the last events to stderr if the run fails
     #[arg(long)]
     tail: bool,
     /// Write every event to a file, one JSON object a line
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Leave out all faults but these, by their places from 0, the scheduled ones before those that are aimed; or `none` of them
+    /// Keep only these faults, by the numbers that `run` prints, or `none`
     #[arg(long, value_name = "N,N", value_parser = places)]
     faults: Option<Places>,
 }
@@ -203,7 +204,7 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
     let (from, to) = text.split_once("..").ok_or_else(|| format!("'{text}' is not A..B, as 0..200"))?;
     let (from, to) = (number(from)?, number(to)?);
     match to.checked_sub(from) {
-        None | Some(0) => Err(format!("'{text}' holds no seed; the first is less than the last")),
+        None | Some(0) => Err(format!("'{text}' holds no seed; A must be less than B")),
         Some(many) if many > SEEDS_MAX => Err(format!("'{text}' holds {many} seeds, {SEEDS_MAX} at most")),
         Some(_) => Ok((from, to)),
     }
@@ -218,14 +219,14 @@ fn places(text: &str) -> Result<Places, String> {
         return Ok(Places(Vec::new()));
     }
     let place =
-        |text: &str| text.parse().map_err(|_| format!("'{text}' is no place: give numbers, as 0,3, or none"));
+        |text: &str| text.parse().map_err(|_| format!("'{text}' is not a fault's number; write 0,3 or none"));
     text.split(',').map(place).collect::<Result<_, _>>().map(Places)
 }
 
 fn plant(name: &str) -> Result<Plant, String> {
     Plant::parse(name).ok_or_else(|| {
         let known: Vec<&str> = Plant::ALL.iter().map(|(_, known, _)| *known).collect();
-        format!("no plant is called '{name}'; there are {}", known.join(", "))
+        format!("unknown bug '{name}'; choose from {}", known.join(", "))
     })
 }
 

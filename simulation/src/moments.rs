@@ -248,16 +248,16 @@ const DUPLICATE_ELSEWHERE: &str = "duplicate refused on another node";
 const READMITTED: &str = "disk loss re-admitted";
 const REPLACED: &str = "node replaced by another under load";
 const MINORITY: &str = "minority evaluated";
-const SAID_STALE: &str = "read that said it may be stale";
-const STOPPED: &str = "fold stopped by an unknown command";
-const FOLDED: &str = "a ledger folded";
+const SAID_STALE: &str = "read marked as stale";
+const STOPPED: &str = "state machine stopped by an unknown command";
+const FOLDED: &str = "a ledger compacted";
 const THINNED: &str = "a ledger thinned";
-const LOST_NEAR_FOLD: &str = "power lost near a fold";
+const LOST_NEAR_FOLD: &str = "power lost near a compaction";
 const LOST_NEAR_THINNING: &str = "power lost near a thinning";
 const LOST_IN_SNAPSHOT: &str = "power lost in a snapshot";
-const NO_ROOM: &str = "no room in a snapshot";
-const FROM_BEFORE: &str = "restored before a fold, folded again";
-const FROM_AFTER: &str = "restored after a fold";
+const NO_ROOM: &str = "disk full during a snapshot";
+const FROM_BEFORE: &str = "restored before a compaction, compacted again";
+const FROM_AFTER: &str = "restored after a compaction";
 
 /// Those of ledgers, which worlds of one node meet.
 pub const OF_LEDGERS: &[&str] = &[
@@ -308,7 +308,7 @@ pub const NAMES: &[&str] = &[
 impl fmt::Display for Marks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (name, times) in &self.0 {
-            writeln!(f, "  mark {name}: {times} times")?;
+            writeln!(f, "  situation {name}: {times} times")?;
         }
         Ok(())
     }

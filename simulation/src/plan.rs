@@ -403,7 +403,7 @@ impl Plan {
     /// The command that does something with the same world: runs it again, shrinks it, draws it.
     #[must_use]
     pub fn command(&self, verb: &str) -> String {
-        let plant = self.plant.map_or_else(String::new, |plant| format!(" --plant {}", plant.name()));
+        let plant = self.plant.map_or_else(String::new, |plant| format!(" --inject {}", plant.name()));
         let kept =
             self.kept.as_ref().map_or_else(String::new, |kept| format!(" --faults {}", told_places(kept)));
         let voters = self.voters.map_or_else(String::new, |voters| format!(" --nodes {voters}"));
@@ -434,14 +434,14 @@ impl fmt::Display for Plan {
             let (keeps, churn) = (self.keep_entries, self.churn_max_ms);
             writeln!(
                 f,
-                "  {keeps} entries kept behind a snapshot, a change of the cluster every {churn} ms at most"
+                "  {keeps} entries kept behind a snapshot, a membership change every {churn} ms at most"
             )?;
         }
         writeln!(f, "  units {}, {}", self.units, self.effect)?;
         writeln!(f, "  under faults {} ms, healed {} ms", self.faults_ms, self.healed_ms)?;
         writeln!(
             f,
-            "  latency {} to {} ms, looked at every {} ms, think {} ms",
+            "  latency {} to {} ms, tick {} ms, think time {} ms",
             self.latency_min_ms, self.latency_max_ms, self.tick_ms, self.think_max_ms
         )?;
         writeln!(
@@ -454,7 +454,12 @@ impl fmt::Display for Plan {
             "  restarted when healed: {}, begins as an older release: {}",
             self.restarts, self.upgrades
         )?;
-        writeln!(f, "  autonomy A{}, plant {}", self.autonomy, self.plant.map_or("none", Plant::name))?;
+        writeln!(
+            f,
+            "  autonomy A{}, injected bug {}",
+            self.autonomy,
+            self.plant.map_or("none", Plant::name)
+        )?;
         if self.has_shop() {
             writeln!(f, "  with guarded flags and a campaign")?;
         }

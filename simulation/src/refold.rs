@@ -352,7 +352,7 @@ pub fn refold(
         }
         refolded.entries = refolded.entries.saturating_add(1);
         if unfolded.apply(entry.position.index, &record.proposal).is_err() {
-            refolded.violation = Some(format!("entry {} does not apply without folds", entry.position));
+            refolded.violation = Some(format!("entry {} does not apply without compaction", entry.position));
             break;
         }
         for record in state.audit_from(audited + 1, KEPT) {

@@ -311,7 +311,7 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
             }
         }
         if now_ms > plan.faults_ms.saturating_add(plan.healed_ms).saturating_add(CLOSING_MS_MAX) {
-            return (now_ms, Some("the clients did not come to their end".to_owned()));
+            return (now_ms, Some("the clients did not finish".to_owned()));
         }
         match sim.step() {
             Ok(false) => {}

@@ -49,7 +49,7 @@ fn a_few_seeds_meet_every_hard_moment_of_a_ledger() {
     let (output, text) = simulate(&["sweep", "--seeds", "16..24", "--nodes", "1", "--few"]);
     assert!(output.status.success(), "{text}");
     for mark in featureops_simulation::moments::OF_LEDGERS {
-        let line = text.lines().find(|line| line.starts_with(&format!("mark {mark}: ")));
+        let line = text.lines().find(|line| line.starts_with(&format!("situation {mark}: ")));
         let line = line.unwrap_or_else(|| panic!("no mark '{mark}' in\n{text}"));
         assert!(!line.contains(": 0 times"), "{line}");
     }
@@ -59,7 +59,7 @@ fn a_few_seeds_meet_every_hard_moment_of_a_ledger() {
 #[test]
 #[ignore = "run by .ci/long"]
 fn every_planted_defect_is_found() {
-    let (output, text) = simulate(&["plants", "--within", "200"]);
+    let (output, text) = simulate(&["bugs", "--within", "200"]);
     assert!(output.status.success(), "{text}");
 }
 
@@ -90,5 +90,5 @@ fn a_trace_ends_with_its_reader() {
 fn a_defect_of_several_nodes_is_not_planted_in_one() {
     let (output, _) = simulate(&["sweep", "--seeds", "1..2", "--nodes", "1", "--plant", "no-dedup"]);
     assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("say 3 or 5"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("use 3 or 5"), "{output:?}");
 }

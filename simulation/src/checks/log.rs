@@ -15,7 +15,7 @@ pub fn told(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     for (machine, refolded) in &seen.refolded {
         if let Some(violation) = &refolded.violation {
-            finding.case(false, || format!("machine {machine}: the log does not fold: {violation}"));
+            finding.case(false, || format!("machine {machine}: the log does not replay: {violation}"));
         }
         let Some((_, settled)) = seen.settled.iter().find(|(number, _)| number == machine) else { continue };
         for (flag, _) in &settled.flags {

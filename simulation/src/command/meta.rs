@@ -22,7 +22,7 @@ pub fn twice(seed: u64, kind: Kind) -> io::Result<bool> {
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let digest = digest_of(&text).map(str::to_owned).ok_or_else(|| {
             let why = String::from_utf8_lossy(&output.stderr).into_owned();
-            io::Error::other(format!("seed {seed} was not lived through to its end: {}", why.trim()))
+            io::Error::other(format!("seed {seed} did not finish: {}", why.trim()))
         });
         digests.push(digest);
     }
@@ -39,7 +39,7 @@ pub fn twice(seed: u64, kind: Kind) -> io::Result<bool> {
             Ok(true)
         }
         Ok(events) => {
-            println!("seed {seed}: {events} events, the same twice, and digests that are not: {digests:?}");
+            println!("seed {seed}: {events} events, the same twice, but the digests differ: {digests:?}");
             Ok(false)
         }
         Err(fork) => {

@@ -26,7 +26,7 @@ use crate::{CANNOT, Kind, Places, ambient};
 const ALLOCATOR: &str = "glibc.malloc.mmap_threshold=1073741824:glibc.malloc.trim_threshold=4294967296:glibc.malloc.top_pad=33554432";
 
 /// What is said of a defect that was not planted.
-const UNPLANTED: &str = "this world has no place for the defect: it proves nothing of it; another seed may";
+const UNPLANTED: &str = "the bug could not be injected in this run; try another seed";
 
 /// This program, to live through a world in a process of its own.
 fn child(seed: u64, kind: Kind) -> io::Result<Command> {
@@ -34,7 +34,7 @@ fn child(seed: u64, kind: Kind) -> io::Result<Command> {
     command.args(["run", "--seed", &seed.to_string()]);
     command.env("GLIBC_TUNABLES", ALLOCATOR);
     if let Some(plant) = kind.plant {
-        command.args(["--plant", plant.name()]);
+        command.args(["--inject", plant.name()]);
     }
     if let Some(nodes) = kind.nodes {
         command.args(["--nodes", &nodes.to_string()]);
@@ -59,10 +59,7 @@ fn live(child: &mut Command) -> io::Result<(bool, String)> {
             _ => output.status.to_string(),
         };
         let words: Vec<_> = child.get_args().map(|word| word.to_string_lossy()).collect();
-        text += &format!(
-            "violation END: `featureops-sim {}` did not come to its end: {why}\n{said}",
-            words.join(" ")
-        );
+        text += &format!("violation END: `featureops-sim {}` did not finish: {why}\n{said}", words.join(" "));
     }
     Ok((output.status.success(), text))
 }
@@ -103,13 +100,13 @@ fn planned(seed: u64, kind: Kind, faults: Option<&Places>) -> io::Result<Plan> {
     let mut plan = kind.plan(seed);
     if let Some(plant) = kind.plant.filter(|plant| plant.is_of_clusters() && plan.machines == 1) {
         let name = plant.name();
-        return Err(io::Error::other(format!("--nodes 1: {name} is a defect of several nodes; say 3 or 5")));
+        return Err(io::Error::other(format!("--nodes 1: {name} needs several nodes; use 3 or 5")));
     }
     let Some(Places(kept)) = faults else { return Ok(plan) };
     let known = plan.told_faults().len();
     if let Some(beyond) = kept.iter().find(|at| **at >= known) {
         return Err(io::Error::other(format!(
-            "--faults {beyond}: this world has {known} faults, counted from 0; `run` tells them"
+            "--faults {beyond}: this run has {known} faults, numbered from 0; `run` lists them"
         )));
     }
     plan.keep_faults(kept);

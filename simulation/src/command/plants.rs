@@ -17,7 +17,7 @@ pub fn found(only: Option<Plant>, within: u64, seconds: Option<u64>, jobs: u32) 
     let found = side_by_side(&asked, jobs, |(plant, name, by)| look_for(*plant, name, by, within, seconds))?;
     let count = |place: Place| asked.iter().filter(|(plant, _, _)| plant.place() == place).count();
     println!(
-        "{} of {} found; a world lived with {} of them, its log was folded again with {}, and {} were put into its record",
+        "{} of {} bugs found; {} were injected into a run, {} into a replay of its log, and {} into its recorded history",
         found.iter().filter(|found| **found).count(),
         asked.len(),
         count(Place::World),
@@ -37,7 +37,7 @@ fn look_for(plant: Plant, name: &str, by: &[&str], within: u64, seconds: Option<
             // Whoever reads of a failure must be able to live through it again.
             let again = text.lines().find(|line| line.contains("again with: ")).unwrap_or_default();
             let says_how =
-                again.contains(&format!("--seed {seed} ")) && again.contains(&format!("--plant {name}"));
+                again.contains(&format!("--seed {seed} ")) && again.contains(&format!("--inject {name}"));
             let took_ms = ambient::machine_micros().saturating_sub(began) / 1_000;
             println!("{name}: found by {finder} after {seed} seeds, {took_ms} ms");
             return Ok(!passed && says_how);

@@ -35,7 +35,7 @@ pub fn known(only: Option<u64>, renew: Option<&Path>, jobs: u32) -> io::Result<b
     worlds.retain(|known| only.is_none_or(|only| only == known.seed));
     if worlds.is_empty() {
         return Err(io::Error::other(format!(
-            "no such seed is known; `featureops-sim run --seed {}` lives through any",
+            "that seed is not in the list; use `featureops-sim run --seed {}`",
             only.unwrap_or_default()
         )));
     }
@@ -64,7 +64,7 @@ pub fn known(only: Option<u64>, renew: Option<&Path>, jobs: u32) -> io::Result<b
         std::fs::write(path, head.chain(renewed).collect::<String>()).map_err(of_file(path))?;
     } else if !is_same {
         println!(
-            "worlds are others than when the list was written: build again if it is newer than this program; if they are meant to be, \
+            "the digests differ from the list. Rebuild if the list is newer than this program. If the change is intended, run \
              `replay --renew simulation/seeds/known.txt`"
         );
     }

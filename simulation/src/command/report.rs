@@ -29,7 +29,7 @@ pub fn drawn(seed: u64, kind: Kind, faults: Option<&Places>, out: &Path) -> io::
     let page = page(seed, &options, machines, &outcome);
     std::fs::write(out, page).map_err(of_file(out))?;
     let (events, violations) = (outcome.landmarks.len(), outcome.violations().count());
-    println!("{}: {events} events of the world of seed {seed}, {violations} violations", out.display());
+    println!("{}: {events} events of seed {seed}, {violations} violations", out.display());
     if outcome.is_unplanted {
         println!("{UNPLANTED}");
     }
@@ -55,7 +55,7 @@ fn page(seed: u64, options: &str, machines: u64, outcome: &Outcome) -> String {
     };
     for row in 0..=machines {
         let y = row.saturating_add(1).saturating_mul(ROW);
-        let name = if row == 0 { "world".to_owned() } else { format!("node-{row}") };
+        let name = if row == 0 { "cluster".to_owned() } else { format!("node-{row}") };
         let _ = write!(
             svg,
             "<text x='4' y='{y}'>{name}</text><line x1='{NAMES}' x2='{width}' y1='{y}' y2='{y}' class='row'/>"

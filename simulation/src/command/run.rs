@@ -71,7 +71,7 @@ fn told(outcome: &Outcome, took_ms: u64) {
     }
     for (id, title, _) in checks::ALL {
         if outcome.findings.iter().all(|(asked, _, _)| asked != id) {
-            println!("  {id:<4} {title}: not asked where the fold is stopped");
+            println!("  {id:<4} {title}: skipped, because the state machine was stopped");
         }
     }
     print!("{}", outcome.marks);

@@ -44,7 +44,7 @@ pub fn least(seed: u64, kind: Kind) -> io::Result<bool> {
                 .collect();
             worlds = worlds.saturating_add(1);
             if violated(&told(seed, kind, &without)?).contains(first) {
-                println!("  {} faults still do", without.len());
+                println!("  {} faults still fail", without.len());
                 kept = without;
             } else {
                 from = from.saturating_add(part);

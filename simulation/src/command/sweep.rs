@@ -51,7 +51,8 @@ impl Sums {
                     *sum = sum.saturating_add(times.parse().unwrap_or(0));
                 }
             }
-            if let Some((name, times)) = line.strip_prefix("  mark ").and_then(|mark| mark.split_once(": "))
+            if let Some((name, times)) =
+                line.strip_prefix("  situation ").and_then(|mark| mark.split_once(": "))
                 && let Some(times) = times.split(' ').next().and_then(|times| times.parse::<u64>().ok())
             {
                 let mark = self.marks.entry(name.to_owned()).or_default();
@@ -89,20 +90,20 @@ pub fn many((from, to): (u64, u64), jobs: u32, kind: Kind, few: bool) -> io::Res
             println!("{text}");
         }
         if sums.worlds.is_multiple_of(100) {
-            eprintln!("{} of {worlds} worlds, failed {:?}", sums.worlds, sums.failed);
+            eprintln!("{} of {worlds} runs, failed {:?}", sums.worlds, sums.failed);
         }
         Ok(())
     })?;
     let sums = sums.into_inner();
     let mut never = Vec::new();
     for (name, (looked, violations, blind)) in &sums.checkers {
-        println!("{name}: {looked} cases, {violations} violations, nothing to look at in {blind} worlds");
+        println!("{name}: {looked} cases, {violations} violations, no cases in {blind} runs");
         if *looked == 0 {
             never.push(name.trim());
         }
     }
     for (name, (times, worlds)) in &sums.marks {
-        println!("mark {name}: {times} times in {worlds} worlds");
+        println!("situation {name}: {times} times in {worlds} runs");
         if *times == 0 {
             never.push(name.as_str());
         }
@@ -111,14 +112,14 @@ pub fn many((from, to): (u64, u64), jobs: u32, kind: Kind, few: bool) -> io::Res
     println!("faults: {}", kinds.join(", "));
     if sums.simulated_ms > 0 {
         println!(
-            "each world {} s or more, under {} kinds of faults or more",
+            "every run had at least {} s and {} kinds of faults",
             sums.shortest_ms / 1_000,
             sums.fewest_kinds
         );
     }
     let took_ms = ambient::machine_micros().saturating_sub(began) / 1_000;
     println!(
-        "{worlds} worlds, {} events, {} s simulated in {} s of processes, {took_ms} ms; failed {:?}",
+        "{worlds} runs, {} events, {} s simulated in {} s of processes, {took_ms} ms; failed {:?}",
         sums.events,
         sums.simulated_ms / 1_000,
         sums.took_ms / 1_000,
@@ -126,10 +127,7 @@ pub fn many((from, to): (u64, u64), jobs: u32, kind: Kind, few: bool) -> io::Res
     );
     let met = few || never.is_empty();
     if !met {
-        println!(
-            "never met: {}; a sweep that misses what is rare proves nothing about it (--few lets it pass)",
-            never.join(", ")
-        );
+        println!("never occurred: {}; run more seeds, or pass --few to accept this", never.join(", "));
     }
     Ok(sums.failed.is_empty() && met)
 }

@@ -77,7 +77,7 @@ impl Fold {
         self.position = self.position.saturating_add(1);
         let mut effects = Vec::new();
         let reply = self.state.apply(self.position, &entry.encode_to_vec(), &mut effects);
-        Ok((reply.map_err(|violation| Fault(format!("the fold stopped: {violation}")))?, effects))
+        Ok((reply.map_err(|violation| Fault(format!("the state machine stopped: {violation}")))?, effects))
     }
 
     /// What a person asks for, and must get.
