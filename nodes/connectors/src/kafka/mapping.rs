@@ -250,6 +250,10 @@ impl<'a> Event<'a> {
         }
     }
 
+    pub fn attributes_json(&self) -> Option<&'a str> {
+        self.attributes
+    }
+
     pub fn attributes(&self) -> serde_json::Map<String, serde_json::Value> {
         self.attributes.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
     }

@@ -97,7 +97,8 @@ impl Door<'_> {
             environment: environment.to_owned(),
             producer: batch.producer.clone(),
             sequence: batch.sequence,
-            content_hash: content_hash(environment, batch),
+            // A connector's batches have no sequence number. Their checkpoint deduplicates them.
+            content_hash: if batch.sequence == 0 { 0 } else { content_hash(environment, batch) },
             unit_key_id: self.unit_key.id(),
             ..Batch::default()
         };

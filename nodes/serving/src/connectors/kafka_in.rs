@@ -1,4 +1,4 @@
-//! Reads events from Kafka. Fetching and parsing overlap with the commit of the previous records.
+//! Reads events from Kafka. Fetching, parsing and committing overlap, and commits keep the order of the records.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use featureops_proto::log::ConnectorCheckpoint;
 use featureops_proto::v1::{Connector, ConnectorRejection, Verdict};
 use featureops_state::State;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::checkpoint::{Checkpoint, POLL_INTERVAL, note_error};
@@ -18,21 +19,25 @@ use crate::host::Host;
 
 /// Bounds a log entry when one record feeds many metrics.
 const MAX_OUTCOMES: usize = 65_536;
+/// Polls that are parsed, in parallel, while an earlier one is committed.
+const PARSED_AHEAD: usize = 2;
 const KEPT_REJECTIONS: usize = 20;
 const DEAD_LETTER_BYTES: usize = 256 << 10;
 const DEAD_LETTER_PAUSE: Duration = Duration::from_secs(30);
 /// Further behind, as just after a restart, the state machine would reject current events as too early.
 const MAX_LOG_TIME_LAG_MS: i64 = 60_000;
 
+type Parsing = JoinHandle<Result<Translated>>;
+
 pub async fn run(host: &Arc<Host>, checkpoint: &mut Checkpoint) -> Result<()> {
-    let (sender, receiver) = mpsc::channel(2);
+    let (sender, receiver) = mpsc::channel(PARSED_AHEAD);
     let offsets = checkpoint.value.offsets.clone();
     // Either side ends the other by closing the channel, so a read error cancels no commit.
     let (read, written) = tokio::join!(read(host, offsets, sender), write(host, checkpoint, receiver));
     written.and(read)
 }
 
-async fn read(host: &Arc<Host>, offsets: Offsets, sender: mpsc::Sender<Translated>) -> Result<()> {
+async fn read(host: &Arc<Host>, offsets: Offsets, sender: mpsc::Sender<Parsing>) -> Result<()> {
     let settings = &host.connectors.settings.kafka;
     let limit = EVENTS_MAX.min(MAX_OUTCOMES / (settings.metrics.len() + 1));
     let mut consumer = Consumer::connect(settings, offsets).await?;
@@ -40,10 +45,8 @@ async fn read(host: &Arc<Host>, offsets: Offsets, sender: mpsc::Sender<Translate
     loop {
         let polled = consumer.poll(limit).await?;
         let (is_caught_up, host) = (polled.lag == 0, Arc::clone(host));
-        let translated = super::compute(move || translate(&host, polled)).await?;
-        if sender.send(translated).await.is_err() {
-            return Ok(());
-        }
+        let Ok(slot) = sender.reserve().await else { return Ok(()) };
+        slot.send(tokio::task::spawn_blocking(move || translate(&host, polled)));
         if is_caught_up {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -53,10 +56,11 @@ async fn read(host: &Arc<Host>, offsets: Offsets, sender: mpsc::Sender<Translate
 async fn write(
     host: &Host,
     checkpoint: &mut Checkpoint,
-    mut receiver: mpsc::Receiver<Translated>,
+    mut receiver: mpsc::Receiver<Parsing>,
 ) -> Result<()> {
     let mut dead_letters = DeadLetters { producer: None, paused_until: Instant::now() };
-    while let Some(mut next) = receiver.recv().await {
+    while let Some(parsing) = receiver.recv().await {
+        let mut next = parsing.await.map_err(|error| error.to_string())??;
         let reported_lag = checkpoint.value.status.as_ref().map_or(0, |status| status.lag_records);
         if next.offsets == checkpoint.value.offsets && next.lag == reported_lag {
             checkpoint.heartbeat().await?;

@@ -29,6 +29,11 @@ use prost_types::{Timestamp, Value};
 use crate::host::Host;
 use crate::services::facts::Facts;
 
+/// Records that are parsed and validated together. Their parsed properties fit in the processor's cache.
+const CHUNK_RECORDS: usize = 256;
+/// Properties are limited per batch, so beyond this the rest of a poll forms as few batches as possible.
+const MAX_CHUNKED_PROPERTY_BYTES: usize = 512 << 10;
+
 /// One poll, ready to commit.
 pub struct Translated {
     pub batches: Vec<Batch>,
@@ -55,30 +60,35 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
         links: Vec::new(),
     };
     let (mut errors, mut skipped) = (BTreeMap::new(), 0);
-    for (index, message) in messages.iter().enumerate() {
-        match events.add(index, message) {
-            Ok(is_used) => skipped += u64::from(!is_used),
-            Err(reason) => drop(errors.insert(index, reason)),
+    let (mut batches, mut guarded) = (Vec::<Batch>::new(), Vec::new());
+    let mut unread = messages.iter().enumerate();
+    while unread.len() > 0 {
+        let logs = batches.iter().filter_map(|batch| batch.events.as_ref());
+        let is_large = logs.map(|log| log.properties.len()).sum::<usize>() > MAX_CHUNKED_PROPERTY_BYTES;
+        for (index, message) in unread.by_ref().take(if is_large { usize::MAX } else { CHUNK_RECORDS }) {
+            match events.add(index, message) {
+                Ok(is_used) => skipped += u64::from(!is_used),
+                Err(reason) => drop(errors.insert(index, reason)),
+            }
         }
-    }
-    let (mut batches, mut guarded) = (Vec::new(), Vec::new());
-    while let Some((sources, sent, envelope)) = events.next_batch() {
-        let (batch, unusable) =
-            Facts(host.clone()).admit(&sent, &envelope).map_err(|error| error.message().to_owned())?;
-        host.observation.covariates_unusable.fetch_add(unusable, Ordering::Relaxed);
-        let is_fault = |verdict: Verdict| {
-            !matches!(verdict, Verdict::UnknownMetric | Verdict::Filtered) || batch.events.is_none()
-        };
-        for invalid in batch.door.iter().filter(|door| is_fault(door.verdict())) {
-            let further =
-                (invalid.index as usize).checked_sub(sources.len()).and_then(|at| batch.origins.get(at));
-            let source = sources.get(*further.unwrap_or(&invalid.index) as usize);
-            errors.extend(source.map(|source| (*source, detail(invalid.verdict).to_owned())));
-        }
-        batches.push(batch);
-        if let Some(mut selected) = host.guards.select_from(host, sent, Source::Kafka) {
-            add_attributes(host, &mut selected, &sources, &messages);
-            guarded.push(selected);
+        while let Some((sources, sent, envelope)) = events.next_batch() {
+            let (batch, unusable) =
+                Facts(host.clone()).admit(&sent, &envelope).map_err(|error| error.message().to_owned())?;
+            host.observation.covariates_unusable.fetch_add(unusable, Ordering::Relaxed);
+            let is_fault = |verdict: Verdict| {
+                !matches!(verdict, Verdict::UnknownMetric | Verdict::Filtered) || batch.events.is_none()
+            };
+            for invalid in batch.door.iter().filter(|door| is_fault(door.verdict())) {
+                let further =
+                    (invalid.index as usize).checked_sub(sources.len()).and_then(|at| batch.origins.get(at));
+                let source = sources.get(*further.unwrap_or(&invalid.index) as usize);
+                errors.extend(source.map(|source| (*source, detail(invalid.verdict).to_owned())));
+            }
+            batches.push(batch);
+            if let Some(mut selected) = host.guards.select_from(host, sent, Source::Kafka) {
+                add_attributes(host, &mut selected, &sources, &messages);
+                guarded.push(selected);
+            }
         }
     }
     let (records, last_time_ms) = (messages.len() as u64, messages.last().and_then(record_time_ms));
@@ -203,7 +213,8 @@ impl Events<'_> {
         is_declared: &dyn Fn(&str) -> bool,
     ) -> BTreeMap<String, Value> {
         let (intake, environment) = (self.registry.intake(), &self.settings.environment);
-        let mut attributes = event.map(|event| json::object(event.attributes()).fields).unwrap_or_default();
+        let mut attributes =
+            event.and_then(Event::attributes_json).and_then(json::parse_fields).unwrap_or_default();
         let is_unit = |name: &str| {
             intake.definitions(environment).is_some_and(|own| own.unit_attributes().any(|own| own == name))
         };
