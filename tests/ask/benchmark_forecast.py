@@ -13,8 +13,19 @@ from typing import Any
 from node import PARENT, Node, serve, wait_for
 
 
-def forecast(node: Node, row: dict[str, str]) -> Any:
-    return node.call("MemoryService/FindSimilarExperiments", parent=PARENT, query=row["value"], metric=row["metric"], limit=1)
+def forecast(node: Node, row: dict[str, str], with_control: bool = True) -> Any:
+    query = f"{row['control_value']} -> {row['value']}" if with_control else row["value"]
+    return node.call("MemoryService/FindSimilarExperiments", parent=PARENT, query=query, metric=row["metric"], limit=1)
+
+
+def report(rows: list[dict[str, str]], forecasts: list[Any]) -> str:
+    wins: list[float] = []
+    others: list[float] = []
+    for row, own in zip(rows, forecasts, strict=True):
+        (wins if float(row["effect"]) > 1.96 * float(row["se"]) else others).append(own["probabilityOfSuccess"])
+    auc = statistics.fmean((win > other) + (win == other) / 2 for win in wins for other in others)
+    bases = dict(Counter(own["basis"] for own in forecasts))
+    return f"AUC {auc:.3f} from {bases} on {len(rows)} results with {len(wins)} wins"
 
 
 def main() -> None:
@@ -35,14 +46,9 @@ def main() -> None:
         node.run(f"memory import {sheet.name} --source past")
         if arguments.model:
             wait_for("the embeddings", lambda: "being embedded" not in str(forecast(node, past[0])), seconds=3_600)
-        forecasts = [forecast(node, row)["forecast"] for row in future]
-    wins: list[float] = []
-    others: list[float] = []
-    for row, own in zip(future, forecasts, strict=True):
-        (wins if float(row["effect"]) > 1.96 * float(row["se"]) else others).append(own["probabilityOfSuccess"])
-    auc = statistics.fmean((win > other) + (win == other) / 2 for win in wins for other in others)
-    bases = dict(Counter(own["basis"] for own in forecasts))
-    print(f"AUC {auc:.3f} on {len(future)} results with {len(wins)} wins, after {len(past)}; basis: {bases}")
+        for name, with_control in [("with the control's text", True), ("without it", False)]:
+            forecasts = [forecast(node, row, with_control)["forecast"] for row in future]
+            print(f"{name}: {report(future, forecasts)}, after {len(past)}")
 
 
 if __name__ == "__main__":

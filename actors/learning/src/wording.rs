@@ -31,10 +31,36 @@ pub struct Predictor {
     weights: Array1<f64>,
     /// The mean score of the results that it was fitted to.
     center: f64,
+    /// For a wording alone, and for one with its control. Each exists only if it beat the base rate.
+    alone: Option<Calibration>,
+    paired: Option<Calibration>,
+}
+
+/// From a score to chances.
+struct Calibration {
     win: Linear,
     better: Linear,
-    /// For a significant win, on the newest quarter of the history, which a first fit did not see.
-    pub auc: f64,
+}
+
+impl Calibration {
+    /// `None` unless the scores, of results that their fit did not see, rank the wins better than chance.
+    fn fit(scored: &[(f64, &Example)]) -> Option<Self> {
+        let ranked: Vec<_> =
+            scored.iter().map(|(score, own)| (logistic::sigmoid(*score), own.is_win)).collect();
+        let [won, lost] = [true, false].map(|class| ranked.iter().filter(|(_, win)| *win == class).count());
+        if won.min(lost) < MIN_WINS
+            || Scores::new(&ranked, 0.5).auc - 0.5
+                <= Z * ((won + lost + 1) as f64 / (12 * won * lost) as f64).sqrt()
+        {
+            return None;
+        }
+        let scores = scored.iter().map(|(score, _)| *score).collect::<Array1<f64>>().insert_axis(Axis(1));
+        let calibrate = |label: fn(&Example) -> bool| {
+            logistic::fit(&scores, &scored.iter().map(|(_, own)| label(own)).collect::<Vec<_>>(), &|| false)
+                .ok()
+        };
+        Some(Self { win: calibrate(|own| own.is_win)?, better: calibrate(|own| own.effect.0 > 0.0)? })
+    }
 }
 
 fn score(weights: &Array1<f64>, features: &[f64]) -> f64 {
@@ -73,28 +99,22 @@ impl Predictor {
     pub fn fit(examples: &[Example]) -> Option<Self> {
         let (older, newer) =
             examples.split_at_checked(examples.len() * 3 / 4).filter(|_| examples.len() >= MIN_RESULTS)?;
-        let wins: Vec<bool> = newer.iter().map(|own| own.is_win).collect();
-        let [won, lost] = [true, false].map(|class| wins.iter().filter(|win| **win == class).count());
-        let (weights, center) = (won.min(lost) >= MIN_WINS).then(|| ridge(older))??;
-        let scores: Vec<f64> = newer.iter().map(|own| score(&weights, &own.features) - center).collect();
-        let ranked: Vec<_> =
-            scores.iter().map(|score| logistic::sigmoid(*score)).zip(wins.iter().copied()).collect();
-        let auc = Scores::new(&ranked, 0.5).auc;
-        if auc - 0.5 <= Z * ((won + lost + 1) as f64 / (12 * won * lost) as f64).sqrt() {
-            return None;
-        }
-        let scores = Array1::from(scores).insert_axis(Axis(1));
-        let calibrate = |labels: &[bool]| logistic::fit(&scores, labels, &|| false).ok();
-        let (win, better) =
-            (calibrate(&wins)?, calibrate(&newer.iter().map(|own| own.effect.0 > 0.0).collect::<Vec<_>>())?);
-        let (weights, center) = ridge(examples)?;
-        Some(Self { weights, center, win, better, auc })
+        let (weights, center) = ridge(older)?;
+        let alone: Vec<_> = newer.iter().map(|own| (score(&weights, &own.features) - center, own)).collect();
+        let difference =
+            |own: &Example| Some(score(&weights, &own.features) - score(&weights, own.control.as_ref()?));
+        let paired: Vec<_> = newer.iter().filter_map(|own| Some((difference(own)?, own))).collect();
+        let (alone, paired) = (Calibration::fit(&alone), Calibration::fit(&paired));
+        let (weights, center) = (alone.is_some() || paired.is_some()).then(|| ridge(examples))??;
+        Some(Self { weights, center, alone, paired })
     }
 
-    /// The chances of a significant win and of any improvement.
-    pub fn chances(&self, features: &[f64]) -> (f64, f64) {
-        let score = [score(&self.weights, features) - self.center];
-        (self.win.probability(&score), self.better.probability(&score))
+    /// The chances of a significant win and of any improvement. `None` if the history does not support them.
+    pub fn chances(&self, features: &[f64], control: Option<&[f64]>) -> Option<(f64, f64)> {
+        let paired = self.paired.as_ref().zip(control.map(|control| score(&self.weights, control)));
+        let (calibration, baseline) = paired.or(self.alone.as_ref().map(|alone| (alone, self.center)))?;
+        let score = [score(&self.weights, features) - baseline];
+        Some((calibration.win.probability(&score), calibration.better.probability(&score)))
     }
 }
 
@@ -118,8 +138,20 @@ mod tests {
     #[test]
     fn it_serves_only_where_the_text_matters() {
         let learned = Predictor::fit(&history(1, 0.15)).unwrap();
-        assert!(learned.chances(&[0.9]).0 > 3.0 * learned.chances(&[-0.9]).0);
+        assert!(learned.chances(&[0.9], None).unwrap().0 > 3.0 * learned.chances(&[-0.9], None).unwrap().0);
         let served_noise = (0..100).filter(|seed| Predictor::fit(&history(*seed, 0.0)).is_some()).count();
         assert!(served_noise <= 10, "{served_noise}");
+    }
+
+    #[test]
+    fn the_same_wording_wins_less_often_against_a_strong_control() {
+        let (mut examples, controls) = (history(1, 0.15), history(2, 0.0));
+        for (own, control) in examples.iter_mut().zip(controls) {
+            own.effect.0 -= 0.15 * control.features[0];
+            (own.is_win, own.control) = (own.effect.0 > 0.14, Some(control.features));
+        }
+        let learned = Predictor::fit(&examples).unwrap();
+        let against = |control: f64| learned.chances(&[0.3], Some(&[control])).unwrap().0;
+        assert!(against(-0.9) > 3.0 * against(0.9));
     }
 }

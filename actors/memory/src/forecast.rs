@@ -44,6 +44,13 @@ fn wording<'a>(entry: &'a MemoryEntry, effect: &'a MemoryEffect) -> &'a str {
     copy(effect.value.as_ref()).unwrap_or(&entry.description)
 }
 
+/// The new wording and, in a text of the form `OLD -> NEW`, the one that it replaces.
+pub fn wordings_in(text: &str) -> (&str, Option<&str>) {
+    let sides =
+        text.split_once(" -> ").map(|(old, new)| [old, new].map(|side| side.trim().trim_matches('"')));
+    sides.filter(|sides| !sides.contains(&"")).map_or((text, None), |[old, new]| (new, Some(old)))
+}
+
 fn features(text: &str, vectors: Option<Vectors>) -> Option<Vec<f64>> {
     let spaced = spaced(text);
     let words: BTreeSet<&str> = spaced.split_whitespace().chain(text.matches(['?', '!'])).collect();
@@ -112,7 +119,11 @@ impl Memory {
 
     /// Replaces the chances by those of a model of wordings, if one has beaten the base rate. The first call trains it.
     pub fn read_text(&self, forecast: &mut MemoryForecast, text: &str, vectors: Option<Vectors>) {
-        let chances = |vectors| Some(self.predictor(vectors)?.chances(&features(text, vectors)?));
+        let (text, control) = wordings_in(text);
+        let chances = |vectors| {
+            let control = control.and_then(|control| features(control, vectors));
+            self.predictor(vectors)?.chances(&features(text, vectors)?, control.as_deref())
+        };
         if let Some(chances) = vectors.and_then(|_| chances(vectors)).or_else(|| chances(None)) {
             (forecast.probability_of_success, forecast.probability_better) = chances;
             TEXT.clone_into(&mut forecast.basis);
@@ -121,7 +132,7 @@ impl Memory {
 
     /// Moves the forecast toward the results of matches with nearly the same text. The closest weigh most.
     pub fn weigh_repeats(&self, forecast: &mut MemoryForecast, text: &str, matches: &[MemoryMatch]) {
-        let own: BTreeSet<String> = stems(text).into_iter().collect();
+        let own: BTreeSet<String> = stems(wordings_in(text).0).into_iter().collect();
         let (mut closest, mut sums) = (0.0_f64, [0.0; 4]);
         for (entry, effect) in matches
             .iter()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use featureops_core::offload;
 use featureops_embedding::{FILES, Model};
-use featureops_memory::forecast::Vectors;
+use featureops_memory::forecast::{Vectors, wordings_in};
 use featureops_memory::{Memory, nearest};
 use featureops_proto::v1::MemoryForecast;
 use parking_lot::Mutex;
@@ -186,7 +186,8 @@ pub async fn read_texts(
     let mut is_embedded = automation.llm.has_embeddings() && !forecasts.is_empty();
     if is_embedded {
         let mut texts = if memory.has_learned_embeddings() { Vec::new() } else { memory.wordings() };
-        texts.extend(forecasts.iter().map(|(text, _)| text.clone()));
+        let sides = forecasts.iter().map(|(text, _)| wordings_in(text));
+        texts.extend(sides.flat_map(|(new, old)| [Some(new), old]).flatten().map(str::to_owned));
         is_embedded = ensure(automation, &texts, Instant::now() + BUDGET).await.is_ok();
     }
     let memory = Arc::clone(memory);
