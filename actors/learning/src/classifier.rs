@@ -45,6 +45,8 @@ pub(crate) struct Task {
     /// Name and prior weight. Stored models and decisions depend on this order.
     pub features: &'static [(&'static str, f64)],
     pub challengers: &'static [Algorithm],
+    /// Whether logistic regression is shrunk toward the prior's weights, so that it changes only what examples contradict.
+    pub anchored: bool,
     /// What messages call all, the positive and the negative examples.
     pub examples: &'static str,
     pub positives: &'static str,
@@ -86,6 +88,10 @@ impl Scorer {
                 let rows = matrix(examples.iter().flat_map(|e| &e.features).copied().collect(), 0)?;
                 Forest::fit(&rows, &labels, &prior.weights).map(Self::Boosting)
             }
+            Algorithm::Logistic if task.anchored => {
+                let values = examples.iter().flat_map(|e| e.features.iter().copied().chain([1.0]));
+                logistic::update(&prior, &matrix(values.collect(), 1)?, &labels, cancel).map(Self::Logistic)
+            }
             Algorithm::Logistic => {
                 // With the prior's score as an extra column, a feature that never varied in training
                 // keeps a weight in proportion to its prior.
@@ -120,12 +126,30 @@ pub(crate) struct Classifier {
     pub examples: usize,
     /// Each feature's mean absolute contribution in training; for a prior, its absolute weight.
     pub importances: Vec<f64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Scope>,
+}
+
+/// Where a trained stale-flag classifier may overrule the priors.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Scope {
+    /// Whether it may leave out flags that the priors list.
+    pub drops_flags: bool,
+    /// The least `days_unchanged` at which it may be bolder than they are.
+    pub bolder_from: f64,
 }
 
 impl Classifier {
     pub fn prior(task: &Task) -> Self {
         let importances = task.features.iter().map(|(_, weight)| weight.abs()).collect();
-        Self { scorer: Scorer::Prior(task.prior()), slope: 1.0, offset: 0.0, examples: 0, importances }
+        Self {
+            scorer: Scorer::Prior(task.prior()),
+            slope: 1.0,
+            offset: 0.0,
+            examples: 0,
+            importances,
+            scope: None,
+        }
     }
 
     /// Fits on all examples and calibrates on out-of-fold scores.
@@ -139,7 +163,9 @@ impl Classifier {
         // Sorting by label gives every fold its share of each class.
         examples.sort_by_key(|example| example.label);
         let (mut scores, mut labels) = (Vec::new(), Vec::new());
-        for fold in 0..FOLDS {
+        // Calibration would rescale the weights that an anchored fit leaves as they were.
+        let is_calibrated = !(task.anchored && algorithm == Algorithm::Logistic);
+        for fold in (0..FOLDS).filter(|_| is_calibrated) {
             let others = examples.iter().enumerate().filter(|(at, _)| at % FOLDS != fold).map(|(_, e)| *e);
             let scorer = Scorer::fit(task, algorithm, &others.collect::<Vec<_>>(), cancel)?;
             for example in examples.iter().skip(fold).step_by(FOLDS) {
@@ -147,9 +173,11 @@ impl Classifier {
                 labels.push(example.label);
             }
         }
-        let (slope, offset) = calibrate(&scores, &labels).unwrap_or((1.0, 0.0));
+        let (slope, offset) =
+            is_calibrated.then(|| calibrate(&scores, &labels)).flatten().unwrap_or((1.0, 0.0));
         let scorer = Scorer::fit(task, algorithm, &examples, cancel)?;
-        let fitted = Self { scorer, slope, offset, examples: examples.len(), importances: Vec::new() };
+        let fitted =
+            Self { scorer, slope, offset, examples: examples.len(), importances: Vec::new(), scope: None };
         let mut importances = vec![0.0; task.features.len()];
         for example in &examples {
             for (mean, contribution) in importances.iter_mut().zip(fitted.contributions(&example.features)) {

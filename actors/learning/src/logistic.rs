@@ -2,6 +2,7 @@
 
 use linfa::Dataset;
 use linfa::traits::Fit;
+use linfa_linear::LinearRegression;
 use linfa_logistic::LogisticRegression;
 use ndarray::{Array1, Array2, Axis, ShapeBuilder, s};
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,11 @@ const MAX_ROUNDS: usize = 20;
 const TOLERANCE: f64 = 0.1;
 /// Larger inputs start from a fit on about this many rows.
 const WARM_START_ROWS: usize = 5_000;
+/// The standard deviation of a weight around its prior, in log-odds.
+const PRIOR_DEVIATION: f64 = 2.5;
+const MAX_NEWTON_STEPS: usize = 50;
+/// The most that one step may change any example's log-odds. Full steps overshoot where the prior is far off.
+const MAX_STEP: f64 = 2.0;
 
 /// Log-odds as a linear function of the features, in their original units.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -87,6 +93,34 @@ pub fn fit(rows: &Array2<f64>, labels: &[bool], cancel: Cancel) -> Result<Linear
         return Err(Error::Training("the solver returned a weight that is not finite".into()));
     }
     Ok(Linear { intercept, weights })
+}
+
+/// The most probable weights under a normal prior around `prior`, by Newton's method. The last column of `rows` is 1.
+pub(crate) fn update(
+    prior: &Linear,
+    rows: &Array2<f64>,
+    labels: &[bool],
+    cancel: Cancel,
+) -> Result<Linear, Error> {
+    let start = Array1::from_iter(prior.weights.iter().copied().chain([prior.intercept]));
+    let labels = Array1::from_iter(labels.iter().copied().map(f64::from));
+    let (mut weights, precision) = (start.clone(), PRIOR_DEVIATION.powi(-2));
+    for _ in 0..MAX_NEWTON_STEPS {
+        check_cancelled(cancel)?;
+        let predicted = rows.dot(&weights).mapv(sigmoid);
+        let gradient = rows.t().dot(&(&labels - &predicted)) - (&weights - &start) * precision;
+        let weighted = rows * &predicted.mapv(|p| p * (1.0 - p)).insert_axis(Axis(1));
+        let hessian = rows.t().dot(&weighted) + Array2::<f64>::eye(start.len()) * precision;
+        let solved = LinearRegression::new().with_intercept(false).fit(&Dataset::new(hessian, gradient));
+        let step = solved.map_err(|error| Error::Training(error.to_string()))?.params().clone();
+        let largest = rows.dot(&step).fold(0.0, |largest: f64, change| largest.max(change.abs()));
+        weights.scaled_add((MAX_STEP / largest).min(1.0), &step);
+        if largest < 1e-3 {
+            break;
+        }
+    }
+    let mut weights = weights.to_vec();
+    Ok(Linear { intercept: weights.pop().unwrap_or_default(), weights })
 }
 
 fn warm_start(rows: &Array2<f64>, labels: &[bool], cancel: Cancel) -> Option<Linear> {

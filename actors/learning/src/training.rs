@@ -54,6 +54,21 @@ pub(crate) fn wins(gains: &[f64]) -> bool {
 pub(crate) fn compete(
     task: &Task,
     champion: &mut Classifier,
+    examples: Vec<Example>,
+    cancel: Cancel,
+) -> Result<Training, Error> {
+    compete_unless(&|_, _, _| None, task, champion, examples, cancel)
+}
+
+/// Takes the champion, a winning challenger, and the training and held-out examples. It may restrict the challenger,
+/// and returns the harm that it would still do.
+pub(crate) type Veto<'a> = &'a dyn Fn(&Classifier, &mut Classifier, [&[Example]; 2]) -> Option<String>;
+
+/// The same among the challengers that are not vetoed.
+pub(crate) fn compete_unless(
+    veto: Veto,
+    task: &Task,
+    champion: &mut Classifier,
     mut examples: Vec<Example>,
     cancel: Cancel,
 ) -> Result<Training, Error> {
@@ -90,9 +105,9 @@ pub(crate) fn compete(
         champion: Scores::new(&current, base_rate),
         challengers: Vec::new(),
     };
-    let mut best = report.champion.log_loss;
+    let (mut best, serving, mut vetoes) = (report.champion.log_loss, champion.clone(), String::new());
     for &algorithm in task.challengers {
-        let challenger = Classifier::fit(task, algorithm, train, cancel)?;
+        let mut challenger = Classifier::fit(task, algorithm, train, cancel)?;
         let predictions = predict(&challenger);
         let scores = Scores::new(&predictions, base_rate);
         let gains: Vec<f64> = current
@@ -100,7 +115,10 @@ pub(crate) fn compete(
             .zip(&predictions)
             .map(|((old, y), (new, _))| log_loss(*old, *y) - log_loss(*new, *y))
             .collect();
-        if scores.log_loss < best && wins(&gains) {
+        let is_better = scores.log_loss < best && wins(&gains);
+        if let Some(harm) = is_better.then(|| veto(&serving, &mut challenger, [train, held_out])).flatten() {
+            vetoes += &format!("The {} challenger scored better, but would {harm}. ", algorithm.as_str());
+        } else if is_better {
             best = scores.log_loss;
             *champion = challenger;
             report.reason = format!(
@@ -112,6 +130,10 @@ pub(crate) fn compete(
             );
         }
         report.challengers.push((algorithm, scores));
+    }
+    if !vetoes.is_empty() {
+        report.reason =
+            vetoes + if *champion == serving { "The serving model stays." } else { &report.reason };
     }
     if given > examples.len() {
         report.reason += &format!(" Invalid records skipped: {}.", given - examples.len());

@@ -61,7 +61,8 @@ pub const FEATURE_LEVELS: [(u32, &str); 5] = [
         "verdicts rest on users whose attribution window is complete; each experiment has its own salt; manual weights and \
          resumes start a new phase; drafts can be edited and discarded; guardrails work without a split and hold \
          a rollout without data; the stores have a memory budget; links between user ids, randomization by an attribute, metric \
-         definitions and the event history; change requests and approvals; rules on versions and dates; webhook templates",
+         definitions and the event history; change requests and approvals; rules on versions and dates; webhook templates; \
+         imported flags keep their dates",
     ),
 ];
 
@@ -70,6 +71,9 @@ fn needed(kind: &C) -> u32 {
     match kind {
         C::SubmitChange(_) | C::ReviewChange(_) => changes::LEVEL,
         _ if changes::uses_new_targeting(kind) => changes::LEVEL,
+        C::ImportFlags(import) if import.flags.iter().any(|flag| flag.origin.is_some()) => {
+            crate::learning::ORIGIN_LEVEL
+        }
         C::CreateToken(create) if create.token.iter().any(|token| token.single_sign_on) => changes::LEVEL,
         C::CreateToken(create)
             if create.token.iter().flat_map(Token::roles).any(|role| role == Role::Browser) =>

@@ -140,6 +140,7 @@ impl State {
         flag.create_time = timestamp_if_set(record.create_ms);
         flag.update_time = timestamp_if_set(record.update_ms);
         flag.trip.clone_from(&record.trip);
+        flag.origin.clone_from(&record.origin);
         flag.autonomy = Some(record.autonomy.unwrap_or_else(default_levels));
         flag.allocation = self.allocation_of(record.experiment);
         flag

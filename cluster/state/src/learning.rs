@@ -23,6 +23,19 @@ pub const USAGE: AggregateKind = AggregateKind {
 pub const UNKNOWN_KEYS: AggregateKind =
     AggregateKind { name: "unknown-keys", periods: 30, max_series: 1_000, max_points: 30_000, ..USAGE };
 
+/// Replaces [`UNKNOWN_KEYS`]. Each environment keeps its most requested keys of a day. The third column is the most
+/// requests that a key may have had before it was kept.
+pub const FREQUENT_KEYS: AggregateKind = AggregateKind {
+    name: "frequent-keys",
+    level: 5,
+    columns: &[Merge::Sum, Merge::Max, Merge::Max],
+    max_points: 120_000,
+    ..UNKNOWN_KEYS
+};
+
+/// The feature level from which an import can say where a flag came from.
+pub const ORIGIN_LEVEL: u32 = 5;
+
 /// The same by environment and flag, for evaluations that had no key to split by.
 pub const KEYLESS: AggregateKind =
     AggregateKind { name: "keyless", level: 5, periods: 2, max_series: 10_000, max_points: 20_000, ..USAGE };
@@ -85,9 +98,13 @@ impl Resource for v1::ContextSample {
     const AUDIT_NAME: &'static str = "impact.sample";
 
     fn audited(&self) -> Vec<String> {
-        vec![
+        let mut settings = vec![
             format!("attributes [{}]", self.attributes.join(",")),
             if self.disabled { "off" } else { "on" }.to_owned(),
-        ]
+        ];
+        if !self.excluded_attributes.is_empty() {
+            settings.push(format!("excluded [{}]", self.excluded_attributes.join(",")));
+        }
+        settings
     }
 }

@@ -241,6 +241,14 @@ impl State {
         records.take(limit).map(|record| self.segment_message(record)).collect()
     }
 
+    /// Borrows an environment's segments by key.
+    pub fn environment_segments<'s>(
+        &'s self,
+        environment: &'s str,
+    ) -> impl Iterator<Item = &'s SegmentRecord> {
+        above(&self.segments, environment, "").map(AsRef::as_ref)
+    }
+
     /// The list of a segment, shared, and the version at which it last changed; `None` when nobody is on it.
     #[must_use]
     pub fn segment_units(&self, environment: &str, segment: &str) -> Option<(Shards, u64)> {

@@ -259,6 +259,7 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
             "imported",
             if flag.imported { "yes, with flagd's lenient validation".to_owned() } else { String::new() },
         ),
+        ("origin", flag.origin.as_ref().map(featureops_text::words::origin).unwrap_or_default()),
         ("autonomy", autonomy),
         ("version", format!("{}, {}", flag.flag_version, moment_text(flag.update_time.as_ref()))),
         ("etag", flag.etag.clone()),

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::fields::{Fields, plain};
 use crate::logic::{all, is_text, present, relation};
-use crate::{FlagFile, Note, Result, Vendor, flagd};
+use crate::{FlagFile, Note, Result, Vendor, flagd, lifecycle};
 
 // The importer's limits. A flag beyond them is skipped here, so that it does not fail the whole import.
 const MAX_VARIANTS: usize = 64;
@@ -92,6 +92,15 @@ impl Builder {
                 self.file.notes.extend(notes.into_iter().map(note));
             }
             Err(reason) => self.file.skipped.push(note(format!("skipped: {reason}"))),
+        }
+    }
+
+    /// Gives a flag that was just added the type, owner and dates of `source`.
+    pub fn describe(&mut self, key: &str, vendor: Vendor, source: &Value, environment: &str) {
+        if let Some(Value::Object(entry)) = self.flags.get_mut(key) {
+            for (field, value) in lifecycle::of(vendor, source, environment) {
+                entry.entry(field).or_insert(value);
+            }
         }
     }
 

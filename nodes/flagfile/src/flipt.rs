@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::builder::{Builder, Flag, on_off, timestamp};
 use crate::fields::{Fields, each, embedded, entries, number, plain};
 use crate::logic::{self, all, any, first_match, negate_if, one_of, relation, var};
-use crate::{Result, choose};
+use crate::{Result, Vendor, choose};
 
 type Segments<'a> = BTreeMap<String, &'a Value>;
 
@@ -47,6 +47,7 @@ pub(crate) fn convert(documents: &[Value], select: Option<&str>, out: &mut Build
                 other => Err(format!("type '{other}' is not known")),
             }
         });
+        out.describe(&key, Vendor::Flipt, source, "");
         if entries(source.at("variants")).any(|(_, variant)| variant.has("attachment")) {
             out.add(&format!("{key}.attachment"), source, |out| {
                 out.note(format!("serves the attachment of the variant that '{key}' serves"));

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::builder::{Builder, Flag};
 use crate::fields::{Fields, each, embedded, entries, number, plain};
 use crate::logic::{self, all, any, first_match, negate_if, not, one_of, present, var};
-use crate::{Result, choose};
+use crate::{Result, Vendor, choose};
 
 pub(crate) fn detect(root: &Value) -> bool {
     !root.has("flags")
@@ -32,6 +32,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
     for (key, feature) in features(root) {
         if !feature.is("archived")? {
             out.add(key, feature, |out| export.flag(key, out));
+            out.describe(key, Vendor::GrowthBook, feature, environment);
         }
     }
     if root.at("hasMore") == true {

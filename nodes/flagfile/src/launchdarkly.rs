@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::builder::{Builder, Flag, timestamp};
 use crate::fields::{Fields, each, entries, plain};
 use crate::logic::{self, all, any, first_match, negate_if, not, one_of, present, relation, var};
-use crate::{Result, choose};
+use crate::{Result, Vendor, choose};
 
 const TOTAL_WEIGHT: f64 = 100_000.0;
 
@@ -33,6 +33,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
     for (key, flag) in flags {
         if !flag.is("deleted")? && !flag.is("archived")? {
             out.add(key, flag, |out| export.flag(key, out).map(|(flag, _)| flag));
+            out.describe(key, Vendor::LaunchDarkly, flag, environment);
         }
     }
     for (key, value) in entries(root.at("flagValues")) {

@@ -6,6 +6,7 @@ mod flagd;
 mod flipt;
 mod growthbook;
 mod launchdarkly;
+mod lifecycle;
 mod logic;
 mod safe;
 mod syntax;

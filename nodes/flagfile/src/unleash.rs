@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::builder::{Builder, Flag, on_off, timestamp};
 use crate::fields::{Fields, each, embedded, entries, number, plain};
 use crate::logic::{self, all, any, as_text, first_match, negate_if, not, one_of, present, relation, var};
-use crate::{Result, choose};
+use crate::{Result, Vendor, choose};
 
 pub(crate) fn detect(root: &Value) -> bool {
     root.at("features").is_array()
@@ -70,6 +70,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
             let off = feature.complete && !feature.enabled;
             Ok(Flag::boolean(if off { out.switched_off(rule, &on_off(false)) } else { rule? }))
         });
+        out.describe(key, Vendor::Unleash, source, environment);
         if feature.all_variants().next().is_some() {
             out.add(&format!("{key}.variant"), &about, |out| {
                 let payloads = feature.all_variants().all(|variant| variant.has("payload"));
@@ -78,6 +79,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
                 out.note(format!("replaces getVariant('{key}') and serves the variant's {served}"));
                 export.variants(key, payloads, out)
             });
+            out.describe(&format!("{key}.variant"), Vendor::Unleash, source, environment);
         }
     }
     Ok(())

@@ -259,3 +259,54 @@ fn flipt_numeric_tests_need_a_number() {
         assert_eq!(answers.map(|context| flags.ask("f", context)), [true, true, false, false, false, false]);
     }
 }
+
+#[test]
+fn type_owner_and_dates_are_kept() {
+    let launchdarkly = |key: &str, temporary: bool| {
+        json!({
+            "key": key, "temporary": temporary, "creationDate": 1_600_000_000_000_i64, "deprecated": temporary,
+            "_maintainer": {"email": "ada@example.com"}, "variations": [{"value": true}, {"value": false}],
+            "environments": {"live": {"on": true, "fallthrough": {"variation": 0}, "lastModified": 1_700_000_000_000_i64}},
+        })
+    };
+    let unleash = |name: &str, kind: &str| {
+        json!({
+            "name": name, "type": kind, "enabled": true, "strategies": [], "createdAt": "2021-05-04T10:00:00.000Z",
+            "createdBy": {"id": 1, "name": "Grace"},
+        })
+    };
+    let growthbook = json!({
+        "id": "a", "valueType": "boolean", "defaultValue": "true", "owner": "linus", "dateCreated": "2023-01-02T00:00:00Z",
+        "dateUpdated": "not a date", "environments": {"live": {"enabled": true}},
+    });
+    let features = [unleash("a", "kill-switch"), unleash("b", "experiment"), unleash("c", "sunset")];
+    let cases: [(Value, &[&str]); 4] = [
+        (
+            json!({"items": [launchdarkly("a", false), launchdarkly("b", true)]}),
+            &[
+                "PERMANENT ada@example.com LaunchDarkly, permanent, created 2020-09-13, changed 2023-11-14",
+                "RELEASE ada@example.com LaunchDarkly, temporary, created 2020-09-13, changed 2023-11-14, marked stale",
+            ],
+        ),
+        (
+            json!({"features": features}),
+            &[
+                "PERMANENT Grace Unleash, kill-switch, created 2021-05-04",
+                "EXPERIMENT Grace Unleash, experiment, created 2021-05-04",
+                "PURPOSE_UNSPECIFIED Grace Unleash, sunset, created 2021-05-04",
+            ],
+        ),
+        (json!({"features": [growthbook]}), &["PURPOSE_UNSPECIFIED linus GrowthBook, created 2023-01-02"]),
+        (json!({"flagValues": {"a": true}}), &["PURPOSE_UNSPECIFIED  "]),
+    ];
+    for (export, expected) in cases {
+        let document = read(&export.to_string(), None).unwrap().document.to_string();
+        let imported = flagd::import(&document, "e", &Default::default()).unwrap();
+        let found = imported.flags.iter().map(|flag| {
+            let origin = flag.origin.as_ref().map(featureops_text::words::origin).unwrap_or_default();
+            format!("{} {} {origin}", flag.purpose().as_str_name(), flag.owner)
+        });
+        assert_eq!(found.collect::<Vec<_>>(), expected);
+        assert_eq!(imported.warnings, []);
+    }
+}

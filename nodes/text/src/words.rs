@@ -187,3 +187,19 @@ pub fn segment(segment: &Segment) -> String {
     lines.add("List", &plural(segment.unit_count, "user"));
     lines.0
 }
+
+/// What an import said about a flag, as `Unleash, kill-switch, created 2022-03-01`.
+#[must_use]
+pub fn origin(origin: &featureops_proto::v1::FlagOrigin) -> String {
+    let date = |what: &str, time: Option<prost_types::Timestamp>| {
+        time.map(|time| format!("{what} {:.10}", time.to_string()))
+    };
+    let parts = [
+        Some(origin.source.clone()),
+        Some(origin.r#type.clone()),
+        date("created", origin.create_time),
+        date("changed", origin.update_time),
+        origin.stale.then(|| "marked stale".to_owned()),
+    ];
+    parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
+}

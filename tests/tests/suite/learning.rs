@@ -37,6 +37,9 @@ fn usage_stale_impact_and_model_commands() {
             assessed["users"]["changed"],
             json!([{"targetingKey": "007", "before": "off", "after": "on"}])
         );
+        says(0, "unknown risk", "impact assess cart --rule team=7->on");
+        says(0, "EXPOSED (WORST CASE)", "impact assess cart --revenue-per-user 2");
+        says(0, "does not exist yet", "impact assess wishlist --default on");
         says(8, "increasing order", "impact assess cart --stages 50,5");
 
         let shop = site.beside("shop");

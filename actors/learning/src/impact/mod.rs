@@ -1,5 +1,6 @@
 //! Who a rollout will affect, how likely it is to fail, and how to stage it.
 
+mod forecast;
 mod plan;
 mod reach;
 pub(crate) mod revenue;
@@ -11,6 +12,7 @@ use crate::classifier::{Example, Feature};
 use crate::model::Parts;
 use crate::training::compete;
 use crate::{Cancel, Error, Factor, Kind, Model, Training};
+pub use forecast::{Forecast, Knowledge, Reach, exposed_revenue, forecast};
 pub use plan::{Guardrail, Metric, PlannedStage, Window};
 use reach::MAX_SEGMENTS;
 pub use reach::{Interval, Replayed, SegmentImpact};
@@ -18,7 +20,9 @@ pub(crate) use risk::RISK;
 pub use risk::{Change, RiskLevel};
 
 /// A smaller sample does not enter the risk or the recommendation.
-const MIN_SAMPLED_USERS: usize = 30;
+pub const MIN_SAMPLED_USERS: usize = 30;
+const NO_SAMPLE: &str = "No users have been sampled yet, so the estimates assume that everybody is affected.";
+const PRIOR_LOSS: &str = "Revenue at risk uses the prior: a failure typically loses 5% of affected revenue.";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Request {
@@ -117,9 +121,7 @@ pub fn assess(model: &Model, request: &Request) -> Result<Assessment, Error> {
 
     let mut notes = Vec::new();
     if sampled == 0 {
-        notes.push(
-            "No users have been sampled yet, so the estimates assume that everybody is affected.".into(),
-        );
+        notes.push(NO_SAMPLE.into());
     } else if trusted == 0 {
         notes.push(format!(
             "There is too little data (n = {sampled}) to say who is affected, so the risk and the recommendation \
@@ -129,8 +131,7 @@ pub fn assess(model: &Model, request: &Request) -> Result<Assessment, Error> {
         notes.push(format!("The sample is small (n = {sampled}), so shares may be off by over 2 points."));
     }
     if request.revenue_per_user.is_some() && loss.is_prior() {
-        notes
-            .push("Revenue at risk uses the prior: a failure typically loses 5% of affected revenue.".into());
+        notes.push(PRIOR_LOSS.into());
     }
     let mut segments = request.segments(target);
     if segments.len() > MAX_SEGMENTS {

@@ -22,6 +22,7 @@ pub(crate) const RISK: Task = Task {
         ("weekend", 0.4),
     ],
     challengers: &[Algorithm::Logistic, Algorithm::Boosting],
+    anchored: false,
     examples: "finished rollouts",
     positives: "failed rollouts",
     negatives: "successful rollouts",

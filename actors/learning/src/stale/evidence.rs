@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CodeReferences, FlagHistory, FlagType};
+use super::{Category, CodeReferences, FlagFacts, FlagHistory, FlagType, SAFE_PROBABILITY};
 use crate::Algorithm;
-use crate::classifier::{Feature, Task};
+use crate::classifier::{Classifier, Feature, Task};
 
 const RECENT_DAYS: i64 = 14;
 const SCAN_VALID_DAYS: i64 = 30;
@@ -39,10 +39,40 @@ pub(crate) const SAFETY: Task = Task {
         ("required", -8.0),
     ],
     challengers: &[Algorithm::Logistic, Algorithm::Boosting],
+    anchored: true,
     examples: "archive or keep decisions",
     positives: "archived flags",
     negatives: "kept or restored flags",
 };
+
+/// States that removing the code brings about. An example in one of them shows the result of a decision, not its grounds.
+pub(super) const AFTER_REMOVAL: &[&str] = &["no_references", "dormant", "dynamic_keys"];
+/// Features that depend on when an example was taken. Their weights are not learned.
+pub(super) const UNLEARNED: &[&str] = &["days_unused", "usage_decline", "owner_inactive"];
+/// Signs of a switch that is meant to stay. Nobody decides on most such flags, so examples say little about them.
+const WARNINGS: &[&str] = &["toggled", "switch_name", "never_rolled_out", "kept"];
+
+/// Whether any of the named features is above zero.
+pub(super) fn has_any(values: &[f64], names: &[&str]) -> bool {
+    SAFETY.features.iter().zip(values).any(|((name, _), value)| *value > 0.0 && names.contains(name))
+}
+
+pub(super) fn days_unchanged(values: &[f64]) -> f64 {
+    let named = SAFETY.features.iter().zip(values).find(|((name, _), _)| *name == "days_unchanged");
+    named.map_or(0.0, |(_, value)| *value)
+}
+
+/// The classifier that answers for a flag: the priors wherever the team's decisions do not support another answer.
+pub(super) fn judge<'c>(trained: &'c Classifier, prior: &'c Classifier, features: &[f64]) -> &'c Classifier {
+    let Some(scope) = trained.scope else { return trained };
+    let [learned, assumed] = [trained, prior].map(|classifier| classifier.probability(features));
+    let is_unsupported = if learned > assumed {
+        has_any(features, WARNINGS) || days_unchanged(features) < scope.bolder_from
+    } else {
+        !scope.drops_flags && learned < SAFE_PROBABILITY && assumed >= SAFE_PROBABILITY
+    };
+    if is_unsupported || has_any(features, AFTER_REMOVAL) { prior } else { trained }
+}
 
 pub(super) struct Evidence<'a> {
     flag: &'a FlagHistory,
@@ -190,8 +220,14 @@ impl<'a> Evidence<'a> {
         ]
     }
 
-    /// Why the flag is healthy whatever the model says.
-    pub fn in_use(&self) -> Option<String> {
+    /// The category that holds whatever the model says, and why.
+    pub fn fixed_category(&self, facts: &FlagFacts) -> Option<(Category, String)> {
+        let doubt = facts.doubt().filter(|_| !self.evaluated());
+        let review = self.contradiction().or(doubt).map(|reason| (Category::Review, reason.into()));
+        self.in_use().map(|reason| (Category::Healthy, reason)).or(review)
+    }
+
+    fn in_use(&self) -> Option<String> {
         let flag = self.flag;
         Some(if flag.running_experiment {
             "An experiment is running on this flag".into()
@@ -205,7 +241,7 @@ impl<'a> Evidence<'a> {
     }
 
     /// A conflict between the configuration, the traffic and the code, which always needs a review.
-    pub fn contradiction(&self) -> Option<&'static str> {
+    fn contradiction(&self) -> Option<&'static str> {
         let fixed = self.flag.fixed_variant.as_deref().filter(|_| !self.flag.disabled);
         if fixed.is_some_and(|fixed| self.recent_variants.iter().any(|served| *served != fixed)) {
             Some("Clients get a variant that the configuration no longer serves; check for outdated clients")
@@ -217,12 +253,15 @@ impl<'a> Evidence<'a> {
     }
 
     /// Why the flag cannot be called safe to remove whatever the model says.
-    pub fn objection(&self) -> Option<&'static str> {
+    pub fn objection(&self, facts: &FlagFacts) -> Option<&'static str> {
         let flag = self.flag;
+        let new_import = facts.import.as_ref().filter(|import| self.since(import.day) < RECENT_DAYS);
         if flag.dependents > 0 {
             Some("Other flags have it as a prerequisite")
         } else if self.dynamic_keys() && (flag.hidden_clients || self.seasonal || self.unused_days < 30) {
             Some("Code that builds keys at run time may still use it")
+        } else if self.left_the_code() && new_import.is_some() {
+            Some("No references, but imported in the last 14 days; wait until its clients have moved here")
         } else if self.left_the_code() {
             let planned = flag.usage.is_empty() && self.since(flag.created_day) < PLANNING_DAYS;
             planned.then_some("New and never evaluated, so its code may not be merged yet")
@@ -234,6 +273,10 @@ impl<'a> Evidence<'a> {
             Some("Zero evaluations alone do not show that a flag is unused; check its code references")
         } else if !self.fixed() {
             Some("Its rules can serve several variants, so no single value can replace it")
+        } else if flag.kept_day.is_some_and(|day| day >= flag.changed_day) {
+            Some("Somebody kept or restored it, and it has not changed since; ask whether it is still needed")
+        } else if new_import.is_some_and(|import| import.is_undated && !import.is_stale) {
+            Some("The export does not say when it last changed; wait until 14 days after the import")
         } else {
             None
         }

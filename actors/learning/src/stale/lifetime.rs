@@ -21,6 +21,7 @@ pub(crate) const HAZARD: Task = Task {
         ("operational", -1.7),
     ],
     challengers: &[Algorithm::Logistic],
+    anchored: false,
     examples: "months of flag history",
     positives: "archived flags",
     negatives: "flags older than a month",

@@ -1,23 +1,29 @@
 //! Whether a flag is safe to remove, and when it is expected to become stale.
 
 mod evidence;
+mod facts;
 mod history;
 mod lifetime;
+mod promotion;
+mod scans;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::classifier::{Example, Feature};
+use crate::classifier::{Classifier, Example, Feature};
 use crate::model::Parts;
-use crate::training::compete;
-use crate::{Cancel, Error, Factor, Kind, Model, Training};
-use evidence::Evidence;
+use crate::training::{compete, compete_unless};
+use crate::{Algorithm, Cancel, Error, Factor, Kind, Model, Training};
 pub(crate) use evidence::SAFETY;
+use evidence::{AFTER_REMOVAL, Evidence, UNLEARNED, has_any, judge};
+pub use facts::{FlagFacts, Import};
 pub use history::{CodeReferences, DailyUsage, FlagHistory, FlagType};
 pub(crate) use lifetime::HAZARD;
 pub use lifetime::{Lifetime, removal_probability};
+pub use promotion::Report;
+pub use scans::Scan;
 
 pub const SAFE_PROBABILITY: f64 = 0.9;
 pub const REVIEW_PROBABILITY: f64 = 0.5;
@@ -59,7 +65,14 @@ pub struct Assessment {
 /// # Errors
 /// If `model` is not a stale-flag model.
 pub fn assess(model: &Model, flag: &FlagHistory, today: i64) -> Result<Assessment, Error> {
+    assess_facts(model, &FlagFacts::new(flag.clone(), None), today)
+}
+
+/// # Errors
+/// If `model` is not a stale-flag model.
+pub fn assess_facts(model: &Model, facts: &FlagFacts, today: i64) -> Result<Assessment, Error> {
     let Parts::Stale { safety, hazard } = &model.0 else { return Err(model.wrong_kind(Kind::Stale)) };
+    let flag = &facts.history;
     let (key, from_prior) = (flag.key.clone(), model.is_prior());
     if flag.flag_type == FlagType::Permanent {
         let (category, reasons) = (Category::Exempt, vec!["Permanent flags are exempt".into()]);
@@ -74,27 +87,30 @@ pub fn assess(model: &Model, flag: &FlagHistory, today: i64) -> Result<Assessmen
         });
     }
     let evidence = Evidence::new(flag, today);
-    let (probability, factors) = safety.explain(&SAFETY, evidence.features());
-    let (category, rule) = if let Some(reason) = evidence.in_use() {
-        (Category::Healthy, Some(reason))
-    } else if let Some(reason) = evidence.contradiction() {
-        (Category::Review, Some(reason.into()))
+    let (features, prior) = (evidence.features(), Classifier::prior(&SAFETY));
+    let classifier = judge(safety, &prior, &Feature::values(&features));
+    let from_prior = classifier.algorithm() == Algorithm::Prior;
+    let (probability, factors) = classifier.explain(&SAFETY, features);
+    let marked = facts.import.as_ref().filter(|import| import.is_stale);
+    let (category, rule) = if let Some((category, reason)) = evidence.fixed_category(facts) {
+        (category, Some(reason))
     } else {
-        let objection = evidence.objection();
+        let objection = evidence.objection(facts);
         let category = match probability {
             SAFE_PROBABILITY.. if objection.is_none() => Category::SafeToRemove,
             REVIEW_PROBABILITY.. => Category::Review,
+            _ if marked.is_some() && flag.kept_day.is_none() => Category::Review,
             _ => Category::Healthy,
         };
         (category, objection.map(String::from))
     };
+    let rule = rule.into_iter().chain(marked.map(|import| format!("Marked stale in {}", import.source)));
     let supporting = factors.iter().filter(|factor| match category {
         Category::SafeToRemove => factor.contribution > 0.0,
         Category::Healthy => factor.contribution < 0.0,
         _ => true,
     });
-    let mut reasons: Vec<String> =
-        rule.into_iter().chain(supporting.take(3).map(|f| f.description.clone())).collect();
+    let mut reasons: Vec<String> = rule.chain(supporting.take(3).map(|f| f.description.clone())).collect();
     if reasons.is_empty() {
         reasons.push(format!("Removal is safe for {:.0}% of similar flags", probability * 100.0));
     }
@@ -145,9 +161,16 @@ impl Decision {
             features: Feature::values(&Evidence::new(flag, day).features()),
         }
     }
+
+    /// An archive on `day`, with the evidence from [`FlagHistory::last_day_in_code`]. `flag` has that day's definition.
+    /// Later evidence shows only that somebody removed the code, which is the decision to predict.
+    pub fn archive(flag: FlagHistory, last_day_in_code: i64, day: i64) -> Self {
+        Self { day, ..Self::new(&flag.while_in_code(last_day_in_code), Action::Archive, last_day_in_code) }
+    }
 }
 
 /// Keeps each flag's latest example of each outcome, so that repeating a decision adds no weight.
+/// An example is dated by the day on which its outcome became known.
 fn examples(decisions: &[Decision], today: i64) -> Vec<Example> {
     let mut ordered: Vec<&Decision> = decisions.iter().filter(|decision| decision.day <= today).collect();
     ordered.sort_by_key(|decision| decision.day);
@@ -156,15 +179,29 @@ fn examples(decisions: &[Decision], today: i64) -> Vec<Example> {
         // Hash order mixes one day's decisions, so a bulk clean-up leaves both outcomes held out.
         let flag: [u8; 32] = Sha256::digest(&decision.key).into();
         if decision.action != Action::Restore {
-            latest.insert((flag, decision.action == Action::Archive), decision);
-        } else if let Some(archive) = latest.remove(&(flag, true)) {
-            latest.insert((flag, false), archive);
+            latest.insert((flag, decision.action == Action::Archive), (decision.day, decision));
+        } else if let Some((_, archive)) = latest.remove(&(flag, true)) {
+            latest.insert((flag, false), (decision.day, archive));
         }
     }
-    latest
-        .into_iter()
-        .map(|((_, label), d)| Example { day: d.day, features: d.features.clone(), label })
-        .collect()
+    let usable = latest.into_iter().filter(|(_, (_, decision))| !has_any(&decision.features, AFTER_REMOVAL));
+    let example = |((_, label), (day, decision)): (([u8; 32], bool), (i64, &Decision))| {
+        let mut features = decision.features.clone();
+        for (value, (name, _)) in features.iter_mut().zip(SAFETY.features) {
+            *value = if UNLEARNED.contains(name) { 0.0 } else { *value };
+        }
+        Example { day, features, label }
+    };
+    usable.map(example).collect()
+}
+
+/// The model with the priors for its probabilities, if it learned them from evidence after the code was removed.
+/// Earlier releases trained such models.
+pub fn without_hindsight(model: &Model) -> Option<Model> {
+    let Parts::Stale { safety, hazard } = &model.0 else { return None };
+    let leaks = has_any(&safety.importances, AFTER_REMOVAL) || has_any(&safety.importances, UNLEARNED);
+    (leaks && !model.is_prior())
+        .then(|| Model(Parts::Stale { safety: Classifier::prior(&SAFETY), hazard: hazard.clone() }))
 }
 
 /// Challenges the probability model with `decisions` and the date model with `lifetimes`.
@@ -179,6 +216,21 @@ pub fn train(
     today: i64,
     cancel: Cancel,
 ) -> Result<Training, Error> {
+    train_for(&Report::default(), champion, decisions, lifetimes, today, cancel)
+}
+
+/// Like [`train`], but promotes no challenger that would damage this report.
+///
+/// # Errors
+/// As for [`train`].
+pub fn train_for(
+    current: &Report,
+    champion: &Model,
+    decisions: &[Decision],
+    lifetimes: &[Lifetime],
+    today: i64,
+    cancel: Cancel,
+) -> Result<Training, Error> {
     let mut model = champion.clone();
     let Parts::Stale { safety, hazard } = &mut model.0 else { return Err(champion.wrong_kind(Kind::Stale)) };
     let previous = hazard.clone();
@@ -187,7 +239,14 @@ pub fn train(
         Err(Error::NotEnoughData { .. } | Error::OneClass { .. }) => None,
         Err(error) => return Err(error),
     };
-    let report = match (compete(&SAFETY, safety, examples(decisions, today), cancel), dates) {
+    let probabilities = compete_unless(
+        &|serving, challenger, parts| current.veto(serving, challenger, parts),
+        &SAFETY,
+        safety,
+        examples(decisions, today),
+        cancel,
+    );
+    let report = match (probabilities, dates) {
         (Ok(report), Some(dates)) => {
             Training { reason: format!("{} Stale dates: {}", report.reason, dates.reason), ..report }
         }
@@ -219,6 +278,6 @@ mod tests {
         let log = log.map(|(key, day, action)| Decision { key: key.into(), day, action, features: vec![] });
         let mut found: Vec<_> = examples(&log, 10).iter().map(|e| (e.day, e.label)).collect();
         found.sort_unstable();
-        assert_eq!(found, [(1, false), (4, false), (5, true)]);
+        assert_eq!(found, [(2, false), (4, false), (5, true)]);
     }
 }

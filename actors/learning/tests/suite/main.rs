@@ -5,6 +5,7 @@ mod impact;
 mod lifetimes;
 mod stale;
 mod training;
+mod year;
 
 const TODAY: i64 = 20_000;
 const NEVER: featureops_learning::Cancel = &|| false;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use featureops_learning::stale::{
-    self, Action, Category, CodeReferences, DailyUsage, Decision, FlagHistory, FlagType,
+    self, Action, Category, CodeReferences, DailyUsage, Decision, FlagFacts, FlagHistory, FlagType, Import,
+    Report, Scan,
 };
 use featureops_learning::{Kind, Model, Scores, generate};
 use featureops_testkit::count;
@@ -113,6 +114,7 @@ fn safety_rules_hold_against_a_model_that_approves_everything() {
         (FlagHistory { flag_type: FlagType::Permanent, ..launched() }, Exempt, "Permanent"),
         (FlagHistory { running_experiment: true, ..launched() }, Healthy, "experiment"),
         (FlagHistory { kept_day: Some(TODAY - 89), ..launched() }, Healthy, "Kept"),
+        (FlagHistory { kept_day: Some(TODAY - 200), ..launched() }, Review, "still needed"),
         (FlagHistory { created_day: i64::MIN, changed_day: i64::MAX, ..launched() }, Healthy, "changed"),
     ] {
         let found = stale::assess(&reckless, &flag, TODAY).unwrap();
@@ -146,4 +148,109 @@ fn restores_teach_the_model_what_a_team_keeps() {
     assert_eq!(category(&prior, experiment()), Category::SafeToRemove);
     assert_eq!(category(&model, experiment()), Category::Healthy);
     assert_eq!(category(&model, launched()), Category::SafeToRemove);
+    assert_eq!(stale::without_hindsight(&model), None);
+}
+
+fn assess_with_priors(facts: &FlagFacts) -> (Category, String) {
+    let found = stale::assess_facts(&Model::prior(Kind::Stale), facts, TODAY).unwrap();
+    (found.category, found.reasons.concat())
+}
+
+#[test]
+fn a_scan_casts_doubt_only_on_keys_that_it_cannot_rule_out() {
+    let unseen = FlagHistory { usage: vec![], hidden_clients: true, code: scan(1, 0, 0), ..launched() };
+    let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
+    let cases: [([&[&str]; 3], &str); 5] = [
+        ([&["skills-page"], &["*", "exp-*", "*-banner"], &[]], ""),
+        ([&["skills-page"], &["*", "skills-*"], &[]], "builds keys like `skills-*`"),
+        ([&["skills-page"], &[], &["dump.sql"]], "could not read dump.sql"),
+        ([&["other"], &[], &[]], "did not search for it"),
+        ([&[], &["*"], &[]], "did not search for it"),
+    ];
+    for ([searched, patterns, unread], doubt) in cases {
+        let mut limits = Scan::default();
+        (limits.dynamic_keys, limits.searched_keys) = (3, texts(searched).into_iter().collect());
+        (limits.dynamic_patterns, limits.unread_files) = (texts(patterns), texts(unread));
+        let facts = |history: &FlagHistory| FlagFacts::new(history.clone(), limits.doubt(&history.key, 0));
+        let (category, reasons) = assess_with_priors(&facts(&unseen));
+        assert_eq!(
+            category,
+            if doubt.is_empty() { Category::SafeToRemove } else { Category::Review },
+            "{doubt}"
+        );
+        assert!(reasons.contains(doubt) && limits.unexplained_calls() == 0, "{reasons}");
+        // A launched flag that is known to be in the code does not depend on the rest of it.
+        let referenced = FlagHistory { code: scan(1, 2, 0), ..launched() };
+        assert_eq!(assess_with_priors(&facts(&referenced)).0, Category::SafeToRemove);
+    }
+}
+
+#[test]
+fn a_new_import_is_listed_at_once_and_safe_only_on_evidence() {
+    use Category::{Review, SafeToRemove};
+    let silent = FlagHistory { usage: vec![], code: scan(0, 0, 0), ..launched() };
+    let targeted = FlagHistory { fixed_variant: None, changed_day: TODAY - 20, ..launched() };
+    for (history, days_ago, is_undated, is_stale, expected, reason) in [
+        (launched(), 0, false, false, SafeToRemove, "Serves `on`"),
+        (launched(), 0, true, true, SafeToRemove, "Marked stale in Unleash"),
+        (launched(), 13, true, false, Review, "does not say when"),
+        (launched(), 14, true, false, SafeToRemove, "Serves `on`"),
+        (silent.clone(), 0, false, true, Review, "clients have moved"),
+        (silent, 14, false, true, SafeToRemove, "No code references"),
+        (targeted, 0, false, true, Review, "Marked stale"),
+    ] {
+        let mut facts = FlagFacts::new(history, None);
+        let import = facts.import.insert(Import::default());
+        (import.day, import.source) = (TODAY - days_ago, "Unleash".into());
+        (import.is_undated, import.is_stale) = (is_undated, is_stale);
+        let (category, reasons) = assess_with_priors(&facts);
+        assert!(category == expected && reasons.contains(reason), "{reason}: {category:?} {reasons}");
+    }
+}
+
+#[test]
+fn an_archive_is_learned_from_the_evidence_before_the_code_was_removed() {
+    let then = FlagHistory { usage: launched().usage.split_off(30), code: scan(30, 1, 0), ..launched() };
+    let now = FlagHistory { code: scan(0, 0, 0), ..then.clone() };
+    assert_eq!(
+        [None, Some(TODAY - 40)].map(|day| now.last_day_in_code(day)),
+        [Some(TODAY - 30), Some(TODAY - 40)]
+    );
+    let archive = Decision::archive(now, TODAY - 30, TODAY);
+    assert_eq!(archive, Decision { day: TODAY, ..Decision::new(&then, Action::Archive, TODAY - 30) });
+}
+
+#[test]
+fn a_challenger_that_would_empty_or_flood_the_report_is_not_promoted() {
+    let young = || FlagHistory { changed_day: TODAY - 15, ..launched() };
+    let prior = Model::prior(Kind::Stale);
+    // The first team keeps every other flag. The second has archived nothing but young flags.
+    for (flag, kept_every, harm) in [(launched(), 2, "would empty"), (young(), 100, "would flood")] {
+        let decide = |index: usize| {
+            let history = FlagHistory { key: format!("f{index}"), ..flag.clone() };
+            let is_kept = index.is_multiple_of(kept_every);
+            let history = FlagHistory {
+                fixed_variant: Some("on".into()).filter(|_| !index.is_multiple_of(10)),
+                ..history
+            };
+            let action =
+                if is_kept || history.fixed_variant.is_none() { Action::Keep } else { Action::Archive };
+            Decision::new(&history, action, TODAY)
+        };
+        let (decisions, mut report) = ((0..80).map(decide).collect::<Vec<_>>(), Report::default());
+        (0..40).for_each(|_| report.add(&FlagFacts::new(flag.clone(), None), TODAY));
+        assert!(stale::train(&prior, &decisions, &[], TODAY, NEVER).unwrap().promoted.is_some());
+        let training = stale::train_for(&report, &prior, &decisions, &[], TODAY, NEVER).unwrap();
+        assert!(training.promoted.is_none() && training.reason.contains(harm), "{}", training.reason);
+    }
+}
+
+#[test]
+fn a_released_model_that_learned_from_hindsight_gives_way_to_the_priors() {
+    let mut json = serde_json::to_value(Model::prior(Kind::Stale)).unwrap();
+    let safety = &mut json["stale"]["safety"];
+    safety["scorer"] = serde_json::json!({"logistic": safety["scorer"]["prior"]});
+    let released: Model = serde_json::from_value(json).unwrap();
+    assert_eq!(stale::without_hindsight(&released), Some(Model::prior(Kind::Stale)));
+    assert_eq!(stale::without_hindsight(&Model::prior(Kind::Stale)), None);
 }

@@ -73,11 +73,16 @@ impl State {
             self.write_environment(ctx, environment, definition, effects);
         }
         let mut touched = BTreeSet::new();
-        for (key, definition) in plan.changed {
+        for (key, mut definition) in plan.changed {
             if !self.flags.contains_key(&key) {
                 let (environment, flag) = key.clone();
                 let record = FlagRecord { environment, flag, create_ms: ctx.now_ms, ..FlagRecord::default() };
                 self.flags.insert(key.clone(), Arc::new(record));
+            }
+            if let Some(origin) = definition.origin.take()
+                && let Some(record) = self.flag_mut(&key)
+            {
+                record.origin = Some(origin);
             }
             let serves = self.define(&key, Some(definition));
             touched
@@ -152,8 +157,10 @@ impl State {
             let mut definition =
                 checked_flag(&completed(flag, held)).map_err(|refusal| of_flag(&key, refusal))?;
             sticky::settle(&mut definition, held).map_err(|refusal| of_flag(&key, refusal))?;
+            let origin =
+                flag.origin.clone().filter(|given| record.is_none_or(|r| r.origin.as_ref() != Some(given)));
             match record {
-                Some(record) if !record.archived && record.definition.as_ref() == Some(&definition) => {
+                Some(record) if !record.archived && held == Some(&definition) && origin.is_none() => {
                     plan.unchanged += 1;
                     continue;
                 }
@@ -174,7 +181,7 @@ impl State {
             }
             self.check_segments_of_flag(environment, &definition)
                 .map_err(|refusal| of_flag(&key, refusal))?;
-            plan.changed.push((key, definition));
+            plan.changed.push((key, Flag { origin, ..definition }));
         }
         if self.flags.len() + added > MAX_FLAGS {
             let message = format!("{MAX_FLAGS} flags are kept; {} are there", self.flags.len());

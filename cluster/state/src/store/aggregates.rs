@@ -3,7 +3,7 @@
 //! Storage is by period, so a write after a snapshot copies only the current period and expiry drops whole periods.
 //! Values are finite doubles added in log order, which gives the same bits on every replica. Counts are exact up to 2^53.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use super::Store;
 use super::kinds::AGGREGATES;
 use crate::State;
 use crate::apply::{Context, Outcome, done, refuse};
+use crate::learning::FREQUENT_KEYS;
 use crate::producers::Admission;
 
 /// Maximum number of points in one command.
@@ -130,7 +131,66 @@ impl Period {
     }
 }
 
+/// The rank of a frequent key: its requests, and those that it may have had before it was kept.
+fn rank(values: &[f64]) -> f64 {
+    values.first().into_iter().chain(values.get(2)).sum()
+}
+
+/// Series with their ranks, by environment.
+type Pools = BTreeMap<Option<usize>, Vec<(f64, Arc<[String]>)>>;
+
+/// Clients choose the names, so all environments that do not exist share one pool. `environments` is sorted.
+fn pool_of(labels: &[String], environments: &[String]) -> Option<usize> {
+    environments.binary_search(labels.first()?).ok()
+}
+
+impl Period {
+    /// The highest ranks first.
+    fn pools(&self, environments: &[String]) -> Pools {
+        let mut pools = Pools::new();
+        for (labels, values) in &self.series {
+            pools.entry(pool_of(labels, environments)).or_default().push((rank(values), Arc::clone(labels)));
+        }
+        pools.values_mut().for_each(|pool| pool.sort_by(|a, b| b.0.total_cmp(&a.0)));
+        pools
+    }
+
+    fn remove(&mut self, labels: &[String]) {
+        self.series.remove(labels);
+        self.dropped = self.dropped.saturating_add(1);
+        let environment = labels.first().map_or("", String::as_str);
+        match self.by_environment.get_mut(environment) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(self.by_environment.remove(environment)),
+        }
+    }
+}
+
 impl Store {
+    /// Space-Saving (Metwally, Agrawal and El Abbadi 2005), a batch at a time: a new series starts from the lowest rank
+    /// of a full pool. So a key with more than one in `max_series` of a pool's requests is kept, however slowly they come.
+    fn add_frequent<'p>(
+        &mut self,
+        kind: &AggregateKind,
+        points: impl Iterator<Item = &'p AggregatePoint> + Clone,
+        environments: &[String],
+    ) {
+        for start_ms in points.clone().map(|point| kind.period_of(point.time_ms)).collect::<BTreeSet<_>>() {
+            let before = self.period_mut(kind, start_ms).pools(environments);
+            for point in points.clone().filter(|point| kind.period_of(point.time_ms) == start_ms) {
+                let is_new = !self.period_mut(kind, start_ms).series.contains_key(point.labels.as_slice());
+                let pool = before.get(&pool_of(&point.labels, environments)).filter(|_| is_new);
+                let lowest = pool.and_then(|pool| pool.get(kind.max_series - 1)).map_or(0.0, |last| last.0);
+                let values = point.values.iter().copied().take(2).chain([lowest.min(f64::MAX)]).collect();
+                self.add_point(kind, start_ms, &AggregatePoint { values, ..point.clone() }, Limit::None);
+            }
+            let period = self.period_mut(kind, start_ms);
+            for pool in period.pools(environments).values() {
+                pool.iter().skip(kind.max_series).for_each(|(_, labels)| period.remove(labels));
+            }
+        }
+    }
+
     pub fn period_mut(&mut self, kind: &AggregateKind, start_ms: i64) -> &mut Period {
         Arc::make_mut(self.aggregates.entry(kind.name).or_default().entry(start_ms).or_default())
     }
@@ -283,11 +343,46 @@ impl State {
         }
         self.producers.remember(&batch.producer, batch.sequence, hash, &BatchReply::default(), ctx.now_ms);
         let retained = kind.oldest_period(ctx.now_ms)..=ctx.now_ms.saturating_add(MAX_EARLY_MS);
+        let points = batch.points.iter().filter(|point| retained.contains(&point.time_ms));
+        if kind.name == FREQUENT_KEYS.name {
+            let environments = self.environments();
+            self.store.add_frequent(kind, points, &environments);
+            self.store.limit_points(kind, Limit::PerEnvironment);
+            return Ok(done(kind.name, 0, String::new()).into());
+        }
         let limit = self.limit_of(kind);
-        for point in batch.points.iter().filter(|point| retained.contains(&point.time_ms)) {
+        for point in points {
             self.store.add_point(kind, kind.period_of(point.time_ms), point, limit);
         }
         self.store.limit_points(kind, limit);
         Ok(done(kind.name, 0, String::new()).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_frequent_key_displaces_rare_ones_in_its_own_environment_only() {
+        let (kind, mut store) = (AggregateKind { max_series: 20, ..FREQUENT_KEYS }, Store::default());
+        let point = |environment: &str, key: &str, requests: f64| AggregatePoint {
+            labels: vec![environment.to_owned(), key.to_owned()],
+            time_ms: 0,
+            values: vec![requests, 0.0, 0.0],
+        };
+        let environments = ["production".to_owned(), "staging".to_owned()];
+        for batch in 0..60 {
+            let mut points: Vec<_> =
+                (0..4).map(|key| point("production", &format!("{batch}-{key}"), 2.0)).collect();
+            points.push(point(&format!("no-such-{batch}"), "key", 9.0));
+            points.extend((batch == 0).then(|| point("staging", "rare", 1.0)));
+            points.extend((batch >= 10).then(|| point("production", "chekout", 1.0)));
+            store.add_frequent(&kind, points.iter(), &environments);
+        }
+        let period = store.period_mut(&kind, 0);
+        let requests = |labels: [&str; 2]| period.series[labels.map(String::from).as_slice()][0];
+        assert!(requests(["production", "chekout"]) >= 45.0 && requests(["staging", "rare"]) == 1.0);
+        assert_eq!((period.series.len(), period.by_environment.values().sum()), (41, 41));
     }
 }

@@ -61,6 +61,7 @@ pub const AGGREGATES: &[&AggregateKind] = &[
     &crate::telemetry::RECEIVED,
     &crate::learning::USERS,
     &crate::learning::KEYLESS,
+    &crate::learning::FREQUENT_KEYS,
     #[cfg(test)]
     &super::tests::LATENCY,
 ];

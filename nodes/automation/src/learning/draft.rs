@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use featureops_core::usage::rule_attributes::{is_attribute, variables};
 use featureops_core::{Core, definition, refusal};
+use featureops_evaluation::lint::audiences;
 use featureops_evaluation::{CompiledFlag, Context, Snapshot, compile, evaluate_flag};
 use featureops_proto::timestamp;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Flag, FlagDraft, Ramp, Rule, ScheduledChange};
+use featureops_proto::v1::{Flag, FlagDraft, Ramp, Rule, ScheduledChange, ValueType};
 use prost_types::Struct;
-use serde_json::Value as Json;
 use tonic::Status;
 
 /// The flag as `SetFlag` would leave it.
@@ -28,6 +29,106 @@ pub fn apply(current: &Flag, draft: Option<FlagDraft>) -> Result<Flag, Status> {
     featureops_state::settle_sticky_splits(&mut next, Some(current))
         .map_err(|error| refusal::refused(&error))?;
     Ok(Flag { allocation: current.allocation.clone(), trip: current.trip.clone(), ..next })
+}
+
+/// What callers get today of a flag that the draft would create: the default in their code. That is taken to be the
+/// draft's safe variant, else `false`, else its default variant. A draft without variants is of a boolean flag.
+///
+/// # Errors
+/// A path of the draft's mask is no field that can be written.
+pub fn before_creation(name: &str, draft: &FlagDraft) -> Result<Flag, Status> {
+    let boolean = Flag {
+        name: name.to_owned(),
+        r#type: ValueType::Boolean.into(),
+        variants: [("on".to_owned(), true.into()), ("off".to_owned(), false.into())].into(),
+        default_variant: Some("off".to_owned()),
+        ..Flag::default()
+    };
+    let has_variants = draft.flag.as_ref().is_some_and(|flag| !flag.variants.is_empty());
+    let base = Flag { default_variant: boolean.default_variant.clone().filter(|_| !has_variants), ..boolean };
+    let Flag { name, r#type, variants, default_variant, safe_variant, .. } =
+        apply(&base, Some(draft.clone()))?;
+    let off = variants.iter().find(|(_, value)| **value == false.into()).map(|(name, _)| name.clone());
+    let default_variant = safe_variant.or(off).or(default_variant);
+    Ok(Flag { name, r#type, variants, default_variant, ..Flag::default() })
+}
+
+/// The parts of a flag that decide which value a user gets: no descriptions, rule ids or unused variants.
+pub(super) fn serving(flag: &Flag) -> Flag {
+    let serves_safe = flag.trip.is_some() || flag.stale_after_seconds > 0;
+    let safe_variant = flag.safe_variant.clone().filter(|_| serves_safe);
+    let mut used: BTreeSet<&String> =
+        flag.default_variant.iter().chain(&safe_variant).chain(flag.forced.values()).collect();
+    used.extend(flag.allocation.iter().flat_map(|allocation| &allocation.variants));
+    for serve in flag.rules.iter().filter_map(|rule| rule.serve.as_ref()) {
+        match serve {
+            Serve::Variant(variant) => used.extend([variant]),
+            Serve::Split(split) => used.extend(split.variants.iter().map(|part| &part.variant)),
+            Serve::Ramp(ramp) => used.extend([&ramp.variant, &ramp.otherwise]),
+        }
+    }
+    let mut variants = flag.variants.clone();
+    // JsonLogic can compute the name of any variant.
+    variants.retain(|name, _| used.contains(name) || !flag.targeting.is_empty());
+    Flag {
+        variants,
+        safe_variant,
+        default_variant: flag.default_variant.clone(),
+        rules: flag.rules.iter().map(|rule| Rule { id: String::new(), ..rule.clone() }).collect(),
+        targeting: flag.targeting.clone(),
+        prerequisites: flag.prerequisites.clone(),
+        forced: flag.forced.clone(),
+        disabled: flag.disabled,
+        stale_after_seconds: flag.stale_after_seconds,
+        ..Flag::default()
+    }
+}
+
+/// A draft that only grows a split. It is one stage of giving that rule's users the growing variant.
+pub(super) struct Percentage {
+    /// The draft at 100%.
+    pub whole: Flag,
+    /// The growing variant's share before and after.
+    from: f64,
+    to: f64,
+}
+
+impl Percentage {
+    pub fn of(before: &Flag, after: &Flag) -> Option<Self> {
+        let mut added = rules_only_in(after, before);
+        let (rule @ Rule { serve: Some(Serve::Split(_)), .. }, None) = (added.next()?, added.next()) else {
+            return None;
+        };
+        let rest = |flag: &Flag| {
+            let rules =
+                flag.rules.iter().filter(|other| other.conditions != rule.conditions).cloned().collect();
+            serving(&Flag { rules, ..flag.clone() })
+        };
+        let audience = audiences(before, after).into_iter().find(|own| own.conditions == rule.conditions)?;
+        let earlier = |variant: &String| audience.before.get(variant).copied().unwrap_or(0.0);
+        let growing: Vec<_> =
+            audience.after.iter().filter(|(variant, share)| **share > earlier(variant)).collect();
+        let from: f64 = growing.iter().map(|(variant, _)| earlier(variant)).sum();
+        let to: f64 = growing.iter().map(|(_, share)| **share).sum();
+        // Any one of several new variants stands for all: the same users change.
+        if rest(before) != rest(after) || to > 0.999_95 || (growing.len() > 1 && from > 0.0) {
+            return None;
+        }
+        let mut whole = after.clone();
+        whole.rules.iter_mut().find(|own| *own == rule)?.serve =
+            Some(Serve::Variant(growing.first()?.0.clone()));
+        Some(Self { whole, from, to })
+    }
+
+    /// Of the users whom 100% would change, the share that the draft changes.
+    pub fn share(&self) -> f64 {
+        (self.to - self.from) / (1.0 - self.from)
+    }
+
+    /// The split's percentage at which this share of those users has changed.
+    pub fn served(&self, share: f64) -> f64 {
+        ((self.from + share * (1.0 - self.from)) * 1e8).round() / 1e8
+    }
 }
 
 pub(super) fn ramps(flag: &Flag) -> impl Iterator<Item = &Ramp> {
@@ -66,18 +167,8 @@ pub(super) fn attributes(core: &Core, environment: &str, flag: &Flag) -> BTreeSe
             }
         }
     });
-    names.retain(|name| !matches!(name.as_str(), "" | "targetingKey") && !name.starts_with('$'));
+    names.retain(|name| is_attribute(name));
     names
-}
-
-fn variables(logic: &Json, names: &mut BTreeSet<String>) {
-    let variable = logic.get("var").and_then(|var| var.get(0).unwrap_or(var).as_str());
-    names.extend(variable.map(str::to_owned));
-    match logic {
-        Json::Array(items) => items.iter().for_each(|item| variables(item, names)),
-        Json::Object(fields) => fields.values().for_each(|item| variables(item, names)),
-        _ => {}
-    }
 }
 
 /// Evaluates two definitions without counting usage or exposures.

@@ -10,29 +10,32 @@ use featureops_core::replication::replica::Replica;
 use featureops_core::usage::day_of;
 use featureops_learning::Kind;
 use featureops_learning::impact::{Change, Rollout};
-use featureops_learning::stale::{Decision, Lifetime};
+use featureops_learning::stale::{Decision, Lifetime, Report};
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::cleanup_decision::Action;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{
-    CleanupDecision, Experiment, FinishedRollout, Flag, FlagVersionRecord, StaleReport,
+    CleanupDecision, Experiment, FinishedRollout, Flag, FlagVersionRecord, StaleReport, WebhookEvent,
 };
 use featureops_proto::{Collection, Name, id_of, timestamp};
 use featureops_state::State;
 use featureops_state::guards::serves_alike;
 use featureops_state::learning::DAY_MS;
-use featureops_state::store::{Resource, put_record};
+use featureops_state::store::{Resource, put_record, record_name};
 use tonic::Status;
 
-use super::draft::{Comparison, ramps};
-use super::stale::{Evidence, WEEKLY, action_of, flag_type};
+use super::draft::{Comparison, Percentage, ramps};
+use super::stale::{Evidence, WEEKLY, action_of, announcement, flag_type};
 use super::{experiments, flags, impact, key_of, millis, record_id, versions};
+use crate::webhooks;
 
 /// Records per collection. The rest waits for the next one.
 pub const MAX_COLLECTED: usize = 500;
 /// A change that stands this long has succeeded.
 const WATCH_MS: i64 = DAY_MS;
 const REPLAYED_USERS: usize = 500;
+/// Challengers are tried out on about this many flags.
+const REPORTED_FLAGS: usize = 2_000;
 
 /// The commands that store a model's examples since a time and, for the stale-flag model, the weekly reports.
 pub fn collect(core: &Core, kind: Kind, since_ms: i64) -> Result<Vec<Command>, Status> {
@@ -96,6 +99,7 @@ impl Collector<'_> {
                     let earlier = Flag {
                         name: flag.name.clone(),
                         create_time: flag.create_time,
+                        origin: flag.origin.clone(),
                         update_time: before.time,
                         flag_version: before.flag_version,
                         ..version.definition.clone().unwrap_or_default()
@@ -113,6 +117,18 @@ impl Collector<'_> {
         if existed_last_week && saved.is_none_or(|saved| week(saved.update_ms) < week(self.now_ms)) {
             let report = evidence.weekly_report()?;
             tracing::info!(environment, totals = ?report.totals, "weekly stale-flag report");
+            // The notification goes first: once the report is saved, this week is done.
+            if let Some(summary) = announcement(environment, &report) {
+                let event = WebhookEvent {
+                    id: format!("stale-{}", week(self.now_ms)),
+                    r#type: webhooks::STALE_WEEKLY.to_owned(),
+                    resource: record_name::<StaleReport>(environment, WEEKLY),
+                    summary,
+                    ..WebhookEvent::default()
+                };
+                self.commands
+                    .extend(replica.read(|state| webhooks::queue_command(state, environment, event)));
+            }
             self.commands.push(put_record(environment, WEEKLY, &report, ""));
         }
         Ok(())
@@ -154,9 +170,13 @@ impl Collector<'_> {
         let flags = finished
             .flags
             .map(|flag| Flag { name: Name::format(environment, Collection::Flags, key), ..flag });
+        let [before, after] = &flags;
+        let percentage = Percentage::of(before, after);
+        let whole = percentage.as_ref().map_or(after, |percentage| &percentage.whole);
         let change = Change {
-            reach: self.reach(flags.each_ref()).unwrap_or(1.0),
-            first_share: finished.stages.first().copied().unwrap_or(1.0),
+            reach: self.reach([before, whole]).unwrap_or(1.0),
+            first_share: finished.stages.first().copied().unwrap_or(1.0)
+                * percentage.as_ref().map_or(1.0, Percentage::share),
             stages: finished.stages.len().max(1) as u32,
             guardrails: experiment.map_or(0, |experiment| experiment.guardrails.len() as u32),
             ..core
@@ -178,11 +198,9 @@ impl Collector<'_> {
     fn reach(&self, flags @ [before, after]: [&Flag; 2]) -> Option<f64> {
         let Self { core, environment, .. } = *self;
         let comparison = Comparison::new(core, environment, before, after).ok()?;
-        let users =
-            core.usage.samples.audience(&core.replica, environment, key_of(after), REPLAYED_USERS).contexts;
+        let users = impact::sampled_users(core, environment, flags, REPLAYED_USERS).users.audience.contexts;
         let changed = users.iter().filter_map(|user| comparison.change(user)).count();
-        (!users.is_empty() && impact::is_replayable(core, environment, flags))
-            .then(|| changed as f64 / users.len() as f64)
+        (!users.is_empty()).then(|| changed as f64 / users.len() as f64)
     }
 
     /// The worst arm's revenue per user against control's.
@@ -273,10 +291,32 @@ pub fn decisions(state: &State) -> Vec<Decision> {
     decisions.collect()
 }
 
+/// Today's flags, or an even sample of them.
+pub fn report(replica: &Replica) -> Report {
+    let (environments, mut report) = (replica.read(State::environments), Report::default());
+    let live = |state: &State, environment: &str| {
+        state.environment_flags(environment).filter(|flag| !flag.archived).count()
+    };
+    let total: usize =
+        replica.read(|state| environments.iter().map(|environment| live(state, environment)).sum());
+    for environment in &environments {
+        let evidence = LazyCell::new(|| Evidence::load(replica, environment));
+        let flags = flags(replica, environment, "").filter(|flag| !flag.archived);
+        for flag in flags.step_by(total.div_ceil(REPORTED_FLAGS).max(1)) {
+            evidence.add_to(&mut report, &flag);
+        }
+    }
+    report
+}
+
+/// Imported flags are left out: they are the survivors of a population whose removed flags nobody exported.
 pub fn lifetimes(replica: &Replica) -> Vec<Lifetime> {
     let environments = replica.read(State::environments);
-    let lifetimes =
-        environments.iter().flat_map(|environment| flags(replica, environment, "")).map(|flag| Lifetime {
+    let lifetimes = environments
+        .iter()
+        .flat_map(|environment| flags(replica, environment, ""))
+        .filter(|flag| flag.origin.is_none())
+        .map(|flag| Lifetime {
             flag_type: flag_type(&flag),
             created_day: day_of(millis(flag.create_time)),
             removed_day: flag.archived.then(|| day_of(millis(flag.update_time))),

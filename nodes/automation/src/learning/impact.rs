@@ -2,24 +2,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::usage::{read, sample};
+use featureops_core::usage::rule_attributes::covers;
+use featureops_core::usage::sample::Replayable;
+use featureops_core::usage::{daily_users, read, sample};
 use featureops_core::{Core, refusal};
 use featureops_decision::moments::{self, Scope};
 use featureops_learning::Kind;
-use featureops_learning::impact::{self, Change, Metric, Replayed};
+use featureops_learning::impact::{
+    self, Change, Forecast, Knowledge, MIN_SAMPLED_USERS, Metric, Reach, Replayed,
+};
 use featureops_proto::v1::impact_assessment::{Guardrail, Interval, PlannedStage, Segment, Stage};
-use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{AssessImpactRequest, Experiment, FinishedRollout, Flag, ImpactAssessment, Rule};
+use featureops_proto::v1::{
+    AssessImpactRequest, Experiment, FinishedRollout, Flag, ImpactAssessment, ListedUsers, Rule,
+};
 use featureops_proto::{Collection, id_of};
 use featureops_state::State;
 use featureops_state::guards::serves_alike;
 use featureops_state::learning::DAY_MS;
-use featureops_text::format::value_text;
+use featureops_text::format::{count_text, value_text};
+use prost_types::Struct;
 use prost_types::value::Kind as ValueKind;
 use tonic::Status;
 
-use super::draft::{self, Comparison};
+use super::draft::{self, Comparison, Percentage, serving};
+use super::revenue::Recorded;
+use super::stale::fixed_value;
 use super::{experiments, factor, key_of, millis, models, record_id};
+use crate::history::History;
 
 /// The key of the metric that is taken for revenue.
 pub(super) const REVENUE: &str = "revenue";
@@ -27,6 +36,10 @@ pub(super) const REVENUE: &str = "revenue";
 const MIN_SEGMENT_USERS: u64 = 5;
 const RECENT_EXPERIMENTS: usize = 20;
 const MAX_GUARDRAILS: usize = 16;
+const MAX_LISTED_ATTRIBUTES: usize = 1_000;
+const MAX_LISTED_USERS: u64 = 100_000;
+/// A list is not scaled down to fewer users.
+const MIN_SCALED_USERS: u64 = 1_000;
 
 /// The risk model's inputs for a change that reaches everybody at once. Assessment and training share it.
 pub(super) fn change(
@@ -47,13 +60,16 @@ pub(super) fn change(
             state.flag(other, key).filter(|there| !there.archived && millis(there.update_time) <= start_ms);
         other != environment && there.is_some_and(|there| serves_alike(&there, after))
     };
-    let rules = draft::rules_only_in(after, before).count().max(draft::rules_only_in(before, after).count());
+    // A rule without conditions does what a new default does.
+    let targets = |rule: &&Rule| !rule.conditions.is_empty();
+    let [added, removed] = [(after, before), (before, after)]
+        .map(|(flag, other)| draft::rules_only_in(flag, other).filter(targets).count());
     Change {
         reach: 1.0,
         first_share: 1.0,
         stages: 1,
         guardrails: 0,
-        rules_changed: rules as u32 + u32::from(before.targeting != after.targeting),
+        rules_changed: added.max(removed) as u32 + u32::from(before.targeting != after.targeting),
         dependents: state.resting_on(environment, key).len() as u32,
         past_rollouts: failed.len() as u32,
         past_failures: failed.iter().filter(|failed| **failed).count() as u32,
@@ -113,66 +129,19 @@ fn baselines(core: &Core, environment: &str, experiments: &[Experiment]) -> BTre
     found
 }
 
-/// Replays the flag's sampled users. The result is empty if the change depends on attributes that are not sampled.
-fn replay(
-    core: &Core,
-    environment: &str,
-    [before, after]: [&Flag; 2],
-    notes: &mut Vec<String>,
-) -> Result<impact::Request, Status> {
-    let comparison = Comparison::new(core, environment, before, after)?;
-    let settings = core.usage.samples.status(environment);
-    let mut audience = core.usage.samples.audience(&core.replica, environment, key_of(before), usize::MAX);
-    let missing = unsampled(core, environment, &[before, after]);
-    if !missing.is_empty() {
-        notes.push(format!(
-            "The flag reads attributes that are not sampled; run `featureops impact sample --add {}`.",
-            missing.join(",")
-        ));
-    }
-    if !is_replayable(core, environment, [before, after]) {
-        audience.contexts.clear();
-    } else if settings.disabled {
-        notes.push("Sampling is off; run `featureops impact sample --enable`.".to_owned());
-    } else if audience.whole_environment {
-        notes.push(
-            "No sampled user requested this flag, so the estimates cover all users of the environment."
-                .to_owned(),
-        );
-    }
-    let replayed = audience.contexts.iter().map(|context| {
-        let segments = settings.attributes.iter().filter_map(|name| {
-            let value = sample::attribute(context, name)?;
-            let text = if let Some(ValueKind::StringValue(text)) = &value.kind {
-                text.clone()
-            } else {
-                value_text(value)
-            };
-            Some((name.clone(), text))
-        });
-        Replayed { changed: comparison.change(context).is_some(), segments: segments.collect() }
-    });
-    Ok(impact::Request {
-        sample: replayed.collect(),
-        population: audience.daily_users,
-        population_error: audience.error,
-        ..impact::Request::default()
-    })
-}
-
-/// The attributes that these flags read and the context sample does not keep.
+/// The attributes that these flags read and that are not listed for the context sample.
 pub(crate) fn unsampled(core: &Core, environment: &str, flags: &[&Flag]) -> Vec<String> {
-    let allowed = core.usage.samples.status(environment).attributes;
-    let is_allowed =
-        |name: &String| allowed.iter().any(|path| name == path || name.starts_with(&format!("{path}.")));
-    let read: BTreeSet<String> =
-        flags.iter().flat_map(|flag| draft::attributes(core, environment, flag)).collect();
-    read.into_iter().filter(|name| !is_allowed(name)).collect()
+    let read = flags.iter().flat_map(|flag| draft::attributes(core, environment, flag));
+    uncovered(read.collect::<BTreeSet<_>>(), &core.usage.samples.status(environment).attributes)
 }
 
-/// Whether the sample has every attribute that the changed parts read.
-pub(super) fn is_replayable(core: &Core, environment: &str, [before, after]: [&Flag; 2]) -> bool {
-    let difference = |flag: &Flag, other: &Flag| Flag {
+fn uncovered(names: impl IntoIterator<Item = String>, paths: &[String]) -> Vec<String> {
+    names.into_iter().filter(|name| !paths.iter().any(|path| covers(path, name))).collect()
+}
+
+/// The rules, targeting and prerequisites that each definition has and the other lacks.
+fn differences([before, after]: [&Flag; 2]) -> [Flag; 2] {
+    [(before, after), (after, before)].map(|(flag, other)| Flag {
         name: flag.name.clone(),
         rules: draft::rules_only_in(flag, other).cloned().collect(),
         targeting: if flag.targeting == other.targeting { String::new() } else { flag.targeting.clone() },
@@ -183,10 +152,201 @@ pub(super) fn is_replayable(core: &Core, environment: &str, [before, after]: [&F
             .cloned()
             .collect(),
         ..Flag::default()
-    };
-    unsampled(core, environment, &[&difference(before, after), &difference(after, before)]).is_empty()
+    })
 }
 
+/// The sampled users on whom a change can be replayed.
+pub(super) struct Sampled {
+    pub users: Replayable,
+    /// Attributes that the changed parts read and no context has. There are then no contexts.
+    missing: Vec<String>,
+    /// Attributes that only unchanged rules read and no context has.
+    ignored: Vec<String>,
+}
+
+pub(super) fn sampled_users(
+    core: &Core,
+    environment: &str,
+    flags @ [before, _]: [&Flag; 2],
+    limit: usize,
+) -> Sampled {
+    let samples = &core.usage.samples;
+    let kept = samples.status(environment).rule_attributes;
+    let with =
+        |names: &[String]| samples.replayable(&core.replica, environment, key_of(before), names, limit);
+    let (all, needed) =
+        (unsampled(core, environment, &flags), unsampled(core, environment, &differences(flags).each_ref()));
+    let (missing, mut ignored) = (uncovered(needed.clone(), &kept), uncovered(all.clone(), &kept));
+    let available = uncovered(all.clone(), &ignored);
+    let mut users = with(&available);
+    if !missing.is_empty() {
+        (users.audience.contexts, users.units) = Default::default();
+    } else if users.units.len() < MIN_SAMPLED_USERS && available.len() > needed.len() {
+        // A rule that was saved a moment ago must not keep other changes from being assessed.
+        (users, ignored) = (with(&needed), uncovered(all, &needed));
+    }
+    Sampled { users, missing, ignored }
+}
+
+/// Who a draft changes.
+struct Replay {
+    inputs: impact::Request,
+    /// Set if `inputs` is about the draft at 100%.
+    percentage: Option<Percentage>,
+    sampled: Sampled,
+    from_listed_users: bool,
+}
+
+/// Replays the flag's sampled users, or takes the listed users where those tell more.
+fn replay(
+    core: &Core,
+    environment: &str,
+    flags @ [before, after]: [&Flag; 2],
+    listed: Option<&ListedUsers>,
+) -> Result<Replay, Status> {
+    let sampled = sampled_users(core, environment, flags, usize::MAX);
+    let (audience, listed_attributes) =
+        (&sampled.users.audience, core.usage.samples.status(environment).attributes);
+    let changes = |after: &Flag| -> Result<Vec<bool>, Status> {
+        let comparison = Comparison::new(core, environment, before, after)?;
+        Ok(audience.contexts.iter().map(|context| comparison.change(context).is_some()).collect())
+    };
+    let (mut changed, mut percentage) = (changes(after)?, Percentage::of(before, after));
+    if let Some(whole) = percentage.as_ref().map(|own| changes(&own.whole)).transpose()? {
+        // A split that reshuffles its users also takes the variant away from some.
+        if changed.iter().zip(&whole).all(|(by_draft, by_whole)| by_draft <= by_whole) {
+            changed = whole;
+        } else {
+            percentage = None;
+        }
+    }
+    let listed = listed.filter(|listed| {
+        let is_better = if changed.len() < MIN_SAMPLED_USERS {
+            listed.tested > changed.len() as u64
+        } else {
+            listed.changed > 0 && !changed.contains(&true)
+        };
+        let has = |name: &String| listed.attributes.iter().any(|own| covers(own, name) || covers(name, own));
+        is_better
+            && differences(flags)
+                .iter()
+                .all(|part| draft::attributes(core, environment, part).iter().all(has))
+    });
+    let segments = |context: &Struct| {
+        let values = listed_attributes.iter().filter_map(|name| {
+            let value = sample::attribute(context, name)?;
+            let text = if let Some(ValueKind::StringValue(text)) = &value.kind {
+                text.clone()
+            } else {
+                value_text(value)
+            };
+            Some((name.clone(), text))
+        });
+        values.collect()
+    };
+    let sample = match listed {
+        Some(listed) => {
+            as_sample(listed, audience.daily_users, percentage.as_ref().map_or(1.0, Percentage::share))
+        }
+        None => {
+            let users = audience.contexts.iter().zip(changed);
+            users.map(|(context, changed)| Replayed { changed, segments: segments(context) }).collect()
+        }
+    };
+    let inputs = impact::Request {
+        sample,
+        population: audience.daily_users,
+        population_error: audience.error,
+        ..impact::Request::default()
+    };
+    Ok(Replay { inputs, percentage, sampled, from_listed_users: listed.is_some() })
+}
+
+/// A sample with the listed users' share of changes. One that is larger than a day's users would be taken for them.
+fn as_sample(listed: &ListedUsers, daily_users: u64, stage: f64) -> Vec<Replayed> {
+    let is_longer = daily_users >= MIN_SCALED_USERS && listed.tested / 2 > daily_users;
+    let size = if is_longer { daily_users } else { listed.tested }.min(MAX_LISTED_USERS);
+    let changed = (listed.changed as f64 * size as f64 / listed.tested as f64 / stage).ceil() as u64;
+    (0..size).map(|user| Replayed { changed: user < changed, ..Replayed::default() }).collect()
+}
+
+impl Replay {
+    fn notes(&self, is_disabled: bool) -> Option<String> {
+        let Sampled { users, missing, ignored } = &self.sampled;
+        Some(if self.from_listed_users {
+            "The shares come from the listed users, and hold only if those are typical of the flag's users."
+                .to_owned()
+        } else if !missing.is_empty() {
+            return None;
+        } else if is_disabled {
+            "Sampling is off; run `featureops impact sample --enable`.".to_owned()
+        } else if !ignored.is_empty() {
+            format!(
+                "The flag reads attributes that are not sampled; run `featureops impact sample --add {}`.",
+                ignored.join(",")
+            )
+        } else if users.audience.whole_environment {
+            "No sampled user requested this flag, so the estimates cover all users of the environment."
+                .to_owned()
+        } else {
+            return None;
+        })
+    }
+
+    fn why_unknown(&self) -> String {
+        match self.sampled.missing.join(",") {
+            missing if missing.is_empty() || self.from_listed_users => {
+                "Too few users were sampled to say who is affected. Pass --users FILE, or try again when there is more \
+                 traffic."
+                    .to_owned()
+            }
+            missing => format!(
+                "Cannot tell who is affected, because the sample does not keep {missing}. Pass --users FILE, or run \
+                 `featureops impact sample --add {missing}`."
+            ),
+        }
+    }
+
+    /// The affected users' part of the recorded revenue, if enough sampled users have some.
+    fn exposed_revenue(&self, recorded: &Recorded) -> Option<impact::Interval> {
+        let users =
+            Some(&self.sampled.users).filter(|users| !self.from_listed_users && !users.units.is_empty())?;
+        let affected = users.units.iter().zip(&self.inputs.sample).filter(|(_, user)| user.changed);
+        let (all, affected) =
+            (recorded.of(users.all_units.iter().copied()), recorded.of(affected.map(|(unit, _)| *unit)));
+        impact::exposed_revenue(recorded.per_day, &all, &affected)
+    }
+}
+
+fn check(core: &Core, environment: &str, request: &AssessImpactRequest) -> Result<(), Status> {
+    if request.guardrails.len() > MAX_GUARDRAILS {
+        return Err(refusal::invalid(
+            "guardrails",
+            request.guardrails.len(),
+            format!("name at most {MAX_GUARDRAILS}"),
+        ));
+    }
+    let is_invalid =
+        |own: &&ListedUsers| own.changed > own.tested || own.attributes.len() > MAX_LISTED_ATTRIBUTES;
+    if let Some(listed) = request.listed_users.as_ref().filter(is_invalid) {
+        let message = format!(
+            "changed must not exceed tested, and at most {MAX_LISTED_ATTRIBUTES} attributes are allowed"
+        );
+        return Err(refusal::invalid("listed_users", listed.changed, message));
+    }
+    if !request.stages.iter().all(|share| *share > 0.0 && *share <= 1.0) {
+        return Err(refusal::invalid("stages", "", "every stage must be above 0% and at most 100%"));
+    }
+    let is_unknown = |key: &&String| core.replica.read(|state| state.metric(environment, key)).is_none();
+    request
+        .guardrails
+        .iter()
+        .find(is_unknown)
+        .map_or(Ok(()), |key| Err(refusal::not_found("guardrails", key)))
+}
+
+/// An assessment without the event history.
+///
 /// # Errors
 /// The draft, the stages or a guardrail is invalid.
 pub fn assess(
@@ -195,47 +355,101 @@ pub fn assess(
     current: &Flag,
     request: AssessImpactRequest,
 ) -> Result<ImpactAssessment, Status> {
-    if request.guardrails.len() > MAX_GUARDRAILS {
-        return Err(refusal::invalid(
-            "guardrails",
-            request.guardrails.len(),
-            format!("name at most {MAX_GUARDRAILS}"),
-        ));
-    }
-    let is_unknown = |key: &&String| core.replica.read(|state| state.metric(environment, key)).is_none();
-    if let Some(key) = request.guardrails.iter().find(is_unknown) {
-        return Err(refusal::not_found("guardrails", key));
-    }
-    let models::Serving { model, version, mut notes } =
-        core.replica.read(|state| models::serving(state, Kind::Impact));
-    let is_implied = request.draft.is_none();
-    let next = draft::apply(current, request.draft)?;
-    if is_implied {
+    assess_with(core, &History::default(), environment, current, request)
+}
+
+/// `current` may come from [`draft::before_creation`]. It blocks.
+///
+/// # Errors
+/// The draft, the stages or a guardrail is invalid, or the named revenue has no recorded values.
+pub fn assess_with(
+    core: &Core,
+    history: &History,
+    environment: &str,
+    current: &Flag,
+    request: AssessImpactRequest,
+) -> Result<ImpactAssessment, Status> {
+    check(core, environment, &request)?;
+    let key = key_of(current);
+    let (models::Serving { model, version, mut notes }, shared, now_ms, new_flag) =
+        core.replica.read(|state| {
+            let is_new = state.flag(environment, key).is_none();
+            (
+                models::serving(state, Kind::Impact),
+                state.environment(environment),
+                state.log_time_ms(),
+                is_new,
+            )
+        });
+    let next = draft::apply(current, request.draft.clone())?;
+    if request.draft.is_none() {
         notes.push(format!(
             "No draft was given, so this assesses making `{}` the default.",
             next.default_variant()
         ));
     }
-    if current.trip.is_some() || current.allocation.is_some() || (current.disabled && next.disabled) {
+    let creation = new_flag.then(|| match &current.default_variant {
+        Some(variant) => {
+            format!("`{key}` does not exist yet. The default in callers' code is taken to be `{variant}`.")
+        }
+        None => format!(
+            "`{key}` does not exist yet. Every variant is taken to differ from the default in callers' code."
+        ),
+    });
+    let is_hidden =
+        current.trip.is_some() || current.allocation.is_some() || (current.disabled && next.disabled);
+    if is_hidden {
         notes.push(
             "The flag is tripped, disabled or in an experiment, which can hide the draft's effect."
                 .to_owned(),
         );
     }
-    let mut inputs = replay(core, environment, [current, &next], &mut notes)?;
+    let mut replay = replay(core, environment, [current, &next], request.listed_users.as_ref())?;
+    notes.extend(
+        creation.clone().into_iter().chain(replay.notes(core.usage.samples.status(environment).disabled)),
+    );
+    let whole = replay.percentage.as_ref().map_or(&next, |percentage| &percentage.whole);
+    let values = [current, whole].map(|flag| fixed_value(flag, &shared, now_ms));
+    let no_change =
+        why_nobody_is_affected(current, &next, matches!(values, [Some(old), Some(new)] if old == new));
+    let mut known = Knowledge::default();
+    known.changes_everyone = matches!(values, [Some(old), Some(new)] if old != new);
+
     let experiments = experiments(&core.replica, environment);
     let baselines = baselines(core, environment, &experiments);
-    inputs.stages = if request.stages.is_empty() { ramp_stages(current, &next) } else { request.stages };
-    inputs.revenue_per_user = request.revenue_per_user.or_else(|| {
-        let revenue = baselines.get(REVENUE).map(|(metric, days)| metric.mean.max(0.0) / days);
-        notes.push(match revenue {
-            Some(each) => {
-                format!("Revenue of {each:.2} per user and day is estimated from the metric `{REVENUE}`.")
+    replay.inputs.revenue_per_user = request.revenue_per_user;
+    if request.revenue_per_user.is_none() && no_change.is_none() {
+        let (state, named) = (core.replica.copy(), &request.revenue_metric);
+        let metric = if named.is_empty() { REVENUE } else { named };
+        if let Some(recorded) = Recorded::read(history, &state, environment, named) {
+            known.exposed_revenue = replay.exposed_revenue(&recorded);
+            let users = daily_users(&state, environment).max(replay.inputs.sample.len() as f64);
+            replay.inputs.revenue_per_user = (users >= 1.0).then(|| recorded.per_day / users);
+            notes.push(recorded.note);
+            if known.exposed_revenue.is_none() && !replay.inputs.sample.is_empty() {
+                notes.push(
+                    "Too few of those users are sampled, so affected users are taken to be average."
+                        .to_owned(),
+                );
             }
-            None => "Pass --revenue-per-user to estimate the revenue at risk.".to_owned(),
-        });
-        revenue
-    });
+        } else if let Some(each) = baselines.get(metric).map(|(metric, days)| metric.mean.max(0.0) / days) {
+            replay.inputs.revenue_per_user = Some(each);
+            notes.push(format!(
+                "Revenue of {each:.2} per user and day is estimated from the metric `{metric}`."
+            ));
+        } else if named.is_empty() {
+            notes.push("Pass --revenue-per-user to estimate the revenue at risk.".to_owned());
+        } else {
+            let message = "has no recorded values in the last 14 days; see 'featureops event list'";
+            return Err(refusal::invalid("revenue_metric", named, message));
+        }
+    }
+    let inputs = &mut replay.inputs;
+    inputs.stages = if request.stages.is_empty() { ramp_stages(current, &next) } else { request.stages };
+    if let Some(percentage) = &replay.percentage {
+        let stages = if inputs.stages.is_empty() { &[1.0] } else { inputs.stages.as_slice() };
+        inputs.stages = stages.iter().map(|stage| stage * percentage.share()).collect();
+    }
     inputs.metrics = if request.guardrails.is_empty() {
         baselines.into_values().map(|(metric, _)| metric).take(MAX_GUARDRAILS).collect()
     } else {
@@ -247,39 +461,43 @@ pub fn assess(
             .collect()
     };
     core.replica.read(|state| {
-        let start_ms = request.start_time.map_or(state.log_time_ms(), |start| millis(Some(start)));
+        let start_ms = request.start_time.map_or(now_ms, |start| millis(Some(start)));
         inputs.change = change(state, environment, [current, &next], &experiments, start_ms);
-        let guarded = state.guard_plan(environment, key_of(current)).map_or(0, |plan| plan.rules.len());
+        let guarded = state.guard_plan(environment, key).map_or(0, |plan| plan.rules.len());
         inputs.change.guardrails = request.guardrails.len().max(guarded) as u32;
         inputs.hourly_traffic = read::hourly_traffic(state, environment);
     });
-    let mut assessed = impact::assess(&model, &inputs)
-        .map_err(|error| refusal::invalid("request", key_of(current), error))?;
-    // Only now, so that an invalid draft or plan is still rejected.
-    if let Some(note) = why_nobody_is_affected(current, &next) {
-        return Ok(ImpactAssessment {
-            flag: key_of(current).to_owned(),
-            sampled_users: inputs.sample.len() as u64,
-            daily_users: inputs.population,
-            risk_level: "none".to_owned(),
-            notes: vec![note.to_owned()],
-            ..ImpactAssessment::default()
-        });
-    }
-    notes.append(&mut assessed.notes);
-    Ok(ImpactAssessment {
-        flag: key_of(current).to_owned(),
-        sampled_users: inputs.sample.len() as u64,
+    // Also for a draft that affects nobody, so that an invalid plan is rejected.
+    let mut forecast =
+        impact::forecast(&model, inputs, &known).map_err(|error| refusal::invalid("request", key, error))?;
+    let listed = request.listed_users.filter(|_| replay.from_listed_users);
+    let subject = ImpactAssessment {
+        flag: key.to_owned(),
+        sampled_users: listed.map_or(inputs.sample.len() as u64, |listed| listed.tested),
         daily_users: inputs.population,
-        model_version: version,
-        notes,
-        ..message(assessed)
-    })
+        from_listed_users: replay.from_listed_users,
+        new_flag,
+        ..ImpactAssessment::default()
+    };
+    let no_change = no_change.map(str::to_owned).or_else(|| match forecast.reach {
+        Reach::Nobody { at_most } if !is_hidden && replay.sampled.ignored.is_empty() => Some(format!(
+            "None of {} replayed users gets another value. Up to {:.2}% of all users could.",
+            count_text(subject.sampled_users),
+            at_most * 100.0
+        )),
+        _ => None,
+    });
+    if let Some(note) = no_change {
+        let notes = [note].into_iter().chain(creation).collect();
+        return Ok(ImpactAssessment { risk_level: "none".to_owned(), notes, ..subject });
+    }
+    notes.append(&mut forecast.assessment.notes);
+    Ok(message(forecast, &replay, ImpactAssessment { model_version: version, notes, ..subject }))
 }
 
 /// The reason why a draft needs no forecast, if its definition alone shows that.
-fn why_nobody_is_affected(current: &Flag, next: &Flag) -> Option<&'static str> {
-    if serving(current) == serving(next) {
+fn why_nobody_is_affected(current: &Flag, next: &Flag, has_same_value: bool) -> Option<&'static str> {
+    if has_same_value || serving(current) == serving(next) {
         Some("The draft does not change what any user gets, so there is nothing to roll out.")
     } else if current.disabled && next.disabled && current.trip.is_none() {
         Some("The flag stays disabled, so no user is affected until it is enabled.")
@@ -288,45 +506,30 @@ fn why_nobody_is_affected(current: &Flag, next: &Flag) -> Option<&'static str> {
     }
 }
 
-/// The parts of a flag that decide which value a user gets: no descriptions, rule ids or unused variants.
-fn serving(flag: &Flag) -> Flag {
-    let serves_safe = flag.trip.is_some() || flag.stale_after_seconds > 0;
-    let safe_variant = flag.safe_variant.clone().filter(|_| serves_safe);
-    let mut used: BTreeSet<&String> =
-        flag.default_variant.iter().chain(&safe_variant).chain(flag.forced.values()).collect();
-    used.extend(flag.allocation.iter().flat_map(|allocation| &allocation.variants));
-    for serve in flag.rules.iter().filter_map(|rule| rule.serve.as_ref()) {
-        match serve {
-            Serve::Variant(variant) => used.extend([variant]),
-            Serve::Split(split) => used.extend(split.variants.iter().map(|part| &part.variant)),
-            Serve::Ramp(ramp) => used.extend([&ramp.variant, &ramp.otherwise]),
-        }
+fn message(forecast: Forecast, replay: &Replay, mut subject: ImpactAssessment) -> ImpactAssessment {
+    let Forecast { assessment: assessed, reach, exposed_revenue, .. } = forecast;
+    subject.risk_level = assessed.level.as_str().to_owned();
+    if let Reach::Unknown { lowest_risk } = reach {
+        (subject.risk_level, subject.lowest_risk) = ("unknown".to_owned(), Some(lowest_risk));
+        subject.unknown_reason = replay.why_unknown();
+        subject.notes.insert(0, subject.unknown_reason.clone());
     }
-    let mut variants = flag.variants.clone();
-    // JsonLogic can compute the name of any variant.
-    variants.retain(|name, _| used.contains(name) || !flag.targeting.is_empty());
-    Flag {
-        variants,
-        safe_variant,
-        default_variant: flag.default_variant.clone(),
-        rules: flag.rules.iter().map(|rule| Rule { id: String::new(), ..rule.clone() }).collect(),
-        targeting: flag.targeting.clone(),
-        prerequisites: flag.prerequisites.clone(),
-        forced: flag.forced.clone(),
-        disabled: flag.disabled,
-        stale_after_seconds: flag.stale_after_seconds,
-        ..Flag::default()
-    }
-}
-
-fn message(assessed: impact::Assessment) -> ImpactAssessment {
+    let is_blind = subject.lowest_risk.is_some() && replay.inputs.sample.is_empty();
+    let served = |share| replay.percentage.as_ref().map_or(share, |percentage| percentage.served(share));
     let interval = |impact::Interval { estimate, low, high }| Some(Interval { estimate, low, high });
-    let stages = assessed.stages.into_iter().map(|stage| Stage {
-        share: stage.share,
-        affected_share: interval(stage.affected_share),
-        affected_users: interval(stage.affected_users),
-        revenue_at_risk: stage.revenue_at_risk.and_then(interval),
-        ..Stage::default()
+    let stages = assessed.stages.into_iter().enumerate().map(|(at, stage)| {
+        let share = served(stage.share);
+        if is_blind {
+            return Stage { share, ..Stage::default() };
+        }
+        Stage {
+            share,
+            affected_share: interval(stage.affected_share),
+            affected_users: interval(stage.affected_users),
+            revenue_at_risk: stage.revenue_at_risk.and_then(interval),
+            exposed_revenue: exposed_revenue.get(at).copied().and_then(interval),
+            expected_loss: stage.revenue_at_risk.map(|loss| loss.estimate * assessed.risk),
+        }
     });
     let segments =
         assessed.segments.into_iter().filter(|segment| segment.sampled >= MIN_SEGMENT_USERS).map(|segment| {
@@ -338,20 +541,20 @@ fn message(assessed: impact::Assessment) -> ImpactAssessment {
                 affected_users: interval(segment.affected_users),
             }
         });
-    let planned = |impact::PlannedStage { share, hold_hours }| PlannedStage { share, hold_hours };
+    let planned =
+        |impact::PlannedStage { share, hold_hours }| PlannedStage { share: served(share), hold_hours };
     let guardrail =
         |impact::Guardrail { metric, limit, minimum_users }| Guardrail { metric, limit, minimum_users };
     ImpactAssessment {
         stages: stages.collect(),
         segments: segments.collect(),
         risk: assessed.risk,
-        risk_level: assessed.level.as_str().to_owned(),
         factors: assessed.factors.into_iter().map(factor).collect(),
-        recommended_start_share: assessed.start_share,
+        recommended_start_share: served(assessed.start_share),
         recommended_stages: assessed.plan.into_iter().map(planned).collect(),
         recommended_guardrails: assessed.guardrails.into_iter().map(guardrail).collect(),
         recommended_window: assessed.window.description,
         from_prior: assessed.from_prior,
-        ..ImpactAssessment::default()
+        ..subject
     }
 }

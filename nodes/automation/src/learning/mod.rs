@@ -4,6 +4,8 @@ pub mod draft;
 mod examples;
 pub mod impact;
 pub mod models;
+mod revenue;
+pub mod scans;
 pub mod stale;
 pub(crate) mod training;
 pub mod uplift;

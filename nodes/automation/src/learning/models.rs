@@ -1,7 +1,7 @@
 //! Stored models: which version serves, and which node trains the next.
 
 use featureops_core::replication::replica::Replica;
-use featureops_learning::{Kind, Model};
+use featureops_learning::{Kind, Model, stale};
 use featureops_proto::v1::{self, member::Mark, training_run};
 use featureops_state::State;
 use featureops_state::store::{ABSENT, CLUSTER, record_name};
@@ -41,6 +41,13 @@ pub fn serving(state: &State, kind: Kind) -> Serving {
                 wanted = version.replaced_version;
             }
         }
+    }
+    if let Some(model) = stale::without_hindsight(&serving.model) {
+        serving.model = model;
+        serving.notes.push(format!(
+            "Version {} learned from evidence recorded after the flags' code was removed, so only its dates are used.",
+            serving.version
+        ));
     }
     if serving.model.is_prior() {
         serving

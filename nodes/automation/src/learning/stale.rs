@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use featureops_core::refusal::clip;
 use featureops_core::replication::replica::Replica;
 use featureops_core::usage::{day_of, read};
+use featureops_evaluation::flagd::possible_results;
 use featureops_learning::Kind;
-use featureops_learning::stale::{self, Action, CodeReferences, DailyUsage, FlagHistory, FlagType};
+use featureops_learning::stale::{self, Action, DailyUsage, FlagFacts, FlagHistory, FlagType, Import};
 use featureops_proto::timestamp;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::stale_assessment::Category;
 use featureops_proto::v1::{
-    self, CleanupDecision, Flag, Purpose, StaleAssessment, StaleReport, cleanup_decision,
+    self, CleanupDecision, Environment, Flag, FlagVersionRecord, Purpose, StaleAssessment, StaleReport,
+    cleanup_decision,
 };
 use featureops_state::State;
 use featureops_state::learning::{DAY_MS, USAGE};
@@ -19,13 +21,16 @@ use featureops_state::store::Resource as _;
 use prost::Message as _;
 use tonic::Status;
 
+use super::draft::serving;
 use super::models::{self, Serving};
+use super::scans::Scans;
 use super::{factor, flags, key_of, millis, record_id, versions};
 
 /// The id of an environment's weekly report.
 pub const WEEKLY: &str = "weekly";
 const MAX_WEEKLY_FLAGS: usize = 100;
-const MAX_LOCATIONS: usize = 10;
+/// Flags of each category that the weekly notification names.
+const MAX_ANNOUNCED_FLAGS: usize = 10;
 
 /// What the assessments of one environment share.
 pub struct Evidence<'a> {
@@ -37,15 +42,15 @@ pub struct Evidence<'a> {
     tracked_since_day: i64,
     /// When any of an owner's flags last changed.
     owner_active_ms: BTreeMap<String, i64>,
-    /// All repositories together.
-    code: v1::CodeScan,
-    /// The time and repository of the oldest scan.
-    oldest_scan: Option<(i64, String)>,
+    /// The environment's shared rules.
+    shared: Environment,
+    scans: Scans,
 }
 
 impl<'a> Evidence<'a> {
     pub fn load(replica: &'a Replica, environment: &'a str) -> Self {
-        let mut evidence = replica.read(|state| Self {
+        let scans = Scans::load(replica, environment);
+        replica.read(|state| Self {
             replica,
             environment,
             now_ms: state.log_time_ms(),
@@ -53,34 +58,17 @@ impl<'a> Evidence<'a> {
             hidden_clients: read::hidden_clients(state, environment),
             tracked_since_day: read::tracked_since_day(state),
             owner_active_ms: owner_activity(state, environment),
-            code: v1::CodeScan::default(),
-            oldest_scan: None,
-        });
-        let next =
-            |after: &str| replica.read(|state| state.stored_in::<v1::CodeScan>(environment, after).next());
-        for scan in std::iter::successors(next(""), |last| next(&last.id)) {
-            evidence.code.dynamic_keys = evidence.code.dynamic_keys.saturating_add(scan.value.dynamic_keys);
-            for (key, found) in scan.value.references {
-                let all = evidence.code.references.entry(key).or_default();
-                all.count = all.count.saturating_add(found.count);
-                let locations = found.locations.iter().take(MAX_LOCATIONS - all.locations.len());
-                all.locations.extend(locations.map(|location| format!("{}: {location}", scan.id)));
-            }
-            evidence.oldest_scan = evidence.oldest_scan.into_iter().chain([(scan.update_ms, scan.id)]).min();
-        }
-        evidence
-    }
-
-    fn references(&self, key: &str) -> Option<v1::CodeReferences> {
-        self.oldest_scan.as_ref().map(|_| self.code.references.get(key).cloned().unwrap_or_default())
+            shared: state.environment(environment),
+            scans,
+        })
     }
 
     fn kept(&self, key: &str) -> Option<CleanupDecision> {
         Some(self.replica.read(|state| state.stored(self.environment, &record_id(key, "keep")))?.value)
     }
 
-    /// The history of `flag`, which may be an earlier version, up to a time.
-    fn history(&self, flag: &Flag, until_ms: i64) -> FlagHistory {
+    /// What is known about `flag`, which may be an earlier version, up to a time.
+    fn facts(&self, flag: &Flag, until_ms: i64) -> FlagFacts {
         let (environment, key) = (self.environment, key_of(flag));
         let (usage, dependents) = self.replica.read(|state| {
             (
@@ -99,38 +87,65 @@ impl<'a> Evidence<'a> {
             .max();
         let ramp_end_ms = super::draft::ramps(flag).map(|ramp| millis(ramp.end_time).min(until_ms)).max();
         let days = usage.days.into_iter().filter(|day| millis(day.start_time) <= until_ms);
-        FlagHistory {
+        let (arrived_ms, changes) = (millis(flag.create_time), serving_changes(&versions, flag.flag_version));
+        let origin = flag.origin.clone().unwrap_or_default();
+        let created_ms = origin.create_time.map_or(arrived_ms, |time| millis(Some(time)).min(arrived_ms));
+        let changed_ms = changes
+            .last_ms
+            .or(origin.update_time.map(|time| millis(Some(time)).min(until_ms)))
+            .unwrap_or(created_ms);
+        // An export does not list a flag's changes, but a release that is on there has been rolled out.
+        let is_release = matches!(flag.purpose(), Purpose::Release | Purpose::Experiment);
+        let was_rolled_out = flag.origin.is_some() && (is_release || origin.stale);
+        let fixed = fixed_variant(flag, &self.shared, until_ms);
+        let value = fixed.and_then(|name| flag.variants.get(name)).filter(|_| !flag.disabled);
+        let history = FlagHistory {
             key: key.to_owned(),
             flag_type: flag_type(flag),
-            created_day: day_of(millis(flag.create_time)),
-            changed_day: day_of(millis(flag.update_time).max(ramp_end_ms.unwrap_or(0))),
-            tracked_since_day: self.tracked_since_day,
+            created_day: day_of(created_ms),
+            changed_day: day_of(changed_ms.max(ramp_end_ms.unwrap_or(0))),
+            tracked_since_day: self.tracked_since_day.max(day_of(arrived_ms)),
             usage: days
                 .map(|day| DailyUsage { day: day_of(millis(day.start_time)), variants: day.variants })
                 .collect(),
-            fixed_variant: fixed_variant(flag, until_ms).cloned(),
-            serves_false: fixed_value(flag, until_ms)
-                .is_some_and(|value| matches!(value.kind, Some(prost_types::value::Kind::BoolValue(false)))),
+            fixed_variant: fixed.cloned(),
+            serves_false: value.is_some_and(|value| *value == false.into()),
             disabled: flag.disabled,
-            changes: u32::try_from(flag.flag_version).unwrap_or(u32::MAX),
+            changes: 1 + changes.count + u32::from(was_rolled_out),
             running_experiment: flag.allocation.is_some(),
             dependents: dependents as u32,
             hidden_clients: self.hidden_clients,
             owner_active_day: self.owner_active_ms.get(&flag.owner).copied().map(day_of),
-            code: self.oldest_scan.as_ref().zip(self.references(key)).map(|((scan_ms, _), found)| {
-                CodeReferences {
-                    scan_day: day_of(*scan_ms),
-                    references: found.count,
-                    dynamic_keys: self.code.dynamic_keys,
-                }
-            }),
+            code: self.scans.evidence(key),
             kept_day: kept_ms.map(day_of),
+        };
+        let mut facts = FlagFacts::new(history, self.scans.doubt(key, arrived_ms));
+        if flag.origin.is_some() {
+            let (import, is_unchanged) = (facts.import.insert(Import::default()), changes.last_ms.is_none());
+            (import.day, import.source) = (day_of(arrived_ms), origin.source);
+            import.is_undated = is_unchanged && origin.update_time.is_none();
+            import.is_stale = is_unchanged && origin.stale;
         }
+        facts
+    }
+
+    /// Adds a flag to the report on which challengers are tried out.
+    pub(super) fn add_to(&self, report: &mut stale::Report, flag: &Flag) {
+        report.add(&self.facts(flag, self.now_ms), day_of(self.now_ms));
     }
 
     /// A training example. `flag` is the version before the action.
     pub fn decision(&self, flag: &Flag, action: cleanup_decision::Action, time_ms: i64) -> CleanupDecision {
-        let decision = stale::Decision::new(&self.history(flag, time_ms), action_of(action), day_of(time_ms));
+        let (history, day) = (self.facts(flag, time_ms).history, day_of(time_ms));
+        let last_day = history.last_day_in_code(self.scans.last_reference_day(&history.key));
+        let decision = match last_day.filter(|_| action == cleanup_decision::Action::Archive) {
+            Some(last_day) => {
+                let then_ms = time_ms.min((last_day + 1) * DAY_MS - 1);
+                let then = self.facts(&self.version_at(flag, then_ms), then_ms).history;
+                stale::Decision::archive(then, day_of(then_ms), day)
+            }
+            None => stale::Decision::new(&history, action_of(action), day),
+        };
         CleanupDecision {
             flag: decision.key,
             action: action.into(),
@@ -140,12 +155,28 @@ impl<'a> Evidence<'a> {
         }
     }
 
+    /// The flag as it was defined at a time. Teams often switch a flag off after they have removed its code.
+    fn version_at(&self, flag: &Flag, time_ms: i64) -> Flag {
+        let mut versions = versions(self.replica, self.environment, key_of(flag));
+        versions
+            .retain(|version| version.flag_version <= flag.flag_version && millis(version.time) <= time_ms);
+        let flag_version = versions.last().map_or(flag.flag_version, |version| version.flag_version);
+        let definition = versions.into_iter().rev().find_map(|version| version.definition);
+        Flag {
+            name: flag.name.clone(),
+            create_time: flag.create_time,
+            origin: flag.origin.clone(),
+            flag_version,
+            ..definition.unwrap_or_else(|| flag.clone())
+        }
+    }
+
     /// A reason against removal that lies outside the flag's own history.
     fn objection(&self, state: &State, flag: &Flag) -> Option<&'static str> {
-        let key = key_of(flag);
+        let (key, value) = (key_of(flag), fixed_value(flag, &self.shared, self.now_ms));
         let differs = |other: &String| {
             state.flag(other, key).is_some_and(|there| {
-                !there.archived && fixed_value(&there, self.now_ms) != fixed_value(flag, self.now_ms)
+                !there.archived && fixed_value(&there, &state.environment(other), self.now_ms) != value
             }) && (read::flag_usage(state, other, key, 14).evaluations > 0
                 || read::hidden_clients(state, other))
         };
@@ -161,9 +192,9 @@ impl<'a> Evidence<'a> {
     /// # Errors
     /// The model is not a stale-flag model.
     pub fn explain(&self, flag: &Flag) -> Result<StaleAssessment, Status> {
-        let assessed =
-            stale::assess(&self.serving.model, &self.history(flag, self.now_ms), day_of(self.now_ms))
-                .map_err(|error| Status::internal(error.to_string()))?;
+        let facts = self.facts(flag, self.now_ms);
+        let assessed = stale::assess_facts(&self.serving.model, &facts, day_of(self.now_ms))
+            .map_err(|error| Status::internal(error.to_string()))?;
         let (key, mut reasons) = (key_of(flag), assessed.reasons);
         let category = match assessed.category {
             stale::Category::SafeToRemove => match self.replica.read(|state| self.objection(state, flag)) {
@@ -184,6 +215,14 @@ impl<'a> Evidence<'a> {
         );
         let usage =
             self.replica.read(|state| read::flag_usage(state, self.environment, key, read::DEFAULT_DAYS));
+        let (code, mut notes) = (self.scans.references(key), self.notes());
+        match facts.doubt() {
+            Some(doubt) if reasons.iter().all(|reason| reason != doubt) => notes.push(format!("{doubt}.")),
+            None if code.as_ref().is_some_and(|code| code.count == 0) => {
+                notes.extend(self.scans.unknown_keys_note())
+            }
+            _ => {}
+        }
         Ok(StaleAssessment {
             flag: assessed.key,
             category: category.into(),
@@ -191,11 +230,11 @@ impl<'a> Evidence<'a> {
             stale_time: assessed.stale_day.map(|day| timestamp(day * DAY_MS)),
             reasons,
             owner: clip(&flag.owner),
-            fixed_value: fixed_value(flag, self.now_ms).cloned(),
+            fixed_value: fixed_value(flag, &self.shared, self.now_ms).cloned(),
             usage: Some(v1::FlagUsage { days: Vec::new(), hidden_clients: self.hidden_clients, ..usage }),
-            code: self.references(key),
+            code,
             factors: assessed.factors.into_iter().map(factor).collect(),
-            notes: self.notes(),
+            notes,
         })
     }
 
@@ -207,7 +246,7 @@ impl<'a> Evidence<'a> {
                     .to_owned(),
             );
         }
-        match &self.oldest_scan {
+        match self.scans.oldest().map(|scan| (&scan.time_ms, &scan.repository)) {
             None => notes.push("No code references are known; run `featureops stale scan PATH --upload`.".to_owned()),
             Some((time_ms, repository)) if day_of(self.now_ms) - day_of(*time_ms) > 30 => notes.push(format!(
                 "Code references are ignored because the scan of {repository} is over 30 days old; upload it again or \
@@ -256,6 +295,65 @@ impl<'a> Evidence<'a> {
     }
 }
 
+/// The text of the weekly notification. `None` if there is nothing to do.
+pub(super) fn announcement(environment: &str, report: &StaleReport) -> Option<String> {
+    let total =
+        |category: Category| report.totals.get(category.as_str_name()).map_or(0, |count| *count as usize);
+    let (safe, review) = (total(Category::SafeToRemove), total(Category::Review));
+    let mut lines = vec![format!("Stale flags in {environment}: {safe} safe to remove, {review} to review.")];
+    for (category, title) in [(Category::SafeToRemove, "Safe to remove"), (Category::Review, "Review")] {
+        let flags = report.flags.iter().filter(|flag| flag.category() == category).take(MAX_ANNOUNCED_FLAGS);
+        let mut names: Vec<String> = flags
+            .map(
+                |StaleAssessment { flag, owner, .. }| {
+                    if owner.is_empty() { flag.clone() } else { format!("{flag} ({owner:.60})") }
+                },
+            )
+            .collect();
+        if !names.is_empty() {
+            let more = total(category).saturating_sub(names.len());
+            names.extend((more > 0).then(|| format!("and {more} more")));
+            lines.push(format!("{title}: {}", names.join(", ")));
+        }
+    }
+    lines.push(format!("Details: featureops stale report --environment {environment}"));
+    (safe + review > 0).then(|| lines.join("\n"))
+}
+
+/// Changes of what a flag serves, after its creation.
+#[derive(Debug, Default, PartialEq)]
+struct Changes {
+    count: u32,
+    last_ms: Option<i64>,
+}
+
+/// Descriptions, owners and overrides for single users are no rollout. A trip is none either, but it restarts the wait.
+fn serving_changes(oldest_first: &[FlagVersionRecord], until_version: u64) -> Changes {
+    let (mut changes, mut previous) = (Changes::default(), None);
+    // What the dropped versions changed is unknown.
+    if let Some(oldest) = oldest_first.first().filter(|oldest| oldest.flag_version > 1) {
+        changes = Changes { count: 1, last_ms: Some(millis(oldest.time)) };
+    }
+    for version in oldest_first.iter().filter(|version| version.flag_version <= until_version) {
+        let is_rollout = match &version.definition {
+            Some(flag) => {
+                let served =
+                    serving(&Flag { forced: BTreeMap::new(), stale_after_seconds: 0, ..flag.clone() });
+                let differs = previous.as_ref().is_some_and(|previous| *previous != served);
+                previous = Some(served);
+                if !differs {
+                    continue;
+                }
+                true
+            }
+            None => version.change == "stop",
+        };
+        changes =
+            Changes { count: changes.count + u32::from(is_rollout), last_ms: Some(millis(version.time)) };
+    }
+    changes
+}
+
 fn owner_activity(state: &State, environment: &str) -> BTreeMap<String, i64> {
     let mut latest: BTreeMap<&str, i64> = BTreeMap::new();
     // An archive is the outcome that the model predicts, so it must not count as activity.
@@ -285,16 +383,31 @@ pub(super) fn flag_type(flag: &Flag) -> FlagType {
     }
 }
 
-fn fixed_value(flag: &Flag, now_ms: i64) -> Option<&prost_types::Value> {
-    flag.variants.get(fixed_variant(flag, now_ms).filter(|_| !flag.disabled)?)
+pub(super) fn fixed_value<'f>(
+    flag: &'f Flag,
+    shared: &Environment,
+    now_ms: i64,
+) -> Option<&'f prost_types::Value> {
+    let variant = if flag.disabled {
+        flag.safe_variant.as_ref().filter(|_| flag.disabled_serves_safe)
+    } else {
+        fixed_variant(flag, shared, now_ms)
+    };
+    flag.variants.get(variant?)
 }
 
 /// The variant that every identified user gets, if the definition proves that there is one.
-fn fixed_variant(flag: &Flag, now_ms: i64) -> Option<&String> {
-    if flag.trip.is_some() || flag.allocation.is_some() || !matches!(flag.targeting.trim(), "" | "{}") {
+fn fixed_variant<'f>(flag: &'f Flag, shared: &Environment, now_ms: i64) -> Option<&'f String> {
+    if flag.trip.is_some() || flag.allocation.is_some() {
         return None;
     }
     let mut served: Vec<&String> = flag.forced.values().collect();
+    let has_logic = !matches!(flag.targeting.trim(), "" | "{}");
+    if has_logic {
+        for name in possible_results(&flag.targeting, shared)? {
+            served.push(flag.variants.get_key_value(name.as_ref().or(flag.default_variant.as_ref())?)?.0);
+        }
+    }
     let catch_all = flag.rules.iter().position(|rule| rule.conditions.is_empty());
     for rule in flag.rules.iter().take(catch_all.map_or(usize::MAX, |index| index + 1)) {
         match rule.serve.as_ref()? {
@@ -313,11 +426,14 @@ fn fixed_variant(flag: &Flag, now_ms: i64) -> Option<&String> {
             Serve::Ramp(_) => return None,
         }
     }
-    if catch_all.is_none() || !flag.prerequisites.is_empty() {
+    if (catch_all.is_none() && !has_logic) || !flag.prerequisites.is_empty() {
         served.push(flag.default_variant.as_ref()?);
     }
     served.dedup();
-    served.pop().filter(|_| served.is_empty())
+    // Targeting that does not compile serves errors.
+    served.pop().filter(|_| {
+        served.is_empty() && (!has_logic || featureops_evaluation::warnings(flag, shared).is_empty())
+    })
 }
 
 #[cfg(test)]
@@ -340,9 +456,13 @@ mod tests {
             let rules =
                 texts.iter().map(|text| featureops_text::rule::parse_rule(text, "r").unwrap()).collect();
             let mut flag = Flag { rules, default_variant: Some("off".into()), ..Flag::default() };
-            assert_eq!(fixed_variant(&flag, now_ms).map(String::as_str), expected, "{texts:?}");
+            assert_eq!(
+                fixed_variant(&flag, &Environment::default(), now_ms).map(String::as_str),
+                expected,
+                "{texts:?}"
+            );
             flag.forced.insert("user".into(), "beta".into());
-            assert_eq!(fixed_variant(&flag, now_ms), None);
+            assert_eq!(fixed_variant(&flag, &Environment::default(), now_ms), None);
         }
     }
 }

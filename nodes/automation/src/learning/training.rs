@@ -239,8 +239,8 @@ fn prepare(core: &Core, kind: Kind) -> (u32, Fit<Trained>) {
     let fit: Fit<Trained> = match kind {
         Kind::Stale => {
             let (decisions, lifetimes) = (examples::decisions(&state), examples::lifetimes(&core.replica));
-            let today = day_of(state.log_time_ms());
-            Box::new(move |cancel| stale::train(&model, &decisions, &lifetimes, today, cancel))
+            let (report, today) = (examples::report(&core.replica), day_of(state.log_time_ms()));
+            Box::new(move |cancel| stale::train_for(&report, &model, &decisions, &lifetimes, today, cancel))
         }
         Kind::Impact => {
             let rollouts = examples::rollouts(&state);

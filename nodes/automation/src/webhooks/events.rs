@@ -51,6 +51,8 @@ pub const GUARDRAIL_TYPES: &[&str] = &["guardrail.no_data", "guardrail.sample_mi
 /// The same for change requests.
 pub const CHANGE_TYPES: &[&str] =
     &["change.requested", "change.applied", "change.scheduled", "change.rejected", "change.cancelled"];
+/// The weekly stale-flag report, which its learner queues.
+pub const STALE_WEEKLY: &str = "stale.weekly";
 const CURSOR_ID: &str = "cluster";
 const AUDIT_BATCH: usize = 5_000;
 const WEEK_MS: i64 = 7 * DAY_MS;

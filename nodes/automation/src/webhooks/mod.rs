@@ -12,13 +12,14 @@ use std::time::Duration;
 use featureops_actors::supervisor::{Supervisor, Task, TaskSet, sleep};
 use featureops_core::replication::replica::Replica;
 use featureops_core::{Core, store};
+use featureops_proto::log::entry::Command;
 use featureops_proto::v1::{Webhook, WebhookEvent};
 use featureops_state::State;
 use featureops_state::store::{ABSENT, put_record};
 use tonic::{Code, Status};
 
 pub use delivery::SECRET_PREFIX;
-pub use events::{CHANGE_TYPES, GUARDRAIL_TYPES, TYPES};
+pub use events::{CHANGE_TYPES, GUARDRAIL_TYPES, STALE_WEEKLY, TYPES};
 
 const TASK: &str = "webhooks";
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -40,22 +41,23 @@ fn wants(id: &str, webhook: &Webhook, event: &WebhookEvent) -> bool {
         || (has_type && (webhook.flags.is_empty() || webhook.flags.contains(&event.flag)))
 }
 
+/// The command that queues an event, unless no webhook wants it or its id is queued already.
+pub(crate) fn queue_command(state: &State, environment: &str, mut event: WebhookEvent) -> Option<Command> {
+    let is_needed = state.stored::<WebhookEvent>(environment, &event.id).is_none()
+        && state
+            .stored_in::<Webhook>(environment, "")
+            .any(|webhook| wants(&webhook.id, &webhook.value, &event));
+    event.summary = event.summary.chars().take(MAX_SUMMARY_CHARACTERS).collect();
+    is_needed.then(|| put_record(environment, &event.id, &event, ABSENT))
+}
+
 /// Queues an event, unless no webhook wants it or its id is queued already.
 ///
 /// # Errors
 /// It was not stored, or the outcome is unknown. It is safe to repeat.
-pub async fn publish(replica: &Replica, environment: &str, mut event: WebhookEvent) -> Result<(), Status> {
-    let is_needed = |state: &State| {
-        state.stored::<WebhookEvent>(environment, &event.id).is_none()
-            && state
-                .stored_in::<Webhook>(environment, "")
-                .any(|webhook| wants(&webhook.id, &webhook.value, &event))
-    };
-    if !replica.read(is_needed) {
-        return Ok(());
-    }
-    event.summary = event.summary.chars().take(MAX_SUMMARY_CHARACTERS).collect();
-    match store::propose(replica, TASK, put_record(environment, &event.id, &event, ABSENT)).await {
+pub async fn publish(replica: &Replica, environment: &str, event: WebhookEvent) -> Result<(), Status> {
+    let Some(command) = replica.read(|state| queue_command(state, environment, event)) else { return Ok(()) };
+    match store::propose(replica, TASK, command).await {
         Err(status) if status.code() != Code::Aborted => Err(status),
         _ => Ok(()),
     }

@@ -1,5 +1,6 @@
 //! `impact assess|sample`: what a draft change would do, before anybody gets it.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -8,7 +9,8 @@ use featureops_proto::Collection::Flags;
 use featureops_proto::v1::{self, impact_assessment::Interval};
 use featureops_text::span::parse_moment;
 use featureops_tools::impact_users as users;
-use prost_types::{FieldMask, Timestamp};
+use prost_types::value::Kind;
+use prost_types::{FieldMask, Struct, Timestamp};
 
 use crate::detection::causal;
 use crate::failure::Failure;
@@ -21,6 +23,7 @@ use crate::table_args::TableArgs;
 
 /// Rows of a table; JSON has all.
 const MAX_ROWS: usize = 20;
+const MAX_ATTRIBUTE_NAMES: usize = 1_000;
 
 #[derive(Debug, Subcommand)]
 pub enum ImpactCommand {
@@ -46,9 +49,12 @@ pub struct AssessArgs {
     /// List which of these users would get another value: CSV, JSON, xlsx or Parquet.
     #[arg(long, value_name = "FILE")]
     users: Option<PathBuf>,
-    /// Daily revenue per user [default: estimated from the metric `revenue`].
+    /// Daily revenue per user [default: from the recorded revenue events].
     #[arg(long, value_name = "AMOUNT")]
     revenue_per_user: Option<f64>,
+    /// The metric or event whose values are revenue [default: revenue, purchase or Order Completed].
+    #[arg(long, value_name = "NAME", conflicts_with = "revenue_per_user")]
+    revenue_metric: Option<String>,
     /// A metric that will guard the rollout. Repeatable.
     #[arg(long, value_name = "METRIC")]
     guardrail: Vec<String>,
@@ -69,7 +75,7 @@ pub struct SampleArgs {
     /// Attributes to keep as well. Any change restarts the sample.
     #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
     add: Vec<String>,
-    /// Attributes to stop keeping.
+    /// Attributes to stop keeping, even if a rule reads them.
     #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
     remove: Vec<String>,
     /// Keep no contexts in this environment.
@@ -111,26 +117,31 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
     };
     let users =
         args.users.as_deref().map(|path| users::read(path, &args.table)).transpose()?.unwrap_or_default();
-    let request = v1::AssessImpactRequest {
-        name: name.clone(),
-        draft: draft.clone(),
-        stages: args.stages,
-        revenue_per_user: args.revenue_per_user,
-        guardrails: args.guardrail,
-        start_time: args.at,
-        ..Default::default()
-    };
-    let call = |channel, request| async move { Client::new(channel).assess_impact(request).await };
-    let mut assessed = session.client.read(request, call).await?;
+    let mut tested = None::<v1::TestDraftResponse>;
     for contexts in users.chunks(500) {
         let request =
             v1::TestDraftRequest { name: name.clone(), draft: draft.clone(), contexts: contexts.to_vec() };
         let call = |channel, request| async move { Client::new(channel).test_draft(request).await };
-        let (batch, all) =
-            (session.client.read(request, call).await?, assessed.users.get_or_insert_default());
+        let (batch, all) = (session.client.read(request, call).await?, tested.get_or_insert_default());
         all.tested += batch.tested;
         all.changed.extend(batch.changed);
     }
+    let request = v1::AssessImpactRequest {
+        name,
+        draft,
+        stages: args.stages,
+        revenue_per_user: args.revenue_per_user,
+        guardrails: args.guardrail,
+        start_time: args.at,
+        listed_users: tested.as_ref().map(|all| v1::ListedUsers {
+            tested: all.tested,
+            changed: all.changed.len() as u64,
+            attributes: attribute_names(&users),
+        }),
+        revenue_metric: args.revenue_metric.unwrap_or_default(),
+    };
+    let call = |channel, request| async move { Client::new(channel).assess_impact(request).await };
+    let assessed = v1::ImpactAssessment { users: tested, ..session.client.read(request, call).await? };
     if let Some(user) = users.first().filter(|_| assessed.users.iter().all(|all| all.changed.is_empty())) {
         let names: Vec<&str> = user.fields.keys().map(String::as_str).take(MAX_ROWS).collect();
         crate::session::progress(&format!(
@@ -140,23 +151,44 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
     }
     session.show(&assessed, |page| {
         if assessed.stages.is_empty() {
-            page.line(Tone::Good, format!("{}: no user is affected", assessed.flag));
+            page.line(Tone::Good, format!("{}: no user is affected, so there is no risk", assessed.flag));
         } else {
             describe_reach(page, &assessed);
             describe_advice(page, &assessed);
         }
-        notes(page, &assessed.notes);
+        let others = assessed.notes.iter().filter(|note| **note != assessed.unknown_reason);
+        notes(page, &others.cloned().collect::<Vec<_>>());
     })
+}
+
+/// The dotted paths of the values that any user has.
+fn attribute_names(users: &[Struct]) -> Vec<String> {
+    fn add(prefix: &str, object: &Struct, names: &mut BTreeSet<String>) {
+        for (name, value) in &object.fields {
+            match &value.kind {
+                Some(Kind::StructValue(inner)) => add(&format!("{prefix}{name}."), inner, names),
+                _ if names.len() < MAX_ATTRIBUTE_NAMES => drop(names.insert(format!("{prefix}{name}"))),
+                _ => {}
+            }
+        }
+    }
+    let mut names = BTreeSet::new();
+    users.iter().for_each(|user| add("", user, &mut names));
+    names.into_iter().collect()
 }
 
 fn interval(interval: Option<Interval>, text: fn(f64) -> String) -> Cell {
     let range =
         |Interval { estimate, low, high }| format!("{} ({} to {})", text(estimate), text(low), text(high));
-    Cell::new(interval.map_or_else(|| "-".to_owned(), range))
+    Cell::new(interval.map_or_else(|| "unknown".to_owned(), range))
 }
 
 fn whole(number: f64) -> String {
     count_text(number.round() as u64)
+}
+
+fn amount(number: f64) -> String {
+    if number < 10.0 { format!("{number:.2}") } else { whole(number) }
 }
 
 fn truncated_table(page: &mut Page, headings: &[&str], mut rows: impl Iterator<Item = Vec<Cell>>) {
@@ -168,31 +200,61 @@ fn truncated_table(page: &mut Page, headings: &[&str], mut rows: impl Iterator<I
 
 fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     let v1::ImpactAssessment { flag, risk_level, risk, .. } = assessed;
-    page.line(
-        Tone::Plain,
-        format!("{flag}: {risk_level} risk, {} chance of a trip or rollback", percent(*risk)),
-    );
+    match assessed.lowest_risk {
+        Some(lowest) => {
+            let range = format!("{} to {}", percent(lowest), percent(*risk));
+            page.line(Tone::Warn, format!("{flag}: unknown risk, {range} chance of a trip or rollback"));
+            page.line(Tone::Plain, &assessed.unknown_reason);
+        }
+        None => page.line(
+            Tone::Plain,
+            format!("{flag}: {risk_level} risk, {} chance of a trip or rollback", percent(*risk)),
+        ),
+    }
     let (sampled, daily) = (count_text(assessed.sampled_users), count_text(assessed.daily_users));
-    page.line(
-        Tone::Faint,
-        format!("Replayed {sampled} of about {daily} daily users. Ranges are 90% intervals."),
-    );
+    let replayed = if assessed.from_listed_users {
+        format!("{sampled} listed users; there are about {daily} daily users")
+    } else {
+        format!("{sampled} of about {daily} daily users")
+    };
+    page.line(Tone::Faint, format!("Replayed {replayed}. Ranges are 90% intervals."));
     page.blank();
     let rows = assessed.stages.iter().map(|stage| {
         vec![
             Cell::number(percent(stage.share)),
             interval(stage.affected_share, percent),
             interval(stage.affected_users, whole),
-            interval(stage.revenue_at_risk, whole),
         ]
     });
-    page.table(&["STAGE", "AFFECTED", "USERS PER DAY", "REVENUE AT RISK PER DAY"], rows.collect(), "");
-    page.heading("Segments at the last stage");
-    let rows = assessed.segments.iter().map(|segment| {
-        let name = format!("{} = {}", segment.attribute, segment.value);
-        vec![name.into(), interval(segment.affected_share, percent), interval(segment.affected_users, whole)]
-    });
-    truncated_table(page, &["SEGMENT", "AFFECTED", "USERS PER DAY"], rows);
+    page.table(&["STAGE", "AFFECTED", "USERS PER DAY"], rows.collect(), "");
+    if assessed.stages.iter().any(|stage| stage.exposed_revenue.is_some()) {
+        page.heading("Revenue per day");
+        let rows = assessed.stages.iter().map(|stage| {
+            vec![
+                Cell::number(percent(stage.share)),
+                Cell::number(amount(stage.expected_loss())),
+                interval(stage.revenue_at_risk, amount),
+                interval(stage.exposed_revenue, amount),
+            ]
+        });
+        page.table(
+            &["STAGE", "EXPECTED LOSS", "AT RISK IF IT FAILS", "EXPOSED (WORST CASE)"],
+            rows.collect(),
+            "",
+        );
+    }
+    if !assessed.segments.is_empty() {
+        page.heading("Segments at the last stage");
+        let rows = assessed.segments.iter().map(|segment| {
+            let name = format!("{} = {}", segment.attribute, segment.value);
+            vec![
+                name.into(),
+                interval(segment.affected_share, percent),
+                interval(segment.affected_users, whole),
+            ]
+        });
+        truncated_table(page, &["SEGMENT", "AFFECTED", "USERS PER DAY"], rows);
+    }
     if let Some(users) = &assessed.users {
         page.heading(&format!("{} of {} listed users change at 100%", users.changed.len(), users.tested));
         let variant = |name: &str| Cell::new(if name.is_empty() { "(code default)" } else { name });
@@ -233,6 +295,9 @@ async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> {
     let call = |channel, request| async move { Client::new(channel).get_context_sample(request).await };
     let current = session.client.read(v1::GetContextSampleRequest { parent: session.parent() }, call).await?;
     let mut sample = current.clone();
+    sample.excluded_attributes.retain(|name| !args.add.contains(name) && !args.remove.contains(name));
+    sample.excluded_attributes.extend(args.remove.iter().cloned().collect::<BTreeSet<_>>());
+    sample.excluded_attributes.sort();
     for name in args.add {
         if !sample.attributes.contains(&name) {
             sample.attributes.push(name);
@@ -255,6 +320,8 @@ async fn sample(session: &Session, args: SampleArgs) -> Result<(), Failure> {
         page.facts([
             ("sampling", if sample.disabled { "off" } else { "on" }.to_owned()),
             ("attributes", sample.attributes.join(", ")),
+            ("read by rules", sample.rule_attributes.join(", ")),
+            ("excluded", sample.excluded_attributes.join(", ")),
             ("users on this node", count_text(sample.sampled_users)),
         ]);
         rehearsed(page, &args.write);

@@ -13,6 +13,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
         fieldset disabled[!cx.may(Role::Operate)] { (card("Sampled attributes", cx.post(html! {
             p.muted { "A sample of users in " (cx.environment) " gives the rule editor its suggestions, and a review its predicted impact. Choose categories, never personal data." }
             (cx.field("attributes", "Attributes").initial(sample.attributes.join(", ")).example("country, plan"))
+            @if !sample.rule_attributes.is_empty() { small { "Also kept for predictions, because rules read them: " (sample.rule_attributes.join(", ")) } }
+            (cx.field("excluded_attributes", "Never keep, even if a rule reads it").initial(sample.excluded_attributes.join(", ")))
             @if !seen.is_empty() { small { "Clients send: " (seen.join(", ")) } }
             div.actions { (submit("sample", "Save attributes", "primary")) }
         }))) }
@@ -45,6 +47,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         let stored = cx.read(v1::GetContextSampleRequest { parent: cx.parent() }).await?;
         let sample = Some(v1::ContextSample {
             attributes: cx.form.list("attributes"),
+            excluded_attributes: cx.form.list("excluded_attributes"),
             disabled: stored.disabled,
             ..Default::default()
         });

@@ -44,11 +44,13 @@ impl Counters {
         let key = labels.iter().fold(seed, |seed, label| xxh3_64_with_seed(label.as_bytes(), seed));
         let mut shard = self.shards.local().lock();
         let Some(counts) = shard.get_mut(series as usize) else { return };
-        let limit = if series == Series::Unknown { UNKNOWN_KEYS.max_series } else { 2 * USAGE.max_series };
         if let Some(count) = counts.get_mut(&key) {
             count.requests = count.requests.saturating_add(requests);
             count.last_ms = count.last_ms.max(time_ms);
-        } else if counts.len() < limit {
+        } else if counts.len() < 2 * USAGE.max_series {
+            if series == Series::Unknown && counts.len() >= 2 * UNKNOWN_KEYS.max_series {
+                keep_frequent(counts);
+            }
             let labels = labels.iter().map(|&label| label.to_owned()).collect();
             counts.insert(key, Count { labels, requests, last_ms: time_ms });
         }
@@ -59,10 +61,33 @@ impl Counters {
         self.shards
             .all()
             .map(|shard| std::mem::take(&mut *shard.lock()))
-            .flat_map(|maps| {
+            .flat_map(|mut maps| {
+                maps.get_mut(Series::Unknown as usize).into_iter().for_each(keep_frequent);
                 [Series::Flag, Series::Unknown, Series::Traffic, Series::Keyless].into_iter().zip(maps)
             })
             .flat_map(|(series, counts)| counts.into_values().map(move |count| (series, count)))
+    }
+}
+
+/// Sorts by requests, divided by the place among the same environment's keys, so that no environment crowds out another.
+pub fn most_frequent_first<T>(mut counts: Vec<(T, Count)>) -> impl Iterator<Item = (T, Count)> {
+    counts
+        .sort_by(|(_, a), (_, b)| a.labels.first().cmp(&b.labels.first()).then(b.requests.cmp(&a.requests)));
+    let environments = counts.chunk_by(|(_, a), (_, b)| a.labels.first() == b.labels.first());
+    let priorities: Vec<f64> = environments
+        .flat_map(|own| {
+            own.iter().zip(1_u32..).map(|((_, count), place)| count.requests as f64 / f64::from(place))
+        })
+        .collect();
+    let mut ranked: Vec<_> = priorities.into_iter().zip(counts).collect();
+    ranked.sort_by(|a, b| b.0.total_cmp(&a.0));
+    ranked.into_iter().map(|(_, count)| count)
+}
+
+fn keep_frequent(counts: &mut BTreeMap<u64, Count>) {
+    if counts.len() > UNKNOWN_KEYS.max_series {
+        let all = std::mem::take(counts).into_iter().collect();
+        *counts = most_frequent_first(all).take(UNKNOWN_KEYS.max_series).collect();
     }
 }
 
@@ -80,6 +105,21 @@ mod tests {
         let (flags, unknown): (Vec<_>, Vec<_>) =
             counters.drain().partition(|(series, _)| *series == Series::Flag);
         assert_eq!((flags.len(), unknown.len()), (1, UNKNOWN_KEYS.max_series));
+    }
+
+    #[test]
+    fn a_flood_of_unknown_keys_displaces_neither_a_frequent_key_nor_another_environment() {
+        let counters = Counters::new(1);
+        counters.add(Series::Unknown, &["staging", "rare"], 0);
+        for key in 0..10_000 {
+            counters.add(Series::Unknown, &["test", &key.to_string()], 0);
+            if key >= 5_000 && key % 100 == 0 {
+                counters.add(Series::Unknown, &["test", "chekout"], 0);
+            }
+        }
+        let kept: BTreeMap<_, _> =
+            counters.drain().map(|(_, count)| (count.labels[1].clone(), count.requests)).collect();
+        assert!(kept["chekout"] >= 49 && kept["rare"] == 1);
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod attributes;
 mod counters;
 mod distinct;
 pub mod read;
+pub mod rule_attributes;
 pub mod sample;
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use featureops_actors::supervisor;
 use featureops_cluster::environment::Entropy;
 use featureops_evaluation::{CompiledFlag, Context, Evaluation};
 use featureops_proto::v1::{EvaluationError, LocalEvaluation, Reason};
-use featureops_state::learning::{DAY_MS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
+use featureops_state::learning::{DAY_MS, FREQUENT_KEYS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
 use tokio::sync::Mutex;
 
 use crate::Core;
@@ -39,7 +40,7 @@ pub struct Usage {
     enabled: AtomicBool,
     counters: Counters,
     pub samples: Samples,
-    writers: Mutex<[AggregateWriter; 5]>,
+    writers: Mutex<[AggregateWriter; 6]>,
 }
 
 impl Usage {
@@ -49,7 +50,9 @@ impl Usage {
             enabled: AtomicBool::new(true),
             counters: Counters::new(entropy.next_u64()),
             samples: Samples::default(),
-            writers: Mutex::new([&USAGE, &UNKNOWN_KEYS, &TRAFFIC, &USERS, &KEYLESS].map(writer)),
+            writers: Mutex::new(
+                [&USAGE, &UNKNOWN_KEYS, &TRAFFIC, &USERS, &KEYLESS, &FREQUENT_KEYS].map(writer),
+            ),
         }
     }
 
@@ -140,9 +143,12 @@ pub async fn flush(core: &Core) {
 
 async fn send(core: &Core) {
     let mut writers = core.usage.writers.lock().await;
-    let [flags, unknown, traffic, users, keyless] = &mut *writers;
+    let [flags, unknown, traffic, users, keyless, frequent] = &mut *writers;
     let level = core.replica.read(|state| state.feature_level());
-    for (series, count) in core.usage.counters.drain() {
+    let (unknown_keys, others): (Vec<_>, Vec<_>) =
+        core.usage.counters.drain().partition(|(series, _)| *series == Series::Unknown);
+    // A writer's buffer is bounded, so the keys that matter most go first.
+    for (series, count) in counters::most_frequent_first(unknown_keys).chain(others) {
         let values = [count.requests as f64, count.last_ms as f64];
         let writer = match series {
             Series::Flag => {
@@ -150,7 +156,11 @@ async fn send(core: &Core) {
                 traffic.add(vec![environment, SINGLE.to_owned()], count.last_ms, &values);
                 &mut *flags
             }
-            Series::Unknown => &mut *unknown,
+            Series::Unknown if level < FREQUENT_KEYS.level => &mut *unknown,
+            Series::Unknown => {
+                frequent.add(count.labels, count.last_ms, &[values.as_slice(), &[0.0]].concat());
+                continue;
+            }
             Series::Traffic => &mut *traffic,
             Series::Keyless if level < KEYLESS.level => continue,
             Series::Keyless => &mut *keyless,

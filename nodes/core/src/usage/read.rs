@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use featureops_proto::v1::{DailyUsage, FlagUsage, UnknownKey};
 use featureops_proto::{timestamp, timestamp_if_set};
 use featureops_state::State;
-use featureops_state::learning::{DAY_MS, HOUR_MS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE};
+use featureops_state::learning::{DAY_MS, FREQUENT_KEYS, HOUR_MS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE};
 
 use super::{BULK, IN_PROCESS, SINGLE, day_of};
 
@@ -58,7 +58,9 @@ pub fn tracked_since_day(state: &State) -> i64 {
 /// The most requested keys with this prefix that are still undefined or archived.
 pub fn unknown_keys(state: &State, environment: &str, prefix: &str) -> Vec<UnknownKey> {
     let mut totals = BTreeMap::<&str, [f64; 2]>::new();
-    for point in state.aggregates(&UNKNOWN_KEYS, &[environment], 0) {
+    for point in
+        [&UNKNOWN_KEYS, &FREQUENT_KEYS].map(|kind| state.aggregates(kind, &[environment], 0)).concat()
+    {
         if let Some(key) = point.labels.last().filter(|key| key.starts_with(prefix)) {
             UNKNOWN_KEYS.merge(totals.entry(key).or_default(), point.values);
         }

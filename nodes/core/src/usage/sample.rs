@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use arc_swap::ArcSwap;
 use featureops_evaluation::{Context, TARGETING_KEY_ATTRIBUTE};
@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::attributes::Names;
 use super::day_of;
 use super::distinct::{self, Registers};
+use super::rule_attributes::{ByEnvironment, RuleAttributes, covers};
 use crate::concurrent::RecentHashes;
 use crate::publish::view::View;
 use crate::replication::replica::Replica;
@@ -31,6 +32,7 @@ const MAX_ENVIRONMENTS: usize = 16;
 const MAX_CONTEXT_BYTES: usize = 1_024;
 /// A user who requests more flags counts as a user of all flags.
 const MAX_FLAGS_PER_USER: usize = 128;
+const MAX_RULE_ATTRIBUTES: usize = 32;
 const SEEN_SLOTS: usize = 1 << 15;
 const DEFAULT_ATTRIBUTES: [&str; 12] = [
     "country",
@@ -54,11 +56,20 @@ struct User {
     context: Arc<[u8]>,
     /// Hashes of the requested keys. `None` stands for all flags.
     flags: Option<Vec<u32>>,
+    /// The attributes that are kept only because rules read them.
+    rule_context: Arc<[u8]>,
+    /// How many of the day's rule attributes there were at the user's last request. Later ones are unknown, not absent.
+    rule_attributes: usize,
+    /// One bit per hash of the flags that were requested since that number changed.
+    reread: u64,
 }
 
 struct Day {
     day: i64,
     attributes: Vec<String>,
+    /// Only grows, so that a new rule does not restart the sample.
+    rule_attributes: ArcSwap<Vec<String>>,
+    rule_attribute_count: AtomicUsize,
     /// Users with a larger hash are not sampled.
     threshold: AtomicU64,
     /// A lossy set of recorded (user, flag) pairs, which spares repeated requests the lock.
@@ -73,6 +84,8 @@ impl Day {
         Arc::new(Self {
             day,
             attributes,
+            rule_attributes: ArcSwap::default(),
+            rule_attribute_count: AtomicUsize::new(0),
             threshold: AtomicU64::new(u64::MAX),
             seen: RecentHashes::new(SEEN_SLOTS),
             users: Mutex::default(),
@@ -81,13 +94,22 @@ impl Day {
         })
     }
 
+    fn add_rule_attributes<'n>(&self, names: impl Iterator<Item = &'n String> + Clone) {
+        self.rule_attributes.rcu(|known| {
+            let new = names.clone().filter(|name| !known.contains(name));
+            known.iter().cloned().chain(new.cloned()).take(MAX_RULE_ATTRIBUTES).collect::<Vec<_>>()
+        });
+        self.rule_attribute_count.fetch_max(self.rule_attributes.load().len(), Relaxed);
+    }
+
     fn offer(&self, hash: u64, flag: Option<&str>, context: &Context<'_>, unit: impl FnOnce() -> u64) {
         self.registers.add(hash);
         if hash > self.threshold.load(Relaxed) {
             return;
         }
         let flag = flag.map(flag_hash);
-        let pair = hash ^ u64::from(flag.unwrap_or(0));
+        let pair =
+            hash ^ u64::from(flag.unwrap_or(0)).wrapping_add(self.rule_attribute_count.load(Relaxed) as u64);
         if self.seen.contains(pair) {
             return;
         }
@@ -98,7 +120,21 @@ impl Day {
             unit: unit(),
             context: Arc::default(),
             flags: Some(Vec::new()),
+            rule_context: Arc::default(),
+            rule_attributes: 0,
+            reread: 0,
         });
+        let (rule_attributes, bit) = (self.rule_attributes.load(), 1 << (flag.unwrap_or(0) % 64));
+        if user.rule_attributes < rule_attributes.len() {
+            (user.rule_attributes, user.reread) = (rule_attributes.len(), 0);
+        }
+        let is_new_flag =
+            user.flags.as_ref().is_some_and(|flags| flag.is_none_or(|flag| !flags.contains(&flag)));
+        if !rule_attributes.is_empty() && (is_new_flag || user.reread & bit == 0) {
+            user.reread |= bit;
+            let kept = Struct::decode(&*user.rule_context).unwrap_or_default();
+            user.rule_context = with_attributes(kept, &rule_attributes, context);
+        }
         match (&mut user.flags, flag) {
             (None, _) => return,
             (Some(flags), Some(flag)) if flags.contains(&flag) => return,
@@ -111,16 +147,7 @@ impl Day {
         // Different services send different attributes of the same user.
         let mut kept = Struct::decode(&*user.context).unwrap_or_default();
         kept.fields.insert(TARGETING_KEY_ATTRIBUTE.to_owned(), context.unit().unwrap_or_default().into());
-        for path in &self.attributes {
-            let mut parts = path.split('.');
-            let value = parts.next().and_then(|first| descend(context.attribute(first)?, parts));
-            if let Some(value) =
-                value.filter(|value| kept.encoded_len() + value.encoded_len() <= MAX_CONTEXT_BYTES)
-            {
-                insert(&mut kept, path, value);
-            }
-        }
-        user.context = kept.encode_to_vec().into();
+        user.context = with_attributes(kept, &self.attributes, context);
         if users.len() > MAX_USERS
             && let Some((largest, _)) = users.pop_last()
         {
@@ -132,6 +159,20 @@ impl Day {
     fn population(&self) -> f64 {
         self.users.lock().len() as f64 * (u64::MAX as f64 / self.threshold.load(Relaxed) as f64)
     }
+}
+
+/// Encodes `kept` with those of the context's attributes that fit.
+fn with_attributes(mut kept: Struct, paths: &[String], context: &Context<'_>) -> Arc<[u8]> {
+    for path in paths {
+        let mut parts = path.split('.');
+        let value = parts.next().and_then(|first| descend(context.attribute(first)?, parts));
+        if let Some(value) =
+            value.filter(|value| kept.encoded_len() + value.encoded_len() <= MAX_CONTEXT_BYTES)
+        {
+            insert(&mut kept, path, value);
+        }
+    }
+    kept.encode_to_vec().into()
 }
 
 fn flag_hash(key: &str) -> u32 {
@@ -166,6 +207,7 @@ pub fn insert(object: &mut Struct, path: &str, value: &Value) {
 #[derive(Clone, Default)]
 struct Environments {
     settings: BTreeMap<String, ContextSample>,
+    read_by_rules: Arc<ByEnvironment>,
     today: BTreeMap<String, Arc<Day>>,
     yesterday: BTreeMap<String, Arc<Day>>,
 }
@@ -176,6 +218,16 @@ impl Environments {
             attributes: DEFAULT_ATTRIBUTES.map(String::from).into(),
             ..ContextSample::default()
         })
+    }
+
+    /// Adds what rules read, unless it is kept anyway or somebody removed it.
+    fn follow_rules(&self, environment: &str, day: &Day) {
+        let Some(names) = self.read_by_rules.get(environment) else { return };
+        let settings = self.settings(environment);
+        let settled = settings.attributes.iter().chain(&settings.excluded_attributes).map(String::as_str);
+        let settled = settled.chain(DEFAULT_ATTRIBUTES);
+        let is_open = |name: &&String| !settled.clone().any(|path| covers(path, name) || covers(name, path));
+        day.add_rule_attributes(names.iter().filter(is_open));
     }
 
     fn can_start(&self, environment: &str) -> bool {
@@ -204,9 +256,20 @@ pub struct Audience {
     pub whole_environment: bool,
 }
 
+/// An audience for a replay. Its contexts hold attributes whose values must not be shown.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Replayable {
+    pub audience: Audience,
+    /// The keyed hash of each context's user.
+    pub units: Vec<u64>,
+    /// The same for the environment's sampled users, whichever flags they request.
+    pub all_units: Vec<u64>,
+}
+
 /// The samples of all environments.
 #[derive(Default)]
-pub struct Samples(ArcSwap<Environments>);
+pub struct Samples(ArcSwap<Environments>, Mutex<RuleAttributes>);
 
 impl Samples {
     pub(super) fn offer(&self, view: &View<'_>, flag: Option<&str>, context: &Context<'_>) {
@@ -221,7 +284,10 @@ impl Samples {
                 let mut next = Environments::clone(all);
                 if all.can_start(environment) {
                     let day = || Day::new(day_of(view.stamp_ms()), all.settings(environment).attributes);
-                    next.today.entry(environment.to_owned()).or_insert_with(day);
+                    all.follow_rules(
+                        environment,
+                        next.today.entry(environment.to_owned()).or_insert_with(day),
+                    );
                 }
                 next
             });
@@ -229,21 +295,27 @@ impl Samples {
         }
     }
 
-    /// Applies changed settings and the change of day.
+    /// Applies changed settings and rules, and the change of day.
     pub fn refresh(&self, replica: &Replica) {
+        let read_by_rules = self.1.lock().refresh(replica);
         self.0.rcu(|all| {
             let (today, settings) = replica.read(|state| {
                 let settings =
                     state.all_stored::<ContextSample>().map(|stored| (stored.environment, stored.value));
                 (day_of(state.log_time_ms()), settings.collect())
             });
-            let mut next = Environments { settings, ..Environments::default() };
+            let mut next = Environments {
+                settings,
+                read_by_rules: Arc::clone(&read_by_rules),
+                ..Environments::default()
+            };
             for (environment, day) in all.days() {
                 if day.day >= today - 1 && next.settings(environment) == all.settings(environment) {
                     let days = if day.day < today { &mut next.yesterday } else { &mut next.today };
                     days.insert(environment.clone(), Arc::clone(day));
                 }
             }
+            next.today.iter().for_each(|(environment, day)| next.follow_rules(environment, day));
             next
         });
     }
@@ -253,7 +325,11 @@ impl Samples {
         if let Some(unit) = unit {
             self.0.load().days().for_each(|(_, day)| day.users.lock().retain(|_, user| user.unit != unit));
         } else {
-            self.0.rcu(|all| Environments { settings: all.settings.clone(), ..Environments::default() });
+            self.0.rcu(|all| Environments {
+                today: BTreeMap::new(),
+                yesterday: BTreeMap::new(),
+                ..Environments::clone(all)
+            });
         }
     }
 
@@ -269,7 +345,13 @@ impl Samples {
     pub fn status(&self, environment: &str) -> ContextSample {
         let all = self.0.load();
         let sampled_users = all.busier_day(environment).map_or(0, |day| day.users.lock().len() as u64);
-        ContextSample { sampled_users, ..all.settings(environment) }
+        let latest = all.today.get(environment).or(all.yesterday.get(environment));
+        let rule_attributes = latest.map(|day| day.rule_attributes.load().to_vec());
+        ContextSample {
+            sampled_users,
+            rule_attributes: rule_attributes.unwrap_or_default(),
+            ..all.settings(environment)
+        }
     }
 
     /// The attributes that sampled users came with, and the frequent values of those that are kept.
@@ -284,31 +366,69 @@ impl Samples {
         names.describe(&contexts)
     }
 
-    /// At most `limit` users of a flag.
+    /// At most `limit` users of a flag, with the listed attributes.
     pub fn audience(&self, replica: &Replica, environment: &str, flag: &str, limit: usize) -> Audience {
+        self.replayable(replica, environment, flag, &[], limit).audience
+    }
+
+    /// The same, of the users for whom the named rule attributes are known too.
+    pub fn replayable(
+        &self,
+        replica: &Replica,
+        environment: &str,
+        flag: &str,
+        rule_attributes: &[String],
+        limit: usize,
+    ) -> Replayable {
         let users = replica.read(|state| distinct::daily_users(state, environment));
         let all = self.0.load_full();
-        let Some(day) = all.busier_day(environment) else {
-            return Audience {
-                daily_users: users.round() as u64,
-                error: distinct::ERROR,
-                ..Audience::default()
-            };
+        // How many of a day's rule attributes a user must have been seen with.
+        let needed = |day: &Day| {
+            let kept = day.rule_attributes.load();
+            let places = rule_attributes.iter().map(|name| kept.iter().position(|path| covers(path, name)));
+            places.map(|place| place.map_or(usize::MAX, |place| place + 1)).max().unwrap_or(0)
         };
-        let flag = flag_hash(flag);
+        let busier = all.busier_day(environment);
+        let Some(day) =
+            busier.filter(|day| needed(day) < usize::MAX).or(all.today.get(environment)).or(busier)
+        else {
+            let audience =
+                Audience { daily_users: users.round() as u64, error: distinct::ERROR, ..Audience::default() };
+            return Replayable { audience, ..Replayable::default() };
+        };
+        let (flag, needed) = (flag_hash(flag), needed(day));
         let requested = |user: &User| user.flags.as_ref().is_none_or(|flags| flags.contains(&flag));
-        let mut sample: Vec<_> =
-            day.users.lock().values().map(|user| (requested(user), Arc::clone(&user.context))).collect();
+        let copy = |user: &User| {
+            let contexts = [&user.context, &user.rule_context].map(Arc::clone);
+            (requested(user), user.rule_attributes >= needed, user.unit, contexts)
+        };
+        let mut sample: Vec<_> = day.users.lock().values().map(copy).collect();
+        let all_units = sample.iter().filter(|user| user.1).map(|user| user.2).collect();
         let (total, whole_environment) = (sample.len().max(1) as f64, sample.iter().all(|user| !user.0));
         sample.retain(|user| user.0 || whole_environment);
         let (users, share) = (users.max(total), sample.len() as f64 / total);
         let share_variance = (1.0 - share) * (1.0 - total / users) / sample.len().max(1) as f64;
-        Audience {
-            contexts: sample.iter().take(limit).filter_map(|user| Struct::decode(&*user.1).ok()).collect(),
+        let decoded =
+            sample.iter().filter(|user| user.1).take(limit).filter_map(|(_, _, unit, [listed, read])| {
+                let mut context = Struct::decode(&**listed).ok()?;
+                if needed > 0 {
+                    let read = Struct::decode(&**read).ok()?;
+                    for path in rule_attributes {
+                        attribute(&read, path)
+                            .into_iter()
+                            .for_each(|value| insert(&mut context, path, value));
+                    }
+                }
+                Some((*unit, context))
+            });
+        let (units, contexts) = decoded.unzip();
+        let audience = Audience {
+            contexts,
             daily_users: (users * share).round() as u64,
             error: distinct::ERROR.hypot(share_variance.sqrt()).min(1.0),
             whole_environment,
-        }
+        };
+        Replayable { audience, units, all_units }
     }
 }
 

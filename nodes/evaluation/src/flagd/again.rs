@@ -68,8 +68,15 @@ fn earlier(held: &v1::Flag) -> Vec<v1::Flag> {
 
 fn says(given: &v1::Flag, written: &v1::Flag, allocation: Option<&v1::Allocation>) -> Option<Again> {
     // An export has none of these.
-    let given =
-        &v1::Flag { description: String::new(), tags: Vec::new(), safe_variant: None, ..given.clone() };
+    let given = &v1::Flag {
+        description: String::new(),
+        tags: Vec::new(),
+        safe_variant: None,
+        owner: String::new(),
+        purpose: 0,
+        origin: None,
+        ..given.clone()
+    };
     if given == written {
         return Some(Again::Same);
     }

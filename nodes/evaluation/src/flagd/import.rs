@@ -217,7 +217,14 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
             "defaultVariant" => default = given,
             "targeting" => flag.targeting = targeting(given, own, warnings)?,
             "metadata" => flag.metadata = metadata(given, own, warnings)?,
-            "description" | "safeVariant" | "tags" if given.is_null() => {}
+            "description" | "safeVariant" | "tags" | "owner" | "purpose" | "origin" if given.is_null() => {}
+            "owner" if given.is_string() => flag.owner = text(&given).unwrap_or_default(),
+            "purpose" => match text(&given).and_then(|name| v1::Purpose::from_str_name(&name.to_uppercase()))
+            {
+                Some(purpose) => flag.set_purpose(purpose),
+                None => warnings.add(own, "not release, experiment, operational or permanent; ignored"),
+            },
+            "origin" if given.is_object() => flag.origin = Some(origin(&given, own, warnings)),
             "description" if given.is_string() => flag.description = text(&given).unwrap_or_default(),
             "safeVariant" if given.is_string() => flag.safe_variant = text(&given),
             "tags" if given.as_array().is_some_and(|tags| tags.iter().all(Json::is_string)) => {
@@ -240,6 +247,29 @@ fn flag(key: &str, given: Json, environment: &str, warnings: &mut Warnings) -> O
     flag.r#type = common_type(&flag.variants).into();
     check_flag_size(&flag, path)?;
     Ok(flag)
+}
+
+fn origin(given: &Json, path: Path<'_>, warnings: &mut Warnings) -> v1::FlagOrigin {
+    const MAX_NAME_CHARS: usize = 64;
+    let name =
+        |field| given.get(field).and_then(Json::as_str).unwrap_or_default().chars().take(MAX_NAME_CHARS);
+    let [create_time, update_time] = ["createTime", "updateTime"].map(|field| {
+        let written = given.get(field).filter(|written| !written.is_null())?;
+        let time = written.as_str().and_then(|text| text.parse::<prost_types::Timestamp>().ok());
+        // Exports write the year 1 or 1970 for a date that they do not know.
+        let time = time.filter(|time| (86_400..253_402_300_800).contains(&time.seconds));
+        if time.is_none() {
+            warnings.add(path.key(field), "not an RFC 3339 time after 1970; ignored");
+        }
+        time
+    });
+    v1::FlagOrigin {
+        source: name("source").collect(),
+        r#type: name("type").collect(),
+        create_time,
+        update_time,
+        stale: given.get("stale") == Some(&Json::Bool(true)),
+    }
 }
 
 fn variants(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<BTreeMap<String, Value>> {

@@ -21,6 +21,7 @@ mod export;
 mod import;
 mod left_out;
 mod prerequisites;
+mod results;
 mod rules;
 mod scope;
 mod segments;
@@ -32,6 +33,7 @@ pub use decides::always_decides;
 pub use export::{Others, SyncForm, export, export_for_sync, export_with_segments};
 pub use import::{Imported, bounded, import};
 pub use left_out::{LeftOut, What, left_out, left_out_of};
+pub use results::possible_results;
 pub use scope::{confine, flag_set};
 pub use segments::asked;
 

@@ -11,12 +11,14 @@ use featureops_evaluation::CompileError;
 use featureops_evaluation::flagd::{self, LeftOut, What};
 use featureops_flagfile::Vendor;
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
+use featureops_proto::v1::Purpose;
 use featureops_proto::v1::{
     Environment, ExportFlagsRequest, ExportFlagsResponse, Flag, GetEnvironmentRequest, ImportFlagsRequest,
     ImportFlagsResponse, ImportWarning, ListEnvironmentsRequest, ListEnvironmentsResponse,
     PromoteFlagsRequest, PromoteFlagsResponse, SetEnvironmentRequest,
 };
 use featureops_proto::{Collection, ErrorCode, environment_of, id_of};
+use featureops_state::learning::ORIGIN_LEVEL;
 use featureops_state::{MAX_SEGMENTS, State};
 use prost::Message as _;
 use prost_types::value::Kind;
@@ -300,9 +302,22 @@ fn taken_in(
     let again = flagd::again(&read.flags, &flags, present, &segments);
     let left_out = flagd::left_out_of(&flags, present, &segments);
     let mut replaced = BTreeSet::new();
+    let keeps_origins = replica.read(State::feature_level) >= ORIGIN_LEVEL;
+    if !keeps_origins && read.flags.iter().any(|flag| flag.origin.is_some()) {
+        let message = format!(
+            "the flags' dates need feature level {ORIGIN_LEVEL}; import again after 'featureops upgrade plan'"
+        );
+        warnings.push(ImportWarning { path: "document".to_owned(), message });
+    }
     for flag in &mut read.flags {
         let path = format!("flags.{}", id_of(&flag.name, Collection::Flags));
         let held = held.remove(&flag.name).filter(|held| !held.archived);
+        // Vendors call a flag temporary by default, which must not undo a person's decision that it stays.
+        let stays = |flag: &Flag| matches!(flag.purpose(), Purpose::Operational | Purpose::Permanent);
+        if flag.origin.is_some() && flag.purpose() != Purpose::Permanent && held.as_ref().is_some_and(stays) {
+            flag.set_purpose(Purpose::Unspecified);
+        }
+        flag.origin.take_if(|_| !keeps_origins);
         let (Some(held), again) = (held, again.get(&flag.name)) else {
             replaced.insert(flag.name.clone());
             continue;
@@ -341,6 +356,13 @@ fn taken_in(
         if !given.tags.is_empty() {
             flag.tags = given.tags;
         }
+        if !given.owner.is_empty() {
+            flag.owner = given.owner;
+        }
+        if given.purpose != 0 {
+            flag.purpose = given.purpose;
+        }
+        flag.origin = given.origin;
     }
     if read.environment.evaluators != present.evaluators || read.environment.metadata != present.metadata {
         let others = staying(replica, environment, &read.flags, prune);

@@ -3,21 +3,22 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::impact_service_server::ImpactService;
+use featureops_automation::learning::draft::before_creation;
+use featureops_automation::learning::impact;
 use featureops_core::offload;
 use featureops_evaluation::Context;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
-use featureops_proto::environment_of;
 use featureops_proto::v1::{self, ContextSample, ImpactAssessment, TestDraftResponse, test_draft_response};
+use featureops_proto::{Collection, environment_of};
 use featureops_state::store::put_record;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::host::{Host, Write};
 use crate::learning::draft::{self, Comparison};
-use crate::learning::impact;
-use crate::services::required;
 use crate::services::sent::sent;
 use crate::services::stale::live_flag;
+use crate::services::{name, required};
 use crate::{refusal, usage};
 
 const MAX_CONTEXTS: usize = 1_000;
@@ -26,6 +27,15 @@ const MAX_ATTRIBUTE_BYTES: usize = 64;
 
 pub struct Impacts(pub Arc<Host>);
 
+/// The flag that a draft changes, which need not exist yet, and its environment.
+fn current(host: &Host, flag: &str, draft: Option<&v1::FlagDraft>) -> Result<(String, v1::Flag), Status> {
+    let name = name(flag, Collection::Flags, "name")?;
+    match draft.filter(|_| host.replica.read(|state| state.flag(name.environment, name.id)).is_none()) {
+        Some(draft) => Ok((name.environment.to_owned(), before_creation(flag, draft)?)),
+        None => live_flag(host, flag),
+    }
+}
+
 #[tonic::async_trait]
 impl ImpactService for Impacts {
     async fn assess_impact(
@@ -33,10 +43,10 @@ impl ImpactService for Impacts {
         request: Request<v1::AssessImpactRequest>,
     ) -> Result<Response<ImpactAssessment>, Status> {
         let request = request.into_inner();
-        let (environment, flag) = live_flag(&self.0, &request.name)?;
+        let (environment, flag) = current(&self.0, &request.name, request.draft.as_ref())?;
         usage::flush(&self.0).await;
         self.0.compiled().await;
-        offload(&self.0, move |host| impact::assess(host, &environment, &flag, request))
+        offload(&self.0, move |host| impact::assess_with(host, &host.history, &environment, &flag, request))
             .await
             .map(Response::new)
     }
@@ -53,7 +63,7 @@ impl ImpactService for Impacts {
                 format!("send at most {MAX_CONTEXTS} contexts of at most {MAX_CONTEXT_BYTES} bytes each");
             return Err(refusal::invalid("contexts", contexts.len(), message));
         }
-        let (environment, flag) = live_flag(&self.0, &name)?;
+        let (environment, flag) = current(&self.0, &name, draft.as_ref())?;
         self.0.compiled().await;
         offload(&self.0, move |host| {
             let comparison = Comparison::new(host, &environment, &flag, &draft::apply(&flag, draft)?)?;
@@ -83,12 +93,22 @@ impl ImpactService for Impacts {
     ) -> Result<Response<ContextSample>, Status> {
         let (from, v1::SetContextSampleRequest { parent, sample, request_id, validate_only }) = sent(request);
         let environment = environment_of(&parent).map_err(refusal::bad_name("parent"))?;
-        let sample = ContextSample { sampled_users: 0, seen: Vec::new(), ..required(sample, "sample")? };
+        let sample = ContextSample {
+            sampled_users: 0,
+            seen: Vec::new(),
+            rule_attributes: Vec::new(),
+            ..required(sample, "sample")?
+        };
         let is_valid = |name: &String| (1..=MAX_ATTRIBUTE_BYTES).contains(&name.len());
-        if sample.attributes.len() > MAX_ATTRIBUTES || !sample.attributes.iter().all(is_valid) {
-            let message =
-                format!("name at most {MAX_ATTRIBUTES} attributes of 1 to {MAX_ATTRIBUTE_BYTES} bytes");
-            return Err(refusal::invalid("sample.attributes", sample.attributes.join(","), message));
+        for (field, names) in [
+            ("sample.attributes", &sample.attributes),
+            ("sample.excluded_attributes", &sample.excluded_attributes),
+        ] {
+            if names.len() > MAX_ATTRIBUTES || !names.iter().all(is_valid) {
+                let message =
+                    format!("name at most {MAX_ATTRIBUTES} attributes of 1 to {MAX_ATTRIBUTE_BYTES} bytes");
+                return Err(refusal::invalid(field, names.join(","), message));
+            }
         }
         let command = put_record(environment, "contexts", &sample, "");
         self.0

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::stale_flag_service_server::StaleFlagService;
+use featureops_automation::learning::scans::stored_form;
 use featureops_core::offload;
 use featureops_proto::v1::cleanup_decision::Action;
 use featureops_proto::v1::{self, CleanupDecision, CodeScan, Flag, StaleAssessment, StaleReport};
@@ -116,7 +117,14 @@ impl StaleFlagService for StaleFlags {
     ) -> Result<Response<v1::UploadCodeScanResponse>, Status> {
         let (from, v1::UploadCodeScanRequest { name, scan, request_id, validate_only }) = sent(request);
         let (environment, repository) = scan_name(&name)?;
-        let command = put_record(environment, repository, &required(scan, "scan")?, "");
+        let (scan, (environment, repository)) =
+            (required(scan, "scan")?, (environment.to_owned(), repository.to_owned()));
+        let command = offload(&self.0, move |host| {
+            let (previous, now_ms) =
+                host.replica.read(|state| (state.stored(&environment, &repository), state.log_time_ms()));
+            Ok(put_record(&environment, &repository, &stored_form(scan, previous, now_ms), ""))
+        })
+        .await?;
         let write = Write { from: &from, request_id: &request_id, validate_only, command };
         self.0.write(write, |_, _| Some(Response::new(v1::UploadCodeScanResponse {}))).await
     }

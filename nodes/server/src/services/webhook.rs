@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use featureops_api::rpc::webhook_service_server::WebhookService;
+use featureops_automation::webhooks::STALE_WEEKLY;
 use featureops_proto::log::entry;
 use featureops_proto::v1::webhook::Format;
 use featureops_proto::v1::{
@@ -96,16 +97,14 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
     Format::try_from(given.format)
         .map_err(|_| refusal::invalid("format", given.format, "must be GENERIC or SLACK"))?;
     given.flags.iter().try_for_each(|flag| check_id(flag)).map_err(refusal::bad_name("flags"))?;
-    if let Some(unknown) = given.events.iter().find(|filter| {
-        !TYPES.iter().chain(GUARDRAIL_TYPES).chain(CHANGE_TYPES).any(|known| selects(filter, known))
-    }) {
+    let types = [&TYPES[..], GUARDRAIL_TYPES, CHANGE_TYPES, &[STALE_WEEKLY]].concat();
+    if let Some(unknown) =
+        given.events.iter().find(|filter| !types.iter().any(|known| selects(filter, known)))
+    {
         return Err(refusal::invalid(
             "events",
             unknown,
-            format!(
-                "must be a group or one of {}",
-                [&TYPES[..], GUARDRAIL_TYPES, CHANGE_TYPES].concat().join(", ")
-            ),
+            format!("must be a group or one of {}", types.join(", ")),
         ));
     }
     let mut key = [0_u8; 32];

@@ -13,6 +13,7 @@
 
 mod arbitrary_bytes;
 mod autonomy;
+mod cleanup;
 mod connect;
 mod covariates;
 mod environments;
@@ -20,6 +21,7 @@ mod facts;
 mod flags;
 mod fronts;
 mod hostile;
+mod impact;
 mod imported;
 mod insights;
 mod json_api;

@@ -52,10 +52,9 @@ async fn found_cluster(data: &Path, flags: &[SimulatedFlag], now_ms: i64) {
     for flag in flags.iter().map(|flag| &flag.history) {
         for version in 0..flag.changes {
             let day = if version == 0 { flag.created_day } else { flag.changed_day };
-            edits
-                .entry(day * DAY_MS)
-                .or_default()
-                .push(v1::Flag { description: version.to_string(), ..definition(flag) });
+            // Each version serves something else than the one before, and the last serves the definition.
+            let disabled = flag.disabled == ((flag.changes - version) % 2 == 1);
+            edits.entry(day * DAY_MS).or_default().push(v1::Flag { disabled, ..definition(flag) });
         }
         if flag.dependents > 0 {
             let prerequisites =
@@ -199,7 +198,11 @@ async fn clean_up(channel: &Channel, flags: &[SimulatedFlag]) -> u64 {
             .unwrap();
         if !flag.safe_to_remove {
             client
-                .revert_flag(v1::RevertFlagRequest { name, to_version: 1, ..Default::default() })
+                .revert_flag(v1::RevertFlagRequest {
+                    name,
+                    to_version: flag.history.changes.into(),
+                    ..Default::default()
+                })
                 .await
                 .unwrap();
             decisions += 1;
@@ -259,7 +262,8 @@ async fn three_nodes_find_stale_flags_and_learn_from_decisions() {
     let before = safe_keys(&channels[2], undecided, version).await;
     for flag in decided.iter().filter(launched) {
         let name = definition(&flag.history).name;
-        let request = v1::RevertFlagRequest { name, to_version: 1, ..Default::default() };
+        let request =
+            v1::RevertFlagRequest { name, to_version: flag.history.changes.into(), ..Default::default() };
         FlagServiceClient::new(channels[0].clone()).revert_flag(request).await.unwrap();
     }
     let model = train(&channels[2], "stale").await;

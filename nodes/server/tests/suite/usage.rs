@@ -62,6 +62,27 @@ async fn every_protocol_is_counted_and_counts_survive_a_restart() {
 }
 
 #[tokio::test]
+async fn random_keys_do_not_hide_a_misspelled_one() {
+    let world = start().await;
+    let service = Evaluations(world.node.host().clone());
+    let request = async |environment: &str, key: &str| {
+        let request = v1::EvaluateRequest { environment: environment.into(), ..evaluate(key, "u") };
+        let _ = EvaluationService::evaluate(&service, Request::new(request)).await;
+    };
+    for (environment, typo) in [("other", "chekout"), ("test", "checkuot")] {
+        for key in 0..2_100 {
+            request(environment, &format!("{key:x}")).await;
+        }
+        usage(&world).await;
+        for _ in 0..5 {
+            request("test", typo).await;
+        }
+        let listed = async || usage(&world).await.unknown_keys.into_iter().find(|found| found.key == typo);
+        assert_eq!(reached("not listed", listed).await.requests, 5);
+    }
+}
+
+#[tokio::test]
 async fn an_in_process_client_marks_the_counts_incomplete() {
     let world = start().await;
     let _stream = FlagSyncServiceClient::new(world.channel.clone())

@@ -157,7 +157,8 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
         interval.map_or(f64::NAN, |interval| interval.estimate)
     };
     let Some(share) = stage.affected_share else {
-        return html! { p.muted { "Too few users were sampled to predict it." } };
+        let reason = Some(assessment.unknown_reason.as_str()).filter(|reason| !reason.is_empty());
+        return html! { p.muted { (ui::prose(reason.unwrap_or("Too few users were sampled to predict it."))) } };
     };
     let affected = format!(
         "{} ({} to {})",
@@ -171,11 +172,17 @@ fn impact(assessment: &v1::ImpactAssessment) -> Markup {
         let share = estimate(segment.affected_share);
         row![format!("{} = {}", segment.attribute, segment.value), chart::meter(share, &text::percent(share))]
     });
+    let risk = match assessment.lowest_risk {
+        Some(_) => "Unknown".to_owned(),
+        None => format!("{}, {}", text::probability(assessment.risk), assessment.risk_level),
+    };
     let mut figures = vec![
         ("Users affected", affected),
         ("Per day", text::number(estimate(stage.affected_users).round())),
+        ("Rollback risk", risk),
+        ("Expected daily loss", text::number(stage.expected_loss.unwrap_or(f64::NAN))),
         ("Daily revenue at risk", text::number(estimate(stage.revenue_at_risk))),
-        ("Rollback risk", format!("{}, {}", text::probability(assessment.risk), assessment.risk_level)),
+        ("Worst case per day", text::number(estimate(stage.exposed_revenue))),
     ];
     figures.retain(|(_, value)| value != text::MISSING);
     html! {

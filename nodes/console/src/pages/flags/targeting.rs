@@ -204,6 +204,7 @@ fn about(cx: &Context, flag: &v1::Flag) -> Markup {
             (fact("Owner", &flag.owner))
             (fact("Tags", html! { @for tag in &flag.tags { span.tag { (tag) } " " } }))
             (fact("Purpose", text::label(flag.purpose().as_str_name())))
+            @if let Some(origin) = &flag.origin { (fact("Imported from", words::origin(origin))) }
             (fact("Version", flag.flag_version))
             (fact("Updated", cx.time(flag.update_time)))
         } },
