@@ -73,13 +73,23 @@ pub fn constant_name(before: &str) -> Option<&str> {
     for line in before.rsplit('\n').take(MAX_LINES_ABOVE) {
         let line = line.trim();
         let target = match line.split_once('=') {
+            // The result of a call is a value, not the key.
+            Some((_, value))
+                if value.split_once('(').is_some_and(|(callee, _)| {
+                    !contains_any(callee.rsplit('.').next().unwrap_or(callee), FLAG_WORDS)
+                }) =>
+            {
+                return None;
+            }
             Some((target, _)) if !target.contains('(') => target.split(": ").next(),
             _ => line.split_once(['(', ':']).map(|(target, _)| target).filter(|target| {
                 !target.contains([' ', '.']) && (!target.contains(char::is_lowercase) || line.ends_with(':'))
             }),
         };
         match target.and_then(|target| words(target).next_back()) {
-            Some(name) if !listed(KEY_FIELDS, name) && !listed(KEYWORDS, name) => return Some(name),
+            Some(name) if name.len() > 2 && !listed(KEY_FIELDS, name) && !listed(KEYWORDS, name) => {
+                return Some(name);
+            }
             None if !line.is_empty() && !line.ends_with(['{', '(']) => return None,
             _ => {}
         }

@@ -75,6 +75,12 @@ pub struct DynamicKey {
     wrapper: Option<String>,
 }
 
+impl DynamicKey {
+    pub fn is_in_wrapper(&self) -> bool {
+        self.wrapper.is_some()
+    }
+}
+
 /// Collects dynamic keys. The call inside a wrapper only counts if no caller of the wrapper was found.
 #[derive(Default)]
 pub struct DynamicKeys {

@@ -19,6 +19,9 @@ const METHODS_WITHOUT_EFFECT: &str = "NewEvaluationContext NewTargetlessEvaluati
 const ACTIONS: &str = "print println printf log info write push append add insert put send post publish emit track record \
     audit save update delete remove pop inc increment count notify dispatch execute capture report";
 
+/// Verbs in the names of functions that throw when a condition does not hold.
+const GUARDS: &str = "require assert ensure authenticate authorize verify abort";
+
 fn builds_value(call: &Call<'_>) -> bool {
     match call.receiver {
         Some(receiver) => {
@@ -93,7 +96,7 @@ pub fn prepares_evaluation(call: &Call<'_>) -> bool {
                 .all(|word| is_one_of(SUBJECTS, word) || is_one_of("evaluation unleash id instance", word)))
 }
 
-/// Whether a function evidently changes something or writes output.
+/// Whether a function evidently changes something, writes output or throws.
 pub fn acts(function: Node<'_>) -> bool {
     function.descendants().any(|node| {
         let changes_other = || {
@@ -103,7 +106,7 @@ pub fn acts(function: Node<'_>) -> bool {
             names.next().is_some_and(|name| name.declaration().is_none_or(|found| !function.contains(found)))
         };
         match node.kind() {
-            "global_statement" | "nonlocal_statement" => true,
+            "global_statement" | "nonlocal_statement" | "raise_statement" | "throw_statement" => true,
             "update_expression"
             | "inc_statement"
             | "dec_statement"
@@ -115,7 +118,10 @@ pub fn acts(function: Node<'_>) -> bool {
                     call.receiver.and_then(Node::declaration).is_some_and(|name| function.contains(name));
                 !is_local && subwords(call.name.text()).any(|word| is_one_of(ACTIONS, word))
             }),
-            _ => false,
+            _ => node.call().is_some_and(|call| {
+                subwords(call.name.text()).next().is_some_and(|verb| is_one_of(GUARDS, verb))
+                    && call.name.text() != "require"
+            }),
         }
     })
 }

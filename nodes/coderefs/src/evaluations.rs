@@ -71,11 +71,21 @@ fn holds_values(object: Node<'_>) -> bool {
         && object.call().is_none_or(|call| call.arguments.iter().all(|argument| argument.is("object")))
 }
 
+/// Whether an object evidently holds feature flags. Command-line options and permissions are called flags too.
+fn is_flag_store(object: Node<'_>) -> bool {
+    let source = object.declaration().and_then(Node::initializer).unwrap_or(object);
+    contains_any(source.text(), "featureflag feature_flag toggle getflags useflags")
+        || contains_any(&object.tree.text, "launchdarkly") && object.text().ends_with("flags")
+}
+
 impl Index {
     /// The key that an argument stands for. An enum member without a string stands for the key that it spells.
     pub fn resolve_key(&self, node: Node<'_>) -> Option<String> {
         self.constants.resolve(node).or_else(|| {
             let node = node.unwrapped();
+            if node.binary().is_some() {
+                return Some(pattern(&self.constants, node)).filter(|key| !key.contains('*'));
+            }
             let named = node.member().filter(|(_, name)| name.text() == "name").map(|(object, _)| object);
             let (owner, name) = converted(node).or(named).unwrap_or(node).member()?;
             let key = self.key_spelled(name.text()).filter(|_| contains_any(owner.text(), FLAG_WORDS))?;
@@ -118,6 +128,7 @@ impl Index {
                 Method {
                     position: wrapper.position,
                     field: None,
+                    guessed: false,
                     ..known.or_else(guessed).unwrap_or_default()
                 }
             }
@@ -145,7 +156,14 @@ impl Index {
 
     /// A call that only its name marks as an evaluation.
     fn conventional<'t>(&self, node: Node<'t>, call: &Call<'t>, name: &str) -> Option<Evaluation<'t>> {
-        let method = sdk::conventional(call)?;
+        let is_built_key = |own: &Node<'_>| {
+            own.string().is_none()
+                && self.resolve_key(*own).is_some_and(|key| self.key_spelled(&key) == Some(&key))
+                || own.binary().is_some()
+                    && self.constants.resolve(*own).is_none()
+                    && pattern(&self.constants, *own) != "*"
+        };
+        let method = sdk::conventional_for(call, &|| call.arguments.iter().any(is_built_key))?;
         let is_used = node.or_parent(AWAITS).parent_in("expression_statement decorator").is_none();
         let returns_boolean =
             || self.outline(call, name).is_some_and(|own| own.method.value == Type::Boolean);
@@ -174,7 +192,17 @@ impl Index {
             }
         };
         let value = if is_condition(node) || returns_boolean() { Type::Boolean } else { method.value };
-        Some(self.outlined(Evaluation::new(node, key, key_node, Method { position, value, ..method }), call))
+        let evaluation =
+            self.outlined(Evaluation::new(node, key, key_node, Method { position, value, ..method }), call);
+        // A plan or an account has features too.
+        let is_entitlement = name.starts_with("has")
+            && !contains_any(name, "flag toggle")
+            && call.receiver.is_some_and(|own| !sdk::suggests(own, FLAG_WORDS));
+        Some(if is_entitlement && evaluation.obstacle.is_none() {
+            evaluation.through(call.name.text(), Shape::Unsure)
+        } else {
+            evaluation
+        })
     }
 
     fn outlined<'t>(&self, mut evaluation: Evaluation<'t>, call: &Call<'t>) -> Evaluation<'t> {
@@ -207,12 +235,18 @@ impl Index {
                     && self.constants.resolve(node).is_none()
                     && !self.constants.is_assigned(key_node)
             {
-                found.push(Evaluation::new(
-                    node,
-                    known.or(name).map(str::to_owned),
-                    key_node,
-                    Method::default(),
-                ));
+                let method = Method { guessed: !is_certain, ..Method::default() };
+                let evaluation = Evaluation::new(node, known.or(name).map(str::to_owned), key_node, method);
+                // Another string is another key, unless an SDK has put it in camelCase.
+                let is_other_key = key_node
+                    .string()
+                    .is_some_and(|text| Some(text) != known && text.contains(['_', '-', '.']));
+                let is_trusted = is_certain || is_flag_store(object) && !is_other_key;
+                found.push(if is_trusted {
+                    evaluation
+                } else {
+                    evaluation.through(object.text(), Shape::Other)
+                });
             }
         };
         let Some(parent) = object.parent() else { return };

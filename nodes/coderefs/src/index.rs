@@ -49,6 +49,8 @@ pub struct Index {
     pub notes: Vec<Note>,
     pub uses_server_sdk: bool,
     pub configured: Vec<Wrapper>,
+    /// Keys that are certain to be read from an SDK or a declared wrapper.
+    pub confirmed: BTreeSet<String>,
     functions: BTreeMap<String, Vec<Function>>,
     reader_names: HashSet<String>,
     files_with_calls: BTreeSet<String>,
@@ -107,7 +109,7 @@ impl Index {
         self.constants.add(tree);
         let may_evaluate = |node: Node<'_>| match (node.call(), node.member()) {
             (Some(call), _) => {
-                sdk::method(&call).or_else(|| sdk::conventional(&call)).is_some()
+                sdk::method(&call).or_else(|| sdk::conventional_for(&call, &|| true)).is_some()
                     || listed("Value ValueWithDetails", call.name.text())
                     || call.name.text().starts_with("use") && contains_any(call.name.text(), FLAG_WORDS)
                     || call.receiver.is_some() && crate::evaluations::asks_flag_object(&call).is_some()
@@ -143,9 +145,11 @@ impl Index {
                 None => self.may_evaluate(source),
                 Some(names) => self.is_parsed(source) && words(&source.text).any(|word| names.contains(word)),
             };
-            let mut found = Vec::new();
+            let (mut found, mut confirmed) = (Vec::new(), Vec::new());
             for tree in repository.sources.iter().filter(is_due).filter_map(|source| source.parse().ok()) {
                 let evaluations = self.evaluations(&tree);
+                let certain = evaluations.iter().filter(|own| !own.method.guessed && !is_test(&tree.path));
+                confirmed.extend(certain.filter_map(|own| own.key.clone()));
                 let readers = evaluations.iter().filter_map(|evaluation| self.reader_around(evaluation));
                 found.extend(
                     readers.map(|(name, reader)| {
@@ -153,6 +157,7 @@ impl Index {
                     }),
                 );
             }
+            self.confirmed.extend(confirmed);
             let mut names = HashSet::new();
             for (name, origin, line, reader) in found {
                 let all = self.functions.entry(name.clone()).or_default();
@@ -349,7 +354,8 @@ fn exported_variable<'t>(evaluation: &Evaluation<'t>) -> Option<(Node<'t>, Reade
     let is_exported = node.language() != Language::Script || node.enclosing("export_statement").is_some();
     let is_plain =
         evaluation.obstacle.is_none() && method.field.is_none() && (value != node || !method.asynchronous);
-    let method = Method { value: method.value, negated: method.negated, ..Method::default() };
+    let method =
+        Method { value: method.value, negated: method.negated, guessed: method.guessed, ..Method::default() };
     let summary = Summary { shape: Shape::Value, method, helpers: Vec::new() };
     (is_exported && is_plain)
         .then_some((name, Reader { key: Key::Fixed(evaluation.key.clone()?), summary, is_property: true }))

@@ -7,6 +7,7 @@ mod dialects;
 mod dynamic;
 mod effects;
 mod evaluations;
+mod git;
 mod index;
 mod mentions;
 mod names;

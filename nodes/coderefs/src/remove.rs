@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::dynamic::{self, DynamicKeys};
+use crate::dynamic::{self, DynamicKey, DynamicKeys};
 use crate::evaluations::Evaluation;
 use crate::index::Index;
 use crate::mentions::{Mention, Search};
@@ -10,7 +10,7 @@ use crate::repository::{Note, Progress, Repository, Source, is_document, is_test
 use crate::rewrite::{Rewriter, Rewritten};
 use crate::scan::Reference;
 use crate::sdk::Wrapper;
-use crate::syntax::{FUNCTIONS, has_word};
+use crate::syntax::{FUNCTIONS, contains_any, has_word};
 
 const MAX_MENTIONS: usize = 1_000;
 /// A name in more files than this is a common one.
@@ -226,6 +226,7 @@ pub fn remove(
     let rewriter = Rewriter { repository, sources: &repository.sources, index: &index, key, value };
     let search = index.search(repository, &BTreeSet::from([key]));
     let (mut dynamic, mut relevant) = (DynamicKeys::default(), Vec::new());
+    let mut is_read = false;
     for (position, source) in repository.sources.iter().enumerate() {
         progress(repository.sources.len() + position, 2 * repository.sources.len());
         let tree = index.may_evaluate(source).then(|| source.parse().ok()).flatten();
@@ -234,15 +235,32 @@ pub fn remove(
         if !index.is_parsed(source) {
             dynamic.add_text(source);
         }
-        if evaluations.iter().any(|found| found.key.as_deref() == Some(key))
-            || !search.mentions(source).is_empty()
-        {
+        let evaluates = evaluations.iter().any(|found| found.key.as_deref() == Some(key));
+        is_read |= evaluates && !is_test(&source.path);
+        if evaluates || !search.mentions(source).is_empty() {
             relevant.push(position);
         }
     }
     let mut dynamic = dynamic.into_sites();
     dynamic.retain(|site| dynamic::matches(&site.pattern, key));
-    let may_be_built = dynamic.iter().any(|site| site.pattern != "*");
+    // A loop that evaluates each key of a table serves this flag too, if its file has the flag or imports one that does.
+    let is_near = |site: &DynamicKey| {
+        let text = repository
+            .sources
+            .iter()
+            .find(|source| source.path == site.note.path)
+            .map_or("", |source| &source.text);
+        relevant.iter().filter_map(|position| repository.sources.get(*position)).any(|source| {
+            let stem =
+                source.path.rsplit('/').next().and_then(|file| file.split('.').next()).unwrap_or_default();
+            let is_imported =
+                text.lines().any(|line| contains_any(line, "import require") && has_word(line, stem));
+            !is_test(&source.path) && (source.path == site.note.path || is_imported)
+        })
+    };
+    let may_be_built = dynamic.iter().any(|site| {
+        site.pattern != "*" || !site.is_in_wrapper() && !is_test(&site.note.path) && is_near(site)
+    });
     let sources = repository.sources.clone();
     let mut draft = Draft {
         rewriter: &rewriter,
@@ -253,7 +271,8 @@ pub fn remove(
         carriers: BTreeSet::new(),
     };
     draft.fold(false);
-    draft.finish(!may_be_built && draft.removes_every_use());
+    // A flag that is only defined here is read by another project.
+    draft.finish(is_read && !may_be_built && draft.removes_every_use());
     let mut notes = if repository.single_file {
         Vec::new()
     } else {

@@ -7,6 +7,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::aliases::Alias;
+use crate::git;
 use crate::syntax::{Grammar, Language, Tree, contains_any, listed};
 
 /// Larger files are searched as text, but not parsed.
@@ -16,6 +17,7 @@ const MAX_TOTAL_BYTES: usize = 2 << 30;
 /// A file whose lines are longer than this on average is minified.
 const MINIFIED_LINE_BYTES: usize = 1_000;
 const GENERATED: &str = "the file is generated; regenerate it without the flag";
+const TOO_LARGE: &str = "more than 2 GiB of text; name a subfolder or use --exclude";
 const SNIFFED_BYTES: u64 = 8 << 10;
 const TOOL_FOLDERS: &str = ".git .hg .svn __pycache__";
 const DEPENDENCY_FOLDERS: &str = "node_modules site-packages";
@@ -163,6 +165,10 @@ pub(crate) fn is_document(path: &str) -> bool {
     listed("md mdx rst adoc", extension(path))
 }
 
+fn is_media(path: &str) -> bool {
+    listed(MEDIA_EXTENSIONS, &extension(path).to_ascii_lowercase())
+}
+
 fn holds_dependencies(folder: &Path) -> bool {
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
     listed(DEPENDENCY_FOLDERS, &name)
@@ -216,10 +222,10 @@ impl Repository {
         for glob in exclude {
             overrides.add(&format!("!{glob}")).map_err(|error| error.to_string())?;
         }
-        let top = root.clone();
+        let (top, overrides) = (root.clone(), overrides.build().map_err(|error| error.to_string())?);
         let walk = ignore::WalkBuilder::new(&root)
             .hidden(false)
-            .overrides(overrides.build().map_err(|error| error.to_string())?)
+            .overrides(overrides.clone())
             .require_git(root.ancestors().any(|folder| folder.join(".git").exists()))
             .filter_entry(move |entry| {
                 !listed(TOOL_FOLDERS, &entry.file_name().to_string_lossy())
@@ -247,12 +253,34 @@ impl Repository {
                     Ok(target) if !target.starts_with(&root) => repository.fail(&path, MESSAGE.into()),
                     _ => repository.skipped.push(Note::new(&path, 0, MESSAGE)),
                 }
-            } else if file.is_file() && !listed(MEDIA_EXTENSIONS, &extension(&path).to_ascii_lowercase()) {
+            } else if file.is_file() && !is_media(&path) {
                 total += repository.add(file, &path);
             }
             if total > MAX_TOTAL_BYTES {
-                return Err("more than 2 GiB of text; name a subfolder or use --exclude".into());
+                return Err(TOO_LARGE.into());
             }
+        }
+        let is_wanted = |path: &Path| {
+            let mut folders = path.ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty());
+            !overrides.matched(path, root.join(path).is_dir()).is_ignore()
+                && !folders.any(|folder| {
+                    overrides.matched(folder, true).is_ignore() || holds_dependencies(&root.join(folder))
+                })
+        };
+        for path in git::tracked_but_ignored(&root).iter().filter(|path| is_wanted(path)) {
+            let (file, path) = (root.join(path), path.to_string_lossy());
+            if total <= MAX_TOTAL_BYTES && file.is_file() && !file.is_symlink() && !is_media(&path) {
+                total += repository.add(&file, &path);
+            }
+        }
+        for path in git::missing_submodules(&root).iter().filter(|path| is_wanted(Path::new(path))) {
+            repository.fail(
+                path,
+                "not searched: the submodule is not checked out; check it out, or exclude it".into(),
+            );
+        }
+        if total > MAX_TOTAL_BYTES {
+            return Err(TOO_LARGE.into());
         }
         Ok(repository)
     }

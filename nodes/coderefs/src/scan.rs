@@ -152,6 +152,14 @@ pub fn survey(
             ));
         }
     }
+    // An import keeps a flag's variants in a second flag, which the old code reads under the first one's key.
+    for (key, original) in known.iter().filter_map(|key| Some((*key, key.strip_suffix(".variant")?))) {
+        let uses = scan.references.iter().filter(|found| found.key == original);
+        let copies: Vec<_> = uses
+            .map(|found| Reference { key: key.to_owned(), kind: Kind::Mention, ..found.clone() })
+            .collect();
+        scan.references.extend(copies);
+    }
     scan.references.sort();
     let sites = dynamic.into_sites();
     let patterns: BTreeSet<_> =

@@ -60,6 +60,8 @@ pub struct Method {
     pub asynchronous: bool,
     /// Returns the opposite of the flag's value.
     pub negated: bool,
+    /// Only a name suggests that it reads a flag.
+    pub guessed: bool,
 }
 
 pub const FLAG_WORDS: &str =
@@ -199,6 +201,11 @@ fn vendor_method(call: &Call<'_>, name: &str, plain: Method) -> Option<Method> {
 
 /// Recognizes a function that reads a flag by its name, such as `isFeatureEnabled`, `has_feature` or `flags.Bool`.
 pub fn conventional(call: &Call<'_>) -> Option<Method> {
+    conventional_for(call, &|| false)
+}
+
+/// With a known key among its arguments, `isEnabled` needs no further sign.
+pub fn conventional_for(call: &Call<'_>, names_known_key: &dyn Fn() -> bool) -> Option<Method> {
     const ANSWERS: &str = "is has enabled active on bool boolean disabled off";
     const OTHERS: &str = "use get check lookup feature features flag flags flagged toggle toggled switch gate experiment value \
         for by in current cached async sync variation ld user org organization team account tenant project workspace";
@@ -215,10 +222,11 @@ pub fn conventional(call: &Call<'_>) -> Option<Method> {
             .arguments
             .iter()
             .any(|key| key.member().is_some_and(|(owner, _)| contains_any(owner.text(), FLAG_WORDS)));
-    is_about_flags.then(|| Method {
+    (is_about_flags || has("enabled") && names_known_key()).then(|| Method {
         value: if has(ANSWERS) && name != "has" { Type::Boolean } else { Type::Any },
         negated: has("disabled off"),
         asynchronous: has("async"),
+        guessed: true,
         ..Method::default()
     })
 }

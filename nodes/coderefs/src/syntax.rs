@@ -448,7 +448,8 @@ impl<'t> Node<'t> {
 
     /// Operands and operator, with Python's `and` and `or` spelled `&&` and `||`.
     pub fn binary(self) -> Option<(Self, &'t str, Self)> {
-        if !self.is("binary_expression boolean_operator comparison_operator") || self.children().count() != 2
+        if !self.is("binary_expression binary_operator boolean_operator comparison_operator")
+            || self.children().count() != 2
         {
             return None;
         }

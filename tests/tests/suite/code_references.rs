@@ -105,6 +105,10 @@ fn follows_the_server_the_settings_and_the_projects_check() {
     assert!(stdout(output("stale remove web --flag banner")).contains("+show();"));
     let refused = output("stale remove web --flag banner --value false");
     assert_eq!((refused.status.code(), refused.stdout.len()), (Some(4), 0), "{refused:?}");
+    assert_eq!(
+        output("stale remove web --flag banner --value false --environment prod").status.code(),
+        Some(4)
+    );
     assert!(!stdout(output("stale remove web --flag banner --value false --force")).contains("+show();"));
 
     let verified = |check| served("stale remove web --flag banner --verify").arg(check).output().unwrap();

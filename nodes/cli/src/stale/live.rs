@@ -7,7 +7,7 @@ use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient as Cl
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1::{self, stale_assessment::Category};
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::flag::usage::{self, date_text};
 use crate::model::{factors, notes, percent};
 use crate::page::{Cell, Page, Tone};
@@ -208,8 +208,23 @@ fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
 }
 
 /// The server's assessment for a removal, which also works without a server.
-pub async fn assessment(session: &Session, key: &str) -> Option<v1::StaleAssessment> {
-    tokio::time::timeout(EVIDENCE_TIMEOUT, explain(session, key)).await.ok()?.ok()
+pub async fn assessment(session: &Session, key: &str) -> Result<Option<v1::StaleAssessment>, Failure> {
+    let Ok(answer) = tokio::time::timeout(EVIDENCE_TIMEOUT, explain(session, key)).await else {
+        return Ok(None);
+    };
+    let is_unknown = answer.as_ref().is_err_and(|failure| failure.exit == Exit::NotFound);
+    let environment = session.parent();
+    // A misspelled environment must not switch off the comparison with the served value.
+    if is_unknown
+        && environment != "environments/production"
+        && crate::flag::fetch_all(session, false).await?.flags.is_empty()
+    {
+        return Err(Failure::new(
+            Exit::Refused,
+            format!("{environment} has no flags; check --environment, or pass --force"),
+        ));
+    }
+    Ok(answer.ok())
 }
 
 /// An assessment as lines of a pull request's description.

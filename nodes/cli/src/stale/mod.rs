@@ -27,10 +27,9 @@ pub async fn run(session: &Session, command: StaleCommand) -> Result<(), Failure
         StaleCommand::Code(CodeCommand::Scan(args)) if args.upload => upload::run(session, &args).await,
         StaleCommand::Code(CodeCommand::Scan(args)) => code::scan(session, &args, &[]).map(drop),
         StaleCommand::Code(CodeCommand::Remove(args)) => {
-            let flag = if args.force && !args.pr && args.value.is_some() {
-                None
-            } else {
-                live::assessment(session, &args.flag).await
+            let flag = match live::assessment(session, &args.flag).await {
+                Err(_) if args.force => None,
+                answer => answer?,
             };
             let value = served::value(session, &args, flag.as_ref())?;
             code::remove(

@@ -135,10 +135,18 @@ impl Project {
             Failure::new(Exit::Refused, format!("cannot run --verify on a copy of the project: {error}"))
         };
         let (copy, subfolder) = (tempfile::tempdir().map_err(failed)?, below(&self.folder, &self.root));
-        featureops_coderefs::write_patched_copy(&self.root, subfolder, removal, copy.path())
-            .map_err(failed)?;
+        let mut python_path =
+            featureops_coderefs::write_patched_copy(&self.root, subfolder, removal, copy.path())
+                .map_err(failed)?;
         let mut shell = Command::new("sh");
         shell.args(["-c", command]).current_dir(copy.path().join(subfolder)).env_remove("GITHUB_TOKEN");
+        python_path.extend(std::env::var_os("PYTHONPATH").iter().flat_map(std::env::split_paths));
+        shell.envs(
+            std::env::join_paths(python_path)
+                .ok()
+                .filter(|path| !path.is_empty())
+                .map(|path| ("PYTHONPATH", path)),
+        );
         let status = shell.stdin(Stdio::null()).stdout(std::io::stderr()).status().map_err(failed)?;
         if status.success() {
             return Ok(());

@@ -1,6 +1,7 @@
 //! Compares the value that a removal keeps with the one that the server serves.
 
 use featureops_proto::v1::StaleAssessment;
+use featureops_proto::v1::stale_assessment::Category;
 use prost_types::value::Kind;
 
 use super::code::RemoveArgs;
@@ -33,6 +34,9 @@ pub fn value(
 ) -> Result<String, Failure> {
     let (key, place) = (&args.flag, session.parent());
     let served = flag.and_then(|flag| flag.fixed_value.as_ref());
+    if flag.is_some_and(|flag| flag.category() == Category::Exempt) {
+        progress(&format!("warning: '{key}' is marked as permanent in {place}"));
+    }
     let refusal = |message: String| {
         Err(Failure::new(Exit::Refused, message)
             .note("change the flag first, or pass --force to change the behavior with this patch"))

@@ -16,9 +16,7 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
     let Evaluation { node, method, key_node, .. } = *evaluation;
     match evaluation.obstacle {
         Some((name, Shape::Other)) => {
-            return Err(format!(
-                "`{name}` does not simply return the flag's value; rewrite this use by hand"
-            ));
+            return Err(format!("`{name}` may not simply give the flag's value; rewrite this use by hand"));
         }
         Some((name, _)) => {
             let option =
@@ -26,6 +24,9 @@ pub fn replace(rewriter: &Rewriter<'_>, evaluation: &Evaluation<'_>) -> Result<E
             return Err(format!(
                 "`{name}` may do more than return the flag's value; if its calls can be dropped, pass --wrapper {option}"
             ));
+        }
+        None if method.guessed && rewriter.index.confirmed.contains(rewriter.key) => {
+            return Err("only its name suggests that this reads the flag, which other code reads from the SDK; if it does, name the function with --wrapper".into());
         }
         None if node.parent_in("decorator").is_some() => return Err("the call is a decorator".into()),
         None => {}

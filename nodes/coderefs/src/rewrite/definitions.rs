@@ -81,6 +81,29 @@ fn is_used(sources: &[Source], name: Node<'_>, key: &str) -> bool {
     })
 }
 
+/// Whether code goes through all exports of a name's module, as in `Object.entries(flags)`.
+pub fn is_module_enumerated(sources: &[Source], name: Node<'_>) -> bool {
+    let origin = Origin::of(name);
+    let candidates = sources
+        .iter()
+        .filter(|source| source.language() == Some(Language::Script) && source.text.contains("Object."));
+    name.language() == Language::Script
+        && candidates.filter_map(|source| source.parse().ok()).any(|tree| {
+            let calls = tree
+                .nodes()
+                .filter_map(Node::call)
+                .filter(|call| call.receiver.is_some_and(|own| own.text() == "Object"));
+            let mut imports = calls.filter_map(|call| {
+                call.arguments
+                    .first()?
+                    .declaration()
+                    .filter(|own| own.parent_in("import_specifier").is_none())?
+                    .import()
+            });
+            imports.any(|(module, _)| origin.fit(module, &tree) > 1)
+        })
+}
+
 /// Whether code can reach a member without naming it, as in `Object.values(Flags)` or `Flag.values()`.
 /// Code that goes through all flags to load or list them does not need one that nothing reads.
 fn is_enumerated(sources: &[Source], name: Node<'_>, is_unread_flag: bool) -> bool {
@@ -93,7 +116,7 @@ fn is_enumerated(sources: &[Source], name: Node<'_>, is_unread_flag: bool) -> bo
     {
         return true;
     }
-    let Some(owner) = Origin::of(name).owner else { return false };
+    let Some(owner) = Origin::of(name).owner else { return is_module_enumerated(sources, name) };
     let is_whole = |source: &Source, at: usize| {
         source.is_code() && source.text.get(at + owner.len()..).is_some_and(|rest| !rest.starts_with('.'))
     };

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::Rewriter;
-use super::definitions::export_entry;
+use super::definitions::{export_entry, is_module_enumerated};
 use super::edit::Edit;
 use super::unused::delete_declarator;
+use crate::aliases::Alias;
 use crate::repository::{Note, Source, is_document, is_test};
 use crate::sdk::FLAG_WORDS;
 use crate::spelling::is_distinctive;
@@ -65,6 +66,13 @@ fn unused_definition<'t>(tree: &'t Tree, word: &str) -> Option<(Node<'t>, Node<'
 fn deletion(name: Node<'_>, definition: Node<'_>) -> Option<Edit> {
     let is_reached_otherwise = definition.decorators().any(|decorator| !is_harmless_decorator(decorator))
         || definition.has_modifier("override")
+        || definition.parent_in("block class_body").is_some()
+            && ["getattr(self", "this[", "getDeclaredMethod"]
+                .iter()
+                .any(|call| name.tree.text.contains(call))
+        || name.language() == Language::Python
+            && name.text().starts_with('_')
+            && name.tree.text.contains("globals()")
         || name.tree.named(name.text()).any(|other| other.parent_in("export_statement").is_some())
         || definition.parent_in("export_statement").is_some_and(|export| export.token("default").is_some());
     let edit = match definition.kind() {
@@ -88,12 +96,34 @@ fn only_file_with(sources: &[Source], word: &str, ignores: fn(&str) -> bool) -> 
 impl Rewriter<'_> {
     /// Deletes the definition of a name that is used nowhere else.
     fn delete_if_unused(&self, sources: &mut [Source], word: &str, private_only: bool) -> Option<()> {
-        let source = sources.get_mut(only_file_with(sources, word, |_| false)?)?;
-        let tree = source.editable()?;
+        let position = only_file_with(sources, word, |_| false)?;
+        let tree = sources.get(position)?.editable()?;
         let (name, definition) = unused_definition(&tree, word)?;
         let edit = deletion(name, definition).filter(|_| !private_only || is_private(name, definition))?;
-        source.text = self.delete(edit, &tree)?.text;
+        if !is_private(name, definition) && is_module_enumerated(sources, name) {
+            return None;
+        }
+        sources.get_mut(position)?.text = self.delete(edit, &tree)?.text;
         Some(())
+    }
+
+    /// Whether a framework may read a getter: as a setting, or as a bean property in a template.
+    fn is_read_by_name(&self, getter: &Alias) -> bool {
+        let property = ["is", "get"]
+            .iter()
+            .find_map(|prefix| getter.name.strip_prefix(prefix))
+            .filter(|_| getter.path.ends_with(".java"));
+        let in_template = |property: &str| {
+            let (first, rest) = property.split_at_checked(1).unwrap_or_default();
+            let read = format!(".{}{rest}", first.to_lowercase());
+            self.repository
+                .sources
+                .iter()
+                .any(|source| !source.is_code() && !is_document(&source.path) && source.text.contains(&read))
+        };
+        let is_setting =
+            !getter.name.contains(char::is_lowercase) && contains_any(&getter.path, "setting conf");
+        is_setting && !self.is_named_after_flag(&getter.name) || property.is_some_and(in_template)
     }
 
     pub fn delete_unused_getters(&self, sources: &mut [Source]) {
@@ -114,7 +144,9 @@ impl Rewriter<'_> {
         let getters: Vec<_> = self
             .index
             .getters()
-            .filter(|getter| getter.key == self.key && had_callers(&getter.name))
+            .filter(|getter| {
+                getter.key == self.key && had_callers(&getter.name) && !self.is_read_by_name(getter)
+            })
             .collect();
         for _ in 0..MAX_ROUNDS {
             if getters

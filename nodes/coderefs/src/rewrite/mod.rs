@@ -142,7 +142,8 @@ impl Rewriter<'_> {
             && parent.first().is_some_and(|name| is_distinctive(name.text()))
             || element.is_some_and(|name| name.text().starts_with(char::is_uppercase))
             || callee.is_some_and(|call| {
-                call.arguments.len() > 1 && self.index.defines_function(call.name.text())
+                (call.arguments.len() > 1 || call.receiver.is_some())
+                    && self.index.defines_function(call.name.text())
             })
             || parent
                 .or_parent("expression_list")

@@ -13,6 +13,7 @@ use crate::effects::is_pure;
 use crate::names::Role;
 use crate::repository::Source;
 use crate::sdk::FLAG_WORDS;
+use crate::spelling::normalized;
 use crate::syntax::{
     FUNCTIONS, Language, Node, STATEMENT_LISTS, STRINGS, Tree, contains_any, has_word, listed,
 };
@@ -54,7 +55,10 @@ pub fn edits<'a>(
         .flat_map(dead_code)
         .filter(|node| !baseline.0.contains(&identity(*node)))
         .filter_map(|node| {
-            if node.is("import_spec") {
+            if node.is("import_spec") && node.text().starts_with("\"image/") {
+                // These packages register decoders.
+                Some(Ok(Edit::replace(node, format!("_ {}", node.text()))))
+            } else if node.is("import_spec") {
                 Some(delete_declarator(node))
             } else if !node.is_name() {
                 delete_unreachable(node)
@@ -111,6 +115,10 @@ fn is_unused(name: Node<'_>) -> bool {
 }
 
 impl Rewriter<'_> {
+    pub(super) fn is_named_after_flag(&self, name: &str) -> bool {
+        contains_any(name, FLAG_WORDS) || normalized(name).contains(&normalized(self.key))
+    }
+
     /// Whether an imported name is a getter or constant of the flag.
     fn stands_for_flag(&self, name: Node<'_>) -> bool {
         self.index.getters().any(|getter| getter.key == self.key && getter.name == original_name(name))
@@ -172,7 +180,12 @@ fn variable(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {
         let exported = statement.parent_in("export_statement").is_some() || statement.has_modifier("public");
         let of_flag = Value::of_placeholder(value?).is_some()
             || rewriter.index.constants.resolve(value?).as_deref() == Some(rewriter.key);
+        // A framework reads a settings module by name.
+        let is_setting = contains_any(&name.tree.path, "setting conf")
+            && name.language() == Language::Python
+            && !rewriter.is_named_after_flag(name.text());
         if exported
+            || is_setting
             || !(private && name.language() == Language::Script
                 || of_flag && (private || name.scope().id == 0 && !shared()))
         {

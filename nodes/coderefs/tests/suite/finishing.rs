@@ -261,3 +261,59 @@ fn leaves_what_only_resembles_the_flag() {
     let tests = "it('a', () => {});\nit('tips feature is off', () => {\n  mockFlags({ fastPay: false, tips: false });\n});\n";
     check("true", None, &[used, ("a.test.js", tests, SAME)]);
 }
+
+#[test]
+fn never_folds_an_entitlement_or_an_option_for_its_name() {
+    let both = "if (unleash.isEnabled('fast-pay') && isFeatureEnabled('fast-pay', account)) a();\n";
+    assert_eq!(
+        check("true", None, &[("a.js", both, "if (isFeatureEnabled('fast-pay', account)) a();\n")]).len(),
+        1
+    );
+    for file in [
+        ("a.js", "if (plan.hasFeature('fast-pay')) a();\n", SAME),
+        ("a.js", "function can(flags) { return flags.fastPay ? 1 : 2; }\n", SAME),
+        ("a.js", "if (featureFlags['fast_pay']) a();\n", SAME),
+        ("a.py", "flags = parser.parse_args()\nif flags.fast_pay:\n    a()\n", SAME),
+        ("flags.json", "{\"flags\": {\"fast-pay\": true, \"other\": true}}", SAME),
+    ] {
+        assert_eq!(check("true", None, &[file]).len(), 1, "{file:?}");
+    }
+}
+
+#[test]
+fn keeps_what_is_reached_by_name_or_in_a_loop() {
+    let setting = "STRICT = unleash.is_enabled('fast-pay')\nif STRICT:\n    AGE = 1\n";
+    check("true", None, &[("settings.py", setting, "STRICT = True\nAGE = 1\n")]);
+    let bean = "class Till { public boolean isQuickLane() { return unleash.isEnabled(\"fast-pay\"); } int f() { return isQuickLane() ? 1 : 2; } }";
+    let after = "class Till { public boolean isQuickLane() { return true; } int f() { return 1; } }";
+    check("true", None, &[("Till.java", bean, after), ("till.html", "${till.quickLane}", SAME)]);
+    let table = "const FLAGS = { 'fast-pay': true };\nfor (const k of Object.keys(FLAGS)) out[k] = unleash.isEnabled(k);\n";
+    check(
+        "true",
+        None,
+        &[("a.js", &format!("{table}if (unleash.isEnabled('fast-pay')) a();\n"), &format!("{table}a();\n"))],
+    );
+    let getter = "export const quickOn = () => unleash.isEnabled('fast-pay');\n";
+    let all = "import * as gates from './gates';\nsend(Object.entries(gates));\n";
+    check(
+        "true",
+        None,
+        &[
+            ("gates.js", getter, "export const quickOn = () => true;\n"),
+            ("all.js", &format!("{all}if (gates.quickOn()) a();\n"), &format!("{all}a();\n")),
+        ],
+    );
+    let keys = ("keys.js", "export const KEY = 'fast-pay';\n", SAME);
+    check(
+        "true",
+        None,
+        &[PAGE, keys, ("all.js", "import * as all from './keys';\nsend(Object.entries(all));\n", SAME)],
+    );
+}
+
+#[test]
+fn keeps_a_context_helper_that_can_throw() {
+    let helper = "def get_user(request):\n    if not request.user:\n        raise Denied()\n    return request.user\n\n\ndef pay(request):\n";
+    let before = format!("{helper}    if unleash.is_enabled('fast-pay', get_user(request)):\n        a()\n");
+    check("true", None, &[("a.py", &before, &format!("{helper}    get_user(request)\n    a()\n"))]);
+}

@@ -111,3 +111,50 @@ fn reads_hidden_large_and_vendor_sources_and_names_the_rest() {
     assert_eq!((survey.unread, survey.uncertain), (vec!["shared".to_owned()], vec!["a-5".to_owned()]));
     assert!(survey.scan.unreferenced.is_empty());
 }
+
+#[test]
+fn finds_a_key_that_is_joined_from_constants() {
+    let code = "AREA = 'shop.'\nif c.is_enabled(AREA + 'tips'):\n    a()\n";
+    assert_eq!(places(&[("a.py", code)], "shop.tips"), ["a.py:2"]);
+}
+
+#[test]
+fn reads_tracked_files_that_are_ignored_and_names_missing_submodules() {
+    let folder = tempfile::tempdir().unwrap();
+    let script = "git init -q && mkdir lib && echo \"f('a-1')\" > lib/a.js && echo \"f('a-2')\" > lib/b.js && echo lib > .gitignore \
+        && git add -f lib/a.js && git update-index --add --cacheinfo 160000,1111111111111111111111111111111111111111,shared";
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-c", script])
+            .current_dir(folder.path())
+            .status()
+            .unwrap()
+            .success()
+    );
+    let survey = scanned(&Repository::read(folder.path(), &[]).unwrap(), &["a-1", "a-2"]);
+    assert_eq!((survey.unread, survey.uncertain), (vec!["shared".to_owned()], vec!["a-2".to_owned()]));
+    let survey = scanned(&Repository::read(folder.path(), &["shared".into()]).unwrap(), &["a-1", "a-2"]);
+    assert_eq!(survey.scan.unreferenced, ["a-2"]);
+}
+
+#[test]
+fn a_patched_copy_resolves_workspace_packages_to_itself() {
+    let (project, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let root = project.path().canonicalize().unwrap();
+    let script = "mkdir -p packages/till node_modules/@shop node_modules/left && touch setup.py node_modules/left/index.js \
+        && echo \"if (useFlag('k')) a();\" > packages/till/index.js && ln -s ../../packages/till node_modules/@shop/till";
+    assert!(
+        std::process::Command::new("sh").args(["-c", script]).current_dir(&root).status().unwrap().success()
+    );
+    let removal =
+        featureops_coderefs::remove(&Repository::read(&root, &[]).unwrap(), &[], "k", "true", &|_, _| {});
+    let python = featureops_coderefs::write_patched_copy(&root, "".as_ref(), &removal, copy.path()).unwrap();
+    assert_eq!(
+        std::fs::read_to_string(copy.path().join("node_modules/@shop/till/index.js")).unwrap(),
+        "a();\n"
+    );
+    assert!(
+        copy.path().join("node_modules/left/index.js").exists()
+            && python.iter().any(|own| own == copy.path())
+    );
+}
