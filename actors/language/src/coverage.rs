@@ -83,6 +83,15 @@ impl Parser {
         names: &Names,
     ) -> Result<Request, Clarification> {
         let Some(first) = request.steps.first().filter(|_| !request.is_change()) else { return Ok(request) };
+        // A runbook cannot answer a question about what happened.
+        if first.intent.action == Action::Runbook
+            && self
+                .subjects(text, names)
+                .is_ok_and(|about| about.tokens.has("ask_past_tense") && !about.tokens.has("runbook"))
+        {
+            let question = "Do you want the flag's history, its incidents or its runbook?".to_owned();
+            return Err(Clarification { question, is_wording: true });
+        }
         let (Some(rule), Ok(about)) = (covered_by(first), self.subjects(text, names)) else {
             return Ok(request);
         };
@@ -107,7 +116,16 @@ impl Parser {
             let is_guess = !is_topic && query.iter().any(|word| !self.flag_words.contains_key(word));
             let is_negated =
                 tokens.has("ask_excluding") && !first.intent.unchanged && !tokens.has("ask_negated_state");
-            if is_guess || is_negated || tokens.has("ask_ranking") {
+            // "Target by country" names no author, and "did an agent change flags" no topic.
+            let is_misread = match tokens.has("ask_changes") {
+                true => {
+                    query.iter().any(|word| !self.flag_words.contains_key(word)) && !tokens.has("ask_trouble")
+                }
+                false => {
+                    first.intent.author.is_some() && !tokens.iter().any(|token| token.is_in_class("PAST"))
+                }
+            };
+            if is_guess || is_misread || is_negated || tokens.has("ask_ranking") {
                 return Err(Clarification {
                     question: "I cannot filter flags that way. Ask by topic, state, owner, tag, audience or time of change.".to_owned(),
                     is_wording: true,

@@ -132,7 +132,7 @@ pub async fn run(
     })?;
     if set.variations.is_empty() {
         return Err(Failure::found("no new variation meets the constraints")
-            .note("relax --max-length, --ban or the price bounds"));
+            .note("if no note above names the cause, relax --max-length, --ban or the price bounds"));
     }
     if let Some(folder) = &args.images {
         write_images(&set, folder).map_err(|error| in_file(folder)(error.to_string()))?;

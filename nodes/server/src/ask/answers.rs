@@ -112,7 +112,10 @@ fn status(caller: &Caller, setup: &Setup, intent: &Intent, values: &Values) -> A
     facts.extend(setup.lines().into_iter().skip(1));
     facts.extend(flag.owner.is_empty().then(|| "owner: none".to_owned()));
     facts.extend(flag.trip.iter().map(|trip| {
-        let by = trip.principal.as_ref().map_or("", |own| &own.id);
+        let by = match trip.principal.as_ref().map_or("", |own| &own.id) {
+            "owner" | "system:owner" => "its automation",
+            person => person,
+        };
         format!("killed by {by} at {}", describe::ago(trip.time.unwrap_or_default(), now))
     }));
     let experiments =
@@ -122,8 +125,16 @@ fn status(caller: &Caller, setup: &Setup, intent: &Intent, values: &Values) -> A
     facts.extend(experiments.map(|own| {
         format!("experiment: {} ({})", key_of(&own.name), reports::word(own.state().as_str_name()))
     }));
+    let has_experiment = facts.len() > before;
+    let flags = caller.flags(false);
+    let dependents = flags.iter().filter(|flag| flag.prerequisites.iter().any(|needed| needed.flag == key));
+    let dependents: Vec<_> = dependents.map(|flag| key_of(&flag.name)).collect();
+    facts.push(format!(
+        "required by: {}",
+        if dependents.is_empty() { "no other flag".to_owned() } else { dependents.join(", ") }
+    ));
     let absent = [
-        (facts.len() == before, "experiment"),
+        (!has_experiment, "experiment"),
         (setup.guard.rules.is_empty(), "guardrail of its own"),
         (setup.schedules.is_empty(), "scheduled change"),
     ];

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use featureops_api::rpc::experiment_service_server::ExperimentService as _;
 use featureops_api::rpc::history_service_server::HistoryService as _;
 use featureops_api::rpc::insights_server::Insights as _;
 use featureops_api::rpc::overview_service_server::OverviewService as _;
 use featureops_language::request::Step;
+use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::{self, Experiment};
 use featureops_text::format::{count_text, digits, key_of};
@@ -16,6 +18,7 @@ use tonic::{Code, Status};
 use super::reports::{self, MAX_ITEMS, counted, list, sees, word};
 use super::search::{in_period, period_text};
 use super::{Caller, activity, describe};
+use crate::services::experiment::Experiments;
 use crate::services::history::Histories;
 use crate::services::insights::Analyses;
 use crate::services::overview::Overviews;
@@ -79,11 +82,10 @@ fn findings(analysis: &v1::ExperimentAnalysis) -> Vec<String> {
     for result in analysis.results.iter().filter(|own| own.control_units > 0.0 && own.treatment_units > 0.0) {
         let lift = result.relative.as_ref().filter(|own| own.undefined.is_empty()).map(|own| {
             format!(
-                ", {:+.1}% ({:+.1}% to {:+.1}%), p = {}",
+                ", {:+.1}% ({:+.1}% to {:+.1}%)",
                 own.estimate * 100.0,
                 own.lower * 100.0,
-                own.upper * 100.0,
-                digits(own.p_value, 2)
+                own.upper * 100.0
             )
         });
         let (control, treatment) = (digits(result.control_mean, 3), digits(result.treatment_mean, 3));
@@ -95,13 +97,15 @@ fn findings(analysis: &v1::ExperimentAnalysis) -> Vec<String> {
         ));
     }
     lines.extend(analysis.follow_up.iter().map(|own| own.text.clone()));
-    if analysis.state() != State::Stopped {
+    if analysis.state() == State::Running {
         let left =
             analysis.results.first().and_then(|own| own.days_left).filter(|left| left.days.is_finite());
         lines.push(left.map_or_else(
             || "Time left: there is no estimate from the data so far".to_owned(),
-            |left| format!("Time left: about {:.0} days at the current traffic", left.days.ceil()),
+            |left| format!("Time left: about {:.0} days at the current traffic for enough users; a verdict also waits for their metric window", left.days.ceil()),
         ));
+    } else if analysis.state() != State::Stopped {
+        lines.push("Time left: unknown, because it is not running".to_owned());
     }
     lines.push(match analysis.sample_ratio_p.filter(|_| analysis.arms.iter().any(|arm| arm.units > 0)) {
         Some(p) if p < analysis.sample_ratio_threshold => {
@@ -160,6 +164,35 @@ fn setup(caller: &Caller, own: &Experiment) -> Vec<String> {
     lines
 }
 
+async fn chances_of_being_best(caller: &Caller, own: &Experiment) -> Result<String, Status> {
+    caller.may_call("ExperimentService/GetExperimentStatus")?;
+    let request = caller.request(v1::GetExperimentStatusRequest { name: own.name.clone() });
+    let status = Experiments(Arc::clone(&caller.host)).get_experiment_status(request).await?.into_inner();
+    let chance = |arm: &v1::ArmStatus| Some(format!("{} {:.1}%", arm.variant, arm.probability_best? * 100.0));
+    Ok(format!(
+        "Probability of being best: {}",
+        or_none(&Vec::from_iter(status.arms.iter().filter_map(chance)))
+    ))
+}
+
+/// What `experiment check` says about a draft.
+async fn readiness(caller: &Caller, own: &Experiment) -> Result<Vec<String>, Status> {
+    caller.may_call("Insights/CheckExperiment")?;
+    let request = caller.request(v1::CheckExperimentRequest { name: own.name.clone(), minimum_effect: 0.0 });
+    let check = Analyses::new(Arc::clone(&caller.host)).check_experiment(request).await?.into_inner();
+    let open = check.points.iter().filter(|point| point.open).count();
+    let mut lines = vec![match open {
+        0 => "Ready to start: no check needs attention".to_owned(),
+        open => format!("Not ready to start; checks that need attention: {open}"),
+    }];
+    lines.extend(check.points.iter().filter(|point| point.open).map(|point| format!("  {}", point.text)));
+    lines.push(match check.units {
+        0 => "Users needed: unknown without a baseline".to_owned(),
+        units => format!("Users needed for a 2% lift: {}", count_text(units)),
+    });
+    Ok(lines)
+}
+
 /// Everything about one experiment, so that any question about it is answered.
 pub async fn report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
     let (key, own) = (&step.key, read(caller, &step.key));
@@ -168,6 +201,10 @@ pub async fn report(caller: &Caller, step: &Step) -> Result<Vec<String>, Status>
         None => vec!["It has not started, so it has no results.".to_owned()],
         Some(_) => findings(&analysis(caller, key).await?),
     };
+    match own.start_time {
+        None => items.extend(Box::pin(readiness(caller, &own)).await?),
+        Some(_) => items.extend(Box::pin(chances_of_being_best(caller, &own)).await.ok()),
+    }
     let at = if step.value == "setup" { 0 } else { items.len() };
     items.splice(at..at, setup(caller, &own));
     items.extend(
@@ -210,7 +247,7 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
             && (period.is_empty() || (time(own).is_some() && in_period(&step.intent, time(own))))
     });
     all.sort_by_key(|own| own.end_time.is_some());
-    let mut items = Vec::new();
+    let (mut items, mut decided, mut mismatched) = (Vec::new(), Vec::new(), Vec::new());
     for (at, own) in all.iter().enumerate() {
         let (key, mut parts) = (key_of(&own.name), vec![heading(own)]);
         let secondary =
@@ -222,6 +259,15 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
         {
             let analysis = analysis(caller, key).await?;
             let users = analysis.arms.iter().map(|arm| arm.units).sum();
+            let is_final = |own: &v1::ArmDecision| {
+                matches!(own.verdict(), Verdict::Ship | Verdict::Kill | Verdict::Iterate)
+            };
+            decided.extend(
+                (own.end_time.is_none() && analysis.decisions.iter().any(is_final)).then(|| key.to_owned()),
+            );
+            let is_mismatched =
+                users > 0 && analysis.sample_ratio_p.is_some_and(|p| p < analysis.sample_ratio_threshold);
+            mismatched.extend(is_mismatched.then(|| key.to_owned()));
             parts.extend((!analysis.arms.is_empty()).then(|| format!("{} users", count_text(users))));
             parts.extend(
                 analysis
@@ -242,7 +288,13 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
         .filter(|(_, text)| !text.is_empty())
         .flat_map(|(word, text)| [" ", word, " ", text])
         .collect();
-    Ok(counted(format!("{} experiment", step.value).trim_start(), &qualifier, items))
+    let mut lines = counted(format!("{} experiment", step.value).trim_start(), &qualifier, items);
+    if all.iter().any(|own| own.start_time.is_some()) && caller.may_call("Insights/AnalyzeExperiment").is_ok()
+    {
+        lines.push(format!("Of those listed, ready for a decision: {}", or_none(&decided)));
+        lines.push(format!("With a sample ratio mismatch: {}", or_none(&mismatched)));
+    }
+    Ok(lines)
 }
 
 /// Results from the event history: by an attribute, or for a metric that was not declared.
