@@ -46,7 +46,9 @@ impl Alias {
             };
             return holders.any(|holder| holder.eq_ignore_ascii_case(qualifier))
                 || contains_any(qualifier, FLAG_WORDS)
-                || is_renamed();
+                || is_renamed()
+ // An object may hold the table of keys. In Go the qualifier is a package.
+ || is_distinctive(&self.name) && qualifier.starts_with(char::is_lowercase) && !path.ends_with(".go");
         }
         let imports_members = |owner: &String| {
             text.contains(&format!("}} = {owner}"))

@@ -116,7 +116,8 @@ pub fn acts(function: Node<'_>) -> bool {
             "expression_statement" => node.first().and_then(Node::call).is_some_and(|call| {
                 let is_local =
                     call.receiver.and_then(Node::declaration).is_some_and(|name| function.contains(name));
-                !is_local && subwords(call.name.text()).any(|word| is_one_of(ACTIONS, word))
+                let is_diagnostic = is_one_of("debug trace warn warning error exception", call.name.text());
+                !is_local && !is_diagnostic && subwords(call.name.text()).any(|word| is_one_of(ACTIONS, word))
             }),
             _ => node.call().is_some_and(|call| {
                 subwords(call.name.text()).next().is_some_and(|verb| is_one_of(GUARDS, verb))

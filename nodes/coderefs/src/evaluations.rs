@@ -53,11 +53,24 @@ fn is_condition(node: Node<'_>) -> bool {
             .and_then(Node::binary)
             .is_some_and(|(left, operator, _)| left == node && operator == "&&")
     };
-    node.is_tested() || is_only_tested(node) || guards()
+    let defaults_to_false = matches!(node.parent().and_then(Node::binary), Some((_, "||" | "??", right)) if right.text() == "false");
+    node.is_tested() || is_only_tested(node) || guards() || defaults_to_false
+}
+
+/// `features.Get()`, which returns a struct of all flags.
+fn is_store_accessor(object: Node<'_>) -> bool {
+    object.call().is_some_and(|call| {
+        call.arguments.is_empty()
+            && is_one_of("get all current", call.name.text())
+            && call.receiver.is_some_and(|own| is_one_of("features featureflags toggles", own.text()))
+    })
 }
 
 /// Whether an object's name says that it holds the values of all flags.
 fn holds_values(object: Node<'_>) -> bool {
+    if is_store_accessor(object) {
+        return true;
+    }
     let name =
         object.call().map(|call| call.name).or(object.member().map(|(_, name)| name)).unwrap_or(object);
     // The `features` of a user or a plan are data.
@@ -74,7 +87,8 @@ fn holds_values(object: Node<'_>) -> bool {
 /// Whether an object evidently holds feature flags. Command-line options and permissions are called flags too.
 fn is_flag_store(object: Node<'_>) -> bool {
     let source = object.declaration().and_then(Node::initializer).unwrap_or(object);
-    contains_any(source.text(), "featureflag feature_flag toggle getflags useflags")
+    is_store_accessor(source)
+        || contains_any(source.text(), "featureflag feature_flag toggle getflags useflags")
         || contains_any(&object.tree.text, "launchdarkly") && object.text().ends_with("flags")
 }
 

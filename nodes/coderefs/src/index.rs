@@ -200,14 +200,20 @@ impl Index {
             _ => return None,
         };
         let name = function_name(function)?;
-        let inner = evaluation.obstacle.map_or(Shape::Value, |(_, shape)| shape);
+        // An inner wrapper may return more, such as the value with its source, of which this one takes the value.
+        let inner = match evaluation.obstacle {
+            Some((_, Shape::Other)) if summary.is_conventional && evaluation.node.call().is_some() => {
+                Shape::Unsure
+            }
+            other => other.map_or(Shape::Value, |(_, shape)| shape),
+        };
         let helper_acts = summary.helpers.iter().any(|helper| self.acts(helper));
+        // Any function may use a flag. Only one that does nothing else stands for it.
+        let is_reader = matches!(key, Key::Parameter(_)) || summary.shape == Shape::Value;
         summary.shape = summary.shape.max(inner).max(if helper_acts { Shape::Unsure } else { Shape::Value });
         let is_property = function.is("property_declaration")
             || function.token("get").is_some()
             || function.decorators().any(|decorator| decorator.text().ends_with("property"));
-        // Any function may use a flag. Only one that does nothing else stands for it.
-        let is_reader = matches!(key, Key::Parameter(_)) || summary.shape == Shape::Value;
         is_reader.then_some((name, Reader { key, summary, is_property }))
     }
 
@@ -356,7 +362,7 @@ fn exported_variable<'t>(evaluation: &Evaluation<'t>) -> Option<(Node<'t>, Reade
         evaluation.obstacle.is_none() && method.field.is_none() && (value != node || !method.asynchronous);
     let method =
         Method { value: method.value, negated: method.negated, guessed: method.guessed, ..Method::default() };
-    let summary = Summary { shape: Shape::Value, method, helpers: Vec::new() };
+    let summary = Summary { shape: Shape::Value, method, helpers: Vec::new(), is_conventional: false };
     (is_exported && is_plain)
         .then_some((name, Reader { key: Key::Fixed(evaluation.key.clone()?), summary, is_property: true }))
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::aliases::{Alias, constant_name, getter_name, owner_name};
 use crate::repository::{Source, is_document, is_test};
 use crate::scan::{Kind, Reference, excerpt};
-use crate::spelling::Spellings;
+use crate::spelling::{FLAG_AFFIXES, Spellings, is_one_of, subwords};
 use crate::syntax::{Language, words};
 
 /// Characters of a line that are looked at on each side of a mention.
@@ -32,6 +32,7 @@ impl Mention {
 }
 
 pub struct Search<'k> {
+    /// The key of each spelling.
     keys: Vec<&'k str>,
     spellings: Spellings<'k>,
     aliases: BTreeMap<String, BTreeSet<Alias>>,
@@ -51,7 +52,12 @@ impl<'k> Search<'k> {
         aliases: impl IntoIterator<Item = Alias>,
         unparsed: impl Iterator<Item = &'s Source>,
     ) -> Self {
-        let (list, spellings) = (keys.iter().copied().collect(), Spellings::new(keys.iter().copied()));
+        let spelled = keys
+            .iter()
+            .map(|key| (*key, *key))
+            .chain(keys.iter().filter_map(|key| Some((*key, last_part(key)?))));
+        let (list, spellings): (Vec<_>, Vec<_>) = spelled.unzip();
+        let spellings = Spellings::new(spellings);
         let mut search = Self { keys: list, spellings, aliases: BTreeMap::new() };
         search.add(aliases.into_iter().filter(|alias| keys.contains(alias.key.as_str())));
         let code: Vec<_> = unparsed
@@ -154,4 +160,11 @@ fn window(text: &str, offset: usize, reach: usize) -> (&str, &str) {
     let before = (offset.saturating_sub(reach)..=offset).find_map(|start| text.get(start..offset));
     let after = (offset..=offset + reach).rev().find_map(|end| text.get(offset..end));
     (before.unwrap_or_default(), after.unwrap_or_default())
+}
+
+/// The part of a dotted key that code and nested settings use alone: `fast-card-pay` in `feature.fast-card-pay.enabled`.
+fn last_part(key: &str) -> Option<&str> {
+    key.rsplit('.')
+        .find(|part| !is_one_of(FLAG_AFFIXES, part))
+        .filter(|part| *part != key && subwords(part).count() > 2)
 }

@@ -11,6 +11,7 @@ use crate::rewrite::{Rewriter, Rewritten};
 use crate::scan::Reference;
 use crate::sdk::Wrapper;
 use crate::syntax::{FUNCTIONS, contains_any, has_word};
+use crate::wrappers::Shape;
 
 const MAX_MENTIONS: usize = 1_000;
 /// A name in more files than this is a common one.
@@ -101,7 +102,11 @@ impl Draft<'_> {
     fn fold(&mut self, is_last: bool) {
         let rewriter = self.rewriter;
         let is_getter = |found: &Evaluation<'_>| {
-            found.node.enclosing(FUNCTIONS).is_some() && rewriter.index.reader_around(found).is_some()
+            found.node.enclosing(FUNCTIONS).is_some()
+                && rewriter
+                    .index
+                    .reader_around(found)
+                    .is_some_and(|(_, reader)| reader.summary.shape == Shape::Value)
         };
         let mut all_carriers = BTreeSet::new();
         self.for_each(|source, _| {

@@ -211,7 +211,11 @@ pub fn conventional_for(call: &Call<'_>, names_known_key: &dyn Fn() -> bool) -> 
         for by in current cached async sync variation ld user org organization team account tenant project workspace";
     let name = call.name.text();
     let has = |list| subwords(name).any(|word| is_one_of(list, word));
-    let is_named = subwords(name).all(|word| is_one_of(ANSWERS, word) || is_one_of(OTHERS, word));
+    // One word of the team's own may qualify it, as in `useUiFlag`.
+    let own_words =
+        subwords(name).filter(|word| !is_one_of(ANSWERS, word) && !is_one_of(OTHERS, word)).count();
+    let is_named = own_words == 0
+        || own_words == 1 && name.starts_with("use") && (name.ends_with("Flag") || name.ends_with("Toggle"));
     let is_setter = name.starts_with("toggle") && !has("enabled is");
     if !is_named || is_setter || name.contains('$') || call.arguments.is_empty() && call.receiver.is_none() {
         return None;

@@ -103,7 +103,9 @@ impl<'k> Spellings<'k> {
 /// `None` if the letters are only part of another name; otherwise whether the occurrence is ambiguous.
 fn judge(key: &str, text: &str, range: Range<usize>) -> Option<bool> {
     const REACH: usize = 200;
-    let in_name = |c: &char| c.is_alphanumeric() || matches!(c, '_' | '-');
+    // After a camelCase name, a hyphen is a minus sign.
+    let is_camel_case = key.contains(char::is_uppercase) && key.chars().all(char::is_alphanumeric);
+    let in_name = |c: &char| c.is_alphanumeric() || *c == '_' || *c == '-' && !is_camel_case;
     let (head, spelled, tail) = (text.get(..range.start)?, text.get(range.clone())?, text.get(range.end..)?);
     let back: usize = head.chars().rev().take(REACH).take_while(in_name).map(char::len_utf8).sum();
     let ahead: usize = tail.chars().take(REACH).take_while(in_name).map(char::len_utf8).sum();

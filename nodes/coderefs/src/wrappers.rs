@@ -3,9 +3,9 @@
 use crate::constants::converted;
 use crate::effects::{effects, is_pure, prepares_evaluation};
 use crate::names::PARAMETERS;
-use crate::sdk::{FLAG_WORDS, Method, Type};
+use crate::sdk::{self, FLAG_WORDS, Method, Type};
 use crate::spelling::{is_one_of, subwords};
-use crate::syntax::{AWAITS, BLOCKS, FUNCTIONS, Language, Node, contains_any, listed, words};
+use crate::syntax::{AWAITS, BLOCKS, Call, FUNCTIONS, Language, Node, contains_any, listed, words};
 
 const MAX_VARIABLES: usize = 4;
 
@@ -26,6 +26,8 @@ pub struct Summary {
     pub method: Method,
     /// Functions that it calls, whose names suggest that they have no effect.
     pub helpers: Vec<String>,
+    /// Its name says that it gives a flag's value, and its body does not contradict that.
+    pub is_conventional: bool,
 }
 
 pub fn function_name(function: Node<'_>) -> Option<Node<'_>> {
@@ -191,7 +193,7 @@ pub fn outline(function: Node<'_>) -> Summary {
     } else {
         Shape::Value
     };
-    Summary { shape, method, helpers: Vec::new() }
+    Summary { shape, method, helpers: Vec::new(), is_conventional: false }
 }
 
 /// Summarizes a function that contains the evaluation `read`. `key` is its parameter that holds the key, if any.
@@ -213,7 +215,7 @@ pub fn summarize<'t>(function: Node<'t>, read: Node<'t>, inner: Method, key: Opt
     let shape = if !is_plain && method.field.is_none()
         || is_mixed
         || results.is_empty()
-        || others.iter().any(|other| is_composite(*other) || other.contains(read))
+        || others.iter().any(|other| is_composite(*other) || other.contains(read) && computes(*other))
         || read.is_tested() && polarities.is_empty()
     {
         Shape::Other
@@ -227,7 +229,44 @@ pub fn summarize<'t>(function: Node<'t>, read: Node<'t>, inner: Method, key: Opt
     } else {
         Shape::Unsure
     };
-    Summary { shape, method, helpers }
+    let as_call =
+        function_name(function).map(|name| Call { receiver: Some(name), name, arguments: Vec::new() });
+    let is_conventional = key.is_some()
+        && shape != Shape::Other
+        && as_call.is_some_and(|call| {
+            sdk::conventional_for(&call, &|| true)
+                .or(is_plain_question(call.name.text()))
+                .is_some_and(|own| own.negated == method.negated)
+        })
+        && others.iter().all(|other| {
+            !computes(*other)
+                && (is_fallback(*other, function, key)
+                    || other.enclosing("if_statement").is_none_or(|outer| !function.contains(outer)))
+        })
+        && (!polarities.is_empty()
+            || others.iter().any(|other| {
+                other.contains(read)
+                    || other.declaration().is_some_and(|name| name.declarator().contains(read))
+            }))
+        && !crate::effects::acts(function);
+    if is_conventional {
+        return Summary {
+            shape: Shape::Value,
+            method: Method { field: None, ..method },
+            helpers: Vec::new(),
+            is_conventional,
+        };
+    }
+    Summary { shape, method, helpers, is_conventional }
+}
+
+fn is_plain_question(name: &str) -> Option<Method> {
+    listed("is_on isOn IsOn", name).then(Method::default)
+}
+
+/// Whether an expression combines or compares values.
+fn computes(result: Node<'_>) -> bool {
+    result.descendants().any(|node| node.binary().is_some() || node.ternary().is_some() || node.is_negation())
 }
 
 /// Whether the function can end without reading the flag.

@@ -95,7 +95,9 @@ impl Rewriter<'_> {
                         .filter(|_| is_alone)
                         .and_then(|_| self.delete_obsolete_test(node));
                 }
-                (is_default || is_definition).then(|| Edit::delete_element(node))
+                let is_from_environment = is_among_flags(node)
+                    && value.call().is_some_and(|call| contains_any(call.name.text(), "env"));
+                (is_default || is_definition || is_from_environment).then(|| Edit::delete_element(node))
             }
             "property_signature" if self.names_flag(node.first()?) => Edit::delete_member(node).ok(),
             "literal_type" if self.is_key(node) => {

@@ -315,6 +315,7 @@ fn runs_on_import(rewriter: &Rewriter<'_>, name: Node<'_>) -> bool {
         };
         // A module of flags runs statements to set up its own client.
         !rewriter.stands_for_flag(name)
+            && !contains_any(module, "flag toggle")
             && statements.any(|node| node.call().is_some() || node.is("await_expression"))
             || tree.nodes().any(registers)
     })

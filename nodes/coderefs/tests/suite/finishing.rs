@@ -317,3 +317,40 @@ fn keeps_a_context_helper_that_can_throw() {
     let before = format!("{helper}    if unleash.is_enabled('fast-pay', get_user(request)):\n        a()\n");
     check("true", None, &[("a.py", &before, &format!("{helper}    get_user(request)\n    a()\n"))]);
 }
+
+#[test]
+fn folds_wrappers_that_are_named_for_it() {
+    let class = "class Flags:\n    def is_on(self, flag, user=None):\n        context = self._key_of(user)\n        try:\n            return bool(self.client.variation(flag, context, None))\n        except Exception as error:\n            app.logger.error(error)\n            return False\n";
+    let left = check(
+        "true",
+        None,
+        &[("flags.py", class, SAME), ("a.py", "if flags.is_on('fast-pay'):\n    a()\n", "a()\n")],
+    );
+    assert_eq!(left, NONE);
+    let left = check(
+        "true",
+        None,
+        &[
+            (
+                "a.tsx",
+                "export const A = () => {\n  const on = useShopFlag('fast-pay');\n  return on ? 1 : 2;\n};\n",
+                "export const A = () => {\n  return 1;\n};\n",
+            ),
+            (
+                "a.go",
+                "package a\n\nfunc f() {\n\tif features.Get().FastPay {\n\t\ta()\n\t}\n}\n",
+                "package a\n\nfunc f() {\n\ta()\n}\n",
+            ),
+        ],
+    );
+    assert_eq!(left, NONE);
+}
+
+#[test]
+fn a_wrapper_that_takes_the_value_out_of_a_tuple_can_be_declared() {
+    let flags = "def lookup(key):\n    return unleash.is_enabled(key), 'remote'\n\n\ndef get_flag_value(key):\n    return lookup(key)[0]\n\n\n";
+    let (before, after) =
+        (format!("{flags}if get_flag_value('fast-pay'):\n    a()\n"), format!("{flags}a()\n"));
+    assert!(check("true", None, &[("a.py", &before, SAME)])[0].contains("--wrapper get_flag_value"));
+    assert_eq!(check("true", Some("get_flag_value"), &[("a.py", &before, &after)]), NONE);
+}

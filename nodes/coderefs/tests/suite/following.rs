@@ -158,3 +158,29 @@ fn a_patched_copy_resolves_workspace_packages_to_itself() {
             && python.iter().any(|own| own == copy.path())
     );
 }
+
+#[test]
+fn finds_a_constant_through_an_object_that_holds_its_table() {
+    let files = [
+        ("gates.ts", "export enum GateId { QuickTill = 'q1' }"),
+        ("a.ts", "ask(ctx.gates.ids.QuickTill);\nshow(<QuickTill />);"),
+    ];
+    assert_eq!(places(&files, "q1"), ["a.ts:1", "gates.ts:1"]);
+}
+
+#[test]
+fn finds_the_last_part_of_a_dotted_key() {
+    let files = [
+        ("a.yml", "feature:\n  fast-card-pay:\n    enabled: true\n"),
+        ("T.java", "set(\"fastCardPayEnabled\");"),
+    ];
+    assert_eq!(places(&files, "feature.fast-card-pay.enabled"), ["T.java:1", "a.yml:2"]);
+}
+
+#[test]
+fn finds_the_callers_of_a_getter_whose_wrapper_does_more() {
+    let gates = "function on(key) { count++; return unleash.isEnabled(key); }\nexport const quickTill = () => on('q1');\n";
+    let files =
+        [("gates.js", gates), ("a.js", "import * as gates from './gates';\nif (gates.quickTill()) a();\n")];
+    assert_eq!(places(&files, "q1"), ["a.js:2", "gates.js:2"]);
+}
