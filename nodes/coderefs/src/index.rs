@@ -202,7 +202,13 @@ impl Index {
         let name = function_name(function)?;
         // An inner wrapper may return more, such as the value with its source, of which this one takes the value.
         let inner = match evaluation.obstacle {
-            Some((_, Shape::Other)) if summary.is_conventional && evaluation.node.call().is_some() => {
+            Some((_, Shape::Other))
+                if (summary.is_conventional
+                    || function
+                        .field("result return_type type")
+                        .is_some_and(|own| contains_any(own.text(), "bool")))
+                    && evaluation.node.call().is_some() =>
+            {
                 Shape::Unsure
             }
             other => other.map_or(Shape::Value, |(_, shape)| shape),

@@ -104,7 +104,11 @@ impl<'t> Node<'t> {
             ("attribute", "attribute")
             | ("field_access", "field")
             | (
-                "keyword_argument" | "method_invocation" | "scoped_identifier" | "method_declaration",
+                "keyword_argument"
+                | "method_invocation"
+                | "scoped_identifier"
+                | "method_declaration"
+                | "constructor_declaration",
                 "name",
             ) => Role::Other,
             ("literal_element", _) if parent.slot() == "key" => {

@@ -11,7 +11,7 @@ use super::{Rewriter, Rule, unsure};
 use crate::constants::original_name;
 use crate::effects::is_pure;
 use crate::names::Role;
-use crate::repository::Source;
+use crate::repository::{Source, is_test};
 use crate::sdk::FLAG_WORDS;
 use crate::spelling::normalized;
 use crate::syntax::{
@@ -300,25 +300,30 @@ fn runs_on_import(rewriter: &Rewriter<'_>, name: Node<'_>) -> bool {
         origin.fit(module, name.tree) > 1 && (!is_python || stem == module.rsplit('.').next())
             || is_python && stem == Some(original)
     };
-    rewriter.others(name.tree).filter(is_module).filter_map(|source| source.parse().ok()).any(|tree| {
-        let mut statements = tree
-            .node(0)
-            .into_iter()
-            .flat_map(Node::children)
-            .filter(|node| node.is("expression_statement"))
-            .filter_map(Node::first);
-        // A decorator may register what it decorates, as a route or a signal handler.
-        let registers = |node: Node<'_>| {
-            node.is("decorator")
-                && node.enclosing("function_definition statement_block").is_none()
-                && !is_harmless_decorator(node)
-        };
-        // A module of flags runs statements to set up its own client.
-        !rewriter.stands_for_flag(name)
-            && !contains_any(module, "flag toggle")
-            && statements.any(|node| node.call().is_some() || node.is("await_expression"))
-            || tree.nodes().any(registers)
-    })
+    rewriter
+        .others(name.tree)
+        .filter(|source| !is_test(&source.path))
+        .filter(is_module)
+        .filter_map(|source| source.parse().ok())
+        .any(|tree| {
+            let mut statements = tree
+                .node(0)
+                .into_iter()
+                .flat_map(Node::children)
+                .filter(|node| node.is("expression_statement"))
+                .filter_map(Node::first);
+            // A decorator may register what it decorates, as a route or a signal handler.
+            let registers = |node: Node<'_>| {
+                node.is("decorator")
+                    && node.enclosing("function_definition statement_block").is_none()
+                    && !is_harmless_decorator(node)
+            };
+            // A module of flags runs statements to set up its own client.
+            !rewriter.stands_for_flag(name)
+                && !contains_any(module, "flag toggle")
+                && statements.any(|node| node.call().is_some() || node.is("await_expression"))
+                || tree.nodes().any(registers)
+        })
 }
 
 fn import(rewriter: &Rewriter<'_>, name: Node<'_>) -> Rule {

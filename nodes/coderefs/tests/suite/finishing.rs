@@ -354,3 +354,16 @@ fn a_wrapper_that_takes_the_value_out_of_a_tuple_can_be_declared() {
     assert!(check("true", None, &[("a.py", &before, SAME)])[0].contains("--wrapper get_flag_value"));
     assert_eq!(check("true", Some("get_flag_value"), &[("a.py", &before, &after)]), NONE);
 }
+
+#[test]
+fn a_constructor_does_not_hide_its_class() {
+    let gates = "class Gates {\n  private Gates() {}\n  static final String KEY = \"fast-pay\";\n  int f() { return unleash.isEnabled(Gates.KEY) ? 1 : 2; }\n}\n";
+    assert_eq!(
+        check(
+            "true",
+            None,
+            &[("Gates.java", gates, "class Gates {\n  private Gates() {}\n  int f() { return 1; }\n}\n")]
+        ),
+        NONE
+    );
+}
