@@ -9,7 +9,8 @@ from io import BufferedIOBase
 
 from servers import Kafka, Sandbox
 
-PRODUCE, METADATA, SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 0, 3, 17, 18, 36
+PRODUCE, METADATA, FIND_COORDINATOR = 0, 3, 10
+SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 17, 18, 36
 AUTHENTICATION_FAILED = 58
 
 
@@ -88,7 +89,7 @@ class Gateway:
                 client.sendall(frame(response))
 
     def rewrite(self, api: int, version: int, response: bytes) -> bytes:
-        if api == METADATA:
+        if api in (METADATA, FIND_COORDINATOR):
             host = b"127.0.0.1"
             return response.replace(
                 host + struct.pack(">i", self.kafka.port),
