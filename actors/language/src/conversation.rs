@@ -80,15 +80,34 @@ pub fn schema() -> Value {
 }
 
 /// Whether every number in the answer is also in the sources. A model may rephrase figures, but not make them up.
+/// Only a percentage supports a percentage, and a time of day supports no other number.
 pub fn is_supported(answer: &str, sources: &str) -> bool {
-    let numbers = |text: &str| -> Vec<f64> {
-        text.replace(',', "")
-            .split(|c: char| !c.is_ascii_digit() && c != '.')
-            .filter_map(|part| part.trim_matches('.').parse().ok())
-            .collect()
-    };
-    let known = numbers(sources);
-    numbers(answer).iter().all(|number| known.contains(number))
+    let known = figures(sources);
+    figures(answer).iter().all(|figure| match figure {
+        Figure::Time(time) => sources.contains(time),
+        Figure::Number(number) => known.contains(figure) || known.contains(&Figure::Percentage(*number)),
+        Figure::Percentage(_) => known.contains(figure),
+    })
+}
+
+#[derive(PartialEq)]
+enum Figure {
+    Number(f64),
+    Percentage(f64),
+    Time(String),
+}
+
+fn figures(text: &str) -> Vec<Figure> {
+    let text = text.replace(',', "").replace(" percent", "%").replace(" %", "%");
+    text.split_inclusive('%')
+        .flat_map(|part| part.split(|c: char| !c.is_ascii_digit() && !".:%".contains(c)))
+        .map(|part| part.trim_matches(['.', ':']))
+        .filter_map(|part| match part.strip_suffix('%') {
+            Some(number) => number.parse().ok().map(Figure::Percentage),
+            None if part.contains(':') => Some(Figure::Time(part.to_owned())),
+            None => part.parse().ok().map(Figure::Number),
+        })
+        .collect()
 }
 
 impl Parser {
@@ -316,5 +335,10 @@ mod tests {
     fn an_answer_may_only_repeat_numbers() {
         assert!(is_supported("It is up 4.2% among 1,200 users.", "+4.2% (1200 users)"));
         assert!(!is_supported("It is up 5%.", "+4.2% (1200 users)"));
+        let status = "25% on, changed 2027-03-14 09:41:07Z";
+        assert!(is_supported("25 percent have had it since 09:41 on March 14.", status));
+        for invented in ["41% have it.", "14% have it.", "41 users have it.", "It changed at 10:41."] {
+            assert!(!is_supported(invented, status), "{invented}");
+        }
     }
 }
