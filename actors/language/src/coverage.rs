@@ -142,6 +142,9 @@ impl Parser {
             _ if is_about_flag && unused.iter().any(|phrase| phrase.has("ask_changing")) && !tokens.has("question") => {
                 Some("That sounds like a change, but I did not understand all of it. Send the instruction alone.".to_owned())
             }
+            _ if is_about_flag && unused.iter().any(|phrase| phrase.has("ask_impact")) => {
+                Some(format!("I do not estimate risks. `featureops impact assess {}` does.", first.intent.flag))
+            }
             Some(key) if rule == "answers_changes" && !tokens.has("ask_trouble") => Some(self.which_flag(&key.raw)),
             _ => None,
         };

@@ -248,6 +248,7 @@ impl Parser {
         let asks_harm = about.has("ask_harm")
             && !about.flags.is_empty()
             && !about.has("ask_removal")
+            && !about.has("ask_safe_variant")
             && !about.has("advice");
         if (about.has("ask_incidents") && (!lists_flags || about.has("ask_incident_noun")) && !asks_changes)
             || (asks_harm && !about.has_user() && !about.has("ask_changes"))
