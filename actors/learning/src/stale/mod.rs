@@ -54,7 +54,7 @@ pub struct Assessment {
     pub category: Category,
     /// That removal is safe. The safety rules change the category, not this number.
     pub probability: f64,
-    /// Today if the flag is safe to remove, otherwise the median removal day of similar flags.
+    /// Today if the flag is safe to remove or needs a review, otherwise the median removal day of similar flags.
     /// `None` if it is exempt or that day is over 1,800 days away.
     pub stale_day: Option<i64>,
     pub reasons: Vec<String>,
@@ -115,7 +115,7 @@ pub fn assess_facts(model: &Model, facts: &FlagFacts, today: i64) -> Result<Asse
         reasons.push(format!("Removal is safe for {:.0}% of similar flags", probability * 100.0));
     }
     let remaining = match category {
-        Category::SafeToRemove => Some(0),
+        Category::SafeToRemove | Category::Review => Some(0),
         _ => lifetime::median_remaining_days(hazard, flag.flag_type, today.saturating_sub(flag.created_day)),
     };
     let stale_day = remaining.map(|days| today.saturating_add(days));
