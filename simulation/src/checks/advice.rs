@@ -16,12 +16,12 @@ pub fn taken(_: &Plan, seen: &Seen) -> Finding {
         };
         let sum: u64 = advised.weights.iter().map(|weight| u64::from(*weight)).sum();
         finding.case(advised.weights.len() == ARMS.len() && sum == 10_000, || {
-            format!("{}: took the weights {:?}", place(), advised.weights)
+            format!("{}: accepted the weights {:?}", place(), advised.weights)
         });
         // The number in an etag rises by one with each change.
         let next = advised.read.strip_prefix('e').and_then(|read| read.parse::<u64>().ok()?.checked_add(1));
         finding.case(next == Some(made), || {
-            format!("{}: weights that rest on {} made version {made}", place(), advised.read)
+            format!("{}: weights computed from {} produced version {made}", place(), advised.read)
         });
     }
     finding

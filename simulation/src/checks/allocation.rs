@@ -36,7 +36,7 @@ pub fn weights(_: &Plan, seen: &Seen) -> Finding {
         let weights: u32 = allocation.weights_basis_points.iter().sum();
         let buckets: u32 = allocation.runs.iter().map(|run| run.length).sum();
         finding.case((weights, buckets) == (10_000, 10_000), || {
-            format!("{place}: weights sum to {weights}, runs to {buckets}")
+            format!("{place}: weights sum to {weights}, bucket ranges to {buckets}")
         });
     }
     for decision in applied(seen) {
@@ -88,7 +88,7 @@ pub fn layers(_: &Plan, seen: &Seen) -> Finding {
                 let free = taken.iter().all(|(first, last)| end <= *first || *last <= range.start);
                 finding.case(free && end <= 10_000, || {
                     format!(
-                        "machine {machine} {}: slots {} to {end} are another's too",
+                        "machine {machine} {}: slots {} to {end} overlap another experiment's",
                         flag.name, range.start
                     )
                 });

@@ -30,7 +30,7 @@ pub fn chain(_: &Plan, seen: &Seen) -> Finding {
         for record in &settled.records {
             let known = *told.entry(record.number).or_insert(record);
             finding.case(known == record, || {
-                format!("machine {machine}: record {} is another one elsewhere", record.number)
+                format!("machine {machine}: record {} differs between nodes", record.number)
             });
         }
     }

@@ -16,7 +16,7 @@ const ASSIGNED_ENTRIES: u64 = 8;
 pub fn served(plan: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     for refused in &seen.refused_starts {
-        finding.case(false, || format!("a node with an honest disk did not start: {refused}"));
+        finding.case(false, || format!("a node with a healthy disk did not start: {refused}"));
     }
     for ended in &seen.ended {
         finding.case(false, || ended.clone());
@@ -28,13 +28,12 @@ pub fn served(plan: &Plan, seen: &Seen) -> Finding {
         return finding;
     }
     for (machine, settled) in &seen.settled {
-        finding
-            .case(position(settled) > 0, || format!("machine {machine} does not say where in the log it is"));
+        finding.case(position(settled) > 0, || format!("machine {machine} reports no log position"));
         for failure in &settled.failures {
             finding.case(false, || format!("machine {machine}: {failure}"));
         }
     }
-    finding.case(!seen.settled.is_empty(), || "the auditor never came to its end".to_owned());
+    finding.case(!seen.settled.is_empty(), || "the final check did not finish".to_owned());
     let done = |outcome: &CommandOutcome| !matches!(outcome, CommandOutcome::Unknown);
     let commands = seen.commands.iter().filter(|command| command.answered > healed && done(&command.outcome));
     finding.case(commands.count() > 0, || "no command was answered after healing".to_owned());
@@ -45,7 +44,7 @@ pub fn served(plan: &Plan, seen: &Seen) -> Finding {
         });
     }
     finding.case(seen.reports.iter().any(|report| report.answered > healed), || {
-        "no facts were acknowledged after healing".to_owned()
+        "no events were acknowledged after healing".to_owned()
     });
     for report in seen.reports.iter().filter(|report| report.made > healed) {
         finding.case(report.refused.is_none(), || {
@@ -58,24 +57,24 @@ pub fn served(plan: &Plan, seen: &Seen) -> Finding {
     let is_member = |machine: u64| seen.settled.iter().any(|(number, _)| *number == machine);
     for read in seen.reads.iter().filter(|read| read.asked > settled && is_member(read.machine)) {
         finding.case(!read.stale, || {
-            format!("machine {} cannot say at {} µs what is current", read.machine, read.asked)
+            format!("machine {} failed a linearizable read at {} µs", read.machine, read.asked)
         });
     }
     let assigned = seen.refolded.first().map_or(&[][..], |(_, log)| &log.owners);
     let running = assigned.len();
     finding.case(running == 0 || seen.owner_steps > 0, || {
-        format!("{running} experiments run, and none of their owners took a step after healing")
+        format!("{running} experiments run, and none of their actors made a decision after healing")
     });
     let last = seen.refolded.first().map_or(0, |(_, log)| log.assigned.saturating_add(ASSIGNED_ENTRIES));
     // Who was read before an owner came to it says nothing of that owner.
     for (machine, settled) in seen.settled.iter().filter(|(_, settled)| position(settled) > last) {
         let (owes, runs) = (assigned.iter().filter(|node| *node == machine).count(), owners(settled));
         finding.case(runs >= owes, || {
-            format!("machine {machine} is to run the owners of {owes} experiments, and runs {runs}")
+            format!("machine {machine} should run the actors of {owes} experiments, but runs {runs}")
         });
     }
     let nowhere = assigned.iter().filter(|node| !is_member(**node)).count();
-    finding.case(nowhere == 0, || format!("{nowhere} running experiments have their owner on no member"));
+    finding.case(nowhere == 0, || format!("{nowhere} running experiments have no actor on any node"));
     finding
 }
 

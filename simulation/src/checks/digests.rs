@@ -14,7 +14,7 @@ pub fn equal(_: &Plan, seen: &Seen) -> Finding {
         let known = first.entry(checkpoint.position).or_insert(checkpoint);
         finding.case(known.digest == checkpoint.digest, || {
             format!(
-                "position {}: machine {} in life {} has digest {:016x}, machine {} in life {} has {:016x}",
+                "position {}: machine {} in boot {} has digest {:016x}, machine {} in boot {} has {:016x}",
                 checkpoint.position,
                 known.machine,
                 known.life,

@@ -21,7 +21,7 @@ pub fn gone(_: &Plan, seen: &Seen) -> Finding {
         for (unit, stays) in &found {
             let held = refolded.held.iter().any(|held| held == unit);
             if *stays > 0 || held {
-                finding.case(!held, || format!("machine {machine}: {unit} was erased and is held"));
+                finding.case(!held, || format!("machine {machine}: {unit} was erased but is still stored"));
             }
         }
     }

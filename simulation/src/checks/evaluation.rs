@@ -96,7 +96,7 @@ pub fn under_ailment(plan: &Plan, seen: &Seen) -> Finding {
         let within = |evaluated: &&Evaluated| window.contains(&evaluated.asked);
         let answered = seen.evaluations.iter().filter(within).count();
         finding.case(answered > 0, || {
-            format!("no evaluation was answered in {window:?} µs, while a disk ailed")
+            format!("no evaluation was answered in {window:?} µs, during a disk fault")
         });
     }
     finding
@@ -160,7 +160,7 @@ pub fn versions(_: &Plan, seen: &Seen) -> Finding {
             finding.case(told.version >= newest, || {
                 let version = told.version;
                 format!(
-                    "machine {machine}, from life {first} on: {flag} went back from version {newest} to {version}"
+                    "machine {machine}, from boot {first} on: {flag} went back from version {newest} to {version}"
                 )
             });
         }
@@ -174,7 +174,7 @@ pub fn on_every_node(_: &Plan, seen: &Seen) -> Finding {
     for probe in seen.probes.iter().filter(|probe| probe.owed) {
         finding.case(probe.version.is_some(), || {
             let (machine, asked, minor) = (probe.machine, probe.asked, probe.minor);
-            format!("machine {machine} served and did not answer at {asked} µs (in a minority: {minor})")
+            format!("machine {machine} was ready but did not answer at {asked} µs (in a minority: {minor})")
         });
     }
     finding

@@ -21,10 +21,10 @@ pub fn repeats(plan: &Plan, seen: &Seen) -> Finding {
         // A node that hands a batch to the leader and hears nothing sends it again by itself.
         let may_be_second = plan.machines > 1 || report.sends > 1 || report.copied;
         finding.case(may_be_second || !first.duplicate, || {
-            format!("{name}: called a duplicate at its first send")
+            format!("{name}: reported as a duplicate when first sent")
         });
         for again in later {
-            finding.case(again.duplicate, || format!("{name}: counted again at a repeat"));
+            finding.case(again.duplicate, || format!("{name}: counted again when resent"));
             // Beyond the last sixteen batches of a producer only the fact that it was answered is kept.
             let same = again.counted == first.counted && again.verdicts == first.verdicts;
             let mut verdicts = again.verdicts.iter().map(v1::EventVerdict::verdict);

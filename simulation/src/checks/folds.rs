@@ -20,7 +20,7 @@ pub fn recomputed(_: &Plan, seen: &Seen) -> Finding {
             for (held, expected) in fold.held.iter().zip(expected) {
                 for (arm, (held, expected)) in held.arms.iter().zip(&expected.arms).enumerate() {
                     finding.case(held == expected, || {
-                        format!("{} arm {arm}: held {held:?}, must be {expected:?}", place())
+                        format!("{} arm {arm}: found {held:?}, expected {expected:?}", place())
                     });
                 }
             }

@@ -78,7 +78,7 @@ pub fn commands(_: &Plan, seen: &Seen) -> Finding {
         let reached = current(seen, &command.flag).is_some_and(|current| *version <= current);
         finding.case(holds && reached, || {
             format!(
-                "{} {} was acknowledged as version {version}, which it never was",
+                "{} {} was acknowledged as version {version}, which is not in its history",
                 command.verb, command.flag
             )
         });

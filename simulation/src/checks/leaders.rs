@@ -14,7 +14,7 @@ pub fn one_a_term(_: &Plan, seen: &Seen) -> Finding {
         let known = *leaders.entry(standing.term).or_insert(standing.leader);
         finding.case(known == standing.leader, || {
             let (machine, term, leader) = (standing.machine, standing.term, standing.leader);
-            format!("term {term}: machine {machine} says that node {leader} leads, node {known} was said to")
+            format!("term {term}: machine {machine} reports leader {leader}, but leader {known} was reported earlier")
         });
     }
     finding
@@ -37,7 +37,7 @@ pub fn votes(_: &Plan, seen: &Seen) -> Finding {
         finding.looked = finding.looked.saturating_add(u64::try_from(noticed.opened.len()).unwrap_or(0));
         for (voted, found) in &noticed.votes_back {
             finding.case(false, || {
-                format!("machine {machine} voted in term {voted}, and was opened with a vote of term {found}")
+                format!("machine {machine} voted in term {voted}, but restarted with a vote of term {found}")
             });
         }
     }

@@ -37,7 +37,9 @@ pub fn one_order(_: &Plan, seen: &Seen) -> Finding {
                 newest = newest.max(before);
             }
             finding.case(*version >= newest, || {
-                format!("{flag}: version {newest} was told, then {who}, asked at {asked} µs, got {version}")
+                format!(
+                    "{flag}: version {newest} was returned, then {who}, started at {asked} µs, got {version}"
+                )
             });
         }
     }

@@ -11,7 +11,7 @@ pub fn held(_: &Plan, seen: &Seen) -> Finding {
     for membership in &seen.memberships {
         finding.case(membership.expected == membership.told, || {
             let (unit, expected, told) = (&membership.unit, membership.expected, membership.told);
-            format!("{unit}: on the list by what was acknowledged: {expected}; told: {told}")
+            format!("{unit}: acknowledged writes give membership {expected}, but a read returned {told}")
         });
     }
     finding

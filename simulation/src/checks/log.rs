@@ -23,7 +23,7 @@ pub fn told(_: &Plan, seen: &Seen) -> Finding {
             // Owners may have moved on after the auditor's read.
             if said.is_none_or(|said| said.flag_version <= flag.flag_version) {
                 finding.case(said == Some(flag), || {
-                    format!("machine {machine}: told {flag:?}, the log says {said:?}")
+                    format!("machine {machine}: returned {flag:?}, but the log has {said:?}")
                 });
             }
         }
@@ -31,14 +31,14 @@ pub fn told(_: &Plan, seen: &Seen) -> Finding {
             let said = refolded.decisions.iter().find(|said| said.name == decision.name);
             if said.is_none_or(|said| said.status == decision.status || !may_change(decision.status())) {
                 finding.case(said == Some(decision), || {
-                    format!("machine {machine}: told {} otherwise than the log says", decision.name)
+                    format!("machine {machine}: {} differs from the log", decision.name)
                 });
             }
         }
         for record in &settled.records {
             let said = refolded.audit.iter().find(|said| said.number == record.number);
             finding.case(said == Some(record), || {
-                format!("machine {machine}: audit record {} is not what the log says", record.number)
+                format!("machine {machine}: audit record {} differs from the log", record.number)
             });
         }
         for status in &settled.experiments {
@@ -55,7 +55,7 @@ pub fn told(_: &Plan, seen: &Seen) -> Finding {
             let said = refolded.experiments.iter().find(|said| said.name == experiment.name);
             let said = said.map(|said| without_later(said, &told));
             finding.case(said.as_ref() == Some(&told), || {
-                format!("machine {machine}: told {told:?}, the log says {said:?}")
+                format!("machine {machine}: returned {told:?}, but the log has {said:?}")
             });
         }
     }

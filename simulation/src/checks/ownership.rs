@@ -28,7 +28,7 @@ pub fn rising(_: &Plan, seen: &Seen) -> Finding {
             let [before, after] = pair else { continue };
             if before.flag == after.flag {
                 finding.case(before.flag_version_after < after.flag_version_after, || {
-                    format!("machine {machine}: {} and {} made one version", before.name, after.name)
+                    format!("machine {machine}: {} and {} produced the same version", before.name, after.name)
                 });
             }
         }

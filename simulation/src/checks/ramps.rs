@@ -27,7 +27,7 @@ pub fn steps(_: &Plan, seen: &Seen) -> Finding {
                     format!("{name}: from {weight} to {after:?}, the next step is {}", next.basis_points)
                 });
                 finding.case(!next.approval || !was_applied(decision) || by_a_person(decision), || {
-                    format!("{name}: a step that takes an approval was applied without one")
+                    format!("{name}: a step that requires approval was applied without one")
                 });
             }
             (Action::Promote, None) => {

@@ -15,7 +15,7 @@ pub fn decisions(_: &Plan, seen: &Seen) -> Finding {
                 finding.case(replay.same, || format!("{name} does not replay: {:?}", replay.unavailable));
             } else {
                 let says = replay.same || !replay.unavailable.is_empty();
-                finding.case(says, || format!("{name} keeps no moments and does not say so"));
+                finding.case(says, || format!("{name} has no stored moments and does not report that"));
             }
         }
     }

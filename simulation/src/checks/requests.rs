@@ -12,7 +12,7 @@ pub fn once(_: &Plan, seen: &Seen) -> Finding {
         for (request, arrived) in log.requests.iter().filter(|(_, arrived)| arrived.times > 1) {
             finding.case(arrived.judged <= 1, || {
                 let Arrived { times, judged } = arrived;
-                format!("machine {machine}: {request} came {times} times and was judged anew {judged} times")
+                format!("machine {machine}: {request} arrived {times} times and was executed {judged} times")
             });
         }
     }
