@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use featureops_proto::v1::{DailyUsage, FlagUsage, UnknownKey};
-use featureops_proto::{timestamp, timestamp_if_set};
+use featureops_proto::{timestamp, timestamp_if_set, unix_ms};
 use featureops_state::State;
 use featureops_state::learning::{DAY_MS, FREQUENT_KEYS, HOUR_MS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE};
 
@@ -61,7 +61,11 @@ pub fn unknown_keys(state: &State, environment: &str, prefix: &str) -> Vec<Unkno
     for point in
         [&UNKNOWN_KEYS, &FREQUENT_KEYS].map(|kind| state.aggregates(kind, &[environment], 0)).concat()
     {
-        if let Some(key) = point.labels.last().filter(|key| key.starts_with(prefix)) {
+        let Some(key) = point.labels.last().filter(|key| key.starts_with(prefix)) else { continue };
+        // Requests from before the flag was created say nothing about its use since it was archived.
+        let archived_ms =
+            state.flag(environment, key).and_then(|flag| flag.update_time).map(|time| unix_ms(&time));
+        if archived_ms.zip(point.values.get(1)).is_none_or(|(since, last)| *last as i64 >= since) {
             UNKNOWN_KEYS.merge(totals.entry(key).or_default(), point.values);
         }
     }

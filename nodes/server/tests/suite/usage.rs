@@ -62,6 +62,21 @@ async fn every_protocol_is_counted_and_counts_survive_a_restart() {
 }
 
 #[tokio::test]
+async fn an_archived_flag_is_listed_only_for_later_requests() {
+    let world = World::start_set(|config| config.fronts.environments = vec!["test".into()]).await;
+    world.evaluation().evaluate(evaluate("checkout", "u")).await.unwrap();
+    assert_eq!(usage(&world).await.unknown_keys.len(), 1);
+    world.flags().set_flag(set(checkout())).await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    let archive = v1::ArchiveFlagRequest { name: checkout().name, ..Default::default() };
+    world.flags().archive_flag(archive).await.unwrap();
+    assert_eq!(usage(&world).await.unknown_keys, []);
+    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    world.evaluation().evaluate(evaluate("checkout", "u")).await.unwrap();
+    assert!(usage(&world).await.unknown_keys[0].archived);
+}
+
+#[tokio::test]
 async fn random_keys_do_not_hide_a_misspelled_one() {
     let world = start().await;
     let service = Evaluations(world.node.host().clone());
