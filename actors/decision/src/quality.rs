@@ -14,6 +14,8 @@ use crate::sample_ratio::same_shares;
 
 /// Shares of fewer events say nothing.
 const EVENTS_MIN: f64 = 100.0;
+/// So many events are not worth 1 each by chance.
+const CONSTANT_EVENTS: f64 = 20.0;
 /// Unmatched events block from this share of an arm's events on, if the arms differ at this level.
 const UNMATCHED_SHARE: f64 = 0.02;
 const UNMATCHED_ALPHA: f64 = 0.001;
@@ -102,6 +104,7 @@ pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, 
     found.extend(metric_of(inputs, v1::Role::Primary).into_iter().flat_map(|own| links(inputs, own)));
     for metric in &inputs.metrics {
         found.extend(per_event(inputs, metric).into_iter().chain(dominated(inputs, metric)));
+        found.extend(without_values(inputs, metric));
     }
     found.extend(silent_guardrail(inputs));
     let of = |name: &str| verdicts.get(name).map_or(0.0, |count| *count as f64);
@@ -280,6 +283,21 @@ fn silent_guardrail(inputs: &v1::DecisionInputs) -> Option<Finding> {
         silent.metric
     );
     Some(finding("silent_guardrail", false, text))
+}
+
+/// A mean whose events are worth 1 each, which is the API's default for a missing value.
+fn without_values(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Finding> {
+    let totals = totals(inputs, metric);
+    let events: f64 = totals.iter().map(|own| own.events).sum();
+    let is_constant = events >= CONSTANT_EVENTS && totals.iter().all(|own| own.sum == own.events);
+    (metric.kind() == Kind::Mean && is_constant).then(|| {
+        let text = format!(
+            "the events of {} are worth 1 each, as events without a value are, so this compares their number; send \
+             each event's value, or use a metric of --kind count",
+            metric.metric
+        );
+        finding("no_values", false, text)
+    })
 }
 
 /// A few users, such as bots, make up most of an arm's variance.

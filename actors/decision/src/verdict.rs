@@ -116,7 +116,11 @@ pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
             _ => format!("{mean:.4}"),
         };
         let means = contrast
-            .map(|c| format!("{metric} is {} on {name} and {} on control", value(c.mean), value(c.control)))
+            .map(|c| (value(c.mean), value(c.control)))
+            .map(|(own, control)| match reading {
+                Some(_) => format!("{metric} is {own} for variant '{name}' and {control} for control"),
+                None => format!("{metric} is {own} on {name} and {control} on control"),
+            })
             .unwrap_or_default();
         let harm = found.harms.iter().find(|harm| harm.arm == arm);
         let leads = found.beliefs.as_ref().is_some_and(|beliefs| beliefs.leader == arm);

@@ -304,6 +304,14 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     session.show(&metric, |page| {
         let verb = verb(args.write.dry_run, "set", "would set");
         page.line(Tone::Good, format!("{verb} metric {}, etag {}", key_of(&metric.name), metric.etag));
+        let is_plain =
+            metric.event.is_empty() && metric.filter.is_empty() && metric.value_property.is_empty();
+        if args.kind == Some(Shape::Mean) && is_plain {
+            let key = key_of(&metric.name);
+            let hint =
+                format!("An event without a value counts as 1. With --event {key}, it is reported instead.");
+            page.line(Tone::Faint, hint);
+        }
     })
 }
 

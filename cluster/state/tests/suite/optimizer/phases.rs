@@ -256,6 +256,19 @@ fn events_outside_the_window_are_a_finding() {
 }
 
 #[test]
+fn a_mean_of_events_without_values_is_a_finding() {
+    let mut trial = fixed(Kind::Mean);
+    enroll(&mut trial, 0..400);
+    let one = 10_i64.pow(trial.view().inputs.metrics[0].decimal_scale);
+    let worth =
+        |value| purchases(0..400, [30, 24]).into_iter().map(move |own| log::OutcomeFact { value, ..own });
+    trial.send(Vec::new(), worth(one).collect());
+    assert_eq!(findings(&trial), [("no_values", false)]);
+    trial.send(Vec::new(), worth(25 * one).collect());
+    assert_eq!(findings(&trial), []);
+}
+
+#[test]
 fn a_bot_is_a_finding() {
     let mut trial = fixed(Kind::Count);
     enroll(&mut trial, 0..4_000);
