@@ -29,6 +29,11 @@ def completion(**changes: Any) -> tuple[int, str]:
     )
 
 
+def variations(*values: Any, finish_reason: str = "stop") -> tuple[int, str]:
+    message = {"role": "assistant", "content": json.dumps({"variations": values}) if values else ""}
+    return 200, json.dumps({"model": "test", "choices": [{"message": message, "finish_reason": finish_reason}]})
+
+
 class Models(unittest.TestCase):
     def setUp(self) -> None:
         self.replies: list[tuple[int, str]] = []
@@ -89,3 +94,20 @@ class Models(unittest.TestCase):
         self.assertEqual(node.flags(), before)
         self.assertNotRegex(str(self.requests), f"{API_KEY}|letmein")
         self.assertEqual(node.ask("enable dark mode")["source"], "parser")
+
+    def test_a_failure_names_the_providers_reason_or_the_token_limit(self) -> None:
+        node = self.start()
+        self.replies = [(503, json.dumps({"error": {"message": "the model is loading"}}))] * 3
+        self.assertIn("HTTP 503: the model is loading", str(node.ask(REQUEST, code=2)["notes"]))
+        self.replies = [variations(finish_reason="length")]
+        self.assertIn("ran out of tokens", str(node.ask(REQUEST, code=2)["notes"]))
+
+    def test_variations_keep_placeholders_and_schemas_have_types(self) -> None:
+        node = self.start()
+        self.replies = [variations("Hello, {{nick}}", "Hello, {{nickname}}", "Hello")]
+        found = node.run("variation generate greeting --kind copy --current 'Welcome, {{nickname}}'")
+        self.assertEqual([one["value"] for one in found["variations"]], ["Hello, {{nickname}}"])
+        self.replies = [variations({"columns": 3})]
+        node.run("""variation generate grid --kind layout --current '{"columns": 2}' --factor columns=2,3""")
+        schema = json.loads(self.requests[-1][1])["response_format"]["json_schema"]["schema"]
+        self.assertEqual(schema["properties"]["variations"]["items"]["properties"]["columns"]["type"], "number")

@@ -174,7 +174,7 @@ pub async fn closest(
     ranking.into_iter().filter(|(_, cosine)| *cosine >= min_cosine).map(|(at, _)| at).take(5).collect()
 }
 
-/// Lets each forecast read its text, with embeddings if all that are needed are ready.
+/// Lets each forecast read its text, with embeddings if all that are needed are ready. If they are not, a note says why.
 ///
 /// # Errors
 /// Training crashed.
@@ -182,13 +182,16 @@ pub async fn read_texts(
     automation: &Arc<Automation>,
     memory: &Arc<Memory>,
     mut forecasts: Vec<(String, MemoryForecast)>,
-) -> Result<Vec<MemoryForecast>, Status> {
+) -> Result<(Vec<MemoryForecast>, Option<String>), Status> {
     let mut is_embedded = automation.llm.has_embeddings() && !forecasts.is_empty();
+    let mut note = None;
     if is_embedded {
         let mut texts = if memory.has_learned_embeddings() { Vec::new() } else { memory.wordings() };
         let sides = forecasts.iter().map(|(text, _)| wordings_in(text));
         texts.extend(sides.flat_map(|(new, old)| [Some(new), old]).flatten().map(str::to_owned));
-        is_embedded = ensure(automation, &texts, Instant::now() + BUDGET).await.is_ok();
+        let error = ensure(automation, &texts, Instant::now() + BUDGET).await.err();
+        note = error.map(|error| format!("The forecast was made without embeddings: {error}."));
+        is_embedded = note.is_none();
     }
     let memory = Arc::clone(memory);
     offload(automation, move |automation: &Automation| {
@@ -196,7 +199,7 @@ pub async fn read_texts(
         forecasts
             .iter_mut()
             .for_each(|(text, forecast)| memory.read_text(forecast, text, is_embedded.then_some(vectors)));
-        Ok(forecasts.into_iter().map(|(_, forecast)| forecast).collect())
+        Ok((forecasts.into_iter().map(|(_, forecast)| forecast).collect(), note))
     })
     .await
 }

@@ -99,11 +99,13 @@ pub async fn similar(
     let environment = environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
     let memory = current(automation, environment).await?;
     let (text, own_metric, pattern) = subject(automation, &memory, environment, &request.query);
-    let (response, semantic) = prepare(automation, &memory, &text).await;
+    let (mut response, semantic) = prepare(automation, &memory, &text).await;
     let metric = if request.metric.is_empty() { own_metric } else { request.metric.clone() };
     let base_rate = memory.forecast_pattern(&pattern, &metric).map(|forecast| (text.clone(), forecast));
-    let mut forecast =
-        Box::pin(embeddings::read_texts(automation, &memory, base_rate.into_iter().collect())).await?.pop();
+    let (mut forecasts, note) =
+        Box::pin(embeddings::read_texts(automation, &memory, base_rate.into_iter().collect())).await?;
+    response.notes.extend(note.filter(|_| response.used_embeddings));
+    let mut forecast = forecasts.pop();
     let run = move |_: &Automation| {
         let metric = &metric;
         let query = Query {

@@ -186,7 +186,8 @@ pub async fn generate(
     if let Some(texts) =
         set.variations.iter().map(text_of).collect::<Option<Vec<_>>>().filter(|_| set.kind() == Kind::Copy)
     {
-        let forecasts = Box::pin(super::embeddings::read_texts(automation, &memory, texts)).await?;
+        let (forecasts, note) = Box::pin(super::embeddings::read_texts(automation, &memory, texts)).await?;
+        set.notes.extend(note);
         set.variations
             .iter_mut()
             .zip(forecasts)
