@@ -1,5 +1,6 @@
 //! `flag get|list|set|archive|explain|history|revert`, and the way to `flag force|unforce|import|export|test|lint`.
 
+mod consequences;
 mod definition;
 mod definitions;
 mod document;
@@ -210,7 +211,12 @@ async fn list(session: &Session, archived: bool) -> Result<(), Failure> {
             "USES (30D)",
             "LAST USED",
         ];
-        page.table(&headings, rows, "no flags in this environment; create one with: featureops flag set");
+        let parent = session.parent();
+        let empty = format!(
+            "no flags in this environment ({}); create one with: featureops flag set",
+            key_of(&parent)
+        );
+        page.table(&headings, rows, &empty);
         usage::warn_if_incomplete(page, counts.values().next());
     })
 }
@@ -299,9 +305,12 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
         let row = |p: &v1::Prerequisite| vec![Cell::new(&p.flag), Cell::new(p.variants.join(", "))];
         page.table(&["FLAG", "SERVES"], flag.prerequisites.iter().map(row).collect(), "none");
     }
-    page.heading("Rules (first match wins)");
-    let rows = flag.rules.iter().map(|rule| vec![Cell::new(&rule.id), describe_rule(rule).into()]).collect();
-    page.table(&["ID", "RULE"], rows, "no rules");
+    if flag.targeting.is_empty() || !flag.rules.is_empty() {
+        page.heading("Rules (first match wins)");
+        let rows =
+            flag.rules.iter().map(|rule| vec![Cell::new(&rule.id), describe_rule(rule).into()]).collect();
+        page.table(&["ID", "RULE"], rows, "no rules");
+    }
     if let Some(allocation) = &flag.allocation {
         page.heading("Allocation of the running experiment");
         let rows = allocation

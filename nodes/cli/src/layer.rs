@@ -3,7 +3,6 @@
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::{Experiments, Holdouts, Layers};
 use featureops_proto::v1;
-pub use featureops_terminal::render::parse_share;
 
 use super::experiment::{self, ChangeArgs, phases};
 use super::failure::{Failure, present};
@@ -88,9 +87,20 @@ pub struct PlacementArgs {
     pub holdout: Vec<String>,
 }
 
+/// `30%` or `3000`. Warns of a plain number that may have been meant as a percentage.
+pub fn parse_share(text: &str) -> Result<u32, String> {
+    if let Ok(number @ 1..=100) = text.parse() {
+        let share = featureops_terminal::render::share_text(number);
+        crate::session::progress(&format!(
+            "note: {number} is {share}, in basis points; for percent, write {number}%"
+        ));
+    }
+    featureops_terminal::render::parse_share(text)
+}
+
 /// Like [`parse_share`], but leaves the range check of a plain number to the server.
 pub fn parse_basis_points(text: &str) -> Result<u32, String> {
-    text.parse().or_else(|_| parse_share(text))
+    parse_share(text).or_else(|error| text.parse().map_err(|_| error))
 }
 
 /// `30 % of checkout-page`; empty without a layer.

@@ -38,6 +38,9 @@ const RENAMED: [(&str, &str); 15] = [
     ("value_property", "value"),
 ];
 
+/// Paths of required fields, and the option that was left out.
+const OMITTED: [(&str, &str); 2] = [("experiment.arms", "--arm"), ("metric.quantile", "--quantile")];
+
 /// Fields that hold the user's own documents. A path into one says more than its option does.
 const DOCUMENTS: [&str; 4] = ["evaluators", "flags", "metadata", "targeting"];
 
@@ -49,9 +52,13 @@ const UNITS: [(&str, &str); 4] =
 pub fn reword(mut failure: Failure, words: &[String]) -> Failure {
     let typed: Vec<&str> =
         words.iter().filter_map(|word| word.strip_prefix("--")?.split('=').next()).collect();
+    let has_key = !typed.contains(&"file") && !typed.contains(&"name");
     if let Some((path, rest)) = failure.message.split_once(": ") {
         let reworded = match path {
-            "name" => resource(rest),
+            "name" => resource(rest).or_else(|| has_key.then(|| rest.to_owned())),
+            _ if has_key && rest.starts_with("already exists") => {
+                path.strip_suffix(".name").map(|kind| format!("the {kind} {rest}"))
+            }
             _ => option(path, &typed).map(|option| format!("{option}: {rest}")),
         };
         if let Some(message) = reworded {
@@ -76,6 +83,9 @@ fn resource(text: &str) -> Option<String> {
 
 /// The typed option behind a path such as `experiment.arms[1].variant`, with its number if it was repeated.
 fn option(path: &str, typed: &[&str]) -> Option<String> {
+    if let Some((_, option)) = OMITTED.iter().find(|(known, _)| *known == path && !typed.contains(&"file")) {
+        return Some((*option).to_owned());
+    }
     let is_guard = path.starts_with("guard.");
     let mut parts = path.split('.').peekable();
     while parts.clone().nth(1).is_some() && parts.peek().is_some_and(|part| RESOURCES.contains(part)) {
@@ -121,6 +131,7 @@ mod tests {
             ("metric set m --window 5s", "metric.attribution_window_seconds", "--window (in seconds)"),
             ("experiment create e --flag f", "experiment.flag", "--flag"),
             ("experiment create e --flag f --arm a --arm b", "experiment.arms", "--arm"),
+            ("experiment create e --flag f", "experiment.arms", "--arm"),
             ("experiment create e --prior x", "experiment.bandit.priors", "--prior"),
             ("guardrail set f --metric a --metric b", "guard.rules[1].statistic", "--metric"),
             ("schedule create f --at t --default x", "schedule.change.flag.default_variant", "--default"),
@@ -147,6 +158,11 @@ mod tests {
         assert_eq!(
             reworded("incident show 5", "name: 'environments/production/incidents/5' does not exist"),
             "incident '5' in production does not exist"
+        );
+        assert_eq!(reworded("flag archive f", "name: the flag is archived"), "the flag is archived");
+        assert_eq!(
+            reworded("experiment create e --flag f", "experiment.name: already exists; choose another id"),
+            "the experiment already exists; choose another id"
         );
     }
 }

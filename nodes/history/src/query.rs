@@ -69,7 +69,15 @@ pub fn run(source: &Source, plan: &Plan) -> Result<Answer> {
             answer.ledger_causes.entry(metric.key.clone()).or_default().extend(ledger_causes(tally));
         }
     }
+    answer.result.notes.extend(interval_note(&answer.result));
     Ok(answer)
+}
+
+fn interval_note(result: &QueryResult) -> Option<QueryNote> {
+    let is_unbounded = result.rows.iter().any(|row| row.lift.is_some() && row.lift_lower.is_none());
+    let text = "a lift has no interval while control's mean is too uncertain to divide by. Wait for more users, or \
+                read the interval of the difference in -o json";
+    is_unbounded.then(|| note("no_interval", text))
 }
 
 fn early_note(metric: &MetricPlan, plan: &Plan, young: u64) -> QueryNote {

@@ -454,6 +454,10 @@ impl Parser<'_> {
             self.next = self.next.saturating_add(1);
         }
         let sum: u64 = variants.iter().map(|v| u64::from(v.weight_basis_points)).sum();
+        if sum == 100 {
+            let message = "weights must sum to 100%; add % to each, because plain numbers are basis points";
+            return Err(self.error_at(start, message));
+        }
         if sum != 10_000 {
             return Err(self.error_at(
                 start,

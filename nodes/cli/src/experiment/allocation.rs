@@ -49,6 +49,11 @@ pub async fn run(
                 Tone::Plain,
                 "Enrolled users keep their variant, except in in-process clients. The phase continues.",
             );
+        } else if phases::has_phases(&set) {
+            page.line(
+                Tone::Plain,
+                "The phase and its results continue. To start over, use a new experiment.",
+            );
         }
     })
 }
@@ -87,6 +92,11 @@ fn weights(arms: &[&str], shares: &[String]) -> Result<Vec<u32>, Failure> {
         return Err(Failure::usage(format!("{missing} is missing: name every arm, with 0 for none")));
     }
     let sum: u32 = given.values().sum();
+    if sum == 100 {
+        return Err(Failure::usage(
+            "shares must sum to 100%; add % to each, because plain numbers are basis points",
+        ));
+    }
     if sum != 10_000 {
         return Err(Failure::usage(format!(
             "shares must sum to 100% (10000 basis points); these sum to {}%",
@@ -111,6 +121,7 @@ mod tests {
         for (texts, part) in [
             (vec!["on=25%"], "off is missing"),
             (vec!["on=1", "off=2"], "sum to 0.03%"),
+            (vec!["on=40", "off=60"], "add %"),
             (vec!["no=1", "off=2"], "did you mean 'on'?"),
             (vec!["on=x", "off=2"], "ARM=SHARE"),
             (vec!["on=1", "on=2"], "twice"),

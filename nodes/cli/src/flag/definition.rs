@@ -9,7 +9,7 @@ use featureops_proto::v1;
 use super::show_written;
 use crate::failure::{Exit, Failure};
 use crate::render::{self, value_of_json};
-use crate::session::{Session, WriteArgs, verb};
+use crate::session::{Session, WriteArgs, progress, verb};
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
 use featureops_text::rule::parse_named_rule;
 use featureops_text::span::parse_span;
@@ -158,6 +158,11 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let guarded = args.file.is_some() && args.etag.is_none() && !read_etag.is_empty();
     let etag = args.etag.clone().unwrap_or(read_etag);
     let id = args.write.request.id()?;
+    let before = match super::fetch(session, &args.key).await {
+        Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
+        fetched => fetched.ok(),
+    };
+    let replaces_variants = args.update && !args.fields.variant.is_empty();
     let request = v1::SetFlagRequest {
         flag: Some(flag),
         update_mask: args.update.then_some(prost_types::FieldMask { paths: mask }),
@@ -174,8 +179,14 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         .map_err(|failure| match failure.exit {
             Exit::Conflict if guarded => failure
                 .note("the file has an outdated etag: fetch the flag again, or remove the etag to overwrite"),
+            _ if replaces_variants && failure.message.contains("no such variant") => {
+                failure.note("--variant replaces all variants; repeat it for each one that stays")
+            }
             _ => failure,
         })?;
+    for warning in before.iter().flat_map(|before| super::consequences::warnings(before, &flag)) {
+        progress(&format!("warning: {warning}"));
+    }
     show_written(session, &flag, verb(args.write.dry_run, "set", "would set"))
 }
 

@@ -141,6 +141,11 @@ pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
     } else {
         tagged_series(session, flag).await.unwrap_or_default()
     };
+    if !of_telemetry.is_empty() && series.is_empty() {
+        progress(&format!(
+            "note: no telemetry carries {flag} yet, so the metric's name is not checked; see 'featureops guardrail get {flag}' once it has traffic"
+        ));
+    }
     of_telemetry.retain(|metric| !series.is_empty() && series.iter().all(|(name, _)| !matches(metric, name)));
     store(session, guard, &args.write, |page| {
         if !of_telemetry.is_empty() {

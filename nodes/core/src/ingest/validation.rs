@@ -363,7 +363,7 @@ pub fn detail(verdict: i32) -> &'static str {
     match Verdict::try_from(verdict).unwrap_or_default() {
         Verdict::Unspecified => "unknown verdict",
         Verdict::Counted => "",
-        Verdict::Waiting => "no exposure of the unit yet: held for 60 s and counted if one arrives",
+        Verdict::Waiting => "no exposure of the unit yet: held for 60 s, then dropped unless one arrives",
         Verdict::Unused => "no running experiment uses the metric",
         Verdict::Repeated => "the unit was already recorded in this arm",
         Verdict::Duplicate => "duplicate batch; nothing was counted again",

@@ -52,7 +52,7 @@ const fn meaning(verdict: v1::Verdict) -> &'static str {
     match verdict {
         v1::Verdict::Unspecified => "",
         v1::Verdict::Counted => "counted",
-        v1::Verdict::Waiting => "no exposure yet: held for 60 s, counted if one arrives",
+        v1::Verdict::Waiting => "no exposure yet: held for 60 s, then dropped unless one arrives",
         v1::Verdict::Unused => "no running experiment uses the metric",
         v1::Verdict::Repeated => "the unit was already recorded in this arm",
         v1::Verdict::Duplicate => "duplicate batch",

@@ -1,0 +1,50 @@
+//! What a write to a flag does beyond the options that were typed.
+
+use featureops_proto::v1;
+
+use crate::render::key_of;
+
+/// Warnings about replacing `before` with `after`.
+pub fn warnings(before: &v1::Flag, after: &v1::Flag) -> Vec<String> {
+    let key = key_of(&before.name);
+    let mut warnings = Vec::new();
+    let arms = before.allocation.iter().flat_map(|allocation| &allocation.variants);
+    for arm in arms.filter(|arm| before.variants.get(*arm) != after.variants.get(*arm)) {
+        warnings.push(format!(
+            "This changes the value of '{arm}' during an experiment, which blocks its verdict. Stop it and start a new one."
+        ));
+    }
+    if !before.targeting.is_empty() && after.targeting.is_empty() {
+        warnings.push(format!(
+            "This removes all of the flag's JsonLogic targeting. To get it back: featureops flag revert {key} --to {}",
+            before.flag_version
+        ));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_targeting_and_an_edited_arm_are_named() {
+        let before = v1::Flag {
+            name: "environments/test/flags/title".to_owned(),
+            flag_version: 4,
+            variants: [("a".to_owned(), "Buy".into()), ("spare".to_owned(), "Get".into())].into(),
+            targeting: "{}".to_owned(),
+            allocation: Some(v1::Allocation { variants: vec!["a".to_owned()], ..Default::default() }),
+            ..Default::default()
+        };
+        let edited = |variant: &str| {
+            let mut after = before.clone();
+            after.variants.insert(variant.to_owned(), "Order".into());
+            warnings(&before, &after).concat()
+        };
+        assert!(edited("a").contains("'a' during an experiment"));
+        assert_eq!(edited("spare"), "");
+        let with_rules = v1::Flag { targeting: String::new(), ..before.clone() };
+        assert!(warnings(&before, &with_rules).concat().ends_with("flag revert title --to 4"));
+    }
+}
