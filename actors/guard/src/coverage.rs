@@ -1,8 +1,9 @@
 //! Tells whether a guardrail has the data to judge a variant.
 
 use crate::measure::MIN_GROUPS;
-use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_coverage::Problem;
+use featureops_proto::v1::guard_rule::OnMissing;
+use featureops_proto::v1::{GuardCoverage, GuardRule};
 
 use crate::sources::Situation;
 use crate::traffic::Side;
@@ -22,6 +23,8 @@ const MAX_ODDS_FACTOR: f64 = 2.5;
 /// More events than expected also need this absolute difference, because one busy client can dominate a small variant.
 const MAX_EXTRA_SHARE: f64 = 0.25;
 const MIN_EXPECTED_EVENTS: f64 = 50.0;
+/// A ramp is fast if it gains this many basis points during the grace periods.
+const FAST_GROWTH: u32 = 1_000;
 
 /// Why a guardrail cannot judge.
 pub type Gap = (Problem, String);
@@ -64,6 +67,26 @@ pub fn presence(rule: &GuardRule, name: &str, side: &Side, situation: &Situation
         })?,
     };
     Some((Problem::NoData, detail))
+}
+
+/// Makes guardrails that still wait for data after two periods hold a fast ramp, which could otherwise end before the
+/// data counts as missing. `shares` gives the arms' basis points at a time in milliseconds, control first.
+pub fn hold_fast_ramp(all: &mut [GuardCoverage], situation: &Situation, shares: impl Fn(i64) -> Vec<u32>) {
+    let is_fast = || {
+        let [before, after] = [0, GRACE_PERIODS]
+            .map(|periods| shares((situation.expected_from + periods) * situation.period_ms));
+        before.iter().zip(after).skip(1).any(|(before, after)| after >= before + FAST_GROWTH)
+    };
+    for coverage in all {
+        let matters = coverage.rule.as_ref().is_some_and(|rule| rule.on_missing() != OnMissing::Ignore);
+        if coverage.problem() == Problem::Waiting
+            && matters
+            && situation.last > situation.expected_from
+            && is_fast()
+        {
+            coverage.set_problem(Problem::WarmingUp);
+        }
+    }
 }
 
 /// Whether a variant's few events are explained by a small share of plentiful traffic.

@@ -25,6 +25,7 @@ mod traffic;
 pub mod trend;
 
 pub use cell::{Bucket, Cell};
+pub use coverage::hold_fast_ramp;
 pub use measure::{ALL_TRAFFIC, Measured, Series, quantile_of};
 pub use sums::Weighted;
 pub use traffic::{Bin, Traffic};

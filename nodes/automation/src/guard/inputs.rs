@@ -7,7 +7,7 @@ use featureops_decision::distinct;
 use featureops_guard::policy::HORIZON;
 use featureops_guard::protect::{self, Assessment};
 use featureops_guard::sources::{self, Evidence, PAST_PERIODS, Situation};
-use featureops_guard::{ALL_TRAFFIC, evidence};
+use featureops_guard::{ALL_TRAFFIC, evidence, hold_fast_ramp};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
@@ -216,6 +216,8 @@ pub fn assess(
     {
         core.replica.read(|state| health::add_hint(state, plan, coverage));
     }
+    let shares = |time_ms| core.replica.read(|state| state.guard_shares(plan, time_ms));
+    hold_fast_ramp(&mut inputs.coverage, &situation, shares);
     let is_uncontrolled = |rule: &Option<GuardRule>| {
         inputs.totals.iter().any(|totals| totals.rule == *rule)
             && rule.as_ref().is_some_and(|rule| featureops_guard::quantile_of(rule).is_none())
