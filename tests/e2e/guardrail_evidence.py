@@ -260,6 +260,44 @@ def missing_data(cluster: LocalCluster, stack: ExitStack) -> None:
     wait_for("the ramp to be postponed", lambda: flag.rule().get("ramp", {}).get("endTime", end) > end)
 
 
+def fast_ramp(cluster: LocalCluster, _: ExitStack) -> None:
+    """A fast ramp without data is held before the data counts as missing, and goes on with the data."""
+    flag = Flag(cluster, "production", "api_seconds.error")
+    flag.serve(f'always -> ramp on from 0% at "{stamp(2)}" to 100% at "{stamp(22)}" else off')
+    wait_for("the hold", lambda: "split" in flag.rule())
+    inputs = flag.call("DecisionService/GetDecision", {"name": flag.listed("Decision")[0]["name"]})["guard"]["inputs"]
+    assert [one["problem"] for one in inputs["coverage"]] == ["WARMING_UP"], inputs
+    wait_for("the alarm", lambda: flag.status()["state"] == "no_data")
+    assert "split" in flag.rule()
+
+    def step() -> None:
+        flag.keep_up(lambda: calls("on", 30, 0) + calls("off", 170, 0))
+        time.sleep(0.2)
+
+    wait_for("the release", lambda: "ramp" in flag.rule(), step)
+
+
+def suggestions(cluster: LocalCluster, _: ExitStack) -> None:
+    """Suggested guardrails neither repeat nor loosen the ones that a person set."""
+    flag = Flag(cluster, "production", "api_seconds:limit=2%")
+    flag.run("guardrail set f --metric api_seconds.error:rate")
+    flag.serve(SPLIT)
+
+    def step() -> None:
+        flag.keep_up(lambda: calls("on", 60, 0) + calls("off", 170, 0))
+        time.sleep(0.2)
+
+    def rules() -> Any:
+        return flag.call("GuardrailService/GetGuard", {"name": "environments/production/guards/f"})["rules"]
+
+    wait_for("readings", lambda: flag.status().get("readings"), step)
+    chosen = rules()
+    flag.run("guardrail set f --suggested")
+    assert rules() == chosen
+    flag.run("guardrail set f --suggested --replace")
+    assert len(rules()) == 2 and rules() != chosen
+
+
 def browsers(cluster: LocalCluster, _: ExitStack) -> None:
     """Outcomes from a browser's token only propose, unless the guardrail trusts them."""
     cluster.run("metric set crash --kind proportion --direction lower")
@@ -328,7 +366,8 @@ def browsers_in_experiments(cluster: LocalCluster, _: ExitStack) -> None:
 
 
 def main(binary: str, names: list[str]) -> None:
-    scenarios = {one.__name__: one for one in (releases, missing_data, browsers, browsers_in_experiments)}
+    all_scenarios = (releases, missing_data, fast_ramp, suggestions, browsers, browsers_in_experiments)
+    scenarios = {one.__name__: one for one in all_scenarios}
     for name in names or scenarios:
         with ExitStack() as stack:
             cluster = LocalCluster(binary, stack)

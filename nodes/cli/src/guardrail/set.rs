@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use featureops_api::rpc::telemetry_service_client::TelemetryServiceClient;
-use featureops_guard::{suggest, text};
+use featureops_guard::{quantile_of, suggest, text};
 use featureops_proto::v1;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_state::guards::rules::{matches, option_text};
@@ -94,9 +94,18 @@ async fn resolved(session: &Session, arg: RuleArg) -> Result<(v1::GuardRule, boo
     Ok((arg.in_unit(unit.unwrap_or(1.0)), defined.is_none()))
 }
 
+fn is_absolute(rule: &v1::GuardRule) -> bool {
+    rule.bound.is_some() && rule.limit_basis_points == 0
+}
+
+/// Whether a rule that a person chose already compares what a proposed one would.
+fn covers(chosen: &v1::GuardRule, proposed: &v1::GuardRule) -> bool {
+    let is_whole = chosen.filters.is_empty() && chosen.per.is_empty() && quantile_of(chosen).is_none();
+    chosen.metric == proposed.metric && is_whole && !is_absolute(chosen)
+}
+
 /// Whether a new rule takes an old one's place. An absolute limit stands beside a relative one on the same metric.
 fn replaces(new: &v1::GuardRule, old: &v1::GuardRule) -> bool {
-    let is_absolute = |rule: &v1::GuardRule| rule.bound.is_some() && rule.limit_basis_points == 0;
     let overlaps = (!is_absolute(new) && !is_absolute(old)) || (new.bound.is_some() && old.bound.is_some());
     text::rule(new) == text::rule(old) && overlaps
 }
@@ -128,8 +137,9 @@ pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
                 show_series(page, flag, &series);
             });
         }
+        let chosen = || rules.iter().chain(guard.rules.iter().filter(|_| !args.replace));
         let added: Vec<_> =
-            proposed.into_iter().filter(|own| rules.iter().all(|given| !replaces(given, own))).collect();
+            proposed.into_iter().filter(|own| !chosen().any(|rule| covers(rule, own))).collect();
         rules.extend(added);
     }
     guard.rules.retain(|old| !args.replace && rules.iter().all(|rule| !replaces(rule, old)));
