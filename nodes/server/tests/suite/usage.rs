@@ -67,11 +67,13 @@ async fn an_archived_flag_is_listed_only_for_later_requests() {
     world.evaluation().evaluate(evaluate("checkout", "u")).await.unwrap();
     assert_eq!(usage(&world).await.unknown_keys.len(), 1);
     world.flags().set_flag(set(checkout())).await.unwrap();
-    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    // Requests and changes are stamped with log time, which only ticks advance.
+    let log_time_ms = || world.node.host().publisher.load().snapshot.log_time_ms();
+    let requested_ms = log_time_ms();
+    reached("no tick", async || (log_time_ms() > requested_ms).then_some(())).await;
     let archive = v1::ArchiveFlagRequest { name: checkout().name, ..Default::default() };
     world.flags().archive_flag(archive).await.unwrap();
     assert_eq!(usage(&world).await.unknown_keys, []);
-    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     world.evaluation().evaluate(evaluate("checkout", "u")).await.unwrap();
     assert!(usage(&world).await.unknown_keys[0].archived);
 }
