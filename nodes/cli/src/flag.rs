@@ -26,7 +26,7 @@ use super::render::{self, key_of, value_of_json, value_text, word_of};
 use super::session::{Session, WriteArgs, principal_text, verb};
 use featureops_api::rpc::evaluation_service_client::EvaluationServiceClient;
 use featureops_api::rpc::flag_service_client::FlagServiceClient;
-use featureops_text::rule::describe_rule;
+use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
 
 #[derive(Debug, Subcommand)]
@@ -307,8 +307,11 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
     }
     if flag.targeting.is_empty() || !flag.rules.is_empty() {
         page.heading("Rules (first match wins)");
-        let rows =
-            flag.rules.iter().map(|rule| vec![Cell::new(&rule.id), describe_rule(rule).into()]).collect();
+        let rows = flag
+            .rules
+            .iter()
+            .map(|rule| vec![Cell::new(&rule.id), describe_rule_in_percent(rule).into()])
+            .collect();
         page.table(&["ID", "RULE"], rows, "no rules");
     }
     if let Some(allocation) = &flag.allocation {
@@ -422,6 +425,16 @@ pub fn show_steps(page: &mut Page, steps: &[v1::ExplainStep]) {
     page.table(&["CHECKED", "MATCHED", "FINDING"], rows, "no steps");
 }
 
+/// A definition's rules and default on one line.
+fn served_text(flag: &v1::Flag) -> String {
+    if flag.disabled {
+        return "disabled".to_owned();
+    }
+    let targeting = (!flag.targeting.is_empty()).then(|| "JsonLogic targeting".to_owned());
+    let default = flag.default_variant.iter().map(|variant| format!("default {variant}"));
+    Vec::from_iter(flag.rules.iter().map(describe_rule_in_percent).chain(targeting).chain(default)).join("; ")
+}
+
 async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failure> {
     let all = listed(limit, 100, async |page_size, page_token| {
         let request = v1::ListFlagVersionsRequest { name: session.name(Flags, key)?, page_size, page_token };
@@ -443,9 +456,14 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
                     Cell::new(principal_text(version.principal.as_ref())),
                     Cell::new(key_of(&version.decision)),
                     Cell::new(if version.definition.is_some() { "yes" } else { "" }),
+                    Cell::new(version.definition.as_ref().map(served_text).unwrap_or_default()),
                 ]
             })
             .collect();
-        page.table(&["VERSION", "TIME", "CHANGE", "BY", "DECISION", "REVERTIBLE"], rows, "no versions");
+        page.table(
+            &["VERSION", "TIME", "CHANGE", "BY", "DECISION", "REVERTIBLE", "SERVES"],
+            rows,
+            "no versions",
+        );
     })
 }

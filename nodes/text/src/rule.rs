@@ -497,6 +497,16 @@ const OPERATORS: &str =
 /// A rule as the text that would parse to it, for tables.
 #[must_use]
 pub fn describe_rule(rule: &v1::Rule) -> String {
+    describe_with(rule, |basis_points| basis_points.to_string())
+}
+
+/// The same with a split's weights in percent, for people.
+#[must_use]
+pub fn describe_rule_in_percent(rule: &v1::Rule) -> String {
+    describe_with(rule, |basis_points| format!("{}%", f64::from(basis_points) / 100.0))
+}
+
+fn describe_with(rule: &v1::Rule, weight: fn(u32) -> String) -> String {
     let conditions: Vec<String> = rule.conditions.iter().map(describe_condition).collect();
     let serve = match &rule.serve {
         Some(v1::rule::Serve::Variant(variant)) => quoted_unless_plain(variant),
@@ -504,7 +514,7 @@ pub fn describe_rule(rule: &v1::Rule) -> String {
             let parts: Vec<String> = split
                 .variants
                 .iter()
-                .map(|v| format!("{}={}", quoted_unless_plain(&v.variant), v.weight_basis_points))
+                .map(|v| format!("{}={}", quoted_unless_plain(&v.variant), weight(v.weight_basis_points)))
                 .collect();
             format!("{} {}", if split.sticky { "sticky" } else { "split" }, parts.join(","))
         }
@@ -607,6 +617,7 @@ mod tests {
             "in-segment = 1 -> on",
         ] {
             let rule = parsed(text);
+            assert_eq!(parsed(&describe_rule_in_percent(&rule)), parsed(&describe_rule(&rule)));
             let again = describe_rule(&rule);
             assert_eq!(parse_rule(&again, "rule-1").unwrap(), rule, "{text} became {again}");
         }

@@ -50,6 +50,8 @@ fn flags_and_exit_codes() {
         line.ends(0, &["flag", "set", "banner", "--update", "--disabled"]);
         let history = line.ends(0, &["flag", "history", "banner"]);
         assert!(history.lines().count() >= 3, "{history}");
+        assert!(history.lines().nth(1).unwrap().ends_with("disabled"), "{history}");
+        assert!(history.lines().last().unwrap().contains("default "), "{history}");
         line.ends(0, &["flag", "revert", "banner", "--to", "1"]);
         assert_ne!(line.json(0, &["flag", "get", "banner"])["disabled"], true);
 

@@ -5,7 +5,7 @@ use featureops_proto::Collection::Experiments;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::{PERSONALIZED_ARM, v1};
 use featureops_text::check::is_personalized_rule;
-use featureops_text::rule::describe_rule;
+use featureops_text::rule::describe_rule_in_percent;
 
 use super::{ChangeArgs, check, phases, results, status};
 use crate::failure::Failure;
@@ -120,7 +120,7 @@ fn describe_model(
     } else {
         page.line(Tone::Plain, format!("flag {key} now ends with these rules:"));
         for rule in flag.rules.iter().filter(|rule| is_personalized_rule(rule)) {
-            page.line(Tone::Plain, format!("  {}: {}", rule.id, describe_rule(rule)));
+            page.line(Tone::Plain, format!("  {}: {}", rule.id, describe_rule_in_percent(rule)));
         }
         let before = flag.flag_version.saturating_sub(1);
         page.line(Tone::Faint, format!("to remove them: featureops flag revert {key} --to {before}"));

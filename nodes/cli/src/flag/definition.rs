@@ -422,7 +422,7 @@ mod tests {
         let text = page.into_text();
         assert!(text.starts_with("checkout is active\n"), "{text}");
         assert!(text.contains("rule-1  country = \"DE\" -> on\n"), "{text}");
-        assert!(text.contains("beta    vip exists -> split on=2500,off=7500\n"), "{text}");
+        assert!(text.contains("beta    vip exists -> split on=25%,off=75%\n"), "{text}");
     }
 
     #[test]
