@@ -1,6 +1,6 @@
 """Guardrails on one node under each kind of release and telemetry. A period of one second stands for a minute.
 
-python tests/e2e/guardrail_evidence.py target/debug/featureops [SCENARIO ...]
+python tests/e2e/guardrail_evidence.py target/debug/featureops [--list | SCENARIO ...]
 """
 
 import json
@@ -368,6 +368,9 @@ def browsers_in_experiments(cluster: LocalCluster, _: ExitStack) -> None:
 def main(binary: str, names: list[str]) -> None:
     all_scenarios = (releases, missing_data, fast_ramp, suggestions, browsers, browsers_in_experiments)
     scenarios = {one.__name__: one for one in all_scenarios}
+    if names == ["--list"]:
+        print(*scenarios)
+        return
     for name in names or scenarios:
         with ExitStack() as stack:
             cluster = LocalCluster(binary, stack)
