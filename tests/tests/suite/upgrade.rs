@@ -175,7 +175,12 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             let leads = leader(&sites[..3], None).await;
             let at = left.iter().copied().find(|at| *at != leads).unwrap_or(leads);
             let why = sites[2].ask(&["upgrade", "raise", "--to", &newer]).unwrap_err();
-            assert!(why.contains(&format!("not every member supports feature level {newer}")), "{why}");
+            // Release b501f66 has its own wording.
+            let refusal = |verb: &str| format!("not every member {verb} feature level {newer}");
+            assert!(
+                why.contains(&refusal("supports")) || (older == 3 && why.contains(&refusal("knows"))),
+                "{why}"
+            );
             for old in &left {
                 assert!(why.contains(&format!("node {} ", old + 1)), "{why}");
             }
