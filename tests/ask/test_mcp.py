@@ -22,6 +22,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
         return result.structured_content
 
     async def test_stdio_is_read_only_by_default(self) -> None:
+        self.node.run("metric set refunds --kind proportion")
         before = self.node.flags()
         calls: list[tuple[str, dict[str, Any], str]] = [
             ("find_flags", {"query": "about checkout"}, "['checkout']"),
@@ -29,16 +30,22 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
             ("explain_flag", {"flag": "checkout", "context": {"plan": "premium"}}, "TARGETING_MATCH"),
             ("propose_change", {"text": "kill checkout"}, "+ killed"),
             ("write_runbook", {"flag": "checkout"}, "# Runbook: checkout"),
-            ("find_stale_flags", {}, "checkout"),
+            ("find_stale_flags", {}, "'totals': {'HEALTHY': 1}"),
             ("list_experiments", {}, "'experiments': []"),
             ("list_incidents", {}, "'incidents': []"),
+            ("list_metrics", {}, "refunds"),
+            ("ask", {"text": "who gets checkout?"}, "premium"),
             ("search_past_experiments", {"query": "pricing"}, "'searched': 0"),
             ("design_experiment", {"goal": "improve checkout conversion"}, "'hypothesis'"),
             ("generate_variations", {"element": "checkout button"}, "'rationale'"),
         ]
         async with Client(StdioServerParameters(command=BINARY, args=self.arguments)) as client:
             tools = (await client.list_tools()).tools
-            self.assertEqual([tool.annotations and tool.annotations.read_only_hint for tool in tools], [True] * 12)
+            names = [name for name, _, _ in calls] + ["analyze_experiment", "get_incident", "list_changes"]
+            self.assertEqual(
+                {tool.name: tool.annotations and tool.annotations.read_only_hint for tool in tools},
+                dict.fromkeys(names, True),
+            )
             for name, arguments, expected in calls:
                 self.assertIn(expected, str(await self.call(client, name, **arguments)))
             for flag in (None, 7, "missing"):
@@ -50,6 +57,9 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
     async def test_writes_are_made_as_an_agent(self) -> None:
         self.node.run("metric set purchase --kind proportion")
         async with Client(StdioServerParameters(command=BINARY, args=[*self.arguments, "--allow-writes"])) as client:
+            await self.call(client, "create_flag", flag="gift-cards")
+            await self.call(client, "queue_change", text="turn on gift-cards", reason="The code is deployed")
+            self.assertIn("The code is deployed", str(await self.call(client, "list_changes", flag="gift-cards")))
             design = {"flag": "checkout", "variants": ["off", "on"], "metric": "purchase", "hypothesis": "More sales"}
             self.assertEqual(
                 (await self.call(client, "draft_experiment", experiment="trial", **design))["state"], "DRAFT"
