@@ -122,6 +122,12 @@ impl<'c> Context<'c> {
         self.targeting_key
     }
 
+    /// The unit, unless it was sent as a number, which flagd's `fractional` does not accept.
+    pub(crate) fn text_unit(&self) -> Option<&'c str> {
+        let is_number = || matches!(Seen::of(self.field(TARGETING_KEY_ATTRIBUTE)), Seen::Number(_));
+        self.unit().filter(|_| self.targeting_key.is_some() || !is_number())
+    }
+
     /// The unit: a non-empty string. A number is one only after [`crate::accept_numeric_key`].
     #[must_use]
     pub fn unit(&self) -> Option<&'c str> {

@@ -254,7 +254,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
     }
 
     fn hash_of_context(&self) -> Option<u32> {
-        self.context.unit().map(|unit| self.generation.hash_of_unit(self.seed, unit))
+        self.context.text_unit().map(|unit| self.generation.hash_of_unit(self.seed, unit))
     }
 }
 

@@ -1,7 +1,8 @@
 //! Targeting in its flag: the two doors, the outcomes, the server's own context, and what is explained.
 
 use featureops_evaluation::{
-    Context, Evaluation, Snapshot, bucket_of_version, compile, evaluate, explain, warnings,
+    Context, Evaluation, Snapshot, accept_numeric_key, bucket_of_version, compile, evaluate, explain,
+    warnings,
 };
 use featureops_proto::v1::{
     Allocation, Environment, EvaluationError, Flag, FractionalVersion, Reason, Rule, Run, ValueType,
@@ -51,6 +52,18 @@ fn outcome(flag: &Flag, context: &Struct) -> (Option<String>, Reason, Option<Eva
     let Evaluation { variant, reason, error, .. } =
         evaluate(&snapshot, "production", "checkout", &Context::new(context), 0);
     (variant.map(str::to_owned), reason, error)
+}
+
+#[test]
+fn fractional_takes_a_numeric_key_only_through_cat() {
+    let mut numeric = attributes(&[("targetingKey", Value::from(42.0))]);
+    accept_numeric_key(&mut numeric);
+    let text = attributes(&[("targetingKey", Value::from("42"))]);
+    let implicit = flag(r#"{"fractional": [["b", 1]]}"#);
+    let explicit = flag(r#"{"fractional": [{"cat": ["checkout", {"var": "targetingKey"}]}, ["b", 1]]}"#);
+    assert_eq!(outcome(&implicit, &numeric), (Some("a".to_owned()), Reason::Default, None));
+    assert_eq!(outcome(&implicit, &text).0.as_deref(), Some("b"));
+    assert_eq!(outcome(&explicit, &numeric).0.as_deref(), Some("b"));
 }
 
 #[test]
