@@ -152,7 +152,7 @@ fn freedom(strata: &[Vec<Cell>]) -> f64 {
 
 /// Solves the normal equations by elimination in the covariates' order; of one that is constant, or follows from those before it,
 /// the coefficient is 0.
-fn solve(normal: &Matrix, target: &[f64]) -> Vec<f64> {
+pub(crate) fn solve(normal: &Matrix, target: &[f64]) -> Vec<f64> {
     let size = normal.size();
     let mut rows: Vec<Vec<f64>> =
         (0..size).map(|row| (0..size).map(|column| normal.at(row, column)).collect()).collect();

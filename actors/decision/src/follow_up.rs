@@ -1,12 +1,9 @@
-//! Which users a verdict rests on: those who have had time to convert.
-//!
-//! Counting everyone so far rewards a variant that only makes people convert sooner. So a user counts once their attribution
-//! window is complete. If those users show that nearly all conversions come sooner, users count after that shorter time, and
-//! the difference must exceed what the remaining conversions could explain. Before any of that, a reading is *early*.
+//! Follow-up in the ledger's cohorts: the users that a bandit may learn from, and those that the first engine's verdicts
+//! counted. `result` chooses the users of current verdicts by the same rule.
 //!
 //! Cohorts count as a whole and are ordered by time, so every choice of users is a prefix of them.
 
-mod timing;
+pub(crate) mod timing;
 
 use std::borrow::Cow;
 
@@ -64,7 +61,7 @@ fn now_ms(inputs: &v1::DecisionInputs) -> i64 {
 }
 
 /// Minutes for which the cohort's last user has been followed.
-fn age(inputs: &v1::DecisionInputs, cohort: &v1::Stratum) -> i64 {
+pub(crate) fn age(inputs: &v1::DecisionInputs, cohort: &v1::Stratum) -> i64 {
     (now_ms(inputs) / MINUTE_MS - i64::from(cohort.start_minute) - i64::from(cohort.minutes)).max(0)
 }
 
@@ -330,7 +327,7 @@ impl<'a> Reading<'a> {
 }
 
 /// Such as "7 days" or "36 hours", rounded down.
-fn span(minutes: i64) -> String {
+pub(crate) fn span(minutes: i64) -> String {
     let (count, unit) = match minutes {
         _ if minutes >= 3 * 1_440 || (minutes > 0 && minutes % 1_440 == 0) => (minutes / 1_440, "day"),
         _ if minutes >= 3 * 60 || (minutes > 0 && minutes % 60 == 0) => (minutes / 60, "hour"),

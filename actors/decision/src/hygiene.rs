@@ -1,4 +1,4 @@
-//! Hygiene: what an analyst looks at before any effect, in one place, for status, analysis and whoever decides.
+//! Data-quality checks: what an analyst looks at before any effect.
 //!
 //! | id | blocks | when |
 //! |---|---|---|
@@ -11,13 +11,13 @@
 //! | `late` | no | more than 5 % of events came too late, or before their exposure, and count nowhere |
 //! | `no_traffic` | no | no unit came for an hour after the start, or for a day |
 //! | `no_outcomes` | no | a thousand units, and not one outcome of the primary metric |
-//! | `zombie` | no | twice the planned units, eight weeks, or a proposal that nobody has answered for a week |
+//! | `zombie` | no | twice the units that a person planned, eight weeks, or a proposal that nobody has answered for a week |
 //! | `peeking` | yes | a test for one look, read before its horizon |
 //! | `unmatched` | yes, if the arms differ | events came with a receipt for an arm, but under another user key |
 //! | `sum_per_user` | yes, if it decides a lower-is-better verdict | a mean adds up several events per user |
 //! | `no_values` | no | a mean's events are all worth 1, the default for a missing value |
 //! | `dominated` | no | a few users make up most of an arm's variance |
-//! | `outside_window`, `no_exposure`, `ahead_of_exposure` | no | a large share of events is affected |
+//! | `ahead_of_exposure` | no | a large share of events has no time and arrived just before its exposure |
 //!
 //! An owner holds back for the first three (`blocks.rs`), and when `unmatched` or `sum_per_user` blocks (`quality.rs`).
 
@@ -85,19 +85,26 @@ pub struct Evidence<'a> {
     pub proposed_ms: Option<i64>,
 }
 
+/// The signs that exposures do not mean what they say.
+pub(crate) fn of_blocks(inputs: &v1::DecisionInputs) -> Vec<Finding> {
+    let finding = |block: Block| {
+        let (id, fix) = match block {
+            Block::SampleRatio { .. } => ("sample_ratio", "check that every variant's exposures are sent"),
+            Block::Unrecorded { .. } | Block::UnequalMarks { .. } => {
+                ("unrecorded", "see 'featureops doctor'")
+            }
+            Block::Crossed { .. } => ("units_in_two_arms", "start a new experiment"),
+        };
+        Finding { id, text: format!("{}; {fix}", block.text()), blocks: true, arm: None }
+    };
+    blocks(inputs).into_iter().map(finding).collect()
+}
+
 /// Everything that is wrong, what blocks first.
 #[must_use]
 pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut found = of_blocks(evidence.inputs);
     let mut say = |id, blocks, text: String| found.push(Finding { id, text, blocks, arm: None });
-    for block in blocks(evidence.inputs) {
-        let id = match block {
-            Block::SampleRatio { .. } => "sample_ratio",
-            Block::Unrecorded { .. } | Block::UnequalMarks { .. } => "unrecorded",
-            Block::Crossed { .. } => "units_in_two_arms",
-        };
-        say(id, true, block.text());
-    }
     let switched = evidence.inputs.crossed_units as f64 / evidence.inputs.exposed_units.max(1) as f64;
     if evidence.inputs.optimizer.is_some() && switched > CROSSED_SHARE_MAX {
         let text = format!(
@@ -185,7 +192,9 @@ fn no_traffic(evidence: &Evidence<'_>) -> Option<String> {
         });
     }
     let quiet = now.saturating_sub(evidence.last_unit_ms);
-    (quiet > DAY_MS).then(|| format!("no new units for {} hours", quiet / HOUR_MS))
+    (quiet > DAY_MS).then(|| {
+        format!("no new units for {} hours; check that the flag is still evaluated", quiet / HOUR_MS)
+    })
 }
 
 fn no_outcomes(inputs: &v1::DecisionInputs) -> Option<String> {
@@ -207,7 +216,7 @@ fn zombie(evidence: &Evidence<'_>) -> Vec<String> {
     let mut found = Vec::new();
     let planned = planned(inputs.planned_units);
     let running = now.saturating_sub(evidence.started_ms);
-    if inputs.exposed_units >= planned.saturating_mul(2) {
+    if crate::result::has_planned_size(inputs) && inputs.exposed_units >= planned.saturating_mul(2) {
         found.push(format!(
             "{} units, twice the planned {planned}; make a decision and stop the experiment",
             inputs.exposed_units

@@ -1,15 +1,12 @@
-//! The mind of an owner: what to serve next, when to stop, and why, from the integers of a frozen position.
+//! An experiment's statistics and decision logic: what it shows, what to serve next, when to stop, and why.
 //!
 //! ```text
-//!   DecisionInputs --> moments --> contrast --> policy::thompson --> weights
-//!   (integers)         (cells)     (arms at     guardrail        --> trip        --> record --> Decision
-//!                                   equal hours) winner          --> proposal
-//!                                       |            |
-//!                                   confidence    blocks, sample_ratio
+//!   DecisionInputs ─┬─ ledger's moments ─> contrast ─> bandit policies, guardrails ─┬─> record ─> Decision
+//!                   └─ sums ─> estimator ─> result ─> promotion ────────────────────┘
 //! ```
 //!
-//! `owner::Owner` is the mind as a step function: events in, actions out. `replay` recomputes a recorded decision.
-//! Nothing here reads a clock, draws chance of its own, or keeps what a view of the replicated state does not hold.
+//! `owner::Owner` is a step function: events in, actions out. `replay` recomputes a recorded decision.
+//! Nothing here reads a clock, draws unseeded random numbers, or keeps what the replicated state does not hold.
 
 #![forbid(unsafe_code)]
 
@@ -24,6 +21,7 @@ pub mod covariates;
 pub mod distinct;
 pub mod draft;
 pub mod error;
+mod estimator;
 pub mod follow_up;
 pub mod guardrail;
 pub mod harm;
@@ -36,11 +34,30 @@ pub mod policy;
 mod quality;
 pub mod record;
 pub mod replay;
+mod result;
 pub mod sample_ratio;
 pub mod special;
 pub mod traffic;
 pub mod verdict;
 pub mod winner;
 
-/// Version of the mathematics of the decision path. Any change of a recorded number's bits is a new version.
-pub const ENGINE: &str = "featureops-decision/1";
+/// For the other crates of featureops. It is no part of the public interface.
+#[doc(hidden)]
+pub mod internal {
+    pub mod estimator {
+        pub use crate::estimator::{Accumulator, quantile_cell};
+    }
+    pub mod result {
+        pub use crate::policy::promotion::{awaits_fresh_sums, next_for as next_promotion_step};
+        pub use crate::result::{
+            Context, Judgement, exploratory, harm_text, has_planned_size, is_fresh, is_from_history, judge,
+            judge_in, missed_events, percent, table, tuned_users,
+        };
+    }
+    pub use crate::analysis::fieller::Fieller;
+}
+
+/// The version of the decisions' mathematics. Any change of a recorded number's bits is a new version.
+pub const ENGINE: &str = "featureops-decision/2";
+/// The version that weighted cohorts by their inverse variance. Its decisions still replay.
+const FIRST_ENGINE: &str = "featureops-decision/1";

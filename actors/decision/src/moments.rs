@@ -194,7 +194,7 @@ fn rows<'a>(
 }
 
 /// The product of two slots among the moments' cross products.
-fn pair_of(inputs: &v1::DecisionInputs, left: u32, right: u32) -> Result<usize, InputError> {
+pub(crate) fn pair_of(inputs: &v1::DecisionInputs, left: u32, right: u32) -> Result<usize, InputError> {
     let is = |pair: &v1::PairInput| {
         (pair.first, pair.second) == (left, right) || (pair.first, pair.second) == (right, left)
     };
@@ -271,7 +271,7 @@ enum Row {
     Ratio(Vec<RatioCell>),
 }
 
-fn slot(arm: &v1::ArmMoments, index: u32) -> Result<(i128, i128), InputError> {
+pub(crate) fn slot(arm: &v1::ArmMoments, index: u32) -> Result<(i128, i128), InputError> {
     let slot = arm.slots.get(index as usize).ok_or(InputError::Shape("a metric's slot"))?;
     let read = |part: &Option<v1::Int128>| part.as_ref().map_or(0, v1::Int128::get);
     let (sum, squares) = (read(&slot.sum), read(&slot.squares));
@@ -288,7 +288,7 @@ fn around_mean(n: i128, sum: i128) -> Option<(i128, i128)> {
 
 /// n C - S T, divided by n: the centred sum of products. Exact while the integers fit; where they do not, values are first
 /// taken from a whole number beside their mean, so that means far from zero leave no digits of the spread behind.
-fn centred(units: u64, products: i128, left: i128, right: i128) -> f64 {
+pub(crate) fn centred(units: u64, products: i128, left: i128, right: i128) -> f64 {
     let n = i128::from(units);
     let exact = || n.checked_mul(products)?.checked_sub(left.checked_mul(right)?);
     if let Some(difference) = exact() {
@@ -426,7 +426,7 @@ fn mean_cell(
 }
 
 /// Sum of products of two slots' deviations from their means, over units or as clusters tell it.
-fn spread(
+pub(crate) fn spread(
     arm: &v1::ArmMoments,
     products: i128,
     (left_slot, left): (u32, i128),
@@ -448,7 +448,7 @@ fn scale_of(metric: &v1::MetricInput) -> Result<f64, InputError> {
     power_of_ten(metric.decimal_scale)
 }
 
-fn power_of_ten(decimals: u32) -> Result<f64, InputError> {
+pub(crate) fn power_of_ten(decimals: u32) -> Result<f64, InputError> {
     if decimals > 18 {
         return Err(InputError::Range("a decimal scale above 18"));
     }

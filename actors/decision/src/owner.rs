@@ -1,4 +1,4 @@
-//! The owner's mind: one experiment's loop as a step function. Events in, actions out; no clock, no waiting, no chance of its own.
+//! One experiment's decision logic as a step function: events in, actions out. It has no clock and never waits.
 //!
 //! ```text
 //!             Frozen(view) --+                     +--> Submit{stamp, decision}  (at most one in flight)
@@ -30,9 +30,10 @@ use crate::chance::Chance;
 use crate::policy::engine::{self, Evidence, Trainer};
 use crate::policy::thompson::{self, Verdict, moved};
 use crate::policy::{bandit, promotion, ramp};
-use crate::{follow_up, guardrail, harm, record, verdict, winner};
+use crate::result::{self, Judgement};
+use crate::{guardrail, harm, record, verdict, winner};
 
-/// Paces of the mind; the defaults are the product's.
+/// How often the owner acts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// Log time between two decisions of growth.
@@ -89,7 +90,7 @@ pub struct FrozenView {
     pub last_sequence: u64,
 }
 
-/// A decision as the state remembers it, as far as the mind needs it.
+/// A decision as the state remembers it, as far as the owner needs it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Recent {
     /// What it did.
@@ -125,7 +126,7 @@ pub enum Event {
     },
 }
 
-/// What the shell is to do.
+/// What the actor is to do.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Propose this decision.
@@ -145,7 +146,7 @@ struct InFlight {
     decision: Box<v1::Decision>,
 }
 
-/// The mind of one experiment's owner.
+/// The decision logic of one experiment's owner.
 #[derive(Debug, Clone)]
 pub struct Owner {
     config: Config,
@@ -161,7 +162,7 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// A mind that has seen nothing.
+    /// An owner that has seen nothing.
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self {
@@ -314,6 +315,10 @@ impl Owner {
 
     /// The reallocation that the experiment's bandit wants.
     fn reallocate(&self, view: &FrozenView, assessment: &verdict::Assessment) -> Result<v1::Decision, Wait> {
+        // A bandit reads the ledger, which must not lack more events of one variant than of another.
+        if result::missed_events(&view.inputs).is_some_and(|own| own.blocks) {
+            return Err(Wait::Because("a data-quality check fails: late_exposures".to_owned()));
+        }
         let Some(evidence) = Evidence::of(&view.inputs, assessment) else {
             return bandit::decide(&view.inputs, assessment)?.ok_or(Wait::Quiet);
         };
@@ -368,16 +373,12 @@ impl Owner {
             autonomy: view.growth as i32,
             ..decision
         };
-        let assessment = view.inputs.optimizer.as_ref().map(|_| verdict::assess(&view.inputs)).transpose()?;
+        let judged = view.inputs.optimizer.as_ref().map(|_| result::judge(&view.inputs)).transpose()?;
         if view.inputs.policy() == v1::experiment::Policy::Ramp {
-            if let Some(held) = assessment
-                .as_ref()
-                .filter(|found| found.is_held(1) || follow_up::looks_worse(&view.inputs, 1))
-                .and_then(|found| found.arms.first())
-            {
+            if judged.as_ref().is_some_and(Judgement::holds_ramp) {
                 return Err(Wait::Because(format!(
                     "the ramp is held: {} looks worse than control",
-                    harm::variant(&view.inputs, held.arm)
+                    harm::variant(&view.inputs, 1)
                 )));
             }
             let climb = match ramp::decide(&view.inputs)? {
@@ -391,10 +392,8 @@ impl Owner {
             let asks = climb.standing.approval && status == Status::Applied;
             return Ok(finish(decision, if asks { Status::Proposed } else { status }));
         }
-        if let Some(assessment) = &assessment {
-            return self
-                .optimize(view, assessment, status)
-                .map(|(decision, status)| finish(decision, status));
+        if let Some(judged) = &judged {
+            return self.optimize(view, judged, status).map(|(decision, status)| finish(decision, status));
         }
         // A fixed allocation is judged as a fixed test; crossed units void it.
         let fixed = view.inputs.policy() == v1::experiment::Policy::Fixed;
@@ -421,11 +420,11 @@ impl Owner {
     fn optimize(
         &self,
         view: &FrozenView,
-        assessment: &verdict::Assessment,
+        judged: &Judgement,
         status: Status,
     ) -> Result<(v1::Decision, Status), Wait> {
         let mut reallocation = None;
-        if let promotion::Step::Decide(decision) = promotion::next(&view.inputs, assessment)?
+        if let promotion::Step::Decide(decision) = promotion::next_for(&view.inputs, judged)?
             && !Self::was_rejected(view, &decision)
         {
             let confirmed = view.inputs.optimizer.as_ref().is_some_and(|own| own.confirmation.is_some());
@@ -439,7 +438,7 @@ impl Owner {
         }
         let decision = match reallocation {
             Some(decision) => decision,
-            None => self.reallocate(view, assessment)?,
+            None => self.reallocate(view, &judged.assessment)?,
         };
         let status = self.reallocation_status(view, &decision, status)?;
         Ok((decision, status))

@@ -13,22 +13,16 @@ use crate::moments::{Scope, metric_of, table};
 use crate::sample_ratio::same_shares;
 
 /// Shares of fewer events say nothing.
-const EVENTS_MIN: f64 = 100.0;
+pub(crate) const EVENTS_MIN: f64 = 100.0;
 /// So many events are not worth 1 each by chance.
 const CONSTANT_EVENTS: f64 = 20.0;
 /// Unmatched events block from this share of an arm's events on, if the arms differ at this level.
-const UNMATCHED_SHARE: f64 = 0.02;
+pub(crate) const UNMATCHED_SHARE: f64 = 0.02;
 const UNMATCHED_ALPHA: f64 = 0.001;
 /// Later users of shared devices, as a share of all units, from which they are reported and from which they block.
 const SHARED_SHARE: f64 = 0.02;
 const SHARED_SHARE_BLOCKS: f64 = 0.25;
-const OUTSIDE_WINDOW_SHARE: f64 = 1.0 / 3.0;
-const NO_EXPOSURE_SHARE: f64 = 0.15;
 const AHEAD_SHARE: f64 = 0.2;
-/// A total is dominated if it is as uncertain as one from this many equal users.
-const DOMINANT_USERS: f64 = 10.0;
-/// Or if its users' mean square, relative to their mean, is this many times that of another arm.
-const DOMINANT_SPREAD: f64 = 20.0;
 /// A per-event mean that changes by less does not explain a change in the total.
 const PER_EVENT_CHANGE: f64 = 0.01;
 /// From this many events per user on, a metric looks like a measurement that every user reports.
@@ -42,7 +36,6 @@ struct Totals {
     users: f64,
     events: f64,
     sum: f64,
-    squares: f64,
 }
 
 fn counts(inputs: &v1::DecisionInputs) -> Option<&v1::EventCounts> {
@@ -62,7 +55,6 @@ fn totals(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Vec<Totals> 
             let moments = cell.slots.get(slot).copied().unwrap_or_default();
             totals.users += cell.units as f64;
             totals.sum += read(moments.sum) / scale;
-            totals.squares += read(moments.squares) / (scale * scale);
         }
         totals
     };
@@ -103,9 +95,12 @@ pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, 
         Vec::from_iter(metric_of(inputs, v1::Role::Primary).ok().and_then(|own| unmatched(inputs, own)));
     found.extend(metric_of(inputs, v1::Role::Primary).into_iter().flat_map(|own| links(inputs, own)));
     for metric in &inputs.metrics {
-        found.extend(per_event(inputs, metric).into_iter().chain(dominated(inputs, metric)));
+        found.extend(per_event(inputs, metric));
         found.extend(without_values(inputs, metric));
     }
+    let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
+    let sums = crate::result::sums(inputs).unwrap_or_default();
+    found.extend(sums.iter().filter_map(|own| crate::result::dominated(&variants, own)));
     found.extend(silent_guardrail(inputs));
     let of = |name: &str| verdicts.get(name).map_or(0.0, |count| *count as f64);
     // Each user's first exposure is among the counted events.
@@ -119,20 +114,6 @@ pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, 
             ));
         }
     };
-    say(
-        "outside_window",
-        (of("OUTSIDE_WINDOW"), of("OUTSIDE_WINDOW") + counted),
-        OUTSIDE_WINDOW_SHARE,
-        "came after their user's attribution window and were not counted, so an effect that appears later is not \
-         measured; to see it, use a metric with a longer --window, or --window experiment",
-    );
-    say(
-        "no_exposure",
-        (of("NO_EXPOSURE"), of("NO_EXPOSURE") + counted),
-        NO_EXPOSURE_SHARE,
-        "came from keys that never saw the experiment. That is normal if only some users reach the flag. If the key \
-         changes at sign-in, the result is biased; send the earlier key as the attribute anonymousId",
-    );
     say(
         "ahead_of_exposure",
         (counts(inputs).map_or(0.0, |counts| counts.ahead_of_exposure as f64), counted),
@@ -195,7 +176,11 @@ fn links(inputs: &v1::DecisionInputs, primary: &v1::MetricInput) -> Vec<Finding>
 }
 
 /// The doubtful events' share in each arm as text, the largest share, and whether the arms differ.
-fn shares_by_arm(inputs: &v1::DecisionInputs, doubtful: &[u64], others: &[u64]) -> (String, f64, bool) {
+pub(crate) fn shares_by_arm(
+    inputs: &v1::DecisionInputs,
+    doubtful: &[u64],
+    others: &[u64],
+) -> (String, f64, bool) {
     let share = |(own, others): (&u64, &u64)| *own as f64 / (*own as f64 + *others as f64).max(1.0);
     let shares: Vec<f64> = doubtful.iter().zip(others).map(share).collect();
     let (least, most) = shares.iter().fold((1.0, 0.0), |(least, most), own| (own.min(least), own.max(most)));
@@ -298,35 +283,4 @@ fn without_values(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Opti
         );
         finding("no_values", false, text)
     })
-}
-
-/// A few users, such as bots, make up most of an arm's variance.
-fn dominated(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Finding> {
-    if !matches!(metric.kind(), Kind::Mean | Kind::Count | Kind::Ratio) || !is_non_negative(inputs, metric) {
-        return None;
-    }
-    let totals = totals(inputs, metric);
-    let measured = || totals.iter().enumerate().filter(|(_, own)| own.events >= EVENTS_MIN && own.sum > 0.0);
-    // Kish's effective sample size: the number of equal users whose total would be as uncertain.
-    let effective = |own: &Totals| own.sum * own.sum / own.squares;
-    let steadiest = measured().map(|(_, own)| effective(own) / own.users).fold(0.0, f64::max);
-    let (arm, own) = measured().find(|(_, own)| {
-        let is_few = effective(own) < DOMINANT_USERS && own.users >= EVENTS_MIN;
-        is_few || effective(own) / own.users * DOMINANT_SPREAD < steadiest
-    })?;
-    let cohorts = inputs.strata.iter().filter_map(|cohort| {
-        Some((cohort.arms.get(arm)?.slots.get(metric.slot as usize)?.squares?.get(), cohort.start_minute))
-    });
-    let (_, minute) = cohorts.max()?;
-    let text = format!(
-        "a few users dominate {} on {}, which can hide any effect: the largest has a total of up to {:.0}, against a mean \
-         of {:.3}, and enrolled at or after {}. If that is a bot, remove it with 'featureops unit erase'; otherwise use \
-         a metric with a --cap",
-        metric.metric,
-        variant(inputs, arm),
-        libm::sqrt(own.squares),
-        own.sum / own.users,
-        featureops_proto::timestamp(i64::from(minute) * 60_000)
-    );
-    Some(finding("dominated", false, text))
 }

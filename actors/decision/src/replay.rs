@@ -7,12 +7,11 @@ use std::fmt;
 
 use featureops_proto::{ALARM_POLICY, v1};
 
-use crate::ENGINE;
 use crate::error::InputError;
 use crate::policy::engine::{self, Evidence};
 use crate::policy::thompson::{self, Verdict};
 use crate::policy::{bandit, promotion, ramp};
-use crate::{guardrail, harm, record, verdict, winner};
+use crate::{ENGINE, FIRST_ENGINE, guardrail, harm, record, verdict, winner};
 
 /// Why a recorded decision cannot be recomputed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +68,7 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
     if inputs.strata.is_empty() {
         return Err(Unavailable::NoInputs);
     }
-    if recorded.engine != ENGINE {
+    if ![ENGINE, FIRST_ENGINE].contains(&recorded.engine.as_str()) {
         return Err(Unavailable::Engine(recorded.engine.clone()));
     }
     let recomputed = match recorded.policy.as_str() {
@@ -84,8 +83,8 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
         guardrail::POLICY => record::trip(inputs, &guardrail::trip(inputs)?.ok_or(Unavailable::NoAction)?),
         winner::POLICY => record::promotion(inputs, &winner::winner(inputs)?.ok_or(Unavailable::NoAction)?)?,
         harm::POLICY => harm::trip(inputs, &harm::findings(inputs)?).ok_or(Unavailable::NoAction)?,
-        bandit::POLICY => bandit::decide(inputs, &verdict::assess(inputs)?)?.ok_or(Unavailable::NoAction)?,
-        promotion::POLICY => match promotion::next(inputs, &verdict::assess(inputs)?)? {
+        bandit::POLICY => bandit::decide(inputs, &assess(recorded, inputs)?)?.ok_or(Unavailable::NoAction)?,
+        promotion::POLICY => match promotion_step(recorded, inputs)? {
             promotion::Step::Decide(decision) => *decision,
             promotion::Step::None | promotion::Step::Wait(_) => return Err(Unavailable::NoAction),
         },
@@ -95,7 +94,6 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
         action: recomputed.action,
         generation: recomputed.generation,
         policy: recomputed.policy,
-        engine: recomputed.engine,
         inputs: recomputed.inputs,
         weights_after: recomputed.weights_after,
         statistics: recomputed.statistics,
@@ -111,6 +109,24 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
     })
 }
 
+fn assess(recorded: &v1::Decision, inputs: &v1::DecisionInputs) -> Result<verdict::Assessment, InputError> {
+    if recorded.engine == FIRST_ENGINE {
+        verdict::assess_as_first_engine(inputs)
+    } else {
+        verdict::assess(inputs)
+    }
+}
+
+fn promotion_step(
+    recorded: &v1::Decision,
+    inputs: &v1::DecisionInputs,
+) -> Result<promotion::Step, InputError> {
+    if recorded.engine == FIRST_ENGINE {
+        return promotion::first_engine::next(inputs);
+    }
+    promotion::next_for(inputs, &crate::result::judge(inputs)?)
+}
+
 /// A fitted model is taken from the record: its training data is not kept.
 fn of_configured_policy(
     recorded: &v1::Decision,
@@ -120,7 +136,7 @@ fn of_configured_policy(
     if name != Some(recorded.policy.as_str()) {
         return Err(Unavailable::Policy(recorded.policy.clone()));
     }
-    let assessment = verdict::assess(inputs)?;
+    let assessment = assess(recorded, inputs)?;
     let evidence = Evidence::of(inputs, &assessment).ok_or(Unavailable::NoInputs)?;
     crate::policy::search::retirement(&evidence)?
         .or_else(|| evidence.decide(|| recorded.policy_state.clone().unwrap_or_default()).ok()?)

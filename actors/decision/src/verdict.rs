@@ -1,4 +1,4 @@
-//! The one verdict on each treatment. The owner acts on it; `status` and `analyze` show it.
+//! The verdict on each treatment, as policies take it. `result` computes it.
 
 use featureops_proto::v1;
 use featureops_proto::v1::arm_decision::Verdict;
@@ -15,7 +15,7 @@ use crate::winner::P_BEST_MIN;
 
 /// The error in each direction, over all looks and arms.
 const ALPHA: f64 = 0.025;
-/// Users that both arms need before the normal approximation is trusted.
+/// Users per arm who can speak for an audience of any size.
 pub const USERS_MIN: u64 = 100;
 
 /// One treatment against control.
@@ -27,7 +27,7 @@ pub struct ArmVerdict {
     pub verdict: Verdict,
     /// Why, in full sentences.
     pub reason: String,
-    /// On the primary metric; `None` below [`USERS_MIN`].
+    /// On the primary metric; `None` with too few users.
     pub contrast: Option<Contrast>,
     /// Log of the e-value against "no better than control".
     pub ln_evidence: f64,
@@ -77,6 +77,11 @@ pub(crate) fn alpha(inputs: &v1::DecisionInputs) -> f64 {
 /// # Errors
 /// When the inputs are inconsistent.
 pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
+    crate::result::judge(inputs).map(|found| found.assessment)
+}
+
+/// The first engine's verdicts. Only its recorded decisions use them, so not a byte may change.
+pub(crate) fn assess_as_first_engine(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
     let primary = metric_of(inputs, v1::Role::Primary)?;
     let reading = follow_up::reading(inputs)?;
     let counted = reading.as_ref().map_or(inputs, Reading::inputs);

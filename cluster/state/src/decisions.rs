@@ -92,6 +92,7 @@ fn strip(decision: &mut Arc<Decision>) -> u64 {
     }
     if let Some(inputs) = &mut decision.inputs {
         inputs.strata.clear();
+        inputs.optimizer.iter_mut().for_each(|own| own.result = None);
         crate::policies::drop_models(decision);
     }
     before.saturating_sub(bytes_of(decision))

@@ -25,7 +25,7 @@ use crate::{State, changes};
 /// The level of a cluster that never had another.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 /// The highest level that this build knows.
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;
 
 /// From which on owners are placed by marks.
 const MARKS_LEVEL: u32 = 2;
@@ -39,7 +39,7 @@ const OPERATOR_LEVEL: u32 = 4;
 const FOUNDER_LEVEL: u32 = 3;
 
 /// What each level brings, in one sentence.
-pub const FEATURE_LEVELS: [(u32, &str); 5] = [
+pub const FEATURE_LEVELS: [(u32, &str); 6] = [
     (FIRST_FEATURE_LEVEL, "everything up to release 0.1"),
     (
         2,
@@ -64,6 +64,7 @@ pub const FEATURE_LEVELS: [(u32, &str); 5] = [
          definitions and the event history; change requests and approvals; rules on versions and dates; webhook templates; \
          imported flags keep their dates",
     ),
+    (6, "the event history judges new experiments, and their intervals are tuned to their traffic"),
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.

@@ -59,6 +59,8 @@ mod producers;
 mod ramps;
 mod requests;
 mod restored;
+#[doc(hidden)]
+pub mod results;
 mod schedules;
 mod segments;
 mod shares;

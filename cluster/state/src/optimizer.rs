@@ -65,7 +65,7 @@ pub fn follow_up_end_ms(record: &ExperimentRecord) -> Option<i64> {
     (closed_ms != 0 && has_phases(record)).then_some(closed_ms)
 }
 
-fn follow_up_limit_seconds(record: &ExperimentRecord) -> Option<i64> {
+pub fn follow_up_limit_seconds(record: &ExperimentRecord) -> Option<i64> {
     record.definition.as_ref()?.min_duration_seconds.filter(|seconds| *seconds < WEEK_SECONDS)
 }
 
@@ -108,7 +108,7 @@ pub fn min_duration_seconds(definition: &Experiment) -> i64 {
 }
 
 /// The earliest promotion, and the length of a confirmation phase.
-fn schedule(record: &ExperimentRecord) -> (i64, i64) {
+pub fn schedule(record: &ExperimentRecord) -> (i64, i64) {
     let duration_ms = record.definition.as_ref().map_or(0, min_duration_seconds).saturating_mul(1_000);
     (phase_start_ms(record).saturating_add(duration_ms), (duration_ms / 7).max(MIN_CONFIRMATION_MS))
 }
@@ -192,6 +192,7 @@ impl State {
             ledger.monitor.reset(self.clock.minute());
             self.ledgers.insert(number, ledger);
         }
+        self.begin_result(number);
     }
 
     pub(crate) fn arms_digest(&self, number: u32) -> Option<u64> {
@@ -218,6 +219,11 @@ impl State {
 
     /// Starts a cohort under the new allocation. Any confirmation phase in progress ends.
     pub(crate) fn allocation_changed(&mut self, number: u32, cause: Cause<'_>) {
+        if cause == Cause::Generation {
+            self.begin_result(number);
+        } else {
+            self.note_weights(number);
+        }
         let (now_ms, minute) = (self.clock.now_ms(), self.clock.minute());
         let Some(record) = self.experiment_mut(number) else { return };
         let Some(optimizer) = &mut record.optimizer else { return };
@@ -301,6 +307,7 @@ impl State {
             holdout: optimizer.holdout,
             tripped_variant: optimizer.tripped_variant.clone(),
             last_reallocation_ms: optimizer.last_reallocation_ms,
+            result: self.result_inputs(record.number, record.generations.len() as u32),
             follow_up: has_phases(record).then(|| FollowUpInputs {
                 window_minutes: optimizer.window_minutes,
                 limit_seconds: follow_up_limit_seconds(record),

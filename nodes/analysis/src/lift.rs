@@ -7,6 +7,7 @@
 
 use featureops_decision::analysis::bayes::Posterior;
 use featureops_decision::analysis::frequentist::Test;
+use featureops_decision::internal::Fieller;
 
 use crate::tester::{Answer, Scaled};
 
@@ -80,17 +81,9 @@ pub fn fieller(lift: &Scaled, difference: &Scaled, variances: Variances) -> Scal
     let estimate = difference.estimate() / size;
     let radius = difference.ends().1 / size - estimate;
     let critical = (radius * size).powi(2) / difference.effect.variance;
-    // The interval is where a L^2 - 2 b L + c <= 0.
-    let (a, b, c) =
-        (1.0 - critical * baseline, estimate - critical * covariance, estimate.powi(2) - radius.powi(2));
-    let root = (b * b - a * c).sqrt();
-    let (lower, upper) = match ((b - root) / a, (b + root) / a) {
-        ends if a > 0.0 && root.is_finite() => ends,
-        // The control mean may be 0, so the solution is two rays. Keep the one with the estimate unless 0 is in the other.
-        (lower, upper) if estimate >= lower && upper < 0.0 => (lower, f64::INFINITY),
-        (lower, upper) if estimate <= upper && lower > 0.0 => (f64::NEG_INFINITY, upper),
-        _ => (f64::NEG_INFINITY, f64::INFINITY),
-    };
+    let variance = difference.effect.variance / (size * size);
+    let (lower, upper) =
+        Fieller { estimate, variance, covariance, base_variance: baseline }.interval(critical);
     let belief = difference.belief.map(|belief| Posterior {
         mean: estimate,
         sd: belief.sd / size,

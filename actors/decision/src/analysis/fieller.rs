@@ -1,4 +1,5 @@
-//! An anytime-valid 95% interval for a relative lift that agrees with the test of the difference.
+//! Fieller's interval (1954) for a relative lift: all lifts L for which `difference - L * |control mean|` is not significant.
+//! It excludes 0 exactly when the difference's interval does.
 
 use super::effect::Effect;
 use super::frequentist::{Side, Test};
@@ -8,8 +9,39 @@ const ALPHA: f64 = 0.05;
 /// The relative standard error of the control mean up to which the delta method is accurate.
 const PRECISE_BASELINE: f64 = 0.15;
 
+/// A difference and its uncertainty, all relative to the control mean.
+#[derive(Debug, Clone, Copy)]
+#[doc(hidden)]
+pub struct Fieller {
+    pub estimate: f64,
+    pub variance: f64,
+    /// With the absolute control mean.
+    pub covariance: f64,
+    /// Of the control mean.
+    pub base_variance: f64,
+}
+
+impl Fieller {
+    /// The interval at a squared critical value. An end is infinite if the control mean may be 0.
+    #[must_use]
+    pub fn interval(&self, critical: f64) -> (f64, f64) {
+        let Self { estimate, variance, covariance, base_variance } = *self;
+        // The interval is where a L^2 - 2 b L + c <= 0.
+        let a = 1.0 - critical * base_variance;
+        let (b, c) = (estimate - critical * covariance, estimate * estimate - critical * variance);
+        let root = libm::sqrt(b * b - a * c);
+        match ((b - root) / a, (b + root) / a) {
+            ends if a > 0.0 && root.is_finite() => ends,
+            // The solution is two rays. Keep the one with the estimate, unless 0 is in the other.
+            (lower, upper) if estimate >= lower && upper < 0.0 => (lower, f64::INFINITY),
+            (lower, upper) if estimate <= upper && lower > 0.0 => (f64::NEG_INFINITY, upper),
+            _ => (f64::NEG_INFINITY, f64::INFINITY),
+        }
+    }
+}
+
 /// The delta method's interval, or Fieller's (1954) if the control mean is imprecise or the two scales disagree.
-/// `None` if it is unbounded. This must match `lift::reconcile` in `featureops-analysis`, which depends on this crate.
+/// `None` if it is unbounded.
 #[must_use]
 pub fn lift_interval(
     relative: &Effect,
@@ -34,11 +66,8 @@ pub fn lift_interval(
     } else {
         let radius = difference.upper / absolute.baseline.abs() - estimate;
         let critical = radius * radius * square / absolute.variance;
-        // The interval is where a L^2 - 2 b L + c <= 0. It is unbounded unless a is positive.
-        let a = Some(1.0 - critical * baseline).filter(|a| *a > 0.0)?;
-        let (b, c) = (estimate - critical * covariance, estimate * estimate - radius * radius);
-        let root = libm::sqrt(b * b - a * c);
-        ((b - root) / a, (b + root) / a)
+        let variance = absolute.variance / square;
+        Fieller { estimate, variance, covariance, base_variance: baseline }.interval(critical)
     };
     (lower.is_finite() && upper.is_finite()).then_some((lower, upper))
 }

@@ -67,6 +67,19 @@ fn end_ms(round: &CampaignRound) -> i64 {
     round.end_time.as_ref().map_or(0, unix_ms)
 }
 
+/// Whether the open round would end if its result were fresh.
+#[must_use]
+#[doc(hidden)]
+pub fn awaits_fresh_sums(situation: &Situation) -> bool {
+    let Some(inputs) = situation.inputs.as_ref().filter(|own| !crate::result::is_fresh(own)) else {
+        return false;
+    };
+    let mut fresh = inputs.clone();
+    let settings = fresh.optimizer.as_mut().and_then(|own| own.result.as_mut());
+    settings.into_iter().for_each(|own| own.stored_ms = inputs.log_time_ms);
+    matches!(next(&Situation { inputs: Some(fresh), ..situation.clone() }), Step::EndRound(_))
+}
+
 /// Decides the next step.
 #[must_use]
 pub fn next(situation: &Situation) -> Step {

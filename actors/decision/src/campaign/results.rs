@@ -2,89 +2,69 @@
 
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::campaign_round::Outcome;
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
-    Campaign, CampaignLift, CampaignResults, CampaignRound, CampaignScorecard, DecisionInputs, MetricInput,
-    Role,
+    Campaign, CampaignLift, CampaignResults, CampaignRound, CampaignScorecard, DecisionInputs,
 };
 
 use super::holdout;
-use super::lift::{self, ALPHA, lead};
-use crate::confidence::{planned_for_pair, ratio, two_sided_radius};
-use crate::contrast::{Contrast, adjust};
-use crate::follow_up::{self, Reading};
-use crate::harm::{fewest_users, variant};
-use crate::hygiene::is_non_negative;
-use crate::moments::{Scope, metric_of, table};
-use crate::verdict::{USERS_MIN, assess};
+use super::lift::{self, lead};
+use crate::harm::variant;
+use crate::result::{Judgement, Row, judge};
+use crate::verdict::USERS_MIN;
 
 /// Whether the arm is neither control nor the holdout.
 pub(super) fn is_new(inputs: &DecisionInputs, arm: usize) -> bool {
     arm > 0 && holdout::arm(inputs) != Some(arm)
 }
 
-/// Control's lift over the holdout.
-fn over_holdout(inputs: &DecisionInputs, metric: &MetricInput, contrast: &Contrast) -> Option<CampaignLift> {
-    let base = contrast.mean.abs();
-    // The small arm is the base here. By the delta method its error is scaled by the ratio of the means.
-    let inflation = (contrast.control.abs() / base).max(1.0);
-    let standard_error = inflation * libm::sqrt(contrast.variance.max(contrast.null_variance)) / base;
-    let planned = planned_for_pair(inputs.planned_units, inputs.arms.len());
-    let radius = standard_error * two_sided_radius(ratio(contrast.effective_units, planned, ALPHA), ALPHA);
-    let least = if is_non_negative(inputs, metric) { -1.0 } else { f64::NEG_INFINITY };
-    let [estimate, lower, upper] =
-        [0.0, -radius, radius].map(|own| (own - contrast.difference / base).max(least));
-    let (estimate, lower, upper) =
-        if metric.lower_is_better { (-estimate, -upper, -lower) } else { (estimate, lower, upper) };
-    (radius > 0.0 && radius.is_finite()).then_some(CampaignLift { estimate, standard_error, lower, upper })
-}
-
 /// The variants without a verdict, ordered by their lead among all users. The lifts may rest on only some of those.
-fn undecided(inputs: &DecisionInputs) -> Vec<String> {
-    let Ok(assessment) = assess(inputs) else { return Vec::new() };
-    let lifts =
-        follow_up::unbiased_cohorts(inputs).map_or_else(|| lift::of_arms(inputs), |own| lift::of_arms(&own));
+fn undecided(inputs: &DecisionInputs, found: &Judgement) -> Vec<String> {
+    let lifts = lift::of_arms(&found.unbiased().unwrap_or_else(|| found.everyone()));
     let lead_of = |arm: usize| lifts.get(arm).and_then(Option::as_ref).map_or(f64::NEG_INFINITY, lead);
-    let open = assessment.arms.iter().filter(|own| {
+    let open = found.assessment.arms.iter().filter(|own| {
         own.verdict == Verdict::Blocked
-            || (own.verdict != Verdict::Kill && own.ln_evidence < assessment.ln_threshold)
+            || (own.verdict != Verdict::Kill && own.ln_evidence < found.assessment.ln_threshold)
     });
     let mut arms: Vec<usize> = open.map(|own| own.arm).filter(|arm| is_new(inputs, *arm)).collect();
     arms.sort_by(|a, b| lead_of(*b).total_cmp(&lead_of(*a)));
     arms.into_iter().map(|arm| variant(inputs, arm).to_owned()).collect()
 }
 
+/// The share of the metric that was lost against serving the best arm to everyone.
+fn regret(row: &Row) -> f64 {
+    let measured = row.compared.iter().flatten().map(|own| &own.estimate);
+    let means = measured
+        .filter(|own| own.users.iter().all(|users| *users >= USERS_MIN as f64))
+        .flat_map(|own| own.means);
+    let best = means.map(|mean| row.direction() * mean).fold(f64::NEG_INFINITY, f64::max);
+    let cells = || row.result.cells.iter();
+    let mean = cells().map(|cell| cell.users as f64 * cell.mean()).sum::<f64>()
+        / cells().map(|cell| cell.users as f64).sum::<f64>();
+    Some((best - row.direction() * mean) / best.abs())
+        .filter(|regret| regret.is_finite())
+        .map_or(0.0, |own| own.max(0.0))
+}
+
 /// The results of a round so far, on the users that its verdicts rest on. They are empty without usable data.
 #[must_use]
 pub fn of_round(inputs: &DecisionInputs) -> CampaignResults {
     let mut results = CampaignResults { users: inputs.exposed_units, ..CampaignResults::default() };
-    let (Ok(metric), Ok(reading)) = (metric_of(inputs, Role::Primary), follow_up::reading(inputs)) else {
-        return results;
-    };
-    if let Some(reading) = &reading {
-        (results.early, results.undecided) = (reading.is_early(), undecided(inputs));
+    let Ok(found) = judge(inputs) else { return results };
+    let Some(row) = found.primary() else { return results };
+    if let Some(follow_up) = found.follow_up() {
+        (results.early, results.undecided) = (follow_up.early, undecided(inputs, &found));
     }
-    let counted = reading.as_ref().map_or(inputs, Reading::inputs);
-    let lifts = lift::of_arms(counted).into_iter().enumerate().filter(|(arm, _)| is_new(inputs, *arm));
     let is_bounded = |lift: &CampaignLift| lift.lower.is_finite() && lift.upper.is_finite();
-    results.lifts = lifts
-        .filter_map(|(arm, lift)| Some((variant(inputs, arm).to_owned(), lift.filter(is_bounded)?)))
-        .collect();
-
-    let Ok(Some(adjusted)) = table(counted, metric, Scope::Generation).and_then(|cells| adjust(&cells))
-    else {
-        return results;
-    };
-    let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
-    let mut best = f64::NEG_INFINITY;
-    for arm in (1..inputs.arms.len()).filter(|arm| fewest_users(counted, *arm) >= USERS_MIN) {
-        let Some(contrast) = adjusted.contrast(arm) else { continue };
-        best = best.max(sign * contrast.mean).max(sign * contrast.control);
-        if holdout::arm(inputs) == Some(arm) {
-            results.holdout = over_holdout(inputs, metric, &contrast);
-        }
+    for (arm, lift) in lift::of_arms(row).into_iter().enumerate().filter(|(arm, _)| is_new(inputs, *arm)) {
+        let name = variant(inputs, arm).to_owned();
+        results.mixed.extend((found.reading_of(arm) == Reading::Mixed).then(|| name.clone()));
+        results.lifts.extend(lift.filter(is_bounded).map(|lift| (name, lift)));
     }
-    let regret = (best - sign * adjusted.mean) / best.abs();
-    results.regret = if regret.is_finite() { regret.max(0.0) } else { 0.0 };
+    let over_holdout = holdout::arm(inputs).and_then(|arm| found.between([arm, 0]));
+    results.holdout =
+        over_holdout.and_then(|(own, interval)| lift::of(row, &own, interval)).filter(is_bounded);
+    results.regret = regret(row);
     results
 }
 

@@ -9,14 +9,16 @@
 //! Neither is a verdict, so ending a round never causes a false promotion.
 
 use featureops_proto::v1::arm_decision::Verdict;
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{Campaign, CampaignLift, CampaignRound, DecisionInputs};
 use featureops_proto::{timestamp, unix_ms};
 
 use super::lift::{self, lead};
 use super::{Step, age, results, selection};
-use crate::follow_up::{self, Reading};
+use crate::follow_up;
 use crate::harm::{fewest_users, variant};
-use crate::verdict::{ArmVerdict, USERS_MIN, assess};
+use crate::result::{Judgement, is_fresh, judge};
+use crate::verdict::{ArmVerdict, USERS_MIN};
 
 /// Nothing is screened out before this share of the minimum duration, or of the follow-up if that is longer.
 const SHORTEST_ROUND: f64 = 2.0 / 7.0;
@@ -70,7 +72,7 @@ fn follow_up_seconds(inputs: &DecisionInputs) -> i64 {
 /// A running round. Times are in minimum durations.
 struct Review<'a> {
     inputs: &'a DecisionInputs,
-    reading: Option<Reading<'a>>,
+    found: &'a Judgement,
     /// The new variants.
     arms: Vec<&'a ArmVerdict>,
     /// Everyone so far, unless the variants are known to convert at different speeds.
@@ -113,7 +115,10 @@ impl Review<'_> {
     }
 
     fn is_out(&self, own: &ArmVerdict) -> bool {
-        own.verdict == Verdict::Kill || self.is_screened_out(own.arm) || self.is_futile(own.arm)
+        own.verdict == Verdict::Kill
+            || self.found.reading_of(own.arm) == Reading::Mixed
+            || self.is_screened_out(own.arm)
+            || self.is_futile(own.arm)
     }
 
     /// The progress of the variant with the most information.
@@ -125,7 +130,7 @@ impl Review<'_> {
     fn waiting_for(&self, now_ms: i64) -> String {
         let open = || self.arms.iter().filter(|own| !self.is_out(own)).map(|own| own.arm);
         let unmeasured = open().find(|arm| self.may_screen && !self.has_enough_users(*arm));
-        let early = self.reading.as_ref().filter(|reading| reading.is_early());
+        let early = self.found.follow_up().filter(|own| own.early);
         if let Some(arm) = unmeasured.filter(|_| !self.speeds_differ) {
             let (name, users) = (variant(self.inputs, arm), fewest_users(self.inputs, arm));
             return match self.shortfall(arm).map(|factor| libm::ceil(users as f64 * factor / 100.0) * 100.0) {
@@ -138,7 +143,7 @@ impl Review<'_> {
             let end_ms = now_ms.saturating_add(self.wait_ms);
             return format!("the round's earliest end at {}", timestamp(end_ms / 1_000 * 1_000));
         }
-        match early.map(|reading| reading.status().verdict_time) {
+        match early.map(|own| own.verdict_time) {
             Some(Some(time)) => {
                 format!("users to complete the metric's window; a verdict is possible from {time}")
             }
@@ -157,23 +162,20 @@ pub(super) fn round(
     inputs: &DecisionInputs,
     now_ms: i64,
 ) -> Step {
-    let (assessment, reading) =
-        match assess(inputs).and_then(|found| Ok((found, follow_up::reading(inputs)?))) {
-            Ok(both) => both,
-            Err(error) => return Step::Wait(format!("the round's data cannot be analyzed: {error}")),
-        };
+    let found = match judge(inputs) {
+        Ok(found) => found,
+        Err(error) => return Step::Wait(format!("the round's data cannot be analyzed: {error}")),
+    };
+    let assessment = &found.assessment;
     let start_ms = round.start_time.as_ref().map_or(0, unix_ms);
     let span = |followed_seconds: i64| {
         age(campaign, start_ms.saturating_add(followed_seconds.saturating_mul(1_000)), now_ms)
     };
     let follow_up = follow_up_seconds(inputs);
-    let everyone = Sample { lifts: lift::of_arms(inputs), span: span(0) };
-    let complete = match &reading {
-        Some(reading) if reading.is_early() => Sample { lifts: Vec::new(), span: span(follow_up) },
-        Some(reading) => {
-            Sample { lifts: lift::of_arms(reading.inputs()), span: span(reading.status().seconds) }
-        }
-        None => Sample { lifts: everyone.lifts.clone(), span: everyone.span },
+    let everyone = Sample { lifts: lift::of_arms(&found.everyone()), span: span(0) };
+    let complete = match found.primary().filter(|_| found.follow_up().is_none_or(|own| !own.early)) {
+        Some(row) => Sample { lifts: lift::of_arms(row), span: span(found.result.followed_seconds) },
+        None => Sample { lifts: Vec::new(), span: span(follow_up) },
     };
     let arms: Vec<_> = assessment.arms.iter().filter(|own| results::is_new(inputs, own.arm)).collect();
     let leader_in = |sample: &Sample| {
@@ -185,25 +187,30 @@ pub(super) fn round(
     };
     let label = if leader_in(&complete).is_none() { " (early reading)" } else { "" };
     let shortest_ms = (SHORTEST_ROUND * 1_000.0 * campaign.min_duration_seconds.max(follow_up) as f64) as i64;
-    let unbiased = follow_up::unbiased_cohorts(inputs);
+    let unbiased = found.unbiased();
     let review = Review {
         inputs,
-        reading,
+        found: &found,
         arms,
         speeds_differ: unbiased.is_some(),
         screening: unbiased
-            .map_or(everyone, |cohorts| Sample { lifts: lift::of_arms(&cohorts), span: complete.span }),
+            .map_or(everyone, |row| Sample { lifts: lift::of_arms(&row), span: complete.span }),
         complete,
         may_screen: selection::may_screen(campaign, round),
         wait_ms: start_ms.saturating_add(shortest_ms).saturating_sub(now_ms),
     };
 
     let optimizer = inputs.optimizer.clone().unwrap_or_default();
-    let (has_winner, end) = (assessment.winner().is_some(), || Step::EndRound(results::at_end(inputs)));
+    let has_winner = assessment.winner().is_some();
+    let end = || match is_fresh(inputs) {
+        true => Step::EndRound(results::at_end(inputs)),
+        false => Step::Wait("refreshing the round's result".to_owned()),
+    };
     // A winner gets as long again, and its confirmation enough time for its own users to convert.
     let is_overdue = match &optimizer.confirmation {
         Some(phase) => {
             let complete_ms = phase.start_ms.saturating_add(follow_up.saturating_mul(1_000));
+            let complete_ms = complete_ms.max(found.guardrails_complete_ms.unwrap_or(0));
             review.progress() >= 2.0 && age(campaign, complete_ms, now_ms) >= 1.0
         }
         None => review.progress() >= if has_winner { 2.0 } else { 1.0 },

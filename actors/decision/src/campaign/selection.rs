@@ -30,7 +30,10 @@ pub struct Plan {
 }
 
 fn is_allowed(campaign: &Campaign, variant: &CampaignVariant) -> bool {
+    let mut mixed =
+        campaign.rounds.iter().filter_map(|round| round.results.as_ref()).flat_map(|own| &own.mixed);
     variant.variant != campaign.champion
+        && mixed.all(|name| *name != variant.variant)
         && campaign.blocked.iter().all(|blocked| blocked.value != variant.value)
 }
 

@@ -5,7 +5,7 @@ use featureops_proto::{AGE_BIN_MINUTES, v1};
 use crate::moments::metric_of;
 
 /// The share of conversions that a shortened follow-up may miss.
-pub(super) const UNSEEN_SHARE: f64 = 0.02;
+pub(crate) const UNSEEN_SHARE: f64 = 0.02;
 /// Conversions that every arm needs before follow-up is shortened.
 const SHORTENING_EVENTS: f64 = 50.0;
 /// Conversions that two arms need before their speeds are compared.
@@ -17,26 +17,39 @@ const MATERIAL_GAP: f64 = 0.2;
 const KOLMOGOROV: f64 = 1.63;
 
 /// One arm's conversions.
-struct Ages {
+pub(crate) struct Ages {
     events: f64,
     /// The share that came by the end of each bin.
     cumulative: [f64; AGE_BIN_MINUTES.len()],
 }
 
 impl Ages {
-    fn of(cohorts: &[v1::Stratum], arm: usize) -> Self {
-        let cells = || cohorts.iter().filter_map(|cohort| cohort.arms.get(arm));
-        let total: f64 = cells().flat_map(|cell| &cell.primary_by_age).map(|weight| *weight as f64).sum();
+    /// From each cohort's events, and their weights by age.
+    pub(crate) fn new(cells: Vec<(u64, Vec<f64>)>) -> Self {
+        let total: f64 = cells.iter().flat_map(|(_, by_age)| by_age).sum();
         let mut sum = 0.0;
         let cumulative = std::array::from_fn(|bin| {
-            sum += cells()
-                .filter_map(|cell| cell.primary_by_age.get(bin))
-                .map(|weight| *weight as f64)
-                .sum::<f64>();
+            sum += cells.iter().filter_map(|(_, by_age)| by_age.get(bin)).sum::<f64>();
             sum / total.max(1.0)
         });
-        Self { events: cells().map(|cell| cell.primary_events as f64).sum(), cumulative }
+        Self { events: cells.iter().map(|(events, _)| *events as f64).sum(), cumulative }
     }
+
+    fn of(cohorts: &[v1::Stratum], arms: usize) -> Vec<Self> {
+        let cell = |own: &v1::ArmMoments| {
+            (own.primary_events, own.primary_by_age.iter().map(|weight| *weight as f64).collect())
+        };
+        let of = |arm: usize| cohorts.iter().filter_map(|cohort| cohort.arms.get(arm)).map(cell).collect();
+        (0..arms).map(|arm| Self::new(of(arm))).collect()
+    }
+}
+
+/// The minutes within which every arm has nearly all of its conversions.
+pub(crate) fn nearly_all_within(arms: &[Ages]) -> Option<u32> {
+    arms.iter().try_fold(0, |longest: u32, ages| {
+        let bin = ages.cumulative.iter().position(|share| *share >= 1.0 - UNSEEN_SHARE);
+        Some(longest.max(*AGE_BIN_MINUTES.get(bin.filter(|_| ages.events >= SHORTENING_EVENTS)?)?))
+    })
 }
 
 /// The time within which every arm has nearly all of its conversions, if that is less than `full` minutes.
@@ -49,20 +62,17 @@ pub(super) fn shorter_follow_up(
     if metric_of(inputs, v1::Role::Primary).ok()?.kind() == v1::metric::Kind::Ratio {
         return None;
     }
-    let mut longest = 0;
-    for arm in 0..inputs.arms.len() {
-        let ages = Ages::of(complete, arm);
-        let bin = ages.cumulative.iter().position(|share| *share >= 1.0 - UNSEEN_SHARE);
-        longest =
-            longest.max(i64::from(*AGE_BIN_MINUTES.get(bin.filter(|_| ages.events >= SHORTENING_EVENTS)?)?));
-    }
-    (longest < full).then_some(longest)
+    nearly_all_within(&Ages::of(complete, inputs.arms.len())).map(i64::from).filter(|longest| *longest < full)
 }
 
 /// Whether some treatment's users convert clearly sooner or later than control's.
 pub(super) fn speeds_differ(arms: usize, complete: &[v1::Stratum]) -> bool {
-    let control = Ages::of(complete, 0);
-    (1..arms).map(|arm| Ages::of(complete, arm)).any(|own| {
+    differ(&Ages::of(complete, arms))
+}
+
+pub(crate) fn differ(arms: &[Ages]) -> bool {
+    let Some((control, treatments)) = arms.split_first() else { return false };
+    treatments.iter().any(|own| {
         let gaps = own.cumulative.iter().zip(&control.cumulative).map(|(own, control)| (own - control).abs());
         let noise = KOLMOGOROV * libm::sqrt(1.0 / own.events + 1.0 / control.events);
         own.events.min(control.events) >= COMPARISON_EVENTS && gaps.fold(0.0, f64::max) > MATERIAL_GAP + noise

@@ -54,7 +54,7 @@ pub struct Beliefs {
     /// a promotion is automatic, or outcomes are delayed.
     pub(super) cautious: bool,
     /// Cohorts dropped because the best arm changed.
-    dropped: usize,
+    pub(crate) dropped: usize,
 }
 
 /// An arm's mean, signed so that more is better.

@@ -7,21 +7,22 @@
 //! ```
 //!
 //! The anytime-valid evidence bounds false promotions. The confirmation guards against an effect that has worn off.
-//! It may start on an early reading, but a promotion always needs the verdict.
+//! It may start on an early reading, but a promotion always needs the verdict, each guardrail's window and fresh sums.
+
+pub(crate) mod first_engine;
 
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::{timestamp, v1};
 
 use super::thompson::{bounds_of, moved};
-use crate::contrast::adjust;
 use crate::error::InputError;
-use crate::follow_up::{early_evidence, reading, unbiased_cohorts};
-use crate::harm::{fewest_users, variant};
-use crate::moments::{Scope, metric_of, table};
+use crate::harm::variant;
 use crate::number::number;
-use crate::record::{self, common, sentence};
+use crate::policy::weights::WHOLE;
+use crate::record::{common, sentence};
+use crate::result::{Judgement, is_fresh, judge, settings};
 use crate::verdict::{ArmVerdict, Assessment, USERS_MIN};
-use crate::winner::{P_BEST_MIN, Winner};
+use crate::winner::P_BEST_MIN;
 
 /// Name and version in the records.
 pub const POLICY: &str = "winner/2";
@@ -41,27 +42,187 @@ pub enum Step {
     Decide(Box<v1::Decision>),
 }
 
-/// Decides on the frozen inputs alone.
+/// What the steps rest on: the result, or for a replay the first engine's estimates.
+trait Basis {
+    fn assessment(&self) -> &Assessment;
+
+    /// The evidence for an arm, and its probability of being best, among the users that a bandit may look at. The evidence
+    /// is 0 while a verdict is more than `within_ms` away.
+    fn early_lead(&self, arm: usize, within_ms: i64) -> Result<(f64, f64), InputError>;
+
+    /// Among users who enrolled during the confirmation: the size of the smaller arm, and the lead in standard errors.
+    /// With `is_complete`, among those who have had time to convert, if the arms convert at different speeds.
+    fn lead_among_new_users(&self, arm: usize, is_complete: bool) -> Result<Option<(u64, f64)>, InputError>;
+
+    /// Whether the arm harms a metric other than the primary one.
+    fn is_harmful(&self, arm: usize) -> bool;
+
+    /// What a confirmed winner still waits for.
+    fn obstacle(&self) -> Option<String>;
+
+    /// The sentence that a decision records about the arm.
+    fn summary(&self, own: &ArmVerdict) -> String;
+
+    /// The record of a promotion, without its reason and confirmation.
+    fn promotion(&self, winner: &ArmVerdict) -> Result<v1::Decision, InputError>;
+}
+
+struct Judged<'a> {
+    inputs: &'a v1::DecisionInputs,
+    found: &'a Judgement,
+    is_fresh: bool,
+}
+
+impl Basis for Judged<'_> {
+    fn assessment(&self) -> &Assessment {
+        &self.found.assessment
+    }
+
+    fn early_lead(&self, arm: usize, within_ms: i64) -> Result<(f64, f64), InputError> {
+        Ok(self.found.early_lead(arm, (self.inputs.log_time_ms, within_ms)))
+    }
+
+    fn lead_among_new_users(&self, arm: usize, is_complete: bool) -> Result<Option<(u64, f64)>, InputError> {
+        Ok(self.found.lead_among_new_users(arm, is_complete))
+    }
+
+    fn is_harmful(&self, arm: usize) -> bool {
+        self.found.harmed.get(arm).is_some_and(|rows| !rows.is_empty())
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        let open = &self.found.result.open_guardrails;
+        if open.is_empty() {
+            return (!self.is_fresh).then(|| "the result is being refreshed".to_owned());
+        }
+        let until = self.found.guardrails_complete_ms.map(|ms| format!(", at {}", timestamp(ms)));
+        Some(format!("users must complete the window of {}{}", open.join(", "), until.unwrap_or_default()))
+    }
+
+    // Decisions record this wording, so changing it needs a new engine version.
+    fn summary(&self, own: &ArmVerdict) -> String {
+        let name = variant(self.inputs, own.arm);
+        let Some(row) = self.found.primary() else { return String::new() };
+        match row.result.cells.get(own.arm).and_then(|cell| Some((cell, cell.lift?))) {
+            Some((cell, lift)) => format!(
+                "Under '{name}', {} changes by {:+.1}% (95% interval {:+.1}% to {:+.1}%).",
+                row.metric.metric,
+                100.0 * lift,
+                100.0 * cell.lift_lower.unwrap_or(f64::NEG_INFINITY),
+                100.0 * cell.lift_upper.unwrap_or(f64::INFINITY),
+            ),
+            None => format!("Under '{name}', {} has no relative lift.", row.metric.metric),
+        }
+    }
+
+    fn promotion(&self, winner: &ArmVerdict) -> Result<v1::Decision, InputError> {
+        let (inputs, result, name) = (self.inputs, &self.found.result, variant(self.inputs, winner.arm));
+        let cell = result.metrics.first().and_then(|row| row.cells.get(winner.arm));
+        let (cell, contrast) = cell.zip(winner.contrast).ok_or(InputError::Degenerate)?;
+        let values = [
+            ("p_best", self.found.chance_of_best(winner.arm)),
+            ("ln_evidence", winner.ln_evidence),
+            ("control_mean", contrast.control),
+            ("arm_mean", contrast.mean),
+            ("units", cell.users as f64),
+            ("difference", cell.difference()),
+            ("standard_error", cell.standard_error()),
+            ("lower", cell.difference_lower()),
+            ("upper", cell.difference_upper()),
+        ];
+        let mut statistics = Vec::from(values.map(|(own, value)| number(format!("{own}.{name}"), value)));
+        statistics.push(number("units", result.users as f64));
+        let numbers = ["arm_mean", "control_mean", "ln_evidence"].map(|own| format!("{own}.{name}"));
+        let source = if crate::result::is_from_history(inputs) { "event history" } else { "ledger" };
+        let mut narrative = vec![
+            sentence(self.summary(winner), &numbers.each_ref().map(String::as_str)),
+            sentence(format!("It rests on {} users in the {source}.", result.users), &["units"]),
+        ];
+        if !result.open_guardrails.is_empty() {
+            let open = result.open_guardrails.join(", ");
+            narrative.push(sentence(
+                format!("Too few users have completed the window of {open} to rule out harm."),
+                &[],
+            ));
+        }
+        let threshold = self.found.assessment.ln_threshold;
+        Ok(v1::Decision {
+            action: v1::decision::Action::Promote as i32,
+            weights_before: inputs.weights.clone(),
+            statistics,
+            thresholds: vec![
+                number("p_best_min", P_BEST_MIN),
+                number("alpha", libm::exp(-threshold)),
+                number("ln_evidence_min", threshold),
+                number("tuned_users", result.tuned_users as f64),
+            ],
+            alternatives: vec![v1::Alternative {
+                weights: inputs.weights.clone(),
+                reason:
+                    "keep running: the evidence would grow, and the other variants would keep their traffic"
+                        .to_owned(),
+            }],
+            expected_effect: cell.lift.map(|lift| number("expected_effect", lift)),
+            traffic_moved_basis_points: WHOLE
+                .saturating_sub(inputs.weights.get(winner.arm).copied().unwrap_or(0)),
+            narrative,
+            variant: name.to_owned(),
+            ..common(inputs)
+        })
+    }
+}
+
+/// Decides on the frozen inputs alone. `assessment` is that of the same inputs.
 ///
 /// # Errors
 /// When the inputs are inconsistent.
 pub fn next(inputs: &v1::DecisionInputs, assessment: &Assessment) -> Result<Step, InputError> {
+    let mut found = judge(inputs)?;
+    found.assessment.clone_from(assessment);
+    next_for(inputs, &found)
+}
+
+/// The same, given the inputs' result.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+#[doc(hidden)]
+pub fn next_for(inputs: &v1::DecisionInputs, found: &Judgement) -> Result<Step, InputError> {
+    step(inputs, &Judged { inputs, found, is_fresh: is_fresh(inputs) })
+}
+
+/// Whether an automatic promotion waits only for a new scan of the history.
+#[must_use]
+#[doc(hidden)]
+pub fn awaits_fresh_sums(inputs: &v1::DecisionInputs) -> bool {
+    let is_confirming = inputs.optimizer.as_ref().is_some_and(|own| own.confirmation.is_some());
+    is_confirming
+        && settings(inputs).is_some()
+        && !is_fresh(inputs)
+        && judge(inputs)
+            .and_then(|found| step(inputs, &Judged { inputs, found: &found, is_fresh: true }))
+            .is_ok_and(
+                |step| matches!(step, Step::Decide(own) if own.action() == v1::decision::Action::Promote),
+            )
+}
+
+fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Step, InputError> {
     let Some(optimizer) = &inputs.optimizer else { return Ok(Step::None) };
     if !super::engine::may_promote(inputs) {
         return Ok(Step::None);
     }
     if let Some(phase) = &optimizer.confirmation {
-        return confirm(inputs, optimizer, phase, assessment);
+        return confirm(inputs, optimizer, phase, basis);
     }
-    let winner = match assessment.winner() {
-        None if optimizer.auto_promote => early_winner(inputs, optimizer, assessment)?,
+    let winner = match basis.assessment().winner() {
+        None if optimizer.auto_promote => early_winner(optimizer, basis)?,
         winner => winner,
     };
     let Some(winner) = winner.filter(|_| inputs.policy() != v1::experiment::Policy::Ramp) else {
         return Ok(Step::None);
     };
     if !optimizer.auto_promote {
-        return promote(inputs, assessment, winner, None);
+        return promote(inputs, basis, winner, None);
     }
     let name = variant(inputs, winner.arm);
     let start_ms = optimizer.earliest_promotion_ms.saturating_sub(optimizer.confirmation_ms);
@@ -77,8 +238,7 @@ pub fn next(inputs: &v1::DecisionInputs, assessment: &Assessment) -> Result<Step
         crate::campaign::holdout::keep(inputs, &mut weights);
         weights
     };
-    let decision =
-        phase_change(inputs, assessment, winner, weights, format!("confirm {name} at fixed weights"));
+    let decision = phase_change(inputs, basis, winner, weights, format!("confirm {name} at fixed weights"));
     Ok(Step::Decide(Box::new(v1::Decision { variant: name.to_owned(), ..decision })))
 }
 
@@ -94,45 +254,52 @@ pub fn objection<'a>(inputs: &v1::DecisionInputs, assessment: &'a Assessment, na
 
 /// The arm that would ship if all users were complete, once its verdict is about a confirmation phase away.
 fn early_winner<'a>(
-    inputs: &v1::DecisionInputs,
     optimizer: &v1::OptimizerInputs,
-    assessment: &'a Assessment,
+    basis: &'a dyn Basis,
 ) -> Result<Option<&'a ArmVerdict>, InputError> {
-    let is_search = optimizer.bandit.as_ref().is_some_and(v1::BanditSettings::is_search);
-    let leader = assessment.arms.iter().find(|own| {
-        own.verdict == Verdict::KeepRunning
-            && assessment.p_best(own.arm) >= P_BEST_MIN
-            && !assessment.is_held(own.arm)
-    });
-    let Some(leader) = leader.filter(|_| !is_search) else { return Ok(None) };
-    let evidence = early_evidence(inputs, leader.arm, optimizer.confirmation_ms)?;
-    Ok((evidence >= assessment.ln_threshold).then_some(leader))
+    if optimizer.bandit.as_ref().is_some_and(v1::BanditSettings::is_search) {
+        return Ok(None);
+    }
+    let assessment = basis.assessment();
+    for own in assessment.arms.iter().filter(|own| own.verdict == Verdict::KeepRunning) {
+        if assessment.is_held(own.arm) || basis.is_harmful(own.arm) {
+            continue;
+        }
+        let (evidence, p_best) = basis.early_lead(own.arm, optimizer.confirmation_ms)?;
+        if p_best >= P_BEST_MIN && evidence >= assessment.ln_threshold {
+            return Ok(Some(own));
+        }
+    }
+    Ok(None)
 }
 
 fn confirm(
     inputs: &v1::DecisionInputs,
     optimizer: &v1::OptimizerInputs,
     phase: &v1::Confirmation,
-    assessment: &Assessment,
+    basis: &dyn Basis,
 ) -> Result<Step, InputError> {
-    let name = &phase.variant;
+    let (name, assessment) = (&phase.variant, basis.assessment());
     let candidate = assessment.arms.iter().find(|own| variant(inputs, own.arm) == name);
     let candidate = candidate.ok_or(InputError::Shape("the arm under confirmation"))?;
     let age_ms = inputs.log_time_ms.saturating_sub(phase.start_ms);
     let extended = age_ms >= optimizer.confirmation_ms.saturating_mul(EXTENDED_PHASES);
     let ships = candidate.verdict == Verdict::Ship;
     // Evidence near the threshold wavers; that alone does not end the phase.
-    let early = early_evidence(inputs, candidate.arm, i64::MAX)?;
-    let is_pending = candidate.verdict == Verdict::KeepRunning
-        && early >= assessment.ln_threshold
-        && assessment.p_best(candidate.arm) >= P_BEST_MIN;
+    let (early, p_best) = basis.early_lead(candidate.arm, i64::MAX)?;
+    let is_pending =
+        candidate.verdict == Verdict::KeepRunning && early >= assessment.ln_threshold && p_best >= P_BEST_MIN;
     let faded = candidate.ln_evidence.max(early) < assessment.ln_threshold / 2.0
         || (extended && !ships && !is_pending);
-    if faded || assessment.is_held(candidate.arm) || !optimizer.auto_promote {
+    if faded
+        || assessment.is_held(candidate.arm)
+        || basis.is_harmful(candidate.arm)
+        || !optimizer.auto_promote
+    {
         let reason = format!("end the confirmation of {name} without a promotion");
         return Ok(Step::Decide(Box::new(phase_change(
             inputs,
-            assessment,
+            basis,
             candidate,
             inputs.weights.clone(),
             reason,
@@ -146,19 +313,22 @@ fn confirm(
             timestamp(end_ms)
         )));
     }
-    let (mut users, mut z) = lead_among_new_users(inputs, candidate.arm)?;
+    let (mut users, mut z) = basis.lead_among_new_users(candidate.arm, false)?.unwrap_or_default();
     // A winner that converts later never leads among the newest users. It can once they have had time to convert.
-    if let Some(complete) = unbiased_cohorts(inputs).filter(|_| z < CONFIRMING_Z) {
-        let (complete_users, complete_z) = lead_among_new_users(&complete, candidate.arm)?;
-        if complete_users >= USERS_MIN {
-            (users, z) = (complete_users, complete_z);
-        }
+    if z < CONFIRMING_Z
+        && let Some(complete) =
+            basis.lead_among_new_users(candidate.arm, true)?.filter(|(own, _)| *own >= USERS_MIN)
+    {
+        (users, z) = complete;
     }
     let strong = candidate.ln_evidence >= assessment.ln_threshold + std::f64::consts::LN_10;
     let (agree, disagree) =
         if users >= USERS_MIN { (z >= CONFIRMING_Z, z < 0.0) } else { (false, z <= -CONFIRMING_Z) };
     if ships && (agree || (extended && strong && !disagree)) {
-        return promote(inputs, assessment, candidate, Some((users, z)));
+        return match basis.obstacle() {
+            Some(obstacle) => Ok(Step::Wait(format!("confirming {name} at fixed weights; {obstacle}"))),
+            None => promote(inputs, basis, candidate, Some((users, z))),
+        };
     }
     let missing = if ships || !is_pending {
         "more evidence is needed"
@@ -168,22 +338,9 @@ fn confirm(
     Ok(Step::Wait(format!("confirming {name} at fixed weights; {missing}")))
 }
 
-/// Among users enrolled during the confirmation: the size of the smaller arm, and the lead in standard errors.
-fn lead_among_new_users(inputs: &v1::DecisionInputs, arm: usize) -> Result<(u64, f64), InputError> {
-    let mut fresh = inputs.clone();
-    fresh.strata.retain(|cohort| cohort.confirming);
-    let primary = metric_of(inputs, v1::Role::Primary)?;
-    let contrast = adjust(&table(&fresh, primary, Scope::Generation)?)?.and_then(|all| all.contrast(arm));
-    let z = contrast
-        .map(|c| c.difference / libm::sqrt(c.variance.max(c.null_variance)))
-        .filter(|z| z.is_finite())
-        .unwrap_or(0.0);
-    Ok((fewest_users(&fresh, arm), if primary.lower_is_better { -z } else { z }))
-}
-
 fn phase_change(
     inputs: &v1::DecisionInputs,
-    assessment: &Assessment,
+    basis: &dyn Basis,
     candidate: &ArmVerdict,
     weights: Vec<u32>,
     reason: String,
@@ -195,9 +352,9 @@ fn phase_change(
         traffic_moved_basis_points: moved(&inputs.weights, &weights),
         weights_before: inputs.weights.clone(),
         weights_after: weights,
-        narrative: vec![sentence(candidate.reason.clone(), &[&evidence, "ln_evidence_min"])],
+        narrative: vec![sentence(basis.summary(candidate), &[&evidence, "ln_evidence_min"])],
         statistics: vec![number(evidence, candidate.ln_evidence)],
-        thresholds: vec![number("ln_evidence_min", assessment.ln_threshold)],
+        thresholds: vec![number("ln_evidence_min", basis.assessment().ln_threshold)],
         reason,
         ..common(inputs)
     }
@@ -205,30 +362,13 @@ fn phase_change(
 
 fn promote(
     inputs: &v1::DecisionInputs,
-    assessment: &Assessment,
+    basis: &dyn Basis,
     winner: &ArmVerdict,
     confirmed: Option<(u64, f64)>,
 ) -> Result<Step, InputError> {
     let name = variant(inputs, winner.arm);
-    let evidence = Winner {
-        arm: winner.arm,
-        variant: name.to_owned(),
-        p_best: assessment.p_best(winner.arm),
-        contrast: winner.contrast.ok_or(InputError::Degenerate)?,
-        ln_evidence: winner.ln_evidence,
-        ln_threshold: assessment.ln_threshold,
-        alpha: libm::exp(-assessment.ln_threshold),
-        units_min: USERS_MIN,
-    };
-    let reading = reading(inputs)?;
-    let mut decision = record::promotion(reading.as_ref().map_or(inputs, |own| own.inputs()), &evidence)?;
-    decision.inputs = Some(inputs.clone());
+    let mut decision = basis.promotion(winner)?;
     POLICY.clone_into(&mut decision.policy);
-    let numbers =
-        ["arm_mean", "control_mean", "ln_evidence", "p_best"].map(|number| format!("{number}.{name}"));
-    decision.narrative = vec![sentence(winner.reason.clone(), &numbers.each_ref().map(String::as_str))];
-    decision.narrative.extend(reading.map(|reading| sentence(reading.text(), &[])));
-    decision.narrative.extend(crate::covariates::story(inputs));
     decision.reason = format!("{name} won; promoting it needs approval");
     if let Some((users, z)) = confirmed {
         decision.statistics.extend([number("confirmation_users", users as f64), number("confirmation_z", z)]);

@@ -92,7 +92,7 @@ fn competes(settings: &v1::BanditSettings, state: &v1::PolicyState, arm: usize) 
 }
 
 /// The arms of a search that can still win; `None` for other experiments.
-pub(super) fn contenders(inputs: &v1::DecisionInputs) -> Option<Vec<usize>> {
+pub(crate) fn contenders(inputs: &v1::DecisionInputs) -> Option<Vec<usize>> {
     let (settings, state) = configuration(inputs).filter(|(settings, _)| settings.is_search())?;
     Some((0..inputs.arms.len()).filter(|arm| competes(settings, state, *arm)).collect())
 }

@@ -38,6 +38,7 @@ impl State {
                     .metric_by_number(*metric)
                     .and_then(|record| record.definition.as_ref())
                     .map_or(0, |definition| (definition.window_start_seconds / 60) as u32),
+                caps_both_ways: false,
             })
             .collect()
     }

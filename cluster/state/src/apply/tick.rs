@@ -30,6 +30,7 @@ impl State {
             self.time_moved(tick, before, effects);
         }
         // Also when time stands, as it does after a start with a clock that is behind: a guardrail waits for no clock.
+        self.tune_results();
         self.freeze(before, now_ms, effects);
     }
 

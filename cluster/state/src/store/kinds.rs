@@ -32,6 +32,7 @@ pub const RECORDS: &[RecordKind] = &[
     RecordKind::of::<featureops_proto::log::HistoryProgress>(),
     RecordKind::of::<featureops_proto::log::ChangeRecord>(),
     RecordKind::of::<featureops_proto::v1::ChangePolicy>(),
+    RecordKind::of::<featureops_proto::v1::HistorySums>(),
     #[cfg(test)]
     RecordKind::of::<super::tests::Note>(),
     #[cfg(test)]

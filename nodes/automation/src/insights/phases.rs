@@ -37,6 +37,7 @@ fn result(current: &ExperimentView, number: u32, phase: &PhaseRecord) -> Option<
         end_time: timestamp_if_set(inputs.optimizer.as_ref()?.follow_up.as_ref()?.end_ms),
         ended_by: phase.ended_by.clone(),
         arms: results.arms,
+        result: None,
         contrasts: results.contrasts,
         decisions: results.decisions,
         follow_up: analysis.and_then(|analysis| analysis.follow_up),

@@ -82,6 +82,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         folded: view.folded,
         hygiene,
         experiment: Some(view.experiment),
+        result: None,
     })
 }
 

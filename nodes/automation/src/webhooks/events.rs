@@ -67,6 +67,7 @@ fn event(id: String, event_type: &str, flag: &str, resource: &str, summary: Stri
         resource: resource.to_owned(),
         summary,
         webhooks: Vec::new(),
+        result: None,
     }
 }
 

@@ -102,6 +102,8 @@ pub async fn run(session: &Session, collection: Collection, args: QueryArgs) -> 
         .into(),
         local: args.local,
         events: Vec::new(),
+        after_stop: false,
+        cap_quantile: None,
     };
     let batches = match &args.events {
         Some(path) => {

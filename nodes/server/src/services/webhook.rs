@@ -207,6 +207,7 @@ impl WebhookService for Webhooks {
             resource: request.name,
             summary: format!("This is a test of webhook {}.", webhook.id),
             webhooks: vec![webhook.id],
+            result: None,
         };
         let command = put_record(&webhook.environment, &event.id, &event, "");
         let write = Write {

@@ -96,6 +96,7 @@ fn campaigns_and_webhooks_read_and_write_their_golden_bytes() {
         resource: text("environments/production/flags/cta"),
         summary: text("tripped"),
         webhooks: vec![text("ops")],
+        result: None,
     };
     golden.keeps("webhook", &webhook);
     golden.keeps("webhook_event", &event);

@@ -48,6 +48,7 @@ fn phases_and_drafts_read_and_write_their_golden_bytes() {
         conflicts: Default::default(),
         lost_links: Default::default(),
         shared_device_users: Default::default(),
+        missed: Vec::new(),
     });
     let follow_up = Some(v1::FollowUpInputs {
         window_minutes: 5,

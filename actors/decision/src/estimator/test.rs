@@ -1,0 +1,88 @@
+//! An estimate's anytime-valid intervals and p-value. All three come from one test, so they always agree.
+
+use super::{Difference, Estimate};
+use crate::analysis::fieller::Fieller;
+use crate::confidence::{ratio, two_sided_radius};
+
+/// The error of a metric's intervals, over all looks and treatments.
+pub(crate) const ALPHA: f64 = 0.05;
+/// The normal quantile of 80% power.
+const POWER_Z: f64 = 0.841_621_233_572_914_3;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Test {
+    /// Over all variants.
+    pub tuned_users: f64,
+    pub variants: usize,
+    /// The share of conversions that may not have happened yet. It widens the intervals by that share of the larger mean.
+    pub unseen: f64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Tested {
+    pub difference: (f64, f64),
+    /// `None` if control's mean is 0. An end may be infinite.
+    pub lift: Option<(f64, f64)>,
+    /// The log of the two-sided e-value of this comparison alone.
+    pub ln_evidence: f64,
+    /// Corrected for the number of treatments.
+    pub ln_p: f64,
+}
+
+impl Tested {
+    /// 1 if the interval is above 0, -1 if it is below, otherwise 0.
+    pub fn side(&self) -> f64 {
+        f64::from(i8::from(self.difference.0 > 0.0) - i8::from(self.difference.1 < 0.0))
+    }
+}
+
+impl Test {
+    fn treatments(&self) -> f64 {
+        self.variants.saturating_sub(1).max(1) as f64
+    }
+
+    fn alpha(&self) -> f64 {
+        ALPHA / self.treatments()
+    }
+
+    fn ratio(&self, users: f64) -> f64 {
+        ratio(users, self.tuned_users * 2.0 / self.variants.max(2) as f64, self.alpha())
+    }
+
+    /// `None` if no user differs from another.
+    pub fn of(&self, found: &Estimate, effect: &Difference) -> Option<Tested> {
+        let ratio =
+            Some(self.ratio(found.effective_users)).filter(|own| *own > 0.0 && effect.variance > 0.0)?;
+        let (error, critical) = (libm::sqrt(effect.variance), two_sided_radius(ratio, self.alpha()));
+        let [base, other] = found.means;
+        let margin = self.unseen * base.abs().max(other.abs());
+        let z = (effect.estimate.abs() - margin).max(0.0) / error;
+        let ln_evidence = 0.5 * z * z * ratio / (1.0 + ratio) - 0.5 * libm::log1p(ratio);
+        let lift = |difference: f64| {
+            let square = base * base;
+            let fieller = Fieller {
+                estimate: difference / base.abs(),
+                variance: effect.variance / square,
+                covariance: effect.covariance * base.signum() / square,
+                base_variance: found.base_variance / square,
+            };
+            fieller.interval(critical * critical)
+        };
+        let reach = critical * error + margin;
+        Some(Tested {
+            difference: (effect.estimate - reach, effect.estimate + reach),
+            lift: (base != 0.0).then(|| (lift(effect.estimate - margin).0, lift(effect.estimate + margin).1)),
+            ln_evidence,
+            ln_p: (libm::log(self.treatments()) - ln_evidence).min(0.0),
+        })
+    }
+
+    /// The smallest lift that `growth` times the users would detect with 80% power.
+    pub fn detectable(&self, found: &Estimate, growth: f64) -> Option<f64> {
+        let critical = two_sided_radius(self.ratio(found.effective_users * growth), self.alpha());
+        let [base, _] = found.means;
+        let lift =
+            (critical + POWER_Z) * libm::sqrt(found.effect.variance / growth) / base.abs() + self.unseen;
+        Some(lift).filter(|lift| lift.is_finite() && found.effect.variance > 0.0)
+    }
+}

@@ -1,0 +1,419 @@
+//! The one result of an experiment. Owners act on it, and every surface prints it.
+//!
+//! ```text
+//!   history's sums ─┐
+//!                   ├─> users (who counts) ─> table (estimator) ─> verdicts ─> text ─> ExperimentResult
+//!   ledger's sums ──┘
+//! ```
+//!
+//! A phase has one source of sums: the history if it was on at the phase's start and has no lasting gap, otherwise the ledger.
+
+mod findings;
+mod ledger;
+mod table;
+#[cfg(test)]
+mod tests;
+mod text;
+mod users;
+mod verdicts;
+
+use featureops_proto::v1::experiment_result::{Reading, Source};
+use featureops_proto::v1::result_metric::Role;
+use featureops_proto::v1::{self, ExperimentResult, MetricResult, MetricSums, ResultMetric};
+use featureops_proto::{timestamp, timestamp_if_set};
+
+pub(crate) use findings::dominated;
+pub use findings::missed_events;
+pub(crate) use table::Row;
+pub use text::{harm_text, percent};
+
+use crate::analysis::running::Comparison;
+use crate::confidence::planned;
+use crate::error::InputError;
+use crate::estimator::{Estimate, Test, estimate};
+use crate::moments::metric_of;
+use crate::verdict::Assessment;
+use users::{Counted, FollowUp, followed, users};
+
+/// The least tuning. It must match the state machine's.
+const TUNED_USERS_MIN: u64 = 200;
+/// An automatic ship or kill needs sums that were stored at most this long ago.
+const FRESH_MS: i64 = 15_000;
+
+/// What a result needs to know besides a decision's inputs.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Context {
+    /// The experiment was stopped, or the phase has ended.
+    pub is_over: bool,
+    /// A further reason not to trust the data.
+    pub block: Option<v1::ResultNote>,
+}
+
+/// A result, with what automatic decisions need of it.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Judgement {
+    pub result: ExperimentResult,
+    pub assessment: Assessment,
+    /// When the last open guardrail's window will be complete for enough users, if that is known.
+    pub guardrails_complete_ms: Option<i64>,
+    /// By variant: the other metrics that are significantly worse, also on an early reading.
+    pub(crate) harmed: Vec<Vec<usize>>,
+    board: Scorecard,
+}
+
+/// The numbers of a result, before any verdict.
+#[derive(Debug, Clone)]
+struct Scorecard {
+    variants: Vec<String>,
+    /// The primary metric's, from the source.
+    primary: MetricSums,
+    /// The primary metric first.
+    rows: Vec<Row>,
+    follow_up: Option<FollowUp>,
+    counted: Counted,
+    verdict_ms: Option<i64>,
+    test: Test,
+}
+
+pub(crate) fn settings(inputs: &v1::DecisionInputs) -> Option<&v1::ResultInputs> {
+    inputs.optimizer.as_ref()?.result.as_ref()
+}
+
+/// Whether the history judges the phase.
+#[must_use]
+pub fn is_from_history(inputs: &v1::DecisionInputs) -> bool {
+    settings(inputs).is_some_and(|own| own.from_history && own.history.iter().all(|sums| sums.gap.is_empty()))
+}
+
+/// Whether the sums are recent enough for an automatic ship or kill. The ledger's always are.
+#[must_use]
+pub fn is_fresh(inputs: &v1::DecisionInputs) -> bool {
+    let stored_ms = settings(inputs).map_or(0, |own| own.stored_ms);
+    !is_from_history(inputs) || inputs.log_time_ms.saturating_sub(stored_ms) <= FRESH_MS
+}
+
+/// Whether a person chose the planned size. A stored definition has the default in it otherwise.
+#[must_use]
+pub fn has_planned_size(inputs: &v1::DecisionInputs) -> bool {
+    planned(inputs.planned_units) != planned(0)
+}
+
+/// The number of users, over all variants, at which the intervals are tightest.
+#[must_use]
+pub fn tuned_users(inputs: &v1::DecisionInputs) -> u64 {
+    let Some(settings) = settings(inputs).filter(|_| !has_planned_size(inputs)) else {
+        return planned(inputs.planned_units);
+    };
+    if settings.tuned_users > 0 {
+        return settings.tuned_users;
+    }
+    // The next tick stores the same value.
+    let complete = FollowUp::of(inputs, inputs.log_time_ms).and_then(|own| own.full()).map(|full| {
+        let cohorts =
+            inputs.strata.iter().filter(|own| crate::follow_up::age(inputs, own) >= i64::from(full));
+        cohorts.flat_map(|own| &own.arms).fold(0_u64, |sum, cell| sum.saturating_add(cell.units))
+    });
+    match complete {
+        Some(users) if users >= 2 * crate::estimator::USERS_MIN => {
+            inputs.exposed_units.saturating_add(inputs.thinned_units).saturating_mul(2).max(TUNED_USERS_MIN)
+        }
+        _ => planned(0),
+    }
+}
+
+/// Each metric's sums from the phase's source, the primary metric first.
+pub(crate) fn sums(inputs: &v1::DecisionInputs) -> Result<Vec<MetricSums>, InputError> {
+    metric_of(inputs, v1::Role::Primary)?;
+    let mut metrics = settings(inputs).map(|own| own.metrics.clone()).unwrap_or_default();
+    if metrics.is_empty() {
+        metrics = inputs.metrics.iter().map(ledger::metric).collect();
+    }
+    metrics.sort_by_key(|metric| metric.role() != Role::Primary);
+    let history = settings(inputs).and_then(|own| own.history.as_ref());
+    let of = |metric: ResultMetric| {
+        let missing = |why: &str| MetricSums { unavailable: why.to_owned(), ..MetricSums::default() };
+        let found = if is_from_history(inputs) {
+            let mut stored = history.iter().flat_map(|own| &own.metrics);
+            let own = stored.find(|own| own.metric.as_ref().is_some_and(|own| own.metric == metric.metric));
+            own.cloned().unwrap_or_else(|| missing("it has not been computed yet"))
+        } else if let Some(input) = inputs.metrics.iter().find(|input| input.metric == metric.metric) {
+            return ledger::sums(inputs, input, metric);
+        } else {
+            missing("only the event history can compute it, and that does not cover this phase")
+        };
+        Ok(MetricSums { metric: Some(metric), ..found })
+    };
+    metrics.into_iter().map(of).collect()
+}
+
+impl Scorecard {
+    fn new(
+        variants: Vec<String>,
+        sums: &[MetricSums],
+        follow_up: Option<FollowUp>,
+        tuned_users: f64,
+    ) -> Self {
+        let test = Test { tuned_users, variants: variants.len(), unseen: 0.0 };
+        let primary = sums.first().cloned().unwrap_or_default();
+        let counted = follow_up.map_or(Counted::EVERYONE, |own| own.count(&primary, test));
+        let window = primary.metric.as_ref().map_or(0, |own| own.window_minutes);
+        let row = |(at, own): (usize, &MetricSums)| {
+            let metric = own.metric.clone().unwrap_or_default();
+            // Guardrails never wait.
+            let minutes = if metric.role() == Role::Guardrail { 0 } else { counted.minutes };
+            let minutes = minutes.max(users::least_minutes(own));
+            let mut row = Row::new(&variants, own, minutes, if at == 0 { counted.test(test) } else { test });
+            let is_young = users(&followed(own, metric.window_minutes)) < users(&followed(own, minutes));
+            row.result.early =
+                counted.is_early() || (is_young && window > 0 && metric.window_minutes > window);
+            row
+        };
+        let mut rows: Vec<Row> = sums.iter().enumerate().map(row).collect();
+        table::correct_over(rows.get_mut(1..).unwrap_or_default(), variants.len());
+        Self { variants, primary, rows, follow_up, counted, verdict_ms: None, test }
+    }
+
+    /// The result without verdicts, warnings and source.
+    fn message(&self) -> ExperimentResult {
+        let minutes = self.counted.minutes.max(users::least_minutes(&self.primary));
+        ExperimentResult {
+            metrics: self.rows.iter().map(|row| row.result.clone()).collect(),
+            notes: text::notes(self),
+            users: users(&followed(&self.primary, minutes)),
+            enrolled_users: users(&followed(&self.primary, 0)),
+            followed_seconds: i64::from(minutes) * 60,
+            tuned_users: self.test.tuned_users as u64,
+            verdict_time: self.verdict_ms.map(timestamp),
+            ..ExperimentResult::default()
+        }
+    }
+
+    fn is_early_for(&self, arm: usize) -> bool {
+        let groups = followed(&self.primary, self.counted.minutes);
+        let is_partial = users::users_of(&groups, arm) < users::users_of(&followed(&self.primary, 0), arm);
+        self.counted.is_early() || (is_partial && !users::represents(&self.primary, &groups, arm))
+    }
+}
+
+/// Judges a running experiment.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn judge(inputs: &v1::DecisionInputs) -> Result<Judgement, InputError> {
+    judge_in(inputs, &Context::default())
+}
+
+/// Judges one phase of an experiment.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn judge_in(inputs: &v1::DecisionInputs, context: &Context) -> Result<Judgement, InputError> {
+    let (sums, from_history) = (sums(inputs)?, is_from_history(inputs));
+    let history = settings(inputs).and_then(|own| own.history.as_ref()).filter(|_| from_history);
+    let read_ms = if from_history { history.map_or(0, |own| own.time_ms) } else { inputs.log_time_ms };
+    let variants = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
+    let mut board =
+        Scorecard::new(variants, &sums, FollowUp::of(inputs, read_ms), tuned_users(inputs) as f64);
+
+    // The ledger has finer times of enrollment than the history's sums.
+    let enrolled = ledger::sums(inputs, metric_of(inputs, v1::Role::Primary)?, ResultMetric::default())?;
+    let running = FollowUp::of(inputs, inputs.log_time_ms).filter(|own| !own.has_ended);
+    board.verdict_ms = running.filter(|_| board.counted.is_early()).and_then(|own| match own.full() {
+        Some(full) => own.complete_ms(&enrolled, full),
+        None => Some(own.declared_end_ms),
+    });
+    let open: Vec<(&ResultMetric, u32)> =
+        sums.iter().filter_map(|own| open_guardrail(own, running?)).collect();
+    let longest = open.iter().map(|(_, minutes)| *minutes).max();
+
+    let mut result = board.message();
+    result.set_source(if from_history { Source::History } else { Source::Ledger });
+    result.data_time = timestamp_if_set(read_ms);
+    result.warnings = findings::warnings(inputs, &sums, context);
+    result.open_guardrails = open.iter().map(|(metric, _)| metric.metric.clone()).collect();
+    if let Some(history) = history {
+        result.segments.clone_from(&history.segments);
+        let mut rows: Vec<Row> =
+            history.after_stop.iter().map(|own| Row::new(&board.variants, own, 0, board.test)).collect();
+        table::correct_over(&mut rows, board.variants.len());
+        result.after_stop = rows.into_iter().map(|row| row.result).collect();
+    }
+    let oversight = verdicts::Oversight::of(inputs, context, &result.warnings)?;
+    let (assessment, harmed) = verdicts::decide(&board, oversight, &mut result);
+    let guardrails_complete_ms =
+        running.zip(longest).and_then(|(own, minutes)| own.complete_ms(&enrolled, minutes));
+    Ok(Judgement { result, assessment, guardrails_complete_ms, harmed, board })
+}
+
+/// A guardrail whose window too few users have completed, with the minutes that they need.
+fn open_guardrail(sums: &MetricSums, follow_up: FollowUp) -> Option<(&ResultMetric, u32)> {
+    let metric = sums.metric.as_ref().filter(|own| own.role() == Role::Guardrail)?;
+    let minutes = follow_up.of_guardrail(metric);
+    (minutes > 0 && !users::is_enough(sums, minutes)).then_some((metric, minutes))
+}
+
+/// Compares all of a metric's groups. `tuned_users` is over all variants.
+#[must_use]
+pub fn table(variants: &[String], sums: &MetricSums, tuned_users: f64) -> MetricResult {
+    Row::new(variants, sums, 0, Test { tuned_users, variants: variants.len(), unseen: 0.0 }).result
+}
+
+/// The result of a comparison that decides nothing, such as a holdout's. The first metric is the primary one.
+#[must_use]
+pub fn exploratory(variants: &[String], metrics: &[MetricSums], tuned_users: f64) -> ExperimentResult {
+    let board = Scorecard::new(variants.to_vec(), metrics, None, tuned_users);
+    let mut result = board.message();
+    result.set_source(Source::History);
+    result.warnings = metrics.iter().filter_map(|own| dominated(variants, own)).map(findings::note).collect();
+    verdicts::decide(&board, verdicts::Oversight::default(), &mut result);
+    result.variants.iter_mut().for_each(|own| own.verdict.clear());
+    result
+}
+
+impl Judgement {
+    /// Each metric with its estimates, for tests other than the default one.
+    pub fn comparisons(&self) -> impl Iterator<Item = (&ResultMetric, Vec<Comparison>)> {
+        self.board.rows.iter().map(|row| (&row.metric, row.comparisons()))
+    }
+
+    /// The coefficients of a comparison's covariates. Empty if they are not used.
+    #[must_use]
+    pub fn theta(&self, metric: usize, arm: usize) -> &[f64] {
+        self.compared(metric, arm).map_or(&[], |own| &own.estimate.theta)
+    }
+
+    /// A comparison's difference without covariates: its estimate, standard error and interval.
+    #[must_use]
+    pub fn unadjusted(&self, metric: usize, arm: usize) -> Option<(f64, f64, (f64, f64))> {
+        let found = &self.compared(metric, arm)?.estimate;
+        let plain = found.unadjusted.unwrap_or(found.effect);
+        let tested = self.board.rows.get(metric)?.test.of(found, &plain)?;
+        Some((plain.estimate, libm::sqrt(plain.variance), tested.difference))
+    }
+
+    /// The natural logarithm of a comparison's p-value, which may underflow.
+    #[must_use]
+    pub fn ln_p(&self, metric: usize, arm: usize) -> Option<f64> {
+        Some(self.compared(metric, arm)?.tested?.ln_p)
+    }
+
+    fn compared(&self, metric: usize, arm: usize) -> Option<&table::Compared> {
+        self.board.rows.get(metric)?.of(arm)
+    }
+
+    /// Which users the result counts. `None` for an experiment that started below feature level 5.
+    #[must_use]
+    pub fn follow_up(&self) -> Option<v1::FollowUpStatus> {
+        Some(v1::FollowUpStatus {
+            early: self.board.counted.is_early(),
+            text: text::follow_up(&self.board)?,
+            users: self.result.users,
+            enrolled_users: self.result.enrolled_users,
+            seconds: self.result.followed_seconds,
+            verdict_time: self.result.verdict_time,
+        })
+    }
+
+    /// Whether too few of the variant's users have had time to convert.
+    #[must_use]
+    pub fn is_early_for(&self, arm: usize) -> bool {
+        self.board.is_early_for(arm)
+    }
+
+    /// How long a user who enrolls now must be followed before they count.
+    #[must_use]
+    pub fn follow_up_ms(&self) -> i64 {
+        let early = self.board.follow_up.filter(|_| self.board.counted.is_early());
+        60_000 * i64::from(early.map_or(self.board.counted.minutes, |own| own.full().unwrap_or(0)))
+    }
+
+    /// The smallest lift that so many counted users would detect with 80% power, in the best-measured treatment.
+    #[must_use]
+    pub fn detectable(&self, users: f64) -> Option<f64> {
+        let (row, growth) = (self.board.rows.first()?, users / self.result.users as f64);
+        // Until the tuning is set, it will be about twice the users who count.
+        let is_untuned = self.board.counted.is_early() && self.result.tuned_users == planned(0);
+        let test =
+            Test { tuned_users: if is_untuned { 2.0 * users } else { row.test.tuned_users }, ..row.test };
+        row.compared
+            .iter()
+            .flatten()
+            .filter_map(|own| test.detectable(&own.estimate, growth))
+            .reduce(f64::min)
+    }
+
+    /// Whether a ramp must not grow: its treatment is held, or everyone so far shows it to be worse.
+    #[must_use]
+    pub fn holds_ramp(&self) -> bool {
+        let is_worse =
+            |row: Row| row.result.cells.get(1).is_some_and(|cell| cell.reading() == Reading::Worse);
+        self.assessment.is_held(1) || (self.board.follow_up.is_some() && is_worse(self.everyone()))
+    }
+
+    pub(crate) fn reading_of(&self, arm: usize) -> Reading {
+        let own = arm.checked_sub(1).and_then(|at| self.result.variants.get(at));
+        own.map_or(Reading::Unspecified, v1::VariantResult::reading)
+    }
+
+    /// The primary metric among the users who count.
+    pub(crate) fn primary(&self) -> Option<&Row> {
+        self.board.rows.first()
+    }
+
+    /// The primary metric among everyone so far.
+    pub(crate) fn everyone(&self) -> Row {
+        Row::new(&self.board.variants, &self.board.primary, 0, self.board.test)
+    }
+
+    /// The same among the users who have had time to convert, if the variants convert at different speeds.
+    pub(crate) fn unbiased(&self) -> Option<Row> {
+        let Scorecard { variants, primary, follow_up, test, .. } = &self.board;
+        Some(Row::new(variants, primary, follow_up.as_ref()?.unbiased(primary)?, *test))
+    }
+
+    /// Two variants under the primary metric among the users who count, with the interval of the lift.
+    pub(crate) fn between(&self, pair: [usize; 2]) -> Option<(Estimate, (f64, f64))> {
+        let Scorecard { primary, counted, .. } = &self.board;
+        let found = estimate(primary, &followed(primary, counted.minutes), pair)?;
+        let (lower, upper) = self.primary()?.test.of(&found, &found.effect)?.lift?;
+        Some((found, (if primary.has_negative { lower } else { lower.max(-1.0) }, upper)))
+    }
+
+    /// The evidence that the variant is better, and its probability of being best, among the users that a bandit may look at.
+    /// Both are 0 while a verdict is more than `within_ms` after `now_ms`.
+    pub(crate) fn early_lead(&self, arm: usize, (now_ms, within_ms): (i64, i64)) -> (f64, f64) {
+        let is_far = self.board.verdict_ms.is_none_or(|ms| ms.saturating_sub(now_ms) > within_ms);
+        if self.board.follow_up.is_none() || (self.board.counted.is_early() && is_far) {
+            return (0.0, 0.0);
+        }
+        let row = self.unbiased().unwrap_or_else(|| self.everyone());
+        (verdicts::ln_evidence(&row, arm), self.chance_in(&row, arm))
+    }
+
+    /// The probability that the variant is the best of the treatments that could ship.
+    pub(crate) fn chance_of_best(&self, arm: usize) -> f64 {
+        self.primary().map_or(0.0, |row| self.chance_in(row, arm))
+    }
+
+    fn chance_in(&self, row: &Row, arm: usize) -> f64 {
+        let rivals =
+            (1..self.board.variants.len()).filter(|own| *own == arm || !self.assessment.is_held(*own));
+        verdicts::chance_of_best(row, arm, &rivals.collect::<Vec<_>>())
+    }
+
+    /// Among users who enrolled during the confirmation: the smaller variant's size, and the lead in standard errors.
+    /// With `is_complete`, only among those who have had time to convert, and only if the variants' speeds differ.
+    pub(crate) fn lead_among_new_users(&self, arm: usize, is_complete: bool) -> Option<(u64, f64)> {
+        let primary = &self.board.primary;
+        let minutes = if is_complete { self.board.follow_up?.unbiased(primary)? } else { 0 };
+        let mut groups = followed(primary, minutes);
+        groups.retain(|group| group.confirming);
+        let z = estimate(primary, &groups, [0, arm]).map_or(0.0, |found| found.z());
+        Some((
+            users::users_of(&groups, 0).min(users::users_of(&groups, arm)),
+            z * self.primary()?.direction(),
+        ))
+    }
+}

@@ -1,0 +1,149 @@
+//! The warnings that follow from a result's inputs and sums.
+
+use featureops_proto::v1::result_metric::{Form, Role};
+use featureops_proto::v1::{self, MetricSums, ResultNote};
+
+use super::table::whole;
+use super::text::{amount, count};
+use super::users::followed;
+use super::{Context, is_from_history, settings};
+use crate::estimator::Accumulator;
+use crate::hygiene::{Finding, of_blocks};
+use crate::quality::{self, EVENTS_MIN};
+
+/// A total is dominated if it is as uncertain as one from this many equal users.
+const DOMINANT_USERS: f64 = 10.0;
+/// Or if its users vary this many times as much as those of another variant.
+const DOMINANT_SPREAD: f64 = 20.0;
+/// Where values cancel out, one user must also make up this share of the squares.
+const DOMINANT_SHARE: f64 = 0.2;
+/// The ledger must have missed so many events before they are reported.
+const MISSED_MIN: u64 = 10;
+
+impl From<Finding> for ResultNote {
+    /// As a full sentence.
+    fn from(finding: Finding) -> Self {
+        let mut letters = finding.text.chars();
+        // Only a plain word is capitalized; some findings start with a metric's key.
+        let is_plain =
+            ["sample_ratio", "unmatched", "link_conflicts", "edited", "dominated", "silent_guardrail"];
+        let is_plain = is_plain.contains(&finding.id) || finding.id.starts_with("no_");
+        let first = letters.next().map(|own| if is_plain { own.to_ascii_uppercase() } else { own });
+        let text = first.into_iter().chain(letters).chain(['.']).collect();
+        Self { id: finding.id.to_owned(), text, blocks: finding.blocks }
+    }
+}
+
+pub(super) fn note(finding: Finding) -> ResultNote {
+    finding.into()
+}
+
+/// What blocks the verdict comes first.
+pub(super) fn warnings(
+    inputs: &v1::DecisionInputs,
+    sums: &[MetricSums],
+    context: &Context,
+) -> Vec<ResultNote> {
+    let mut found: Vec<ResultNote> =
+        of_blocks(inputs).into_iter().chain(quality::block(inputs)).map(note).collect();
+    let mut say = |id: &str, blocks, text| found.push(ResultNote { id: id.to_owned(), text, blocks });
+    if inputs.optimizer.as_ref().is_some_and(|own| own.arms_edited) {
+        let text = "A variant's value was changed while the experiment ran, so its results mix two treatments; stop it \
+                    and start a new one.";
+        say("edited", true, text.to_owned());
+    }
+    let history = settings(inputs).and_then(|own| own.history.as_ref());
+    match history {
+        Some(own) if !own.gap.is_empty() => {
+            let text = format!(
+                "The event history has a gap ({}), so this phase now uses the ledger, without late events, users' past \
+                 or added metrics. See 'featureops history status' before the next experiment.",
+                own.gap
+            );
+            say("history_gap", false, text);
+        }
+        Some(own) if !own.unreadable.is_empty() => {
+            say("history_unreadable", true, format!("The event history cannot be read: {}.", own.unreadable));
+        }
+        _ => {}
+    }
+    for (own, metric) in sums.iter().filter_map(|own| Some((own, own.metric.as_ref()?))) {
+        let (name, is_judged) = (&metric.metric, metric.role() != Role::Secondary);
+        let is_read = history.is_some_and(|history| history.unreadable.is_empty());
+        if is_judged && is_read && !own.unavailable.is_empty() {
+            let text = format!(
+                "The metric {name} cannot be computed: {}. Correct it and start a new experiment.",
+                own.unavailable
+            );
+            say("unavailable", true, text);
+        } else if metric.needs_history && own.unavailable.is_empty() && !is_from_history(inputs) {
+            let text = format!(
+                "The metric {name} is not capped, because a cap at a percentile needs the event history. Turn that on, or \
+                 use a fixed --cap, for the next experiment."
+            );
+            say("uncapped", false, text);
+        }
+    }
+    found.extend(missed_events(inputs).filter(|_| !is_from_history(inputs)));
+    found.extend(context.block.clone().filter(|block| found.iter().all(|own| own.id != block.id)));
+    let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
+    found.extend(sums.iter().filter_map(|own| dominated(&variants, own)).map(note));
+    found.sort_by_key(|own| !own.blocks);
+    found
+}
+
+/// Events that the ledger dropped before their exposure arrived. It blocks if the variants differ in them.
+#[must_use]
+pub fn missed_events(inputs: &v1::DecisionInputs) -> Option<ResultNote> {
+    let mut missed = crate::follow_up::settings(inputs)?.counts.as_ref()?.missed.clone();
+    missed.resize(inputs.arms.len(), 0);
+    let events = |arm: usize| {
+        let cells = inputs.strata.iter().filter_map(|cohort| cohort.arms.get(arm));
+        cells.fold(0_u64, |sum, cell| sum.saturating_add(cell.primary_events))
+    };
+    let counted: Vec<u64> = (0..inputs.arms.len()).map(events).collect();
+    let (by_arm, most, differs) = quality::shares_by_arm(inputs, &missed, &counted);
+    let total = missed.iter().fold(0_u64, |sum, own| sum.saturating_add(*own));
+    let text = format!(
+        "{} events were not counted, because their exposure arrived over a minute after them ({by_arm}). Send \
+         exposures sooner, or turn the event history on before the next experiment.",
+        count(total)
+    );
+    let is_material = most > quality::UNMATCHED_SHARE && (differs || total >= MISSED_MIN);
+    is_material.then(|| ResultNote { id: "late_exposures".to_owned(), text, blocks: differs })
+}
+
+/// A few users, such as bots or one chargeback, make up most of a variant's variance.
+pub(crate) fn dominated(variants: &[String], sums: &MetricSums) -> Option<Finding> {
+    let metric = sums.metric.as_ref().filter(|own| matches!(own.form(), Form::Mean | Form::Ratio))?;
+    let groups = followed(sums, 0);
+    let events = |arm: usize| {
+        groups.iter().filter_map(|own| own.cells.get(arm)).map(|own| own.events as f64).sum::<f64>()
+    };
+    let measured = variants.iter().enumerate().filter(|(arm, _)| events(*arm) >= EVENTS_MIN);
+    let measured: Vec<(&String, Accumulator)> =
+        measured.map(|(arm, name)| (name, whole(&groups, arm))).collect();
+    let squares = |own: &Accumulator| own.product(0, 0) + own.sum(0) * own.mean(0);
+    // Kish's effective sample size: the number of equal users whose total would be as uncertain.
+    let effective = |own: &Accumulator| own.sum(0) * own.sum(0) / squares(own);
+    let spread = |own: &Accumulator| {
+        if sums.has_negative { squares(own) / own.users() } else { own.users() / effective(own) }
+    };
+    let steadiest = measured.iter().map(|(_, own)| spread(own)).fold(f64::INFINITY, f64::min);
+    let (name, own) = measured.iter().find(|(_, own)| {
+        let stands_out = !sums.has_negative || own.extreme() * own.extreme() > DOMINANT_SHARE * squares(own);
+        let is_few = effective(own) < DOMINANT_USERS && own.users() >= EVENTS_MIN && stands_out;
+        is_few || spread(own) > DOMINANT_SPREAD * steadiest
+    })?;
+    let total = match own.extreme() {
+        0.0 => format!("of a size up to {:.0}", libm::sqrt(squares(own))),
+        extreme => format!("of {}", amount(extreme)),
+    };
+    let text = format!(
+        "a few users dominate {} on {name}, which can hide any effect: the most extreme has a total {total}, against a \
+         mean of {}. If that is a bot, remove it with 'featureops unit erase'; otherwise use a metric with a --cap",
+        metric.metric,
+        amount(own.mean(0)),
+    );
+    Some(Finding { id: "dominated", text, blocks: false, arm: None })
+}

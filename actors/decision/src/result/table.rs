@@ -1,0 +1,188 @@
+//! One metric's row of a result: each variant's value, and its comparison with control.
+
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::result_metric::Form;
+use featureops_proto::v1::{MetricCell, MetricResult, MetricSums, ResultMetric, SumsGroup};
+
+use super::users::followed;
+use crate::analysis::effect::{Effect, Scale, Undefined};
+use crate::analysis::multiplicity::{Correction, correct};
+use crate::analysis::running::Comparison;
+use crate::estimator::{ALPHA, Accumulator, Difference, Estimate, Test, Tested, estimate};
+
+/// A treatment against control.
+#[derive(Debug, Clone)]
+pub(crate) struct Compared {
+    pub estimate: Estimate,
+    /// `None` if no user differs from another.
+    pub tested: Option<Tested>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Row {
+    pub metric: ResultMetric,
+    pub result: MetricResult,
+    /// By variant. Control has none.
+    pub compared: Vec<Option<Compared>>,
+    pub test: Test,
+}
+
+pub(super) fn whole(groups: &[&SumsGroup], arm: usize) -> Accumulator {
+    let mut whole = Accumulator::default();
+    groups.iter().filter_map(|group| group.cells.get(arm)).for_each(|cell| whole.merge(&cell.into()));
+    whole
+}
+
+impl Row {
+    /// Among the users who were followed for at least `minutes`.
+    pub fn new(variants: &[String], sums: &MetricSums, minutes: u32, test: Test) -> Self {
+        let (metric, groups) = (sums.metric.clone().unwrap_or_default(), followed(sums, minutes));
+        let result = MetricResult {
+            metric: sums.metric.clone(),
+            unavailable: sums.unavailable.clone(),
+            cap: sums.cap,
+            ..MetricResult::default()
+        };
+        let mut row = Self { metric, result, compared: Vec::new(), test };
+        for (arm, variant) in variants.iter().enumerate().filter(|_| sums.unavailable.is_empty()) {
+            let compared = estimate(sums, &groups, [0, arm]).filter(|_| arm > 0).map(|estimate| {
+                let mut tested = test.of(&estimate, &estimate.effect);
+                if let Some((lower, upper)) = tested.as_mut().and_then(|own| own.lift.as_mut())
+                    && !sums.has_negative
+                {
+                    *lower = lower.max(-1.0).min(*upper);
+                }
+                Compared { estimate, tested }
+            });
+            let mut cell = row.cell(variant, &whole(&groups, arm));
+            if arm > 0 {
+                row.compare(&mut cell, compared.as_ref());
+            }
+            row.result.cells.push(cell);
+            row.compared.push(compared);
+        }
+        row
+    }
+
+    /// 1 if more is better, otherwise -1.
+    pub fn direction(&self) -> f64 {
+        if self.metric.lower_is_better { -1.0 } else { 1.0 }
+    }
+
+    pub fn of(&self, arm: usize) -> Option<&Compared> {
+        self.compared.get(arm)?.as_ref()
+    }
+
+    fn cell(&self, variant: &str, own: &Accumulator) -> MetricCell {
+        let form = self.metric.form();
+        let divisor = if form == Form::Ratio { own.sum(1) } else { own.users() };
+        // Without the last digits, which hold the error of adding floats.
+        let total = format!("{:.13e}", own.sum(0)).parse().unwrap_or(own.sum(0));
+        MetricCell {
+            variant: variant.to_owned(),
+            users: own.users() as u64,
+            total: if form == Form::Quantile { 0.0 } else { total },
+            mean: (divisor != 0.0).then(|| total / divisor),
+            ..MetricCell::default()
+        }
+    }
+
+    fn compare(&self, cell: &mut MetricCell, compared: Option<&Compared>) {
+        cell.set_reading(Reading::Inconclusive);
+        let Some(Compared { estimate, tested: Some(tested) }) = compared else { return };
+        let finite = |end: f64| Some(end).filter(|end| end.is_finite());
+        cell.lift = estimate.lift(&estimate.effect);
+        (cell.lift_lower, cell.lift_upper) =
+            tested.lift.map_or((None, None), |(a, b)| (finite(a), finite(b)));
+        cell.difference = Some(estimate.effect.estimate);
+        (cell.difference_lower, cell.difference_upper) =
+            (Some(tested.difference.0), Some(tested.difference.1));
+        cell.standard_error = Some(libm::sqrt(estimate.effect.variance));
+        cell.p_value = Some(libm::exp(tested.ln_p));
+        cell.adjusted_p_value = cell.p_value;
+        if let Some(plain) = &estimate.unadjusted {
+            cell.unadjusted_lift = estimate.lift(plain);
+            cell.variance_reduction = Some(1.0 - estimate.effect.variance / plain.variance);
+        }
+        let side = tested.side() * self.direction();
+        if side != 0.0 {
+            cell.set_reading(if side > 0.0 { Reading::Better } else { Reading::Worse });
+        }
+    }
+
+    /// Whether the variant is significantly worse. A guardrail tolerates harm that is known to be within its limit.
+    pub fn is_harmed(&self, arm: usize) -> bool {
+        let is_worse = self.result.cells.get(arm).is_some_and(|cell| cell.reading() == Reading::Worse);
+        is_worse && !self.is_within_limit(arm)
+    }
+
+    /// Whether the interval rules out more harm than the guardrail allows.
+    pub fn is_within_limit(&self, arm: usize) -> bool {
+        let lift = self.of(arm).and_then(|own| own.tested?.lift).filter(|_| self.metric.limit > 0.0);
+        lift.is_some_and(
+            |(lower, upper)| if self.metric.lower_is_better { upper } else { -lower } < self.metric.limit,
+        )
+    }
+
+    /// The estimates, as the tests other than the default one take them.
+    pub fn comparisons(&self) -> Vec<Comparison> {
+        let plain =
+            |arm: usize| self.result.cells.get(arm).map_or((0.0, 0.0), |own| (own.users as f64, own.mean()));
+        let of = |arm: usize| match self.of(arm) {
+            Some(Compared { estimate: found, .. }) => Comparison {
+                arm,
+                units: found.users.into(),
+                means: found.means.into(),
+                own_variance: found.effect.parts.last().copied().unwrap_or(0.0),
+                relative: effect(found, &found.effect, Scale::Relative),
+                absolute: effect(found, &found.effect, Scale::Absolute),
+                unadjusted: found.unadjusted.and_then(|own| effect(found, &own, Scale::Relative).ok()),
+            },
+            None => Comparison {
+                arm,
+                units: (plain(0).0, plain(arm).0),
+                means: (plain(0).1, plain(arm).1),
+                own_variance: f64::INFINITY,
+                relative: Err(Undefined::ZeroNegativeVariance),
+                absolute: Err(Undefined::ZeroNegativeVariance),
+                unadjusted: None,
+            },
+        };
+        (1..self.compared.len()).map(of).collect()
+    }
+}
+
+fn effect(found: &Estimate, difference: &Difference, scale: Scale) -> Result<Effect, Undefined> {
+    if difference.variance <= 0.0 {
+        return Err(Undefined::ZeroNegativeVariance);
+    }
+    let (estimate, variance) = match scale {
+        Scale::Absolute => (difference.estimate, difference.variance),
+        Scale::Relative => found
+            .lift(difference)
+            .zip(found.lift_variance(difference))
+            .ok_or(Undefined::BaselineVariationZero)?,
+    };
+    // Welch (1947).
+    let spread: f64 =
+        difference.parts.iter().zip(found.users).map(|(own, users)| own * own / (users - 1.0)).sum();
+    let own: f64 = difference.parts.iter().sum();
+    let freedom = if spread > 0.0 { own * own / spread } else { found.users.iter().sum::<f64>() - 2.0 };
+    let [baseline, _] = found.means;
+    Ok(Effect { estimate, variance, freedom, units: found.effective_users, baseline, scale, theta: 0.0 })
+}
+
+/// Corrects each treatment's p-values over these metrics (Holm 1979).
+pub(super) fn correct_over(rows: &mut [Row], variants: usize) {
+    for arm in 1..variants {
+        let cells = rows.iter_mut().filter_map(|row| row.result.cells.get_mut(arm));
+        let cells: Vec<&mut MetricCell> = cells.filter(|cell| cell.p_value.is_some()).collect();
+        let p_values: Vec<f64> = cells.iter().map(|cell| cell.p_value()).collect();
+        for (cell, adjusted) in cells.into_iter().zip(correct(&p_values, ALPHA, Correction::Holm).adjusted) {
+            cell.adjusted_p_value = Some(adjusted);
+            if adjusted >= ALPHA {
+                cell.set_reading(Reading::Inconclusive);
+            }
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! A result's sentences. They are written last, from its numbers, and no decision records them.
+
+use featureops_proto::timestamp;
+use featureops_proto::v1::result_metric::Form;
+use featureops_proto::v1::{MetricCell, MetricResult, ResultNote};
+
+use super::users::{Basis, followed, least_minutes, users};
+use super::verdicts::Ruling;
+use super::{Row, Scorecard};
+use crate::estimator;
+use crate::follow_up::span;
+use crate::harm::Harm;
+use crate::verdict::USERS_MIN;
+
+/// A relative change with its sign, such as `+12.3%`.
+#[must_use]
+pub fn percent(lift: f64) -> String {
+    let places = if lift.abs() >= 0.9995 { 0 } else { 1 + usize::from(lift.abs() < 0.001) };
+    format!("{:+.places$}%", 100.0 * lift)
+}
+
+/// With a comma after each thousand.
+pub(super) fn count(number: u64) -> String {
+    match number {
+        ..1_000 => number.to_string(),
+        _ => format!("{},{:03}", count(number / 1_000), number % 1_000),
+    }
+}
+
+/// With about four significant digits.
+pub(super) fn amount(value: f64) -> String {
+    let places = (3.0 - libm::floor(libm::log10(value.abs().max(1e-9)))).clamp(0.0, 9.0) as usize;
+    let text = format!("{value:.places$}");
+    if places == 0 { text } else { text.trim_end_matches('0').trim_end_matches('.').to_owned() }
+}
+
+/// `+12.3% (95% interval +4.0% to +21.2%)`, or the same of the difference if there is no lift.
+fn change(form: Form, cell: &MetricCell) -> String {
+    if let Some(lift) = cell.lift {
+        let interval = match (cell.lift_lower.map(percent), cell.lift_upper.map(percent)) {
+            (Some(lower), Some(upper)) => format!("{lower} to {upper}"),
+            (Some(lower), None) => format!("above {lower}"),
+            (None, Some(upper)) => format!("below {upper}"),
+            (None, None) => "unbounded".to_owned(),
+        };
+        return format!("{} (95% interval {interval})", percent(lift));
+    }
+    let (scale, unit) = if form == Form::Proportion { (100.0, " percentage points") } else { (1.0, "") };
+    let [estimate, lower, upper] = [cell.difference(), cell.difference_lower(), cell.difference_upper()]
+        .map(|own| format!("{}{}", if own > 0.0 { "+" } else { "" }, amount(scale * own)));
+    format!("{estimate}{unit} (95% interval {lower} to {upper})")
+}
+
+/// `purchase changes by +12.3% (...)`; `None` without a comparison.
+fn movement(row: &MetricResult, arm: usize) -> Option<String> {
+    let (metric, cell) = (row.metric.as_ref()?, row.cells.get(arm).filter(|cell| cell.difference.is_some())?);
+    Some(format!("{} changes by {}", metric.metric, change(metric.form(), cell)))
+}
+
+/// One metric's change under a variant, as a sentence.
+#[must_use]
+pub fn harm_text(row: &MetricResult, arm: usize) -> String {
+    movement(row, arm).map(|text| format!("{text}.")).unwrap_or_default()
+}
+
+pub(super) fn variant(
+    board: &Scorecard,
+    arm: usize,
+    ruling: Ruling<'_>,
+    (harmed, suspicion): (&[&Row], Option<&Harm>),
+    is_over: bool,
+) -> String {
+    let name_of = |arm: usize| board.variants.get(arm).map_or("", String::as_str);
+    let (name, control, primary) = (name_of(arm), name_of(0), board.rows.first());
+    let metric = primary.map_or("", |row| &row.metric.metric);
+    let moved = primary.and_then(|row| movement(&row.result, arm));
+    let change = moved.as_deref().unwrap_or_default();
+    let better = format!("'{name}' is better than '{control}': {change}.");
+    let harms = harmed.iter().filter_map(|row| movement(&row.result, arm)).collect::<Vec<_>>().join("; ");
+    let yet = if is_over { "" } else { " yet" };
+    let mut text = match ruling {
+        Ruling::Harmful(harm) => format!("'{name}' harms a guardrail: {}", harm.text),
+        Ruling::Tripped => format!("'{name}' tripped a guardrail."),
+        Ruling::Retired => format!("'{name}' harmed a guardrail and was retired."),
+        Ruling::Blocked(block) => format!("The data cannot be trusted. {}", block.text),
+        Ruling::Early | Ruling::Unmeasured if !board.primary.unavailable.is_empty() => {
+            "The first result is being computed.".to_owned()
+        }
+        Ruling::Early | Ruling::Unmeasured if users(&followed(&board.primary, 0)) == 0 => {
+            format!("No user has enrolled{yet}.")
+        }
+        Ruling::Early => {
+            let so_far = moved.map(|own| format!(" So far, under '{name}', {own}.")).unwrap_or_default();
+            let why = if is_over { "The experiment ended before enough users" } else { "Too few users" };
+            format!(
+                "{why} {} time to convert, so there is no verdict{yet}.{so_far}",
+                if is_over { "had" } else { "have had" }
+            )
+        }
+        Ruling::Unmeasured if primary.is_some_and(|row| row.of(arm).is_some()) => {
+            format!(
+                "No user differs from another in {metric}{yet}, so '{name}' cannot be compared with '{control}'."
+            )
+        }
+        Ruling::Unmeasured => format!(
+            "'{name}' cannot be compared with '{control}'{yet}: each needs {} users with data for {metric}.",
+            estimator::USERS_MIN
+        ),
+        Ruling::Worse => format!("'{name}' is worse than '{control}': {change}."),
+        Ruling::Recovering => {
+            format!("'{name}' is worse than '{control}': {change}. But it leads among recent users.")
+        }
+        Ruling::Inconclusive => {
+            format!("There is no clear difference between '{name}' and '{control}'{yet}: {change}.")
+        }
+        Ruling::Mixed => return format!("'{name}' improves {metric} but does harm: {change}; {harms}."),
+        Ruling::Suspected(_) | Ruling::Ship => better,
+        Ruling::Searching => format!("{better} The search has more values to try."),
+        Ruling::Contested => format!("{better} It is not clearly the best variant."),
+    };
+    let is_stopped =
+        matches!(ruling, Ruling::Harmful(_) | Ruling::Tripped | Ruling::Retired | Ruling::Blocked(_));
+    if !harms.is_empty() && !matches!(ruling, Ruling::Harmful(_)) {
+        text.push_str(&format!(" It also does harm: {harms}."));
+    } else if let Some(harm) = suspicion.filter(|_| !is_stopped) {
+        text.push_str(&format!(" It may harm a guardrail and gains no traffic: {}", harm.text));
+    }
+    text
+}
+
+/// Which users count and why. `None` if everyone does, without a rule.
+pub(super) fn follow_up(board: &Scorecard) -> Option<String> {
+    let settings = board.follow_up?;
+    let minutes = board.counted.minutes.max(least_minutes(&board.primary));
+    let [counted, enrolled] = [minutes, 0].map(|own| users(&followed(&board.primary, own)));
+    let who = if counted == enrolled {
+        format!("all {} users", count(counted))
+    } else {
+        format!("the {} of {} users", count(counted), count(enrolled))
+    };
+    let (full, window, time) = (settings.full(), span(settings.window.into()), span(minutes.into()));
+    let is_cut = full.is_some_and(|full| full < settings.window);
+    let needed = match full.filter(|_| is_cut) {
+        Some(full) => format!("the minimum duration of {}", span(full.into())),
+        None => format!("the metric's window of {window}"),
+    };
+    let sooner = "so a variant that only converts sooner may look better.";
+    Some(match (board.counted.basis, full) {
+        (Basis::Complete, Some(0)) => format!(
+            "Every user counts at once, because the minimum duration is under a minute. Conversions can take up to \
+             {window}, {sooner}"
+        ),
+        (Basis::Complete, _) if is_cut => {
+            format!(
+                "Based on {who} followed for {needed}. That is less than the metric's window of {window}, {sooner}"
+            )
+        }
+        (Basis::Complete, _) => format!("Based on {who} followed for {needed}."),
+        (Basis::Shortened, _) => format!(
+            "Based on {who} followed for {time}: among users who completed {needed}, 98% of conversions came within \
+             that time. The interval allows for the other 2%."
+        ),
+        (Basis::DeclaredEnd | Basis::Everyone, _) => {
+            format!("Based on {who}, each followed since their first exposure.")
+        }
+        (Basis::CutShort, _) if minutes == 0 => {
+            format!("Early reading: follow-up ended before users had completed {needed}.")
+        }
+        (Basis::CutShort, _) => format!(
+            "Early reading: follow-up ended before enough users had completed {needed}. It shows {who} followed for \
+             at least {time}."
+        ),
+        (Basis::Early, None) if settings.has_ended => {
+            "Early reading: follow-up ended before the experiment's minimum duration.".to_owned()
+        }
+        (Basis::Early, None) => format!(
+            "Early reading: the metric's window is as long as the experiment, whose minimum duration ends at {}.",
+            timestamp(settings.declared_end_ms / 1_000 * 1_000)
+        ),
+        (Basis::Early, Some(_)) => format!(
+            "Early reading: a variant that only converts sooner looks better at first, so a verdict needs {USERS_MIN} \
+             users per variant, or half of a smaller audience, who have completed {needed}."
+        ),
+    })
+}
+
+/// How to read the numbers.
+pub(super) fn notes(board: &Scorecard) -> Vec<ResultNote> {
+    let mut notes = Vec::new();
+    let mut say = |id: &str, text: String| notes.push(ResultNote { id: id.to_owned(), text, blocks: false });
+    follow_up(board).into_iter().for_each(|text| say("follow_up", text));
+    let names = |holds: &dyn Fn(&Row) -> bool| {
+        let rows = board.rows.iter().filter(|row| holds(row)).map(|row| row.metric.metric.as_str());
+        Some(rows.collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+    };
+    let any = |row: &Row, holds: fn(&estimator::Estimate) -> bool| {
+        row.compared.iter().flatten().any(|own| holds(&own.estimate))
+    };
+    let first = board.primary.groups.first().map(|group| group.cohort);
+    if board.primary.groups.iter().any(|group| Some(group.cohort) != first) {
+        let text = "The weights changed, so lifts compare users who enrolled under the same weights. They can differ \
+                    from the ratio of the plain values.";
+        say("reallocated", text.to_owned());
+    }
+    if names(&|row| any(row, |own| own.omits_cohorts)).is_some() {
+        say(
+            "omitted",
+            "A comparison leaves out the users who enrolled while one of its variants had no traffic."
+                .to_owned(),
+        );
+    }
+    if let Some(names) = names(&|row| any(row, |own| own.unadjusted.is_some())) {
+        say(
+            "cuped",
+            format!(
+                "The lift in {names} is adjusted for what was known of each user before their exposure (CUPED)."
+            ),
+        );
+    }
+    if let Some(names) = names(&|row| row.result.early && !board.counted.is_early()) {
+        say(
+            "longer_window",
+            format!(
+                "Some users have not completed the longer window of {names}, so later events can change it."
+            ),
+        );
+    }
+    notes
+}

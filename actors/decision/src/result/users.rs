@@ -1,0 +1,211 @@
+//! Which users a result counts: those who have had time to convert.
+//!
+//! Counting everyone so far rewards a variant that only makes people convert sooner. So a user counts once their window is
+//! complete. If those users show that nearly all conversions come sooner, users count after that shorter time, and the
+//! intervals widen by what the remaining conversions could explain. Before any of that, a reading is early.
+
+use featureops_proto::v1::result_metric::Form;
+use featureops_proto::v1::{self, MetricSums, ResultMetric, SumsGroup};
+
+use crate::estimator::{self, Test, estimate};
+use crate::follow_up::timing::{self, Ages, UNSEEN_SHARE};
+use crate::verdict::USERS_MIN;
+
+const DEFAULT_WINDOW_MINUTES: u32 = 7 * 24 * 60;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Basis {
+    /// The experiment started below feature level 5, or the question is exploratory.
+    Everyone,
+    /// Their window, or the explicit minimum duration, is complete.
+    Complete,
+    /// They were followed for long enough to see nearly all conversions.
+    Shortened,
+    /// The window is as long as the experiment, whose declared end has come.
+    DeclaredEnd,
+    /// Everyone so far.
+    Early,
+    /// Follow-up ended too soon; this is the half that was followed longest.
+    CutShort,
+}
+
+/// The users who were followed for at least `minutes`, and why they count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Counted {
+    pub basis: Basis,
+    pub minutes: u32,
+}
+
+impl Counted {
+    pub const EVERYONE: Self = Self { basis: Basis::Everyone, minutes: 0 };
+
+    pub fn is_early(self) -> bool {
+        matches!(self.basis, Basis::Early | Basis::CutShort)
+    }
+
+    pub fn test(self, test: Test) -> Test {
+        Test { unseen: if self.basis == Basis::Shortened { UNSEEN_SHARE } else { 0.0 }, ..test }
+    }
+}
+
+/// How long a phase follows its users.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FollowUp {
+    /// Of the primary metric. 0: as long as the experiment.
+    pub window: u32,
+    /// An explicit minimum duration of under seven days.
+    limit: Option<u32>,
+    pub declared_end_ms: i64,
+    pub has_ended: bool,
+    /// Up to when users have been followed.
+    now_ms: i64,
+}
+
+pub(super) fn followed(sums: &MetricSums, minutes: u32) -> Vec<&SumsGroup> {
+    sums.groups.iter().filter(|group| group.followed_minutes >= minutes).collect()
+}
+
+pub(super) fn users_of(groups: &[&SumsGroup], arm: usize) -> u64 {
+    groups.iter().filter_map(|group| group.cells.get(arm)).fold(0, |sum, cell| sum.saturating_add(cell.users))
+}
+
+pub(super) fn users(groups: &[&SumsGroup]) -> u64 {
+    groups.iter().flat_map(|group| &group.cells).fold(0, |sum, cell| sum.saturating_add(cell.users))
+}
+
+fn arms(sums: &MetricSums) -> usize {
+    sums.groups.first().map_or(0, |group| group.cells.len())
+}
+
+/// Whether these users can speak for the variant: they are many, or at least half of a small audience.
+pub(super) fn represents(sums: &MetricSums, groups: &[&SumsGroup], arm: usize) -> bool {
+    let own = users_of(groups, arm);
+    own >= USERS_MIN || (own >= estimator::USERS_MIN && 2 * own >= users_of(&followed(sums, 0), arm))
+}
+
+/// Whether control and some treatment have enough users who were followed for so long.
+pub(super) fn is_enough(sums: &MetricSums, minutes: u32) -> bool {
+    let groups = followed(sums, minutes);
+    represents(sums, &groups, 0) && (1..arms(sums)).any(|arm| represents(sums, &groups, arm))
+}
+
+/// The longest follow-up, among those of the groups, that meets a condition.
+fn longest(sums: &MetricSums, holds: impl Fn(u32) -> bool) -> Option<u32> {
+    let mut times: Vec<u32> = sums.groups.iter().map(|group| group.followed_minutes).collect();
+    times.sort_unstable();
+    times.dedup();
+    times.into_iter().rfind(|minutes| holds(*minutes))
+}
+
+/// The least follow-up of a metric that only counts a later period, as retention does.
+pub(super) fn least_minutes(sums: &MetricSums) -> u32 {
+    match &sums.metric {
+        Some(own)
+            if own.start_minutes > 0 && own.window_minutes > 0 && is_enough(sums, own.window_minutes) =>
+        {
+            own.window_minutes
+        }
+        own => own.as_ref().map_or(0, |own| own.start_minutes),
+    }
+}
+
+impl FollowUp {
+    /// `None` for an experiment that started below feature level 5. `read_ms` is the time of the sums.
+    pub fn of(inputs: &v1::DecisionInputs, read_ms: i64) -> Option<Self> {
+        let (optimizer, settings) = (inputs.optimizer.as_ref()?, crate::follow_up::settings(inputs)?);
+        Some(Self {
+            window: settings.window_minutes,
+            limit: settings.limit_seconds.map(|seconds| u32::try_from(seconds / 60).unwrap_or(0)),
+            declared_end_ms: optimizer.earliest_promotion_ms,
+            has_ended: settings.end_ms != 0,
+            now_ms: if settings.end_ms == 0 { read_ms } else { settings.end_ms.min(read_ms) },
+        })
+    }
+
+    /// The window, or the explicit minimum duration if that is shorter. `None` for a window as long as the experiment.
+    pub fn full(&self) -> Option<u32> {
+        (self.window > 0).then(|| self.window.min(self.limit.unwrap_or(u32::MAX)))
+    }
+
+    /// The follow-up that a guardrail needs. A short minimum duration does not cut a window that was chosen to be longer.
+    pub fn of_guardrail(&self, metric: &ResultMetric) -> u32 {
+        let is_chosen =
+            metric.window_minutes > self.window && metric.window_minutes != DEFAULT_WINDOW_MINUTES;
+        metric.window_minutes.min(self.limit.filter(|_| !is_chosen).unwrap_or(u32::MAX))
+    }
+
+    /// When enough users will have been followed for so long, if enough have enrolled.
+    pub fn complete_ms(&self, sums: &MetricSums, minutes: u32) -> Option<i64> {
+        let so_far = longest(sums, |own| is_enough(sums, own))?;
+        Some((self.now_ms / 60_000 + i64::from(minutes) - i64::from(so_far)) * 60_000)
+    }
+
+    pub fn count(&self, primary: &MetricSums, test: Test) -> Counted {
+        let Some(full) = self.full() else {
+            let basis = if self.now_ms >= self.declared_end_ms { Basis::DeclaredEnd } else { Basis::Early };
+            return Counted { basis, minutes: 0 };
+        };
+        let counted = complete(primary, full, test);
+        let half = users(&followed(primary, 0)).div_ceil(2);
+        let is_minority = users(&followed(primary, counted.minutes)) < half;
+        if self.has_ended
+            && (counted.is_early() || (is_minority && decided(primary, counted, test).is_empty()))
+        {
+            let minutes = longest(primary, |own| users(&followed(primary, own)) >= half).unwrap_or(0);
+            return Counted { basis: Basis::CutShort, minutes };
+        }
+        counted
+    }
+
+    /// The follow-up from which variants that convert at different speeds can be compared. `None` if their speeds agree.
+    pub fn unbiased(&self, primary: &MetricSums) -> Option<u32> {
+        let full = self.full().filter(|full| *full > 0)?;
+        timing::differ(&ages(primary, full)).then(|| shorter(primary, full).unwrap_or(full))
+    }
+}
+
+fn ages(primary: &MetricSums, full: u32) -> Vec<Ages> {
+    let groups = followed(primary, full);
+    let of = |arm: usize| {
+        let cells = groups.iter().filter_map(move |group| group.cells.get(arm));
+        Ages::new(cells.map(|cell| (cell.events, cell.by_age.clone())).collect())
+    };
+    (0..arms(primary)).map(of).collect()
+}
+
+fn shorter(primary: &MetricSums, full: u32) -> Option<u32> {
+    // Only the ages of a ratio's numerator are known.
+    primary.metric.as_ref().filter(|own| own.form() != Form::Ratio)?;
+    timing::nearly_all_within(&ages(primary, full)).filter(|minutes| *minutes < full)
+}
+
+/// The treatments whose interval excludes 0, each with its estimate relative to the larger mean.
+fn decided(primary: &MetricSums, counted: Counted, test: Test) -> Vec<(usize, f64)> {
+    let groups = followed(primary, counted.minutes);
+    let of = |arm: usize| {
+        let found = estimate(primary, &groups, [0, arm])?;
+        let size = found.means.iter().fold(0.0, |most: f64, mean| most.max(mean.abs()));
+        (counted.test(test).of(&found, &found.effect)?.side() != 0.0)
+            .then(|| (arm, found.effect.estimate / size))
+    };
+    (1..arms(primary)).filter_map(of).collect()
+}
+
+fn complete(primary: &MetricSums, full: u32, test: Test) -> Counted {
+    let done = users(&followed(primary, full));
+    let is_everyone = full == 0 || (done > 0 && done == users(&followed(primary, 0)));
+    if !(is_everyone || is_enough(primary, full)) {
+        return Counted { basis: Basis::Early, minutes: 0 };
+    }
+    let complete = Counted { basis: Basis::Complete, minutes: full };
+    let Some(minutes) = shorter(primary, full).filter(|_| !is_everyone) else { return complete };
+    let shortened = Counted { basis: Basis::Shortened, minutes };
+    // An effect of about the margin's size shows only among complete users. They enrolled first and may differ from the rest,
+    // so they decide only where all users agree with them.
+    let among_all = decided(primary, Counted { basis: Basis::Complete, minutes }, test);
+    let agrees = |(arm, own): &(usize, f64)| {
+        among_all.iter().any(|(other, all)| other == arm && all * own > 0.0 && all.abs() < 2.0 * UNSEEN_SHARE)
+    };
+    let is_hidden = !among_all.is_empty() && decided(primary, shortened, test).is_empty();
+    if is_hidden && decided(primary, complete, test).iter().any(agrees) { complete } else { shortened }
+}

@@ -1,0 +1,283 @@
+//! From a scorecard to each treatment's reading and verdict. The first case of [`Ruling`] that holds decides.
+
+use featureops_proto::v1::arm_decision::Verdict;
+use featureops_proto::v1::experiment::Policy;
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::result_metric::Role;
+use featureops_proto::v1::{self, ExperimentResult, ResultNote, VariantResult};
+
+use super::{Context, Row, Scorecard, text};
+use crate::best::{Posterior, probability_best};
+use crate::confidence::planned;
+use crate::contrast::Contrast;
+use crate::error::InputError;
+use crate::estimator::ALPHA;
+use crate::harm::{self, Harm};
+use crate::policy::bandit::{self, Beliefs};
+use crate::policy::{engine, search};
+use crate::verdict::{ArmVerdict, Assessment};
+use crate::winner::P_BEST_MIN;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Ruling<'a> {
+    /// A guardrail stops it now.
+    Harmful(&'a Harm),
+    Tripped,
+    Retired,
+    Blocked(&'a ResultNote),
+    Early,
+    /// Too few users, or none differs from another.
+    Unmeasured,
+    Worse,
+    /// Worse overall, but a bandit has seen it lead since its users changed.
+    Recovering,
+    Inconclusive,
+    Mixed,
+    /// Better, and under suspicion by a guardrail.
+    Suspected(&'a Harm),
+    /// Better, and a search has more values to try.
+    Searching,
+    /// Better, but another treatment may be better still.
+    Contested,
+    Ship,
+}
+
+/// What the ledger and the experiment's settings add to the numbers.
+#[derive(Default)]
+pub(super) struct Oversight {
+    harms: Vec<Harm>,
+    beliefs: Option<Beliefs>,
+    block: Option<ResultNote>,
+    tripped: String,
+    retired: Vec<usize>,
+    /// A finished search's control and finalists.
+    contenders: Option<Vec<usize>>,
+    is_searching: bool,
+    /// Two equally good treatments never separate, so from the planned size on the leading one will do.
+    accepts_tie: bool,
+    policy: Policy,
+    is_over: bool,
+}
+
+impl Oversight {
+    pub fn of(
+        inputs: &v1::DecisionInputs,
+        context: &Context,
+        warnings: &[ResultNote],
+    ) -> Result<Self, InputError> {
+        Ok(Self {
+            harms: harm::findings(inputs)?,
+            beliefs: bandit::beliefs(inputs)?,
+            block: warnings.iter().find(|own| own.blocks).cloned(),
+            tripped: inputs.optimizer.as_ref().map(|own| own.tripped_variant.clone()).unwrap_or_default(),
+            retired: (1..inputs.arms.len()).filter(|arm| search::is_retired(inputs, *arm)).collect(),
+            contenders: search::contenders(inputs),
+            is_searching: engine::configuration(inputs)
+                .is_some_and(|(own, state)| !search::is_finished(own, state)),
+            accepts_tie: context.is_over || inputs.exposed_units >= planned(inputs.planned_units),
+            policy: inputs.policy(),
+            is_over: context.is_over,
+        })
+    }
+
+    fn harm(&self, arm: usize) -> Option<&Harm> {
+        self.harms.iter().find(|harm| harm.arm == arm)
+    }
+
+    /// The ruling, as if the variant had no rivals.
+    fn rule(&self, board: &Scorecard, arm: usize, is_harmed: bool) -> Ruling<'_> {
+        let primary = board.rows.first();
+        let side = primary.and_then(|row| Some(row.of(arm)?.tested?.side() * row.direction()));
+        let has_recovered = self.policy == Policy::Thompson
+            && self.beliefs.as_ref().is_some_and(|own| own.leader == arm && own.dropped > 0);
+        match (self.harm(arm), &self.block, side) {
+            (Some(harm), ..) if harm.trips() => Ruling::Harmful(harm),
+            _ if board.variants.get(arm) == Some(&self.tripped) => Ruling::Tripped,
+            _ if self.retired.contains(&arm) => Ruling::Retired,
+            (_, Some(block), _) => Ruling::Blocked(block),
+            _ if board.is_early_for(arm) => Ruling::Early,
+            (.., None) => Ruling::Unmeasured,
+            (.., Some(side)) if side < 0.0 && has_recovered => Ruling::Recovering,
+            (.., Some(side)) if side < 0.0 => Ruling::Worse,
+            (.., Some(0.0)) => Ruling::Inconclusive,
+            _ if is_harmed => Ruling::Mixed,
+            (Some(harm), ..) => Ruling::Suspected(harm),
+            _ if self.is_searching => Ruling::Searching,
+            _ => Ruling::Ship,
+        }
+    }
+
+    /// The one variant to ship among those that could.
+    fn winner(&self, primary: &Row, rulings: &[Ruling<'_>]) -> Option<usize> {
+        let competes = |arm: &usize| self.contenders.as_ref().is_none_or(|own| own.contains(arm));
+        let among = |wanted: fn(&Ruling<'_>) -> bool| -> Vec<usize> {
+            (1..).zip(rulings).filter(|(_, own)| wanted(own)).map(|(arm, _)| arm).filter(competes).collect()
+        };
+        let gain = |arm: &usize| gain(primary, *arm);
+        let best =
+            among(|own| *own == Ruling::Ship).into_iter().max_by(|a, b| gain(a).total_cmp(&gain(b)))?;
+        let rivals = among(|own| matches!(own, Ruling::Ship | Ruling::Inconclusive));
+        (self.accepts_tie || chance_of_best(primary, best, &rivals) >= P_BEST_MIN).then_some(best)
+    }
+}
+
+impl Ruling<'_> {
+    fn reading(self, has_estimate: bool) -> Reading {
+        match self {
+            Self::Harmful(_) | Self::Tripped | Self::Retired | Self::Worse | Self::Recovering => {
+                Reading::Worse
+            }
+            Self::Blocked(_) => Reading::Blocked,
+            Self::Early => Reading::Early,
+            Self::Unmeasured if !has_estimate => Reading::Early,
+            Self::Unmeasured | Self::Inconclusive => Reading::Inconclusive,
+            Self::Mixed => Reading::Mixed,
+            Self::Suspected(_) | Self::Searching | Self::Contested | Self::Ship => Reading::Better,
+        }
+    }
+
+    fn verdict(self) -> Verdict {
+        match self {
+            Self::Harmful(_) | Self::Tripped | Self::Retired | Self::Worse => Verdict::Kill,
+            Self::Blocked(_) => Verdict::Blocked,
+            Self::Ship => Verdict::Ship,
+            _ => Verdict::KeepRunning,
+        }
+    }
+}
+
+/// The difference from control, positive when it is better.
+fn gain(row: &Row, arm: usize) -> f64 {
+    row.of(arm).map_or(f64::NEG_INFINITY, |own| own.estimate.effect.estimate * row.direction())
+}
+
+/// The log of the e-value against "no better than control".
+pub(super) fn ln_evidence(row: &Row, arm: usize) -> f64 {
+    match row.of(arm).and_then(|own| own.tested) {
+        Some(tested) if gain(row, arm) > 0.0 => tested.ln_evidence + std::f64::consts::LN_2,
+        Some(tested) => -tested.ln_evidence.abs(),
+        None => 0.0,
+    }
+}
+
+/// The probability that a treatment is the best of these treatments.
+pub(super) fn chance_of_best(row: &Row, arm: usize, treatments: &[usize]) -> f64 {
+    let posterior = |own: &usize| {
+        let effect = row.of(*own)?.estimate.effect;
+        let [_, variance] = effect.parts;
+        let sd = libm::sqrt(if variance > 0.0 { variance } else { effect.variance });
+        (sd > 0.0).then_some((*own, Posterior::Normal { mean: gain(row, *own), sd }))
+    };
+    let (arms, posteriors): (Vec<usize>, Vec<Posterior>) = treatments.iter().filter_map(posterior).unzip();
+    let chances = if arms.len() == 1 { Some(vec![1.0]) } else { probability_best(&posteriors, false) };
+    arms.iter()
+        .zip(chances.unwrap_or_default())
+        .find(|(own, _)| **own == arm)
+        .map_or(0.0, |(_, chance)| chance)
+}
+
+fn contrast(row: &Row, arm: usize) -> Option<Contrast> {
+    let found = &row.of(arm)?.estimate;
+    let ([control, mean], effect) = (found.means, found.effect);
+    Some(Contrast {
+        difference: effect.estimate,
+        variance: effect.variance,
+        null_variance: effect.variance,
+        effective_units: found.effective_users,
+        mean,
+        control,
+    })
+}
+
+/// The order in which readings compete for the headline.
+fn prominence(reading: Reading) -> u8 {
+    match reading {
+        Reading::Blocked => 6,
+        Reading::Better => 5,
+        Reading::Mixed => 4,
+        Reading::Inconclusive => 3,
+        Reading::Early => 2,
+        Reading::Worse | Reading::Unspecified => 1,
+    }
+}
+
+/// Adds readings, verdicts and the headline to the result. Also returns each variant's harmed rows.
+pub(super) fn decide(
+    board: &Scorecard,
+    oversight: Oversight,
+    result: &mut ExperimentResult,
+) -> (Assessment, Vec<Vec<usize>>) {
+    let harmed_rows = |arm: usize| {
+        (1..board.rows.len()).filter(move |at| board.rows.get(*at).is_some_and(|row| row.is_harmed(arm)))
+    };
+    let harmed: Vec<Vec<usize>> = (0..board.variants.len()).map(|arm| harmed_rows(arm).collect()).collect();
+    let rule = |(arm, harmed): (usize, &Vec<usize>)| oversight.rule(board, arm, !harmed.is_empty());
+    let rulings: Vec<Ruling<'_>> = harmed.iter().enumerate().skip(1).map(rule).collect();
+    let treatments = rulings.len().max(1) as f64;
+    let ln_threshold = -libm::log(ALPHA / 2.0 / treatments);
+    let (mut arms, mut holds) = (Vec::new(), Vec::new());
+    let primary = board.rows.first();
+    let winner = primary.and_then(|row| oversight.winner(row, &rulings));
+    for ((arm, ruling), variant) in (1..).zip(rulings).zip(board.variants.iter().skip(1)) {
+        let ruling = if ruling == Ruling::Ship && winner != Some(arm) { Ruling::Contested } else { ruling };
+        let contrast = primary.and_then(|row| contrast(row, arm));
+        let reading = ruling.reading(contrast.is_some());
+        // Before users have had time to convert, only guardrails may speak.
+        let is_told = |row: &&Row| match reading {
+            Reading::Blocked => false,
+            Reading::Early => row.metric.role() == Role::Guardrail,
+            _ => true,
+        };
+        let told: Vec<&Row> = harmed_rows(arm).filter_map(|at| board.rows.get(at)).filter(is_told).collect();
+        let reason = text::variant(board, arm, ruling, (&told, oversight.harm(arm)), oversight.is_over);
+        let verdict = match ruling.verdict() {
+            Verdict::KeepRunning if oversight.is_over && reading != Reading::Mixed => Verdict::Iterate,
+            verdict => verdict,
+        };
+        result.variants.push(VariantResult {
+            variant: variant.clone(),
+            reading: reading.into(),
+            verdict: verdict.as_str_name().to_ascii_lowercase(),
+            text: reason.clone(),
+            harmed_metrics: told.iter().map(|row| row.metric.metric.clone()).collect(),
+        });
+        for row in &mut result.metrics {
+            let is_guardrail = row.metric.as_ref().is_some_and(|own| own.role() == Role::Guardrail);
+            let is_withheld = reading == Reading::Blocked || (reading == Reading::Early && !is_guardrail);
+            row.cells
+                .get_mut(arm)
+                .filter(|_| is_withheld)
+                .into_iter()
+                .for_each(|cell| cell.set_reading(reading));
+        }
+        // A mixed variant gains no traffic from a bandit. A ramp's steps were chosen by a person.
+        if let Some(row) =
+            told.first().filter(|_| ruling == Ruling::Mixed && oversight.policy != Policy::Ramp)
+        {
+            let lift = row.result.cells.get(arm).map_or(0.0, |cell| cell.lift().abs());
+            holds.push(Harm {
+                arm,
+                metric: row.metric.metric.clone(),
+                harm: lift,
+                limit: row.metric.limit,
+                ln_evidence: 0.0,
+                ln_threshold: f64::INFINITY,
+                text: text::harm_text(&row.result, arm),
+            });
+        }
+        let ln_evidence =
+            primary.filter(|_| reading != Reading::Early).map_or(0.0, |row| ln_evidence(row, arm));
+        arms.push(ArmVerdict { arm, verdict: ruling.verdict(), reason, contrast, ln_evidence });
+    }
+    let rank = |arm: usize, own: &VariantResult| {
+        (prominence(own.reading()), winner == Some(arm), primary.map_or(0.0, |row| gain(row, arm)))
+    };
+    let ranked = (1..).zip(&result.variants).map(|(arm, own)| (rank(arm, own), own));
+    if let Some((_, leader)) = ranked.reduce(|best, next| if next.0 > best.0 { next } else { best }) {
+        (result.reading, result.variant) = (leader.reading, leader.variant.clone());
+        result.headline.clone_from(&leader.text);
+    }
+    let Oversight { mut harms, beliefs, .. } = oversight;
+    harms.extend(holds);
+    (Assessment { arms, harms, beliefs, ln_threshold }, harmed)
+}
