@@ -21,7 +21,7 @@ pub struct McpArgs {
 pub async fn run(session: &Session, args: McpArgs) -> Result<(), Failure> {
     let settings = &session.settings;
     let server = featureops_mcp::Server {
-        channel: session.client.channel(),
+        channel: session.client.channel()?,
         environment: settings.environment.clone(),
         agent: settings.principal.strip_prefix("agent:").unwrap_or("mcp").to_owned(),
         authorization: settings.token.as_ref().map(Token::bearer).transpose()?,

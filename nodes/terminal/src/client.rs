@@ -97,8 +97,15 @@ impl Client {
         })
     }
 
-    pub fn channel(&self) -> Channel {
-        self.channel.clone()
+    /// The channel for any request. It is withheld while a change is recorded, so that no write can be sent.
+    pub fn channel(&self) -> Result<Channel, Failure> {
+        if self.recording.is_some() { Err(crate::recording::unsupported()) } else { Ok(self.channel.clone()) }
+    }
+
+    /// Where writes go instead of to the node, if a change is being recorded.
+    #[must_use]
+    pub fn recording(&self) -> Option<&crate::recording::Recording> {
+        self.recording.as_ref()
     }
 
     /// A read: repeated while the server is unavailable.
@@ -120,11 +127,7 @@ impl Client {
         F: Fn(Channel, Request<M>) -> Fut + Send,
         Fut: Future<Output = Result<Response<R>, Status>> + Send,
     {
-        if self.recording.is_some() {
-            return Err(crate::recording::unsupported());
-        }
-        let repeat_with = format!("retry with --request-id {request_id}; it takes effect only once");
-        self.call(Intent::Write { repeat_with: &repeat_with }, message, call).await
+        self.call(Intent::Write { repeat_with: &retry_hint(request_id) }, message, call).await
     }
 
     /// A write that can be an operation of a change request. While one is recorded, nothing is sent and the answer is empty.
@@ -138,9 +141,25 @@ impl Client {
         F: Fn(Channel, Request<M>) -> Fut + Send,
         Fut: Future<Output = Result<Response<R>, Status>> + Send,
     {
+        self.change_with_hint(&retry_hint(request_id), message, call).await
+    }
+
+    /// As [`Client::change`], with the caller's own advice on how to repeat it.
+    pub async fn change_with_hint<M, R, F, Fut>(
+        &self,
+        repeat_with: &str,
+        message: M,
+        call: F,
+    ) -> Result<R, Failure>
+    where
+        M: Clone + Send + 'static,
+        R: Default + Send + 'static,
+        F: Fn(Channel, Request<M>) -> Fut + Send,
+        Fut: Future<Output = Result<Response<R>, Status>> + Send,
+    {
         match &self.recording {
             Some(recording) => recording.add(&message).map(|()| R::default()),
-            None => self.write(request_id, message, call).await,
+            None => self.call(Intent::Write { repeat_with }, message, call).await,
         }
     }
 
@@ -170,6 +189,10 @@ impl Client {
     }
 
     async fn attempts(&self, intent: Intent<'_>, mut call: Attempt<'_>) -> Result<Answer, Failure> {
+        let channel = match intent {
+            Intent::Read => self.channel.clone(),
+            Intent::Write { .. } => self.channel()?,
+        };
         let deadline = tokio::time::Instant::now() + self.timeout;
         let mut may_have_arrived = false;
         let mut backoff = FIRST_BACKOFF;
@@ -179,7 +202,7 @@ impl Client {
             let left = deadline.saturating_duration_since(began);
             let mut request = self.request(());
             request.set_timeout(left.max(Duration::from_millis(1)));
-            let answer = tokio::time::timeout(left + GRACE, call(self.channel.clone(), request)).await;
+            let answer = tokio::time::timeout(left + GRACE, call(channel.clone(), request)).await;
             let status = match answer {
                 Ok(Ok(response)) => {
                     // What was written is answered by the log itself.
@@ -214,7 +237,7 @@ impl Client {
         F: FnOnce(Channel, Request<M>) -> Fut,
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
-        let answer = call(self.channel.clone(), self.request(message)).await;
+        let answer = call(self.channel()?, self.request(message)).await;
         let response = answer.map_err(|status| self.failure(Intent::Read, &status, false))?;
         self.warn_if_stale(response.metadata());
         Ok(response.into_inner())
@@ -307,6 +330,10 @@ impl Client {
             _ => Failure::from_status(status),
         }
     }
+}
+
+fn retry_hint(request_id: &str) -> String {
+    format!("retry with --request-id {request_id}; it takes effect only once")
 }
 
 /// The connection broke under the request; an answer of the server has no source.
@@ -462,6 +489,29 @@ mod tests {
             .await
             .unwrap_err();
         assert_eq!(read.exit, Exit::Unavailable, "{read:?}");
+    }
+
+    #[tokio::test]
+    async fn a_recording_client_sends_no_write() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client =
+            Client::new(&settings(&format!("http://{}", listener.local_addr().unwrap()))).unwrap();
+        let recording = crate::recording::Recording::default();
+        client.recording = Some(recording.clone());
+        let sent = AtomicBool::new(false);
+        let call = |_, _: Request<v1::SetFlagRequest>| {
+            sent.store(true, Ordering::Relaxed);
+            async { Ok(Response::new(())) }
+        };
+        let request = v1::SetFlagRequest::default;
+        assert!(client.write("id", request(), call).await.is_err());
+        assert!(client.call(Intent::Write { repeat_with: "" }, request(), call).await.is_err());
+        assert!(client.stream(request(), call).await.is_err());
+        assert!(client.channel().is_err());
+        let dry_run = v1::SetFlagRequest { validate_only: true, ..request() };
+        assert!(client.change("id", dry_run, call).await.unwrap_err().message.contains("before the --"));
+        client.change("id", request(), call).await.unwrap();
+        assert_eq!((sent.load(Ordering::Relaxed), recording.take().len()), (false, 1));
     }
 
     #[test]

@@ -8,12 +8,19 @@ use featureops_proto::v1::{self, AskStep};
 
 use crate::failure::Failure;
 
+/// As many as a change request takes.
+const MAX_OPERATIONS: usize = 64;
+
 #[derive(Debug, Clone, Default)]
 pub struct Recording(Arc<Mutex<Vec<AskStep>>>);
 
+/// The request as an operation, and whether it is a dry run.
 macro_rules! operation_of {
     ($request:ident: $($variant:ident $kind:ident),*) => {
-        None$(.or_else(|| $request.downcast_ref::<v1::$kind>().cloned().map(Operation::$variant)))*
+        None$(.or_else(|| {
+            let request = $request.downcast_ref::<v1::$kind>()?;
+            Some((Operation::$variant(request.clone()), request.validate_only))
+        }))*
     };
 }
 
@@ -29,8 +36,22 @@ impl Recording {
             SetEnvironment SetEnvironmentRequest, ImportFlags ImportFlagsRequest, PromoteFlags PromoteFlagsRequest,
             CreateCampaign CreateCampaignRequest
         );
-        let step = AskStep { description: String::new(), request: Some(operation.ok_or_else(unsupported)?) };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(step);
+        let (operation, dry_run) = operation.ok_or_else(unsupported)?;
+        self.push(operation, dry_run)
+    }
+
+    /// Adds an operation. A dry run is refused, because the change would apply it for real.
+    pub fn push(&self, operation: Operation, dry_run: bool) -> Result<(), Failure> {
+        if dry_run {
+            return Err(Failure::usage("put --dry-run before the --; it applies to the whole change"));
+        }
+        let mut steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if steps.len() == MAX_OPERATIONS {
+            let message =
+                format!("a change holds at most {MAX_OPERATIONS} writes; submit it in several parts");
+            return Err(Failure::usage(message));
+        }
+        steps.push(AskStep { description: String::new(), request: Some(operation) });
         Ok(())
     }
 

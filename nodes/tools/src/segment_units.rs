@@ -14,7 +14,6 @@ use featureops_evaluation::limits::MAX_UNIT_BYTES;
 use featureops_proto::Collection::Segments;
 use featureops_proto::v1;
 
-use crate::client::Intent;
 use crate::failure::Failure;
 use crate::page::Tone;
 use crate::render::{count_text, key_of, plural};
@@ -152,13 +151,9 @@ impl Sending<'_> {
             validate_only: self.dry_run,
         };
         let way_out = format!("repeat the command with --request-id {}: it takes effect once", self.id);
-        let call = self.session.client.call(
-            Intent::Write { repeat_with: &way_out },
-            request,
-            |channel, request| async move {
-                SegmentServiceClient::new(channel).update_segment_units(request).await
-            },
-        );
+        let call = self.session.client.change_with_hint(&way_out, request, |channel, request| async move {
+            SegmentServiceClient::new(channel).update_segment_units(request).await
+        });
         let told = call.await.map_err(|failure| self.so_far(failure))?;
         self.told.added += told.added;
         self.told.removed += told.removed;
@@ -166,15 +161,20 @@ impl Sending<'_> {
         let before = self.sent;
         self.chunks += 1;
         self.sent += count;
-        if before / PROGRESS_UNITS != self.sent / PROGRESS_UNITS {
+        if before / PROGRESS_UNITS != self.sent / PROGRESS_UNITS && self.is_sending() {
             progress(&format!("{} units sent", count_text(self.sent)));
         }
         Ok(())
     }
 
+    /// False while a change request is recorded.
+    fn is_sending(&self) -> bool {
+        self.session.client.recording().is_none()
+    }
+
     fn so_far(&self, failure: Failure) -> Failure {
         match self.sent {
-            0 => failure,
+            sent if sent == 0 || !self.is_sending() => failure,
             sent => failure.note(format!(
                 "{} units were already processed; it is safe to send them again",
                 count_text(sent)

@@ -111,6 +111,7 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
         request_timeout: TIMEOUT,
     })?;
     let mut tour = Tour {
+        channel: session.client.channel()?,
         session,
         host: Arc::clone(node.host()),
         clock,
@@ -163,6 +164,7 @@ async fn present(args: &DemoArgs, node: &Node, clock: Arc<PastClock>) -> Result<
 /// What the parts of the tour share.
 pub struct Tour {
     session: Session,
+    channel: Channel,
     host: Arc<Host>,
     clock: Arc<PastClock>,
     screen: Screen,
@@ -187,7 +189,7 @@ enum Shown {
 
 impl Tour {
     fn channel(&self) -> Channel {
-        self.session.client.channel()
+        self.channel.clone()
     }
 
     fn check(&mut self, holds: bool, expectation: &'static str) {
