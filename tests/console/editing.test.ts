@@ -38,6 +38,28 @@ test("create a flag, add a rule, explain it and revert it", async () => {
   assert.equal(await node.variant("checkout", { country: "AT" }), "off");
 });
 
+test("a string is served as typed, and saving other settings leaves it alone", async () => {
+  await tab.go("new/flags");
+  await tab.fill({ Key: "size", Type: "String" });
+  const variants = { small: "small", padded: "\n  two\nlines " };
+  for (const [index, [name, value]] of Object.entries(variants).entries()) {
+    await tab.page.getByLabel("Variant name").nth(index).fill(name);
+    const field = tab.page.getByLabel("Variant value").nth(index);
+    assert.equal(await field.inputValue(), "");
+    await field.fill(value);
+  }
+  await tab.press("Create flag");
+  await tab.see("Flag created");
+
+  await tab.go("flags/size/settings");
+  await tab.fill({ Owner: "growth" });
+  await tab.press("Review changes");
+  await tab.press("Save changes");
+  await tab.see("Changes saved");
+  const flag = await node.call("FlagService/GetFlag", { name: `${PRODUCTION}/flags/size` });
+  assert.deepEqual([flag.owner, flag.variants], ["growth", variants]);
+});
+
 test("a decision appears without a reload, and is approved and reverted", async () => {
   await node.setFlag("search");
   await tab.go("decisions");

@@ -91,7 +91,7 @@ impl<'a> Field<'a> {
     }
 
     pub fn area(self) -> Markup {
-        self.around(html! { textarea name=(self.name) aria-invalid=[self.error.and(Some("true"))] rows="3" placeholder=(self.example) required[self.required] { "\n" (self.value()) } })
+        self.around(html! { textarea name=(self.name) aria-invalid=[self.error.and(Some("true"))] rows="3" placeholder=(self.example) required[self.required] { (area_text(self.value())) } })
     }
 
     fn value(&self) -> &str {
@@ -188,6 +188,21 @@ impl Context {
                     (submit(action, label, if style == "danger" { style } else { "primary" }))
                 }
             })) }
+        }
+    }
+}
+
+/// The content of a `textarea`. Browsers drop one leading line break, so a text that starts with one needs another.
+pub fn area_text(text: impl Render) -> Markup {
+    html! { "\n" (text) }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_text_area_holds_its_text_and_one_line_break() {
+        for text in ["small", "  indented", "\nsecond line", ""] {
+            assert_eq!(super::area_text(text).into_string(), format!("\n{text}"));
         }
     }
 }

@@ -6,7 +6,7 @@ pub mod layout;
 pub mod text;
 pub mod wording;
 
-pub use fields::{field_error, file_picker, hidden, hidden_message, options, submit, suggestions};
+pub use fields::{area_text, field_error, file_picker, hidden, hidden_message, options, submit, suggestions};
 pub use layout::Page;
 use maud::{Markup, Render, html};
 use tonic::Status;

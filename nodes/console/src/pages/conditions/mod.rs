@@ -181,7 +181,7 @@ pub fn fields(
                     @for (kind, label) in KINDS { option value=(label) selected[kind == condition.kind] { (label) } }
                 }
                 button.quiet name="action" value={ (prefix) ":" (index) } aria-label="Remove condition" formnovalidate { "×" }
-                textarea name=(name("values")) rows="1" placeholder="Values, separated by commas or lines" aria-label="Values" aria-invalid=[error.and(Some("true"))] { "\n" (condition.values) }
+                textarea name=(name("values")) rows="1" placeholder="Values, separated by commas or lines" aria-label="Values" aria-invalid=[error.and(Some("true"))] { (ui::area_text(&condition.values)) }
                 div.values data-check=(name(&index.to_string())) aria-live="polite" { (chips(known, condition, error)) }
             }
         }

@@ -88,7 +88,7 @@ pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             p.muted { "These users get a variant whatever the rules say, and take part in no experiment. Separate keys with commas or lines." }
             @for (variant, users) in &forced {
                 (hidden("forced_variant", variant))
-                label.field { span { "Always " (variant) " for" } textarea name="forced" rows="1" { "\n" (users) } }
+                label.field { span { "Always " (variant) " for" } textarea name="forced" rows="1" { (ui::area_text(users)) } }
             }
             (ui::field_error(cx.error_of("forced")))
         })) }

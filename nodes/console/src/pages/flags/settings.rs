@@ -57,8 +57,7 @@ pub fn variant_fields(cx: &Context, mut variants: Vec<(String, String)>, hint: &
     html! {
         @for (name, value) in &variants { div.pair {
             input name="variant" value=(name) aria-label="Variant name" placeholder="Name";
-            textarea name="value" rows=(value.lines().count().clamp(1, 12)) aria-label="Variant value" placeholder="Value" { "
-    " (value) }
+            textarea name="value" rows=(value.lines().count().clamp(1, 12)) aria-label="Variant value" placeholder="Value" { (ui::area_text(value)) }
         } }
         (ui::field_error(cx.error_of("variants")))
         div.actions { button.quiet name="action" value="add-variant" formnovalidate { "+ Add variant" } small { (hint) } }
