@@ -2,12 +2,14 @@
 
 use clap::{Args, Subcommand};
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
+use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::{self, ChangeRequest};
 use featureops_terminal::recording::Recording;
 use featureops_text::words;
 use prost_types::Timestamp;
 
+use crate::experiment::{results, status};
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
 use crate::render::{key_of, word_of};
@@ -59,7 +61,7 @@ pub enum ChangeCommand {
 #[command(after_help = "Examples:
   featureops change submit --reason 'Beta is stable' -- flag set checkout --update --default on
   featureops change submit --reason Launch --at +2h -- flag set checkout --update --default on
-  featureops change submit --reason 'New testers' -- segment add beta ann + segment remove beta bob")]
+  featureops change submit --reason 'New testers' -- segment add beta --unit ann + segment remove beta --unit bob")]
 pub struct SubmitArgs {
     /// Why, for the reviewer and the audit log.
     #[arg(long)]
@@ -154,7 +156,24 @@ pub async fn run(session: &Session, command: ChangeCommand) -> Result<(), Failur
     session.show(&change, |page| {
         describe(page, &change);
         write.iter().for_each(|write| rehearsed(page, write));
-    })
+    })?;
+    if write.is_none() && change.state() == State::Pending {
+        warn_of_shipping(session, &change).await;
+    }
+    Ok(())
+}
+
+/// Tells a reviewer what speaks against the variants that the change ships.
+async fn warn_of_shipping(session: &Session, change: &ChangeRequest) {
+    for step in &change.operations {
+        if let Some(Operation::StopExperiment(v1::StopExperimentRequest {
+            name, serve: Some(variant), ..
+        })) = &step.request
+            && let Ok(status) = status::fetch(session, name).await
+        {
+            results::warn_of_shipping(&results::of_status(&status), variant);
+        }
+    }
 }
 
 async fn submit(session: &Session, args: &SubmitArgs) -> Result<ChangeRequest, Failure> {
@@ -162,31 +181,59 @@ async fn submit(session: &Session, args: &SubmitArgs) -> Result<ChangeRequest, F
     for words in args.commands.split(|word| word == AND) {
         Box::pin(crate::record(&session.recording_into(&recording), words)).await?;
     }
-    let (request_id, operations) = (args.write.id()?, recording.take());
+    let operations = recording.take();
     if operations.is_empty() {
         return Err(Failure::usage("these commands change nothing"));
     }
-    // A retry with the same request id must name the same change.
-    let id = args
-        .id
-        .clone()
-        .unwrap_or_else(|| format!("{:010x}", xxhash_rust::xxh3::xxh3_64(request_id.as_bytes()) >> 24));
-    let etag = if args.replace { get(session, &id).await?.etag } else { String::new() };
+    let replaced = args.id.as_ref().filter(|_| args.replace);
+    let etag = if let Some(id) = replaced { get(session, id).await?.etag } else { String::new() };
     let change = ChangeRequest {
-        name: name(session, &id),
+        name: args.id.as_ref().map(|id| name(session, id)).unwrap_or_default(),
         reason: args.reason.clone(),
         operations,
         apply_time: args.at,
         request_approval: args.request_approval,
+        etag,
         ..ChangeRequest::default()
     };
+    send(session, change, &args.write).await
+}
+
+/// Submits a change. Without a name it gets one, and with an etag it replaces the stored change.
+pub async fn send(
+    session: &Session,
+    mut change: ChangeRequest,
+    write: &WriteArgs,
+) -> Result<ChangeRequest, Failure> {
+    let request_id = write.id()?;
+    if change.name.is_empty() {
+        // A retry with the same request id must name the same change.
+        change.name =
+            name(session, &format!("{:010x}", xxhash_rust::xxh3::xxh3_64(request_id.as_bytes()) >> 24));
+    }
     let request = v1::SubmitChangeRequest {
+        etag: std::mem::take(&mut change.etag),
         change: Some(change),
-        etag,
         request_id: request_id.clone(),
-        validate_only: args.write.dry_run,
+        validate_only: write.dry_run,
     };
     session.client.write(&request_id, request, method!(submit_change)).await
+}
+
+/// The newest changes to a flag that wait for approval, with their operations.
+pub async fn pending(session: &Session, flag: &str) -> Result<Vec<ChangeRequest>, Failure> {
+    let request = v1::ListChangesRequest {
+        parent: session.parent(),
+        flag: flag.to_owned(),
+        state: State::Pending.into(),
+        page_size: 20,
+        page_token: String::new(),
+    };
+    let mut changes = Vec::new();
+    for listed in session.client.read(request, method!(list_changes)).await?.changes {
+        changes.push(get(session, &listed.name).await?);
+    }
+    Ok(changes)
 }
 
 fn review_request(
@@ -242,7 +289,7 @@ fn row(change: &ChangeRequest) -> Vec<Cell> {
     .into()
 }
 
-fn describe(page: &mut Page, change: &ChangeRequest) {
+pub fn describe(page: &mut Page, change: &ChangeRequest) {
     let (review, id) = (change.review.clone().unwrap_or_default(), key_of(&change.name));
     page.heading(&format!("Change {id}: {}", review.summary));
     page.facts([

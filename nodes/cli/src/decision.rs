@@ -11,7 +11,7 @@ use featureops_proto::Name;
 use featureops_proto::v1;
 
 use super::autonomy::level_text;
-use super::experiment::{self, phases};
+use super::experiment::{self, phases, results};
 use super::failure::{Exit, Failure};
 use super::listing::{listed, parse_limit};
 use super::page::{Cell, Tone};
@@ -79,7 +79,14 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
         DecisionCommand::List { flag, status, limit } => list(session, flag, status, limit).await,
         DecisionCommand::Show { number } => {
             let decision = fetch(session, &number).await?;
-            session.show(&decision, |page| describe(page, &decision))
+            let status = promoted_status(session, &decision).await;
+            session.show(&decision, |page| {
+                describe(page, &decision);
+                if let Some(status) = &status {
+                    page.heading(&format!("Experiment {} now", key_of(&decision.experiment)));
+                    results::describe(page, &results::of_status(status), status.log_time);
+                }
+            })
         }
         DecisionCommand::Explain { number } => {
             let decision = fetch(session, &number).await?;
@@ -87,6 +94,11 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
         }
         DecisionCommand::Approve(args) => {
             let (name, id) = (session.name(Decisions, &args.number)?, args.write.id()?);
+            // Read first, because a promotion closes the windows that are still open.
+            let before = match fetch(session, &args.number).await {
+                Ok(proposal) => promoted_status(session, &proposal).await,
+                Err(_) => None,
+            };
             let request = v1::ApproveDecisionRequest {
                 name,
                 note: args.note,
@@ -100,6 +112,9 @@ pub async fn run(session: &Session, command: DecisionCommand) -> Result<(), Fail
                 })
                 .await?;
             resolved(session, &decision, args.write.dry_run)?;
+            if let Some(status) = &before {
+                results::warn_of_shipping(&results::of_status(status), &decision.variant);
+            }
             if decision.action() == v1::decision::Action::Promote {
                 let experiment = key_of(&decision.experiment);
                 crate::experiment::check::warn_of_partial_shipping(session, experiment, &decision.variant)
@@ -178,9 +193,18 @@ fn flag_of(decision: &v1::Decision) -> String {
 
 /// `None` if the decision has no experiment, or it cannot be read.
 async fn experiment_of(session: &Session, decision: &v1::Decision) -> Option<v1::Experiment> {
+    experiment::fetch(session, &experiment_name(decision)?).await.ok()
+}
+
+/// The status of a promotion's experiment. `None` for other decisions, or if it cannot be read.
+async fn promoted_status(session: &Session, decision: &v1::Decision) -> Option<v1::ExperimentStatus> {
+    let name = experiment_name(decision).filter(|_| decision.action() == v1::decision::Action::Promote)?;
+    experiment::status::fetch(session, &name).await.ok()
+}
+
+fn experiment_name(decision: &v1::Decision) -> Option<String> {
     let environment = Name::parse(&decision.name, Decisions).ok()?.environment;
-    let name = Name::format(environment, Experiments, key_of(&decision.experiment));
-    experiment::fetch(session, &name).await.ok()
+    Some(Name::format(environment, Experiments, key_of(&decision.experiment)))
 }
 
 /// Whether reverting the decision began a new phase of the experiment, or in a dry run would.

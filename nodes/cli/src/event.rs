@@ -31,15 +31,18 @@ pub enum EventCommand {
 pub async fn run(session: &Session, command: EventCommand) -> Result<(), Failure> {
     match command {
         EventCommand::List => {
-            let call = |channel, request| async move {
-                HistoryServiceClient::new(channel).list_events(request).await
-            };
-            let listed =
-                session.client.read(v1::ListEventsRequest { parent: session.parent() }, call).await?;
+            let listed = received(session).await?;
             session.show(&listed, |page| describe(page, &listed))
         }
         EventCommand::Tail { name, follow } => tail(session, name.as_deref(), follow).await,
     }
+}
+
+/// The event names that have arrived.
+pub async fn received(session: &Session) -> Result<v1::ListEventsResponse, Failure> {
+    let call =
+        |channel, request| async move { HistoryServiceClient::new(channel).list_events(request).await };
+    session.client.read(v1::ListEventsRequest { parent: session.parent() }, call).await
 }
 
 fn verdict_text(verdict: v1::Verdict) -> String {

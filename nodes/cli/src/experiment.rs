@@ -1,4 +1,4 @@
-//! `experiment create|edit|discard|start|pause|stop|status|analyze|series|sample|list|get|set-allocation|layer-share`.
+//! `experiment run|create|edit|discard|start|pause|stop|status|analyze|series|sample|list|get|set-allocation|layer-share`.
 
 mod allocation;
 pub mod analyze;
@@ -9,7 +9,8 @@ mod end;
 pub mod phases;
 pub mod policy;
 pub mod ramp;
-mod results;
+pub mod results;
+mod run;
 pub mod series;
 pub mod status;
 pub mod summary;
@@ -34,6 +35,8 @@ use featureops_text::span::{moment_text, span_text};
 
 #[derive(Debug, Subcommand)]
 pub enum ExperimentCommand {
+    /// Start an even A/B test of a flag's variants, and define its metrics if needed.
+    Run(Box<run::RunArgs>),
     /// Show an experiment's definition.
     Get { key: String },
     /// List the environment's experiments.
@@ -72,7 +75,7 @@ pub enum ExperimentCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Show arms, metrics, lifts and confidence intervals.
+    /// Show the result, with every metric, and the traffic split.
     Status {
         key: String,
         /// Refresh on every change until interrupted.
@@ -136,6 +139,7 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
             let experiment = fetch(session, &key).await?;
             session.show(&experiment, |page| describe(page, &experiment))
         }
+        ExperimentCommand::Run(args) => Box::pin(run::run(session, &args)).await,
         ExperimentCommand::List => list(session).await,
         ExperimentCommand::Create(args) => draft::create(session, &args).await,
         ExperimentCommand::Edit(args) => draft::edit(session, *args).await,
@@ -196,15 +200,19 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
     }
 }
 
-async fn list(session: &Session) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
+async fn all(session: &Session) -> Result<v1::ListExperimentsResponse, Failure> {
+    listed(MAX_LISTED, 200, async |page_size, page_token| {
         let request = v1::ListExperimentsRequest { parent: session.parent(), page_size, page_token };
         let act = |channel, request| async move {
             ExperimentServiceClient::new(channel).list_experiments(request).await
         };
         session.client.read(request, act).await
     })
-    .await?;
+    .await
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let all = all(session).await?;
     session.show(&all, |page| {
         let rows = all
             .experiments
@@ -225,7 +233,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
         page.table(
             &headings,
             rows,
-            "no experiments in this environment; create one with: featureops experiment create",
+            "no experiments in this environment; start one with: featureops experiment run FLAG --metric EVENT",
         );
     })
 }
@@ -289,7 +297,11 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("new-arm cap", share_text(ramp::cap(experiment))),
         (
             "planned units",
-            render::count_text(if experiment.planned_units == 0 { 20_000 } else { experiment.planned_units }),
+            if experiment.planned_units == 0 {
+                String::new()
+            } else {
+                render::count_text(experiment.planned_units)
+            },
         ),
         ("cool-down", span_text(experiment.cool_down_seconds.unwrap_or(300))),
         ("started", moment_text(experiment.start_time.as_ref())),

@@ -66,9 +66,9 @@ enum Shape {
     Count,
     /// Mean value of an event, such as latency per page.
     EventMean,
-    /// A quantile of the events' values, with --quantile. Read it with `experiment query`.
+    /// A quantile of the events' values, with --quantile. It needs the event history.
     Quantile,
-    /// Share of units who take every --step in order. Read it with `experiment query`.
+    /// Share of units who take every --step in order. It needs the event history.
     Funnel,
     /// Share of units with an event between --window-start and --window.
     Retention,
@@ -93,6 +93,45 @@ fn parse_quantile(text: &str) -> Result<f64, String> {
     render::parse_fraction(
         &text.strip_prefix('p').map_or_else(|| text.to_owned(), |percent| format!("{percent}%")),
     )
+}
+
+/// A limit on each user's total.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Cap {
+    Value(f64),
+    Quantile(f64),
+}
+
+impl Cap {
+    /// `500` or `p99`.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        match text.strip_prefix(['p', 'P']).map(str::parse::<f64>) {
+            Some(Ok(percentile @ 50.0..100.0)) => Ok(Self::Quantile((percentile * 1e6).round() / 1e8)),
+            Some(_) => {
+                Err("a percentile must be at least p50 and below p100, such as p99 or p99.9".to_owned())
+            }
+            None => text
+                .parse()
+                .map(Self::Value)
+                .map_err(|_| "expected a number, or a percentile such as p99".to_owned()),
+        }
+    }
+
+    pub const fn value(self) -> Option<f64> {
+        if let Self::Value(value) = self { Some(value) } else { None }
+    }
+
+    pub const fn quantile(self) -> Option<f64> {
+        if let Self::Quantile(quantile) = self { Some(quantile) } else { None }
+    }
+}
+
+fn cap_text(metric: &v1::Metric) -> String {
+    match metric.cap {
+        Some(cap) => format!("{} a unit", render::number_text(cap)),
+        None if metric.cap_quantile > 0.0 => format!("p{}", render::number_text(100.0 * metric.cap_quantile)),
+        None => String::new(),
+    }
 }
 
 fn kind_text(metric: &v1::Metric) -> String {
@@ -188,9 +227,10 @@ pub struct SetArgs {
     /// For a ratio: a metric's key.
     #[arg(long, value_name = "METRIC")]
     denominator: Option<String>,
-    /// Cap each unit's total to limit the influence of outliers (mean and count metrics).
-    #[arg(long, value_name = "VALUE")]
-    cap: Option<f64>,
+    /// Cap each unit's total to limit the influence of outliers (mean and count metrics): a value, or a percentile
+    /// of the totals that are not zero, such as p99. A percentile needs the event history.
+    #[arg(long, value_name = "VALUE", value_parser = Cap::parse)]
+    cap: Option<Cap>,
     /// Fail if the metric changed since this etag was read.
     #[arg(long)]
     etag: Option<String>,
@@ -209,14 +249,18 @@ pub async fn run(session: &Session, command: MetricCommand) -> Result<(), Failur
     }
 }
 
-async fn list(session: &Session) -> Result<(), Failure> {
-    let all = listed(MAX_LISTED, 200, async |page_size, page_token| {
+pub async fn all(session: &Session) -> Result<v1::ListMetricsResponse, Failure> {
+    listed(MAX_LISTED, 200, async |page_size, page_token| {
         let request = v1::ListMetricsRequest { parent: session.parent(), page_size, page_token };
         let act =
             |channel, request| async move { MetricServiceClient::new(channel).list_metrics(request).await };
         session.client.read(request, act).await
     })
-    .await?;
+    .await
+}
+
+async fn list(session: &Session) -> Result<(), Failure> {
+    let all = all(session).await?;
     session.show(&all, |page| {
         let rows = all
             .metrics
@@ -260,7 +304,7 @@ fn describe(page: &mut Page, metric: &v1::Metric) {
             },
         ),
         ("parts", parts),
-        ("cap", metric.cap.map(|cap| format!("{} a unit", render::number_text(cap))).unwrap_or_default()),
+        ("cap", cap_text(metric)),
         ("direction", word_of(metric.direction().as_str_name(), "DIRECTION_")),
         ("unit", metric.unit.clone()),
         ("decimals", metric.decimal_scale.unwrap_or(6).to_string()),
@@ -358,7 +402,8 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
         late_limit_seconds: seconds(args.late_limit),
         description: args.description.clone().unwrap_or_default(),
         unit: args.unit.clone().unwrap_or_default(),
-        cap: args.cap,
+        cap: args.cap.and_then(Cap::value),
+        cap_quantile: args.cap.and_then(Cap::quantile).unwrap_or_default(),
         numerator: args.numerator.clone().unwrap_or_default(),
         denominator: args.denominator.clone().unwrap_or_default(),
         event: args.event.clone().unwrap_or_default(),
@@ -370,4 +415,18 @@ fn definition(args: &SetArgs) -> Result<v1::Metric, Failure> {
         window_start_seconds: seconds(args.window_start),
         ..v1::Metric::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cap_is_a_value_or_a_percentile() {
+        assert_eq!(Cap::parse("500"), Ok(Cap::Value(500.0)));
+        assert_eq!(Cap::parse("p99.9"), Ok(Cap::Quantile(0.999)));
+        for text in ["p49", "p100", "pNaN", "p", "99%", ""] {
+            assert!(Cap::parse(text).is_err(), "{text}");
+        }
+    }
 }

@@ -3,6 +3,8 @@
 pub mod check;
 pub mod draft;
 pub mod format;
+#[doc(hidden)]
+pub mod internal;
 pub mod json;
 pub mod nearest;
 pub mod results;

@@ -1,4 +1,4 @@
-//! The words for verdicts, early readings and phases, shared by the command line, the console and memory.
+//! The words for phases, and for the verdicts of messages that have no `result`.
 
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::{ArmDecision, ContrastStatus, FollowUpStatus, PhaseResult, StatedSentence};

@@ -27,6 +27,7 @@ mod consumer;
 mod copied_folders;
 mod csv_replay;
 mod drafts_and_verdicts;
+mod experiment_run;
 mod facts_client;
 mod flag_files;
 mod flag_sets;

@@ -6,7 +6,7 @@ use featureops_text::stored;
 
 use crate::autonomy::level_text;
 use crate::page::{Cell, Page, Tone};
-use crate::render::{count_text, key_of, number_text, percent_text, share_text, word_of};
+use crate::render::{count_text, key_of, number_text, percent_text, plural, share_text, word_of};
 use crate::session::principal_text;
 
 pub(super) fn status_of(decision: &v1::Decision) -> (String, Tone) {
@@ -256,11 +256,13 @@ pub(super) fn explain(page: &mut Page, decision: &v1::Decision) {
     }
     let Some(inputs) = &decision.inputs else { return };
     page.heading("Policy inputs");
+    let tuned = inputs.optimizer.as_ref().and_then(|own| own.result.as_ref()).map(|own| own.tuned_users);
+    let tuned = tuned.filter(|users| *users > 0).unwrap_or(inputs.planned_units);
     page.facts([
         ("log position", inputs.frozen_position.to_string()),
         ("digest", format!("{:016x}", inputs.digest)),
         ("generation", inputs.generation.to_string()),
-        ("planned units", count_text(inputs.planned_units)),
+        ("tuned for", plural(tuned, "user")),
         ("flagged units", count_text(inputs.marked_units)),
         ("crossed units", count_text(inputs.crossed_units)),
         ("lost units", count_text(inputs.lost_units)),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use featureops_api::rpc::decision_service_client::DecisionServiceClient;
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_api::rpc::history_service_client::HistoryServiceClient;
 use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel, ExperimentStatus};
@@ -124,6 +125,9 @@ pub async fn run(tour: &mut Tour) -> Result<(), Failure> {
 }
 
 async fn start(tour: &Tour) -> Result<(), Failure> {
+    let settings = Some(v1::HistorySettings { enabled: true, ..Default::default() });
+    let request = v1::SetHistoryRequest { settings, ..Default::default() };
+    reply(HistoryServiceClient::new(tour.channel()).set_history(request).await)?;
     let flag = v1::Flag {
         r#type: v1::ValueType::String as i32,
         variants: BUTTONS.iter().map(|button| (button.variant.to_owned(), button.variant.into())).collect(),

@@ -1,4 +1,4 @@
-//! `experiment analyze`: a running experiment on the page of a file's analysis, and the segments that stand out in its sample.
+//! `experiment analyze`: the result, or another test's report, and the segments that stand out in the sample.
 
 use clap::{Args, ValueEnum};
 use featureops_decision::analysis::bayes::Prior;
@@ -19,6 +19,10 @@ use featureops_server::insights::message::{metrics_of, report_of};
 use featureops_text::results::{ADJUSTED_MEANS, narrative};
 use featureops_text::span::moment_text;
 
+const ALPHA: f64 = 0.05;
+const MINIMUM_EFFECT: f64 = 0.02;
+const SRM_THRESHOLD: f64 = 0.001;
+
 /// How an effect is tested. Of a file there is one more, which needs each unit by itself.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Method {
@@ -38,23 +42,25 @@ enum Method {
   featureops experiment analyze checkout-test --method fixed -o json
   featureops experiment analyze checkout-test --segments --watch
 
-Verdicts:
-  Ship     the primary metric is significantly better and all guardrails pass
-  Kill     the primary metric or a guardrail is worse, or another arm is better
-  Iterate  no significant effect, despite enough power or at the end of the experiment
-  Blocked  a data-quality check failed, such as a sample ratio mismatch
+Readings:
+  better         the primary metric is significantly better, and no other metric is worse
+  mixed result   the primary metric is better, and another metric is worse
+  worse          the primary metric or a guardrail is significantly worse
+  inconclusive   the data show no effect so far
+  early reading  too few users have had time to convert
+  blocked        a data-quality check failed, such as a sample ratio mismatch
 
-Until users have had time to convert, the result is an early reading: only a guardrail can kill, and nothing ships.")]
+Any statistical option shows that test's own report instead, with a verdict: ship, kill, iterate or blocked.")]
 pub struct AnalyzeArgs {
     key: String,
     /// Statistical test. Use sequential or obf if you check the results repeatedly.
     #[arg(long, value_enum, default_value = "sequential")]
     method: Method,
     /// Significance level; 0.05 gives 95% confidence intervals.
-    #[arg(long, default_value_t = 0.05)]
+    #[arg(long, default_value_t = ALPHA)]
     alpha: f64,
     /// Minimum detectable effect, as a relative lift: 0.05 or 5%.
-    #[arg(long, value_name = "LIFT", default_value_t = 0.02, value_parser = parse_fraction)]
+    #[arg(long, value_name = "LIFT", default_value_t = MINIMUM_EFFECT, value_parser = parse_fraction)]
     mde: f64,
     /// Planned sample size of control and one treatment together [default: from the experiment].
     #[arg(long, value_name = "UNITS")]
@@ -66,7 +72,7 @@ pub struct AnalyzeArgs {
     #[arg(long, value_name = "MEAN,SD", value_parser = parse_prior)]
     prior: Option<Prior>,
     /// The p-value below which a sample ratio mismatch blocks the decision.
-    #[arg(long, value_name = "P", default_value_t = 0.001)]
+    #[arg(long, value_name = "P", default_value_t = SRM_THRESHOLD)]
     srm_threshold: f64,
     /// Search the experiment's dimensions for segments with a different effect (exploratory).
     #[arg(long)]
@@ -74,6 +80,15 @@ pub struct AnalyzeArgs {
     /// Refresh when the results change, until interrupted.
     #[arg(long)]
     watch: bool,
+}
+
+impl AnalyzeArgs {
+    /// Whether it asks for the test that the result message uses.
+    fn is_default_test(&self) -> bool {
+        matches!(self.method, Method::Sequential)
+            && self.horizon.is_none()
+            && (self.alpha, self.mde, self.srm_threshold) == (ALPHA, MINIMUM_EFFECT, SRM_THRESHOLD)
+    }
 }
 
 pub async fn run(session: &Session, args: AnalyzeArgs) -> Result<(), Failure> {
@@ -89,7 +104,9 @@ pub async fn run(session: &Session, args: AnalyzeArgs) -> Result<(), Failure> {
         (args.prior.is_some(), matches!(args.method, Method::Bayes)),
         (!args.look.is_empty(), matches!(args.method, Method::Obf)),
     )?;
-    let watch = args.watch;
+    let (watch, is_default_test) = (args.watch, args.is_default_test());
+    let describe =
+        |page: &mut Page, analysis: &v1::ExperimentAnalysis| describe(page, analysis, is_default_test);
     let request = v1::AnalyzeExperimentRequest {
         name: session.name(Experiments, &args.key)?,
         method: match args.method {
@@ -124,7 +141,7 @@ pub async fn run(session: &Session, args: AnalyzeArgs) -> Result<(), Failure> {
     }
 }
 
-pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
+pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis, is_default_test: bool) {
     let state = word_of(analysis.state().as_str_name(), "STATE_");
     page.line(
         Tone::Strong,
@@ -133,8 +150,22 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
     if analysis.stale {
         page.line(Tone::Warn, "the cluster has no leader: this node may be out of date");
     }
+    match analysis.result.as_ref().filter(|_| is_default_test) {
+        Some(result) => results::describe(page, result, analysis.log_time),
+        None => report(page, analysis),
+    }
+    phases::table(page, &analysis.earlier_phases);
+    if let Some(search) = &analysis.segments {
+        segments(page, search);
+    }
+}
+
+/// The page of a file's analysis: for another test, or for an analysis that has no result.
+fn report(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
     let follow_up = analysis.follow_up.as_ref();
-    results::follow_up(page, follow_up);
+    if let Some(follow_up) = follow_up {
+        page.line(Tone::Plain, &follow_up.text);
+    }
     let mut shown = analysis.clone();
     for decision in &mut shown.decisions {
         decision.narrative = narrative(decision, follow_up);
@@ -143,8 +174,4 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis) {
         if follow_up.is_some_and(|own| own.early) { "These effects are an early reading. " } else { "" };
     let note = format!("{early}CONTROL and TREATMENT are adjusted means. {ADJUSTED_MEANS}");
     table_with_note(page, &report_of(&shown, &metrics_of(&shown)), Some(&note));
-    phases::table(page, &analysis.earlier_phases);
-    if let Some(search) = &analysis.segments {
-        segments(page, search);
-    }
 }

@@ -63,7 +63,7 @@ pub struct DefinitionArgs {
     new_arm_cap: Option<u32>,
     #[arg(long)]
     hypothesis: Option<String>,
-    /// Planned total sample size, at which confidence intervals are tightest [default: 20000].
+    /// Planned total sample size, at which confidence intervals are tightest [default: set from the traffic].
     #[arg(long, value_name = "UNITS")]
     planned_units: Option<u64>,
     /// How long automatic traffic increases pause after a manual change [default: 5m].

@@ -26,6 +26,8 @@ pub async fn run(
         validate_only: dry_run,
         etag: change.etag.unwrap_or_default(),
     };
+    // Read first, because a stop closes the windows that are still open.
+    let before = if ship.is_some() { status::fetch(session, key).await.ok() } else { None };
     let stopped = session
         .client
         .change(&id, request, |channel, request| async move {
@@ -35,7 +37,7 @@ pub async fn run(
     // The stop has succeeded even if these reads fail. A draft never held its flag.
     let flag = crate::flag::fetch(session, &stopped.flag).await.ok().filter(|_| stopped.start_time.is_some());
     let current = status::fetch(session, key).await.unwrap_or_default();
-    let v1::ExperimentStatus { decisions: verdicts, bandit: policy, .. } = &current;
+    let (result, policy) = (results::of_status(&current), &current.bandit);
     let contextual = stopped.bandit.as_ref().is_some_and(v1::BanditSettings::is_contextual);
     let ships_model = contextual && ship.as_deref() == Some(PERSONALIZED_ARM);
     let default = ship.clone().or_else(|| flag.as_ref()?.default_variant.clone());
@@ -60,24 +62,17 @@ pub async fn run(
             format!("flag {} {} {served}", stopped.flag, verb(dry_run, "now serves", "would serve")),
         );
     })?;
-    if flag.is_some() && !verdicts.is_empty() {
-        session.say(Page::blank)?;
+    if flag.is_some() {
         session.say(|page| {
-            results::verdicts(page, &current);
+            results::describe(page, &result, current.log_time);
             phases::table(page, &current.earlier_phases);
         })?;
     }
     if let Some(variant) = &ship {
-        if verdicts.iter().any(|arm| arm.variant == *variant && arm.early) {
-            progress(&format!(
-                "warning: {variant} {} shipped on an early reading, not on a verdict. Too few users have had time to \
-                 convert, and a variant that only converts sooner looks better at first.",
-                verb(dry_run, "is", "would be")
-            ));
-        }
+        results::warn_of_shipping(&results::of_status(before.as_ref().unwrap_or(&current)), variant);
         check::warn_of_partial_shipping(session, key, variant).await;
     }
-    for v1::ArmVerdict { variant, verdict, reason, .. } in verdicts {
+    for v1::VariantResult { variant, verdict, text: reason, .. } in &result.variants {
         let served = default.as_ref() == Some(variant);
         if verdict == "ship" && !served && contextual && variant == PERSONALIZED_ARM {
             progress(&format!(
@@ -93,7 +88,7 @@ pub async fn run(
             progress(&format!(
                 "warning: the winner is not shipped. {reason} To ship it: featureops {command}"
             ));
-        } else if verdict == "kill" && served {
+        } else if verdict == "kill" && served && ship.is_none() {
             progress(&format!("warning: {reason}"));
         }
     }

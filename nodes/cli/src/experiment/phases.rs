@@ -1,11 +1,12 @@
 //! Phases: the results of earlier ones, and the notice that a new one begins.
 
 use featureops_proto::v1;
-use featureops_text::results::{NEW_PHASE, PHASES_OVERLAP, phase_end_text, primary_contrast, verdict_text};
+use featureops_text::internal::{fallback, result::row_of};
+use featureops_text::results::{NEW_PHASE, PHASES_OVERLAP, phase_end_text};
 use featureops_text::span::moment_text;
 use featureops_text::window::WAITING_RULES;
 
-use super::results::lift_cells;
+use super::results::reading_cell;
 use crate::page::{Cell, Page, Tone};
 use crate::render::count_text;
 
@@ -41,7 +42,8 @@ pub fn table(page: &mut Page, phases: &[v1::PhaseResult]) {
             Cell::new(phase_end_text(phase)),
             Cell::number(count_text(phase.arms.iter().map(|arm| arm.units).sum())),
         ];
-        let mut treatments = phase.decisions.iter().filter(|arm| units(&arm.variant) > 0).peekable();
+        let result = fallback::of_phase(phase);
+        let mut treatments = result.variants.iter().filter(|arm| units(&arm.variant) > 0).peekable();
         if treatments.peek().is_none() {
             rows.push(facts);
             continue;
@@ -49,16 +51,50 @@ pub fn table(page: &mut Page, phases: &[v1::PhaseResult]) {
         for arm in treatments {
             let mut row =
                 std::mem::replace(&mut facts, vec![Cell::number(""), "".into(), "".into(), Cell::number("")]);
-            row.push(Cell::new(&arm.variant));
-            row.extend(
-                primary_contrast(phase, &arm.variant)
-                    .map_or_else(|| ["-", "-"].map(Cell::number), lift_cells),
-            );
-            row.push(Cell::new(verdict_text(&arm.verdict, arm.early)));
+            let primary =
+                result.metrics.first().and_then(|metric| row_of(metric, &arm.variant)).unwrap_or_default();
+            row.extend([
+                Cell::new(&arm.variant),
+                Cell::number(primary.lift),
+                Cell::number(primary.interval),
+                reading_cell(arm.reading()),
+            ]);
             rows.push(row);
         }
     }
-    let headings = ["PHASE", "ENDED", "BY", "UNITS", "ARM", "LIFT", "CONFIDENCE INTERVAL", "VERDICT"];
+    let headings = ["PHASE", "ENDED", "BY", "USERS", "VARIANT", "LIFT", "95% INTERVAL", "READING"];
     page.table(&headings, rows, "");
     page.line(Tone::Faint, PHASES_OVERLAP);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_phase_of_an_older_release_has_a_row_per_treatment() {
+        let arm = |variant: &str| v1::ArmStatus { variant: variant.into(), units: 500, ..Default::default() };
+        let contrast = |variant: &str| v1::ContrastStatus {
+            variant: variant.into(),
+            role: "primary".into(),
+            relative: Some(0.3),
+            relative_lower: Some(0.1),
+            relative_upper: Some(f64::INFINITY),
+            ..Default::default()
+        };
+        let decision =
+            |variant: &str| v1::ArmVerdict { variant: variant.into(), early: true, ..Default::default() };
+        let phase = v1::PhaseResult {
+            ended_by: "weights".into(),
+            arms: ["a", "b", "c"].map(arm).into(),
+            contrasts: ["b", "c"].map(contrast).into(),
+            decisions: ["b", "c"].map(decision).into(),
+            ..Default::default()
+        };
+        let mut page = Page::new(false);
+        table(&mut page, &[phase]);
+        let text = page.into_text();
+        assert_eq!(text.matches("above +10.0%  early reading").count(), 2, "{text}");
+        assert_eq!(text.matches("new weights  1,500").count(), 1, "{text}");
+    }
 }

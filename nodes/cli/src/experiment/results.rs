@@ -1,276 +1,181 @@
-//! The results in a status: arms, means, lifts and verdicts.
+//! Prints the result message, for every command that shows one.
 
-use featureops_proto::v1;
-use featureops_text::results::{ADJUSTED_MEANS, verdict_text};
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::{ExperimentResult, MetricResult};
+pub use featureops_text::internal::fallback::of_status;
+use featureops_text::internal::result as text;
+use prost_types::Timestamp;
 
-use super::policy::arms_in_use;
 use crate::page::{Cell, Page, Tone};
-use crate::render::{count_text, digits, number_text, percent_text, share_text};
+use crate::session::progress;
 
-fn rounded(number: f64) -> String {
-    if number.is_finite() { digits(number, 4) } else { "-".to_owned() }
-}
-
-pub fn arms(page: &mut Page, status: &v1::ExperimentStatus) {
-    page.heading("Arms");
-    // After a stop the flag's own rules decide what is served.
-    let stopped = status.experiment.as_ref().is_some_and(|own| own.state() == v1::experiment::State::Stopped);
-    let rows = status.arms.iter().take(arms_in_use(status)).map(|arm| {
-        vec![
-            Cell::new(&arm.variant),
-            Cell::number(if stopped { "-".to_owned() } else { share_text(arm.weight_basis_points) }),
-            Cell::number(count_text(arm.units)),
-            Cell::number(arm.probability_best.map_or_else(|| "-".to_owned(), |p| format!("{p:.3}"))),
-        ]
-    });
-    page.table(&["ARM", "TRAFFIC", "UNITS", "P(BEST)"], rows.collect(), "no arms");
-    means(page, status);
-}
-
-fn means(page: &mut Page, status: &v1::ExperimentStatus) {
-    let Some(control) = status.arms.first().filter(|_| status.arms.iter().any(|arm| arm.units > 0)) else {
-        return;
-    };
-    let row = |arm: &v1::ArmStatus, totals: &v1::MetricTotals| {
-        let is_count = totals.total.fract() == 0.0 && (0.0..1e15).contains(&totals.total);
-        vec![
-            Cell::new(&totals.metric),
-            Cell::new(&arm.variant),
-            Cell::number(count_text(arm.units)),
-            Cell::number(if is_count { count_text(totals.total as u64) } else { number_text(totals.total) }),
-            Cell::number(rounded(if arm.units == 0 { f64::NAN } else { totals.mean })),
-            Cell::number(rounded(totals.adjusted_mean.unwrap_or(f64::NAN))),
-        ]
-    };
-    let rows = (0..control.metrics.len()).flat_map(|at| {
-        status
-            .arms
-            .iter()
-            .take(arms_in_use(status))
-            .filter_map(move |arm| Some(row(arm, arm.metrics.get(at)?)))
-    });
-    page.heading("Metrics");
-    let headings = ["METRIC", "ARM", "UNITS", "CONVERSIONS OR SUM", "OBSERVED MEAN", "ADJUSTED MEAN"];
-    page.table(&headings, rows.collect(), "no metrics");
-    page.line(Tone::Faint, ADJUSTED_MEANS);
-}
-
-/// The lift and its interval as `experiment analyze` prints them; the difference's interval if the lift has none.
-pub fn lift_cells(contrast: &v1::ContrastStatus) -> [Cell; 2] {
-    let lift = |lift: f64| if lift.is_finite() { percent_text(lift) } else { "unbounded".to_owned() };
-    let interval = match contrast.relative_lower.zip(contrast.relative_upper) {
-        Some((lower, upper)) => format!("{} to {}", lift(lower), lift(upper)),
-        None => format!("{} to {} absolute", digits(contrast.lower, 4), digits(contrast.upper, 4)),
-    };
-    [Cell::number(contrast.relative.map_or_else(|| "-".to_owned(), lift)), Cell::number(interval)]
-}
-
-/// What an interval says. It never claims more than the arm's verdict.
-fn reading(contrast: &v1::ContrastStatus, status: &v1::ExperimentStatus) -> Cell {
-    let decision = status.decisions.iter().find(|arm| arm.variant == contrast.variant);
-    let verdict = decision.map(|arm| arm.verdict.as_str());
-    let early =
-        decision.is_some_and(|arm| arm.early) || status.follow_up.as_ref().is_some_and(|own| own.early);
-    let (lower, upper) =
-        contrast.relative_lower.zip(contrast.relative_upper).unwrap_or((contrast.lower, contrast.upper));
-    let (text, tone) = match (contrast.role.as_str(), lower > 0.0 || upper < 0.0, verdict) {
-        // The guardrail's exact test finds gross harm long before this interval does.
-        ("guardrail", false, Some("kill")) => ("see the verdict", Tone::Faint),
-        ("guardrail", true, _) if early => ("significant so far; guardrails do not wait", Tone::Strong),
-        _ if early => ("early reading", Tone::Warn),
-        ("primary", true, Some("keep_running" | "iterate" | "blocked"))
-        | ("primary", false, Some("ship")) => ("see the verdict", Tone::Faint),
-        (_, true, _) => ("significant", Tone::Strong),
-        (_, false, _) => ("not significant", Tone::Faint),
-    };
-    Cell::new(text).tone(tone)
-}
-
-pub fn comparisons(page: &mut Page, status: &v1::ExperimentStatus) {
-    if status.contrasts.is_empty() {
-        return;
-    }
-    page.heading("Compared with control (anytime-valid confidence intervals)");
-    let rows = status.contrasts.iter().map(|contrast| {
-        let [lift, interval] = lift_cells(contrast);
-        vec![
-            Cell::new(&contrast.metric),
-            Cell::new(&contrast.role),
-            Cell::new(&contrast.variant),
-            Cell::number(rounded(contrast.difference)),
-            lift,
-            interval,
-            reading(contrast, status),
-        ]
-    });
-    let headings = ["METRIC", "ROLE", "ARM", "DIFFERENCE", "LIFT", "CONFIDENCE INTERVAL", ""];
-    page.table(&headings, rows.collect(), "");
-    adjustments(page, status);
-}
-
-/// What covariates did to each contrast, which is shown above as it decides.
-fn adjustments(page: &mut Page, status: &v1::ExperimentStatus) {
-    let adjusted = status.contrasts.iter().filter_map(|c| Some((c, c.adjustment.as_ref()?)));
-    let row = |(contrast, plain): (&v1::ContrastStatus, &v1::AdjustmentStatus)| {
-        let theta = |effect: &v1::CovariateEffect| format!("{} {}", effect.attribute, rounded(effect.theta));
-        let taken: Vec<String> = plain.covariates.iter().map(theta).collect();
-        vec![
-            Cell::new(&contrast.metric),
-            Cell::new(&contrast.variant),
-            Cell::number(rounded(plain.difference)),
-            Cell::number(format!("[{}, {}]", rounded(plain.lower), rounded(plain.upper))),
-            Cell::new(if taken.is_empty() { "too little data".to_owned() } else { taken.join(", ") }),
-            Cell::number(percent_text(-plain.variance_reduction)),
-            Cell::new(&plain.decides),
-        ]
-    };
-    let rows: Vec<Vec<Cell>> = adjusted.map(row).collect();
-    if !rows.is_empty() {
-        page.heading("Unadjusted results, and variance removed by covariates");
-        let headings = ["METRIC", "ARM", "DIFFERENCE", "INTERVAL", "THETA", "VARIANCE", "DECIDES"];
-        page.table(&headings, rows, "");
+const fn tone(reading: Reading) -> Tone {
+    match reading {
+        Reading::Better => Tone::Good,
+        Reading::Worse | Reading::Blocked => Tone::Bad,
+        Reading::Mixed => Tone::Warn,
+        Reading::Inconclusive | Reading::Early | Reading::Unspecified => Tone::Plain,
     }
 }
 
-/// The follow-up text has a line of its own, so other texts leave it out.
-pub fn without_follow_up(text: &str, status: &v1::ExperimentStatus) -> String {
-    status
-        .follow_up
-        .as_ref()
-        .map_or_else(|| text.to_owned(), |own| text.replace(&own.text, "").trim().to_owned())
+pub fn reading_cell(reading: Reading) -> Cell {
+    Cell::new(text::reading_text(reading)).tone(tone(reading))
 }
 
-pub fn verdicts(page: &mut Page, status: &v1::ExperimentStatus) {
-    if status.decisions.is_empty() {
-        return;
+/// Starts with a blank line. `now` gives the result's age.
+pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestamp>) {
+    if result.reading() != Reading::Unspecified {
+        page.blank();
+        page.line(tone(result.reading()), format!("Result: {}", text::reading_text(result.reading())));
     }
-    page.heading("Verdict");
-    for arm in status.decisions.iter().take(arms_in_use(status) - 1) {
-        let tone = match arm.verdict.as_str() {
-            "ship" => Tone::Good,
-            "kill" | "blocked" => Tone::Bad,
-            _ => Tone::Plain,
-        };
-        let reason = without_follow_up(&arm.reason, status);
-        let line =
-            match (verdict_text(&arm.verdict, arm.early).as_str(), reason.strip_prefix("Early reading: ")) {
-                ("early reading", Some(cause)) => format!("early reading, no verdict: {cause}"),
-                ("early reading", None) => format!("early reading, no verdict. {reason}"),
-                (verdict, _) => format!("{verdict}. {reason}"),
-            };
-        page.line(tone, format!("{}: {}", arm.variant, line.trim_end()));
+    for (tone, sentence) in [(Tone::Strong, &result.headline), (Tone::Plain, &result.action)] {
+        if !sentence.is_empty() {
+            page.line(tone, sentence);
+        }
     }
-    follow_up(page, status.follow_up.as_ref());
+    for warning in &result.warnings {
+        page.line(if warning.blocks { Tone::Bad } else { Tone::Warn }, format!("warning: {}", warning.text));
+    }
+    if !result.metrics.is_empty() {
+        page.blank();
+        table(page, &result.metrics);
+    }
+    if !result.after_stop.is_empty() {
+        page.heading(text::AFTER_STOP);
+        table(page, &result.after_stop);
+    }
+    section(page, "Other variants", text::other_variants(result).map(|own| &own.text));
+    section(page, "Outlook", text::outlook(result));
+    section(page, text::SEGMENTS, result.segments.iter().map(|segment| &segment.text));
+    let source = Some(text::source_text(result, now)).filter(|source| !source.is_empty());
+    section(page, "Notes", result.notes.iter().map(|note| &note.text).chain(&source));
 }
 
-/// Which users the results rest on.
-pub fn follow_up(page: &mut Page, follow_up: Option<&v1::FollowUpStatus>) {
-    if let Some(follow_up) = follow_up {
-        page.line(if follow_up.early { Tone::Warn } else { Tone::Plain }, &follow_up.text);
+fn section(page: &mut Page, heading: &str, lines: impl Iterator<Item = impl AsRef<str>>) {
+    for (index, line) in lines.enumerate() {
+        if index == 0 {
+            page.heading(heading);
+        }
+        page.line(Tone::Plain, line);
     }
+}
+
+fn table(page: &mut Page, metrics: &[MetricResult]) {
+    let mut rows = Vec::new();
+    for metric in metrics {
+        for (index, (cell, row)) in text::rows(metric).enumerate() {
+            // Control has no comparison, which leaves room for the metric's marks.
+            let remarks = if index == 0 { text::marks(metric) } else { row.remarks.join("; ") };
+            rows.push(vec![
+                Cell::new(text::metric_key(metric)),
+                Cell::new(&cell.variant),
+                Cell::number(row.value),
+                Cell::number(row.counts),
+                Cell::number(row.lift),
+                Cell::number(row.interval),
+                Cell::number(row.p_value),
+                reading_cell(row.reading),
+                Cell::new(remarks).tone(Tone::Faint),
+            ]);
+        }
+    }
+    let headings = ["METRIC", "VARIANT", "VALUE", "COUNTS", "LIFT", "95% INTERVAL", "P-VALUE", "READING", ""];
+    page.table(&headings, rows, "no users yet");
+    for metric in metrics.iter().filter(|metric| !metric.unavailable.is_empty()) {
+        page.line(Tone::Plain, format!("{}: {}", text::metric_key(metric), metric.unavailable));
+    }
+}
+
+/// Says on standard error what speaks against shipping the variant, if anything does.
+pub fn warn_of_shipping(result: &ExperimentResult, variant: &str) {
+    let Some(caution) = text::caution(result, variant) else { return };
+    let mut page = Page::new(false);
+    page.line(Tone::Plain, format!("warning: shipping {variant}: {}", text::reading_text(caution.reading)));
+    caution.lines.iter().for_each(|line| page.line(Tone::Plain, format!("  {line}")));
+    progress(page.into_text().trim_end());
 }
 
 #[cfg(test)]
 mod tests {
+    use featureops_proto::v1::experiment_result::Source;
+    use featureops_proto::v1::result_metric::{Form, Role};
+    use featureops_proto::v1::{MetricCell, NotableSegment, ResultMetric, ResultNote, VariantResult};
+
     use super::*;
 
-    const WAIT: &str = "Early reading: wait for the window.";
-
-    /// Two treatments whose intervals exclude zero.
-    fn status(verdict: &str, early: bool) -> v1::ExperimentStatus {
-        let contrast = |variant: &str| v1::ContrastStatus {
+    #[test]
+    fn a_result_reads_as_one_page() {
+        let cell = |variant: &str, total: f64| MetricCell {
             variant: variant.into(),
-            role: "primary".into(),
-            relative: Some(0.3),
-            relative_lower: Some(0.1),
-            relative_upper: Some(f64::INFINITY),
+            users: 1_000,
+            total,
+            mean: Some(total / 1e3),
             ..Default::default()
         };
-        let decision = |variant: &str| v1::ArmVerdict {
+        let treatment = MetricCell {
+            lift: Some(0.5),
+            lift_lower: Some(0.1),
+            p_value: Some(0.004),
+            reading: Reading::Better.into(),
+            ..cell("on", 150.0)
+        };
+        let metric = |key: &str, role: Role| {
+            let form = Form::Proportion.into();
+            Some(ResultMetric { metric: key.into(), role: role.into(), form, ..Default::default() })
+        };
+        let note = |text: &str| ResultNote { text: text.into(), ..Default::default() };
+        let variant = |variant: &str, text: &str| VariantResult {
             variant: variant.into(),
-            verdict: verdict.into(),
-            reason: WAIT.into(),
-            early,
-        };
-        v1::ExperimentStatus {
-            contrasts: ["b", "c"].map(contrast).into(),
-            decisions: ["b", "c"].map(decision).into(),
-            follow_up: Some(v1::FollowUpStatus { early, text: WAIT.into(), ..Default::default() }),
-            ..Default::default()
-        }
-    }
-
-    fn text(status: &v1::ExperimentStatus) -> String {
-        let mut page = Page::new(false);
-        comparisons(&mut page, status);
-        verdicts(&mut page, status);
-        page.into_text()
-    }
-
-    #[test]
-    fn an_early_reading_is_never_called_significant() {
-        let text = text(&status("keep_running", true));
-        assert!(
-            !text.contains("significant") && text.contains("+10.00% to unbounded  early reading"),
-            "{text}"
-        );
-        assert!(text.contains("c: early reading, no verdict.\n"), "{text}");
-        assert_eq!(text.matches(WAIT).count(), 1, "{text}");
-    }
-
-    #[test]
-    fn an_interval_claims_no_more_than_the_verdict() {
-        assert!(!text(&status("keep_running", false)).contains("significant"));
-        assert!(text(&status("ship", false)).contains("unbounded  significant"));
-    }
-
-    #[test]
-    fn an_earlier_phase_has_a_row_per_treatment() {
-        let v1::ExperimentStatus { contrasts, decisions, .. } = status("iterate", true);
-        let arm = |variant: &str| v1::ArmStatus { variant: variant.into(), units: 500, ..Default::default() };
-        let arms = ["a", "b", "c"].map(arm).into();
-        let phase = v1::PhaseResult {
-            number: 1,
-            ended_by: "weights".into(),
-            arms,
-            contrasts,
-            decisions,
+            text: text.into(),
             ..Default::default()
         };
-        let mut page = Page::new(false);
-        crate::experiment::phases::table(&mut page, &[phase]);
-        let text = page.into_text();
-        assert_eq!(text.matches("+10.00% to unbounded  early reading").count(), 2, "{text}");
-        assert_eq!(text.matches("new weights  1,500").count(), 1, "{text}");
-    }
-
-    #[test]
-    fn covariates_show_what_they_took_and_which_contrast_decides() {
-        let effect = |attribute: &str, theta| v1::CovariateEffect { attribute: attribute.into(), theta };
-        let adjustment = v1::AdjustmentStatus {
-            difference: 0.5,
-            lower: -0.25,
-            upper: 1.25,
-            decides: "adjusted".into(),
-            covariates: vec![effect("spent", 0.75), effect("visits", 0.0)],
-            variance_reduction: 0.49,
-            ..v1::AdjustmentStatus::default()
-        };
-        let contrast = v1::ContrastStatus {
+        let result = ExperimentResult {
+            reading: Reading::Mixed.into(),
             variant: "on".into(),
-            metric: "revenue".into(),
-            lower: 0.125,
-            upper: 1.0,
-            adjustment: Some(adjustment),
-            ..v1::ContrastStatus::default()
+            headline: "Headline.".into(),
+            action: "Action.".into(),
+            variants: vec![variant("on", "Headline."), variant("other", "Other.")],
+            metrics: vec![
+                MetricResult {
+                    metric: metric("purchase", Role::Primary),
+                    cells: vec![cell("off", 100.0), treatment],
+                    ..Default::default()
+                },
+                MetricResult {
+                    metric: metric("funnel", Role::Secondary),
+                    unavailable: "Unavailable.".into(),
+                    ..Default::default()
+                },
+            ],
+            warnings: vec![note("Warning.")],
+            notes: vec![note("Note.")],
+            segments: vec![NotableSegment { text: "Segment.".into(), ..Default::default() }],
+            source: Source::Ledger.into(),
+            ..Default::default()
         };
-        let status = v1::ExperimentStatus { contrasts: vec![contrast], ..v1::ExperimentStatus::default() };
         let mut page = Page::new(false);
-        comparisons(&mut page, &status);
-        let text = page.into_text();
-        let plain = text.split("Unadjusted results, and variance removed by covariates").nth(1).unwrap();
-        for shown in ["[-0.25, 1.25]", "spent 0.75, visits 0", "-49.00%", "adjusted"] {
-            assert!(plain.contains(shown), "{shown}: {text}");
-        }
+        describe(&mut page, &result, None);
+        let expected = "
+Result: mixed result
+Headline.
+Action.
+warning: Warning.
+
+METRIC    VARIANT   VALUE              COUNTS    LIFT  95% INTERVAL  P-VALUE  READING
+purchase  off      10.00%  100 of 1,000 users                                          primary
+purchase  on       15.00%  150 of 1,000 users  +50.0%  above +10.0%    0.004  better
+funnel: Unavailable.
+
+Other variants
+Other.
+
+Notable segments (exploratory)
+Segment.
+
+Notes
+Note.
+Source: live counts.
+";
+        assert_eq!(page.into_text(), expected);
     }
 }

@@ -1,15 +1,16 @@
-//! `experiment status`: what people who decide look at, once or again at every change.
+//! `experiment status`: the result, the traffic and the state of the counts, once or at every change.
 
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
 pub use featureops_terminal::calls::experiment_status as fetch;
 
 use super::layer;
+use super::policy::arms_in_use;
 use super::{phases, ramp, results, series};
 use crate::experiment::state;
 use crate::failure::Failure;
 use crate::page::{Cell, Page, Tone};
-use crate::render::{count_text, digits, key_of, part_text, share_text};
+use crate::render::{count_text, digits, key_of, part_text, plural, share_text};
 use crate::session::Session;
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_text::span::moment_text;
@@ -29,7 +30,6 @@ pub async fn run(session: &Session, key: &str, watch: bool) -> Result<(), Failur
     session.follow(stream, describe).await
 }
 
-/// Marked or crossed units above these shares block decisions, so they are shown as warnings.
 fn share_of(part: u64, whole: u64) -> f64 {
     if whole == 0 { 0.0 } else { part as f64 / whole as f64 }
 }
@@ -49,6 +49,65 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
             moment_text(status.log_time.as_ref())
         ),
     );
+    let mut result = results::of_status(status).into_owned();
+    result.variants.truncate(arms_in_use(status) - 1);
+    result.metrics.iter_mut().for_each(|metric| metric.cells.truncate(arms_in_use(status)));
+    results::describe(page, &result, status.log_time);
+    if status.result.is_none() && experiment.start_time.is_some() {
+        let key = key_of(&experiment.name);
+        page.line(
+            Tone::Plain,
+            format!("This server is older; for its metrics, run: featureops experiment analyze {key}"),
+        );
+    }
+    phases::table(page, &status.earlier_phases);
+    traffic(page, status);
+    if let Some(ramp) = &status.ramp {
+        ramp::status(page, ramp);
+    }
+    super::policy::status(page, status);
+    holds(page, status, &result);
+    details(page, status, experiment, result.tuned_users);
+}
+
+fn traffic(page: &mut Page, status: &v1::ExperimentStatus) {
+    page.heading("Traffic");
+    // After a stop the flag's own rules decide what is served.
+    let stopped = status.experiment.as_ref().is_some_and(|own| own.state() == v1::experiment::State::Stopped);
+    let rows = status.arms.iter().take(arms_in_use(status)).map(|arm| {
+        vec![
+            Cell::new(&arm.variant),
+            Cell::number(if stopped { "-".to_owned() } else { share_text(arm.weight_basis_points) }),
+            Cell::number(count_text(arm.units)),
+            Cell::number(arm.probability_best.map_or_else(|| "-".to_owned(), |p| format!("{p:.3}"))),
+        ]
+    });
+    page.table(&["VARIANT", "SHARE", "USERS", "P(BEST)"], rows.collect(), "no variants");
+}
+
+/// Why nothing happens by itself, apart from what the result has said.
+fn holds(page: &mut Page, status: &v1::ExperimentStatus, result: &v1::ExperimentResult) {
+    if !is_running(status) {
+        return;
+    }
+    let said = || result.warnings.iter().chain(&result.notes).map(|note| &note.text).chain([&result.action]);
+    let reasons = status.blocked.iter().chain([&status.promotion]);
+    for (index, reason) in
+        reasons.filter(|own| !own.is_empty() && said().all(|text| text != *own)).enumerate()
+    {
+        if index == 0 {
+            page.heading("Automatic decisions");
+        }
+        page.line(Tone::Plain, format!("- {reason}"));
+    }
+}
+
+fn is_running(status: &v1::ExperimentStatus) -> bool {
+    status.experiment.as_ref().is_some_and(|own| own.state() == v1::experiment::State::Running)
+}
+
+fn details(page: &mut Page, status: &v1::ExperimentStatus, experiment: &v1::Experiment, tuned_users: u64) {
+    page.heading("Details");
     let autonomy = status.autonomy.map(|levels| crate::autonomy::levels_text(&levels)).unwrap_or_default();
     let some = |count: u64| if count == 0 { String::new() } else { count_text(count) };
     page.facts([
@@ -57,22 +116,9 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
         ("layer", layer::layer_text(experiment)),
         ("held out by", layer::holdouts_text(experiment)),
         ("autonomy", autonomy),
-        ("promotion", results::without_follow_up(&status.promotion, status)),
+        ("tuned for", if tuned_users == 0 { String::new() } else { plural(tuned_users, "user") }),
         ("shipped", experiment.shipped_variant.clone()),
-        (
-            "sample ratio",
-            status
-                .sample_ratio_p
-                .map(|p| {
-                    let verdict = if p < 0.001 {
-                        "MISMATCH with the traffic split"
-                    } else {
-                        "matches the traffic split"
-                    };
-                    format!("p = {}: {verdict}", digits(p, 2))
-                })
-                .unwrap_or_default(),
-        ),
+        ("sample ratio", status.sample_ratio_p.map(|p| format!("p = {}", digits(p, 2))).unwrap_or_default()),
         (
             "marked",
             if status.marked_units == 0 {
@@ -107,37 +153,6 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
         ("sample", status.sample.as_ref().map(series::size_text).unwrap_or_default()),
         ("last decision", key_of(&status.last_decision).to_owned()),
     ]);
-    if let Some(ramp) = &status.ramp {
-        ramp::status(page, ramp);
-    }
-    results::arms(page, status);
-    results::comparisons(page, status);
-    super::policy::status(page, status);
-    results::verdicts(page, status);
-    phases::table(page, &status.earlier_phases);
-    page.heading(if status.blocked.is_empty() {
-        "Nothing blocks automatic decisions"
-    } else {
-        "Automatic decisions are on hold"
-    });
-    for reason in &status.blocked {
-        // The API's released text names the state in capitals.
-        let reason = match reason.strip_prefix("the experiment is ") {
-            Some(state) => format!("the experiment is {}", state.to_lowercase()),
-            None => reason.clone(),
-        };
-        page.line(Tone::Warn, format!("- {reason}"));
-    }
-    // What blocks an owner, too, has been said above.
-    let further = |finding: &&v1::HygieneFinding| !status.blocked.contains(&finding.text);
-    let hygiene: Vec<&v1::HygieneFinding> = status.hygiene.iter().filter(further).collect();
-    if !hygiene.is_empty() {
-        page.heading("Data quality");
-        for finding in hygiene {
-            let tone = if finding.blocks { Tone::Bad } else { Tone::Warn };
-            page.line(tone, format!("- {}", finding.text));
-        }
-    }
     if !status.verdicts.is_empty() {
         page.heading("Events by verdict");
         let rows = status
@@ -181,18 +196,19 @@ mod tests {
 
     #[test]
     fn the_status_reads_as_a_page() {
-        let arm = |variant: &str, weight, units: u64, mean: f64| v1::ArmStatus {
+        let arm = |variant: &str, units: u64| v1::ArmStatus {
             variant: variant.into(),
-            weight_basis_points: weight,
+            weight_basis_points: 5_000,
             units,
-            metrics: vec![v1::MetricTotals {
-                metric: "kept".into(),
-                total: (mean * units as f64).round(),
-                mean,
-                adjusted_mean: Some(mean),
-            }],
             probability_best: Some(0.5),
-            established: true,
+            ..Default::default()
+        };
+        let result = v1::ExperimentResult {
+            reading: v1::experiment_result::Reading::Blocked.into(),
+            headline: "Headline.".into(),
+            warnings: vec![v1::ResultNote { text: "Mismatch.".into(), blocks: true, ..Default::default() }],
+            tuned_users: 120_000,
+            ..Default::default()
         };
         let status = v1::ExperimentStatus {
             experiment: Some(v1::Experiment {
@@ -202,52 +218,37 @@ mod tests {
                 state: v1::experiment::State::Running.into(),
                 ..v1::Experiment::default()
             }),
-            arms: vec![arm("control", 5_000, 44_700, 0.19), arm("gate_40", 5_000, 45_489, 0.182)],
+            arms: vec![arm("control", 44_700), arm("gate_40", 45_489)],
             exposed_units: 90_189,
             crossed_units: 902,
-            contrasts: vec![v1::ContrastStatus {
-                variant: "gate_40".into(),
-                metric: "kept".into(),
-                difference: -0.0082,
-                standard_error: 0.0026,
-                lower: -0.0161,
-                upper: -0.0003,
-                relative: Some(-0.0431),
-                relative_lower: Some(-0.0839),
-                relative_upper: Some(-0.0023),
-                role: "primary".into(),
-                ..v1::ContrastStatus::default()
-            }],
-            blocked: vec!["policy is fixed".into()],
+            blocked: vec!["Mismatch.".into(), "freeze window".into()],
+            result: Some(result),
             ..v1::ExperimentStatus::default()
         };
         let mut page = Page::new(false);
         describe(&mut page, &status);
         let expected = "\
 gate is running: 90,189 exposed units as of -
+
+Result: blocked
+Headline.
+warning: Mismatch.
+
+Traffic
+VARIANT  SHARE   USERS  P(BEST)
+control    50%  44,700    0.500
+gate_40    50%  45,489    0.500
+
+Automatic decisions
+- freeze window
+
+Details
 flag            gate
 primary metric  kept
+tuned for       120,000 users
 crossed arms    902 (1.00%)
-
-Arms
-ARM      TRAFFIC   UNITS  P(BEST)
-control      50%  44,700    0.500
-gate_40      50%  45,489    0.500
-
-Metrics
-METRIC  ARM       UNITS  CONVERSIONS OR SUM  OBSERVED MEAN  ADJUSTED MEAN
-kept    control  44,700               8,493           0.19           0.19
-kept    gate_40  45,489               8,279          0.182          0.182
-NOTE
-
-Compared with control (anytime-valid confidence intervals)
-METRIC  ROLE     ARM      DIFFERENCE    LIFT  CONFIDENCE INTERVAL
-kept    primary  gate_40     -0.0082  -4.31%     -8.39% to -0.23%  significant
-
-Automatic decisions are on hold
-- policy is fixed
 ";
-        assert_eq!(page.into_text(), expected.replace("NOTE", featureops_text::results::ADJUSTED_MEANS));
+        assert_eq!(page.into_text(), expected);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use featureops_api::rpc::summary_service_client::SummaryServiceClient;
 use featureops_proto::v1;
-use featureops_text::results::verdict_text;
+use featureops_text::internal::{fallback, result::reading_text};
 use featureops_text::span::moment_text;
 
 use crate::failure::{Exit, Failure};
@@ -14,13 +14,13 @@ use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 pub enum SummaryCommand {
-    /// Show an ended experiment's design, effects, verdicts and segments.
+    /// Show an ended experiment's design and result.
     #[command(after_help = "Example:\n  featureops experiment summary get checkout-test")]
     Get {
         /// The experiment's key.
         key: String,
     },
-    /// List ended experiments with their verdicts.
+    /// List ended experiments with their results.
     #[command(after_help = "Example:\n  featureops experiment summary list --flag checkout")]
     List {
         /// Only experiments on this flag.
@@ -67,7 +67,7 @@ async fn list(session: &Session, flag: String) -> Result<(), Failure> {
     })
     .await?;
     session.show(&all, |page| {
-        let headings = ["EXPERIMENT", "FLAG", "ENDED", "USERS", "VERDICTS", "SERVED", "SUMMARY"];
+        let headings = ["EXPERIMENT", "FLAG", "ENDED", "USERS", "RESULTS", "SERVED", "SUMMARY"];
         page.table(&headings, all.summaries.iter().map(row).collect(), "no summaries yet");
     })
 }
@@ -75,19 +75,18 @@ async fn list(session: &Session, flag: String) -> Result<(), Failure> {
 fn row(summary: &v1::ExperimentSummary) -> Vec<Cell> {
     let experiment = summary.experiment.clone().unwrap_or_default();
     let analysis = summary.analysis.clone().unwrap_or_default();
-    let verdict = |arm: &v1::ArmDecision| {
-        format!("{}: {}", arm.variant, verdict_text(arm.verdict().as_str_name(), arm.early))
-    };
-    let mut verdicts = analysis.decisions.iter().map(verdict).collect::<Vec<_>>().join(", ");
+    let reading = |own: &v1::VariantResult| format!("{}: {}", own.variant, reading_text(own.reading()));
+    let mut readings =
+        fallback::of_analysis(&analysis).variants.iter().map(reading).collect::<Vec<_>>().join(", ");
     if let Some(earlier) = analysis.earlier_phases.last() {
-        verdicts += &format!(" (phase {})", earlier.number + 1);
+        readings += &format!(" (phase {})", earlier.number + 1);
     }
     vec![
         Cell::new(key_of(&summary.name)),
         Cell::new(&experiment.flag),
         Cell::new(moment_text(experiment.end_time.as_ref())),
         Cell::number(count_text(analysis.arms.iter().map(|arm| arm.units).sum())),
-        Cell::new(verdicts),
+        Cell::new(readings),
         Cell::new(&summary.served_variant),
         Cell::new(if summary.archived { "final" } else { "provisional" }),
     ]
@@ -107,7 +106,7 @@ fn describe(page: &mut Page, summary: &v1::ExperimentSummary) {
     ]);
     page.blank();
     match &summary.analysis {
-        Some(analysis) => super::analyze::describe(page, analysis),
+        Some(analysis) => super::analyze::describe(page, analysis, true),
         None => page.line(Tone::Warn, format!("no analysis: {}", summary.analysis_unavailable)),
     }
 }

@@ -13,6 +13,7 @@ use featureops_text::rule::parse_clause;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::failure::{Failure, present};
+use crate::metric::Cap;
 use crate::session::{Session, print, progress};
 use crate::settings::Output;
 use crate::table_args::TableArgs;
@@ -27,6 +28,7 @@ enum Sql {
 #[command(after_help = "Examples:
   featureops experiment query checkout-test --metric revenue --by country
   featureops experiment query checkout-test --where 'plan = \"pro\"' --exclude-segment staff --cap 500
+  featureops experiment query checkout-test --metric refunds --after-stop --cap p99
   featureops experiment query checkout-test --metric refunds --events refunds.csv
   featureops experiment query checkout-test --sql duckdb | duckdb
   featureops holdout query q3 --metric revenue")]
@@ -47,9 +49,12 @@ pub struct QueryArgs {
     /// Leave out the users of a segment, such as staff. Repeatable.
     #[arg(long, value_name = "SEGMENT")]
     exclude_segment: Vec<String>,
-    /// Cap each user's total of a mean or count metric.
-    #[arg(long, value_name = "VALUE")]
-    cap: Option<f64>,
+    /// Cap each user's total of a mean or count metric: at a value, or at a percentile such as p99.
+    #[arg(long, value_name = "VALUE", value_parser = Cap::parse)]
+    cap: Option<Cap>,
+    /// Follow enrolled users beyond the stop, to the end of each metric's window. The verdict stays as it was.
+    #[arg(long)]
+    after_stop: bool,
     /// An earlier phase of the experiment, from 1 [default: the latest].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     phase: Option<u32>,
@@ -90,7 +95,9 @@ pub async fn run(session: &Session, collection: Collection, args: QueryArgs) -> 
         filter: conditions("--where", &args.filter)?,
         event_filter: conditions("--event-where", &args.event_where)?,
         exclude_segments: args.exclude_segment,
-        cap: args.cap,
+        cap: args.cap.and_then(Cap::value),
+        cap_quantile: args.cap.and_then(Cap::quantile),
+        after_stop: args.after_stop,
         phase: args.phase.unwrap_or_default(),
         per_user: args.per_user,
         complete_windows: args.complete_windows,
@@ -102,8 +109,6 @@ pub async fn run(session: &Session, collection: Collection, args: QueryArgs) -> 
         .into(),
         local: args.local,
         events: Vec::new(),
-        after_stop: false,
-        cap_quantile: None,
     };
     let batches = match &args.events {
         Some(path) => {

@@ -1,7 +1,9 @@
 //! A query's result as tables.
 
 use featureops_proto::v1::{QueryResult, QueryRow};
+use featureops_text::internal::result::{interval_text, lift_text};
 
+use crate::experiment::results;
 use crate::page::{Cell, Page, Tone};
 use crate::render::{count_text, digits, key_of};
 
@@ -12,7 +14,10 @@ pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
         page.line(Tone::Warn, "incomplete: some events are missing, see below");
     }
     let has_segments = result.rows.iter().any(|row| row.segment != "all");
-    table(page, &result.rows, has_segments.then_some(("SEGMENT", |row| row.segment.clone())));
+    match &result.result {
+        Some(whole) => results::describe(page, whole, None),
+        None => table(page, &result.rows, has_segments.then_some(("SEGMENT", |row| row.segment.clone()))),
+    }
     if !result.steps.is_empty() {
         page.heading("Funnel steps");
         table(page, &result.steps, Some(("STEP", |row| row.step.clone())));
@@ -28,25 +33,27 @@ pub fn describe(page: &mut Page, result: &QueryResult, with_days: bool) {
         );
     }
     crate::history::gaps(page, &result.gaps);
-    if !result.notes.is_empty() || result.agrees_with_ledger == Some(true) {
+    // The result message has its own notes, and one with the same id says the same.
+    let said = || result.result.iter().flat_map(|whole| whole.warnings.iter().chain(&whole.notes));
+    let notes: Vec<_> = result.notes.iter().filter(|note| said().all(|own| own.id != note.id)).collect();
+    if !notes.is_empty() || result.agrees_with_ledger == Some(true) {
         page.blank();
     }
     if result.agrees_with_ledger == Some(true) {
         page.line(Tone::Plain, "Users and totals equal the live results.");
     }
-    result.notes.iter().for_each(|note| page.line(Tone::Warn, format!("note: {}", note.text)));
+    notes.iter().for_each(|note| page.line(Tone::Plain, format!("note: {}", note.text)));
 }
 
 /// A column's heading and its text.
 type Column = (&'static str, fn(&QueryRow) -> String);
 
 fn table(page: &mut Page, rows: &[QueryRow], group: Option<Column>) {
-    let percent = |value: f64| format!("{:+.1}%", 100.0 * value);
     let cells = |row: &QueryRow| {
         let interval = match (row.lift, row.lift_lower, row.lift_upper) {
-            (_, Some(lower), Some(upper)) => format!("{} to {}", percent(lower), percent(upper)),
-            (Some(_), ..) => "too little data".to_owned(),
-            _ => String::new(),
+            (None, None, None) => String::new(),
+            (Some(_), None, None) => "too little data".to_owned(),
+            (_, lower, upper) => interval_text(lower, upper),
         };
         let mut cells = vec![Cell::new(&row.metric)];
         cells.extend(group.map(|(_, text)| Cell::new(text(row))));
@@ -54,7 +61,7 @@ fn table(page: &mut Page, rows: &[QueryRow], group: Option<Column>) {
             Cell::new(&row.variant),
             Cell::number(count_text(row.users.into())),
             Cell::number(row.mean.map(|mean| digits(mean, 5)).unwrap_or_default()),
-            Cell::number(row.lift.map(percent).unwrap_or_default()),
+            Cell::number(row.lift.map(lift_text).unwrap_or_default()),
             Cell::new(interval),
             Cell::new(
                 row.variance_reduction

@@ -1,0 +1,372 @@
+//! `experiment run`: defines the metrics, creates an experiment and starts it.
+//!
+//! All writes go in one change request, so they apply together or not at all, and wait for approval where that is required.
+
+mod flag;
+mod metrics;
+
+use std::time::Duration;
+
+use clap::Args;
+use featureops_proto::Collection::Experiments;
+use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::experiment::{Policy, State};
+use featureops_proto::v1::{self, AutonomyLevel, ChangeRequest, Experiment};
+use featureops_terminal::recording::Recording;
+use featureops_text::span::{parse_span, span_text};
+use featureops_text::window::{days_to_verdict, window_text};
+use featureops_text::words;
+
+use self::metrics::{Catalog, Role, free_key, stem_of};
+use super::{allocation_text, check, state, status};
+use crate::failure::{Exit, Failure};
+use crate::page::{Cell, Page, Tone};
+use crate::render::{key_of, plural, share_text};
+use crate::session::{Session, WriteArgs, progress, rehearsed, verb};
+use crate::{change, event, metric};
+
+/// No stored metric has this etag, so a write with it never replaces one.
+const NEW_METRIC: &str = "m0";
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  featureops experiment run checkout --metric purchase
+  featureops experiment run checkout --metric purchase --secondary purchase:revenue --guardrail refund
+  featureops experiment run banner --metric 'Order Completed:revenue=total' --window 3d --autopilot
+
+EVENT is a metric's key, or the name of an event. For an event, a metric is defined: a conversion rate, unless options
+follow a colon, separated by commas:
+  revenue, sum   the total of the events' values per user; revenue=PROPERTY reads a property instead
+  count          events per user
+  lower, higher  which way is better [default: higher, but lower for a guardrail's rate or count]
+  limit=2%       for a guardrail, the regression that it tolerates [default: 5%]
+
+The flag's default variant is control. Repeating the command while the experiment runs changes nothing. With -o json it
+prints the experiment, or the change request for a dry run and while approval is pending.")]
+pub struct RunArgs {
+    /// The flag's key.
+    flag: String,
+    /// What decides the winner. Further ones are secondary.
+    #[arg(long, required = true, value_name = "EVENT[:OPTIONS]")]
+    metric: Vec<String>,
+    /// A further metric. If it gets worse, the result is mixed. Repeatable.
+    #[arg(long, visible_alias = "secondary-metric", value_name = "EVENT[:OPTIONS]")]
+    secondary: Vec<String>,
+    /// A metric that stops a variant when it regresses. Repeatable.
+    #[arg(long, value_name = "EVENT[:OPTIONS]")]
+    guardrail: Vec<String>,
+    /// Run a bandit that moves traffic and ships the winner by itself (autonomy A5).
+    #[arg(long)]
+    autopilot: bool,
+    /// For new metrics: how long after a user's first exposure their events count. A verdict waits for it [default: 7d].
+    #[arg(long, value_name = "SPAN", value_parser = parse_window)]
+    window: Option<Duration>,
+    /// The earliest automatic promotion. Under 7d, it also shortens the wait for a longer window [default: 7d].
+    #[arg(long, value_name = "SPAN", value_parser = parse_span)]
+    min_duration: Option<Duration>,
+    /// Exclude this holdout's users, in addition to global holdouts. Repeatable.
+    #[arg(long)]
+    holdout: Vec<String>,
+    /// A context attribute to randomize by, such as accountId [default: the targeting key].
+    #[arg(long, value_name = "ATTRIBUTE")]
+    randomize_by: Option<String>,
+    /// The experiment's key [default: FLAG-test, numbered if that is taken].
+    #[arg(long, value_name = "KEY")]
+    name: Option<String>,
+    /// What you expect, and why. An approver sees it as the reason.
+    #[arg(long)]
+    hypothesis: Option<String>,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+fn parse_window(text: &str) -> Result<Duration, String> {
+    let window = parse_span(text)?;
+    (60..=30 * 86_400)
+        .contains(&window.as_secs())
+        .then_some(window)
+        .ok_or_else(|| "must be 60s to 30d".to_owned())
+}
+
+pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
+    let flag = crate::flag::fetch(session, &args.flag).await?;
+    let variants = flag::variants(&flag)?;
+    let catalog = choose_metrics(session, args).await?;
+    let all = super::all(session).await?.experiments;
+    let is_taken = |key: &str| all.iter().any(|own| key_of(&own.name) == key);
+    let key = match &args.name {
+        Some(key) => key.clone(),
+        None => free_key(&format!("{}-test", stem_of(key_of(&flag.name))), is_taken),
+    };
+    let experiment = definition(args, session.name(Experiments, &key)?, &flag, &variants, &catalog);
+    let plan = Plan { args, flag: &flag, catalog, experiment };
+
+    let holds_flag = |own: &&Experiment| {
+        own.flag == plan.experiment.flag
+            && matches!(own.state(), State::Running | State::Paused | State::Tripped)
+    };
+    if let Some(holder) = all.iter().find(holds_flag) {
+        return plan.already_running(session, holder).await;
+    }
+    if is_taken(&key) {
+        return Err(Failure::new(Exit::Conflict, format!("experiment {key} already exists"))
+            .note("choose another --name, or leave it out"));
+    }
+    match session.client.recording() {
+        Some(recording) => plan.record(recording, args.write.dry_run)?,
+        None => plan.submit(session).await?,
+    }
+    plan.catalog.warnings().iter().for_each(|warning| progress(&format!("warning: {warning}")));
+    Ok(())
+}
+
+async fn choose_metrics(session: &Session, args: &RunArgs) -> Result<Catalog, Failure> {
+    let mut catalog = Catalog {
+        parent: session.parent(),
+        metrics: metric::all(session).await?.metrics,
+        events: event::received(session).await.ok().map(|listed| listed.events),
+        window: args.window,
+        chosen: Vec::new(),
+    };
+    for (index, text) in args.metric.iter().chain(&args.secondary).enumerate() {
+        catalog.choose(text, if index == 0 { Role::Primary } else { Role::Secondary })?;
+    }
+    args.guardrail.iter().try_for_each(|text| catalog.choose(text, Role::Guardrail))?;
+    Ok(catalog)
+}
+
+fn definition(
+    args: &RunArgs,
+    name: String,
+    flag: &v1::Flag,
+    variants: &[&str],
+    catalog: &Catalog,
+) -> Experiment {
+    let with = |role| catalog.chosen.iter().filter(move |own| own.role == role);
+    let guardrail = |own: &metrics::Chosen| v1::Guardrail {
+        metric: own.key().to_owned(),
+        limit_basis_points: own.limit_basis_points,
+        ..Default::default()
+    };
+    // The person's start authorizes the even split. A bandit's later growth stays within the environment's budget.
+    let arm = |variant: &&str| v1::Arm { variant: (*variant).to_owned(), established: !args.autopilot };
+    Experiment {
+        name,
+        flag: key_of(&flag.name).to_owned(),
+        arms: variants.iter().map(arm).collect(),
+        new_arm_cap_basis_points: Some(featureops_state::BUCKETS),
+        policy: if args.autopilot { Policy::Thompson } else { Policy::Fixed }.into(),
+        primary_metric: with(Role::Primary).map(metrics::Chosen::key).collect(),
+        secondary_metrics: with(Role::Secondary).map(|own| own.key().to_owned()).collect(),
+        guardrails: with(Role::Guardrail).map(guardrail).collect(),
+        min_duration_seconds: args.min_duration.map(|span| i64::try_from(span.as_secs()).unwrap_or(i64::MAX)),
+        holdouts: args.holdout.clone(),
+        unit_attribute: args.randomize_by.clone().unwrap_or_default(),
+        hypothesis: args.hypothesis.clone().unwrap_or_default(),
+        ..Experiment::default()
+    }
+}
+
+struct Plan<'a> {
+    args: &'a RunArgs,
+    flag: &'a v1::Flag,
+    catalog: Catalog,
+    experiment: Experiment,
+}
+
+impl Plan<'_> {
+    fn key(&self) -> &str {
+        key_of(&self.experiment.name)
+    }
+
+    /// Whether an earlier run of the same command could have made the experiment.
+    fn made(&self, other: &Experiment) -> bool {
+        let design = |own: &Experiment| {
+            let mut holdouts = own.holdouts.clone();
+            holdouts.sort();
+            let variants: Vec<_> = own.arms.iter().map(|arm| arm.variant.clone()).collect();
+            let metrics = (own.primary_metric.clone(), own.secondary_metrics.clone(), own.guardrails.clone());
+            (variants, metrics, own.policy, own.min_duration_seconds, holdouts, own.unit_attribute.clone())
+        };
+        design(other) == design(&self.experiment)
+            && (self.args.name.is_none() || other.name == self.experiment.name)
+    }
+
+    fn record(&self, recording: &Recording, dry_run: bool) -> Result<(), Failure> {
+        let metrics = self.catalog.chosen.iter().filter(|own| own.is_new).map(|own| {
+            let (metric, etag) = (Some(own.metric.clone()), NEW_METRIC.to_owned());
+            Operation::SetMetric(v1::SetMetricRequest { metric, etag, ..Default::default() })
+        });
+        let create =
+            v1::CreateExperimentRequest { experiment: Some(self.experiment.clone()), ..Default::default() };
+        let autonomy =
+            if self.args.autopilot { AutonomyLevel::A5Autopilot } else { AutonomyLevel::Unspecified };
+        let start = v1::StartExperimentRequest {
+            name: self.experiment.name.clone(),
+            autonomy: autonomy.into(),
+            ..Default::default()
+        };
+        let operations = flag::safe_variant(self.flag)?.map(Operation::SetFlag).into_iter().chain(metrics);
+        operations
+            .chain([Operation::CreateExperiment(create), Operation::StartExperiment(start)])
+            .try_for_each(|operation| recording.push(operation, dry_run))
+    }
+
+    async fn already_running(&self, session: &Session, holder: &Experiment) -> Result<(), Failure> {
+        let key = key_of(&holder.name);
+        if holder.state() != State::Running || !self.made(holder) {
+            let message = format!(
+                "flag {} already has the experiment {key}, which is {}",
+                holder.flag,
+                state(holder).0
+            );
+            return Err(Failure::new(Exit::Refused, message)
+                .note(format!("see it with: featureops experiment status {key}"))
+                .note(format!("to run another, end it with: featureops experiment stop {key}")));
+        }
+        let status = status::fetch(session, key).await?;
+        session.show(holder, |page| {
+            page.line(
+                Tone::Good,
+                format!("experiment {key} is already running: {}", allocation_text(holder)),
+            );
+            page.line(Tone::Plain, format!("Read the result with: featureops experiment status {key}"));
+        })?;
+        self.warn_of_autonomy(&status);
+        Ok(())
+    }
+
+    /// The pending change that asks for this experiment. One that asks for another on the flag is an error.
+    async fn already_requested(&self, session: &Session) -> Result<Option<ChangeRequest>, Failure> {
+        for change in change::pending(session, &self.experiment.flag).await? {
+            let requested = change.operations.iter().find_map(|step| match &step.request {
+                Some(Operation::CreateExperiment(create)) => create.experiment.as_ref(),
+                _ => None,
+            });
+            match requested.filter(|own| own.flag == self.experiment.flag) {
+                Some(own) if self.made(own) => return Ok(Some(change)),
+                Some(own) => {
+                    let id = key_of(&change.name);
+                    let message =
+                        format!("change {id} already requests another experiment on flag {}", own.flag);
+                    return Err(Failure::new(Exit::Conflict, message)
+                        .note(format!("withdraw it with: featureops change cancel {id}")));
+                }
+                None => {}
+            }
+        }
+        Ok(None)
+    }
+
+    async fn submit(&self, session: &Session) -> Result<(), Failure> {
+        if let Some(change) = self.already_requested(session).await? {
+            return session.show(&change, |page| {
+                page.line(Tone::Plain, "This experiment is already requested.");
+                change::describe(page, &change);
+            });
+        }
+        let recording = Recording::default();
+        self.record(&recording, false)?;
+        let Experiment { flag, primary_metric, .. } = &self.experiment;
+        let reason =
+            self.args.hypothesis.clone().unwrap_or_else(|| format!("Test {flag} on {primary_metric}"));
+        let change = ChangeRequest { reason, operations: recording.take(), ..ChangeRequest::default() };
+        let change = change::send(session, change, &self.args.write).await?;
+        if self.args.write.dry_run || change.state() == v1::change_request::State::Pending {
+            return session.show(&change, |page| self.describe_request(page, &change));
+        }
+        let status = status::fetch(session, self.key()).await.map_err(|failure| {
+            failure.note(format!("experiment {} has started; only reading its status failed", self.key()))
+        })?;
+        let started = status.experiment.clone().unwrap_or_default();
+        session.show(&started, |page| {
+            page.line(
+                Tone::Good,
+                format!("started experiment {} on flag {flag}: {}", self.key(), allocation_text(&started)),
+            );
+            self.describe(page, status.result.as_ref().and_then(|result| result.verdict_time));
+        })?;
+        check::warn_of_obstacles(session, self.key()).await;
+        self.warn_of_autonomy(&status);
+        Ok(())
+    }
+
+    fn warn_of_autonomy(&self, status: &v1::ExperimentStatus) {
+        if let Some(levels) =
+            status.autonomy.filter(|own| self.args.autopilot && own.growth() < AutonomyLevel::A5Autopilot)
+        {
+            let level = crate::autonomy::level_text(levels.growth());
+            progress(&format!(
+                "warning: growth autonomy is {level}, so a winner will not ship by itself; see: featureops autonomy --help"
+            ));
+        }
+    }
+
+    /// For a dry run, or a change that waits for approval.
+    fn describe_request(&self, page: &mut Page, change: &ChangeRequest) {
+        let (id, dry_run) = (key_of(&change.name), self.args.write.dry_run);
+        let act =
+            if change.needs_approval { verb(dry_run, "requested", "would request") } else { "would start" };
+        let variants: Vec<&str> = self.experiment.arms.iter().map(|arm| arm.variant.as_str()).collect();
+        let split = variants.join(", ");
+        page.line(
+            Tone::Good,
+            format!(
+                "{act} experiment {} on flag {}: an even split of {split}",
+                self.key(),
+                self.experiment.flag
+            ),
+        );
+        self.describe(page, None);
+        if !dry_run {
+            page.line(
+                Tone::Warn,
+                format!("Nothing has changed yet. Another person must run 'featureops change approve {id}'."),
+            );
+        }
+        rehearsed(page, &self.args.write);
+    }
+
+    fn describe(&self, page: &mut Page, verdict_time: Option<prost_types::Timestamp>) {
+        let (key, control) = (self.key(), self.flag.default_variant());
+        let safe =
+            if self.flag.safe_variant.is_none() { ", and becomes the flag's safe variant" } else { "" };
+        page.line(Tone::Plain, format!("{control} is control{safe}."));
+        if !self.flag.rules.is_empty() {
+            let rules = plural(self.flag.rules.len() as u64, "rule");
+            page.line(Tone::Plain, format!("The flag has {rules}. Only users who match none take part."));
+        }
+        page.blank();
+        let rows = self.catalog.chosen.iter().map(|own| {
+            let role = match (own.role, own.limit_basis_points) {
+                (Role::Primary, _) => "primary".to_owned(),
+                (Role::Secondary, _) => "secondary".to_owned(),
+                (Role::Guardrail, 0) => "guardrail".to_owned(),
+                (Role::Guardrail, limit) => format!("guardrail, {} limit", share_text(limit)),
+            };
+            let origin = if own.is_new { "new" } else { "existing" };
+            [own.key(), origin, &role, &window_text(&own.metric), &own.meaning()].map(Cell::new).into()
+        });
+        page.table(&["METRIC", "", "ROLE", "WINDOW", "MEASURES"], rows.collect(), "");
+        page.blank();
+        let days = self
+            .catalog
+            .chosen
+            .first()
+            .map(|own| days_to_verdict(0.0, &own.metric, self.experiment.min_duration_seconds));
+        let when = match (verdict_time, (days.unwrap_or_default() * 86_400.0).round() as i64) {
+            (Some(time), _) => format!("on {}", words::time(Some(&time))),
+            (None, 0) => "at once".to_owned(),
+            (None, seconds) => format!("{} after the start", span_text(seconds)),
+        };
+        page.line(Tone::Plain, format!("A verdict is first possible {when}, if enough users have enrolled."));
+        if self.args.autopilot {
+            let wait = span_text(self.experiment.min_duration_seconds.unwrap_or(7 * 86_400));
+            page.line(Tone::Plain, format!("Traffic moves to the better variant. A winner ships by itself, after {wait} at the earliest; a mixed result never does."));
+        }
+        page.line(
+            Tone::Plain,
+            format!("Read the result at any time with: featureops experiment status {key}"),
+        );
+    }
+}

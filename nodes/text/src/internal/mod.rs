@@ -1,0 +1,4 @@
+//! For featureops' own crates. These items may change in any release.
+
+pub mod fallback;
+pub mod result;
