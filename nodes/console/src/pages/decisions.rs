@@ -3,7 +3,7 @@
 use v1::GuardAction;
 use v1::decision::{Action, Status as State};
 
-use super::experiments::shipping;
+use super::experiments::{effects, shipping};
 use super::guardrails;
 use crate::pages::prelude::*;
 
@@ -81,6 +81,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
 pub async fn show(cx: &Context) -> Result<Page> {
     let decision = cx.read(v1::GetDecisionRequest { name: cx.resource() }).await?;
     let limit = shipping::promotion_limit(cx, &decision).await?;
+    let result = shipping::proposed_result(cx, &decision).await?;
     let record = card(
         "Record",
         html! {
@@ -106,7 +107,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
     } } };
     Ok(Page::new(
         &headline(&decision),
-        html! { @if let Some(point) = &limit { (shipping::notice(point)) } div.columns.with-aside { div.stack { (evidence(cx, &decision)) } (record) } },
+        html! {
+            @if let Some(point) = &limit { (shipping::notice(point)) }
+            @if let Some(result) = &result { (shipping::caution(result, &decision.variant)) (effects::details(cx, result)) }
+            div.columns.with-aside { div.stack { (evidence(cx, &decision)) } (record) }
+        },
     )
     .status(ui::state(decision.status().as_str_name()))
     .summary(html! { "Decision " (cx.key()) ", " (cx.time(decision.time)) })

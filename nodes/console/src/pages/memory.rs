@@ -1,5 +1,7 @@
 //! What past experiments found: search, forecasts and success rates by kind of change.
 
+use featureops_text::internal::fallback::reading_of;
+
 use crate::pages::prelude::*;
 
 const RESULTS_MAX: u32 = 30;
@@ -53,9 +55,7 @@ fn result(effect: &v1::MemoryEffect) -> Markup {
         p {
             (ui::chip(&effect.variant)) " " (effect.metric) " " strong { (text::lift(effect.lift)) }
             @if let Some(measured) = effect.measured {
-                @let is_worse = if effect.lower_is_better { measured.lower > 0.0 } else { measured.upper < 0.0 };
-                @let (tone, label) = ui::verdict(&effect.verdict, effect.early, is_worse);
-                " (" (text::lift(measured.lower)) " to " (text::lift(measured.upper)) ") " (ui::badge(tone, label))
+                " (" (text::lift(measured.lower)) " to " (text::lift(measured.upper)) ") " (ui::reading(reading_of(&effect.verdict, effect.early)))
             }
         }
         @if let Some(shrunken) = effect.shrunken { small {

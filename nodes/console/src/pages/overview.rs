@@ -142,7 +142,12 @@ async fn attention(cx: &Context) -> Result<Vec<Markup>> {
 async fn decision_item(cx: &Context, decision: &v1::Decision) -> Result<Markup> {
     let status = ui::titled(ui::state(decision.status().as_str_name()), cx.time(decision.time));
     let limit = shipping::promotion_limit(cx, decision).await?.filter(|point| point.open);
-    let detail = html! { (ui::prose(&decision.reason)) @if let Some(point) = &limit { br; strong { (shipping::sentence(point)) } } };
+    let result = shipping::proposed_result(cx, decision).await?.unwrap_or_default();
+    let detail = html! {
+        (ui::prose(&decision.reason))
+        (shipping::short_caution(&result, &decision.variant))
+        @if let Some(point) = &limit { br; strong { (shipping::sentence(point)) } }
+    };
     Ok(item(&cx.url_of("decisions", &decision.name), &decisions::headline(decision), detail, status))
 }
 

@@ -68,6 +68,25 @@ pub fn interval([lower, estimate, upper]: [f64; 3], scale: f64, tone: Tone) -> M
     } }
 }
 
+/// The axis of relative intervals. It ends at a round lift of at most 100%, so that one wide interval leaves the others legible.
+pub struct LiftAxis {
+    pub scale: f64,
+    is_clipped: bool,
+}
+
+impl LiftAxis {
+    pub fn new(values: impl IntoIterator<Item = f64>) -> Self {
+        let largest = scale(values);
+        let end = [0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0].into_iter().find(|end| largest <= *end);
+        Self { scale: end.unwrap_or(1.0), is_clipped: end.is_none() }
+    }
+
+    pub fn labels(&self) -> Markup {
+        let end = text::percent(self.scale);
+        html! { div.axis aria-hidden="true" { span { "-" (end) } span { "0" } span { @if self.is_clipped { "≥ " } "+" (end) } } }
+    }
+}
+
 /// The axis that fits all finite values.
 pub fn scale(values: impl IntoIterator<Item = f64>) -> f64 {
     values.into_iter().map(f64::abs).filter(|value| value.is_finite()).fold(1e-9, f64::max)

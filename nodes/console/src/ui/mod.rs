@@ -6,6 +6,8 @@ pub mod layout;
 pub mod text;
 pub mod wording;
 
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_text::internal::result::reading_title;
 pub use fields::{area_text, field_error, file_picker, hidden, hidden_message, options, submit, suggestions};
 pub use layout::Page;
 use maud::{Markup, Render, html};
@@ -65,16 +67,20 @@ pub fn state(name: &str) -> Markup {
     badge(tone, &label)
 }
 
-/// The badge for a variant's verdict, the same on every page. `is_worse`: the primary metric's interval shows harm.
-pub fn verdict(verdict: &str, early: bool, is_worse: bool) -> (Tone, &'static str) {
-    match verdict.to_ascii_lowercase().as_str() {
-        "blocked" => (Tone::Warning, "Blocked"),
-        "kill" if is_worse && !early => (Tone::Bad, "Worse"),
-        "kill" => (Tone::Bad, "Do not ship"),
-        _ if early => (Tone::Neutral, "Early reading"),
-        "ship" => (Tone::Good, "Better"),
-        _ => (Tone::Neutral, "Inconclusive"),
+impl From<Reading> for Tone {
+    fn from(reading: Reading) -> Self {
+        match reading {
+            Reading::Better => Self::Good,
+            Reading::Worse | Reading::Blocked => Self::Bad,
+            Reading::Mixed => Self::Warning,
+            Reading::Inconclusive | Reading::Early | Reading::Unspecified => Self::Neutral,
+        }
     }
+}
+
+/// The badge for a result's reading, the same on every page.
+pub fn reading(reading: Reading) -> Markup {
+    html! { @if reading != Reading::Unspecified { (badge(reading.into(), &reading_title(reading))) } }
 }
 
 pub fn banner(tone: Tone, title: &str, content: impl Render) -> Markup {
@@ -108,15 +114,19 @@ pub fn table(
     if rows.is_empty() {
         html! { div.muted { (otherwise) } }
     } else {
-        grid(headings, &rows)
+        grid(headings, &rows, None)
     }
 }
 
-fn grid(headings: &[&str], rows: &[Vec<Markup>]) -> Markup {
+/// A table that has rows. `axis` is drawn below the heading that it names.
+pub fn grid(headings: &[&str], rows: &[Vec<Markup>], axis: Option<(&str, &Markup)>) -> Markup {
     html! {
         div.table { table {
             thead { tr { @for heading in headings {
-                th.number[heading.starts_with('#')] scope="col" { (heading.trim_start_matches('#')) }
+                th.number[heading.starts_with('#')] scope="col" {
+                    (heading.trim_start_matches('#'))
+                    @if let Some((_, axis)) = axis.filter(|(below, _)| below == heading) { (axis) }
+                }
             } } }
             tbody { @for row in rows { tr { @for (cell, heading) in row.iter().zip(headings) {
                 td.number[heading.starts_with('#')] data-label=(heading.trim_start_matches('#')) { (cell) }
@@ -140,9 +150,13 @@ pub fn fact(label: &str, value: impl Render) -> Markup {
     html! { @if !value.0.is_empty() { div { dt { (label) } dd { (value) } } } }
 }
 
-/// A message from the API, with its `quoted` parts set as code.
+/// A message from the API in the console's words.
 pub fn prose(text: &str) -> Markup {
-    let text = wording::plain(text);
+    verbatim(&wording::plain(text))
+}
+
+/// A finished sentence, with its `quoted` parts set as code.
+pub fn verbatim(text: &str) -> Markup {
     if text.matches('`').count() % 2 == 1 {
         return html! { (text) };
     }

@@ -70,11 +70,7 @@ pub fn percent_field(basis_points: u32) -> String {
 }
 
 pub fn lift(change: f64) -> String {
-    if change.is_finite() {
-        format!("{:+.1}%", change * 100.0).replace('-', "−")
-    } else {
-        MISSING.to_owned()
-    }
+    if change.is_finite() { featureops_text::internal::result::lift_text(change) } else { MISSING.to_owned() }
 }
 
 pub fn duration(seconds: u64) -> String {

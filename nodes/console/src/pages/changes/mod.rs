@@ -87,7 +87,9 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let change = cx.read(v1::GetChangeRequest { name: cx.resource() }).await?;
     let is_overdue = change.state() == State::Pending
         && change.apply_time.is_some_and(|time| time.seconds * 1_000 <= cx.now_ms);
+    let cautions = super::experiments::shipping::cautions(cx, &change).await?;
     let content = html! {
+        (cautions)
         @if !change.conflict.is_empty() { (ui::banner(Tone::Warning, "This change cannot be approved as it is", ui::prose(&change.conflict))) }
         @if is_overdue { p.banner.warning { "Its time has passed, so approving it applies it at once." } }
         @if change.state() == State::Failed { (ui::banner(Tone::Bad, "It was not applied", ui::prose(&change.comment))) }

@@ -1,155 +1,141 @@
-//! The table of effects: each variant against control, with one interval and one reading.
+//! Prints the result message: its headline, its warnings and one table of all metrics.
 
-use featureops_text::results::ADJUSTED_MEANS;
-use v1::arm_decision::Verdict;
+use featureops_text::internal::result::{self as format, Row};
 
 use crate::pages::prelude::*;
 
-fn relative(result: &v1::EffectResult) -> [f64; 3] {
-    let defined = result.relative.as_ref().filter(|effect| effect.undefined.is_empty());
-    defined.map_or([f64::NAN; 3], |effect| [effect.lower, effect.estimate, effect.upper])
-}
+const INTERVAL: &str = "95% interval";
 
-/// The badge and its caveat. For the primary metric it is the variant's verdict.
-fn reading(
-    result: &v1::EffectResult,
-    analysis: &v1::ExperimentAnalysis,
-    primary: bool,
-) -> (Tone, &'static str, &'static str) {
-    let decision = analysis.decisions.iter().find(|arm| arm.variant == result.variant);
-    let early = decision.is_some_and(|arm| arm.early);
-    let [lower, estimate, upper] = relative(result);
-    let excludes_zero = lower > 0.0 || upper < 0.0;
-    let is_better = (estimate < 0.0) == result.lower_is_better;
-    let is_clear = excludes_zero && result.believed_among_all;
-    if let Some(decision) = decision.filter(|_| primary) {
-        let (tone, label) = ui::verdict(decision.verdict().as_str_name(), early, excludes_zero && !is_better);
-        let is_undecided = !early && matches!(decision.verdict(), Verdict::KeepRunning | Verdict::Iterate);
-        return (tone, label, if is_undecided && excludes_zero { "Not enough for a verdict" } else { "" });
-    }
-    match result.guardrail_margin {
-        None if early => (Tone::Neutral, "Early reading", ""),
-        _ if is_clear && is_better => (Tone::Good, "Better", if early { "So far" } else { "" }),
-        _ if is_clear => (Tone::Bad, "Worse", if early { "So far" } else { "" }),
-        _ if result.non_inferior() => (Tone::Info, "Within limit", ""),
-        _ => (Tone::Neutral, "Inconclusive", if excludes_zero { "Corrected for many tests" } else { "" }),
-    }
-}
-
-/// An adjusted mean, above what was observed among all of the arm's users.
-fn mean(result: &v1::EffectResult, adjusted: f64, users: f64, arm: Option<&v1::ArmStatus>) -> Markup {
-    let is_rate = result.kind == "proportion";
-    let format = if is_rate { text::percent } else { text::number };
-    let totals =
-        arm.and_then(|arm| Some((arm.units, arm.metrics.iter().find(|own| own.metric == result.metric)?)));
+/// The reading, the headline and the action, with `context` above the headline. Then the warnings.
+pub fn summary(result: &v1::ExperimentResult, context: Markup) -> Markup {
+    let title = Some(format::reading_title(result.reading())).filter(|title| !title.is_empty());
     html! {
-        (format(if users > 0.0 { adjusted } else { f64::NAN }))
-        @if let Some((users, totals)) = totals.filter(|(users, _)| *users > 0) {
-            small { (format(totals.mean)) " observed" }
-            small { @if is_rate { (text::number(totals.total)) " of " } (text::plural(users, "user")) }
+        section.banner.verdict.(Tone::from(result.reading())) {
+            h2 { (title.as_deref().unwrap_or("No result")) }
+            (context)
+            p { (ui::verbatim(&result.headline)) }
+            @if !result.action.is_empty() { p { strong { (ui::verbatim(&result.action)) } } }
+        }
+        @for warning in &result.warnings {
+            p.banner.(if warning.blocks { Tone::Bad } else { Tone::Warning }) { span { (ui::verbatim(&warning.text)) } }
         }
     }
 }
 
-/// The results of the primary metric, or of all the others.
-pub fn show(
-    experiment: &v1::Experiment,
-    arms: &[v1::ArmStatus],
-    analysis: &v1::ExperimentAnalysis,
-    primary: bool,
-) -> Markup {
-    let shown =
-        analysis.results.iter().filter(|result| (result.metric == experiment.primary_metric) == primary);
-    let rows = shown.map(|result| {
-        let same_metric = analysis.results.iter().filter(|other| other.metric == result.metric);
-        let scale = chart::scale(same_metric.flat_map(relative));
-        let (tone, label, caveat) = reading(result, analysis, primary);
-        let role = match result.guardrail_margin {
-            _ if primary => "Primary".to_owned(),
-            Some(margin) => format!("Guardrail, {} limit", text::percent(margin)),
-            None => "Secondary".to_owned(),
-        };
-        let index = experiment.arms.iter().position(|arm| arm.variant == result.variant).unwrap_or_default();
-        row![
-            ui::titled(html! { strong { (result.metric) } }, role),
-            chart::swatch(index, &result.variant),
-            mean(result, result.control_mean, result.control_units, arms.first()),
-            mean(result, result.treatment_mean, result.treatment_units, arms.get(index)),
-            html! { div.figure.(tone) { (text::estimate(relative(result), text::lift)) } },
-            chart::interval(relative(result), scale, tone),
-            ui::titled(ui::badge(tone, label), caveat),
-        ]
-    });
-    let interval = format!("{} interval", text::percent(1.0 - analysis.alpha));
-    let headings =
-        ["Metric", "Variant", "#Control, adjusted", "#Variant, adjusted", "#Change", &interval, "Result"];
-    let empty = ui::empty(
-        "No results yet",
-        format!(
-            "Evaluate {} with a user key, and send {} events for those users.",
-            experiment.flag, experiment.primary_metric
-        ),
-    );
-    card(
-        if primary { "" } else { "Guardrails and secondary metrics" },
-        html! {
-            (table(&headings, rows, empty))
-            @if primary && !analysis.results.is_empty() { small { (ADJUSTED_MEANS) } }
-        },
-    )
+/// The table of all metrics, and what else the result holds.
+pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
+    let now = prost_types::Timestamp { seconds: cx.now_ms / 1_000, nanos: 0 };
+    html! {
+        (card("", html! {
+            (metrics(&result.metrics))
+            @for note in &result.notes { small { (ui::verbatim(&note.text)) } }
+            small { (format::source_text(result, Some(now))) }
+        }))
+        @if !result.after_stop.is_empty() { (card(format::AFTER_STOP, metrics(&result.after_stop))) }
+        (sentences("Other variants", format::other_variants(result).map(|own| own.text.clone())))
+        (sentences("Outlook", format::outlook(result)))
+        (sentences(format::SEGMENTS, result.segments.iter().map(|segment| segment.text.clone())))
+    }
+}
+
+fn sentences(title: &str, lines: impl Iterator<Item = String>) -> Markup {
+    let lines: Vec<_> = lines.collect();
+    html! { @if !lines.is_empty() { (card(title, html! { ul.bullets { @for line in &lines { li { (ui::verbatim(line)) } } } })) } }
+}
+
+/// An absent end is unbounded.
+fn bounds(cell: &v1::MetricCell) -> [f64; 3] {
+    [
+        cell.lift_lower.unwrap_or(f64::NEG_INFINITY),
+        cell.lift.unwrap_or(f64::NAN),
+        cell.lift_upper.unwrap_or(f64::INFINITY),
+    ]
+}
+
+/// One row for each metric and treatment.
+fn metrics(all: &[v1::MetricResult]) -> Markup {
+    let axis = chart::LiftAxis::new(all.iter().flat_map(|metric| &metric.cells).flat_map(bounds));
+    let value = |row: &Row| ui::titled(&row.value, &row.counts);
+    let mut rows = Vec::new();
+    for metric in all {
+        let name = ui::titled(html! { strong { (format::metric_key(metric)) } }, format::marks(metric));
+        let mut cells = format::rows(metric).enumerate();
+        let Some((_, (_, control))) = cells.next() else { continue };
+        rows.extend(cells.map(|(index, (cell, row))| {
+            let tone = Tone::from(row.reading);
+            row![
+                name,
+                chart::swatch(index, &cell.variant),
+                value(&control),
+                value(&row),
+                html! { div.figure.(tone) { strong { (row.lift) } small { (row.interval) } } },
+                chart::interval(bounds(cell), axis.scale, tone),
+                row.p_value,
+                html! { (ui::reading(row.reading)) @for remark in &row.remarks { small { (remark) } } },
+            ]
+        }));
+    }
+    let headings = ["Metric", "Variant", "#Control", "#Value", "#Lift", INTERVAL, "#p-value", "Reading"];
+    html! {
+        @if rows.is_empty() { (ui::empty("No results yet", "They appear once users have seen the flag.")) }
+        @else { (ui::grid(&headings, &rows, Some((INTERVAL, &axis.labels())))) }
+        @for metric in all.iter().filter(|metric| !metric.unavailable.is_empty()) {
+            p { strong { (format::metric_key(metric)) } ": " (ui::verbatim(&metric.unavailable)) }
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use v1::experiment_result::Reading;
+
     use super::*;
 
-    /// A treatment whose interval is above zero, and whose adjusted rate is far from the observed one.
-    fn page(verdict: Verdict, early: bool) -> String {
-        let experiment = v1::Experiment {
-            primary_metric: "purchase".into(),
-            arms: ["small", "large"]
-                .map(|variant| v1::Arm { variant: variant.into(), established: false })
-                .into(),
+    #[test]
+    fn a_cell_has_one_rate_with_its_counts_and_the_intervals_an_axis() {
+        let cell = |variant: &str, total: f64| v1::MetricCell {
+            variant: variant.into(),
+            users: 1_282,
+            total,
+            mean: Some(total / 1_282.0),
             ..Default::default()
         };
-        let totals =
-            v1::MetricTotals { metric: "purchase".into(), total: 80.0, mean: 0.25, adjusted_mean: None };
-        let arm = v1::ArmStatus { units: 320, metrics: vec![totals], ..Default::default() };
-        let result = v1::EffectResult {
-            metric: "purchase".into(),
-            kind: "proportion".into(),
-            variant: "large".into(),
-            treatment_units: 300.0,
-            treatment_mean: 0.186,
-            relative: Some(v1::EffectEstimate {
-                estimate: 0.2,
-                lower: 0.1,
-                upper: 0.3,
-                ..Default::default()
-            }),
-            believed_among_all: true,
-            ..Default::default()
+        let treatment = v1::MetricCell {
+            lift: Some(0.25),
+            lift_lower: Some(0.1),
+            lift_upper: Some(0.42),
+            reading: Reading::Early.into(),
+            ..cell("<b>", 200.0)
         };
-        let decision =
-            v1::ArmDecision { variant: "large".into(), verdict: verdict.into(), early, ..Default::default() };
-        let analysis =
-            v1::ExperimentAnalysis { results: vec![result], decisions: vec![decision], ..Default::default() };
-        show(&experiment, &[arm.clone(), arm], &analysis, true).into_string()
-    }
-
-    #[test]
-    fn the_primary_result_is_the_verdict() {
-        assert!(page(Verdict::Ship, false).contains(">Better<"));
-        assert!(page(Verdict::KeepRunning, false).contains(">Inconclusive<"));
-        let early = page(Verdict::KeepRunning, true);
-        assert!(early.contains(">Early reading<") && !early.contains("Better"), "{early}");
-    }
-
-    #[test]
-    fn an_adjusted_rate_stands_beside_users_and_conversions() {
-        let page = page(Verdict::Ship, false);
-        for shown in ["Variant, adjusted", "18.6%", "25% observed", "80 of 320 users"] {
+        let form = v1::result_metric::Form::Proportion.into();
+        let metric = Some(v1::ResultMetric { metric: "purchase".into(), form, ..Default::default() });
+        let page = metrics(&[v1::MetricResult {
+            metric,
+            cells: vec![cell("off", 160.0), treatment],
+            ..Default::default()
+        }])
+        .into_string();
+        for shown in [
+            "12.48%<small>160 of 1,282 users",
+            "+10.0% to +42.0%",
+            ">Early reading<",
+            ">-50%<",
+            ">+50%<",
+            "&lt;b&gt;",
+        ] {
             assert!(page.contains(shown), "{shown}: {page}");
         }
+    }
+
+    #[test]
+    fn sentences_are_printed_as_they_are() {
+        let action = "Cap it with --cap; see 'featureops metric set'.";
+        let result = v1::ExperimentResult {
+            reading: Reading::Mixed.into(),
+            action: action.into(),
+            ..Default::default()
+        };
+        let page = summary(&result, html! {}).into_string();
+        assert!(page.contains("<h2>Mixed result</h2>") && page.contains(action), "{page}");
     }
 }

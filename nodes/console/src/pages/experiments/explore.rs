@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use v1::condition::Operator;
 
+use super::effects;
 use crate::pages::conditions::ConditionForm;
 use crate::pages::prelude::*;
 use crate::pages::{metrics, segments};
@@ -29,7 +30,7 @@ pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
     let answer = match metrics.iter().find(|metric| key_of(&metric.name) == key) {
         None => html! {},
         Some(metric) => match query(cx, key).await {
-            Ok(result) => results(metric, &result),
+            Ok(result) => results(cx, metric, &result),
             Err(_) if !settings.enabled => card(
                 "",
                 ui::empty(
@@ -94,28 +95,29 @@ fn rows(
 ) -> Markup {
     let is_rate = metric.kind() == v1::metric::Kind::Proportion;
     let format = if is_rate { text::percent } else { text::number };
-    let scale = chart::scale(rows.iter().flat_map(lift)).min(2.0);
+    let axis = chart::LiftAxis::new(rows.iter().flat_map(lift));
     let cells = rows.iter().take(ROWS_MAX).map(|row| {
-        let [lower, _, upper] = lift(row);
-        let is_better = (upper < 0.0) == (metric.direction() == v1::metric::Direction::LowerIsBetter);
-        let tone = match lower > 0.0 || upper < 0.0 {
-            true if is_better => Tone::Good,
-            true => Tone::Bad,
-            false => Tone::Neutral,
-        };
         let conversions = html! { @if is_rate { (text::number(row.total)) " converted" } };
-        let change = html! { @if row.lift.is_some() { div.figure.(tone) { (text::estimate(lift(row), text::lift)) } } };
-        row![html! { strong { (label(row)) } }, ui::chip(&row.variant), text::count(row.users.into()), ui::titled(format(row.mean.unwrap_or(f64::NAN)), conversions), change, chart::interval(lift(row), scale, tone)]
+        let change = html! { @if row.lift.is_some() { (text::estimate(lift(row), text::lift)) } };
+        row![
+            html! { strong { (label(row)) } },
+            ui::chip(&row.variant),
+            text::count(row.users.into()),
+            ui::titled(format(row.mean.unwrap_or(f64::NAN)), conversions),
+            change,
+            chart::interval(lift(row), axis.scale, Tone::Info)
+        ]
     });
     let headings =
-        [heading, "Variant", "#Users", &format!("#{}", key_of(&metric.name)), "#Change", "95% interval"];
+        [heading, "Variant", "#Users", &format!("#{}", key_of(&metric.name)), "#Lift", "95% interval"];
     html! {
-        (table(&headings, cells, ui::empty("Waiting for users", "The history holds no user who matches.")))
+        @if rows.is_empty() { (ui::empty("Waiting for users", "The history holds no user who matches.")) }
+        @else { (ui::grid(&headings, &cells.collect::<Vec<_>>(), Some(("95% interval", &axis.labels())))) }
         @if rows.len() > ROWS_MAX { p.muted { (text::plural((rows.len() - ROWS_MAX) as u64, "more row")) " are not shown. Narrow the question to see them." } }
     }
 }
 
-fn results(metric: &v1::Metric, result: &v1::QueryResult) -> Markup {
+fn results(cx: &Context, metric: &v1::Metric, result: &v1::QueryResult) -> Markup {
     let mut lines: BTreeMap<&str, Vec<(i64, [f64; 3])>> = BTreeMap::new();
     for row in result.by_day.iter().filter(|row| row.lift.is_some()) {
         let noon = crate::form::time("", &format!("{}T12:00", row.day)).ok().flatten();
@@ -136,11 +138,12 @@ fn results(metric: &v1::Metric, result: &v1::QueryResult) -> Markup {
     }
     html! {
         @if !result.complete { (ui::banner(Tone::Warning, "Some events are missing", ui::bullets(result.gaps.iter().map(|gap| &gap.text)))) }
-        (card("", html! {
+        @if let Some(whole) = &result.result { (effects::summary(whole, html! {})) (effects::details(cx, whole)) }
+        @else { (card("", html! {
             (rows(metric, &result.rows, "Users", |row| &row.segment))
             @if result.exploratory { small { "This question was chosen after the start. Confirm a finding with a new experiment before acting on it." } }
             div.muted { (ui::bullets(result.notes.iter().map(|note| &note.text))) }
-        }))
+        })) }
         @if !result.steps.is_empty() { (card("Funnel steps", rows(metric, &result.steps, "Step", |row| &row.step))) }
         (daily.card("Change over time (%), by the day that users joined", "It appears once both variants have users who converted."))
     }

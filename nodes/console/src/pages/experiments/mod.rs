@@ -1,7 +1,7 @@
 //! The list of experiments, and one experiment's heading, tabs and commands.
 
 pub mod create;
-mod effects;
+pub mod effects;
 pub mod explore;
 mod phases;
 mod policy;
@@ -13,6 +13,7 @@ mod traffic;
 mod uplift;
 
 use featureops_text::check::ship_point;
+use featureops_text::internal::fallback;
 use v1::experiment::State;
 
 use super::changes::submit as change;
@@ -202,7 +203,8 @@ fn actions(
     current: &v1::ExperimentStatus,
     check: &v1::ExperimentCheck,
 ) -> Markup {
-    let winner = current.decisions.iter().find(|arm| arm.verdict == "ship").map(|arm| arm.variant.as_str());
+    let result = fallback::of_status(current);
+    let winner = result.variants.iter().find(|own| own.verdict == "ship").map(|own| own.variant.as_str());
     let levels = [(0, "Keep the flag's level")].into_iter().chain(text::AUTONOMY);
     let arms = experiment.arms.iter().map(|arm| (&arm.variant, &arm.variant));
     html! {
@@ -228,10 +230,12 @@ fn actions(
         @if experiment.state() != State::Draft {
             (cx.confirm("stop", "Stop", "danger", html! { p { "The experiment ends for good, without changing the flag's default variant." } }))
             (cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {
-                @if winner.is_none() { p.banner.warning {
-                    "No variant has won yet."
-                    @if current.decisions.iter().any(|arm| arm.early) { " The results are an early reading, in which a variant that only converts sooner looks better." }
-                } }
+                @if winner.is_none() { p { "No variant has won yet." } }
+                (shipping::caution(&result, &result.variant))
+                @for own in result.variants.iter().filter(|own| own.variant != result.variant) {
+                    // The script matches single words. Without it, all cautions show.
+                    div data-when=[(!own.variant.contains(' ')).then_some("winner")] data-is=(own.variant) { (shipping::caution(&result, &own.variant)) }
+                }
                 p { "The experiment ends, and this variant becomes the flag's default. The flag's rules and overrides stay." }
                 (shipping::model_note(experiment))
                 @for point in experiment.arms.iter().filter_map(|arm| ship_point(check, &arm.variant)) { (shipping::notice(point)) }

@@ -1,6 +1,7 @@
 //! The frozen results of an experiment's earlier phases.
 
-use featureops_text::results::{PHASES_OVERLAP, phase_end_text, primary_contrast};
+use featureops_text::internal::{fallback, result::row_of};
+use featureops_text::results::{PHASES_OVERLAP, phase_end_text};
 
 use crate::pages::prelude::*;
 
@@ -8,11 +9,12 @@ use crate::pages::prelude::*;
 pub fn show(cx: &Context, phases: &[v1::PhaseResult]) -> Markup {
     let rows = phases.iter().map(|phase| {
         let has_users = |variant: &str| phase.arms.iter().any(|arm| arm.variant == variant && arm.units > 0);
+        let result = fallback::of_phase(phase);
         row![
             phase.number,
             ui::titled(cx.time(phase.end_time), format!("By {}", phase_end_text(phase))),
             text::count(phase.arms.iter().map(|arm| arm.units).sum()),
-            html! { @for arm in phase.decisions.iter().filter(|arm| has_users(&arm.variant)) { (result(phase, arm)) } }
+            html! { @for arm in result.variants.iter().filter(|arm| has_users(&arm.variant)) { (line(&result, arm)) } }
         ]
     });
     html! { @if !phases.is_empty() { (card("Earlier phases", html! {
@@ -21,15 +23,12 @@ pub fn show(cx: &Context, phases: &[v1::PhaseResult]) -> Markup {
     })) } }
 }
 
-fn result(phase: &v1::PhaseResult, arm: &v1::ArmVerdict) -> Markup {
-    let (tone, label) = ui::verdict(&arm.verdict, arm.early, false);
-    let contrast = primary_contrast(phase, &arm.variant);
-    let lift = |lift: Option<f64>| text::lift(lift.unwrap_or(f64::NAN));
+fn line(result: &v1::ExperimentResult, arm: &v1::VariantResult) -> Markup {
     html! { p {
         (ui::chip(&arm.variant)) " "
-        @if let Some(contrast) = contrast.filter(|own| own.relative_lower.is_some()) {
-            strong { (lift(contrast.relative)) } " (" (lift(contrast.relative_lower)) " to " (lift(contrast.relative_upper)) ") "
+        @if let Some(row) = result.metrics.first().and_then(|metric| row_of(metric, &arm.variant)) {
+            strong { (row.lift) } " (" (row.interval) ") "
         }
-        (ui::badge(tone, label))
+        (ui::reading(arm.reading()))
     } }
 }

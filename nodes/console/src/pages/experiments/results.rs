@@ -1,9 +1,9 @@
-//! An experiment's results: the verdict, data quality, effects and traffic.
+//! An experiment's results: the result message, then its traffic over time.
 
-use featureops_text::results::narrative;
-use v1::arm_decision::Verdict;
+use featureops_text::internal::fallback;
 use v1::experiment::State;
 use v1::experiment_check::Point;
+use v1::experiment_result::Reading;
 use v1::get_experiment_series_request::Resolution;
 
 use super::{effects, phases, policy, shipping};
@@ -24,40 +24,28 @@ pub async fn show(
         let best = html! { @if let Some(best) = arm.probability_best { (chart::meter(best, &text::probability(best))) } };
         row![chart::swatch(index, &arm.variant), text::count(arm.units), traffic, best]
     });
-    let follow_up = analysis.follow_up.as_ref();
-    let is_early = follow_up.is_some_and(|own| own.early);
+    let result = fallback::of_analysis(analysis);
+    let is_early = result.reading() == Reading::Early;
+    let is_said = |text: &String| {
+        *text == result.action || result.warnings.iter().chain(&result.notes).any(|note| note.text == *text)
+    };
     let waiting = current
         .blocked
         .iter()
         .chain(current.ramp.iter().flat_map(|ramp| &ramp.waits_for))
         .chain([&current.promotion]);
-    // The verdict says who gets a shipped variant, and obstacles in the flag have a banner of their own.
-    let findings = || analysis.hygiene.iter().filter(|finding| finding.id != "partly_shipped");
-    let (obstacles, quality): (Vec<_>, Vec<_>) =
-        findings().partition(|finding| finding.id == "flag_obstacle");
     Ok(html! {
-        @if !obstacles.is_empty() {
-            (ui::banner(Tone::Warning, "The flag keeps users from this experiment", html! {
-                (ui::bullets(obstacles.iter().map(|finding| &finding.text)))
-                a href=(cx.url_of("flags", &experiment.flag)) { "Edit the flag" }
-            }))
-        }
-        (verdict(cx, experiment, analysis, ship_limit))
-        @if !quality.is_empty() {
-            @let tone = if quality.iter().any(|finding| finding.blocks) { Tone::Bad } else { Tone::Warning };
-            (ui::banner(tone, "Data quality", ui::bullets(quality.iter().map(|finding| &finding.text))))
-        }
+        (effects::summary(&result, outcome(cx, experiment, &result, ship_limit)))
         @if analysis.stale { p.banner.warning { "This node cannot reach the leader, so these results may be out of date." } }
-        (effects::show(experiment, &current.arms, analysis, true))
+        (effects::details(cx, &result))
         p { a href=(cx.url(&format!("experiments/{}/explore", cx.key()))) { "See the change over time, by country or another attribute, or for another metric" } }
         (over_time(experiment, current, &history, is_partly_shipped))
-        @if analysis.results.iter().any(|result| result.metric != experiment.primary_metric) { (effects::show(experiment, &current.arms, analysis, false)) }
         @if let Some(status) = &current.bandit { (policy::show(experiment, status, is_early)) }
         (phases::show(cx, &analysis.earlier_phases))
         div.columns {
             (card("Variants", html! {
                 (table(&["Variant", "#Users", "#Traffic", if is_early { "Chance of being best, early reading" } else { "Chance of being best" }], arms, ""))
-                @if experiment.state() == State::Running { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && follow_up.is_none_or(|own| own.text != **reason)))) } }
+                @if experiment.state() == State::Running { div.muted { (ui::bullets(waiting.filter(|reason| !reason.is_empty() && !is_said(reason)))) } }
                 p { a href=(cx.url_with("decisions", &[("q", &experiment.flag)])) { "See all decisions on this flag" } }
             }))
             (enrollment)
@@ -75,71 +63,25 @@ fn weight(experiment: &v1::Experiment, arm: &v1::ArmStatus, is_partly_shipped: b
     }
 }
 
-fn verdict(
+/// What has become of the experiment, if it no longer runs.
+fn outcome(
     cx: &Context,
     experiment: &v1::Experiment,
-    analysis: &v1::ExperimentAnalysis,
+    result: &v1::ExperimentResult,
     ship_limit: Option<&Point>,
 ) -> Markup {
-    let order = [Verdict::Blocked, Verdict::Ship, Verdict::KeepRunning, Verdict::Kill, Verdict::Iterate];
-    let leading =
-        order.iter().find_map(|verdict| analysis.decisions.iter().find(|arm| arm.verdict() == *verdict));
-    let (tone, title) = match (experiment.state(), leading) {
-        (State::Stopped, _) if experiment.shipped_variant.is_empty() => {
-            (Tone::Neutral, "Ended without shipping".to_owned())
+    let flag = |label| html! { a href=(cx.url_of("flags", &experiment.flag)) { (label) } };
+    let is_warned = |id: &str| result.warnings.iter().any(|note| note.id == id);
+    html! {
+        @match (experiment.state(), experiment.shipped_variant.as_str()) {
+            (State::Stopped, "") => p { strong { "Ended without shipping." } },
+            (State::Stopped, shipped) => p { strong { "Shipped " (ui::chip(shipped)) "." } " " (flag("See the flag")) },
+            (State::Tripped, _) => p { strong { "Rolled back to the safe variant." } " " (flag("See why, and resume the flag")) },
+            _ if is_warned("flag_obstacle") => p { (flag("Edit the flag")) },
+            _ => {},
         }
-        (State::Stopped, _) if ship_limit.is_some_and(|point| point.open) => {
-            (Tone::Warning, format!("Shipped `{}`, but not to everyone", experiment.shipped_variant))
-        }
-        (State::Stopped, _)
-            if analysis
-                .decisions
-                .iter()
-                .any(|arm| arm.early && arm.variant == experiment.shipped_variant) =>
-        {
-            (Tone::Warning, format!("Shipped `{}` on an early reading", experiment.shipped_variant))
-        }
-        (State::Stopped, _) => (Tone::Good, format!("Shipped `{}`", experiment.shipped_variant)),
-        (State::Tripped, _) => (Tone::Bad, "Rolled back to the safe variant".to_owned()),
-        (_, Some(arm)) if arm.early && arm.verdict() == Verdict::KeepRunning => {
-            (Tone::Info, "Early reading: no verdict yet".to_owned())
-        }
-        (_, Some(arm)) => advice(arm),
-        (_, None) => (Tone::Info, "Waiting for data".to_owned()),
-    };
-    let follow_up = analysis.follow_up.as_ref();
-    let reasons = |arm: &v1::ArmDecision| -> Vec<String> {
-        narrative(arm, follow_up).into_iter().map(|sentence| sentence.text).collect()
-    };
-    let is_early = follow_up.is_some_and(|own| own.early);
-    // On an early reading, the follow-up text is the reason unless a guardrail or the data say more.
-    let explained =
-        leading.filter(|arm| !is_early || matches!(arm.verdict(), Verdict::Kill | Verdict::Blocked));
-    html! { section.banner.verdict.(tone) {
-        h2 { (ui::prose(&title)) }
         @if shipping::is_model_shipped(experiment) { (shipping::model_note(experiment)) }
-        @if let Some(point) = ship_limit { p { (shipping::sentence(point)) " " a href=(cx.url_of("flags", &experiment.flag)) { "See the flag" } } }
-        @for sentence in explained.map(reasons).iter().flatten().take(2) { p { (ui::prose(sentence.trim_start_matches("Ship: "))) } }
-        @if let Some(follow_up) = follow_up { p { (ui::prose(&follow_up.text)) } }
-        @if experiment.state() == State::Tripped { p { a href=(cx.url_of("flags", &experiment.flag)) { "See why, and resume the flag" } } }
-        @if leading.is_some() { details {
-            summary { "Reasoning for each variant" }
-            @for arm in &analysis.decisions { h3 { (ui::prose(&advice(arm).1)) } (ui::bullets(&reasons(arm))) }
-        } }
-    } }
-}
-
-fn advice(arm: &v1::ArmDecision) -> (Tone, String) {
-    let variant = format!("`{}`", arm.variant);
-    match arm.verdict() {
-        Verdict::Ship => (Tone::Good, format!("Ship {variant}")),
-        Verdict::Kill => (Tone::Bad, format!("Do not ship {variant}")),
-        Verdict::Iterate | Verdict::KeepRunning if arm.early => {
-            (Tone::Info, format!("No verdict on {variant}"))
-        }
-        Verdict::Iterate => (Tone::Neutral, format!("No clear effect of {variant}")),
-        Verdict::Blocked => (Tone::Warning, format!("Fix the data before deciding on {variant}")),
-        _ => (Tone::Info, format!("Keep testing {variant}")),
+        @if let Some(point) = ship_limit.filter(|_| !is_warned("partly_shipped")) { p { (shipping::sentence(point)) } }
     }
 }
 

@@ -1,7 +1,8 @@
-//! Who gets a variant once it is shipped, as the experiment's checklist reports it.
+//! What a person must know before shipping a variant: what speaks against it, and who would get it.
 
 use featureops_proto::PERSONALIZED_ARM;
 use featureops_text::check::{is_ship_point, ship_point};
+use featureops_text::internal::{fallback, result as format};
 use v1::bandit_settings::Algorithm;
 use v1::experiment_check::Point;
 
@@ -27,6 +28,53 @@ pub async fn promotion_limit(cx: &Context, decision: &v1::Decision) -> Result<Op
         }
         _ => Ok(None),
     }
+}
+
+/// The current result of an experiment, given by key or by full name. Empty if it cannot be read.
+async fn result(cx: &Context, experiment: &str) -> Result<v1::ExperimentResult> {
+    let name = cx.name("experiments", key_of(experiment));
+    let status = cx.optional(v1::GetExperimentStatusRequest { name }).await?.unwrap_or_default();
+    Ok(fallback::of_status(&status).into_owned())
+}
+
+/// The current result, for a promotion that waits for approval.
+pub async fn proposed_result(cx: &Context, decision: &v1::Decision) -> Result<Option<v1::ExperimentResult>> {
+    use v1::decision::{Action, Status};
+    match (decision.action(), decision.status()) {
+        (Action::Promote, Status::Proposed) => result(cx, &decision.experiment).await.map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// What speaks against shipping the variant. Empty if nothing does.
+pub fn caution(result: &v1::ExperimentResult, variant: &str) -> Markup {
+    html! { @if let Some(caution) = format::caution(result, variant) {
+        section.banner.warning {
+            h3 { (format::reading_title(caution.reading)) ": " (ui::chip(variant)) }
+            @for line in &caution.lines { p { (ui::verbatim(line)) } }
+        }
+    } }
+}
+
+/// The same in one line.
+pub fn short_caution(result: &v1::ExperimentResult, variant: &str) -> Markup {
+    html! { @if let Some(caution) = format::caution(result, variant) {
+        br; strong { (format::reading_title(caution.reading)) ". " } (ui::verbatim(&caution.lines.join(" ")))
+    } }
+}
+
+/// The cautions for the variants that a pending change ships.
+pub async fn cautions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup> {
+    let mut all = Vec::new();
+    for step in change.operations.iter().filter(|_| change.state() == v1::change_request::State::Pending) {
+        if let Some(Operation::StopExperiment(v1::StopExperimentRequest {
+            name, serve: Some(variant), ..
+        })) = &step.request
+        {
+            all.push(caution(&result(cx, name).await?, variant));
+        }
+    }
+    Ok(html! { @for one in all { (one) } })
 }
 
 pub fn notice(point: &Point) -> Markup {

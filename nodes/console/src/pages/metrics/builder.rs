@@ -133,6 +133,11 @@ fn definition(cx: &Context, metric: &v1::Metric, known: &Known) -> Markup {
     conditions::rearrange(&mut filter, FILTER, cx.action());
     let only =
         |types: &str, content: Markup| html! { div.stack data-when="type" data-is=(types) { (content) } };
+    let cap_percentile = if metric.cap_quantile > 0.0 {
+        ((metric.cap_quantile * 1e8).round() / 1e6).to_string()
+    } else {
+        String::new()
+    };
     let positive = |number: f64, otherwise: f64| if number > 0.0 { number } else { otherwise };
     html! {
         (only("conversion sum count mean quantile retention", html! {
@@ -141,6 +146,7 @@ fn definition(cx: &Context, metric: &v1::Metric, known: &Known) -> Markup {
         }))
         (only("sum mean quantile", html! { (cx.field("value_property", "Property with the value").initial(&metric.value_property).list("attributes").example("The event's own value")) }))
         (only("sum count", html! { (cx.field("cap", "Cap per user").kind("number").initial(metric.cap.map(|cap| cap.to_string()).unwrap_or_default()).hint("Keeps a few heavy users from hiding an effect.")) }))
+        (only("sum count ratio", html! { (cx.field("cap_quantile", "Cap at a percentile").kind("number").initial(cap_percentile).example("99").hint("Instead of a fixed cap. It needs the event history.")) }))
         (only("quantile", html! { (cx.field("quantile", "Percentile").kind("number").initial((positive(metric.quantile, 0.95) * 1e6).round() / 1e4)) }))
         (only("funnel", html! { (cx.field("steps", "Steps").initial(metric.steps.join("\n")).hint("Events or metrics, one per line, in order.").area()) }))
         (only("retention", html! { (cx.field("window_start_seconds", "Counts from day").kind("number").initial(positive(metric.window_start_seconds as f64 / DAY_SECONDS, 1.0))) }))
@@ -180,6 +186,13 @@ fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
         },
         value_property: text(is(&["sum", "mean", "quantile"]), "value_property"),
         cap: number(is(&["sum", "count"]), "cap")?,
+        cap_quantile: match number(is(&["sum", "count", "ratio"]), "cap_quantile")? {
+            None => 0.0,
+            Some(percentile @ 50.0..100.0) => (percentile * 1e6).round() / 1e8,
+            Some(_) => {
+                return Err(invalid("cap_quantile", "Enter a percentile from 50 to below 100, such as 99."));
+            }
+        },
         quantile: number(is(&["quantile"]), "quantile")?.map_or(0.0, |percent| (percent * 1e4).round() / 1e6),
         steps: text(is(&["funnel"]), "steps")
             .lines()
