@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
-    ContrastStatus, EffectResult, ExperimentAnalysis, ExperimentSummary, MemoryEffect, MemoryEntry,
-    MemoryEstimate, PhaseResult,
+    ContrastStatus, EffectResult, ExperimentAnalysis, ExperimentResult, ExperimentSummary, MemoryEffect,
+    MemoryEntry, MemoryEstimate, PhaseResult,
 };
 use featureops_proto::{Collection, id_of};
 
@@ -46,6 +47,7 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
             early,
             ..MemoryEffect::default()
         })
+        .and_then(|effect| as_judged(effect, analysis.result.as_ref()))
     };
     let mut effects: Vec<MemoryEffect> = analysis
         .flat_map(|analysis| analysis.results.iter().filter_map(move |result| effect(analysis, result)))
@@ -75,6 +77,39 @@ pub fn from_summary(summary: &ExperimentSummary) -> Option<MemoryEntry> {
     })
 }
 
+/// The effect with the lift and the reading of the result message, which summaries of older releases lack.
+fn as_judged(effect: MemoryEffect, result: Option<&ExperimentResult>) -> Option<MemoryEffect> {
+    let Some(result) = result else { return Some(effect) };
+    let variant = result
+        .variants
+        .iter()
+        .find(|own| own.variant == effect.variant && own.reading() != Reading::Blocked)?;
+    let metric = result
+        .metrics
+        .iter()
+        .find(|own| own.metric.as_ref().is_some_and(|own| own.metric == effect.metric))?;
+    let cell = metric.cells.iter().find(|cell| cell.variant == effect.variant)?;
+    let verdict = match (effect.secondary, cell.reading()) {
+        (false, _) if variant.reading() == Reading::Mixed => "mixed",
+        (false, _) => &variant.verdict,
+        (true, Reading::Better) => "better",
+        (true, Reading::Worse) => "worse",
+        (true, _) => "inconclusive",
+    };
+    let measured = MemoryEstimate {
+        estimate: cell.lift?,
+        lower: cell.lift_lower.unwrap_or(f64::NEG_INFINITY),
+        upper: cell.lift_upper.unwrap_or(f64::INFINITY),
+    };
+    Some(MemoryEffect {
+        lift: measured.estimate,
+        measured: Some(measured),
+        verdict: verdict.to_owned(),
+        early: effect.early || variant.reading() == Reading::Early,
+        ..effect
+    })
+}
+
 /// The primary metric in the last phase that compared variants. The final phase does not if it gave one variant all traffic.
 fn of_earlier_phase(summary: &ExperimentSummary, analysis: &ExperimentAnalysis) -> Vec<MemoryEffect> {
     let effect = |phase: &PhaseResult, contrast: &ContrastStatus| {
@@ -85,18 +120,20 @@ fn of_earlier_phase(summary: &ExperimentSummary, analysis: &ExperimentAnalysis) 
         let standard_error = contrast.standard_error * (estimate / contrast.difference).abs();
         let measured =
             MemoryEstimate { estimate, lower: contrast.relative_lower?, upper: contrast.relative_upper? };
-        (standard_error.is_finite() && standard_error > 0.0).then(|| MemoryEffect {
-            metric: contrast.metric.clone(),
-            variant: contrast.variant.clone(),
-            lift: estimate,
-            standard_error,
-            lower_is_better: result.lower_is_better,
-            value: summary.variant_values.get(&contrast.variant).cloned(),
-            verdict: decision.verdict.clone(),
-            measured: Some(measured),
-            early: decision.early,
-            ..MemoryEffect::default()
-        })
+        (standard_error.is_finite() && standard_error > 0.0)
+            .then(|| MemoryEffect {
+                metric: contrast.metric.clone(),
+                variant: contrast.variant.clone(),
+                lift: estimate,
+                standard_error,
+                lower_is_better: result.lower_is_better,
+                value: summary.variant_values.get(&contrast.variant).cloned(),
+                verdict: decision.verdict.clone(),
+                measured: Some(measured),
+                early: decision.early,
+                ..MemoryEffect::default()
+            })
+            .and_then(|effect| as_judged(effect, phase.result.as_ref()))
     };
     let mut phases = analysis.earlier_phases.iter().rev().map(|phase| {
         phase.contrasts.iter().filter_map(|contrast| effect(phase, contrast)).collect::<Vec<_>>()
@@ -104,7 +141,7 @@ fn of_earlier_phase(summary: &ExperimentSummary, analysis: &ExperimentAnalysis) 
     phases.find(|effects| !effects.is_empty()).unwrap_or_default()
 }
 
-/// What the analysis says of a metric that does not decide the verdict. Only guardrails count on an early reading.
+/// What an analysis without a result message says of a metric that does not decide the verdict. Only guardrails count on an early reading.
 fn side_effect(result: &EffectResult, measured: MemoryEstimate, early: bool) -> &'static str {
     let is_clear = (measured.lower > 0.0 || measured.upper < 0.0) && result.believed_among_all;
     match (measured.estimate < 0.0) == result.lower_is_better {

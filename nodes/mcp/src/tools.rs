@@ -195,12 +195,12 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "analyze_experiment",
-        description: "Get an experiment's effects, intervals, data-quality checks and verdict. Valid at any time. A result marked \
-                      `early` is no verdict: too few users have had time to convert, as `followUp.text` explains.",
+        description: "Get an experiment's `result`: its reading, headline, action and warnings, every metric with its lift and interval, and \
+                      notable segments. Valid at any time. Report the headline as it is. MIXED is no win, and EARLY and BLOCKED are no verdicts.",
         effect: Effect::None,
         parameters: &[EXPERIMENT],
         method: "Insights/AnalyzeExperiment",
-        build: |args| json!({"name": args.resource("experiment")}),
+        build: |args| json!({"name": args.resource("experiment"), "segments": true}),
     },
     Tool {
         name: "list_incidents",

@@ -1,18 +1,19 @@
 //! Plain-text renderings of matches, designs and variations, for the command line and `ask`.
 
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
     DaysLeft, GoalDesign, GoalHypothesis, MemoryEffect, MemoryEstimate, MemoryForecast, MemoryMatches,
     VariationSet,
 };
 use featureops_text::format::{count_text, digits, key_of, value_text};
+use featureops_text::internal::result::{lift_text, reading_text};
 use featureops_text::results::verdict_text;
 
 const MAX_EFFECTS: usize = 5;
 
 /// `+4.2% (+1.0% to +7.5%)`.
 pub fn lift(estimate: MemoryEstimate) -> String {
-    let percent =
-        |lift: f64| if lift.is_finite() { format!("{:+.1}%", lift * 100.0) } else { "unbounded".to_owned() };
+    let percent = |lift: f64| if lift.is_finite() { lift_text(lift) } else { "unbounded".to_owned() };
     format!("{} ({} to {})", percent(estimate.estimate), percent(estimate.lower), percent(estimate.upper))
 }
 
@@ -52,6 +53,7 @@ fn effect(effect: &MemoryEffect) -> String {
         Some(measured) => {
             let verdict = match verdict_text(&effect.verdict, effect.early) {
                 undecided if undecided == "keep running" => "undecided".to_owned(),
+                mixed if mixed == "mixed" => reading_text(Reading::Mixed).to_owned(),
                 verdict => verdict,
             };
             let label = if effect.secondary || effect.early { "" } else { "verdict: " };

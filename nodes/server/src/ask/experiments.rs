@@ -7,11 +7,11 @@ use featureops_api::rpc::history_service_server::HistoryService as _;
 use featureops_api::rpc::insights_server::Insights as _;
 use featureops_api::rpc::overview_service_server::OverviewService as _;
 use featureops_language::request::Step;
-use featureops_proto::v1::arm_decision::Verdict;
-use featureops_proto::v1::experiment::State;
+use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{self, Experiment};
 use featureops_text::format::{count_text, digits, key_of};
-use featureops_text::{results, words};
+use featureops_text::internal::{fallback, result};
+use featureops_text::words;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
@@ -54,10 +54,6 @@ fn or_none(items: &[String]) -> String {
     if items.iter().all(String::is_empty) { "none".to_owned() } else { items.join(", ") }
 }
 
-fn verdict(decision: &v1::ArmDecision) -> String {
-    results::verdict_text(&decision.verdict().as_str_name().to_lowercase(), decision.early)
-}
-
 fn heading(own: &Experiment) -> String {
     let shipped = if own.shipped_variant.is_empty() {
         String::new()
@@ -71,42 +67,8 @@ fn findings(analysis: &v1::ExperimentAnalysis) -> Vec<String> {
     let users: Vec<_> =
         analysis.arms.iter().map(|arm| format!("{} {}", arm.variant, count_text(arm.units))).collect();
     let mut lines = Vec::from_iter((!users.is_empty()).then(|| format!("Users: {}", users.join(", "))));
-    for decision in &analysis.decisions {
-        lines.push(format!("Verdict on \"{}\": {}", decision.variant, verdict(decision)));
-        let narrative = results::narrative(decision, analysis.follow_up.as_ref());
-        lines.extend(narrative.into_iter().map(|sentence| format!("  {}", sentence.text)));
-    }
-    lines.extend(
-        analysis.decisions.is_empty().then(|| "There is no verdict: it has too little data.".to_owned()),
-    );
-    for result in analysis.results.iter().filter(|own| own.control_units > 0.0 && own.treatment_units > 0.0) {
-        let lift = result.relative.as_ref().filter(|own| own.undefined.is_empty()).map(|own| {
-            format!(
-                ", {:+.1}% ({:+.1}% to {:+.1}%)",
-                own.estimate * 100.0,
-                own.lower * 100.0,
-                own.upper * 100.0
-            )
-        });
-        let (control, treatment) = (digits(result.control_mean, 3), digits(result.treatment_mean, 3));
-        lines.push(format!(
-            "{}: {treatment} on \"{}\", {control} on control{}",
-            result.metric,
-            result.variant,
-            lift.unwrap_or_default()
-        ));
-    }
-    lines.extend(analysis.follow_up.iter().map(|own| own.text.clone()));
-    if analysis.state() == State::Running {
-        let left =
-            analysis.results.first().and_then(|own| own.days_left).filter(|left| left.days.is_finite());
-        lines.push(left.map_or_else(
-            || "Time left: there is no estimate from the data so far".to_owned(),
-            |left| format!("Time left: about {:.0} days at the current traffic for enough users; a verdict also waits for their metric window", left.days.ceil()),
-        ));
-    } else if analysis.state() != State::Stopped {
-        lines.push("Time left: unknown, because it is not running".to_owned());
-    }
+    lines.extend(result::lines(&fallback::of_analysis(analysis), analysis.log_time));
+    lines.extend(analysis.arms.is_empty().then(|| "There is no result: it has too little data.".to_owned()));
     lines.push(match analysis.sample_ratio_p.filter(|_| analysis.arms.iter().any(|arm| arm.units > 0)) {
         Some(p) if p < analysis.sample_ratio_threshold => {
             format!("Sample ratio: mismatch (p = {})", digits(p, 2))
@@ -114,7 +76,6 @@ fn findings(analysis: &v1::ExperimentAnalysis) -> Vec<String> {
         Some(p) => format!("Sample ratio: no mismatch found (p = {})", digits(p, 2)),
         None => "Sample ratio: too few users to test for a mismatch".to_owned(),
     });
-    lines.extend(analysis.hygiene.iter().map(|own| format!("Data quality: {}", own.text)));
     lines
 }
 
@@ -186,10 +147,6 @@ async fn readiness(caller: &Caller, own: &Experiment) -> Result<Vec<String>, Sta
         open => format!("Not ready to start; checks that need attention: {open}"),
     }];
     lines.extend(check.points.iter().filter(|point| point.open).map(|point| format!("  {}", point.text)));
-    lines.push(match check.units {
-        0 => "Users needed: unknown without a baseline".to_owned(),
-        units => format!("Users needed for a 2% lift: {}", count_text(units)),
-    });
     Ok(lines)
 }
 
@@ -259,22 +216,19 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
         {
             let analysis = analysis(caller, key).await?;
             let users = analysis.arms.iter().map(|arm| arm.units).sum();
-            let is_final = |own: &v1::ArmDecision| {
-                matches!(own.verdict(), Verdict::Ship | Verdict::Kill | Verdict::Iterate)
+            let variants = &fallback::of_analysis(&analysis).variants;
+            let is_final = |own: &v1::VariantResult| {
+                own.reading() == Reading::Mixed || matches!(own.verdict.as_str(), "ship" | "kill" | "iterate")
             };
-            decided.extend(
-                (own.end_time.is_none() && analysis.decisions.iter().any(is_final)).then(|| key.to_owned()),
-            );
+            decided.extend((own.end_time.is_none() && variants.iter().any(is_final)).then(|| key.to_owned()));
             let is_mismatched =
                 users > 0 && analysis.sample_ratio_p.is_some_and(|p| p < analysis.sample_ratio_threshold);
             mismatched.extend(is_mismatched.then(|| key.to_owned()));
             parts.extend((!analysis.arms.is_empty()).then(|| format!("{} users", count_text(users))));
-            parts.extend(
-                analysis
-                    .decisions
-                    .iter()
-                    .map(|own| format!("verdict on \"{}\": {}", own.variant, verdict(own))),
-            );
+            let reading = |own: &v1::VariantResult| {
+                format!("result of \"{}\": {}", own.variant, result::reading_text(own.reading()))
+            };
+            parts.extend(variants.iter().map(reading));
         }
         items.push(format!("{key}: {}", parts.join("; ")));
     }
@@ -317,14 +271,19 @@ pub async fn breakdown(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
         }
         Err(status) => return Err(status),
     };
+    if let Some(whole) = &found.result {
+        let lines = result::lines(whole, None)
+            .into_iter()
+            .map(|line| format!("  {}", line.replace(char::is_control, " ")));
+        return Ok(std::iter::once(format!("{subject}:")).chain(lines).collect());
+    }
     let wanted: Vec<&String> = step.intent.audience.iter().flat_map(|own| &own.values).collect();
     let mut rows = found.rows;
     rows.sort_by_key(|row| !wanted.contains(&&row.segment));
     let line = |row: &v1::QueryRow| {
         let mean = row.mean.map(|mean| format!(", {} {}", row.metric, digits(mean, 3)));
-        let lift = row.lift.zip(row.lift_lower.zip(row.lift_upper)).map(|(lift, (lower, upper))| {
-            format!(", {:+.1}% ({:+.1}% to {:+.1}%)", lift * 100.0, lower * 100.0, upper * 100.0)
-        });
+        let interval = result::interval_text(row.lift_lower, row.lift_upper);
+        let lift = row.lift.map(|lift| format!(", {} ({interval})", result::lift_text(lift)));
         let users = count_text(row.users.into());
         format!(
             "{}, \"{}\": {users} users{}{}",

@@ -1,12 +1,13 @@
 //! Plans operations on experiments, segments and metrics.
 
 use featureops_language::request::{Step, Verb};
-use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::experiment::{Policy, State};
 use featureops_proto::v1::{self, AskPlan, AskResponse, AskStep, metric};
 use featureops_text::format::key_of;
+use featureops_text::internal::fallback;
+use featureops_text::internal::result::{caution, reading_title};
 use tonic::Status;
 
 use super::catalog::Values;
@@ -127,20 +128,25 @@ fn new_experiment(caller: &Caller, step: &Step) -> Planned {
 
 fn ship(caller: &Caller, step: &Step, analysis: &v1::ExperimentAnalysis) -> Planned {
     let key = &step.key;
-    let winners: Vec<&String> = analysis
-        .decisions
-        .iter()
-        .filter(|own| own.verdict() == Verdict::Ship && !own.early)
-        .map(|own| &own.variant)
-        .collect();
+    let result = fallback::of_analysis(analysis);
+    let winners: Vec<&String> =
+        result.variants.iter().filter(|own| own.verdict == "ship").map(|own| &own.variant).collect();
     let variant = match (step.value.as_str(), winners.as_slice()) {
         _ if analysis.state() == State::Stopped => return Err(format!("{key} has already ended.")),
         ("", [only]) => (*only).clone(),
-        ("", _) => return Err(format!("{key} has no single winner. Name the variant to ship it anyway.")),
+        ("", _) => {
+            let why = [result.headline.as_str(), "Name the variant to ship it anyway."].join(" ");
+            return Err(format!("{key} has no single winner. {}", why.trim_start()));
+        }
         (variant, _) => variant.to_owned(),
     };
-    let notes =
-        (!winners.contains(&&variant)).then(|| format!("The results do not show that {variant} has won."));
+    let mut notes = Vec::from_iter(
+        (!winners.contains(&&variant)).then(|| format!("The results do not show that {variant} has won.")),
+    );
+    notes.extend(
+        caution(&result, &variant)
+            .map(|own| format!("{}: {}", reading_title(own.reading), own.lines.join(" "))),
+    );
     let description =
         format!("End the experiment {key}, and make \"{variant}\" the default of {}", step.intent.flag);
     let stop = v1::StopExperimentRequest {
@@ -148,7 +154,7 @@ fn ship(caller: &Caller, step: &Step, analysis: &v1::ExperimentAnalysis) -> Plan
         serve: Some(variant),
         ..Default::default()
     };
-    Ok(plan_of(caller, vec![(description, Operation::StopExperiment(stop))], notes.into_iter().collect()))
+    Ok(plan_of(caller, vec![(description, Operation::StopExperiment(stop))], notes))
 }
 
 fn new_metric(caller: &Caller, Step { key, value, .. }: &Step) -> Planned {
