@@ -4,13 +4,14 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use featureops_proto::v1::{EvaluateRequest, Reason};
 use featureops_state::FEATURE_LEVEL;
 use featureops_tests::line::Line;
 use featureops_tests::runtime;
 use featureops_tests::site::Site;
-use prost_types::Struct;
+use prost_types::{Struct, Timestamp};
 use serde_json::Value;
 
 /// Fields that describe the running node or the present time, not stored data.
@@ -36,6 +37,7 @@ struct Release {
 
 const FIRST: Release = Release { commit: "b501f66", check: |_, _| () };
 const SECOND: Release = Release { commit: "1b123f3", check: assert_users_keep_their_variant };
+const THIRD: Release = Release { commit: "ae71a2dc", check: assert_assignments_and_history };
 
 impl Release {
     fn path(&self, name: &str) -> PathBuf {
@@ -48,10 +50,14 @@ impl Release {
 
     fn site_with(&self, member: &str) -> Site {
         let site = Site::new();
+        self.extract(member, &site);
+        site
+    }
+
+    fn extract(&self, member: &str, site: &Site) {
         let mut tar = Command::new("tar");
         tar.arg("-xzf").arg(self.path("stored.tar.gz")).arg(member).current_dir(site.beside(""));
         assert!(tar.status().unwrap().success());
-        site
     }
 
     fn restored_site(&self) -> Site {
@@ -182,6 +188,53 @@ fn assert_users_keep_their_variant(release: &Release, site: &Site) {
     });
 }
 
+/// Each line of `assignments.csv` has a flag, a user, an anonymous id, and the variant and reason that the release served.
+fn assert_assignments_and_history(release: &Release, site: &Site) {
+    runtime().block_on(async {
+        let mut evaluation = site.client().evaluation;
+        for line in release.read("assignments.csv").lines() {
+            let [flag, user, device, variant, reason] = line.split(',').collect::<Vec<_>>()[..] else {
+                panic!("{line}")
+            };
+            let ids = [("targetingKey", user), ("anonymousId", device)];
+            let request = EvaluateRequest {
+                environment: "production".into(),
+                flag: flag.into(),
+                context: Some(Struct { fields: ids.map(|(name, id)| (name.to_owned(), id.into())).into() }),
+                no_exposure: true,
+                ..EvaluateRequest::default()
+            };
+            let answer = evaluation.evaluate(request).await.unwrap().into_inner();
+            assert_eq!((answer.variant(), answer.reason().as_str_name()), (variant, reason), "{line}");
+        }
+    });
+    assert_history_totals(release, Line(site));
+}
+
+/// `queries.txt` lists queries, and `totals.jsonl` their users and totals. The history keeps files for 400 days at most, and a
+/// node that opens an older fixture deletes them.
+fn assert_history_totals(release: &Release, line: Line<'_>) {
+    let started =
+        line.json(0, &["experiment", "get", "shipped"])["startTime"].as_str().unwrap().parse().unwrap();
+    let age =
+        SystemTime::now().duration_since(<SystemTime as TryFrom<Timestamp>>::try_from(started).unwrap());
+    if age.is_ok_and(|age| age > Duration::from_secs(399 * 86_400)) {
+        eprintln!(
+            "the history of {} has expired; write the fixture again with its create.sh",
+            release.commit
+        );
+        assert_eq!(line.json(0, &["history", "status"])["settings"]["retentionDays"], 400);
+        return;
+    }
+    let (queries, totals) = (release.read("queries.txt"), release.read("totals.jsonl"));
+    assert_eq!(queries.lines().count(), totals.lines().count());
+    for (query, totals) in queries.lines().zip(totals.lines()) {
+        let now = line.json(0, &query.split(' ').collect::<Vec<_>>());
+        let changed = differences(query, &serde_json::from_str(totals).unwrap(), &now);
+        assert!(changed.is_empty(), "{changed:#?}");
+    }
+}
+
 #[test]
 fn a_data_folder_of_b501f66_opens() {
     FIRST.assert_opens_and_upgrades(&FIRST.site_with("data"));
@@ -200,4 +253,17 @@ fn a_data_folder_of_1b123f3_opens() {
 #[test]
 fn a_backup_of_1b123f3_restores() {
     SECOND.assert_opens_and_upgrades(&SECOND.restored_site());
+}
+
+#[test]
+fn a_data_folder_of_ae71a2dc_opens() {
+    THIRD.assert_opens_and_upgrades(&THIRD.site_with("data"));
+}
+
+/// A backup holds the list of the history's files, and its buffer, but not the files.
+#[test]
+fn a_backup_of_ae71a2dc_restores() {
+    let site = THIRD.restored_site();
+    THIRD.extract("data/history", &site);
+    THIRD.assert_opens_and_upgrades(&site);
 }
