@@ -39,6 +39,7 @@ mod raw;
 mod rehearsals;
 mod reimports;
 mod schedules;
+mod segment_api;
 mod segments;
 mod stale;
 mod streams;

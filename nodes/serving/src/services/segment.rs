@@ -25,6 +25,7 @@ use crate::alarms::webhook::plain;
 use crate::fronts::cors;
 use crate::host::Host;
 use crate::services::facts::Facts;
+use crate::transport::budget::{Account, Held};
 use crate::transport::reply;
 use messages::{Call, Converted};
 
@@ -33,6 +34,8 @@ const MAX_BATCH_BYTES: usize = 500 << 10;
 const MAX_MESSAGE_BYTES: usize = 32 << 10;
 const MAX_MESSAGES: usize = 2_500;
 const MAX_OBJECTS: usize = 100_000;
+/// The memory that the batch's context may take, over all messages that inherit it.
+const MAX_INHERITED_BYTES: usize = 16 << 20;
 /// Rejected messages that a response names.
 const MAX_NAMED: usize = 20;
 const ENVIRONMENT_HEADER: &str = "featureops-environment";
@@ -54,6 +57,12 @@ pub(crate) fn routes(host: &Arc<Host>) -> Router {
 
 fn invalid(message: impl ToString) -> Status {
     refusal::coded(ErrorCode::InvalidArgument, message)
+}
+
+/// Counts memory that grew out of a request against the node's budget, until the result is dropped.
+fn hold(request: &Parts, bytes: usize) -> Result<Option<Held>, Status> {
+    let held = request.extensions.get::<Arc<Account>>().map(|account| account.hold(bytes)).transpose();
+    held.map_err(|full| Status::unavailable(Status::from(full).message()))
 }
 
 async fn read(
@@ -157,7 +166,12 @@ async fn receive(host: Arc<Host>, request: Request) -> Result<Value, Status> {
         (None, _) => return Err(invalid("'batch' must be a list of at most 2,500 messages")),
     };
     let now_ms = host.plausible_time_ms(published.snapshot.log_time_ms());
-    let mut converted = Converted::new(&published.registry, environment, &body, now_ms);
+    let mut converted = Converted::new(&published.registry, environment, body, now_ms);
+    if converted.inherited_bytes().saturating_mul(messages.len()) > MAX_INHERITED_BYTES {
+        return Err(invalid(
+            "the batch's context is too large to copy into each message; send fewer or shorter traits, or smaller batches",
+        ));
+    }
     let mut rejected: Vec<(usize, String)> = Vec::new();
     for (index, message) in messages.into_iter().enumerate() {
         let is_large =
@@ -173,6 +187,8 @@ async fn receive(host: Arc<Host>, request: Request) -> Result<Value, Status> {
         return Err(invalid(reason));
     }
     let (batch, envelope, sources) = converted.finish(&rejected);
+    // The budget has only counted the bytes on the wire, and many requests may wait for the log at once.
+    let _held = hold(&request, messages::batch_bytes(&batch))?;
     if !sources.is_empty() || !envelope.is_empty() {
         let answer = Facts(Arc::clone(&host)).take_events(batch, &envelope, grant.as_ref()).await?;
         let faults = [

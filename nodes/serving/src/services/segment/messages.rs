@@ -12,6 +12,7 @@ use featureops_proto::v1::{Exposure, FactBatch, Outcome};
 use featureops_proto::{timestamp, unix_ms};
 use featureops_text::json;
 use prost_types::Timestamp;
+use prost_types::value::Kind;
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,12 +21,22 @@ const EXPOSURE_EVENT: &str = "Experiment Viewed";
 const VALUES: [&str; 3] = ["value", "revenue", "total"];
 const EXPERIMENTS: [&str; 4] = ["experiment_id", "experiment_name", "experimentId", "experimentName"];
 const VARIANTS: [&str; 4] = ["variation_id", "variation_name", "variationId", "variationName"];
+/// Attributes, and where a context has them.
+const CONTEXT_FIELDS: [(&str, &str); 6] = [
+    ("locale", "/locale"),
+    ("country", "/location/country"),
+    ("os", "/os/name"),
+    ("device", "/device/type"),
+    ("appVersion", "/app/version"),
+    ("groupId", "/groupId"),
+];
 /// A smaller difference between two clocks may be the request's time on the way.
 const MIN_SKEW_MS: i64 = 2_000;
 /// Lists a message that cannot be read among the received events.
 const UNREADABLE: &str = "(invalid Segment message)";
 
 type Object = Map<String, Value>;
+type Attributes = BTreeMap<String, prost_types::Value>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
@@ -75,14 +86,65 @@ fn time_ms(object: &Object, name: &str) -> Result<Option<i64>, String> {
     text(object, name).map(parse).transpose()
 }
 
+fn is_unit(registry: &Registry, environment: &str, name: &str) -> bool {
+    registry.intake().definitions(environment).is_some_and(|own| own.unit_attributes().any(|own| own == name))
+}
+
+/// Takes the context out of a message or a batch, and returns what of it is kept or randomized by.
+fn categories(registry: &Registry, environment: &str, object: &mut Object) -> Attributes {
+    let mut context = object.remove("context").unwrap_or_default();
+    let mut found = match context.get_mut("traits").map(Value::take) {
+        Some(Value::Object(traits)) => traits,
+        _ => Object::new(),
+    };
+    for (name, path) in CONTEXT_FIELDS {
+        if let Some(value) = context.pointer_mut(path) {
+            found.entry(name).or_insert(value.take());
+        }
+    }
+    let keep = registry.intake().keep(environment);
+    found.retain(|name, _| keep.has(name) || is_unit(registry, environment, name));
+    json::object(found).fields
+}
+
+/// An estimate of the memory that attributes take. A map has room for 11 entries at least.
+fn attribute_bytes(attributes: &Attributes) -> usize {
+    const MAP_BYTES: usize = 11 * size_of::<(String, prost_types::Value)>();
+    let own = |(name, value): (&String, _)| size_of::<String>() + name.len() + value_bytes(value);
+    usize::from(!attributes.is_empty()) * MAP_BYTES + attributes.iter().map(own).sum::<usize>()
+}
+
+fn value_bytes(value: &prost_types::Value) -> usize {
+    size_of::<prost_types::Value>()
+        + match &value.kind {
+            Some(Kind::StringValue(text)) => text.len(),
+            Some(Kind::ListValue(list)) => list.values.iter().map(value_bytes).sum(),
+            Some(Kind::StructValue(object)) => attribute_bytes(&object.fields),
+            _ => 0,
+        }
+}
+
+/// An estimate of the memory that a batch takes.
+pub fn batch_bytes(batch: &FactBatch) -> usize {
+    let exposures = batch
+        .exposures
+        .iter()
+        .map(|own| size_of_val(own) + own.unit.len() + attribute_bytes(&own.attributes));
+    let outcome = |own: &Outcome| {
+        size_of_val(own) + own.unit.len() + own.metric.len() + attribute_bytes(&own.attributes)
+    };
+    exposures.chain(batch.outcomes.iter().map(outcome)).sum()
+}
+
 /// An event, its message's index, and its id.
 type Numbered<T> = (T, usize, u64);
 
 pub struct Converted<'a> {
     registry: &'a Registry,
     environment: &'a str,
-    /// The batch's own fields, which its messages inherit.
-    shared: &'a Object,
+    /// What the batch's messages inherit from it.
+    inherited: Attributes,
+    sent_ms: Option<i64>,
     now_ms: i64,
     exposures: Vec<Numbered<Exposure>>,
     outcomes: Vec<Numbered<Outcome>>,
@@ -90,11 +152,12 @@ pub struct Converted<'a> {
 }
 
 impl<'a> Converted<'a> {
-    pub fn new(registry: &'a Registry, environment: &'a str, shared: &'a Object, now_ms: i64) -> Self {
+    pub fn new(registry: &'a Registry, environment: &'a str, mut shared: Object, now_ms: i64) -> Self {
         Self {
             registry,
             environment,
-            shared,
+            inherited: categories(registry, environment, &mut shared),
+            sent_ms: time_ms(&shared, "sentAt").ok().flatten(),
             now_ms,
             exposures: Vec::new(),
             outcomes: Vec::new(),
@@ -109,44 +172,33 @@ impl<'a> Converted<'a> {
         let sent = if message.contains_key("receivedAt") {
             None
         } else {
-            time_ms(self.shared, "sentAt").ok().flatten().or(time_ms(message, "sentAt").ok().flatten())
+            self.sent_ms.or(time_ms(message, "sentAt").ok().flatten())
         };
         let skew = sent.map(|sent| self.now_ms - sent).filter(|skew| skew.abs() >= MIN_SKEW_MS);
         Ok(own.map(|own| timestamp(own + skew.unwrap_or(0))))
     }
 
-    /// The message's properties, completed by the categories in its context.
-    fn attributes(&self, message: &mut Object) -> BTreeMap<String, prost_types::Value> {
-        let mut properties = match message.remove("properties") {
-            Some(Value::Object(properties)) => properties,
-            _ => Object::new(),
+    /// The memory that each message takes for the batch's context.
+    pub fn inherited_bytes(&self) -> usize {
+        attribute_bytes(&self.inherited)
+    }
+
+    /// The message's properties, completed by the categories in its context and in the batch's.
+    fn attributes(&self, message: &mut Object) -> Attributes {
+        let mut attributes = match message.remove("properties") {
+            Some(Value::Object(properties)) => json::object(properties).fields,
+            _ => Attributes::new(),
         };
-        let keep = self.registry.intake().keep(self.environment);
-        let definitions = self.registry.intake().definitions(self.environment);
-        let is_unit =
-            |name: &str| definitions.is_some_and(|own| own.unit_attributes().any(|own| own == name));
-        for context in [&*message, self.shared].into_iter().filter_map(|own| own.get("context")) {
-            let traits = context
-                .get("traits")
-                .and_then(Value::as_object)
-                .into_iter()
-                .flatten()
-                .map(|(name, value)| (name.as_str(), value));
-            let known = [
-                ("locale", "/locale"),
-                ("country", "/location/country"),
-                ("os", "/os/name"),
-                ("device", "/device/type"),
-                ("appVersion", "/app/version"),
-                ("groupId", "/groupId"),
-            ];
-            let known = known.into_iter().filter_map(|(name, path)| Some((name, context.pointer(path)?)));
-            for (name, value) in traits.chain(known).filter(|(name, _)| keep.has(name) || is_unit(name)) {
-                properties.entry(name).or_insert_with(|| value.clone());
-            }
+        for (name, value) in categories(self.registry, self.environment, message) {
+            attributes.entry(name).or_insert(value);
         }
-        let mut attributes = json::object(properties).fields;
-        fit(&mut attributes, &|name| keep.reaches(name) || is_unit(name) || VALUES.contains(&name));
+        for (name, value) in &self.inherited {
+            attributes.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        let keep = self.registry.intake().keep(self.environment);
+        fit(&mut attributes, &|name| {
+            keep.reaches(name) || is_unit(self.registry, self.environment, name) || VALUES.contains(&name)
+        });
         attributes
     }
 
