@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod error;
+mod holdout;
 mod metric;
 mod name;
 mod time;

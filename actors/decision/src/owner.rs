@@ -300,7 +300,7 @@ impl Owner {
         let now = view.inputs.log_time_ms;
         let searches = engine::configuration(&view.inputs).is_some_and(|(settings, _)| settings.is_search());
         let held = view.cool_down_until_ms.max(view.frozen_until_ms).max(self.pause_until_ms) > now;
-        if !searches || held || view.growth < AutonomyLevel::A4Bounded {
+        if !searches || held || is_closed(view) || view.growth < AutonomyLevel::A4Bounded {
             return Ok(None);
         }
         if now.saturating_sub(view.last_decision_ms) < self.config.pace_ms {
@@ -386,7 +386,9 @@ impl Owner {
                 ramp::Verdict::Wait(waits) => return Err(Wait::ramp(&waits)),
             };
             let decision = ramp::record(&view.inputs, &climb)?;
-            if Self::is_step_known(view, &decision) {
+            if Self::is_step_known(view, &decision)
+                || is_closed(view) && decision.action() == Kind::Reallocate
+            {
                 return Err(Wait::Quiet);
             }
             let asks = climb.standing.approval && status == Status::Applied;
@@ -427,7 +429,7 @@ impl Owner {
         if let promotion::Step::Decide(decision) = promotion::next_for(&view.inputs, judged)?
             && !Self::was_rejected(view, &decision)
         {
-            let confirmed = view.inputs.optimizer.as_ref().is_some_and(|own| own.confirmation.is_some());
+            let confirmed = view.inputs.optimizer.as_ref().is_some_and(promotion::is_last_step);
             if decision.action() == Kind::Reallocate {
                 reallocation = Some(*decision);
             } else if confirmed {
@@ -438,6 +440,7 @@ impl Owner {
         }
         let decision = match reallocation {
             Some(decision) => decision,
+            None if is_closed(view) => return Err(Wait::Quiet),
             None => self.reallocate(view, &judged.assessment)?,
         };
         let status = self.reallocation_status(view, &decision, status)?;
@@ -527,6 +530,11 @@ impl From<crate::error::InputError> for Wait {
     fn from(error: crate::error::InputError) -> Self {
         Self::Because(format!("inputs refused: {error}"))
     }
+}
+
+/// Whether enrollment is closed, so that the weights cannot change.
+fn is_closed(view: &FrozenView) -> bool {
+    view.inputs.optimizer.as_ref().is_some_and(|own| own.enrollment_closed)
 }
 
 /// What becomes of a decision at a level, if it applies from `applies` on; `None`: nothing at all.

@@ -85,6 +85,8 @@ impl State {
             | C::StartExperiment(_)
             | C::SetAllocation(_)
             | C::SetLayerShare(_) => true,
+            // Neither gives anybody a new variant. Closing is a milder stop.
+            C::ChangeAddedMetrics(_) | C::CloseEnrollment(_) => false,
             _ => false,
         };
         self.requires_approval(environment) && changes_serving()

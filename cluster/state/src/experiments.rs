@@ -33,6 +33,11 @@ pub fn new_share(definition: &Experiment, weights: &[u32]) -> u32 {
         .sum()
 }
 
+/// When the experiment stopped enrolling users.
+pub fn enrollment_close_ms(record: &ExperimentRecord) -> Option<i64> {
+    record.definition.as_ref()?.enrollment_close_time.as_ref().map(featureops_proto::unix_ms)
+}
+
 impl State {
     /// The experiment's cap and the environment's budget, whichever is less.
     pub(crate) fn new_arm_cap(&self, record: &ExperimentRecord) -> u32 {
@@ -114,7 +119,10 @@ pub fn shape_of(record: &ExperimentRecord) -> Shape {
         if slot.start_minutes > 0 {
             shape.starts.push((shape.slots.len(), slot.start_minutes));
         }
-        shape.slot(slot.metric, slot.kind(), if slot.cap == 0 { NO_CAP } else { slot.cap });
+        let at = shape.slot(slot.metric, slot.kind(), if slot.cap == 0 { NO_CAP } else { slot.cap });
+        if let Some(at) = at.filter(|_| slot.caps_both_ways) {
+            shape.cap_both_ways(at);
+        }
     }
     for _ in record.definition.iter().flat_map(|definition| &definition.covariates) {
         shape.covariate();

@@ -64,12 +64,21 @@ pub const FEATURE_LEVELS: [(u32, &str); 6] = [
          definitions and the event history; change requests and approvals; rules on versions and dates; webhook templates; \
          imported flags keep their dates",
     ),
-    (6, "the event history judges new experiments, and their intervals are tuned to their traffic"),
+    (
+        6,
+        "the event history judges new experiments, and their intervals are tuned to their traffic; metrics can be added and \
+         enrollment closed after the start; caps apply in both directions, or at a percentile; holdouts outlast a ship; \
+         layers and holdouts follow a sign-in",
+    ),
 ];
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
 fn needed(kind: &C) -> u32 {
     match kind {
+        C::ChangeAddedMetrics(_) | C::CloseEnrollment(_) => crate::results::LEVEL,
+        C::SetMetric(set) if set.metric.iter().any(|metric| metric.cap_quantile != 0.0) => {
+            crate::results::LEVEL
+        }
         C::SubmitChange(_) | C::ReviewChange(_) => changes::LEVEL,
         _ if changes::uses_new_targeting(kind) => changes::LEVEL,
         C::ImportFlags(import) if import.flags.iter().any(|flag| flag.origin.is_some()) => {

@@ -143,6 +143,7 @@ impl State {
         flag.origin.clone_from(&record.origin);
         flag.autonomy = Some(record.autonomy.unwrap_or_else(default_levels));
         flag.allocation = self.allocation_of(record.experiment);
+        flag.held_variants = self.held_variants(record);
         flag
     }
 
@@ -168,6 +169,9 @@ impl State {
             slots: record.layer_slots.clone(),
             holdouts: self.holdouts_of(record),
             model: crate::policies::served_model(record),
+            follows_sign_in: record.follows_sign_in,
+            layer_by_targeting_key: record.layer_by_targeting_key,
+            enrollment_closed: definition.enrollment_close_time.is_some(),
         })
     }
 

@@ -71,6 +71,8 @@ const fn is_a_callers(kind: &C) -> bool {
         | C::CreateExperiment(_)
         | C::UpdateExperiment(_)
         | C::DiscardExperiment(_)
+        | C::ChangeAddedMetrics(_)
+        | C::CloseEnrollment(_)
         | C::CreateSchedule(_)
         | C::CancelSchedule(_)
         | C::SetOversight(_)

@@ -21,6 +21,18 @@ impl Packed for () {
     }
 }
 
+impl Packed for u16 {
+    const BYTES: usize = 2;
+
+    fn write(self, out: &mut Vec<u8>) {
+        out.extend(self.to_le_bytes());
+    }
+
+    fn read(bytes: &[u8]) -> Option<Self> {
+        bytes.first_chunk().copied().map(Self::from_le_bytes)
+    }
+}
+
 impl Packed for u64 {
     const BYTES: usize = 8;
 

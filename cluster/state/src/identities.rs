@@ -10,6 +10,9 @@ use featureops_proto::log::ExperimentRecord;
 
 use crate::State;
 use crate::apply::linking::Units;
+use crate::experiments::enrollment_close_ms;
+use crate::holdout_slots::HoldoutSlots;
+use crate::layers::is_live;
 use crate::ledger::{Identity, Link, RECENT_ENROLLMENTS, Rows, key_of, shard_of};
 
 const ROWS_REFRESH_MS: i64 = 30_000;
@@ -19,8 +22,8 @@ const FEW_LINKS: usize = 1 << 16;
 #[derive(Debug)]
 struct EnrolledRows {
     shards: Vec<Rows>,
-    /// Generation and erasures.
-    version: (usize, u64),
+    /// Generation, erasures, and whether enrollment is closed.
+    version: (usize, u64, bool),
     users: u64,
     taken_ms: i64,
 }
@@ -44,24 +47,36 @@ impl View {
     }
 }
 
-/// The running experiments that follow links. Clones share everything.
+/// The running experiments that follow links or have closed their enrollment. Clones share everything.
 #[derive(Debug, Clone, Default)]
-pub struct Identities(Arc<BTreeMap<u32, Arc<View>>>);
+pub struct Identities {
+    views: Arc<BTreeMap<u32, Arc<View>>>,
+    /// For an experiment in a layer: all experiments of that layer.
+    layers: Arc<BTreeMap<u32, Arc<[Occupant]>>>,
+    holdout_slots: HoldoutSlots,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Occupant {
+    experiment: u32,
+    generation: u32,
+    follows_sign_in: bool,
+}
 
 impl Identities {
     #[must_use]
     pub fn covers(&self, experiment: u32) -> bool {
-        self.0.contains_key(&experiment)
+        self.views.contains_key(&experiment)
     }
 
     #[must_use]
     pub fn has_links(&self, experiment: u32) -> bool {
-        self.0.get(&experiment).is_some_and(|view| !view.identity.links.is_empty())
+        self.views.get(&experiment).is_some_and(|view| !view.identity.links.is_empty())
     }
 
     #[must_use]
     pub fn is_enrolled(&self, experiment: u32, unit_hash: u64) -> bool {
-        self.0.get(&experiment).is_some_and(|view| view.enrolled(unit_hash).is_some())
+        self.views.get(&experiment).is_some_and(|view| view.enrolled(unit_hash).is_some())
     }
 
     /// Whether the id counts for another unit than itself.
@@ -73,26 +88,52 @@ impl Identities {
     /// The arm of the other unit that an id counts for.
     #[must_use]
     pub fn linked_arm(&self, experiment: u32, hash: u64) -> Option<u16> {
-        self.0.get(&experiment)?.enrolled(self.linked(experiment, hash)?)?
+        self.views.get(&experiment)?.enrolled(self.linked(experiment, hash)?)?
+    }
+
+    /// The number and generation of the other experiments in its layer, whose users it must not take. Two experiments that
+    /// started below feature level 6 ignore each other.
+    pub fn neighbors(&self, experiment: u32) -> impl Iterator<Item = (u32, u32)> {
+        let all = self.layers.get(&experiment).map_or(&[][..], AsRef::as_ref);
+        let follows = all.iter().any(|own| own.experiment == experiment && own.follows_sign_in);
+        all.iter()
+            .filter(move |other| other.experiment != experiment && (follows || other.follows_sign_in))
+            .map(|other| (other.experiment, other.generation))
+    }
+
+    /// Where the user first fell in the holdout.
+    #[must_use]
+    pub fn holdout_slot(&self, environment: &str, holdout: &str, hash: u64) -> Option<u16> {
+        self.holdout_slots.get(environment, holdout, hash)
     }
 
     fn linked(&self, experiment: u32, hash: u64) -> Option<u64> {
-        self.0.get(&experiment)?.identity.links.get(hash).and_then(Link::unit).filter(|unit| *unit != hash)
+        self.views
+            .get(&experiment)?
+            .identity
+            .links
+            .get(hash)
+            .and_then(Link::unit)
+            .filter(|unit| *unit != hash)
     }
 
     pub fn refresh(&mut self, state: &State) {
-        let follows = |record: &&ExperimentRecord| record.end_ms == 0 && Units::of(record) == Units::Links;
-        let live = state.unarchived_experiments().filter(follows);
-        self.0 = Arc::new(
-            live.filter_map(|record| Some((record.number, self.refreshed(state, record)?))).collect(),
-        );
+        let live = || state.unarchived_experiments().filter(|record| is_live(record));
+        let is_needed = |record: &&ExperimentRecord| {
+            Units::of(record) == Units::Links || enrollment_close_ms(record).is_some()
+        };
+        let views =
+            live().filter(is_needed).filter_map(|own| Some((own.number, self.refreshed(state, own)?)));
+        self.views = Arc::new(views.collect());
+        self.layers = Arc::new(by_layer(live()));
+        self.holdout_slots = state.holdout_slots.clone();
     }
 
     fn refreshed(&self, state: &State, record: &ExperimentRecord) -> Option<Arc<View>> {
         let (ledger, now_ms) = (state.ledgers.get(&record.number)?, state.log_time_ms());
-        let version = (record.generations.len(), state.erasures.count);
+        let version = (record.generations.len(), state.erasures.count, enrollment_close_ms(record).is_some());
         let override_minute = record.optimizer.as_ref()?.override_minute.saturating_sub(ledger.base_minute);
-        let held = self.0.get(&record.number).filter(|held| {
+        let held = self.views.get(&record.number).filter(|held| {
             let behind = ledger.rows.abs_diff(held.rows.users);
             held.rows.version == version
                 && held.override_minute == override_minute
@@ -113,6 +154,24 @@ impl Identities {
         let rows = held.map_or_else(take_rows, |held| Arc::clone(&held.rows));
         Some(Arc::new(View { rows, identity: own.clone(), override_minute, taken_ms: now_ms }))
     }
+}
+
+fn by_layer<'a>(live: impl Iterator<Item = &'a ExperimentRecord>) -> BTreeMap<u32, Arc<[Occupant]>> {
+    let mut layers = BTreeMap::<_, Vec<Occupant>>::new();
+    for record in live {
+        if let Some(definition) = record.definition.as_ref().filter(|own| !own.layer.is_empty()) {
+            layers.entry((&record.environment, &definition.layer)).or_default().push(Occupant {
+                experiment: record.number,
+                generation: record.generations.len() as u32,
+                follows_sign_in: record.follows_sign_in,
+            });
+        }
+    }
+    let mut all = BTreeMap::new();
+    for layer in layers.into_values().map(Arc::<[Occupant]>::from) {
+        all.extend(layer.iter().map(|own| (own.experiment, Arc::clone(&layer))));
+    }
+    all
 }
 
 impl State {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::log::{ExperimentRecord, HoldoutRecord, LayerRecord};
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::v1::{Holdout, HoldoutShare, Layer, LayerOccupant, SlotRange};
+use featureops_proto::v1::{HeldVariant, Holdout, HoldoutShare, Layer, LayerOccupant, SlotRange};
 use featureops_proto::{Collection, Name};
 
 use crate::State;
@@ -215,7 +215,8 @@ impl State {
     #[must_use]
     pub fn holdout(&self, environment: &str, holdout: &str) -> Option<Holdout> {
         let record = self.holdouts.get(&key(environment, holdout))?;
-        Some(holdout_message(record, &self.live_in(environment).collect::<Vec<_>>()))
+        let live: Vec<_> = self.live_in(environment).collect();
+        Some(holdout_message(record, &live, self.held_variants_in(environment).remove(holdout)))
     }
 
     /// Holdouts of an environment whose id is above `after`, by id.
@@ -223,11 +224,16 @@ impl State {
     pub fn holdouts(&self, environment: &str, after: &str, limit: usize) -> Vec<Holdout> {
         let live: Vec<_> = self.live_in(environment).collect();
         let records = above(&self.holdouts, environment, after).take(limit);
-        records.map(|record| holdout_message(record, &live)).collect()
+        let mut held = self.held_variants_in(environment);
+        records.map(|record| holdout_message(record, &live, held.remove(&record.holdout))).collect()
     }
 }
 
-fn holdout_message(record: &HoldoutRecord, live: &[&ExperimentRecord]) -> Holdout {
+fn holdout_message(
+    record: &HoldoutRecord,
+    live: &[&ExperimentRecord],
+    variants: Option<BTreeMap<String, HeldVariant>>,
+) -> Holdout {
     let definition = record.definition.clone().unwrap_or_default();
     let held = live.iter().filter(|e| is_held(e, &record.holdout, definition.everywhere));
     Holdout {
@@ -235,6 +241,7 @@ fn holdout_message(record: &HoldoutRecord, live: &[&ExperimentRecord]) -> Holdou
         version: record.version,
         etag: holdout_etag(record),
         experiments: held.map(|e| experiment_name(e)).collect(),
+        held_variants: variants.unwrap_or_default(),
         ..definition
     }
 }

@@ -269,6 +269,9 @@ impl State {
     pub(crate) fn is_confirmed(&self, record: &ExperimentRecord, variant: &str) -> bool {
         let (earliest_ms, phase_ms) = schedule(record);
         let optimizer = record.optimizer.as_ref().filter(|optimizer| !optimizer.arms_edited);
+        if optimizer.is_some() && crate::experiments::enrollment_close_ms(record).is_some() {
+            return self.clock.now_ms() >= earliest_ms && self.auto_promotes(record);
+        }
         optimizer.and_then(|optimizer| optimizer.confirmation.as_ref()).is_some_and(|phase| {
             phase.variant == variant
                 && self.clock.now_ms() >= earliest_ms.max(phase.start_ms.saturating_add(phase_ms))
@@ -305,6 +308,7 @@ impl State {
             delayed_outcomes: frozen.delayed_outcomes,
             arms_edited: optimizer.arms_edited,
             holdout: optimizer.holdout,
+            enrollment_closed: crate::experiments::enrollment_close_ms(record).is_some(),
             tripped_variant: optimizer.tripped_variant.clone(),
             last_reallocation_ms: optimizer.last_reallocation_ms,
             result: self.result_inputs(record.number, record.generations.len() as u32),

@@ -128,6 +128,8 @@ pub struct State {
     pub(crate) waiting: Waiting,
     pub(crate) devices: crate::apply::linking::Devices,
     pub(crate) message_ids: crate::apply::linking::MessageIds,
+    pub(crate) dropped: crate::missed::DroppedEvents,
+    pub(crate) holdout_slots: crate::holdout_slots::HoldoutSlots,
     /// By environment.
     pub(crate) catalogs: BTreeMap<String, Arc<crate::catalog::Catalog>>,
     /// What the current entry adds to the history; empty between entries.

@@ -1,8 +1,10 @@
 //! `experiment run|create|edit|discard|start|pause|stop|status|analyze|series|sample|list|get|set-allocation|layer-share`.
 
+mod added_metrics;
 mod allocation;
 pub mod analyze;
 pub mod check;
+mod close;
 mod definition;
 mod draft;
 mod end;
@@ -66,6 +68,19 @@ pub enum ExperimentCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
+    /// Stop enrolling users, while enrolled users' windows finish
+    ///
+    /// Enrolled users keep their variant and their events count. New users get the flag's default. The
+    /// split can no longer change, and enrollment cannot be reopened.
+    Close {
+        key: String,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Add metrics of any kind to a started experiment's result. They are computed from the event history.
+    AddMetric(added_metrics::MetricsArgs),
+    /// Remove metrics that were added with add-metric.
+    RemoveMetric(added_metrics::MetricsArgs),
     /// Stop an experiment. The flag serves its default variant again, or the one given with --ship.
     Stop {
         key: String,
@@ -182,6 +197,9 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
                 .await?;
             show_written(session, &paused, verb(change.write.dry_run, "paused", "would pause"))
         }
+        ExperimentCommand::Close { key, change } => close::run(session, &key, change).await,
+        ExperimentCommand::AddMetric(args) => added_metrics::add(session, args).await,
+        ExperimentCommand::RemoveMetric(args) => added_metrics::remove(session, args).await,
         ExperimentCommand::Stop { key, serve, change } => end::run(session, &key, serve, change).await,
         ExperimentCommand::Status { key, watch } => status::run(session, &key, watch).await,
         ExperimentCommand::Check(args) => check::run(session, args).await,
@@ -273,6 +291,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ("hypothesis", experiment.hypothesis.clone()),
         ("primary metric", experiment.primary_metric.clone()),
         ("secondary", experiment.secondary_metrics.join(", ")),
+        ("added later", experiment.added_metrics.join(", ")),
         ("randomized by", experiment.unit_attribute.clone()),
         ("dimensions", experiment.dimensions.join(", ")),
         (
@@ -305,6 +324,10 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ),
         ("cool-down", span_text(experiment.cool_down_seconds.unwrap_or(300))),
         ("started", moment_text(experiment.start_time.as_ref())),
+        (
+            "enrollment closed",
+            experiment.enrollment_close_time.map(|time| moment_text(Some(&time))).unwrap_or_default(),
+        ),
         ("ended", moment_text(experiment.end_time.as_ref())),
         ("etag", experiment.etag.clone()),
     ]);

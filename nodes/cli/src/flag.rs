@@ -314,6 +314,10 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
             .collect();
         page.table(&["ID", "RULE"], rows, "no rules");
     }
+    if !flag.held_variants.is_empty() {
+        page.heading("Holdouts");
+        crate::layer::describe_held(page, &flag.held_variants);
+    }
     if let Some(allocation) = &flag.allocation {
         page.heading("Allocation of the running experiment");
         let rows = allocation

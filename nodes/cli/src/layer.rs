@@ -45,7 +45,7 @@ pub enum HoldoutCommand {
     Get { key: String },
     /// List the environment's holdouts.
     List,
-    /// Create or update a holdout. It cannot shrink while experiments use it.
+    /// Create or update a holdout. It cannot shrink while experiments use it, and a share of 0 ends it.
     #[command(after_help = "Examples:
   featureops holdout set q3 --share 5% --everywhere true
   featureops holdout set prices --share 200             # basis points: 2%, for experiments that name it
@@ -65,7 +65,7 @@ pub enum HoldoutCommand {
     },
     /// Compare held-out users with all others, from the event history.
     Query(Box<crate::query::QueryArgs>),
-    /// Delete an unused holdout.
+    /// Delete a holdout that no live experiment uses. Its users then get what was shipped.
     Delete {
         key: String,
         #[command(flatten)]
@@ -121,6 +121,29 @@ pub fn holdouts_text(experiment: &v1::Experiment) -> String {
             .collect::<Vec<_>>()
             .join(", "),
         None => experiment.holdouts.join(", "),
+    }
+}
+
+/// Says which variants held-out users keep from before a ship.
+pub fn describe_held(page: &mut Page, held_variants: &[v1::HeldVariant]) {
+    for held in held_variants {
+        let (holdout, share, variant) = (&held.holdout, share_text(held.basis_points), &held.variant);
+        let text = format!(
+            "holdout {holdout} ({share} of users) keeps {variant} from before experiment {} shipped, until it ends",
+            held.experiment
+        );
+        page.line(Tone::Plain, text);
+    }
+}
+
+/// Says which flags a holdout's users now get as shipped.
+fn describe_released(page: &mut Page, before: &v1::Holdout, dry_run: bool) {
+    if !before.held_variants.is_empty() {
+        let flags = Vec::from_iter(before.held_variants.keys().map(String::as_str)).join(", ");
+        page.line(
+            Tone::Plain,
+            format!("its users {} what was shipped on {flags}", verb(dry_run, "now get", "would get")),
+        );
     }
 }
 
@@ -269,9 +292,11 @@ pub async fn run_holdout(session: &Session, command: HoldoutCommand) -> Result<(
             let act = |channel, request| async move {
                 LayerServiceClient::new(channel).delete_holdout(request).await
             };
+            let before = fetch_holdout(session, &key).await.unwrap_or_default();
             let deleted = session.client.change(&id, request, act).await?;
             session.show(&deleted, |page| {
                 page.line(Tone::Good, format!("{} holdout {key}", verb(dry_run, "deleted", "would delete")));
+                describe_released(page, &before, dry_run);
             })
         }
     }
@@ -328,10 +353,18 @@ fn describe_holdout(page: &mut Page, holdout: &v1::Holdout) {
     page.heading("Experiments");
     let rows = holdout.experiments.iter().map(|name| vec![Cell::new(key_of(name))]).collect();
     page.table(&["EXPERIMENT"], rows, "no live experiment uses it");
+    if !holdout.held_variants.is_empty() {
+        page.heading("Variants that its users keep from before a ship");
+        let row = |(flag, held): (&String, &v1::HeldVariant)| {
+            vec![Cell::new(flag), Cell::new(&held.variant), Cell::new(&held.experiment)]
+        };
+        page.table(&["FLAG", "VARIANT", "EXPERIMENT"], holdout.held_variants.iter().map(row).collect(), "");
+    }
 }
 
 async fn set_holdout(session: &Session, holdout: v1::Holdout, change: ChangeArgs) -> Result<(), Failure> {
     let etag = change.etag.unwrap_or_else(|| holdout.etag.clone());
+    let before = holdout.clone();
     let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
     let request = v1::SetHoldoutRequest {
         holdout: Some(holdout),
@@ -345,6 +378,9 @@ async fn set_holdout(session: &Session, holdout: v1::Holdout, change: ChangeArgs
         let (verb, key) = (verb(dry_run, "set", "would set"), key_of(&holdout.name));
         let (share, place) = (share_text(holdout.basis_points), where_text(&holdout));
         page.line(Tone::Good, format!("{verb} holdout {key}: {share} out of {place}, etag {}", holdout.etag));
+        if holdout.basis_points == 0 {
+            describe_released(page, &before, dry_run);
+        }
         if holdout.basis_points == 10_000 {
             page.line(Tone::Warn, "it covers all users, so none can enter an experiment that uses it");
         }

@@ -26,6 +26,7 @@ pub fn without_log(flag: Flag) -> Flag {
         trip: None,
         allocation: None,
         autonomy: None,
+        held_variants: Vec::new(),
         warnings: Vec::new(),
         origin: None,
         ..flag
@@ -115,6 +116,8 @@ pub fn experiment(experiment: Experiment) -> Experiment {
         end_time: None,
         etag: String::new(),
         cool_down_until: None,
+        added_metrics: Vec::new(),
+        enrollment_close_time: None,
         ..experiment
     }
 }
@@ -126,7 +129,13 @@ pub fn layer(layer: Layer) -> Layer {
 
 /// What a person defines of a holdout.
 pub fn holdout(holdout: Holdout) -> Holdout {
-    Holdout { version: 0, etag: String::new(), experiments: Vec::new(), ..holdout }
+    Holdout {
+        version: 0,
+        etag: String::new(),
+        experiments: Vec::new(),
+        held_variants: Default::default(),
+        ..holdout
+    }
 }
 
 /// What a person defines of a segment; all that the log adds is left out.

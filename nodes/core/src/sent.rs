@@ -115,6 +115,8 @@ meant! {
     StopExperimentRequest { etag }
     SetAllocationRequest { etag }
     SetLayerShareRequest { etag }
+    ChangeAddedMetricsRequest { etag }
+    CloseEnrollmentRequest { etag }
     CreateCampaignRequest {}
     ChangeCampaignRequest { etag }
     ReviewCampaignRequest { etag }

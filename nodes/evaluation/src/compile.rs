@@ -84,6 +84,7 @@ pub fn compile(flag: &v1::Flag, environment: &v1::Environment) -> Result<Compile
             .as_ref()
             .map(|given| allocation(given, &variants, generation))
             .transpose()?,
+        held_variants: crate::holdout::held_variants(flag, &variants)?,
         stale_after_ms: stale_after_ms(flag)?,
         state: state(flag),
         metadata: metadata(flag, environment),
@@ -519,6 +520,7 @@ fn allocation(given: &v1::Allocation, variants: &[Variant], generation: Generati
         experiment: given.experiment_number,
         generation: given.generation,
         allocation_version: given.allocation_version,
+        is_closed: given.enrollment_closed,
         placement: Placement::of(given, generation)?,
         salt: crate::salt::Salt::of(given)?,
         unit_attribute: Some(given.unit_attribute.as_str()).filter(|name| !name.is_empty()).map(Box::from),

@@ -94,6 +94,28 @@ impl<'c> Context<'c> {
             .filter(|id| sticky.is_enrolled(experiment, generation, key.hash(id.as_str().as_bytes())))
     }
 
+    pub(crate) fn is_enrolled(&self, experiment: u32, generation: u32) -> bool {
+        let known = self.sticky.zip(self.unit_hash());
+        known.is_some_and(|(sticky, (_, hash))| sticky.is_enrolled(experiment, generation, hash))
+    }
+
+    /// Whether the anonymous id is enrolled in another experiment of this one's layer.
+    pub(crate) fn device_is_in_neighbor(&self, experiment: u32) -> bool {
+        self.sticky.zip(self.unit_key).zip(self.anonymous_id()).is_some_and(|((sticky, key), id)| {
+            sticky.is_in_neighbor(experiment, key.hash(id.as_str().as_bytes()), false)
+        })
+    }
+
+    /// The same for the targeting key, or an id that it is linked to.
+    pub(crate) fn user_is_in_neighbor(&self, experiment: u32) -> bool {
+        let known = self.sticky.zip(self.unit_hash());
+        known.is_some_and(|(sticky, (_, hash))| sticky.is_in_neighbor(experiment, hash, true))
+    }
+
+    pub(crate) fn holdout_slot(&self, environment: &str, holdout: &str) -> Option<u16> {
+        self.sticky?.holdout_slot(environment, holdout, self.unit_hash()?.1)
+    }
+
     /// The arm of the unit that the targeting key is linked to.
     pub(crate) fn linked_arm(&self, experiment: u32) -> Option<u16> {
         self.sticky.filter(|sticky| sticky.has_links(experiment))?.linked_arm(experiment, self.unit_hash()?.1)

@@ -10,8 +10,9 @@
 //!   rules, in order   -> the first whose conditions all hold: its variant, or its split or ramp by bucket
 //!                        (one asks for a list that cannot be read here: NOT_READY)
 //!   or targeting      -> the variant it names; null leaves the choice open, what cannot be evaluated is an error
+//!   held out          -> the variant from before a ship; also instead of a failed prerequisite's default or a shipped rule
 //!   allocation        -> (a unit of more than 1,024 bytes: no arm) the arm of the receipt while its generation lives, else
-//!                        (outside the experiment's slots of its layer, or held out: no arm) the enrolled arm, or the bucket's
+//!                        (outside its slots of a layer, held out, or new after the close: no arm) the enrolled arm, or the bucket's
 //!   default           -> the default variant, or no value
 //! ```
 //!
@@ -30,6 +31,7 @@ use crate::condition::Condition;
 use crate::context::{Context, Path, Seen};
 use crate::explain::{Trace, Untraced, step};
 use crate::flag::{Allocation, CompiledFlag, Rule, Serve, State, find};
+use crate::holdout::held_variant;
 use crate::limits::MAX_UNIT_BYTES;
 use crate::logic::{Asked, Decision};
 use crate::prerequisite::{self, hold};
@@ -215,7 +217,7 @@ pub(crate) fn walk<'s>(
     let holds = if flag.prerequisites.is_empty() { Some(true) } else { hold(flag, context, now, trace) };
     match holds {
         Some(true) => after_prerequisites(flag, context, now, trace),
-        Some(false) => serve_default(flag, trace),
+        Some(false) => serve_unmet(flag, context, trace),
         None => Evaluation::error(EvaluationError::NotReady, flag.flag_version),
     }
 }
@@ -280,6 +282,9 @@ pub(crate) fn after_prerequisites<'s>(
     };
     match matching {
         Matching::Rule(rule) => {
+            if let Some(held) = serve_held(flag, Some(&rule.id), context, trace) {
+                return held;
+            }
             return match &rule.serve {
                 Serve::Variant(variant) => serve(flag, Some(*variant), Reason::TargetingMatch, trace),
                 Serve::Split { stretches, sticky } => match find_bucket(flag, context, trace) {
@@ -310,10 +315,35 @@ pub(crate) fn after_prerequisites<'s>(
             Decision::Nothing => {}
         }
     }
+    if let Some(held) = serve_held(flag, None, context, trace) {
+        return held;
+    }
     match flag.allocation.as_ref().filter(|_| counts(context, trace)) {
         Some(allocation) => allocate(flag, allocation, context, trace),
         None => serve_default(flag, trace),
     }
+}
+
+/// What a user gets who does not meet the flag's prerequisites.
+pub(crate) fn serve_unmet<'s>(
+    flag: &'s CompiledFlag,
+    context: &Context<'_>,
+    trace: &mut impl Trace,
+) -> Evaluation<'s> {
+    serve_held(flag, None, context, trace).unwrap_or_else(|| serve_default(flag, trace))
+}
+
+#[inline(always)]
+fn serve_held<'s>(
+    flag: &'s CompiledFlag,
+    rule: Option<&str>,
+    context: &Context<'_>,
+    trace: &mut impl Trace,
+) -> Option<Evaluation<'s>> {
+    if flag.held_variants.is_empty() {
+        return None;
+    }
+    held_variant(flag, rule, context, trace).map(|variant| serve(flag, Some(variant), Reason::Default, trace))
 }
 
 /// The arm of the receipt, else of the enrolled anonymous id, else of the user's earliest identity, else of their bucket.
@@ -329,13 +359,19 @@ fn allocate<'s>(
             let fix = if id.is_some() { "" } else { ", which must be text or a whole number in the context" };
             step("unit", format!("the experiment is randomized by {attribute}{fix}"), id.is_some())
         });
-        return match id {
-            Some(id) => by_bucket(flag, allocation, &context.of_attribute(attribute, id.as_str()), trace),
-            None => serve_default(flag, trace),
-        };
+        let Some(id) = id else { return serve_default(flag, trace) };
+        let account = context.of_attribute(attribute, id.as_str());
+        let user = if context.unit().is_some() { context } else { &account };
+        if !may_enter(flag, allocation, (&account, user), trace) {
+            return serve_default(flag, trace);
+        }
+        return by_bucket(flag, allocation, &account, trace);
     }
     if let Some(evaluation) = honour_receipt(flag, allocation, context, trace) {
         return evaluation;
+    }
+    if !may_enter(flag, allocation, (context, context), trace) {
+        return serve_default(flag, trace);
     }
     if let Some(device) = context.enrolled_device(allocation.experiment, allocation.generation) {
         trace.step(|| step("link", "the anonymousId is enrolled, so it chooses the arm", true));
@@ -356,7 +392,8 @@ fn by_bucket<'s>(
     context: &Context<'_>,
     trace: &mut impl Trace,
 ) -> Evaluation<'s> {
-    if admits(allocation, context, trace)
+    let placement = allocation.placement.as_ref().filter(|own| !own.follows_sign_in);
+    if placement.is_none_or(|own| own.admits(flag, context, trace))
         && let Some(bucket) = find_experiment_bucket(flag, context, trace)
         && let Some(arm) = target_of(&allocation.stretches, bucket)
     {
@@ -514,12 +551,18 @@ fn counts(context: &Context<'_>, trace: &mut impl Trace) -> bool {
     counts
 }
 
-/// Whether layer and holdouts leave the unit to the experiment. No unit is for the bucket to say.
-fn admits(allocation: &Allocation, context: &Context<'_>, trace: &mut impl Trace) -> bool {
-    match (&allocation.placement, context.unit()) {
-        (Some(placement), Some(unit)) => placement.admits(unit, trace),
-        _ => true,
+/// Whether the unit can still enroll, and a placement that follows sign-ins leaves the user to the experiment.
+fn may_enter(
+    flag: &CompiledFlag,
+    allocation: &Allocation,
+    (unit, user): (&Context<'_>, &Context<'_>),
+    trace: &mut impl Trace,
+) -> bool {
+    if allocation.is_closed && flag.enrolled_as(unit).is_none() {
+        trace.step(|| step("enrollment", "closed, and the user is not enrolled", false));
+        return false;
     }
+    allocation.placement.as_ref().is_none_or(|own| !own.follows_sign_in || own.admits(flag, user, trace))
 }
 
 /// The receipt's arm, when it is of this experiment and its generation lives.

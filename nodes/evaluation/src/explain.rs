@@ -19,6 +19,9 @@ pub(crate) trait Trace {
 
     /// A holdout kept the user out of an experiment.
     fn held_out(&mut self) {}
+
+    /// The user gets what an experiment shipped, unless a holdout holds them.
+    fn met_shipped(&mut self) {}
 }
 
 /// Hears nothing.

@@ -48,6 +48,7 @@ pub struct CompiledFlag {
     /// Instead of rules.
     pub(crate) targeting: Option<Box<Program>>,
     pub(crate) allocation: Option<Allocation>,
+    pub(crate) held_variants: Box<[crate::holdout::HeldVariant]>,
     pub(crate) stale_after_ms: Option<i64>,
     pub(crate) state: State,
     /// Boxed: most flags have none.
@@ -120,6 +121,8 @@ pub(crate) struct Allocation {
     pub(crate) experiment: u32,
     pub(crate) generation: u32,
     pub(crate) allocation_version: u32,
+    /// Only enrolled users get an arm.
+    pub(crate) is_closed: bool,
     /// Who may be in it; boxed, because most have all.
     pub(crate) placement: Option<Box<Placement>>,
     /// Absent if the experiment uses the flag's own buckets.
@@ -175,6 +178,7 @@ impl CompiledFlag {
             attributes: Box::default(),
             targeting: None,
             allocation: None,
+            held_variants: Box::default(),
             stale_after_ms: None,
             state: State::Unusable,
             metadata: None,
@@ -308,6 +312,7 @@ impl CompiledFlag {
             && self.rules.is_empty()
             && self.targeting.is_none()
             && self.allocation.is_none()
+            && self.held_variants.is_empty()
             && self.stale_after_ms.is_none()
     }
 }

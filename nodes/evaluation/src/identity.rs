@@ -7,8 +7,7 @@ use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 
 use crate::context::{Context, KEY_DIGITS_ATTRIBUTE, TARGETING_KEY_ATTRIBUTE};
-use crate::evaluate::{Now, walk};
-use crate::explain::{Trace, Untraced};
+use crate::explain::Untraced;
 use crate::flag::{CompiledFlag, Serve};
 use crate::limits::MAX_UNIT_BYTES;
 use crate::number::as_integer;
@@ -113,39 +112,28 @@ impl CompiledFlag {
         }
     }
 
-    /// Whether a holdout keeps some users out of the flag's experiment.
-    #[must_use]
-    pub fn has_holdouts(&self) -> bool {
-        self.allocation.as_ref().and_then(|own| own.placement.as_ref()).is_some_and(|own| own.has_holdouts())
+    /// How the user is enrolled in the flag's experiment, as far as this node knows.
+    pub(crate) fn enrolled_as(&self, context: &Context<'_>) -> Option<Enrolled> {
+        let (experiment, generation) =
+            self.allocation.as_ref().map(|own| (own.experiment, own.generation))?;
+        if context.enrolled_device(experiment, generation).is_some() {
+            Some(Enrolled::Device)
+        } else if context.is_enrolled(experiment, generation) {
+            Some(Enrolled::Key)
+        } else {
+            context.linked_arm(experiment).map(|_| Enrolled::Link)
+        }
     }
 }
 
-/// Hears only whether a holdout decided.
-struct HeldOut(bool);
-
-impl Trace for HeldOut {
-    fn step(&mut self, _: impl FnOnce() -> featureops_proto::v1::ExplainStep) {}
-
-    fn detail(&mut self, _: impl FnOnce() -> featureops_proto::v1::ExplainStep) {}
-
-    fn held_out(&mut self) {
-        self.0 = true;
-    }
-}
-
-/// The holdout without which the user would have entered the flag's experiment.
-#[must_use]
-pub fn held_out_by<'s>(
-    snapshot: &'s Snapshot,
-    flag: &'s CompiledFlag,
-    context: &Context<'_>,
-    now_ms: i64,
-) -> Option<&'s str> {
-    let placement =
-        flag.allocation.as_ref().filter(|own| own.unit_attribute.is_none())?.placement.as_ref()?;
-    let (holdout, mut trace) = (placement.sole_holdout(context.unit()?)?, HeldOut(false));
-    (walk(flag, context, Now::of(snapshot, now_ms), &mut trace).assignment.is_none() && trace.0)
-        .then_some(holdout)
+/// The id under which a user is enrolled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Enrolled {
+    /// The context's anonymous id.
+    Device,
+    Key,
+    /// An id that the key is linked to.
+    Link,
 }
 
 /// Those of the environment's first `most` segments with conditions that the user is in.

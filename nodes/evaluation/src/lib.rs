@@ -21,6 +21,7 @@ pub mod events;
 mod explain;
 mod flag;
 pub mod flagd;
+mod holdout;
 mod identity;
 mod inputs;
 pub mod limits;
@@ -53,7 +54,8 @@ pub use evaluate::{
 };
 pub use explain::{Explanation, explain};
 pub use flag::CompiledFlag;
-pub use identity::{ANONYMOUS_ID_ATTRIBUTE, Id, accept_numeric_key, held_out_by, segments_of};
+pub use holdout::held_out_by;
+pub use identity::{ANONYMOUS_ID_ATTRIBUTE, Id, accept_numeric_key, segments_of};
 pub use murmur::Murmur3;
 pub use number::{MAX_SAFE_INTEGER, as_float, as_integer, is_lossless};
 pub use receipt::{Key, Receipt, ReceiptError, SealedReceipt, VerifiedReceipt};
@@ -62,3 +64,8 @@ pub use segment::{CompiledSegment, UnitList, check_segment, compile_segment, exp
 pub use snapshot::Snapshot;
 pub use sticky::StickyArms;
 pub use unit::UnitKey;
+
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::holdout::{met_after_ship, shipped_experiments, slots_to_remember};
+}

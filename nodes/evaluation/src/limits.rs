@@ -18,6 +18,8 @@ pub const MAX_ARMS: usize = 32;
 pub const MAX_SLOT_RANGES: usize = 64;
 /// Holdouts of an experiment, those that are everywhere among them.
 pub const MAX_HOLDOUTS: usize = 32;
+/// Holdouts that keep a variant of one flag: all that an environment can have.
+pub(crate) const MAX_HELD_VARIANTS: usize = 100;
 /// Prerequisites of a flag.
 pub const MAX_PREREQUISITES: usize = 16;
 /// Links from a flag to the farthest that it rests on.

@@ -10,11 +10,18 @@
 //! The bytes are those that `fractional` hashes of `cat("layer:checkout-page:", targetingKey)`, so that clients that
 //! evaluate the exported rule by themselves find the same slot. Environment and flag are no part of it: a layer divides units
 //! alike for all its experiments, and independently of every flag's own buckets.
+//!
+//! An experiment that follows sign-ins hashes the anonymous id where there is one. On a node, an enrolled user stays in their
+//! experiment of a layer and enters no other, whichever ids they come with; [`crate::holdout`] does the same for holdouts.
 
 use featureops_proto::v1;
 
 use crate::bucket::{BUCKETS, spread};
+use crate::context::Context;
 use crate::explain::{Trace, step};
+use crate::flag::CompiledFlag;
+use crate::holdout::Holdout;
+use crate::identity::{Enrolled, Id};
 use crate::limits;
 use crate::logic::Generation;
 use crate::refusal::{Outcome, refused, within};
@@ -24,7 +31,9 @@ use crate::refusal::{Outcome, refused, within};
 pub(crate) struct Placement {
     generation: Generation,
     layer: Option<Layer>,
-    holdouts: Box<[Holdout]>,
+    pub(crate) holdouts: Box<[Holdout]>,
+    /// It places the user before an identity chooses the arm. Otherwise it places that identity.
+    pub(crate) follows_sign_in: bool,
 }
 
 #[derive(Debug)]
@@ -33,14 +42,7 @@ struct Layer {
     hashed: Box<str>,
     /// First slot and the one after the last, rising.
     slots: Box<[(u16, u16)]>,
-}
-
-#[derive(Debug)]
-struct Holdout {
-    id: Box<str>,
-    hashed: Box<str>,
-    /// Slots below it are held out.
-    end: u16,
+    hashes_anonymous_id: bool,
 }
 
 /// What is hashed before the unit.
@@ -82,67 +84,68 @@ impl Placement {
         let id = given.layer.as_str();
         // At most 10,000: checked just above.
         let slots = ranges.into_iter().map(|(start, end)| (start as u16, end as u16)).collect();
-        let layer = Layer { id: id.into(), hashed: layer_text(id).into(), slots };
+        let hashes_anonymous_id = given.follows_sign_in && !given.layer_by_targeting_key;
+        let layer = Layer { id: id.into(), hashed: layer_text(id).into(), slots, hashes_anonymous_id };
         let holdout = |(nth, share): (usize, &v1::HoldoutShare)| {
-            if share.basis_points > BUCKETS {
-                let path = format!("allocation.holdouts[{nth}].basis_points");
-                return refused(
-                    path,
-                    share.basis_points,
-                    "a holdout's share must be 0 to 10000 basis points",
-                );
-            }
-            let id = share.holdout.as_str();
-            Ok(Holdout { id: id.into(), hashed: holdout_text(id).into(), end: share.basis_points as u16 })
+            let path = || format!("allocation.holdouts[{nth}].basis_points");
+            Holdout::new(&share.holdout, share.basis_points, given.follows_sign_in, path)
         };
         let holdouts = given.holdouts.iter().enumerate().map(holdout).collect::<Outcome<_>>()?;
         let layer = (!id.is_empty()).then_some(layer);
-        Ok(Some(Box::new(Self { generation, layer, holdouts })))
+        Ok(Some(Box::new(Self { generation, layer, holdouts, follows_sign_in: given.follows_sign_in })))
     }
 
-    /// Whether the unit may be in the experiment.
-    pub(crate) fn admits(&self, unit: &str, trace: &mut impl Trace) -> bool {
-        if let Some(layer) = &self.layer {
-            let slot = self.slot(&layer.hashed, unit);
-            let at = layer.slots.partition_point(|(_, end)| *end <= slot);
-            let own = layer.slots.get(at).is_some_and(|(start, _)| *start <= slot);
-            trace.step(|| {
-                let whose = if own { "in the experiment" } else { "not in the experiment" };
-                step(format!("layer {}", layer.id), format!("slot {slot} of 10,000 is {whose}"), own)
-            });
-            if !own {
-                return false;
-            }
+    /// Whether the user may be in the experiment. Without a unit, the bucket says no.
+    pub(crate) fn admits(&self, flag: &CompiledFlag, context: &Context<'_>, trace: &mut impl Trace) -> bool {
+        let Some(unit) = context.unit() else { return true };
+        if let Some(layer) = &self.layer
+            && !self.layer_admits(layer, flag, (context, unit), trace)
+        {
+            return false;
         }
-        self.holdouts.iter().all(|holdout| {
-            let slot = self.slot(&holdout.hashed, unit);
-            let held = slot < holdout.end;
-            trace.step(|| {
-                let verdict = if held { "held out" } else { "not held out" };
-                let finding =
-                    format!("slot {slot} of 10,000, of which {} are held out: {verdict}", holdout.end);
-                step(format!("holdout {}", holdout.id), finding, !held)
-            });
-            if held {
-                trace.held_out();
+        let is_held = self.holdouts.iter().any(|holdout| holdout.holds(flag, context, trace));
+        if is_held {
+            trace.held_out();
+        }
+        !is_held
+    }
+
+    fn layer_admits(
+        &self,
+        layer: &Layer,
+        flag: &CompiledFlag,
+        (context, unit): (&Context<'_>, &str),
+        trace: &mut impl Trace,
+    ) -> bool {
+        let subject = || format!("layer {}", layer.id);
+        let (experiment, enrolled) = (flag.experiment().unwrap_or(0), flag.enrolled_as(context));
+        let is_elsewhere = match enrolled {
+            None => context.device_is_in_neighbor(experiment) || context.user_is_in_neighbor(experiment),
+            Some(Enrolled::Device) => false,
+            // A visitor keeps the experiment that they met before they signed in.
+            Some(Enrolled::Key | Enrolled::Link) => {
+                self.follows_sign_in && context.device_is_in_neighbor(experiment)
             }
-            !held
-        })
-    }
-
-    pub(crate) fn has_holdouts(&self) -> bool {
-        !self.holdouts.is_empty()
-    }
-
-    /// The holdout that holds the unit, if no other does.
-    pub(crate) fn sole_holdout(&self, unit: &str) -> Option<&str> {
-        let mut holding =
-            self.holdouts.iter().filter(|holdout| self.slot(&holdout.hashed, unit) < holdout.end);
-        holding.next().filter(|_| holding.next().is_none()).map(|holdout| holdout.id.as_ref())
-    }
-
-    fn slot(&self, hashed: &str, unit: &str) -> u16 {
-        spread(self.generation.hash_of_joined(hashed, unit))
+        };
+        if is_elsewhere {
+            trace.step(|| step(subject(), "the user is enrolled in another experiment of the layer", false));
+            return false;
+        }
+        if self.follows_sign_in && enrolled.is_some() {
+            trace.step(|| step(subject(), "the user is enrolled, and stays in the experiment", true));
+            return true;
+        }
+        let anonymous = layer.hashes_anonymous_id.then(|| context.anonymous_id()).flatten();
+        let hashed = anonymous.as_ref().map_or(unit, Id::as_str);
+        let slot = spread(self.generation.hash_of_joined(&layer.hashed, hashed));
+        let at = layer.slots.partition_point(|(_, end)| *end <= slot);
+        let own = layer.slots.get(at).is_some_and(|(start, _)| *start <= slot);
+        trace.step(|| {
+            let whose = if own { "in the experiment" } else { "not in the experiment" };
+            let by = if anonymous.is_some() { ", by the anonymousId," } else { "" };
+            step(subject(), format!("slot {slot} of 10,000{by} is {whose}"), own)
+        });
+        own
     }
 }
 

@@ -12,7 +12,7 @@ use featureops_proto::{Collection, Name, v1};
 
 use crate::compile::{check_name, index_of};
 use crate::context::Context;
-use crate::evaluate::{Now, after_prerequisites, before_prerequisites, serve_default};
+use crate::evaluate::{Now, after_prerequisites, before_prerequisites, serve_unmet};
 use crate::explain::{Trace, Untraced, step};
 use crate::flag::{CompiledFlag, Forced, Prerequisite, Variant};
 use crate::limits;
@@ -152,7 +152,7 @@ impl<'s> Asking<'s, '_> {
             None if self.hold(flag, level + 1, &mut Untraced) => {
                 after_prerequisites(flag, context, now, &mut Untraced)
             }
-            None => serve_default(flag, &mut Untraced),
+            None => serve_unmet(flag, context, &mut Untraced),
         };
         self.is_blind |= evaluation.error == Some(EvaluationError::NotReady);
         if let Some(place) = self.found.get_mut(at) {

@@ -30,4 +30,14 @@ pub trait StickyArms: Debug + Sync + RefUnwindSafe {
     fn linked_arm(&self, _experiment: u32, _hash: u64) -> Option<u16> {
         None
     }
+
+    /// Whether the id is enrolled in another experiment of this one's layer, or with `or_linked` counts for an id that is.
+    fn is_in_neighbor(&self, _experiment: u32, _hash: u64, _or_linked: bool) -> bool {
+        false
+    }
+
+    /// Where the user first fell among a holdout's slots.
+    fn holdout_slot(&self, _environment: &str, _holdout: &str, _hash: u64) -> Option<u16> {
+        None
+    }
 }

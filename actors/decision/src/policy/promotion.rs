@@ -8,6 +8,7 @@
 //!
 //! The anytime-valid evidence bounds false promotions. The confirmation guards against an effect that has worn off.
 //! It may start on an early reading, but a promotion always needs the verdict, each guardrail's window and fresh sums.
+//! Once enrollment is closed there are no new users to confirm on, so the promotion waits for only those and the minimum duration.
 
 pub(crate) mod first_engine;
 
@@ -195,7 +196,7 @@ pub fn next_for(inputs: &v1::DecisionInputs, found: &Judgement) -> Result<Step, 
 #[must_use]
 #[doc(hidden)]
 pub fn awaits_fresh_sums(inputs: &v1::DecisionInputs) -> bool {
-    let is_confirming = inputs.optimizer.as_ref().is_some_and(|own| own.confirmation.is_some());
+    let is_confirming = inputs.optimizer.as_ref().is_some_and(is_last_step);
     is_confirming
         && settings(inputs).is_some()
         && !is_fresh(inputs)
@@ -204,6 +205,11 @@ pub fn awaits_fresh_sums(inputs: &v1::DecisionInputs) -> bool {
             .is_ok_and(
                 |step| matches!(step, Step::Decide(own) if own.action() == v1::decision::Action::Promote),
             )
+}
+
+/// Whether a promotion that is decided now needs no approval.
+pub(crate) fn is_last_step(optimizer: &v1::OptimizerInputs) -> bool {
+    optimizer.confirmation.is_some() || optimizer.enrollment_closed && optimizer.auto_promote
 }
 
 fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Step, InputError> {
@@ -215,7 +221,7 @@ fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Step, InputErr
         return confirm(inputs, optimizer, phase, basis);
     }
     let winner = match basis.assessment().winner() {
-        None if optimizer.auto_promote => early_winner(optimizer, basis)?,
+        None if optimizer.auto_promote && !optimizer.enrollment_closed => early_winner(optimizer, basis)?,
         winner => winner,
     };
     let Some(winner) = winner.filter(|_| inputs.policy() != v1::experiment::Policy::Ramp) else {
@@ -223,6 +229,9 @@ fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Step, InputErr
     };
     if !optimizer.auto_promote {
         return promote(inputs, basis, winner, None);
+    }
+    if optimizer.enrollment_closed {
+        return promote_closed(inputs, optimizer, basis, winner);
     }
     let name = variant(inputs, winner.arm);
     let start_ms = optimizer.earliest_promotion_ms.saturating_sub(optimizer.confirmation_ms);
@@ -336,6 +345,23 @@ fn confirm(
         "more users must complete their window"
     };
     Ok(Step::Wait(format!("confirming {name} at fixed weights; {missing}")))
+}
+
+fn promote_closed(
+    inputs: &v1::DecisionInputs,
+    optimizer: &v1::OptimizerInputs,
+    basis: &dyn Basis,
+    winner: &ArmVerdict,
+) -> Result<Step, InputError> {
+    let (name, earliest_ms) = (variant(inputs, winner.arm), optimizer.earliest_promotion_ms);
+    let too_soon =
+        (inputs.log_time_ms < earliest_ms).then(|| format!("it can ship at {}", timestamp(earliest_ms)));
+    if let Some(obstacle) = too_soon.or_else(|| basis.obstacle()) {
+        return Ok(Step::Wait(format!("{name} leads; {obstacle}")));
+    }
+    let (policy, reason) =
+        (POLICY.to_owned(), format!("{name} won among the users who enrolled before the close"));
+    Ok(Step::Decide(Box::new(v1::Decision { policy, reason, ..basis.promotion(winner)? })))
 }
 
 fn phase_change(

@@ -254,6 +254,8 @@ impl State {
             self.unarchived_experiments().filter(|other| other.end_ms == 0 && other.environment == id.0);
         let drafts = drafts.filter_map(|other| other.definition.as_ref()).filter(|other| other.flag == id.1);
         needed.extend(drafts.flat_map(|other| &other.arms).map(|arm| &arm.variant));
+        let held = self.flags.get(id).into_iter().flat_map(|record| &record.held_variants);
+        needed.extend(held.map(|held| &held.variant));
         for name in &campaign.added_variants {
             if flag.variants.len() > KEPT_VARIANTS && !needed.contains(&name) && !is_referenced(&flag, name) {
                 flag.variants.remove(name);

@@ -116,6 +116,8 @@ impl State {
             end_time: None,
             etag: String::new(),
             cool_down_until: None,
+            added_metrics: Vec::new(),
+            enrollment_close_time: None,
             ..self.definition_at_level(given)?
         };
         Ok(ExperimentRecord {

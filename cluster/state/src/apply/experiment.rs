@@ -168,13 +168,17 @@ impl State {
         let mut current = definition.clone();
         self.read_initial_values(&record.environment, &mut current)?;
         self.check_room_for_sample(definition)?;
+        self.check_primary_cap(&record.environment, definition)?;
+        let started = self.under_current_rules(record);
         let slots = self.take_share(record)?;
+        let record = &started;
         let base = self.clock.minute().saturating_sub(BASE_MARGIN_MINUTES);
         let mut ledger = Ledger::new(base, shape_of(record));
         self.begin_parts(record, &mut ledger);
         self.ledgers.insert(record.number, ledger);
         self.open_routes(record);
         if let Some(stored) = self.experiment_mut(record.number) {
+            stored.clone_from(record);
             stored.state = Phase::Running as i32;
             stored.start_ms = ctx.now_ms;
             stored.runs = runs_of(&weights);
@@ -196,6 +200,30 @@ impl State {
             stored.cool_down_until_ms = 0;
         }
         Ok(())
+    }
+
+    fn check_primary_cap(&self, environment: &str, definition: &Experiment) -> Result<(), Refusal> {
+        let metric = self.metric(environment, &definition.primary_metric);
+        if self.records_history() || metric.is_none_or(|metric| metric.cap_quantile == 0.0) {
+            return Ok(());
+        }
+        let message = "its cap at a percentile is computed from the event history, which is off; run 'featureops history \
+                       set --on', or use a metric with a fixed cap";
+        refuse(ErrorCode::WrongState, "experiment.primary_metric", &definition.primary_metric, message)
+    }
+
+    /// A draft with the rules that the feature level gives it. It keeps them until its end.
+    fn under_current_rules(&self, draft: &ExperimentRecord) -> ExperimentRecord {
+        let mut record = draft.clone();
+        if self.feature_level() >= crate::results::LEVEL {
+            record.slots.iter_mut().for_each(|slot| slot.caps_both_ways = slot.cap != 0);
+            record.follows_sign_in = true;
+            // Slots only keep experiments apart if all of them hash the same id.
+            let layer = key(&draft.environment, draft.definition.as_ref().map_or("", |own| &own.layer));
+            record.layer_by_targeting_key =
+                self.occupants(&layer).any(|other| !other.follows_sign_in || other.layer_by_targeting_key);
+        }
+        record
     }
 
     /// Outcomes of the experiment's metrics find it from now on.
@@ -298,6 +326,9 @@ impl State {
         effects: &mut Vec<Effect>,
     ) {
         let now = ctx.now_ms;
+        if let Some(variant) = serve {
+            self.hold_variants(number, flag, variant, &[]);
+        }
         let Some(record) = self.experiment_mut(number) else { return };
         record.state = Phase::Stopped as i32;
         record.end_ms = now;

@@ -80,6 +80,7 @@ impl State {
         record: &ExperimentRecord,
         runs: &[featureops_proto::v1::Run],
     ) -> Result<(), Refusal> {
+        super::enrollment::check_enrolling(record)?;
         let field = "weights_basis_points";
         let definition = record.definition.clone().unwrap_or_default();
         let reached = crate::allocation::weights_of(runs, definition.arms.len());

@@ -86,7 +86,11 @@ impl State {
             if definition.needs_history() {
                 let is_judged = role != Role::Secondary || !given.secondary_metrics.contains(metric);
                 if is_judged {
-                    let message = "funnels and quantiles are computed from the history, which moves no traffic; make it a secondary metric and read it with 'featureops experiment query'";
+                    let message = if self.feature_level() >= crate::results::LEVEL {
+                        "only the history computes funnels and quantiles, and bandits and guardrails cannot wait for it; make it a secondary metric, which the result shows"
+                    } else {
+                        "funnels and quantiles are computed from the history, which moves no traffic; make it a secondary metric and read it with 'featureops experiment query'"
+                    };
                     return refuse(ErrorCode::InvalidArgument, &field, metric, message);
                 }
                 continue;

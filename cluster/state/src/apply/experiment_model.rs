@@ -52,11 +52,15 @@ impl State {
         let experiment = self.experiments.get(&number).and_then(|record| record.definition.as_ref());
         let arms = experiment.and_then(|own| own.arms.split_last()).map(|(_, arms)| arms).unwrap_or_default();
         let current = self.flags.get(flag).and_then(|record| record.definition.clone()).unwrap_or_default();
+        let own_rules = current.rules.len();
         let definition = with_rules(current, model, arms)?;
         let source =
             if model.regressions.is_empty() { "decision tree" } else { "tree that approximates LinUCB" };
         let detail = format!("shipped the {source} as flag rules: {}", model.rules.len());
 
+        let rules: Vec<String> =
+            definition.rules.iter().skip(own_rules).map(|rule| rule.id.clone()).collect();
+        self.hold_variants(number, flag, definition.default_variant(), &rules);
         self.end_experiment(ctx, number, flag, None, effects);
         if let Some(experiment) = self.experiment_mut(number).and_then(|record| record.definition.as_mut()) {
             PERSONALIZED_ARM.clone_into(&mut experiment.shipped_variant);

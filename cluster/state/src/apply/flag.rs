@@ -61,8 +61,13 @@ impl State {
                 self.flags.insert(key.clone(), Arc::new(record));
             }
         }
+        let released = self.holdouts_released_by(&key, &definition);
         let serves = self.define(&key, Some(definition));
-        Ok(self.flag_written(ctx, &key, Change::Set, serves, String::new(), effects))
+        let mut outcome = self.flag_written(ctx, &key, Change::Set, serves, String::new(), effects);
+        if !released.is_empty() {
+            outcome.detail += &format!("; the default also applies to holdout {}", released.join(", "));
+        }
+        Ok(outcome)
     }
 
     pub(super) fn archive_flag(

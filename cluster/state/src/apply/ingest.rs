@@ -128,8 +128,8 @@ impl State {
     /// count, so it takes no place in the log or among the producers, and a repeat is judged anew. `None`: propose it.
     #[must_use]
     pub fn unrecorded(&self, batch: &Batch) -> Option<BatchReply> {
-        let is_kept =
-            !batch.links.is_empty() || batch.events.iter().flat_map(|log| &log.users).any(|user| *user != 0);
+        let is_kept = !(batch.links.is_empty() && batch.holdout_slots.is_empty())
+            || batch.events.iter().flat_map(|log| &log.users).any(|user| *user != 0);
         let empty =
             batch.exposures.is_empty() && batch.outcomes.is_empty() && batch.lost.is_empty() && !is_kept;
         let begun = self.clock.now_ms() != 0 && self.initialized;
@@ -180,6 +180,7 @@ impl State {
     pub(super) fn exposures(&mut self, batch: &mut Batch) -> Verdicts {
         self.drop_repeated_messages(batch);
         let mut list = Vec::with_capacity(batch.exposures.len() + batch.outcomes.len());
+        self.remember_holdout_slots(batch);
         // A link may spare an exposure its enrollment. One that comes too early is applied when the device enrolls.
         self.apply_links(batch);
         list.extend(batch.exposures.iter().map(|fact| (fact.index, self.exposure(batch, fact))));
@@ -224,7 +225,7 @@ impl State {
         if fact.arm as usize >= arms {
             return Verdict::UnknownVariant;
         }
-        let units = Units::of(record);
+        let (units, is_closed) = (Units::of(record), super::enrollment::is_after_close(record, fact));
         let is_later_phase =
             self.ledgers.get(&fact.experiment).is_some_and(|ledger| !ledger.phases.is_empty());
         let phase_minute = (phase_start_ms(record) / 60_000) as u32;
@@ -233,6 +234,10 @@ impl State {
             Ok(minute) if is_later_phase && minute < phase_minute && fact.generation == 0 => Verdict::Late,
             Ok(minute) => {
                 let unit = self.unit_of_exposure(units, fact);
+                if is_closed && self.ledgers.get(&fact.experiment).is_some_and(|own| own.row(unit).is_none())
+                {
+                    return Verdict::EnrollmentClosed;
+                }
                 let verdict =
                     self.expose(fact.experiment, (fact.arm as u8, current as u8), unit, minute, Some(fact));
                 if let Some(ledger) =
@@ -348,10 +353,12 @@ impl State {
                 if fact.is_some() {
                     self.count_share(number, arm, unix_minute);
                 }
-                self.join_waiting(number, unit, unit, true);
-                if let Some(user) = fact.map(|fact| fact.user_hash).filter(|user| *user != 0) {
-                    self.join_waiting(number, user, unit, true);
+                let member = fact.map(|fact| fact.user_hash).filter(|user| *user != 0);
+                for id in [unit].into_iter().chain(member) {
+                    self.join_waiting(number, id, unit, true);
                 }
+                let time = unix_minute.saturating_mul(60).saturating_add(second.unwrap_or(0).into());
+                self.count_missed(number, member.unwrap_or(unit), arm, time);
                 Verdict::Counted
             }
             Exposed::Crossed(_) => Verdict::Counted,

@@ -325,6 +325,7 @@ impl State {
 
     /// Reports an evicted outcome in every experiment that might still have counted it.
     fn count_evicted(&mut self, gone: &Held) {
+        self.note_dropped(gone);
         for route in self.routes.get(&gone.metric).into_iter().flatten() {
             if let Some(ledger) = self.ledgers.get_mut(&route.experiment)
                 && (!gone.joined || ledger.row(gone.unit).is_none())

@@ -97,6 +97,11 @@ impl State {
         if !changed.is_empty() {
             ctx.require_human("holding more units out of live experiments")?;
         }
+        let is_resized = given.basis_points != before.basis_points;
+        let flags = if is_resized { self.flags_held_by(&id) } else { Vec::new() };
+        if !flags.is_empty() {
+            ctx.require_human("resizing a holdout that keeps variants from before a ship")?;
+        }
         let record = HoldoutRecord {
             environment: id.0.clone(),
             holdout: id.1.clone(),
@@ -111,7 +116,11 @@ impl State {
         };
         let (version, etag) = (record.version, holdout_etag(&record));
         self.before.push(Before::Holdout(id.clone(), held));
-        self.holdouts.insert(id, Arc::new(record));
+        self.holdouts.insert(id.clone(), Arc::new(record));
+        if given.basis_points == 0 {
+            self.release_variants(&id);
+        }
+        self.holdout_changed(ctx, &flags, effects);
         for number in &changed {
             self.replaced(ctx, *number, "holdout", effects);
         }
@@ -139,7 +148,20 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn delete_holdout(&mut self, c: &DeleteHoldout) -> Result<Outcome, Refusal> {
+    /// Other users than before keep these flags' variants from before a ship.
+    fn holdout_changed(&mut self, ctx: &Context, flags: &[Key], effects: &mut Vec<Effect>) {
+        for flag in flags {
+            self.change_flag(ctx, flag, Change::Other("holdout"), "");
+            effects.push(flag_changed(flag));
+        }
+    }
+
+    pub(super) fn delete_holdout(
+        &mut self,
+        ctx: &Context,
+        c: &DeleteHoldout,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
         let id = parse(&c.name, Collection::Holdouts)?;
         let Some(held) = self.holdouts.get(&id).cloned() else {
             return refuse(ErrorCode::NotFound, "name", &c.name, "no such holdout");
@@ -149,7 +171,22 @@ impl State {
         self.check_unused(&id.0, &c.name, |experiment| {
             is_held(experiment, &id.1, everywhere && experiment.state() != Phase::Draft)
         })?;
+        let flags = self.flags_held_by(&id);
+        if !flags.is_empty() {
+            ctx.require_human("deleting a holdout that keeps variants from before a ship")?;
+            if self.requires_approval(&id.0) {
+                let message = format!(
+                    "its users would get what was shipped, which needs approval here; first end it with 'featureops \
+                     change submit --reason REASON -- holdout set {} --share 0%'",
+                    id.1
+                );
+                return refuse(ErrorCode::WrongState, "name", &c.name, message);
+            }
+        }
         self.holdouts.remove(&id);
+        self.holdout_slots.remove(&id);
+        self.release_variants(&id);
+        self.holdout_changed(ctx, &flags, effects);
         Ok(done(&c.name, 0, String::new()).into())
     }
 
@@ -282,6 +319,7 @@ impl State {
             let message = "the experiment is in no layer; a layer is named when an experiment is created";
             return refuse(ErrorCode::WrongState, "name", &c.name, message);
         }
+        super::enrollment::check_enrolling(&record)?;
         let (have, want) = (share_of(&record.layer_slots), c.basis_points);
         if !(1..=BUCKETS).contains(&want) {
             let message = "1 to 10000 basis points of the layer; stop the experiment to give all back";

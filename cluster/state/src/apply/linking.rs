@@ -115,6 +115,7 @@ impl State {
         let mut experiments = None;
         for link in batch.links.iter().filter(|link| link.anonymous_hash != link.user_hash) {
             let (anonymous, user) = (link.anonymous_hash, link.user_hash);
+            self.holdout_slots.link(environment, anonymous, user);
             match self.devices.get(scoped(environment, anonymous)) {
                 // It has reached every ledger already, or will with the device's exposure.
                 Some(first) if first == user => continue,
@@ -140,19 +141,21 @@ impl State {
             }
         }
         for held in &batch.held_out {
-            if self.experiments.get(&held.experiment).is_some_and(|record| record.environment == environment)
-            {
-                let time_ms = Some(held.time_ms).filter(|ms| *ms != 0).unwrap_or(self.log_time_ms());
-                self.note_identity(|| HistoryIdentity {
-                    experiment: held.experiment,
-                    user_hash: held.user_hash,
-                    unit_hash: held.user_hash,
-                    time_ms,
-                    attributes: held.attributes.clone(),
-                    holdout: held.holdout.clone(),
-                    ..HistoryIdentity::default()
-                });
-            }
+            let record = self.experiments.get(&held.experiment).filter(|own| own.environment == environment);
+            let Some(design) = record.and_then(|record| record.definition.as_ref()) else { continue };
+            // A user who got what was shipped has its arm, and no phase.
+            let shipped = design.arms.iter().position(|arm| arm.variant == design.shipped_variant);
+            let time_ms = Some(held.time_ms).filter(|ms| *ms != 0).unwrap_or(self.log_time_ms());
+            self.note_identity(|| HistoryIdentity {
+                experiment: held.experiment,
+                arm: shipped.filter(|_| held.holdout.is_empty()).unwrap_or(0) as u32,
+                user_hash: held.user_hash,
+                unit_hash: held.user_hash,
+                time_ms,
+                attributes: held.attributes.clone(),
+                holdout: held.holdout.clone(),
+                ..HistoryIdentity::default()
+            });
         }
     }
 

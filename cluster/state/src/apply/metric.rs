@@ -112,17 +112,13 @@ impl State {
                     "above 0 at the metric's decimal places, and |cap x 10^decimal_scale| at most 2^53";
                 return bad("metric.cap", given.to_string(), message);
             }
-            let is_half = |other: &Metric| other.numerator == id.1 || other.denominator == id.1;
-            let ratio = self
-                .metrics
-                .iter()
-                .find(|(other, record)| other.0 == id.0 && record.definition.as_ref().is_some_and(is_half));
-            if let Some(((_, ratio), _)) = ratio {
+            if let Some(ratio) = self.ratio_with_part(id) {
                 let message =
                     format!("it is a part of the RATIO {ratio}: cap another metric of the same events");
                 return bad("metric.cap", given.to_string(), &message);
             }
         }
+        self.check_cap_quantile(id, metric)?;
         if metric.description.len() + metric.unit.len() > MAX_TEXT_BYTES {
             return bad("metric.description", String::new(), "at most 4096 bytes with unit");
         }
@@ -149,7 +145,7 @@ impl State {
                     &format!("must be the key of a {kinds} metric of this environment"),
                 );
             }
-            if known.is_some_and(|m| m.cap.is_some()) {
+            if known.is_some_and(|m| m.cap.is_some() || m.cap_quantile != 0.0) {
                 return bad(field, part.clone(), "has a cap: a part of a RATIO has none; define one without");
             }
         }
@@ -157,6 +153,29 @@ impl State {
             return bad("metric.denominator", metric.denominator.clone(), "must differ from the numerator");
         }
         Ok(())
+    }
+
+    fn ratio_with_part<'a>(&'a self, id: &'a Key) -> Option<&'a str> {
+        let has_part = |other: &Metric| other.numerator == id.1 || other.denominator == id.1;
+        let mut metrics = crate::flags::above(&self.metrics, &id.0, "");
+        metrics.find(|record| record.definition.as_ref().is_some_and(has_part)).map(|record| &*record.metric)
+    }
+
+    fn check_cap_quantile(&self, id: &Key, metric: &Metric) -> Result<(), Refusal> {
+        let message = if metric.cap_quantile == 0.0 {
+            return Ok(());
+        } else if !(0.5..1.0).contains(&metric.cap_quantile) {
+            "must be at least 0.5 and below 1, such as 0.99".to_owned()
+        } else if metric.cap.is_some() {
+            "a metric has a fixed cap or a cap at a percentile, not both; leave one out".to_owned()
+        } else if metric.kind() == Kind::Proportion || metric.aggregation != 0 {
+            "only a total per user or a ratio has a cap; leave it out".to_owned()
+        } else if let Some(ratio) = self.ratio_with_part(id) {
+            format!("it is a part of the RATIO {ratio}; cap the ratio, which caps both of its parts")
+        } else {
+            return Ok(());
+        };
+        refuse(ErrorCode::InvalidArgument, "metric.cap_quantile", metric.cap_quantile, message)
     }
 
     fn check_meaning(&self, record: &MetricRecord, next: &Metric) -> Result<(), Refusal> {
@@ -181,6 +200,7 @@ impl State {
             && now.whole_experiment_window == next.whole_experiment_window
             && now.late_rule == next.late_rule
             && cap(now) == cap(next)
+            && now.cap_quantile.to_bits() == next.cap_quantile.to_bits()
             && now.numerator == next.numerator
             && now.denominator == next.denominator
             && now.event_definition() == next.event_definition();

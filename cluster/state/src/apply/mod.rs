@@ -1,6 +1,7 @@
 //! Applying one entry: clock and facts have their own paths; every other command is answered once, audited, and checked
 //! against the invariants before it stands.
 
+mod added_metrics;
 mod audience;
 pub(crate) mod budgets;
 mod campaign;
@@ -10,6 +11,7 @@ mod clock;
 mod decision;
 mod decision_review;
 mod draft;
+mod enrollment;
 mod environment;
 mod experiment;
 mod experiment_allocation;
@@ -344,11 +346,13 @@ impl State {
             C::StopExperiment(c) => self.stop_experiment(ctx, c, effects),
             C::SetAllocation(c) => self.set_allocation(ctx, c, effects),
             C::SetLayerShare(c) => self.set_layer_share(ctx, c, effects),
+            C::ChangeAddedMetrics(c) => self.change_added_metrics(ctx, c, effects),
+            C::CloseEnrollment(c) => self.close_enrollment(ctx, c, effects),
             C::ChangeCampaign(c) => self.change_campaign(ctx, c, effects),
             C::SetLayer(c) => self.set_layer(ctx, c),
             C::DeleteLayer(c) => self.delete_layer(c),
             C::SetHoldout(c) => self.set_holdout(ctx, c, effects),
-            C::DeleteHoldout(c) => self.delete_holdout(c),
+            C::DeleteHoldout(c) => self.delete_holdout(ctx, c, effects),
             C::SubmitDecision(c) => self.submit_decision(ctx, c, effects),
             C::ResolveDecision(c) => self.resolve_decision(ctx, c, effects),
             C::TripFlag(c) => self.trip_command(ctx, c, effects),
@@ -493,6 +497,8 @@ pub fn described(kind: &entry::Command) -> (&'static str, String) {
         C::StopExperiment(c) => ("experiment.stop", c.name.clone()),
         C::SetAllocation(c) => ("experiment.set_allocation", c.name.clone()),
         C::SetLayerShare(c) => ("experiment.set_layer_share", c.name.clone()),
+        C::ChangeAddedMetrics(c) => ("experiment.change_metrics", c.name.clone()),
+        C::CloseEnrollment(c) => ("experiment.close", c.name.clone()),
         C::ChangeCampaign(c) => (campaign::action(c), c.name.clone()),
         C::SetLayer(c) => ("layer.set", c.layer.as_ref().map(|l| l.name.clone()).unwrap_or_default()),
         C::DeleteLayer(c) => ("layer.delete", c.name.clone()),

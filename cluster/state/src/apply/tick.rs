@@ -75,6 +75,7 @@ impl State {
     fn expire_waiting(&mut self, now_ms: i64) {
         for _ in 0..EXPIRED_A_TICK {
             let Some(held) = self.waiting.expire(now_ms) else { break };
+            self.note_dropped(&held);
             if !held.joined {
                 self.count_unjoined(held.metric, Verdict::NoExposure);
             }

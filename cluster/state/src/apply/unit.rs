@@ -75,6 +75,14 @@ impl State {
             });
         }
         self.waiting = waiting;
+        self.erase_dropped(covers, |id| ids.contains(&id));
+        // A held-out visitor is in no ledger, which would have named their devices.
+        let known = self.devices.young.iter().chain(self.devices.old.iter());
+        let devices: Vec<u64> = known.filter(|(_, user)| *user == unit).map(|(key, _)| key).collect();
+        self.holdout_slots.erase(|environment, id| {
+            let is_device = || devices.iter().any(|key| super::linking::scoped(environment, *key) == id);
+            (ids.contains(&id) || is_device()) && covers(environment)
+        });
         for (environment, catalog) in self.catalogs.iter_mut().filter(|(environment, _)| covers(environment))
         {
             ids.iter().for_each(|id| Arc::make_mut(catalog).forget(*id));

@@ -100,6 +100,7 @@ impl State {
                 "" => self.metric(environment, &guardrail.metric).is_some_and(|metric| {
                     (metric.kind(), metric.direction()) == (Kind::Mean, Direction::LowerIsBetter)
                         && metric.cap.is_none()
+                        && metric.cap_quantile == 0.0
                 }),
                 _ => true,
             }

@@ -3,7 +3,7 @@
 //! ```text
 //!   first exposure ──> a value a covariate, an entry if it is not 0 ──> moments, and products with every metric
 //!   crossing       ──> the new arm gets what the first exposure told; once sums are folded, what the crossing's own exposure tells
-//!   capped outcome ──> entry: the unit's sum ──> moments: the lesser of sum and cap
+//!   capped outcome ──> entry: the unit's sum ──> moments: the sum, limited to the cap
 //! ```
 //!
 //! A missing covariate is 0. Whatever is known of a unit before its exposure may be adjusted by without bias, and 0 where
@@ -108,7 +108,7 @@ impl Ledger {
         }
     }
 
-    /// Adds to a capped metric's sum of a unit: what the moments gain is what the lesser of sum and cap gains.
+    /// Adds to a capped metric's sum of a unit: the moments gain what the capped sum gains.
     pub(super) fn add_capped(&mut self, row: Row, unit: u64, slot: usize, value: i64) -> Verdict {
         if value == 0 {
             return Verdict::Counted;

@@ -254,6 +254,7 @@ impl Shard {
 /// A sum as the moments have it.
 pub(super) fn value(kind: SlotKind, sum: i64) -> i64 {
     match kind {
+        SlotKind::Sum { cap, both_ways: true, .. } => sum.min(cap).max(-cap),
         SlotKind::Sum { cap, .. } => sum.min(cap),
         SlotKind::Seen { .. } => sum,
     }

@@ -32,6 +32,8 @@ pub enum SlotKind {
         counts: bool,
         /// The unit's value is at most this; [`NO_CAP`] for most.
         cap: i64,
+        /// It is also at least `-cap`.
+        both_ways: bool,
     },
 }
 
@@ -74,14 +76,24 @@ impl Shape {
         let sums = self.slots.len() - seen;
         let slot = match kind {
             Kind::Proportion if seen < MAX_PROPORTIONS => SlotKind::Seen { bit: seen as u8 },
-            Kind::Mean if sums < MAX_SUMS => SlotKind::Sum { table: sums as u8, counts: false, cap },
-            Kind::Count if sums < MAX_SUMS => SlotKind::Sum { table: sums as u8, counts: true, cap },
+            Kind::Mean if sums < MAX_SUMS => {
+                SlotKind::Sum { table: sums as u8, counts: false, cap, both_ways: false }
+            }
+            Kind::Count if sums < MAX_SUMS => {
+                SlotKind::Sum { table: sums as u8, counts: true, cap, both_ways: false }
+            }
             _ => return None,
         };
         let counted = self.slots.iter().position(|(number, _)| *number | COUNTER_BIT == metric);
         self.counters.extend(counted.map(|counted| (counted, self.slots.len())));
         self.slots.push((metric, slot));
         Some(self.slots.len() - 1)
+    }
+
+    pub fn cap_both_ways(&mut self, slot: usize) {
+        if let Some((_, SlotKind::Sum { both_ways, .. })) = self.slots.get_mut(slot) {
+            *both_ways = true;
+        }
     }
 
     pub fn start_minutes(&self, slot: usize) -> u32 {
@@ -95,7 +107,7 @@ impl Shape {
     /// Adds a covariate's slot, behind those of all metrics.
     pub fn covariate(&mut self) -> usize {
         let table = self.tables() as u8;
-        self.slots.push((0, SlotKind::Sum { table, counts: false, cap: NO_CAP }));
+        self.slots.push((0, SlotKind::Sum { table, counts: false, cap: NO_CAP, both_ways: false }));
         self.covariates += 1;
         self.slots.len() - 1
     }

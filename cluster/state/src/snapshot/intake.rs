@@ -1,4 +1,4 @@
-//! Snapshot sections of links, message ids and received events. Each is left out while it is empty.
+//! Snapshot sections of links, message ids, received and dropped events, and holdouts' slots. Each is left out while it is empty.
 
 use std::sync::Arc;
 
@@ -8,10 +8,13 @@ use super::{Section, SnapshotError, error, optional, records, section};
 use crate::State;
 use crate::catalog::Catalog;
 use crate::hash_table::{Packed, Recent};
+use crate::holdout_slots::HoldoutSlots;
 use crate::ledger::Identity;
 
 const DEVICES: &str = "devices";
 const MESSAGE_IDS: &str = "message-ids";
+const DROPPED: &str = "dropped-events";
+const HOLDOUT_SLOTS: &str = "holdout-slots";
 const CATALOGS: &str = "received-events";
 const IDENTITY: &str = "identity/";
 const MALFORMED: &str = "a table is malformed";
@@ -30,6 +33,9 @@ impl State {
     pub(super) fn intake_sections(&self, sections: &mut Vec<Section>) {
         sections.extend(write(DEVICES, &self.devices));
         sections.extend(write(MESSAGE_IDS, &self.message_ids));
+        sections.extend(write(DROPPED, &self.dropped));
+        let slots = self.holdout_slots.records();
+        sections.extend((!slots.is_empty()).then(|| section(HOLDOUT_SLOTS, &slots)));
         if !self.catalogs.is_empty() {
             let all: Vec<_> = self.catalogs.iter().map(|(name, catalog)| catalog.record(name)).collect();
             sections.push(section(CATALOGS, &all));
@@ -44,6 +50,9 @@ impl State {
     /// After the ledgers.
     pub(super) fn restore_intake(&mut self, sections: &[Section]) -> Result<(), SnapshotError> {
         (self.devices, self.message_ids) = (read(DEVICES, sections)?, read(MESSAGE_IDS, sections)?);
+        self.dropped = read(DROPPED, sections)?;
+        let slots = HoldoutSlots::restore(optional(sections, HOLDOUT_SLOTS)?);
+        self.holdout_slots = slots.ok_or_else(|| error(HOLDOUT_SLOTS, MALFORMED))?;
         for record in optional::<EventCatalogRecord>(sections, CATALOGS)? {
             self.catalogs.insert(record.environment.clone(), Arc::new(Catalog::restore(record)));
         }

@@ -10,12 +10,15 @@
     reason = "a test may fail loudly, and what it starts lives in real time"
 )]
 
+mod added_metrics;
 mod arbitrary_bytes;
 mod attribution;
 mod bad_input;
 mod boundaries;
 mod budgets;
 mod campaigns;
+mod caps;
+mod closing;
 mod connectors;
 mod covariates;
 mod driver;
@@ -25,12 +28,14 @@ mod feature_levels;
 mod golden;
 mod guards;
 mod held;
+mod holdouts;
 mod identity;
 mod joining;
 mod layers;
 mod ledger_model;
 mod liveness;
 mod members;
+mod missed;
 mod nesting;
 mod optimizer;
 mod oversight;

@@ -112,7 +112,7 @@ impl<'a> Evidence<'a> {
             serves_false: value.is_some_and(|value| *value == false.into()),
             disabled: flag.disabled,
             changes: 1 + changes.count + u32::from(was_rolled_out),
-            running_experiment: flag.allocation.is_some(),
+            running_experiment: flag.allocation.is_some() || !flag.held_variants.is_empty(),
             dependents: dependents as u32,
             hidden_clients: self.hidden_clients,
             owner_active_day: self.owner_active_ms.get(&flag.owner).copied().map(day_of),
@@ -398,7 +398,7 @@ pub(super) fn fixed_value<'f>(
 
 /// The variant that every identified user gets, if the definition proves that there is one.
 fn fixed_variant<'f>(flag: &'f Flag, shared: &Environment, now_ms: i64) -> Option<&'f String> {
-    if flag.trip.is_some() || flag.allocation.is_some() {
+    if flag.trip.is_some() || flag.allocation.is_some() || !flag.held_variants.is_empty() {
         return None;
     }
     let mut served: Vec<&String> = flag.forced.values().collect();

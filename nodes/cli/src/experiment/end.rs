@@ -61,6 +61,7 @@ pub async fn run(
             Tone::Plain,
             format!("flag {} {} {served}", stopped.flag, verb(dry_run, "now serves", "would serve")),
         );
+        crate::layer::describe_held(page, &flag.held_variants);
     })?;
     if flag.is_some() {
         session.say(|page| {

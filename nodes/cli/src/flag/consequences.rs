@@ -14,6 +14,13 @@ pub fn warnings(before: &v1::Flag, after: &v1::Flag) -> Vec<String> {
             "This changes the value of '{arm}' during an experiment, which blocks its verdict. Stop it and start a new one."
         ));
     }
+    for held in before.held_variants.iter().filter(|held| !held.applies_to(after)) {
+        warnings.push(format!(
+            "The users of holdout {} no longer keep '{}', and get the default like everyone else. To undo it: featureops \
+             flag revert {key} --to {}",
+            held.holdout, held.variant, before.flag_version
+        ));
+    }
     if !before.targeting.is_empty() && after.targeting.is_empty() {
         warnings.push(format!(
             "This removes all of the flag's JsonLogic targeting. To get it back: featureops flag revert {key} --to {}",

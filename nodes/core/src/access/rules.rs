@@ -256,6 +256,8 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("StopExperiment", edit(Names(&["name"]), ByName)),
             ("SetAllocation", edit(Names(&["name"]), ByName)),
             ("SetLayerShare", edit(Names(&["name"]), ByName)),
+            ("ChangeAddedMetrics", edit(Names(&["name"]), ByName)),
+            ("CloseEnrollment", edit(Names(&["name"]), ByName)),
             ("GetExperimentStatus", view(Names(&["name"]), ByName)),
             ("WatchExperimentStatus", view(Names(&["name"]), ByName)),
         ],

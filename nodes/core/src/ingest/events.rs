@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_evaluation::events::{Reading, nested};
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id};
 use featureops_proto::log::event_log::{Name, Source};
-use featureops_proto::log::{Batch, DoorVerdict, EventLog, GroupFact, HeldOutFact, LinkFact, OutcomeFact};
+use featureops_proto::log::{
+    Batch, DoorVerdict, EventLog, GroupFact, HeldOutFact, HoldoutSlotFact, LinkFact, OutcomeFact,
+};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict};
@@ -34,6 +36,7 @@ pub struct Envelope {
     /// Anonymous id and user id.
     pub links: Vec<(String, String)>,
     pub held_out: Vec<HeldOutFact>,
+    pub holdout_slots: Vec<HoldoutSlotFact>,
     /// Deduplicates a batch that has no producer.
     pub batch_id: Option<u64>,
 }
@@ -46,7 +49,7 @@ impl Envelope {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.links.is_empty() && self.held_out.is_empty()
+        self.links.is_empty() && self.held_out.is_empty() && self.holdout_slots.is_empty()
     }
 }
 
@@ -108,6 +111,7 @@ impl Door<'_> {
         batch.groups.sort_by_key(|group| group.index);
         batch.message_ids.clone_from(&envelope.message_ids);
         batch.held_out.clone_from(&envelope.held_out);
+        batch.holdout_slots.clone_from(&envelope.holdout_slots);
         batch.events = Some(log);
         Ok(batch)
     }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use featureops_actors::supervisor::idle;
 use featureops_cluster::environment::BoxFuture;
 use featureops_proto::log::{
-    Batch, BatchReply, CovariateFact, ExposureFact, HeldOutFact, LinkFact, LostExposures,
+    Batch, BatchReply, CovariateFact, ExposureFact, HeldOutFact, HoldoutSlotFact, LinkFact, LostExposures,
 };
 use featureops_proto::v1::{ContextExposure, Verdict};
 use parking_lot::Mutex;
@@ -154,6 +154,7 @@ pub(crate) enum Implied {
     Exposure(ExposureFact),
     Link(LinkFact),
     HeldOut(HeldOutFact),
+    HoldoutSlot(HoldoutSlotFact),
 }
 
 /// What an exposure tells of its unit.
@@ -444,6 +445,7 @@ impl Sender {
                 }
                 Implied::Link(link) => batch.links.push(*link),
                 Implied::HeldOut(held) => batch.held_out.push(held.clone()),
+                Implied::HoldoutSlot(slot) => batch.holdout_slots.push(slot.clone()),
             }
         }
         batch.content_hash = xxh3_64(&batch.encode_to_vec());
@@ -455,7 +457,7 @@ impl Sender {
 fn end_of(verdict: Verdict) -> End {
     match verdict {
         Verdict::Counted | Verdict::Repeated | Verdict::CrossedTwice | Verdict::Thinned => End::Held,
-        Verdict::NotRunning | Verdict::ExpiredReceipt => End::Closed,
+        Verdict::NotRunning | Verdict::ExpiredReceipt | Verdict::EnrollmentClosed => End::Closed,
         _ => End::Judged,
     }
 }

@@ -401,6 +401,7 @@ pub fn detail(verdict: i32) -> &'static str {
         Verdict::Filtered => {
             "the event meets the filter of none of its metrics; types must match too, so \"5\" is not 5"
         }
+        Verdict::EnrollmentClosed => "the experiment's enrollment had closed, and the unit is not enrolled",
         Verdict::BeforeWindow => "event_time is before the retention metric's window opens",
         Verdict::WaitingFull => "no exposure of the unit, and too many newer events were waiting for theirs",
     }

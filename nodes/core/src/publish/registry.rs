@@ -131,6 +131,17 @@ impl StickyArms for Registry {
     fn linked_arm(&self, experiment: u32, hash: u64) -> Option<u16> {
         self.intake.identities.linked_arm(experiment, hash)
     }
+
+    fn is_in_neighbor(&self, experiment: u32, hash: u64, or_linked: bool) -> bool {
+        let identities = &self.intake.identities;
+        identities.neighbors(experiment).any(|(other, generation)| {
+            self.intake.is_enrolled(other, generation, hash) || or_linked && identities.is_linked(other, hash)
+        })
+    }
+
+    fn holdout_slot(&self, environment: &str, holdout: &str, hash: u64) -> Option<u16> {
+        self.intake.identities.holdout_slot(environment, holdout, hash)
+    }
 }
 
 impl Registry {

@@ -1,16 +1,26 @@
 //! One request's view: what is published, and now. Every protocol's evaluation looks through it, so that a receipt and an
 //! exposure are the same thing in all of them.
 
+use featureops_evaluation::internal::{met_after_ship, shipped_experiments, slots_to_remember};
 use featureops_evaluation::{CompiledFlag, Context, Evaluation, Id, Receipt, held_out_by, minute};
-use featureops_proto::log::{ExposureFact, HeldOutFact, LinkFact};
+use featureops_proto::log::{ExposureFact, HeldOutFact, HoldoutSlotFact, LinkFact};
 use prost_types::Struct;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Core;
 use crate::ingest::covariates;
 use crate::ingest::dimensions;
+use crate::ingest::events::Envelope;
 use crate::ingest::exposures::{Exposed, Implied, Told};
 use crate::ingest::validation::unix_minute;
 use crate::publish::publisher::Published;
+
+/// A user's side of a holdout in an experiment: the experiment's number, and the holdout if it holds them.
+type Side<'f> = (u32, Option<&'f str>);
+
+fn slot_fact((holdout, slot): (&str, u16), user_hash: u64) -> HoldoutSlotFact {
+    HoldoutSlotFact { holdout: holdout.to_owned(), user_hash, slot: slot.into() }
+}
 
 /// The view of one environment.
 pub struct View<'a> {
@@ -182,28 +192,43 @@ impl<'a> View<'a> {
         entry.map(|entry| self.published.history_attributes(entry, context)).unwrap_or_default()
     }
 
-    /// Tells the log all that an evaluation implies: an exposure, a link, or that a holdout held the user.
+    /// Tells the log all that an evaluation implies: an exposure, a link, and what holdouts did.
     pub fn report(&self, flag: &str, context: &Context<'_>, evaluation: &Evaluation<'_>) {
+        let flag = self.flag(flag);
+        if let Some(flag) = flag {
+            self.report_slots(flag, context);
+            self.report_sides(self.sides_after_ship(flag, context), context);
+        }
+        self.report_experiment(flag, context, evaluation);
+    }
+
+    fn report_experiment(
+        &self,
+        flag: Option<&CompiledFlag>,
+        context: &Context<'_>,
+        evaluation: &Evaluation<'_>,
+    ) {
         if evaluation.assignment.is_some() {
             return self.expose(context, evaluation);
         }
         self.link(context);
-        if evaluation.reason == featureops_proto::v1::Reason::Default
-            && let Some(held) = self.flag(flag).and_then(|flag| self.held_out(flag, context))
-        {
-            let exposed =
-                Exposed { experiment: held.experiment, generation: 0, arm: 0, unit_hash: held.user_hash };
-            self.core.exposures.imply_with(self.environment, exposed, 0, || Implied::HeldOut(held));
+        if evaluation.reason == featureops_proto::v1::Reason::Default {
+            self.report_sides(flag.and_then(|flag| self.side_in_experiment(flag, context)), context);
         }
     }
 
     /// The same for a flag of a bulk evaluation, whose experiment must ask for that.
     pub fn report_in_bulk(&self, flag: &CompiledFlag, context: &Context<'_>, evaluation: &Evaluation<'_>) {
         crate::usage::note_missing_key(self, flag, context, evaluation);
-        let experiment =
-            flag.experiment().and_then(|number| self.published.registry.experiment_by_number(number));
-        match experiment {
-            Some(experiment) if experiment.bulk_exposes => self.report(flag.key(), context, evaluation),
+        self.report_slots(flag, context);
+        let exposes = |number: u32| {
+            self.published.registry.experiment_by_number(number).is_some_and(|own| own.bulk_exposes)
+        };
+        if shipped_experiments(flag).any(exposes) {
+            self.report_sides(self.sides_after_ship(flag, context).filter(|side| exposes(side.0)), context);
+        }
+        match flag.experiment() {
+            Some(number) if exposes(number) => self.report_experiment(Some(flag), context, evaluation),
             Some(_) => self.link(context),
             None => {}
         }
@@ -212,18 +237,81 @@ impl<'a> View<'a> {
     /// The history's row for a user whom a holdout keeps out of the flag's experiment.
     #[must_use]
     pub fn held_out(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<HeldOutFact> {
+        let side = self.side_in_experiment(flag, context)?;
+        Some(self.row_of(side, self.user_hash(context)?, context))
+    }
+
+    /// Adds what holdouts did in an evaluation that a client made at `time_ms`.
+    pub fn note_holdouts(
+        &self,
+        flag: &CompiledFlag,
+        context: &Context<'_>,
+        time_ms: Option<i64>,
+        out: &mut Envelope,
+    ) {
+        let Some(user_hash) = self.user_hash(context) else { return };
+        out.holdout_slots.extend(slots_to_remember(flag, context).map(|slot| slot_fact(slot, user_hash)));
+        let mut sides: Vec<Side<'_>> = self.sides_after_ship(flag, context).collect();
+        sides.dedup();
+        for side in sides.into_iter().chain(self.side_in_experiment(flag, context)) {
+            let row = self.row_of(side, user_hash, context);
+            out.held_out.push(HeldOutFact { time_ms: time_ms.unwrap_or(row.time_ms), ..row });
+        }
+    }
+
+    fn user_hash(&self, context: &Context<'_>) -> Option<u64> {
+        Some(self.core.unit_key.get()?.hash(context.unit()?.as_bytes()))
+    }
+
+    fn side_in_experiment<'f>(&self, flag: &'f CompiledFlag, context: &Context<'_>) -> Option<Side<'f>>
+    where
+        'a: 'f,
+    {
         if !flag.has_holdouts() || !self.published.registry.intake().records_history() {
             return None;
         }
-        let (holdout, experiment) =
-            (held_out_by(&self.published.snapshot, flag, context, self.now_ms)?, flag.experiment()?);
-        Some(HeldOutFact {
+        Some((flag.experiment()?, Some(held_out_by(&self.published.snapshot, flag, context, self.now_ms)?)))
+    }
+
+    fn sides_after_ship<'f>(
+        &self,
+        flag: &'f CompiledFlag,
+        context: &Context<'_>,
+    ) -> impl Iterator<Item = Side<'f>>
+    where
+        'a: 'f,
+    {
+        let sides = || met_after_ship(&self.published.snapshot, flag, context, self.now_ms);
+        self.published.registry.intake().records_history().then(sides).into_iter().flatten()
+    }
+
+    fn row_of(&self, (experiment, holdout): Side<'_>, user_hash: u64, context: &Context<'_>) -> HeldOutFact {
+        HeldOutFact {
             experiment,
-            holdout: holdout.to_owned(),
-            user_hash: self.core.unit_key.get()?.hash(context.unit()?.as_bytes()),
+            holdout: holdout.unwrap_or_default().to_owned(),
+            user_hash,
             time_ms: self.stamp_ms,
             attributes: self.kept(experiment, context),
-        })
+        }
+    }
+
+    fn report_sides<'f>(&self, sides: impl IntoIterator<Item = Side<'f>>, context: &Context<'_>) {
+        for side in sides {
+            let Some(unit_hash) = self.user_hash(context) else { return };
+            let exposed = Exposed { experiment: side.0, generation: 0, arm: 0, unit_hash };
+            let row = || Implied::HeldOut(self.row_of(side, unit_hash, context));
+            self.core.exposures.imply_with(self.environment, exposed, 0, row);
+        }
+    }
+
+    fn report_slots(&self, flag: &CompiledFlag, context: &Context<'_>) {
+        for slot in slots_to_remember(flag, context) {
+            let Some(unit_hash) = self.user_hash(context) else { return };
+            let exposed = Exposed { experiment: 0, generation: 0, arm: 1, unit_hash };
+            let other = xxh3_64(self.environment.as_bytes()).rotate_left(1) ^ xxh3_64(slot.0.as_bytes());
+            let fact = || Implied::HoldoutSlot(slot_fact(slot, unit_hash));
+            self.core.exposures.imply_with(self.environment, exposed, other, fact);
+        }
     }
 
     fn link(&self, context: &Context<'_>) {
@@ -235,7 +323,7 @@ impl<'a> View<'a> {
         if self.published.registry.intake().is_available() && self.has_flags() {
             let [anonymous_hash, user_hash] = [anonymous.as_str(), user].map(|id| key.hash(id.as_bytes()));
             let exposed = Exposed { experiment: 0, generation: 0, arm: 0, unit_hash: user_hash };
-            let other = anonymous_hash ^ xxhash_rust::xxh3::xxh3_64(self.environment.as_bytes());
+            let other = anonymous_hash ^ xxh3_64(self.environment.as_bytes());
             self.core.exposures.imply_with(self.environment, exposed, other, || {
                 Implied::Link(LinkFact { anonymous_hash, user_hash })
             });

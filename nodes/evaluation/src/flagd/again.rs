@@ -54,7 +54,7 @@ pub fn again(
     given.iter().filter_map(|flag| Some((flag.name.clone(), same(flag)?))).collect()
 }
 
-/// The flag as it is, and as it was exported before its trip and before its experiment began.
+/// The flag as it is, and as it was exported before its trip, before its experiment began, and without its holdouts.
 fn earlier(held: &v1::Flag) -> Vec<v1::Flag> {
     let mut all = vec![held.clone()];
     if held.trip.is_some() {
@@ -62,6 +62,9 @@ fn earlier(held: &v1::Flag) -> Vec<v1::Flag> {
     }
     if held.allocation.is_some() {
         all.push(v1::Flag { allocation: None, ..held.clone() });
+    }
+    if !held.held_variants.is_empty() {
+        all.push(v1::Flag { allocation: None, held_variants: Vec::new(), ..held.clone() });
     }
     all
 }

@@ -15,7 +15,7 @@
 //! | tripped | its safe variant for everybody: the default, and no targeting |
 //! | disabled | `DISABLED`, with all it has; like tripped if it serves its safe variant |
 //! | targeting, then an experiment | the allocation where targeting gives null |
-//! | rules, splits, an allocation | as [`super::rules`] says |
+//! | rules, splits, an allocation, variants that holdouts keep | as [`super::rules`] says |
 //! | segments | their clauses put in, their lists left out, as [`super::segments`] says |
 //! | forced units, prerequisites | put before the rule, as [`super::prerequisites`] says |
 //! | a safe variant, staleness, owner, tags, description | no word for them |
@@ -249,7 +249,7 @@ fn own_rule(flag: &v1::Flag, form: &SyncForm<'_>) -> Option<Json> {
         return rules::targeting(flag, &form.segments().inlining());
     }
     let targeting = parsed(&flag.targeting);
-    Some(match flag.allocation.as_ref().map(rules::allocation) {
+    Some(match rules::after_rules(flag) {
         // Evaluated twice, and the same both times: a context does not change within an evaluation.
         Some(allocation) => json!({ "if": [{ "===": [targeting, null] }, allocation, targeting] }),
         None => targeting,

@@ -25,7 +25,7 @@ use featureops_proto::v1::{self, FractionalVersion, rule};
 use serde_json::{Value as Json, json};
 
 use super::export::{Others, SyncForm, parsed};
-use super::rules::{admits, all, by_leaf, by_salt, matches, not, ramp_stretches};
+use super::rules::{admits, all, by_leaf, by_salt, matches, not, ramp_stretches, unless_held};
 use super::segments::Inlining;
 use crate::limits;
 use crate::ramp::Shares;
@@ -55,13 +55,20 @@ pub(super) fn under(
     let mut inlined = Inlined::of(form, others);
     // Without a rule of its own a flag serves its default, whether or not its prerequisites hold.
     if let Some(rest) = rest {
-        match inlined.hold(flag, 1) {
-            Json::Bool(false) => {}
-            Json::Bool(true) if arguments.is_empty() => return Some(rest),
-            Json::Bool(true) => arguments.push(rest),
-            holds if fits(&holds) => arguments.extend([holds, rest]),
-            _ => {}
+        let unmet = Some(unless_held(flag, None, |variant| variant.into(), Json::Null))
+            .filter(|rule| !rule.is_null());
+        let last = match inlined.hold(flag, 1) {
+            Json::Bool(true) => Some(rest),
+            holds if holds != false && fits(&holds) => {
+                arguments.extend([holds, rest]);
+                unmet
+            }
+            _ => unmet,
+        };
+        if arguments.is_empty() {
+            return last;
         }
+        arguments.extend(last);
     }
     (!arguments.is_empty()).then(|| json!({ "if": arguments }))
 }
@@ -173,11 +180,12 @@ impl<'i, 'f> Inlined<'i, 'f> {
         self.bytes -= bytes;
         let default = of(&flag.default_variant);
         let mut arguments = forced(flag, wanted);
+        let unmet = unless_held(flag, None, wanted, default.clone());
         let last = match self.hold(flag, level + 1) {
-            Json::Bool(false) => default,
+            Json::Bool(false) => unmet,
             holds => {
                 if !holds.is_boolean() {
-                    arguments.extend([not(holds), default.clone()]);
+                    arguments.extend([not(holds), unmet]);
                 }
                 self.chosen(id, flag, &wanted, default, &mut arguments).unwrap_or(Json::Bool(false))
             }
@@ -212,6 +220,7 @@ impl<'i, 'f> Inlined<'i, 'f> {
                     self.ramped(id, &Shares::of(ramp).ok()?, wanted(&ramp.variant), off, &default)
                 }
             };
+            let end = unless_held(flag, Some(&rule.id), wanted, end);
             match matches(rule, &self.segments)? {
                 Json::Bool(false) => {}
                 Json::Bool(true) => return Some(end),
@@ -225,14 +234,15 @@ impl<'i, 'f> Inlined<'i, 'f> {
                         self.bucketed(id, salt, runs.into_iter(), wanted, &default)
                     })
                 });
-                let rule = match admits(given) {
+                let found = super::rules::by_unit(given, found);
+                match admits(given) {
                     Some(admits) if found != default => json!({ "if": [admits, found, default] }),
                     _ => found,
-                };
-                super::rules::by_unit(given, rule)
+                }
             }
             None => default,
         };
+        let last = unless_held(flag, None, wanted, last);
         if flag.targeting.is_empty() {
             return Some(last);
         }

@@ -23,7 +23,8 @@
 //! * a context's infinities and not-a-numbers, which are no JSON;
 //! * an attribute below `$flagd`: clients put their own there;
 //! * an attribute's key with a backslash, or `constructor`, `__proto__` and their kin, in JavaScript;
-//! * receipts (a client on its own serves the bucket's arm) and staleness.
+//! * receipts (a client on its own serves the bucket's arm) and staleness;
+//! * who is enrolled, and where a user first fell in a holdout: a client on its own hashes the ids in the context.
 
 use crate::bound::{self, Bound};
 use featureops_proto::v1::{self, condition::Operator, rule};
@@ -56,6 +57,7 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
             // No door lets it in; the flag answers GENERAL here, and an error there.
             None => return Some(broken()),
         };
+        let served = unless_held(flag, Some(&rule.id), |variant| variant.into(), served);
         match matches(rule, segments) {
             None => return Some(broken()),
             Some(Json::Bool(false)) => {}
@@ -66,7 +68,7 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
             Some(condition) => arguments.extend([condition, served]),
         }
     }
-    last = last.or_else(|| flag.allocation.as_ref().map(allocation));
+    last = last.or_else(|| after_rules(flag));
     match (arguments.is_empty(), last) {
         (true, None) => None,
         // Clients want an object, not a bare name.
@@ -79,6 +81,38 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
     }
 }
 
+/// What a user gets whom no rule matches. `None`: the default.
+pub(super) fn after_rules(flag: &v1::Flag) -> Option<Json> {
+    let allocation = flag.allocation.as_ref().map_or(Json::Null, allocation);
+    Some(unless_held(flag, None, |variant| variant.into(), allocation)).filter(|rule| !rule.is_null())
+}
+
+/// `otherwise`, except for users who keep a variant from before a ship: instead of `rule`, or without one instead of the default.
+pub(super) fn unless_held(
+    flag: &v1::Flag,
+    rule: Option<&String>,
+    write: impl Fn(&str) -> Json,
+    otherwise: Json,
+) -> Json {
+    let mut arguments = Vec::new();
+    for held in flag.held_variants.iter().filter(|held| held.applies_to(flag)) {
+        if rule.is_some_and(|id| !held.shipped_rules.contains(id)) {
+            continue;
+        }
+        let mut is_held = slotted(&placement::holdout_text(&held.holdout), &[(0, held.basis_points)], "in");
+        if held.follows_sign_in {
+            is_held = is_held.map(|condition| by_first_id(condition, ""));
+        }
+        let condition = all([super::prerequisites::has_unit()].into_iter().chain(is_held).collect());
+        arguments.extend([condition.unwrap_or(Json::Bool(true)), write(&held.variant)]);
+    }
+    if arguments.is_empty() {
+        return otherwise;
+    }
+    arguments.extend(Some(otherwise).filter(|rule| !rule.is_null()));
+    json!({ "if": arguments })
+}
+
 /// An experiment's allocation; null for whom its layer or a holdout keeps out.
 pub(super) fn allocation(given: &v1::Allocation) -> Json {
     let arms = by_leaf(given, |stretches| {
@@ -88,28 +122,38 @@ pub(super) fn allocation(given: &v1::Allocation) -> Json {
         })
     });
     // With a salt, `fractional` would hash the salt alone for a context without a key.
-    let has_key = (!given.salt.is_empty()).then(super::prerequisites::has_unit);
-    let rule = match all(has_key.into_iter().chain(admits(given)).collect()) {
+    let has_key = (!given.salt.is_empty()).then(|| by_unit(given, super::prerequisites::has_unit()));
+    let arms = by_unit(given, arms);
+    match all(has_key.into_iter().chain(admits(given)).collect()) {
         Some(admits) => json!({ "if": [admits, arms] }),
         None => arms,
-    };
-    by_unit(given, rule)
+    }
+}
+
+fn replace_key(rule: &mut Json, unit: &Json) {
+    match rule {
+        Json::Object(fields) if fields.get("var").is_some_and(|name| name == "targetingKey") => {
+            *rule = unit.clone()
+        }
+        Json::Object(fields) => fields.values_mut().for_each(|inner| replace_key(inner, unit)),
+        Json::Array(items) => items.iter_mut().for_each(|inner| replace_key(inner, unit)),
+        _ => {}
+    }
+}
+
+/// Makes a rule read the anonymous id, else the targeting key, else `attribute` unless that is empty.
+fn by_first_id(mut rule: Json, attribute: &str) -> Json {
+    let names = [crate::ANONYMOUS_ID_ATTRIBUTE, crate::TARGETING_KEY_ATTRIBUTE, attribute];
+    let ids: Vec<Json> =
+        names.iter().filter(|name| !name.is_empty()).map(|name| json!({ "var": name })).collect();
+    replace_key(&mut rule, &json!({ "or": ids }));
+    rule
 }
 
 /// Makes an allocation's rule read the attribute that the experiment is randomized by, as text.
 pub(super) fn by_unit(given: &v1::Allocation, mut rule: Json) -> Json {
-    fn replace(rule: &mut Json, unit: &Json) {
-        match rule {
-            Json::Object(fields) if fields.get("var").is_some_and(|name| name == "targetingKey") => {
-                *rule = unit.clone()
-            }
-            Json::Object(fields) => fields.values_mut().for_each(|inner| replace(inner, unit)),
-            Json::Array(items) => items.iter_mut().for_each(|inner| replace(inner, unit)),
-            _ => {}
-        }
-    }
     if !given.unit_attribute.is_empty() {
-        replace(&mut rule, &json!({ "cat": ["", { "var": [given.unit_attribute, ""] }] }));
+        replace_key(&mut rule, &json!({ "cat": ["", { "var": [given.unit_attribute, ""] }] }));
     }
     rule
 }
@@ -172,13 +216,18 @@ pub(super) fn by_salt<'a>(
 /// Whether layer and holdouts leave the unit to the experiment; `None` when they always do. A flag's key is no part of it, so
 /// it means the same within another flag's rule.
 pub(super) fn admits(given: &v1::Allocation) -> Option<Json> {
+    let placed = |follows_sign_in: bool, rule: Json| {
+        if follows_sign_in { by_first_id(rule, &given.unit_attribute) } else { by_unit(given, rule) }
+    };
     let mut conditions = Vec::new();
     if !given.layer.is_empty() {
-        conditions.extend(slotted(&placement::layer_text(&given.layer), &placement::ranges(given), "in"));
+        let is_in = slotted(&placement::layer_text(&given.layer), &placement::ranges(given), "in");
+        conditions
+            .extend(is_in.map(|rule| placed(given.follows_sign_in && !given.layer_by_targeting_key, rule)));
     }
     for share in given.holdouts.iter().filter(|share| share.basis_points > 0) {
-        let held = [(0, share.basis_points)];
-        conditions.extend(slotted(&placement::holdout_text(&share.holdout), &held, "out"));
+        let is_out = slotted(&placement::holdout_text(&share.holdout), &[(0, share.basis_points)], "out");
+        conditions.extend(is_out.map(|rule| placed(given.follows_sign_in, rule)));
     }
     all(conditions)
 }

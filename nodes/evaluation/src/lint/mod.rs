@@ -149,6 +149,7 @@ impl Look<'_> {
         let named = [&flag.default_variant, &flag.safe_variant].into_iter().flatten().cloned();
         served.extend(named);
         served.extend(flag.allocation.iter().flat_map(|allocation| allocation.variants.iter().cloned()));
+        served.extend(flag.held_variants.iter().map(|held| held.variant.clone()));
         let unserved: Vec<&String> = flag.variants.keys().filter(|name| !served.contains(*name)).collect();
         served.extend(flag.forced.values().cloned());
         let varies = !flag.rules.is_empty() || targeting.is_some() || flag.allocation.is_some();

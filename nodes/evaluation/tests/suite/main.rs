@@ -15,6 +15,7 @@ mod explanations;
 mod exported_rules;
 mod flagd_document;
 mod generated;
+mod holdouts;
 mod json;
 mod left_out;
 mod model;

@@ -6,10 +6,11 @@ use std::time::Duration;
 pub use featureops_core::definition::experiment as definition;
 use featureops_proto::log::{self, Done, entry};
 use featureops_proto::v1::{
-    AutonomyLevel, CreateExperimentRequest, DiscardExperimentRequest, DiscardExperimentResponse, Experiment,
-    ExperimentStatus, GetExperimentRequest, GetExperimentStatusRequest, ListExperimentsRequest,
-    ListExperimentsResponse, PauseExperimentRequest, SetAllocationRequest, SetLayerShareRequest,
-    StartExperimentRequest, StopExperimentRequest, UpdateExperimentRequest, experiment,
+    AutonomyLevel, ChangeAddedMetricsRequest, CloseEnrollmentRequest, CreateExperimentRequest,
+    DiscardExperimentRequest, DiscardExperimentResponse, Experiment, ExperimentStatus, GetExperimentRequest,
+    GetExperimentStatusRequest, ListExperimentsRequest, ListExperimentsResponse, PauseExperimentRequest,
+    SetAllocationRequest, SetLayerShareRequest, StartExperimentRequest, StopExperimentRequest,
+    UpdateExperimentRequest, experiment,
 };
 use featureops_proto::{Collection, Name, environment_of, id_of};
 use featureops_state::State;
@@ -31,6 +32,8 @@ use featureops_api::rpc::experiment_service_server::ExperimentService;
 const ARMS_MAX: usize = 32;
 /// Shortest time between two statuses of one watch.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// Metrics that one request adds, or removes.
+const CHANGED_METRICS_MAX: usize = 16;
 
 /// The service.
 pub struct Experiments(pub Arc<Host>);
@@ -226,6 +229,44 @@ impl ExperimentService for Experiments {
             basis_points: request.basis_points,
             etag: request.etag,
         });
+        self.write(&from, &request.request_id, request.validate_only, command).await
+    }
+
+    async fn change_added_metrics(
+        &self,
+        request: Request<ChangeAddedMetricsRequest>,
+    ) -> Result<Response<Experiment>, Status> {
+        let (from, request) = sent(request);
+        let environment = name(&request.name, Collection::Experiments, "name")?.environment;
+        for (field, keys) in [("add", &request.add), ("remove", &request.remove)] {
+            if keys.len() > CHANGED_METRICS_MAX {
+                return Err(refusal::invalid(
+                    field,
+                    keys.len(),
+                    format!("name at most {CHANGED_METRICS_MAX} metrics"),
+                ));
+            }
+            for key in keys {
+                name(&Name::format(environment, Collection::Metrics, key), Collection::Metrics, field)?;
+            }
+        }
+        let command = entry::Command::ChangeAddedMetrics(log::ChangeAddedMetrics {
+            name: request.name,
+            add: request.add,
+            remove: request.remove,
+            etag: request.etag,
+        });
+        self.write(&from, &request.request_id, request.validate_only, command).await
+    }
+
+    async fn close_enrollment(
+        &self,
+        request: Request<CloseEnrollmentRequest>,
+    ) -> Result<Response<Experiment>, Status> {
+        let (from, request) = sent(request);
+        name(&request.name, Collection::Experiments, "name")?;
+        let command =
+            entry::Command::CloseEnrollment(log::CloseEnrollment { name: request.name, etag: request.etag });
         self.write(&from, &request.request_id, request.validate_only, command).await
     }
 

@@ -41,6 +41,7 @@ mod reimports;
 mod schedules;
 mod segment_api;
 mod segments;
+mod sign_in;
 mod stale;
 mod streams;
 mod summaries;

@@ -127,7 +127,9 @@ fn export(host: &Host, scope: &Scope, published: &Published) -> String {
                 let seen = selection.find(id).is_some_and(|seen| seen.environment() == environment);
                 if let Some(mut written) = seen.then(|| form.flag(flag, &others)).flatten() {
                     if flag.trip.is_none()
-                        && with_prerequisites(flag, &below).iter().any(|own| !left_out(own).is_empty())
+                        && with_prerequisites(flag, &below)
+                            .iter()
+                            .any(|own| is_closed(own) || !left_out(own).is_empty())
                     {
                         mark_incomplete(&mut written);
                     }
@@ -161,7 +163,8 @@ fn with_prerequisites<'f>(flag: &'f Flag, others: &'f BTreeMap<String, Flag>) ->
     found
 }
 
-/// Tells the featureops providers to evaluate the flag on a node, because its exported rules lack a list or a prerequisite.
+/// Tells the featureops providers to evaluate the flag on a node, because its exported rules lack a list, a prerequisite,
+/// or who enrolled before an experiment closed.
 fn mark_incomplete(definition: &mut serde_json::Value) {
     let metadata = definition
         .as_object_mut()
@@ -169,6 +172,10 @@ fn mark_incomplete(definition: &mut serde_json::Value) {
     if let Some(metadata) = metadata.and_then(serde_json::Value::as_object_mut) {
         metadata.insert("featureopsIncomplete".to_owned(), true.into());
     }
+}
+
+fn is_closed(flag: &Flag) -> bool {
+    flag.allocation.as_ref().is_some_and(|own| own.enrollment_closed)
 }
 
 fn id(flag: &Flag) -> Option<&str> {

@@ -12,7 +12,6 @@ use featureops_core::publish::view::View;
 use featureops_core::{refusal, usage};
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, RECEIPT_ATTRIBUTE, evaluate_flag};
-use featureops_proto::log::HeldOutFact;
 use featureops_proto::v1::{
     EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, ReportActivityRequest,
     ReportActivityResponse,
@@ -86,11 +85,9 @@ fn note_identity(view: &View<'_>, local: &LocalEvaluation, envelope: &mut Envelo
             .zip(context.unit())
             .map(|(id, user)| (id.as_str().to_owned(), user.to_owned())),
     );
-    let held = view.flag(&local.flag).and_then(|flag| view.held_out(flag, &context));
-    envelope.held_out.extend(held.map(|held| HeldOutFact {
-        time_ms: local.event_time.as_ref().map_or(held.time_ms, unix_ms),
-        ..held
-    }));
+    if let Some(flag) = view.flag(&local.flag) {
+        view.note_holdouts(flag, &context, local.event_time.as_ref().map(unix_ms), envelope);
+    }
 }
 
 const MAX_TRANSIT_MS: i64 = 2_000;

@@ -78,6 +78,7 @@ const fn meaning(verdict: v1::Verdict) -> &'static str {
         v1::Verdict::Thinned => "the unit was sampled out because a budget was full",
         v1::Verdict::MissingValue => "a metric needs a number that the event does not have",
         v1::Verdict::Filtered => "it meets the filter of none of its metrics",
+        v1::Verdict::EnrollmentClosed => "the experiment's enrollment had closed",
         v1::Verdict::BeforeWindow => "event time is before the retention metric's window",
         v1::Verdict::WaitingFull => "too many newer events wait for exposures",
     }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use featureops_proto::log::{self, Entry, Reply, entry, reply};
 use featureops_proto::v1::{self, Principal, principal};
+use featureops_state::history::HISTORY;
+use featureops_state::store::{CLUSTER, put_record};
 use featureops_state::{Effect, State};
 use prost::Message as _;
 
@@ -36,6 +38,59 @@ impl Driver {
     pub fn raise(&mut self, feature_level: u32) {
         let members = vec![log::MemberLevel { node: 1, release: String::new(), feature_level }];
         self.done(entry::Command::RaiseLevel(log::RaiseLevel { feature_level, members }));
+    }
+
+    /// At a feature level, with the flag and metrics of [`Self::furnish`].
+    pub fn at_level(feature_level: u32) -> Self {
+        let mut driver = Self::new();
+        driver.raise(feature_level);
+        driver.furnish();
+        driver
+    }
+
+    pub fn record_history(&mut self) {
+        let settings = v1::HistorySettings { enabled: true, ..Default::default() };
+        self.done(put_record(CLUSTER, HISTORY, &settings, ""));
+    }
+
+    /// Creates an even test of `off` and `on`, changed by `change`.
+    pub fn draft(&mut self, id: &str, change: impl FnOnce(&mut v1::Experiment)) -> u32 {
+        let mut experiment = v1::Experiment {
+            name: experiment_name(id),
+            flag: "checkout".to_owned(),
+            arms: ["off", "on"].map(|name| v1::Arm { variant: name.to_owned(), established: true }).into(),
+            primary_metric: "conversion".to_owned(),
+            policy: v1::experiment::Policy::Fixed.into(),
+            ..v1::Experiment::default()
+        };
+        change(&mut experiment);
+        self.done(entry::Command::CreateExperiment(log::CreateExperiment { experiment: Some(experiment) }));
+        self.state.experiment("production", id).unwrap().number
+    }
+
+    /// The same, started at A4.
+    pub fn run(&mut self, id: &str, change: impl FnOnce(&mut v1::Experiment)) -> u32 {
+        let number = self.draft(id, change);
+        self.start(id, v1::AutonomyLevel::A4Bounded);
+        self.tick(500);
+        number
+    }
+
+    /// Sends one batch, and returns the verdicts of the events that were not counted.
+    pub fn send(&mut self, fill: impl FnOnce(&mut log::Batch)) -> Vec<v1::Verdict> {
+        let mut facts = batch(&format!("sender-{}", self.log.len()), 1);
+        facts.events = Some(log::EventLog::default());
+        fill(&mut facts);
+        let reply = self.ingest(vec![facts]).remove(0);
+        assert_eq!(reply.refusal, None);
+        reply.verdicts.iter().map(log::DoorVerdict::verdict).collect()
+    }
+
+    /// Continues from a snapshot of the state.
+    pub fn restart(&mut self) {
+        let restored = State::from_sections(&self.state.sections()).unwrap();
+        assert_eq!(restored.digest(), self.state.digest());
+        self.state = restored;
     }
 
     pub fn propose(&mut self, entry: Entry) -> Reply {
@@ -206,6 +261,50 @@ pub fn batch(producer: &str, sequence: u64) -> log::Batch {
         unit_key_id: 7,
         ..log::Batch::default()
     }
+}
+
+pub fn experiment_name(id: &str) -> String {
+    format!("environments/production/experiments/{id}")
+}
+
+/// A user's keyed hash.
+pub fn user(number: u64) -> u64 {
+    (number + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)
+}
+
+/// An exposure with its own time.
+pub fn exposure(experiment: u32, arm: u32, unit_hash: u64, time_ms: i64) -> log::ExposureFact {
+    let (minute, second) = ((time_ms / 60_000) as u32, (time_ms / 1_000 % 60) as u32 + 1);
+    log::ExposureFact { experiment, arm, unit_hash, minute, second, ..Default::default() }
+}
+
+/// An event with its own time.
+pub fn outcome(metric: u32, unit_hash: u64, value: i64, time_ms: i64) -> log::OutcomeFact {
+    let (minute, millisecond) = ((time_ms / 60_000) as u32, (time_ms % 60_000) as u32);
+    log::OutcomeFact { metric, unit_hash, value, minute, millisecond, ..Default::default() }
+}
+
+pub fn erase(unit_hash: u64) -> entry::Command {
+    let parent = "environments/production".to_owned();
+    entry::Command::EraseUnit(log::EraseUnit { parent, unit_key_id: 7, unit_hash })
+}
+
+pub fn stop(id: &str, ship: Option<&str>) -> entry::Command {
+    let (name, serve) = (experiment_name(id), ship.map(str::to_owned));
+    entry::Command::StopExperiment(log::StopExperiment { name, serve, etag: String::new() })
+}
+
+/// Sets a higher-is-better mean with two decimal places, changed by `change`.
+pub fn set_metric(id: &str, change: impl FnOnce(&mut v1::Metric)) -> entry::Command {
+    let mut metric = v1::Metric {
+        name: format!("environments/production/metrics/{id}"),
+        kind: v1::metric::Kind::Mean.into(),
+        direction: v1::metric::Direction::HigherIsBetter.into(),
+        decimal_scale: Some(2),
+        ..v1::Metric::default()
+    };
+    change(&mut metric);
+    entry::Command::SetMetric(log::SetMetric { metric: Some(metric), etag: String::new() })
 }
 
 pub fn human(id: &str) -> Principal {

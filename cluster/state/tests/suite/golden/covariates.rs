@@ -85,6 +85,7 @@ fn every_message_reads_and_writes_its_golden_bytes() {
             kind: v1::metric::Kind::Mean as i32,
             cap: 19_950,
             start_minutes: Default::default(),
+            caps_both_ways: false,
         },
     );
     let ledger = LedgerRecord { experiment: 3, covariates_missing: vec![0, 12], ..LedgerRecord::default() };

@@ -9,6 +9,7 @@ mod covariates;
 mod entries;
 mod guards;
 mod history;
+mod holdouts;
 mod ledger;
 mod phases;
 mod policies;

@@ -4,4 +4,4 @@ mod error_rates;
 mod ordinary_weeks;
 mod phases;
 mod rules;
-mod trial;
+pub mod trial;

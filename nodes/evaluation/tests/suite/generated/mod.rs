@@ -294,7 +294,7 @@ fn allocation(names: Vec<String>) -> impl Strategy<Value = v1::Allocation> {
                     salt: salt.to_owned(),
                     reserved_salt: "holdout:1:".to_owned(),
                     reserved_buckets,
-                    unit_attribute: Default::default(),
+                    ..v1::Allocation::default()
                 }
             },
         )

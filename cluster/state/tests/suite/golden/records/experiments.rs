@@ -123,7 +123,7 @@ pub fn generation() -> GenerationRecord {
 }
 
 pub fn slot() -> SlotRecord {
-    SlotRecord { metric: 4, kind: v1::metric::Kind::Mean as i32, cap: 0, start_minutes: Default::default() }
+    SlotRecord { metric: 4, kind: v1::metric::Kind::Mean as i32, cap: 0, ..SlotRecord::default() }
 }
 
 pub fn pair() -> PairRecord {

@@ -1,0 +1,59 @@
+//! Closing an experiment's enrollment while its users' windows finish.
+
+use featureops_proto::log::{CloseEnrollment, ExperimentRecord, ExposureFact, Refusal};
+use featureops_proto::v1::experiment::State as Phase;
+use featureops_proto::{ErrorCode, timestamp};
+
+use super::{Context, Outcome, flag_changed, refuse};
+use crate::State;
+use crate::effect::Effect;
+use crate::experiments::enrollment_close_ms;
+use crate::flags::Change;
+use crate::optimizer::has_phases;
+
+/// Other weights or slots would move enrolled users, or begin a phase that nobody can enter.
+pub(super) fn check_enrolling(record: &ExperimentRecord) -> Result<(), Refusal> {
+    if enrollment_close_ms(record).is_none() {
+        return Ok(());
+    }
+    let message =
+        "its enrollment is closed, so its traffic cannot change; stop it and start a new experiment";
+    refuse(ErrorCode::WrongState, "name", &record.experiment, message)
+}
+
+/// Whether an exposure happened after the close. One without its own time did.
+pub(super) fn is_after_close(record: &ExperimentRecord, fact: &ExposureFact) -> bool {
+    let own_ms = i64::from(fact.minute) * 60_000 + i64::from(fact.second.saturating_sub(1)) * 1_000;
+    enrollment_close_ms(record).is_some_and(|close_ms| fact.minute == 0 || own_ms > close_ms)
+}
+
+impl State {
+    pub(super) fn close_enrollment(
+        &mut self,
+        ctx: &Context,
+        c: &CloseEnrollment,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        ctx.require_human("closing an experiment's enrollment")?;
+        let number = self.named_experiment(&c.name)?;
+        let flag = self.in_phase(number, &c.name, &c.etag, &[Phase::Running, Phase::Paused])?;
+        let record = self.experiments.get(&number).cloned().unwrap_or_default();
+        if enrollment_close_ms(&record).is_some() {
+            return refuse(ErrorCode::WrongState, "name", &c.name, "its enrollment is closed already");
+        }
+        if !has_phases(&record) {
+            let message = "it started below feature level 5, where events count for a window after the stop; stop it instead";
+            return refuse(ErrorCode::WrongState, "name", &c.name, message);
+        }
+        if let Some(record) = self.experiment_mut(number) {
+            record.version += 1;
+            record.definition.get_or_insert_default().enrollment_close_time = Some(timestamp(ctx.now_ms));
+            // It would wait for new users for ever.
+            record.optimizer.iter_mut().for_each(|optimizer| optimizer.confirmation = None);
+        }
+        self.change_flag(ctx, &flag, Change::Other("close enrollment"), "");
+        self.supersede(ctx, &flag, effects);
+        effects.push(flag_changed(&flag));
+        Ok(self.experiment_done(number, effects))
+    }
+}

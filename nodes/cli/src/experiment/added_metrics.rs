@@ -1,0 +1,63 @@
+//! `experiment add-metric` and `experiment remove-metric`.
+
+use clap::Args;
+use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_proto::Collection::Experiments;
+use featureops_proto::v1;
+
+use super::ChangeArgs;
+use crate::failure::Failure;
+use crate::page::Tone;
+use crate::session::{Session, verb};
+
+#[derive(Debug, Args)]
+pub struct MetricsArgs {
+    key: String,
+    #[arg(required = true, value_name = "METRIC")]
+    metrics: Vec<String>,
+    #[command(flatten)]
+    change: ChangeArgs,
+}
+
+pub async fn add(session: &Session, args: MetricsArgs) -> Result<(), Failure> {
+    let (key, dry_run) = (&args.key, args.change.write.dry_run);
+    let request = v1::ChangeAddedMetricsRequest { add: args.metrics.clone(), ..request(session, &args)? };
+    let changed = send(session, request).await?;
+    session.show(&changed, |page| {
+        let verb = verb(dry_run, "added", "would add");
+        page.line(Tone::Good, format!("{verb} {} to experiment {key}", args.metrics.join(", ")));
+        if !dry_run {
+            page.line(
+                Tone::Plain,
+                format!("earlier events count too; see: featureops experiment analyze {key}"),
+            );
+        }
+    })
+}
+
+pub async fn remove(session: &Session, args: MetricsArgs) -> Result<(), Failure> {
+    let request = v1::ChangeAddedMetricsRequest { remove: args.metrics.clone(), ..request(session, &args)? };
+    let changed = send(session, request).await?;
+    session.show(&changed, |page| {
+        let verb = verb(args.change.write.dry_run, "removed", "would remove");
+        page.line(Tone::Good, format!("{verb} {} from experiment {}", args.metrics.join(", "), args.key));
+    })
+}
+
+fn request(session: &Session, args: &MetricsArgs) -> Result<v1::ChangeAddedMetricsRequest, Failure> {
+    Ok(v1::ChangeAddedMetricsRequest {
+        name: session.name(Experiments, &args.key)?,
+        request_id: args.change.write.request.id()?,
+        validate_only: args.change.write.dry_run,
+        etag: args.change.etag.clone().unwrap_or_default(),
+        ..Default::default()
+    })
+}
+
+async fn send(session: &Session, request: v1::ChangeAddedMetricsRequest) -> Result<v1::Experiment, Failure> {
+    let id = request.request_id.clone();
+    let act = |channel, request| async move {
+        ExperimentServiceClient::new(channel).change_added_metrics(request).await
+    };
+    session.client.change(&id, request, act).await
+}

@@ -1,0 +1,31 @@
+//! `experiment close`.
+
+use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
+use featureops_proto::Collection::Experiments;
+use featureops_proto::v1;
+
+use super::ChangeArgs;
+use crate::failure::Failure;
+use crate::page::Tone;
+use crate::session::{Session, verb};
+
+pub async fn run(session: &Session, key: &str, change: ChangeArgs) -> Result<(), Failure> {
+    let (id, dry_run) = (change.write.request.id()?, change.write.dry_run);
+    let request = v1::CloseEnrollmentRequest {
+        name: session.name(Experiments, key)?,
+        request_id: id.clone(),
+        validate_only: dry_run,
+        etag: change.etag.unwrap_or_default(),
+    };
+    let act = |channel, request| async move {
+        ExperimentServiceClient::new(channel).close_enrollment(request).await
+    };
+    let closed = session.client.change(&id, request, act).await?;
+    session.show(&closed, |page| {
+        let verb = verb(dry_run, "closed", "would close");
+        page.line(Tone::Good, format!("{verb} the enrollment of experiment {key}"));
+        let effect =
+            "enrolled users keep their variant and their events count; new users get the default of flag";
+        page.line(Tone::Plain, format!("{effect} {}", closed.flag));
+    })
+}
