@@ -4,7 +4,10 @@ import random
 import time
 from pathlib import Path
 
-from node import NodeTest, event, exposure, notes
+import chdb
+import duckdb
+
+from node import NodeTest, event, exposure, notes, totals
 
 ORDER = "Order Completed"
 
@@ -48,6 +51,49 @@ class Estimates(NodeTest):
 
     def test_changed_weights_invent_no_segment_among_declared_dimensions(self):
         self.check_changed_weights("--dimension country")
+
+    def test_a_proportion_cannot_fall_by_more_than_all(self) -> None:
+        self.node.run(f"metric set bought --event '{ORDER}'")
+        self.node.start_experiment("--primary-metric bought")
+        users = [(f"user-{n}", "ab"[n % 2]) for n in range(190)]
+        buyers = [event(ORDER, user) for n, (user, arm) in enumerate(users) if n < {"a": 118, "b": 22}[arm]]
+        self.node.send([exposure(*user) for user in users], buyers)
+        self.assertGreaterEqual(self.node.query()["rows"][1]["liftLower"], -1)
+
+    def test_a_query_follows_users_beyond_the_stop(self) -> None:
+        node, body = self.node, {"name": "environments/production/experiments/test", "afterStop": True}
+        node.start_experiment("--primary-metric orders")
+        node.send([exposure("u", "a"), exposure("v", "b")], [event(ORDER, "u")])
+        node.run("experiment stop test")
+        node.send(events=[event(ORDER, "v")] * 2)
+        self.assertEqual(totals(node.query()), [(1, 1), (1, 0)])
+        result = node.call("HistoryService/QueryExperiment", body)
+        self.assertEqual((totals(result), result["exploratory"]), ([(1, 1), (1, 2)], True))
+        sql = node.call("HistoryService/QueryExperiment", body | {"sql": "DUCKDB"})["sql"]
+        self.assertEqual(list(duckdb.sql(sql).df().sum_y), [1, 2])
+
+    def test_sql_agrees_on_links_cohorts_covariates_and_refunds(self) -> None:
+        node, earlier = self.node, time.time() - 3_600
+        node.run(f"metric set spend --event '{ORDER}' --value total --cap 50")
+        node.start_experiment("--primary-metric spend --covariate visits")
+        for wave in "xy":
+            users = [(f"{wave}-{n}", "ab"[n % 2], n) for n in range(60)]
+            exposures = [exposure(device, arm, visits=n) for device, arm, n in users]
+            signed_in = [event("sign-in", f"user-{device}", anonymousId=device) for device, _, _ in users[:30]]
+            node.send(exposures, signed_in)
+            node.send(events=[event(ORDER, f"user-{device}", total=7 * n - 90) for device, _, n in users])
+            node.send(events=[event(ORDER, key, earlier, total=n) for d, _, n in users for key in (d, f"user-{d}")])
+            if wave == "x":
+                node.run("experiment set-allocation test a=40% b=60% --new-users-only")
+        spent = [2 * sum(max(-50, min(50, 7 * n - 90)) for n in range(arm, 30, 2)) for arm in (0, 1)]
+        self.assertEqual(totals(node.query()), [(60, spent[0]), (60, spent[1])])
+        engines = {"duckdb": lambda sql: duckdb.sql(sql).df(), "clickhouse": lambda sql: chdb.query(sql, "DataFrame")}
+        for dialect, run in engines.items():
+            table = run(node.run(f"experiment query test --sql {dialect}"))
+            self.assertEqual(list(table.users), [30] * 4, dialect)
+            self.assertEqual(list(table.groupby("variant").sum_y.sum()), spent, dialect)
+            self.assertEqual(table.sum_x.sum(), 2 * sum(min(n, 50) for n in range(60)), dialect)
+            self.assertIn("more_sums", table)
 
     def test_an_earlier_phase_is_no_covariate(self):
         node, earlier = self.node, time.time() - 600

@@ -25,6 +25,7 @@ METRICS = {
     "basket": "--event order --kind event-mean --value total",
     "large-basket": "--event order --value total --quantile p90",
     "checkout": "--step cart --step order",
+    "again": "--step cart --step cart --step order",
     "returned": "--event cart --window-start 10m --window 2h",
     "per-buyer": "--kind ratio --numerator revenue --denominator bought",
 }
@@ -146,6 +147,15 @@ class Queries(unittest.TestCase):
         users = self.users[(self.users.plan == "pro") & ~self.users.user.isin(staff)]
         result = self.node.query("--where 'plan = \"pro\"' --exclude-segment staff --cap 100")
         self.assert_means(result, self.revenue().clip(upper=100), users)
+
+    def test_a_cap_at_a_quantile(self) -> None:
+        body = {"name": "environments/production/experiments/test", "capQuantile": 0.9}
+        revenue = self.revenue()
+        self.assert_means(self.node.call("HistoryService/QueryExperiment", body), revenue.clip(upper=revenue.quantile(0.9)))
+        for change, cause in (({"sql": "DUCKDB"}, "only on the node"), ({"capQuantile": 1}, "below 1")):
+            status, answer = self.node.post("/featureops.v1.HistoryService/QueryExperiment", body | change)
+            self.assertEqual(status // 100, 4)
+            self.assertIn(cause, answer["message"])
 
     def test_earlier_orders_reduce_the_variance_without_setup(self):
         result = self.node.query()

@@ -4,15 +4,17 @@ use featureops_evaluation::events::Reading;
 use parking_lot::Mutex;
 
 use crate::entries::{SIGN_IN, source_of};
-use crate::format::{Key, NO_PROPERTIES, Table};
+use crate::format::{Key, NO_PROPERTIES, Read, Table};
 use crate::ids::IdMap;
 use crate::plan::Measure;
-use crate::query::{Sample, SampledUser, categories};
+use crate::sample::{Sample, SampledUser, categories};
 use crate::source::Source;
 use crate::{Result, json};
 
 /// Beyond this many people, half of the hash space leaves the sample.
 const MAX_PEOPLE: usize = 200_000;
+/// The same for the devices that are linked to them.
+const MAX_DEVICES: usize = 1_500_000;
 pub const MAX_EVENTS: usize = 16;
 /// An event is a step toward the goal if this share of those who reach the goal had it before.
 const STEP_SHARE: f64 = 0.8;
@@ -36,10 +38,10 @@ impl Behavior {
     /// The mean and the variance of a person's outcome, if it varies.
     #[must_use]
     pub fn baseline(&self) -> Option<(f64, f64)> {
-        let mut sums = crate::summary::Sums::default();
-        self.sample.users.iter().for_each(|user| sums.add(user.outcome, 0.0));
-        let mean = sums.y / sums.n;
-        Some((mean, sums.yy / sums.n - mean * mean))
+        let users = &self.sample.users;
+        let mean_of =
+            |power| users.iter().map(|user| user.outcome.powi(power)).sum::<f64>() / users.len() as f64;
+        Some((mean_of(1), mean_of(2) - mean_of(1).powi(2)))
             .filter(|(mean, variance)| *mean != 0.0 && *variance > 0.0)
     }
 }
@@ -61,6 +63,30 @@ struct People {
     span_ms: Option<(i64, i64)>,
 }
 
+/// By the high bits, because the map needs the low ones.
+fn is_sampled(id: i64, mask: i64) -> bool {
+    id >> 32 & mask == 0
+}
+
+/// Devices' users, where either is in the sample, and the sample's mask.
+fn signed_in(source: &Source, environment: &str) -> Result<(IdMap<i64>, i64)> {
+    let found = Mutex::new((IdMap::default(), 0));
+    let wanted = |key: &Key| (key.environment == environment && key.tag == SIGN_IN).then_some(Read::Numbers);
+    source.each(Table::Links, &wanted, &|_, columns| {
+        let (users, mask) = &mut *found.lock();
+        let is_needed =
+            |device: i64, user: i64, mask: i64| is_sampled(device, mask) || is_sampled(user, mask);
+        users.extend(
+            columns.rows().map(|row| (row.other, row.user)).filter(|own| is_needed(own.0, own.1, *mask)),
+        );
+        while users.len() > MAX_DEVICES && *mask < u32::MAX.into() {
+            *mask = *mask << 1 | 1;
+            users.retain(|device, user| is_needed(*device, *user, *mask));
+        }
+    })?;
+    Ok(found.into_inner())
+}
+
 /// `events` are the candidates for steps, or with `is_given` the steps themselves.
 ///
 /// # Errors
@@ -71,19 +97,14 @@ pub fn explore(
     goal: &Measure,
     (events, is_given): (&[String], bool),
 ) -> Result<Behavior> {
-    let users = Mutex::new(IdMap::default());
-    source.each(
-        Table::Links,
-        (&|key| key.environment == environment && key.tag == SIGN_IN, false),
-        &|_, columns| {
-            users.lock().extend(columns.rows().map(|row| (row.other, row.user)));
-        },
-    )?;
-    let (users, people) = (users.into_inner(), Mutex::new(People::default()));
+    let (users, mask) = signed_in(source, environment)?;
+    let people = Mutex::new(People { mask, ..People::default() });
     let names: Vec<String> = goal.reader.names().map(str::to_owned).collect();
-    let wanted =
-        |key: &Key| key.environment == environment && (key.name == goal.event || events.contains(&key.name));
-    source.each(Table::Events, (&wanted, true), &|key, columns| {
+    let wanted = |key: &Key| {
+        let is_own = key.environment == environment && (key.name == goal.event || events.contains(&key.name));
+        is_own.then_some(Read::WithJson)
+    };
+    source.each(Table::Events, &wanted, &|key, columns| {
         let (step, mut people, mut values) =
             (events.iter().position(|name| *name == key.name), people.lock(), vec![None; names.len()]);
         for (at, (row, own)) in
@@ -91,8 +112,7 @@ pub fn explore(
         {
             let (id, time) =
                 (users.get(&row.user).copied().unwrap_or(row.user), row.event_time.min(row.time));
-            // The high bits, because the map needs the low ones.
-            if id >> 32 & people.mask != 0 {
+            if !is_sampled(id, people.mask) {
                 continue;
             }
             people.span_ms =
@@ -124,7 +144,7 @@ pub fn explore(
         }
         while people.by_id.len() > MAX_PEOPLE {
             let mask = people.mask << 1 | 1;
-            people.by_id.retain(|id, _| id >> 32 & mask == 0);
+            people.by_id.retain(|id, _| is_sampled(*id, mask));
             people.mask = mask;
         }
     })?;
@@ -169,9 +189,11 @@ fn funnel(people: &[(i64, Person)], goal: &Measure, events: &[String], is_given:
 
 fn sample(people: Vec<(i64, Person)>, goal: &Measure) -> Sample {
     let cap = if goal.is_proportion() { 1.0 } else { goal.cap.unwrap_or(f64::INFINITY) };
-    let (outcomes, objects): (Vec<_>, Vec<_>) =
-        people.into_iter().map(|(id, person)| ((id, person.outcome.min(cap)), person.earliest.1)).unzip();
-    let (dimensions, values) = categories(&objects, &vec![1; objects.len()], &[]);
+    let (outcomes, objects): (Vec<_>, Vec<_>) = people
+        .into_iter()
+        .map(|(id, person)| ((id, person.outcome.min(cap).max(-cap)), person.earliest.1))
+        .unzip();
+    let (dimensions, values) = categories(&objects, &[]);
     let user = |((id, outcome), values): ((i64, f64), _)| SampledUser {
         hash: id.cast_unsigned(),
         values,

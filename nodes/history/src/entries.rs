@@ -57,10 +57,13 @@ pub fn path(part: &HistoryPart, table: Table) -> String {
 
 #[must_use]
 pub fn gap_of(entry: &OutboxEntry) -> history_part::Gap {
-    let cause = if entry.lost == 0 {
-        "the history was off"
-    } else {
-        "its buffer was full, because files could not be written"
+    let cause = match entry.lost {
+        // Only a restore gives a gap a value.
+        0 if !entry.value.is_empty() => {
+            "the cluster was restored from a backup, which has nothing from this period"
+        }
+        0 => "the history was off",
+        _ => "its buffer was full, because files could not be written",
     };
     history_part::Gap {
         start_ms: entry.time_ms,
@@ -156,10 +159,7 @@ impl Tables<'_> {
         {
             // Two long names may have been cut to the same one.
             let Some(earlier) = groups.insert(key(&name.name), columns) else { continue };
-            let merged = groups.entry(key(&name.name)).or_default();
-            for ((row, value), json) in earlier.rows().zip(&earlier.values).zip(&earlier.json) {
-                merged.push(row, *value, json.clone());
-            }
+            groups.entry(key(&name.name)).or_default().append(&earlier);
         }
     }
 

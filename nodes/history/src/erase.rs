@@ -5,7 +5,7 @@ use featureops_proto::log::HistoryErasure;
 
 use crate::Result;
 use crate::entries::SIGN_IN;
-use crate::format::{File, Groups, Key, Row, Table, encode};
+use crate::format::{Columns, File, Groups, Key, Read, Row, Table, encode, json_cell};
 use crate::ids::IdMap;
 
 #[derive(Debug, Clone, Default)]
@@ -41,17 +41,15 @@ impl Erased {
     /// # Errors
     /// The file is damaged.
     pub fn follow_links(&mut self, asked: &Self, links: Bytes) -> Result<()> {
-        let file = File::open(links)?;
-        for group in file.groups.iter().filter(|group| group.key.tag == SIGN_IN) {
-            for row in file.read(group, false)?.rows() {
+        File::open(links)?.each(&|key| (key.tag == SIGN_IN).then_some(Read::Numbers), &mut |key, columns| {
+            for row in columns.rows() {
                 if let Some(until) =
-                    asked.until(row.user, &group.key.environment).filter(|until| row.position < *until)
+                    asked.until(row.user, &key.environment).filter(|until| row.position < *until)
                 {
-                    self.ids.entry(row.other).or_default().push((group.key.environment.clone(), until));
+                    self.ids.entry(row.other).or_default().push((key.environment.clone(), until));
                 }
             }
-        }
-        Ok(())
+        })
     }
 
     fn holds(&self, table: Table, key: &Key, row: Row, json: &[u8]) -> bool {
@@ -64,27 +62,35 @@ impl Erased {
         }
     }
 
+    /// Rows, which must have their JSON, without the erased users. `None` if they have none of them.
+    pub(crate) fn filter(&self, table: Table, key: &Key, columns: &Columns) -> Option<Columns> {
+        let (mut kept, mut changed) = (Columns::default(), false);
+        kept.start = columns.start;
+        for ((mut row, value), json) in columns.rows().zip(&columns.values).zip(&columns.json) {
+            if self.holds(table, key, row, json.data()) {
+                changed = true;
+                continue;
+            }
+            let mut json = json.clone();
+            if table == Table::Exposures && self.holds(Table::Links, key, row, &[]) {
+                (row.user, json, changed) = (row.other, json_cell(Bytes::new()), true);
+            }
+            kept.push(row, *value, json);
+        }
+        changed.then_some(kept)
+    }
+
     /// The file without the erased users. `None` if it has none of them.
     ///
     /// # Errors
     /// The file is damaged.
     pub fn rewrite(&self, table: Table, bytes: Bytes) -> Result<Option<Bytes>> {
-        let (file, mut kept, mut changed) = (File::open(bytes)?, Groups::new(), false);
-        for group in &file.groups {
-            let columns = file.read(group, true)?;
-            let own = kept.entry(group.key.clone()).or_default();
-            for ((mut row, value), json) in columns.rows().zip(&columns.values).zip(&columns.json) {
-                if self.holds(table, &group.key, row, json.data()) {
-                    changed = true;
-                    continue;
-                }
-                let mut json = json.clone();
-                if table == Table::Exposures && self.holds(Table::Links, &group.key, row, &[]) {
-                    (row.user, json, changed) = (row.other, crate::format::json_cell(Bytes::new()), true);
-                }
-                own.push(row, *value, json);
-            }
-        }
+        let (mut kept, mut changed) = (Groups::new(), false);
+        File::open(bytes)?.each(&|_| Some(Read::WithJson), &mut |key, columns| {
+            let left = self.filter(table, key, columns);
+            changed |= left.is_some();
+            kept.entry(key.clone()).or_default().append(left.as_ref().unwrap_or(columns));
+        })?;
         kept.retain(|_, columns| !columns.values.is_empty());
         changed.then(|| encode(table, &kept).map(Bytes::from)).transpose()
     }

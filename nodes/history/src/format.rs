@@ -4,11 +4,12 @@
 //! it holds a checksum, because Parquet notices few damaged bytes by itself.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parquet::basic::{Compression, Encoding};
-use parquet::column::reader::get_typed_column_reader;
+use parquet::column::reader::{ColumnReaderImpl, get_typed_column_reader};
 use parquet::data_type::{ByteArray, ByteArrayType, DataType, DoubleType, Int64Type};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::KeyValue;
@@ -27,6 +28,8 @@ const CHECKSUM_KEY: &str = "featureops.checksum";
 const KEYS: usize = 3;
 const INTEGERS: usize = 7;
 const PAGE_ROWS: usize = 8_192;
+/// A reader decodes this many rows at a time.
+const CHUNK_ROWS: usize = 4_096;
 pub const NO_PROPERTIES: &str = "{}";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,9 +91,11 @@ pub(crate) struct Row {
     pub detail: i64,
 }
 
-/// The rows of one group, by column.
+/// Rows of one group, by column.
 #[derive(Debug, Default)]
 pub(crate) struct Columns {
+    /// The first row's number in its file.
+    pub start: usize,
     integers: [Vec<i64>; INTEGERS],
     /// NaN: none.
     pub values: Vec<f64>,
@@ -104,6 +109,12 @@ impl Columns {
         self.integers.iter_mut().zip(cells).for_each(|(column, cell)| column.push(cell));
         self.values.push(value);
         self.json.push(json);
+    }
+
+    pub fn append(&mut self, other: &Self) {
+        self.integers.iter_mut().zip(&other.integers).for_each(|(own, other)| own.extend(other));
+        self.values.extend(&other.values);
+        self.json.extend_from_slice(&other.json);
     }
 
     pub fn rows(&self) -> impl Iterator<Item = Row> {
@@ -195,7 +206,7 @@ fn write(table: Table, groups: &Groups) -> parquet::errors::Result<Vec<u8>> {
 pub(crate) struct Group {
     pub key: Key,
     start: usize,
-    rows: usize,
+    pub rows: usize,
 }
 
 /// A file whose checksum was verified.
@@ -224,39 +235,82 @@ impl File {
         Ok(Self { reader, groups })
     }
 
-    pub fn read(&self, group: &Group, with_json: bool) -> Result<Columns> {
-        self.columns(group, with_json).map_err(|error| format!("is damaged ({error})"))
+    /// Calls `take` with the rows of the wanted groups, a few thousand at a time. No page is decoded twice.
+    pub fn each(&self, wanted: Wanted<'_>, take: &mut dyn FnMut(&Key, &Columns)) -> Result<()> {
+        self.decode(wanted, take).map_err(|error| format!("is damaged ({error})"))
     }
 
-    fn column<T: DataType>(
+    fn cursor<T: DataType>(&self, at: usize) -> parquet::errors::Result<Cursor<T>> {
+        let reader = get_typed_column_reader::<T>(self.reader.get_row_group(0)?.get_column_reader(at)?);
+        Ok(Cursor { reader, next: 0 })
+    }
+
+    fn decode(
         &self,
-        at: usize,
-        group: &Group,
+        wanted: Wanted<'_>,
+        take: &mut dyn FnMut(&Key, &Columns),
+    ) -> parquet::errors::Result<()> {
+        let integers = (KEYS..KEYS + INTEGERS).map(|at| self.cursor::<Int64Type>(at));
+        let mut integers = integers.collect::<parquet::errors::Result<Vec<_>>>()?;
+        let mut values = self.cursor::<DoubleType>(KEYS + INTEGERS)?;
+        let mut json = self.cursor::<ByteArrayType>(KEYS + INTEGERS + 1)?;
+        let (mut columns, mut levels, mut present) = (Columns::default(), Vec::new(), Vec::new());
+        for group in &self.groups {
+            let (Some(read), end) = (wanted(&group.key), group.start + group.rows) else { continue };
+            for start in (group.start..end).step_by(CHUNK_ROWS) {
+                let rows = start..end.min(start + CHUNK_ROWS);
+                columns.start = start;
+                for (cursor, column) in integers.iter_mut().zip(&mut columns.integers) {
+                    cursor.read(&rows, None, column)?;
+                }
+                levels.clear();
+                values.read(&rows, Some(&mut levels), &mut present)?;
+                let mut present = present.iter().copied();
+                let value = |level: &i16| if *level == 0 { None } else { present.next() }.unwrap_or(f64::NAN);
+                columns.values.clear();
+                columns.values.extend(levels.iter().map(value));
+                columns.json.clear();
+                if read == Read::WithJson {
+                    json.read(&rows, None, &mut columns.json)?;
+                }
+                take(&group.key, &columns);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Which columns of a group are decoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Read {
+    Numbers,
+    WithJson,
+}
+
+/// `None` skips the group.
+pub(crate) type Wanted<'w> = &'w (dyn Fn(&Key) -> Option<Read> + Sync);
+
+/// Reads one column, forward only.
+struct Cursor<T: DataType> {
+    reader: ColumnReaderImpl<T>,
+    next: usize,
+}
+
+impl<T: DataType> Cursor<T> {
+    fn read(
+        &mut self,
+        rows: &Range<usize>,
         levels: Option<&mut Vec<i16>>,
-    ) -> parquet::errors::Result<Vec<T::T>> {
-        let mut reader = get_typed_column_reader::<T>(self.reader.get_row_group(0)?.get_column_reader(at)?);
-        let mut values = Vec::with_capacity(group.rows);
-        reader.skip_records(group.start)?;
-        if reader.read_records(group.rows, levels, None, &mut values)?.0 != group.rows {
+        values: &mut Vec<T::T>,
+    ) -> parquet::errors::Result<()> {
+        let skipped = rows.start - std::mem::replace(&mut self.next, rows.end);
+        values.clear();
+        if self.reader.skip_records(skipped)? != skipped
+            || self.reader.read_records(rows.len(), levels, None, values)?.0 != rows.len()
+        {
             return Err(ParquetError::General("rows are missing".to_owned()));
         }
-        Ok(values)
-    }
-
-    fn columns(&self, group: &Group, with_json: bool) -> parquet::errors::Result<Columns> {
-        let (mut columns, mut levels) = (Columns::default(), Vec::new());
-        for (at, integers) in (KEYS..).zip(&mut columns.integers) {
-            *integers = self.column::<Int64Type>(at, group, None)?;
-        }
-        let mut present = self.column::<DoubleType>(KEYS + INTEGERS, group, Some(&mut levels))?.into_iter();
-        columns.values = levels
-            .iter()
-            .map(|level| if *level == 0 { f64::NAN } else { present.next().unwrap_or(f64::NAN) })
-            .collect();
-        if with_json {
-            columns.json = self.column::<ByteArrayType>(KEYS + INTEGERS + 1, group, None)?;
-        }
-        Ok(columns)
+        Ok(())
     }
 }
 
@@ -284,19 +338,20 @@ mod tests {
     }
 
     #[test]
-    fn every_group_is_read_back() {
+    fn the_wanted_groups_are_read_back() {
         let groups = sample();
         let file = File::open(encode(Table::Events, &groups).unwrap().into()).unwrap();
-        assert_eq!(file.groups.len(), 3);
-        for group in &file.groups {
-            let (read, written) = (file.read(group, true).unwrap(), &groups[&group.key]);
-            assert!(read.rows().eq(written.rows()) && read.json == written.json);
-            assert!(
-                read.values
-                    .iter()
-                    .map(|own| own.to_bits())
-                    .eq(written.values.iter().map(|own| own.to_bits()))
-            );
+        for skipped in ["", "é0", "é1", "é2"] {
+            let mut all = Groups::new();
+            let wanted = |key: &Key| (key.name != skipped).then_some(Read::WithJson);
+            file.each(&wanted, &mut |key, rows| all.entry(key.clone()).or_default().append(rows)).unwrap();
+            assert!(all.keys().eq(groups.keys().filter(|key| key.name != skipped)));
+            for (key, read) in &all {
+                let written = &groups[key];
+                let bits = |own: &Columns| Vec::from_iter(own.values.iter().map(|value| value.to_bits()));
+                assert!(read.rows().eq(written.rows()) && read.json == written.json);
+                assert_eq!(bits(read), bits(written));
+            }
         }
     }
 

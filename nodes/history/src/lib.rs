@@ -1,11 +1,12 @@
 //! The event history's files, and the one query over them: exposures joined to events, grouped by unit.
 //!
 //! ```text
-//!   outbox entries ── entries ──> format (Parquet) ── source ──> population ── scan ── measure ──> summary
+//!   outbox entries ── entries ──> format (Parquet) ── source ──> population ── scan ── measure ──> table of sums
 //!                                                       └────── sql ── DuckDB or ClickHouse ──────────┘
 //! ```
 //!
-//! Memory grows with an experiment's users, never with its events.
+//! The sums go to the estimator in `featureops_decision`. Memory has a budget: `passes` lets small experiments share a scan,
+//! and reads a large one in parts.
 
 #![forbid(unsafe_code)]
 
@@ -13,17 +14,27 @@ pub mod audience;
 pub mod behavior;
 pub mod entries;
 pub mod erase;
+mod figures;
 pub mod format;
+mod funnel;
+mod grouping;
 mod ids;
+#[doc(hidden)]
+pub mod internal;
+mod job;
 mod json;
 mod measure;
+mod passes;
 pub mod plan;
 mod population;
 pub mod query;
+mod sample;
 mod scan;
+mod selection;
+mod sorted;
 pub mod source;
 pub mod sql;
-mod summary;
+mod table;
 
 /// Errors are messages for the person who asked.
 pub type Result<T> = std::result::Result<T, String>;

@@ -1,257 +1,342 @@
-//! Each unit's value under one metric.
+//! Each unit's value under one metric, for one part of the population.
 
-use featureops_decision::analysis::sketch::{Ranked, Sketch};
-use parking_lot::Mutex;
+use std::collections::BTreeMap;
 
-use crate::plan::{Measure, MetricPlan, Shape};
-use crate::population::Unit;
-use crate::scan::{BEFORE, Hit, NO_DAY, Scan, Tally};
-use crate::{DAY_MS, Result};
+use featureops_evaluation::events::number;
 
-/// Bounds the table of days since exposure.
-const MAX_DAYS: usize = 35;
-const MAX_DAY_CELLS: usize = 1 << 24;
-/// A quantile is exact up to this many distinct values in a segment's arm, and then within about 0.02%.
-const SKETCH_BUCKETS: usize = 1 << 17;
-const NEVER: i64 = i64::MAX;
+use crate::figures::Figures;
+use crate::funnel::{self, Funnel};
+use crate::job::Stage;
+use crate::plan::{Measure, MetricPlan, Plan, Shape};
+use crate::population::{Population, Unit};
+use crate::scan::{BEFORE, Hit, Tally};
+use crate::selection::LEFT_OUT;
+use crate::{DAY_MS, MINUTE_MS, json};
 
-/// A number for each unit, in the metric's unit.
-pub type Column = Vec<f64>;
+/// The periods that a user has totals for. Days since the exposure follow them.
+const WINDOW: usize = 0;
+const PAST: usize = 1;
+const FIRST_DAY: usize = 2;
 
-#[derive(Default)]
-pub struct Measured {
-    pub values: Column,
-    /// A ratio's denominators, or the values from before the exposure. Empty: there are none.
-    pub second: Column,
-    pub is_ratio: bool,
-    pub is_proportion: bool,
-    /// The same by days since exposure, `days` for each unit.
-    pub days: usize,
-    pub daily: Column,
-    pub daily_second: Column,
-    /// For each step of a funnel, who reached it.
-    pub steps: Vec<Column>,
-    /// By segment and arm. `values` then counts a unit's events up to the quantile, and `second` all of them.
-    pub quantiles: Vec<Ranked>,
-    pub tallies: Vec<Tally>,
-}
-
-/// For each unit: its total, its events, its total before the exposure, and then one total or two for each day.
+/// Whole numbers, so that the order of the events cannot change a sum.
 struct Totals {
-    cells: Vec<f64>,
-    width: usize,
+    /// By user, period and outcome.
+    cells: Vec<i64>,
+    /// How often a cell has wrapped around.
+    carries: BTreeMap<usize, i64>,
+    periods: usize,
+    outcomes: usize,
 }
-
-const FIXED: usize = 3;
 
 impl Totals {
-    fn column(&self, at: usize, finish: impl Fn(f64) -> f64) -> Column {
-        self.cells.iter().skip(at).step_by(self.width).copied().map(finish).collect()
+    #[inline]
+    fn add(&mut self, user: u32, period: usize, outcome: usize, value: i64) {
+        let at = (user as usize * self.periods + period) * self.outcomes + outcome;
+        let Some(cell) = self.cells.get_mut(at).filter(|_| period < self.periods) else { return };
+        let wraps;
+        (*cell, wraps) = cell.overflowing_add(value);
+        if wraps {
+            *self.carries.entry(at).or_default() += value.signum();
+        }
     }
 
-    fn days(&self, (first, days): (usize, usize), finish: impl Fn(f64) -> f64) -> Column {
-        self.cells
-            .chunks(self.width)
-            .flat_map(|row| row.iter().skip(FIXED + first).take(days))
-            .copied()
-            .map(finish)
-            .collect()
+    #[inline]
+    fn get(&self, user: usize, period: usize, outcome: usize) -> f64 {
+        let at = (user * self.periods + period) * self.outcomes + outcome;
+        let cell = self.cells.get(at).copied().filter(|_| outcome < self.outcomes).unwrap_or(0);
+        match self.carries.get(&at).filter(|_| outcome < self.outcomes) {
+            Some(carry) => ((i128::from(*carry) << 64) + i128::from(cell)) as f64,
+            None => cell as f64,
+        }
     }
 }
 
-fn finisher(measure: &Measure) -> impl Fn(f64) -> f64 + Copy {
-    let (one, cap) =
-        (measure.one(), if measure.is_proportion() { 1.0 } else { measure.cap.unwrap_or(f64::INFINITY) });
-    move |total| (total / one).min(cap)
+/// What a [`Meter`] holds for each user.
+pub fn user_bytes(metric: &MetricPlan, figures: &Figures) -> usize {
+    match metric.shape {
+        Shape::Funnel => funnel::USER_BYTES,
+        _ => 8 * metric.outcomes() * (FIRST_DAY + figures.days) + 4 * usize::from(figures.is_primary),
+    }
 }
 
-impl Scan<'_> {
-    fn subjects(&self) -> usize {
-        if self.plan.per_user { self.population.members.len() } else { self.population.units.len() }
-    }
+pub struct Meter<'a> {
+    plan: &'a Plan,
+    metric: &'a MetricPlan,
+    population: &'a Population,
+    figures: &'a mut Figures,
+    stage: Stage,
+    /// Finished passes over the events.
+    round: usize,
+    /// What a value and a denominator of 1 are in `totals`.
+    ones: [f64; 2],
+    totals: Totals,
+    funnel: Funnel,
+    /// For a primary proportion: the minutes from each unit's exposure to its conversion.
+    conversion_ages: Vec<u32>,
+}
 
-    fn unit(&self, subject: u32) -> Option<&Unit> {
-        let unit = if self.plan.per_user { *self.population.members.get(subject as usize)? } else { subject };
-        self.population.units.get(unit as usize)
-    }
-
-    fn days(&self, metric: &MetricPlan) -> usize {
-        let first_ms = self.population.units.iter().map(|unit| unit.time_ms).min().unwrap_or(0);
-        let elapsed = (self.plan.subject.end_ms() - first_ms).max(0) / DAY_MS + 1;
-        let days = elapsed.min((metric.window_minutes() + 1_439) / 1_440) as usize;
-        if self.plan.per_user { 0 } else { days.min(MAX_DAYS).min(MAX_DAY_CELLS / self.subjects().max(1)) }
-    }
-
-    fn totals(
-        &self,
-        measure: &Measure,
-        days: usize,
-        (with_before, with_counts): (bool, bool),
-    ) -> Result<(Totals, Tally)> {
-        let width = FIXED + days * (1 + usize::from(with_counts));
-        let cells = Mutex::new(vec![0.0; width * self.subjects()]);
-        let tally = self.run(measure, with_before, &|hits| {
-            let mut cells = cells.lock();
-            for hit in hits {
-                let mut add = |at: usize, value: f64| {
-                    cells.get_mut(hit.unit as usize * width + at).into_iter().for_each(|cell| *cell += value);
-                };
-                if hit.day == BEFORE {
-                    add(2, hit.value);
-                    continue;
-                }
-                add(0, hit.value);
-                add(1, 1.0);
-                if (hit.day as usize) < days {
-                    add(FIXED + hit.day as usize, hit.value);
-                    if with_counts {
-                        add(FIXED + days + hit.day as usize, 1.0);
-                    }
-                }
-            }
-        })?;
-        Ok((Totals { cells: cells.into_inner(), width }, tally))
-    }
-
-    pub fn measure(&self, metric: &MetricPlan) -> Result<Measured> {
-        let days = self.days(metric);
-        let mut measured = match (metric.shape, metric.measures.as_slice()) {
-            (Shape::Quantile(level), [measure]) => self.quantile(measure, level)?,
-            (Shape::Funnel, steps) => self.funnel(steps, days)?,
-            (shape, measures) => {
-                let mut measured = Measured { days, is_ratio: shape != Shape::Total, ..Measured::default() };
-                for measure in measures {
-                    let is_event_mean = shape == Shape::EventMean;
-                    let (totals, tally) = self.totals(
-                        measure,
-                        days,
-                        (shape == Shape::Total && !self.plan.per_user, is_event_mean),
-                    )?;
-                    let finish = finisher(measure);
-                    let own = (totals.column(0, finish), totals.days((0, days), finish));
-                    if measured.tallies.is_empty() {
-                        (measured.values, measured.daily) = own;
-                    } else {
-                        (measured.second, measured.daily_second) = own;
-                    }
-                    if is_event_mean {
-                        (measured.second, measured.daily_second) =
-                            (totals.column(1, |own| own), totals.days((days, days), |own| own));
-                    } else if shape == Shape::Total {
-                        measured.is_proportion = measure.is_proportion();
-                        measured.second = Some(totals.column(2, finish))
-                            .filter(|own| own.iter().any(|value| *value != 0.0))
-                            .unwrap_or_default();
-                    }
-                    measured.tallies.push(tally);
-                }
-                measured
-            }
+impl<'a> Meter<'a> {
+    pub fn new(
+        (plan, metric): (&'a Plan, &'a MetricPlan),
+        population: &'a Population,
+        figures: &'a mut Figures,
+        stage: Stage,
+    ) -> Self {
+        let users = if plan.per_user { population.links.len() } else { population.units.len() };
+        let (in_funnel, in_totals) = if metric.shape == Shape::Funnel { (users, 0) } else { (0, users) };
+        let (periods, outcomes) = (FIRST_DAY + figures.days, metric.outcomes());
+        let cells = vec![0; in_totals * periods * outcomes];
+        let one = |at: usize| match metric.shape {
+            Shape::Quantile(_) => 1.0,
+            _ => metric.measures.get(at).map_or(1.0, Measure::one),
         };
-        if measured.tallies.iter().any(|tally| tally.timeless > 0) {
-            measured.days = 0;
+        let converts = figures.is_primary && metric.measures.first().is_some_and(Measure::is_proportion);
+        Self {
+            plan,
+            metric,
+            population,
+            figures,
+            stage,
+            round: 0,
+            ones: [one(0), one(1)],
+            totals: Totals { cells, carries: BTreeMap::new(), periods, outcomes },
+            funnel: Funnel::new(in_funnel),
+            conversion_ages: vec![u32::MAX; if converts { in_totals } else { 0 }],
         }
-        if self.plan.per_user {
-            self.sum_members(&mut measured);
+    }
+
+    /// Whether this round needs a measure's events.
+    pub fn reads(&self, measure: usize) -> bool {
+        let event = |at: usize| self.metric.measures.get(at).map(|own| &own.event);
+        match self.metric.shape {
+            Shape::Funnel => measure <= self.round && event(measure) == event(self.round),
+            _ => self.round == 0,
         }
-        Ok(measured)
     }
 
-    /// Users of one account are not independent, so a mean per user is a ratio of accounts' sums.
-    fn sum_members(&self, measured: &mut Measured) {
-        let by_unit = |values: &[f64]| {
-            let mut sums = vec![0.0; self.population.units.len()];
-            for (unit, value) in self.population.members.iter().zip(values) {
-                sums.get_mut(*unit as usize).into_iter().for_each(|sum| *sum += value);
-            }
-            sums
-        };
-        let second =
-            if measured.is_ratio { by_unit(&measured.second) } else { by_unit(&vec![1.0; self.subjects()]) };
-        (measured.values, measured.second) = (by_unit(&measured.values), second);
-        (measured.is_ratio, measured.is_proportion, measured.steps) = (true, false, Vec::new());
+    pub fn end_round(&mut self) {
+        if self.metric.shape == Shape::Funnel && self.round < self.metric.measures.len() {
+            let rivals = (0..8).filter(|step| self.reads(*step)).fold(0, |bits, step| bits | 1 << step);
+            self.funnel.finish_step(self.round, rivals);
+        }
+        self.round += 1;
     }
 
-    /// One pass finds the quantiles. A second counts each unit's events below them, which the variance needs.
-    fn quantile(&self, measure: &Measure, level: f64) -> Result<Measured> {
-        let arms = self.plan.subject.variants.len();
-        let cell_of = |hit: &Hit| {
-            self.unit(hit.unit)
-                .map_or(usize::MAX, |unit| usize::from(unit.segment) * arms + usize::from(unit.arm))
-        };
-        let (cells, one) = (self.population.segments.len() * arms, measure.one());
-        let sketches = Mutex::new(vec![Sketch::new(SKETCH_BUCKETS.min((8 << 20) / cells.max(1))); cells]);
-        let tally = self.run(measure, false, &|hits| {
-            let mut sketches = sketches.lock();
-            for hit in hits {
-                sketches.get_mut(cell_of(hit)).into_iter().for_each(|sketch| sketch.add(hit.value / one));
+    /// Takes the same events as they count for each measure.
+    pub fn take(&mut self, found: Vec<(usize, Vec<Hit>, Tally)>) {
+        let is_funnel = self.metric.shape == Shape::Funnel;
+        if is_funnel {
+            self.funnel.take(self.round, found.iter().map(|(step, hits, _)| (*step, hits.as_slice())));
+        }
+        for (measure, hits, tally) in found {
+            match self.metric.shape {
+                Shape::Funnel => {}
+                Shape::Quantile(_) => self.take_ranks(&hits),
+                _ => self.take_amounts(measure, &hits),
             }
-        })?;
-        let quantiles: Vec<Ranked> = sketches.into_inner().iter().map(Sketch::ranked).collect();
-        let cuts: Vec<f64> = quantiles.iter().map(|ranked| ranked.at_level(level)).collect();
-        let counts = Mutex::new(vec![(0.0, 0.0); self.subjects()]);
-        self.run(measure, false, &|hits| {
-            let mut counts = counts.lock();
-            for hit in hits {
-                if let Some((own, cut)) = counts.get_mut(hit.unit as usize).zip(cuts.get(cell_of(hit))) {
-                    *own = (own.0 + f64::from(u8::from(hit.value / one <= *cut)), own.1 + 1.0);
+            let is_new = self.stage == Stage::Sum && (!is_funnel || measure == self.round);
+            if let Some(total) = self.figures.tallies.get_mut(measure).filter(|_| is_new) {
+                total.add(tally);
+            }
+        }
+    }
+
+    fn take_amounts(&mut self, measure: usize, hits: &[Hit]) {
+        let counts = self.metric.shape == Shape::EventMean;
+        for hit in hits {
+            let mut add = |period: usize| {
+                self.totals.add(hit.subject, period, measure, hit.value);
+                if counts {
+                    self.totals.add(hit.subject, period, 1, 1);
+                }
+            };
+            if hit.day == BEFORE {
+                add(PAST);
+            } else {
+                add(WINDOW);
+                add(FIRST_DAY + hit.day as usize);
+            }
+        }
+        let (arms, is_primary) = (self.plan.subject.variants.len(), self.figures.is_primary);
+        let is_counted = measure == 0 && self.stage == Stage::Sum;
+        for hit in
+            hits.iter().filter(|hit| is_counted && hit.day != BEFORE && (hit.value != 0 || !is_primary))
+        {
+            if let Some(age) = self.conversion_ages.get_mut(hit.subject as usize) {
+                *age = hit.age.min(*age);
+            } else if let Some(events) = self.figures.events_at(arms, (hit.group, hit.arm)) {
+                if is_primary {
+                    events.add_aged(hit.age, hit.value.unsigned_abs());
+                } else {
+                    events.count += 1;
                 }
             }
-        })?;
-        let (values, second) = counts.into_inner().into_iter().unzip();
-        Ok(Measured {
-            values,
-            second,
-            is_ratio: true,
-            quantiles,
-            tallies: vec![tally],
-            ..Measured::default()
+        }
+    }
+
+    /// One stage finds the quantiles. The next counts each unit's events up to them, which the variance needs.
+    fn take_ranks(&mut self, hits: &[Hit]) {
+        let (arms, one) =
+            (self.plan.subject.variants.len(), self.metric.measures.first().map_or(1.0, Measure::one));
+        for hit in hits {
+            let (cell, value) =
+                (usize::from(hit.segment) * arms + usize::from(hit.arm), hit.value as f64 / one);
+            if let Some(sketch) = self.figures.sketches.get_mut(cell) {
+                sketch.add(value);
+            } else if let Some(cut) = self.figures.cuts.get(cell) {
+                self.totals.add(hit.subject, WINDOW, 0, (value <= *cut).into());
+                self.totals.add(hit.subject, WINDOW, 1, 1);
+            }
+        }
+    }
+
+    /// When a unit completed the funnel.
+    fn completion_ms(&self, user: usize) -> Option<i64> {
+        let (steps, time_ms) = self.funnel.reached(user);
+        (steps == self.metric.measures.len()).then_some(time_ms)
+    }
+
+    /// A user's value and denominator in a period.
+    #[inline]
+    fn outcome(&self, user: usize, unit: &Unit, period: usize) -> [f64; 2] {
+        if self.metric.shape == Shape::Funnel {
+            let day = |time_ms: i64| (time_ms.saturating_sub(unit.time_ms).max(0) / DAY_MS) as usize;
+            let completes =
+                self.completion_ms(user).is_some_and(|ms| period == WINDOW || period == FIRST_DAY + day(ms));
+            return [f64::from(u8::from(completes)), 0.0];
+        }
+        let ([one, other], [cap, other_cap]) = (self.ones, self.figures.caps);
+        [(0, one, cap), (1, other, other_cap)].map(|(outcome, one, cap)| {
+            let total = self.totals.get(user, period, outcome) / one;
+            cap.map_or(total, |cap| total.min(cap).max(-cap))
         })
     }
 
-    /// One pass for each step finds its earliest event that does not precede the step before.
-    fn funnel(&self, steps: &[Measure], days: usize) -> Result<Measured> {
-        let mut measured = Measured { is_proportion: true, days, ..Measured::default() };
-        let mut reached = vec![i64::MIN; self.subjects()];
-        for (at, step) in steps.iter().enumerate() {
-            let strict = i64::from(repeats(steps, at));
-            let next = Mutex::new(vec![NEVER; reached.len()]);
-            measured.tallies.push(self.run(step, false, &|hits| {
-                let mut next = next.lock();
-                for hit in hits.iter().filter(|hit| hit.value != 0.0) {
-                    let Some((earliest, before)) =
-                        next.get_mut(hit.unit as usize).zip(reached.get(hit.unit as usize))
-                    else {
-                        continue;
-                    };
-                    if hit.day == NO_DAY {
-                        *earliest = *before;
-                    } else if hit.time_ms >= before.saturating_add(strict) {
-                        *earliest = hit.time_ms.min(*earliest);
-                    }
-                }
-            })?);
-            reached = next.into_inner();
-            measured.steps.push(reached.iter().map(|time| f64::from(u8::from(*time != NEVER))).collect());
-        }
-        measured.values = measured.steps.last().cloned().unwrap_or_default();
-        for (time, unit) in reached.iter().zip(&self.population.units) {
-            let day = time.saturating_sub(unit.time_ms).max(0) / DAY_MS;
-            measured.daily.extend((0..days as i64).map(|own| f64::from(u8::from(own == day))));
-        }
-        Ok(measured)
+    fn counts(&self, unit: &Unit) -> bool {
+        unit.segment != LEFT_OUT && unit.time_ms <= self.figures.last_ms
     }
-}
 
-/// Whether a step is the same as the one before, so that one event must not take both.
-pub(crate) fn repeats(steps: &[Measure], at: usize) -> bool {
-    at.checked_sub(1)
-        .and_then(|before| steps.get(before))
-        .zip(steps.get(at))
-        .is_some_and(|(before, own)| before.key == own.key)
-}
+    /// The members of accounts that count, each with the index of their account.
+    fn members(&self) -> impl Iterator<Item = (usize, usize, &'a Unit)> {
+        let population = self.population;
+        let links = population.links.iter().enumerate().filter(|(_, link)| link.is_user);
+        let members = links.filter_map(move |(user, link)| {
+            let at = link.unit? as usize;
+            Some((user, at, population.units.get(at)?))
+        });
+        members.filter(|(.., unit)| self.counts(unit))
+    }
 
-/// How many times a metric reads the events.
-pub(crate) fn passes(metric: &MetricPlan) -> u64 {
-    metric.measures.len() as u64 + u64::from(matches!(metric.shape, Shape::Quantile(_)))
+    /// Adds the part to the figures.
+    pub fn finish(mut self) {
+        match self.stage {
+            Stage::Sum => self.add_units(),
+            _ if matches!(self.metric.shape, Shape::Quantile(_)) => {}
+            _ => self.sketch_totals(),
+        }
+    }
+
+    fn sketch_totals(&mut self) {
+        let mut sketches = std::mem::take(&mut self.figures.sketches);
+        let mut add = |user: usize| {
+            for (outcome, (sketch, one)) in sketches.iter_mut().zip(self.ones).enumerate() {
+                let total = self.totals.get(user, WINDOW, outcome);
+                if total != 0.0 {
+                    sketch.add(total.abs() / one);
+                }
+            }
+        };
+        // Those who do not count have no events.
+        (0..self.totals.cells.len() / (self.totals.periods * self.totals.outcomes)).for_each(&mut add);
+        self.figures.sketches = sketches;
+    }
+
+    /// Users of one account are not independent, so a mean per user is a ratio of accounts' sums.
+    fn sum_members(&mut self) -> Vec<[f64; 2]> {
+        let (arms, mut members) =
+            (self.plan.subject.variants.len(), std::mem::take(&mut self.figures.members));
+        let mut sums = vec![[0.0; 2]; self.population.units.len()];
+        for (user, at, unit) in self.members() {
+            let [value, denominator] = self.outcome(user, unit, WINDOW);
+            if let Some([values, denominators]) = sums.get_mut(at) {
+                *values += value;
+                *denominators += if self.metric.outcomes() == 2 { denominator } else { 1.0 };
+            }
+            let cell = usize::from(unit.segment) * arms + usize::from(unit.arm);
+            members.resize(members.len().max(cell + arms), 0);
+            members.get_mut(cell).into_iter().for_each(|count| *count += 1);
+        }
+        self.figures.members = members;
+        sums
+    }
+
+    /// The declared covariates of each object of attributes. A missing one is 0.
+    fn covariates(&self) -> Vec<f64> {
+        let names = self.plan.covariates(self.metric);
+        let (mut values, mut all) = (vec![None; names.len()], Vec::new());
+        for object in self.population.attributes.iter().filter(|_| !names.is_empty()) {
+            json::pick(object, names, &mut values);
+            all.extend(values.iter().map(|value| value.as_ref().and_then(number).unwrap_or(0.0)));
+        }
+        all
+    }
+
+    /// Units are added in the order of their hashes, so the sums do not depend on the number of parts.
+    fn add_units(&mut self) {
+        let (plan, metric, population) = (self.plan, self.metric, self.population);
+        let of_members = if plan.per_user { self.sum_members() } else { Vec::new() };
+        let (covariates, declared) = (self.covariates(), plan.covariates(metric).len());
+        let outcomes = if plan.per_user { 2 } else { metric.outcomes() };
+        let (complete_ms, mut row) = (metric.complete_before_ms(&plan.subject), Vec::new());
+        for (at, unit) in population.units.iter().enumerate().filter(|(_, unit)| unit.segment != LEFT_OUT) {
+            if !self.counts(unit) {
+                self.figures.left_out += 1;
+                continue;
+            }
+            self.figures.young += u64::from(unit.time_ms > complete_ms);
+            let outcome = of_members.get(at).copied().unwrap_or_else(|| self.outcome(at, unit, WINDOW));
+            row.clear();
+            row.extend(outcome.into_iter().take(outcomes));
+            if plan.uses_past(metric) {
+                row.extend(self.outcome(at, unit, PAST).into_iter().take(outcomes));
+            }
+            row.extend(covariates.iter().skip(unit.attributes as usize * declared).take(declared));
+            self.figures.total.add(unit.segment.into(), (unit.group, unit.arm), &row);
+            self.add_conversion(at, unit);
+            if let Some(sampler) = &mut self.figures.sampler {
+                sampler.add(unit, population.attributes_of(unit), outcome);
+            }
+            if self.figures.has_details {
+                self.add_details(at, unit, &row);
+            }
+        }
+    }
+
+    fn add_conversion(&mut self, at: usize, unit: &Unit) {
+        let minutes = |ms: i64| (ms / MINUTE_MS - unit.time_ms / MINUTE_MS).max(0) as u32;
+        let age = match self.metric.shape {
+            Shape::Funnel if !self.plan.per_user => self.completion_ms(at).map(minutes),
+            _ => self.conversion_ages.get(at).copied().filter(|age| *age != u32::MAX),
+        };
+        let (Some(age), is_primary) = (age, self.figures.is_primary) else { return };
+        match self.figures.events_at(self.plan.subject.variants.len(), (unit.group, unit.arm)) {
+            Some(events) if is_primary => events.add_aged(age, 1),
+            Some(events) => events.count += 1,
+            None => {}
+        }
+    }
+
+    fn add_details(&mut self, at: usize, unit: &Unit, row: &[f64]) {
+        let (cell, (reached, _)) = ((unit.group, unit.arm), self.funnel.reached(at));
+        for (step, table) in self.figures.steps.iter_mut().enumerate() {
+            table.add(unit.segment.into(), cell, &[f64::from(u8::from(reached > step))]);
+        }
+        self.figures.by_day.add(unit.time_ms / DAY_MS, cell, row);
+        // A user counts for a day once it has begun for them.
+        let begun = ((self.plan.subject.end_ms() - unit.time_ms).max(0) / DAY_MS + 1) as usize;
+        for day in 0..self.figures.days.min(begun) {
+            let outcome = self.outcome(at, unit, FIRST_DAY + day);
+            self.figures.by_days_since.add(day as i64, cell, outcome.split_at(self.metric.outcomes()).0);
+        }
+    }
 }

@@ -2,12 +2,13 @@
 
 use featureops_evaluation::events::EventReader;
 use featureops_proto::log::GenerationRecord;
-use featureops_proto::v1::metric::{Aggregation, Kind};
-use featureops_proto::v1::{Condition, Metric};
+use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
+use featureops_proto::v1::result_metric::Form;
+use featureops_proto::v1::{Condition, Metric, ResultMetric, WeightRun};
 use featureops_proto::{Collection, id_of};
 
 use crate::audience::Audience;
-use crate::{DAY_MS, Result};
+use crate::{DAY_MS, MINUTE_MS, Result};
 
 /// CUPED uses each user's events from this long before their exposure.
 pub const PRE_PERIOD_MS: i64 = 14 * DAY_MS;
@@ -15,7 +16,8 @@ pub const PRE_PERIOD_MS: i64 = 14 * DAY_MS;
 pub(crate) const TICK_MS: i64 = 500;
 /// How far an event may lie ahead of its arrival, in minutes.
 pub(crate) const EARLY_MINUTES: i64 = 5;
-pub(crate) const MAX_STRATA: usize = 64;
+/// Events and exposures may arrive this much later than they happened.
+pub(crate) const LATE_MS: i64 = 3 * DAY_MS;
 /// The window of a metric that counts until the end.
 const NO_WINDOW_MINUTES: i64 = 1 << 21;
 
@@ -47,22 +49,35 @@ pub struct Subject {
     /// Users of one comparison at which intervals are tightest.
     pub planned_users: f64,
     pub now_ms: i64,
+    /// The phase's runs of equal weights, oldest first. If empty, the allocation's versions stand in for them.
+    pub runs: Vec<WeightRun>,
+    /// Attributes of the exposures that the experiment declares as covariates.
+    pub covariates: Vec<String>,
+    /// Users are followed beyond the end of the phase.
+    pub after_stop: bool,
 }
 
 impl Subject {
     /// Up to when users were followed.
     #[must_use]
     pub fn end_ms(&self) -> i64 {
-        if self.span.closed_ms == 0 { self.now_ms } else { self.span.closed_ms }
+        if self.has_end() { self.span.closed_ms } else { self.now_ms }
     }
 
-    /// Users are compared with those who enrolled under about the same weights.
-    pub(crate) fn versions_per_stratum(&self) -> i64 {
-        i64::from(self.allocation_versions.max(1).div_ceil(MAX_STRATA as u32))
+    pub(crate) fn has_end(&self) -> bool {
+        self.span.closed_ms != 0 && !self.after_stop
     }
 
-    pub(crate) fn strata(&self) -> usize {
-        (self.allocation_versions as usize).clamp(1, MAX_STRATA)
+    /// The times of the events that may count.
+    #[must_use]
+    pub fn period(&self) -> (i64, i64) {
+        (self.span.opened_ms - LATE_MS - PRE_PERIOD_MS, self.end_ms() + (EARLY_MINUTES + 1) * MINUTE_MS)
+    }
+
+    /// Users of all variants at which intervals are tightest.
+    #[must_use]
+    pub fn tuned_users(&self) -> f64 {
+        self.planned_users * self.variants.len().max(2) as f64 / 2.0
     }
 }
 
@@ -80,6 +95,8 @@ pub struct Measure {
     pub(crate) start_minutes: i64,
     pub(crate) scale: u32,
     pub(crate) cap: Option<f64>,
+    /// The quantile of users' totals that takes the place of `cap`.
+    pub(crate) cap_quantile: Option<f64>,
 }
 
 impl Measure {
@@ -101,6 +118,7 @@ impl Measure {
             start_minutes: metric.window_start_seconds / 60,
             scale: if metric.kind() == Kind::Mean { metric.decimal_scale.unwrap_or(6) } else { 0 },
             cap: metric.cap,
+            cap_quantile: Some(metric.cap_quantile).filter(|level| *level > 0.0),
         })
     }
 
@@ -132,6 +150,7 @@ pub struct MetricPlan {
     pub key: String,
     pub shape: Shape,
     pub measures: Vec<Measure>,
+    lower_is_better: bool,
 }
 
 impl MetricPlan {
@@ -182,13 +201,77 @@ impl MetricPlan {
             Aggregation::Quantile => (Shape::Quantile(metric.quantile), own()?),
             Aggregation::Retention | Aggregation::Unspecified => (Shape::Total, own()?),
         };
-        if cap.is_some() {
+        if let Some(cap) = cap {
             let capped = measures.first_mut().filter(|own| shape == Shape::Total && !own.is_proportion());
-            capped
-                .ok_or_else(|| format!("a cap limits each user's total, and {key} is no mean or count"))?
-                .cap = cap;
+            let capped = capped
+                .ok_or_else(|| format!("a cap limits each user's total, and {key} is no mean or count"))?;
+            (capped.cap, capped.cap_quantile) = (Some(cap), None);
         }
-        Ok(Self { key, shape, measures })
+        let lower_is_better = metric.direction() == Direction::LowerIsBetter;
+        let mut plan = Self { key, shape, measures, lower_is_better };
+        if shape == Shape::Ratio && metric.cap_quantile > 0.0 {
+            plan.measures.iter_mut().for_each(|part| part.cap_quantile = Some(metric.cap_quantile));
+        }
+        Ok(plan)
+    }
+
+    /// Caps each user's total, or each part of a ratio, at a quantile of the totals that are not zero.
+    ///
+    /// # Errors
+    /// The metric has no totals.
+    pub fn cap_at_quantile(&mut self, level: f64) -> Result<()> {
+        self.measures.iter_mut().for_each(|own| (own.cap, own.cap_quantile) = (None, Some(level)));
+        if self.cap_quantiles() == [None; 2] {
+            return Err(format!(
+                "a cap limits each user's total, and {} is no mean, count or ratio",
+                self.key
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a query adds up all users' totals as the ledger does.
+    #[must_use]
+    pub fn has_plain_totals(&self) -> bool {
+        self.start_minutes() == 0 && self.cap_quantiles() == [None; 2]
+    }
+
+    /// For each user's value and denominator, the quantile that caps it.
+    pub(crate) fn cap_quantiles(&self) -> [Option<f64>; 2] {
+        let of = |at: usize| self.measures.get(at).filter(|own| !own.is_proportion())?.cap_quantile;
+        match self.shape {
+            Shape::Total | Shape::Ratio => [of(0), of(1)],
+            Shape::EventMean => [of(0); 2],
+            Shape::Quantile(_) | Shape::Funnel => [None; 2],
+        }
+    }
+
+    /// How many numbers each user has: a value, or also a denominator.
+    pub(crate) fn outcomes(&self) -> usize {
+        if matches!(self.shape, Shape::Total | Shape::Funnel) { 1 } else { 2 }
+    }
+
+    /// The time after the exposure from which events count.
+    pub(crate) fn start_minutes(&self) -> i64 {
+        self.measures.iter().map(|own| own.start_minutes).max().unwrap_or(0)
+    }
+
+    pub(crate) fn describe(&self, per_user: bool) -> ResultMetric {
+        let form = match self.shape {
+            Shape::Quantile(_) => Form::Quantile,
+            _ if per_user => Form::Ratio,
+            Shape::Ratio | Shape::EventMean => Form::Ratio,
+            Shape::Total if !self.measures.iter().all(Measure::is_proportion) => Form::Mean,
+            Shape::Total | Shape::Funnel => Form::Proportion,
+        };
+        ResultMetric {
+            metric: self.key.clone(),
+            form: form.into(),
+            lower_is_better: self.lower_is_better,
+            start_minutes: self.start_minutes() as u32,
+            window_minutes: (self.window_minutes() % NO_WINDOW_MINUTES) as u32,
+            ..ResultMetric::default()
+        }
     }
 
     /// The longest of its measures' windows.
@@ -200,7 +283,7 @@ impl MetricPlan {
     pub(crate) fn complete_before_ms(&self, subject: &Subject) -> i64 {
         match self.window_minutes() {
             NO_WINDOW_MINUTES => i64::MAX,
-            minutes => subject.end_ms() - minutes * crate::MINUTE_MS,
+            minutes => subject.end_ms() - minutes * MINUTE_MS,
         }
     }
 }
@@ -229,6 +312,30 @@ impl Plan {
             per_user: false,
             complete_windows: false,
             scaler,
+        }
+    }
+
+    /// A query leaves out users who enrolled after this, because the metric's period has not begun or ended for them.
+    pub(crate) fn last_enrollment_ms(&self, metric: &MetricPlan) -> i64 {
+        let begun_ms = match metric.start_minutes() {
+            0 => i64::MAX,
+            minutes => self.subject.end_ms() - minutes * MINUTE_MS,
+        };
+        if self.complete_windows { begun_ms.min(metric.complete_before_ms(&self.subject)) } else { begun_ms }
+    }
+
+    /// Whether users' earlier values are covariates. After an earlier phase, they may depend on the variant.
+    pub(crate) fn uses_past(&self, metric: &MetricPlan) -> bool {
+        let has_totals = matches!(metric.shape, Shape::Total | Shape::Ratio | Shape::EventMean);
+        has_totals && !self.per_user && !self.subject.has_earlier_phase
+    }
+
+    /// The declared covariates that apply to a metric.
+    pub(crate) fn covariates(&self, metric: &MetricPlan) -> &[String] {
+        if self.per_user || matches!(metric.shape, Shape::Quantile(_)) {
+            &[]
+        } else {
+            &self.subject.covariates
         }
     }
 }

@@ -1,82 +1,133 @@
-//! An experiment's units, and which of them each user id, device and account stands for.
+//! An experiment's units in one part of the hash space, and which of them each user id, device and account stands for.
+//!
+//! An id stands for the unit of its last link, for all of its events. It therefore does not matter when a link arrives.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use prost_types::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::Result;
 use crate::entries::{HELD_OUT, SIGN_IN, USER};
-use crate::format::{Key, NO_PROPERTIES, Row, Table};
+use crate::format::{Columns, Key, NO_PROPERTIES, Read, Row, Table};
+use crate::grouping::Grouping;
 use crate::ids::IdMap;
-use crate::plan::{MAX_STRATA, Plan, Subject};
+use crate::plan::Subject;
+use crate::sorted::{Hashed, Part, Sorted};
 use crate::source::Source;
-use crate::{Result, json};
 
-pub const ALL: &str = "all";
-pub const NONE: &str = "(none)";
-const OTHER: &str = "(other)";
-const MAX_SEGMENTS: usize = 100;
-/// The segment of a unit that the query leaves out.
-pub const LEFT_OUT: u8 = u8::MAX;
+/// For each distinct object of attributes, besides its text: its entries in tables, its label and its covariates.
+pub const OBJECT_BYTES: usize = 160;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Unit {
-    pub hash: i64,
+    /// Its hash. In a holdout, that of the person.
+    pub key: i64,
+    /// The id that was exposed.
+    pub id: i64,
     pub time_ms: i64,
-    pub position: i64,
     /// When its exposure arrived.
     pub arrival_ms: i64,
     /// An index into [`Population::attributes`].
     pub attributes: u32,
+    /// An index into [`Grouping::groups`].
+    pub group: u16,
     pub arm: u8,
-    pub stratum: u8,
     pub segment: u8,
 }
 
-/// An id counts for a unit from a log position on.
+/// An id counts for another one.
 #[derive(Debug, Clone, Copy)]
 pub struct Link {
-    pub unit: u32,
-    pub position: i64,
-    pub arrival_ms: i64,
-    /// For a user, their number among all users of accounts.
-    pub member: Option<u32>,
+    pub id: i64,
+    target: i64,
+    /// Of an id's links, the lowest decides.
+    rank: (i64, i32),
+    arrival_ms: i64,
+    /// The target, if it is enrolled in this part.
+    pub unit: Option<u32>,
+    /// The id is a user's, and so a member of an account.
+    pub is_user: bool,
 }
+
+impl Hashed for Unit {
+    fn hash(&self) -> u64 {
+        self.key.cast_unsigned()
+    }
+}
+
+impl Hashed for Link {
+    fn hash(&self) -> u64 {
+        self.id.cast_unsigned()
+    }
+}
+
+/// An event's unit.
+#[derive(Clone, Copy)]
+pub struct Match {
+    pub unit: u32,
+    /// The link of a user.
+    pub member: Option<u32>,
+    /// The event names the unit as its account or its anonymous id.
+    pub is_named: bool,
+    /// Of the link. 0 without one.
+    pub arrival_ms: i64,
+}
+
+/// The sorted hashes of an experiment's units in all parts. Empty for a whole population, and for a holdout.
+pub type Directory = std::sync::Arc<Vec<i64>>;
 
 #[derive(Default)]
 pub struct Population {
-    pub units: Vec<Unit>,
-    pub enrolled: IdMap<u32>,
-    /// Oldest first, with the id's own enrollment among them.
-    pub links: IdMap<Vec<Link>>,
-    /// Each member's unit.
-    pub members: Vec<u32>,
+    pub units: Sorted<Unit>,
+    pub links: Sorted<Link>,
     /// The distinct JSON objects. The first is empty.
     pub attributes: Vec<Box<[u8]>>,
-    pub segments: Vec<String>,
+    directory: Directory,
+    is_holdout: bool,
 }
 
-#[derive(Default)]
-struct Loading {
-    rows: Vec<Unit>,
-    attributes: Vec<Box<[u8]>>,
-    known: IdMap<u32>,
-}
-
-impl Loading {
-    fn intern(&mut self, json: &[u8]) -> u32 {
-        *self.known.entry(xxh3_64(json).cast_signed()).or_insert_with(|| {
-            self.attributes.push(json.into());
-            self.attributes.len() as u32 - 1
-        })
+impl Population {
+    /// `own` and `link` are what the event's user id finds among the units and the links.
+    #[inline]
+    pub fn find(
+        &self,
+        row: &Row,
+        (own, link): (Option<u32>, Option<u32>),
+        account: Option<i64>,
+        per_user: bool,
+    ) -> Option<Match> {
+        let direct = |unit, is_named| Match { unit, member: None, is_named, arrival_ms: 0 };
+        let of_user = match link.and_then(|at| self.links.get(at as usize)) {
+            Some(&Link { unit, is_user, arrival_ms, .. }) => {
+                unit.map(|unit| Match { unit, member: link.filter(|_| is_user), is_named: false, arrival_ms })
+            }
+            None => own.map(|unit| direct(unit, false)),
+        };
+        match account {
+            Some(account) if per_user => of_user.filter(|own| self.units.find(account) == Some(own.unit)),
+            Some(account) => self.units.find(account).map(|unit| direct(unit, true)),
+            None if row.other == 0 || self.is_holdout => of_user,
+            None => match self.units.find(row.other) {
+                Some(unit) => Some(direct(unit, true)),
+                None => of_user.filter(|_| self.directory.binary_search(&row.other).is_err()),
+            },
+        }
     }
+
+    pub fn attributes_of(&self, unit: &Unit) -> &[u8] {
+        self.attributes.get(unit.attributes as usize).map_or(&[], AsRef::as_ref)
+    }
+}
+
+/// A number for units and one for links: rows, or bytes per row.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Size {
+    pub units: usize,
+    pub links: usize,
 }
 
 fn arm_of(subject: &Subject, key: &Key) -> Option<u8> {
-    if key.environment != subject.environment || !subject.experiments.contains(&key.name) {
-        return None;
-    }
     match key.tag.strip_prefix(HELD_OUT) {
         Some(holdout) => (holdout == subject.holdout).then_some(0),
         None if !subject.holdout.is_empty() => Some(1),
@@ -84,171 +135,299 @@ fn arm_of(subject: &Subject, key: &Key) -> Option<u8> {
     }
 }
 
-impl Population {
-    pub fn load(source: &Source, subject: &Subject) -> Result<Self> {
-        let is_holdout = !subject.holdout.is_empty();
-        let in_phase = |row: &Row| is_holdout || row.kind == i64::from(subject.phase);
-        let loading = Mutex::new(Loading::default());
-        loading.lock().intern(NO_PROPERTIES.as_bytes());
-        source.each(Table::Exposures, (&|key| arm_of(subject, key).is_some(), true), &|key, columns| {
-            let (arm, mut loading) = (arm_of(subject, key).unwrap_or(0), loading.lock());
-            for (at, row) in columns.rows().enumerate().filter(|(_, row)| in_phase(row)) {
-                let stratum = ((row.detail - 1).max(0) / subject.versions_per_stratum()) as usize;
-                let stratum = stratum.min(subject.strata() - 1).min(MAX_STRATA) as u8;
-                let attributes = loading.intern(columns.json_at(at));
-                let (hash, time_ms, position, arrival_ms) =
-                    (row.other, row.event_time, row.position, row.time);
-                loading.rows.push(Unit {
-                    hash,
-                    time_ms,
-                    position,
-                    arrival_ms,
-                    attributes,
-                    arm,
-                    stratum,
-                    segment: 0,
-                });
-            }
-        })?;
-        let links = Mutex::new(Vec::new());
-        let is_own = |key: &Key| {
-            key.environment == subject.environment
-                && if is_holdout { key.tag == SIGN_IN } else { subject.experiments.contains(&key.name) }
+fn in_phase(subject: &Subject, row: &Row) -> bool {
+    !subject.holdout.is_empty() || row.kind == i64::from(subject.phase)
+}
+
+/// Finds the subjects that a group of exposures or links belongs to.
+struct Owners<'a> {
+    table: Table,
+    by_name: BTreeMap<&'a str, Vec<(usize, &'a Subject)>>,
+}
+
+impl<'a> Owners<'a> {
+    fn new(table: Table, subjects: impl Iterator<Item = (usize, &'a Subject)>) -> Self {
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        for (at, subject) in subjects {
+            // A holdout has no ledger, so it follows the links that belong to no experiment.
+            let names = match table {
+                Table::Links if !subject.holdout.is_empty() => vec![""],
+                _ => subject.experiments.iter().map(String::as_str).collect(),
+            };
+            names.into_iter().for_each(|name| by_name.entry(name).or_default().push((at, subject)));
+        }
+        Self { table, by_name }
+    }
+
+    fn of(&self, key: &Key) -> impl Iterator<Item = usize> {
+        let is_own = move |subject: &Subject| match self.table {
+            _ if key.environment != subject.environment => false,
+            Table::Links => subject.holdout.is_empty() || key.tag == SIGN_IN,
+            _ => arm_of(subject, key).is_some(),
         };
-        source.each(Table::Links, (&is_own, false), &|key, columns| {
-            links.lock().extend(columns.rows().filter(in_phase).map(|row| (row, key.tag == USER)));
+        let named = self.by_name.get(key.name.as_str()).into_iter().flatten();
+        named.filter(move |(_, subject)| is_own(subject)).map(|(at, _)| *at)
+    }
+}
+
+/// Each subject's rows, from the files' indexes. They include repeated rows and other phases.
+pub fn count(source: &Source, subjects: &[&Subject]) -> Result<Vec<Size>> {
+    let sizes = Mutex::new(vec![Size::default(); subjects.len()]);
+    for table in [Table::Exposures, Table::Links] {
+        let owners = Owners::new(table, subjects.iter().copied().enumerate());
+        source.each_file(table, &|file| {
+            let mut sizes = sizes.lock();
+            for group in &file.groups {
+                for at in owners.of(&group.key) {
+                    let Some(size) = sizes.get_mut(at) else { continue };
+                    *if table == Table::Links { &mut size.links } else { &mut size.units } += group.rows;
+                }
+            }
+            Ok(())
         })?;
-        let (Loading { mut rows, attributes, .. }, mut links) = (loading.into_inner(), links.into_inner());
-        rows.sort_unstable_by_key(|unit| (unit.position, unit.time_ms, unit.hash, unit.arm));
-        links.sort_by_key(|(row, _)| row.position);
-        let mut population = Self { attributes, segments: vec![ALL.to_owned()], ..Self::default() };
-        population.enrolled.reserve(rows.len());
-        if is_holdout {
-            population.enroll_people(rows, &links);
-        } else {
-            rows.into_iter().for_each(|unit| population.enroll(unit));
-            links.into_iter().for_each(|(row, is_user)| population.link(row, is_user));
+    }
+    Ok(sizes.into_inner())
+}
+
+/// `None` if the experiment has more than about `most` units.
+pub fn directory(source: &Source, subject: &Subject, rows: usize, most: usize) -> Result<Option<Directory>> {
+    if !subject.holdout.is_empty() {
+        return Ok(Some(Directory::default()));
+    }
+    let compact = |hashes: &mut Vec<i64>| {
+        hashes.sort_unstable();
+        hashes.dedup();
+    };
+    let owners = Owners::new(Table::Exposures, [(0, subject)].into_iter());
+    let found = Mutex::new(Some(Vec::with_capacity(rows.min(most))));
+    source.each(Table::Exposures, &|key| owners.of(key).next().map(|_| Read::Numbers), &|_, columns| {
+        let mut found = found.lock();
+        for row in columns.rows().filter(|row| in_phase(subject, row)) {
+            if let Some(hashes) = found.as_mut().filter(|hashes| hashes.len() >= most) {
+                compact(hashes);
+                found.take_if(|hashes| hashes.len() > most - most / 8);
+            }
+            found.iter_mut().for_each(|hashes| hashes.push(row.other));
         }
-        Ok(population)
+    })?;
+    Ok(found.into_inner().map(|mut hashes| {
+        compact(&mut hashes);
+        hashes.shrink_to_fit();
+        hashes.into()
+    }))
+}
+
+/// What to load, and the memory that it may take.
+pub struct Order<'a> {
+    pub subject: &'a Subject,
+    pub grouping: &'a mut Grouping,
+    pub part: Part,
+    pub directory: Directory,
+    pub with_attributes: bool,
+    /// In all parts.
+    pub rows: Size,
+    /// With what the metrics will hold.
+    pub row_bytes: Size,
+    pub room: usize,
+}
+
+struct Loading<'a> {
+    order: Order<'a>,
+    population: Population,
+    /// Rows that are not in the population yet.
+    units: Vec<Unit>,
+    links: Vec<Link>,
+    known: IdMap<u32>,
+    object_bytes: usize,
+    is_full: bool,
+}
+
+/// Reserves the expected rows at once, and then grows slowly: doubling would exceed the budget.
+fn push<T>(rows: &mut Vec<T>, row: T, expected: usize) {
+    if rows.len() == rows.capacity() {
+        rows.reserve_exact(if rows.is_empty() { expected } else { rows.len() / 8 } + 64);
+    }
+    rows.push(row);
+}
+
+impl<'a> Loading<'a> {
+    fn new(order: Order<'a>) -> Self {
+        let population = Population {
+            attributes: vec![NO_PROPERTIES.as_bytes().into()],
+            directory: Directory::clone(&order.directory),
+            is_holdout: !order.subject.holdout.is_empty(),
+            ..Population::default()
+        };
+        let (units, links, known) = Default::default();
+        Self { order, population, units, links, known, object_bytes: 0, is_full: false }
     }
 
-    fn enroll(&mut self, unit: Unit) {
-        let at = *self.enrolled.entry(unit.hash).or_insert(self.units.len() as u32);
-        match self.units.get_mut(at as usize) {
-            None => self.units.push(unit),
-            // A receipt enrolled it before its exposure arrived.
-            Some(first) if first.attributes == 0 => first.attributes = unit.attributes,
-            Some(_) => {}
-        }
+    fn expected(&self, rows: usize) -> usize {
+        (rows as f64 * (1.02 * self.order.part.share()).min(1.0)) as usize
     }
 
-    fn link(&mut self, row: Row, is_user: bool) {
-        let Some(&unit) = self.enrolled.get(&row.other) else { return };
-        let own = self.enrolled.get(&row.user).and_then(|&unit| {
-            let own = self.units.get(unit as usize)?;
-            Some(Link { unit, position: own.position, arrival_ms: own.arrival_ms, member: None })
-        });
-        let member = is_user.then_some(self.members.len() as u32);
-        self.members.extend(is_user.then_some(unit));
-        let link = Link { unit, position: row.position, arrival_ms: row.time, member };
-        self.links.entry(row.user).or_insert_with(|| Vec::from_iter(own)).push(link);
+    fn intern(&mut self, json: &[u8]) -> u32 {
+        if json.len() <= NO_PROPERTIES.len() {
+            return 0;
+        }
+        *self.known.entry(xxh3_64(json).cast_signed()).or_insert_with(|| {
+            self.object_bytes += OBJECT_BYTES + 2 * json.len();
+            self.population.attributes.push(json.into());
+            self.population.attributes.len() as u32 - 1
+        })
     }
 
-    /// A holdout has no ledger to follow links. A person counts for what they met first, under any of their ids.
-    fn enroll_people(&mut self, rows: Vec<Unit>, sign_ins: &[(Row, bool)]) {
-        let mut users = IdMap::default();
-        for (row, _) in sign_ins {
-            users.entry(row.other).or_insert(row.user);
-        }
-        for unit in rows {
-            self.enroll(Unit { hash: users.get(&unit.hash).copied().unwrap_or(unit.hash), ..unit });
-        }
-        for (device, user) in users {
-            if let Some(&unit) = self.enrolled.get(&user) {
-                // Whether a person signs in may depend on their side, so CUPED must not look through this link.
-                self.links
-                    .insert(device, vec![Link { unit, position: i64::MAX, arrival_ms: 0, member: None }]);
+    fn add_exposures(&mut self, key: &Key, columns: &Columns) {
+        let (subject, expected) = (self.order.subject, self.expected(self.order.rows.units));
+        let arm = arm_of(subject, key).unwrap_or(0);
+        for (at, row) in columns.rows().enumerate().filter(|(_, row)| in_phase(subject, row)) {
+            // Only a holdout has links by now. A person counts for what they met first, under any of their ids.
+            let (id, links) = (row.other, &self.population.links);
+            let key = links.find(id).and_then(|at| links.get(at as usize)).map_or(id, |link| link.target);
+            if self.order.part.contains(key) {
+                let attributes =
+                    if self.order.with_attributes { self.intern(columns.json_at(at)) } else { 0 };
+                let (time_ms, arrival_ms, group) = (row.event_time, row.time, self.order.grouping.of(&row));
+                let unit = Unit { key, id, time_ms, arrival_ms, attributes, group, arm, segment: 0 };
+                push(&mut self.units, unit, expected);
             }
         }
     }
 
-    /// What a user id stood for at a log position, or first stood for afterwards.
-    pub fn link_at(&self, id: i64, position: i64) -> Option<&Link> {
-        let links = self.links.get(&id)?;
-        links.iter().rfind(|link| link.position <= position).or(links.first())
-    }
-
-    /// Applies the plan's audience and breakdown.
-    pub fn select(&mut self, plan: &Plan) -> Result<()> {
-        if plan.audience.is_everyone() && plan.by.is_empty() {
-            return Ok(());
-        }
-        let mut ids: Vec<Vec<i64>> = Vec::new();
-        if !plan.audience.is_everyone() && !self.links.is_empty() {
-            ids.resize(self.units.len(), Vec::new());
-            for (id, link) in
-                self.links.iter().flat_map(|(id, links)| links.iter().map(move |link| (id, link)))
-            {
-                ids.get_mut(link.unit as usize).into_iter().for_each(|own| own.push(*id));
-            }
-        }
-        let mut order: Vec<u32> = (0..self.units.len() as u32).collect();
-        order.sort_unstable_by_key(|at| self.units.get(*at as usize).map(|unit| unit.attributes));
-        let (mut seen, mut labels) = (BTreeSet::new(), BTreeMap::<String, Vec<u32>>::new());
-        let attributes_of =
-            |at: &u32| self.units.get(*at as usize).map_or(0, |unit| unit.attributes as usize);
-        for same in order.chunk_by(|a, b| attributes_of(a) == attributes_of(b)) {
-            let json = same.first().and_then(|at| self.attributes.get(attributes_of(at)));
-            let attributes: BTreeMap<String, Value> = json.map(|json| json::all(json)).unwrap_or_default();
-            seen.extend(attributes.keys().filter(|name| !name.starts_with('#')).cloned());
-            let is_kept = |at: &&u32| {
-                let own = self.units.get(**at as usize).map_or(0, |unit| unit.hash);
-                let all = ids
-                    .get(**at as usize)
-                    .filter(|more| !more.is_empty())
-                    .map(|more| [more.as_slice(), &[own]].concat());
-                plan.audience
-                    .rules
-                    .iter()
-                    .all(|rule| rule.holds(&attributes, all.as_deref().unwrap_or(&[own])))
-            };
-            let label = if plan.by.is_empty() {
-                Some(ALL.to_owned())
+    /// Adds the links into this part or, `outward`, those that may take one of its ids to another part.
+    fn add_links(&mut self, key: &Key, columns: &Columns, outward: bool) {
+        let (Order { subject, part, .. }, population) = (&self.order, &self.population);
+        let expected = if outward { 0 } else { self.expected(self.order.rows.links) };
+        for (number, row) in
+            (columns.start as i32..).zip(columns.rows()).filter(|own| in_phase(subject, &own.1))
+        {
+            // A device belongs to its first user.
+            let (id, target, rank) = if population.is_holdout {
+                (row.other, row.user, (row.position, number))
             } else {
-                attributes.get(&plan.by).and_then(json::label)
+                (row.user, row.other, (-row.position, -number))
             };
-            labels
-                .entry(label.unwrap_or_else(|| NONE.to_owned()))
-                .or_default()
-                .extend(same.iter().filter(is_kept));
-        }
-        let mut asked = plan.audience.attributes.iter().chain([&plan.by]).filter(|name| !name.is_empty());
-        if let Some(missing) = asked.find(|name| !seen.contains(*name)) {
-            let have = if seen.is_empty() { "none".to_owned() } else { Vec::from_iter(seen).join(", ") };
-            return Err(format!(
-                "no exposure has the user attribute '{missing:.128}' (they have: {have}). If evaluations send it, keep it from now on \
-                 with 'featureops history set --keep'. To filter by an event's property, use --event-where"
-            ));
-        }
-        self.assign(labels);
-        Ok(())
-    }
-
-    /// Gives the most common labels a segment each.
-    fn assign(&mut self, labels: BTreeMap<String, Vec<u32>>) {
-        let mut labels: Vec<_> = labels.into_iter().filter(|(_, units)| !units.is_empty()).collect();
-        labels.sort_by_key(|(_, units)| std::cmp::Reverse(units.len()));
-        let rest: Vec<u32> =
-            labels.drain(labels.len().min(MAX_SEGMENTS)..).flat_map(|(_, units)| units).collect();
-        labels.sort_by(|a, b| a.0.cmp(&b.0));
-        labels.extend((!rest.is_empty()).then(|| (OTHER.to_owned(), rest)));
-        self.units.iter_mut().for_each(|unit| unit.segment = LEFT_OUT);
-        self.segments.clear();
-        for (segment, (label, units)) in (0..).zip(labels) {
-            self.segments.push(label);
-            for at in units {
-                self.units.get_mut(at as usize).into_iter().for_each(|unit| unit.segment = segment);
+            let is_needed = match (population.is_holdout, outward) {
+                (true, false) => part.contains(id) || part.contains(target),
+                (true, true) => {
+                    !part.contains(id) && !part.contains(target) && population.links.find(id).is_some()
+                }
+                (false, false) => population.units.find(target).is_some(),
+                (false, true) => {
+                    !part.contains(target)
+                        && population.links.find(id).or_else(|| population.units.find(id)).is_some()
+                        && population.directory.binary_search(&target).is_ok()
+                }
+            };
+            if is_needed {
+                let link =
+                    Link { id, target, rank, arrival_ms: row.time, unit: None, is_user: key.tag == USER };
+                push(&mut self.links, link, expected);
             }
         }
     }
+
+    /// Keeps each unit's first exposure, and the link that decides for each id.
+    fn compact(&mut self) {
+        let order = |unit: &Unit| (unit.time_ms, unit.arm, unit.id, unit.arrival_ms);
+        let attributes = |unit: &Unit| self.population.attributes_of(unit);
+        self.units.sort_unstable_by(|a, b| {
+            a.hash().cmp(&b.hash()).then_with(|| (order(a), attributes(a)).cmp(&(order(b), attributes(b))))
+        });
+        self.units.dedup_by(|later, first| {
+            // A receipt enrolled it before its exposure arrived.
+            if later.key == first.key && first.attributes == 0 {
+                first.attributes = later.attributes;
+            }
+            later.key == first.key
+        });
+        self.links.sort_unstable_by_key(|link| (link.hash(), link.rank, link.target));
+        self.links.dedup_by_key(|link| link.id);
+    }
+
+    fn bytes(&self) -> usize {
+        let Size { units, links } = self.order.row_bytes;
+        (self.units.len() + self.population.units.len()) * units
+            + (self.links.len() + self.population.links.len()) * links
+            + self.object_bytes
+    }
+
+    fn check_room(&mut self) {
+        if self.bytes() > self.order.room {
+            self.compact();
+            self.is_full = self.bytes() > self.order.room - self.order.room / 16;
+        }
+    }
+
+    /// Moves the rows of a finished pass into the population.
+    fn settle(&mut self) {
+        if !self.links.is_empty() && !self.population.links.is_empty() {
+            let mut all = std::mem::take(&mut self.population.links).into_rows();
+            all.reserve_exact(self.links.len());
+            all.append(&mut self.links);
+            self.links = all;
+        }
+        self.compact();
+        if !self.units.is_empty() {
+            self.population.units = Sorted::new(std::mem::take(&mut self.units));
+        }
+        if !self.links.is_empty() {
+            self.population.links = Sorted::new(std::mem::take(&mut self.links));
+        }
+    }
+}
+
+/// One pass over a table for the chosen orders.
+fn pass<'a>(
+    source: &Source,
+    table: Table,
+    all: &mut [Loading<'a>],
+    is_chosen: impl Fn(&Loading<'a>) -> bool,
+    add: impl Fn(&mut Loading<'a>, &Key, &Columns) + Sync,
+) -> Result<()> {
+    if all.iter().any(|own| own.is_full) || !all.iter().any(&is_chosen) {
+        return Ok(());
+    }
+    let chosen = all.iter().enumerate().filter(|(_, own)| is_chosen(own));
+    let owners = Owners::new(table, chosen.map(|(at, own)| (at, own.order.subject)));
+    let with_json = |own: &Loading<'_>| table == Table::Exposures && own.order.with_attributes;
+    let reads: Vec<_> =
+        all.iter().map(|own| if with_json(own) { Read::WithJson } else { Read::Numbers }).collect();
+    let locked: Vec<_> = all.iter_mut().map(Mutex::new).collect();
+    let wanted = |key: &Key| owners.of(key).filter_map(|at| reads.get(at).copied()).max();
+    source.each(table, &wanted, &|key, columns| {
+        for mut loading in owners.of(key).filter_map(|at| locked.get(at)).map(Mutex::lock) {
+            if !loading.is_full {
+                add(&mut loading, key, columns);
+                loading.check_room();
+            }
+        }
+    })?;
+    locked.into_iter().for_each(|own| own.into_inner().settle());
+    Ok(())
+}
+
+/// Loads the populations together. `None` if one of them needs more than its room.
+pub fn load(source: &Source, orders: Vec<Order<'_>>) -> Result<Option<Vec<Population>>> {
+    let mut all: Vec<Loading<'_>> = orders.into_iter().map(Loading::new).collect();
+    let links = |all: &mut [Loading<'_>], of_holdouts: bool| {
+        [false, true].into_iter().try_for_each(|outward| {
+            let is_chosen = |own: &Loading<'_>| {
+                own.population.is_holdout == of_holdouts
+                    && own.order.rows.links > 0
+                    && (!outward || own.order.part != Part::WHOLE)
+            };
+            pass(source, Table::Links, all, is_chosen, |own, key, columns| {
+                own.add_links(key, columns, outward)
+            })
+        })
+    };
+    links(&mut all, true)?;
+    pass(source, Table::Exposures, &mut all, |_| true, Loading::add_exposures)?;
+    links(&mut all, false)?;
+    let finish = |Loading { mut population, is_full, .. }: Loading<'_>| {
+        population.links.iter_mut().for_each(|link| link.unit = population.units.find(link.target));
+        (!is_full).then_some(population)
+    };
+    Ok(all.into_iter().map(finish).collect())
 }

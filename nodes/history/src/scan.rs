@@ -10,30 +10,44 @@ use prost_types::Value;
 use prost_types::value::Kind;
 
 use crate::entries::{FILE, TIMELESS, source_of};
-use crate::format::{Columns, Key, Row, Table};
-use crate::plan::{EARLY_MINUTES, Measure, PRE_PERIOD_MS, Plan, TICK_MS};
-use crate::population::{LEFT_OUT, Population, Unit};
+use crate::format::{Columns, Key, Read, Row, Table};
+use crate::measure::Meter;
+use crate::plan::{EARLY_MINUTES, LATE_MS, Measure, MetricPlan, PRE_PERIOD_MS, Plan, Scaler, TICK_MS};
+use crate::population::{Match, Population, Unit};
+use crate::selection::LEFT_OUT;
 use crate::source::Source;
 use crate::{DAY_MS, MINUTE_MS, Result, json};
 
 /// How long the ledger holds an event for its exposure or link.
 const WAIT_MS: i64 = 60_000;
-const LATE_LIMIT_SECONDS: i64 = 72 * 3_600;
 /// [`Hit::day`] of an event from before the exposure, and of one without a time.
 pub const BEFORE: i32 = -1;
 pub const NO_DAY: i32 = i32::MAX;
 const CACHE_SLOTS: usize = 256;
+/// The definitions of one event whose values are read once for all experiments.
+const SHARED_READERS: usize = 32;
+/// In [`Values::values`], what is no value.
+const UNREAD: i64 = i64::MIN;
+const FILTERED: i64 = i64::MIN + 1;
+const MISSING: i64 = i64::MIN + 2;
 
 /// An event that counts for a unit.
 #[derive(Debug, Clone, Copy)]
 pub struct Hit {
-    /// A unit, or in a query per user a member.
-    pub unit: u32,
+    /// At the measure's scale.
+    pub value: i64,
+    pub time_ms: i64,
+    /// The unit, or in a query per user the link of a member.
+    pub subject: u32,
     /// Whole days since the exposure.
     pub day: i32,
-    /// At the measure's scale.
-    pub value: f64,
-    pub time_ms: i64,
+    /// The same in minutes, as the ledger counts them.
+    pub age: u32,
+    /// Identifies the event among those that were read together.
+    pub row: u16,
+    pub group: u16,
+    pub arm: u8,
+    pub segment: u8,
 }
 
 /// What a reader should know about a measure's events.
@@ -56,7 +70,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    fn add(&mut self, other: Self) {
+    pub fn add(&mut self, other: Self) {
         self.events += other.events;
         self.joined += other.joined;
         self.counted += other.counted;
@@ -73,215 +87,300 @@ impl Tally {
 }
 
 /// The named properties of recent rows. Rows with equal JSON share their bytes, so the address identifies them.
-struct Properties<'n> {
-    names: &'n [String],
+struct Properties {
+    names: Vec<String>,
     addresses: Vec<(usize, usize)>,
     values: Vec<Option<Value>>,
 }
 
-impl Properties<'_> {
-    fn of(&mut self, json: &[u8]) -> &[Option<Value>] {
+impl Properties {
+    fn new(names: Vec<String>) -> Self {
+        Self { addresses: vec![(0, 0); CACHE_SLOTS], values: vec![None; CACHE_SLOTS * names.len()], names }
+    }
+
+    /// The names, and their values.
+    fn of(&mut self, json: &[u8]) -> (&[String], &[Option<Value>]) {
         let address = (json.as_ptr().addr(), json.len());
         let slot = (address.0 ^ address.0 >> 8) % CACHE_SLOTS;
         let values = self.values.chunks_mut(self.names.len().max(1)).nth(slot).unwrap_or_default();
         if self.addresses.get_mut(slot).is_some_and(|known| std::mem::replace(known, address) != address) {
-            json::pick(json, self.names, values);
+            json::pick(json, &self.names, values);
         }
-        values
+        (&self.names, values)
     }
 }
 
-/// An event's unit, and from when the ledger knew that.
-#[derive(Clone, Copy)]
-struct Match {
-    unit: u32,
-    member: Option<u32>,
-    /// Of the link. 0 without one.
-    position: i64,
-    arrival_ms: i64,
+/// Events of one name that were decoded together.
+struct Chunk<'a> {
+    origin: Origin,
+    columns: &'a Columns,
+    rows: Vec<Row>,
 }
 
-pub struct Scan<'a> {
-    pub source: &'a Source,
-    pub plan: &'a Plan,
-    pub population: &'a Population,
+/// What a definition reads from a chunk's events, each when it is first needed.
+struct Values<'a> {
+    measure: &'a Measure,
+    one: f64,
+    properties: Properties,
+    values: Vec<i64>,
+    /// By row and property: an index into [`Tally::types`], or none.
+    types: Vec<u8>,
 }
 
-impl Scan<'_> {
-    /// Calls `take` with batches of a measure's events, from several threads.
-    pub fn run(&self, measure: &Measure, with_before: bool, take: &(dyn Fn(&[Hit]) + Sync)) -> Result<Tally> {
-        let subject = &self.plan.subject;
+impl<'a> Values<'a> {
+    fn new(measure: &'a Measure, rows: usize) -> Self {
         let mut names: Vec<String> = measure.reader.names().map(str::to_owned).collect();
         names.sort();
         names.dedup();
-        let read = names.len();
-        names.extend((!subject.unit_attribute.is_empty()).then(|| format!("#{}", subject.unit_attribute)));
-        let total = Mutex::new(Tally::default());
-        let wanted = |key: &Key| key.environment == subject.environment && key.name == measure.event;
-        self.source.each(Table::Events, (&wanted, !names.is_empty()), &|key, columns| {
-            let (hits, tally) = self.group(measure, (&names, read), with_before, (key, columns));
-            take(&hits);
-            total.lock().add(tally);
-        })?;
-        Ok(total.into_inner())
+        let (values, types) = (vec![UNREAD; rows], vec![u8::MAX; rows * names.len()]);
+        Self { measure, one: measure.one(), properties: Properties::new(names), values, types }
     }
 
     #[inline]
-    fn find(&self, row: &Row, own: Option<u32>, account: Option<i64>) -> Option<Match> {
-        let population = self.population;
-        let direct = |unit| Match { unit, member: None, position: 0, arrival_ms: 0 };
-        let (enrolled, own) = (|id| population.enrolled.get(&id).copied().map(direct), own.map(direct));
-        let linked = || {
-            let link = population.link_at(row.user, row.position)?;
-            Some(Match {
-                unit: link.unit,
-                member: link.member,
-                position: link.position,
-                arrival_ms: link.arrival_ms,
-            })
-        };
-        match account {
-            Some(account) if self.plan.per_user => {
-                linked().filter(|own| enrolled(account).is_some_and(|named| named.unit == own.unit))
+    fn at(&mut self, chunk: &Chunk<'_>, row: usize, scaler: Scaler) -> i64 {
+        match self.values.get(row) {
+            Some(&value) if value != UNREAD => value,
+            _ => self.read(chunk, row, scaler),
+        }
+    }
+
+    fn read(&mut self, chunk: &Chunk<'_>, row: usize, scaler: Scaler) -> i64 {
+        let (names, values) = self.properties.of(chunk.columns.json_at(row));
+        for (slot, value) in self.types.iter_mut().skip(row * names.len()).zip(values) {
+            *slot = value.as_ref().map_or(u8::MAX, |value| match value.kind {
+                None | Some(Kind::NullValue(_)) => 0,
+                Some(Kind::StringValue(_)) => 1,
+                Some(Kind::NumberValue(_)) => 2,
+                Some(Kind::BoolValue(_)) => 3,
+                Some(_) => 4,
+            });
+        }
+        let lookup = |name: &str| values.get(names.iter().position(|own| own == name)?)?.as_ref();
+        let own = chunk.columns.values.get(row).copied().filter(|own| !own.is_nan());
+        let value = match self.measure.reader.read(chunk.origin, own, &lookup) {
+            Reading::Value(value) => {
+                let (exact, rounded) =
+                    (value * self.one, (value * self.one + 0.5_f64.copysign(value)) as i64);
+                let is_plain = (exact - rounded as f64).abs() < 0.4 && exact.abs() < 1e14;
+                if is_plain { rounded } else { scaler(value, self.measure.scale).unwrap_or(MISSING) }
             }
-            Some(account) => enrolled(account),
-            None if row.other != 0 => enrolled(row.other).or_else(linked).or(own),
-            None if population.links.is_empty() => own,
-            None => linked().or(own),
+            Reading::Filtered => FILTERED,
+            _ => MISSING,
+        };
+        self.values.get_mut(row).into_iter().for_each(|slot| *slot = value);
+        value
+    }
+}
+
+/// An event with its unit.
+struct Joined {
+    row: usize,
+    found: Match,
+    unit: Unit,
+}
+
+/// A metric that takes events.
+pub struct Listener<'a> {
+    pub metric: &'a MetricPlan,
+    /// Users who enrolled later are left out.
+    pub last_ms: i64,
+    pub meter: Mutex<Meter<'a>>,
+}
+
+/// One experiment's part in a scan.
+pub struct Scan<'a> {
+    pub plan: &'a Plan,
+    pub population: &'a Population,
+    pub listeners: Vec<Listener<'a>>,
+}
+
+/// A measure that reads an event: indexes of its scan, its listener, itself within the metric, and its reader.
+#[derive(Clone, Copy)]
+struct Use {
+    scan: usize,
+    listener: usize,
+    measure: usize,
+    reader: usize,
+}
+
+/// Who reads one event.
+#[derive(Default)]
+struct Route<'a> {
+    /// The distinct definitions.
+    readers: Vec<&'a Measure>,
+    uses: Vec<Use>,
+    needs_json: bool,
+}
+
+fn routes<'a>(scans: &[Scan<'a>]) -> BTreeMap<(&'a str, &'a str), Route<'a>> {
+    let mut routes = BTreeMap::<_, Route<'a>>::new();
+    for (scan, &Scan { plan, ref listeners, .. }) in scans.iter().enumerate() {
+        for (listener, &Listener { metric, ref meter, .. }) in listeners.iter().enumerate() {
+            let meter = meter.lock();
+            for (measure, own) in metric.measures.iter().enumerate().filter(|(at, _)| meter.reads(*at)) {
+                let route =
+                    routes.entry((plan.subject.environment.as_str(), own.event.as_str())).or_default();
+                let is_same = |other: &&Measure| {
+                    other.metric == own.metric && other.has_definition == own.has_definition
+                };
+                let reader = route.readers.iter().position(is_same).unwrap_or(route.readers.len());
+                route.readers.extend((reader == route.readers.len()).then_some(own));
+                route.uses.push(Use { scan, listener, measure, reader });
+                route.needs_json |=
+                    own.reader.names().next().is_some() || !plan.subject.unit_attribute.is_empty();
+            }
         }
     }
+    routes
+}
 
-    /// The day on which the event counts for the unit.
-    #[inline]
-    fn day(
-        &self,
-        measure: &Measure,
-        row: &Row,
-        (unit, found): (&Unit, Match),
-        with_before: bool,
-    ) -> Option<i32> {
-        if row.kind == TIMELESS {
-            return Some(NO_DAY);
+/// Reads the events for all listeners at once: one time, or once for each step of the longest funnel.
+pub fn run(source: &Source, scans: &[Scan<'_>]) -> Result<()> {
+    loop {
+        let routes = routes(scans);
+        if routes.is_empty() {
+            return Ok(());
         }
-        let (minute, span, has_time) =
-            (row.event_time.div_euclid(MINUTE_MS), &self.plan.subject.span, row.kind == 1);
+        let wanted = |key: &Key| {
+            let route = routes.get(&(key.environment.as_str(), key.name.as_str()))?;
+            Some(if route.needs_json { Read::WithJson } else { Read::Numbers })
+        };
+        source.each(Table::Events, &wanted, &|key, columns| {
+            if let Some(route) = routes.get(&(key.environment.as_str(), key.name.as_str())) {
+                // A file's cell that is empty is no 1.
+                let origin = if key.tag == FILE { Origin::Kafka } else { source_of(&key.tag) };
+                deliver(scans, route, &Chunk { origin, columns, rows: columns.rows().collect() });
+            }
+        })?;
+        scans.iter().flat_map(|scan| &scan.listeners).for_each(|own| own.meter.lock().end_round());
+    }
+}
+
+fn deliver(scans: &[Scan<'_>], route: &Route<'_>, chunk: &Chunk<'_>) {
+    let new = |measure| Values::new(measure, chunk.rows.len());
+    let mut shared: Vec<Values<'_>> = route.readers.iter().copied().take(SHARED_READERS).map(new).collect();
+    for uses in route.uses.chunk_by(|a, b| a.scan == b.scan) {
+        let Some(scan) = uses.first().and_then(|own| scans.get(own.scan)) else { continue };
+        let joined = scan.join(chunk);
+        for uses in uses.chunk_by(|a, b| a.listener == b.listener) {
+            let Some(listener) = uses.first().and_then(|own| scan.listeners.get(own.listener)) else {
+                continue;
+            };
+            let read = |own: &Use| {
+                let (hits, tally) = match shared.get_mut(own.reader) {
+                    Some(values) => scan.hits(listener, values, chunk, &joined),
+                    None => scan.hits(listener, &mut new(*route.readers.get(own.reader)?), chunk, &joined),
+                };
+                Some((own.measure, hits, tally))
+            };
+            let found = uses.iter().filter_map(read).collect();
+            listener.meter.lock().take(found);
+        }
+    }
+}
+
+impl Scan<'_> {
+    fn join(&self, chunk: &Chunk<'_>) -> Vec<Joined> {
+        let (attribute, population) = (&self.plan.subject.unit_attribute, self.population);
+        let mut accounts = (!attribute.is_empty()).then(|| Properties::new(vec![format!("#{attribute}")]));
+        let users = || chunk.rows.iter().map(|row| row.user);
+        let (own, links) = (population.units.find_all(users()), population.links.find_all(users()));
+        let mut joined = Vec::with_capacity(chunk.rows.len());
+        for (at, (row, ids)) in chunk.rows.iter().zip(own.into_iter().zip(links)).enumerate() {
+            let account = accounts
+                .as_mut()
+                .and_then(|own| own.of(chunk.columns.json_at(at)).1.first()?.as_ref().and_then(json::hash));
+            let Some(found) = population.find(row, ids, account, self.plan.per_user) else { continue };
+            let unit = population.units.get(found.unit as usize).filter(|unit| unit.segment != LEFT_OUT);
+            joined.extend(unit.map(|unit| Joined { row: at, found, unit: *unit }));
+        }
+        joined
+    }
+
+    /// The day and the minute since the exposure at which the event counts.
+    #[inline]
+    fn age(&self, measure: &Measure, row: &Row, joined: &Joined, with_past: bool) -> Option<(i32, u32)> {
+        if row.kind == TIMELESS {
+            return Some((NO_DAY, 0));
+        }
+        let (subject, unit) = (&self.plan.subject, &joined.unit);
+        let (minute, span, has_time) = (row.event_time.div_euclid(MINUTE_MS), &subject.span, row.kind == 1);
         let age = minute - unit.time_ms.div_euclid(MINUTE_MS);
         if age < 0 {
-            // A link that came after the exposure may depend on the variant.
-            let is_usable = with_before
-                && found.position <= unit.position
-                && row.event_time >= unit.time_ms - PRE_PERIOD_MS;
-            return is_usable.then_some(BEFORE);
+            // Whether a user signs in may depend on the variant, so their past is not read through a link.
+            let is_own = joined.found.is_named || unit.id == row.user || unit.id == row.other;
+            return (with_past && is_own && row.event_time >= unit.time_ms - PRE_PERIOD_MS)
+                .then_some((BEFORE, 0));
         }
         let is_after_start = if has_time {
             row.event_time / 1_000 >= unit.time_ms / 1_000
         } else {
             row.position >= span.opened_position as i64
         };
-        let is_before_end = span.closed_ms == 0
+        let is_before_end = !subject.has_end()
             || row.position < span.closed_position as i64
             || has_time && row.event_time <= span.closed_ms + TICK_MS;
         let counts = is_after_start
             && is_before_end
             && (measure.start_minutes..=measure.window_minutes).contains(&age)
             && minute <= row.time / MINUTE_MS + EARLY_MINUTES;
-        counts.then(|| ((row.event_time - unit.time_ms).max(0) / DAY_MS) as i32)
+        counts.then(|| (((row.event_time - unit.time_ms).max(0) / DAY_MS) as i32, age as u32))
     }
 
-    #[inline]
-    fn scaled(&self, measure: &Measure, one: f64, value: f64) -> Option<f64> {
-        let (exact, rounded) = (value * one, (value * one + 0.5_f64.copysign(value)) as i64 as f64);
-        if (exact - rounded).abs() < 0.4 && rounded.abs() < 1e14 {
-            return Some(rounded);
-        }
-        (self.plan.scaler)(value, measure.scale).map(|scaled| scaled as f64)
-    }
-
-    fn group(
+    fn hits(
         &self,
-        measure: &Measure,
-        (names, read): (&[String], usize),
-        with_before: bool,
-        (key, columns): (&Key, &Columns),
+        listener: &Listener<'_>,
+        values: &mut Values<'_>,
+        chunk: &Chunk<'_>,
+        all: &[Joined],
     ) -> (Vec<Hit>, Tally) {
-        let mut properties = Properties {
-            names,
-            addresses: vec![(0, 0); CACHE_SLOTS],
-            values: vec![None; CACHE_SLOTS * names.len()],
-        };
-        // Lookups and units are fetched in loops of their own, so that the processor waits for many at once.
-        let own: Vec<_> =
-            columns.rows().map(|row| self.population.enrolled.get(&row.user).copied()).collect();
-        let mut matches = Vec::with_capacity(own.len());
-        for (at, (row, own)) in columns.rows().zip(own).enumerate() {
-            let account = (read < names.len())
-                .then(|| properties.of(columns.json_at(at)).last()?.as_ref().and_then(json::hash));
-            matches.push(self.find(&row, own, account.flatten()));
-        }
-        let units: Vec<Option<Unit>> =
-            matches.iter().map(|found| self.population.units.get((*found)?.unit as usize).copied()).collect();
-
-        // A file's cell that is empty is no 1.
-        let origin = if key.tag == FILE { Origin::Kafka } else { source_of(&key.tag) };
-        let assumes =
-            measure.reader.is_plain() && origin == Origin::Api && measure.metric.kind() == MetricKind::Mean;
-        let late_ms = 1_000
-            * Some(measure.metric.late_limit_seconds).filter(|own| *own > 0).unwrap_or(LATE_LIMIT_SECONDS);
-        let (mut hits, mut types, one) = (Vec::with_capacity(units.len()), vec![[0; 5]; read], measure.one());
-        let mut tally = Tally { events: units.len() as u64, ..Tally::default() };
-        for (at, ((row, own), joined)) in
-            columns.rows().zip(&columns.values).zip(units.iter().zip(matches)).enumerate()
-        {
-            let (Some(unit), Some(found)) = joined else { continue };
-            let Some(day) =
-                self.day(measure, &row, (unit, found), with_before).filter(|_| unit.segment != LEFT_OUT)
+        let (plan, measure, with_past) = (self.plan, values.measure, self.plan.uses_past(listener.metric));
+        let assumes = measure.reader.is_plain()
+            && chunk.origin == Origin::Api
+            && measure.metric.kind() == MetricKind::Mean;
+        let late_ms =
+            Some(1_000 * measure.metric.late_limit_seconds).filter(|own| *own > 0).unwrap_or(LATE_MS);
+        let (mut hits, mut types) =
+            (Vec::with_capacity(all.len()), vec![[0; 5]; values.properties.names.len()]);
+        let mut tally = Tally { events: chunk.rows.len() as u64, ..Tally::default() };
+        for joined in all.iter().filter(|own| own.unit.time_ms <= listener.last_ms) {
+            let (&Joined { row: at, found, ref unit }, Some(row)) = (joined, chunk.rows.get(joined.row))
             else {
                 continue;
             };
-            let values = if read == 0 { &[] } else { properties.of(columns.json_at(at)) };
-            let lookup = |name: &str| values.get(names.iter().position(|own| own == name)?)?.as_ref();
-            let reading = measure.reader.read(origin, Some(*own).filter(|own| !own.is_nan()), &lookup);
-            let value = match reading {
-                Reading::Value(value) => self.scaled(measure, one, value),
-                _ => None,
-            };
-            let subject = if self.plan.per_user { found.member } else { Some(found.unit) };
-            hits.extend(subject.zip(value).map(|(unit, value)| Hit {
-                unit,
-                day,
-                value,
-                time_ms: row.event_time,
-            }));
+            let Some((day, age)) = self.age(measure, row, joined, with_past) else { continue };
+            let value = values.at(chunk, at, plan.scaler);
+            let subject = if plan.per_user { found.member } else { Some(found.unit) };
+            if let Some(subject) = subject.filter(|_| value > MISSING) {
+                let &Unit { group, arm, segment, .. } = unit;
+                let (time_ms, row) = (row.event_time, at as u16);
+                hits.push(Hit { value, time_ms, subject, day, age, row, group, arm, segment });
+            }
             if day == BEFORE {
                 continue;
             }
             tally.joined += 1;
-            for (counts, value) in types.iter_mut().zip(values) {
-                let kind = value.as_ref().map(|value| match value.kind {
-                    None | Some(Kind::NullValue(_)) => 0,
-                    Some(Kind::StringValue(_)) => 1,
-                    Some(Kind::NumberValue(_)) => 2,
-                    Some(Kind::BoolValue(_)) => 3,
-                    Some(_) => 4,
-                });
-                kind.and_then(|kind| counts.get_mut(kind)).into_iter().for_each(|count| *count += 1);
+            let kinds = values.types.iter().skip(at * types.len());
+            for (counts, kind) in types.iter_mut().zip(kinds) {
+                counts.get_mut(usize::from(*kind)).into_iter().for_each(|count| *count += 1);
             }
-            if value.is_none() {
-                tally.missing_values += u64::from(reading != Reading::Filtered);
+            if value <= MISSING {
+                tally.missing_values += u64::from(value == MISSING);
                 continue;
             }
             tally.counted += 1;
-            tally.assumed_values += u64::from(assumes && own.is_nan());
+            tally.assumed_values +=
+                u64::from(assumes && chunk.columns.values.get(at).is_some_and(|own| own.is_nan()));
             tally.timeless += u64::from(day == NO_DAY);
             tally.late += u64::from(row.event_time / MINUTE_MS < (row.time - late_ms) / MINUTE_MS);
             tally.waited_too_long += u64::from(
                 row.time + WAIT_MS <= unit.arrival_ms.max(found.arrival_ms)
-                    || row.position < self.plan.subject.span.opened_position as i64,
+                    || row.position < plan.subject.span.opened_position as i64,
             );
             tally.other_receipts +=
-                u64::from(row.detail != 0 && row.detail != i64::from(self.plan.subject.number));
+                u64::from(row.detail != 0 && row.detail != i64::from(plan.subject.number));
         }
-        tally.types = names.iter().cloned().zip(types).collect();
+        tally.types = values.properties.names.iter().cloned().zip(types).collect();
         (hits, tally)
     }
 }

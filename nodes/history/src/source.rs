@@ -15,10 +15,12 @@ use parking_lot::Mutex;
 use crate::Result;
 use crate::entries::{Encoded, FILE, path};
 use crate::erase::Erased;
-use crate::format::{Columns, File, Key, Table};
+use crate::format::{Columns, File, Key, Read, Table, Wanted};
 
 const MAX_THREADS: usize = 8;
 const MAX_NAMED_FILES: usize = 10;
+/// For what a pass holds about users. Each thread also needs a few MB for its file.
+const BUDGET_BYTES: usize = 192 << 20;
 
 /// Reads the history's files. It may block.
 pub trait Files: Send + Sync {
@@ -50,7 +52,10 @@ struct Entry {
     table: Table,
     place: Place,
     bytes: u64,
+    /// When its rows arrived.
     span: (i64, i64),
+    /// The times that its rows may be about.
+    reach: (i64, i64),
 }
 
 pub struct Source {
@@ -60,6 +65,7 @@ pub struct Source {
     /// Event names that the caller's own files replace.
     replaced: BTreeSet<String>,
     failures: Mutex<BTreeMap<usize, String>>,
+    pub(crate) budget: usize,
     pub progress: Arc<Progress>,
 }
 
@@ -67,13 +73,17 @@ impl Source {
     #[must_use]
     pub fn new(files: Arc<dyn Files>, progress: Arc<Progress>) -> Self {
         let (entries, erased, replaced, failures) = Default::default();
-        Self { files, entries, erased, replaced, failures, progress }
+        Self { files, entries, erased, replaced, failures, budget: BUDGET_BYTES, progress }
     }
 
     pub fn add_stored(&mut self, part: &HistoryPart, table: Table) {
         if let Some(&bytes) = part.files.get(table.name()) {
             let place = Place::Stored { root: part.root.clone(), path: path(part, table) };
-            self.entries.push(Entry { table, place, bytes, span: (part.first_ms, part.last_ms) });
+            let reach = match table {
+                Table::Events => (part.min_event_ms, part.max_event_ms),
+                Table::Exposures | Table::Links => (i64::MIN, part.last_ms),
+            };
+            self.entries.push(Entry { table, place, bytes, span: (part.first_ms, part.last_ms), reach });
         }
     }
 
@@ -94,6 +104,7 @@ impl Source {
             bytes: bytes.len() as u64,
             place: Place::Memory(bytes),
             span: (0, 0),
+            reach: (i64::MIN, i64::MAX),
         });
     }
 
@@ -118,30 +129,26 @@ impl Source {
         }
     }
 
-    fn decode(
-        &self,
-        entry: &Entry,
-        wanted: &(dyn Fn(&Key) -> bool + Sync),
-        with_json: bool,
-    ) -> Result<Vec<(Key, Columns)>> {
-        let mut bytes = self.load(entry)?;
-        if !self.erased.is_empty() {
-            bytes = self.erased.rewrite(entry.table, bytes.clone())?.unwrap_or(bytes);
-        }
-        let file = File::open(bytes)?;
-        let is_replaced =
-            |key: &Key| entry.table == Table::Events && key.tag != FILE && self.replaced.contains(&key.name);
-        let groups = file.groups.iter().filter(|group| wanted(&group.key) && !is_replaced(&group.key));
-        groups.map(|group| Ok((group.key.clone(), file.read(group, with_json)?))).collect()
-    }
-
-    /// Calls `take` for each wanted group of a table, from several threads and in any order.
+    /// Calls `take` with the rows of a table's wanted groups, from several threads and in any order.
     pub(crate) fn each(
         &self,
         table: Table,
-        (wanted, with_json): (&(dyn Fn(&Key) -> bool + Sync), bool),
+        wanted: Wanted<'_>,
         take: &(dyn Fn(&Key, &Columns) + Sync),
     ) -> Result<()> {
+        let is_replaced =
+            |key: &Key| table == Table::Events && key.tag != FILE && self.replaced.contains(&key.name);
+        let least = if self.erased.is_empty() { Read::Numbers } else { Read::WithJson };
+        let wanted = |key: &Key| wanted(key).filter(|_| !is_replaced(key)).map(|read| read.max(least));
+        self.each_file(table, &|file| {
+            file.each(&wanted, &mut |key, columns| {
+                let left = (!self.erased.is_empty()).then(|| self.erased.filter(table, key, columns));
+                take(key, left.flatten().as_ref().unwrap_or(columns));
+            })
+        })
+    }
+
+    pub(crate) fn each_file(&self, table: Table, read: &(dyn Fn(&File) -> Result<()> + Sync)) -> Result<()> {
         let next = AtomicUsize::new(0);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let work = |thread: usize| {
@@ -154,15 +161,16 @@ impl Source {
                     continue;
                 }
                 // The checksum does not cover the footer, and the reader may panic on a damaged one.
-                let decoded = catch_unwind(AssertUnwindSafe(|| self.decode(entry, wanted, with_json)));
-                match decoded.unwrap_or_else(|_| Err("is damaged".to_owned())) {
-                    Ok(groups) => groups.iter().for_each(|(key, columns)| take(key, columns)),
-                    Err(cause) => drop(self.failures.lock().insert(at, cause)),
+                let done = catch_unwind(AssertUnwindSafe(|| read(&File::open(self.load(entry)?)?)));
+                if let Err(cause) = done.unwrap_or_else(|_| Err("is damaged".to_owned())) {
+                    self.failures.lock().insert(at, cause);
                 }
-                self.progress.bytes_read.fetch_add(entry.bytes, Relaxed);
+                let so_far = self.progress.bytes_read.fetch_add(entry.bytes, Relaxed) + entry.bytes;
+                self.progress.bytes_total.fetch_max(so_far, Relaxed);
             }
         };
-        let threads = cores.min(MAX_THREADS).min(self.entries.len());
+        let threads =
+            cores.min(MAX_THREADS).min(self.entries.iter().filter(|entry| entry.table == table).count());
         std::thread::scope(|scope| {
             for thread in 1..threads {
                 drop(std::thread::Builder::new().spawn_scoped(scope, move || work(thread)));
@@ -179,8 +187,16 @@ impl Source {
     /// The files that could not be read so far.
     #[must_use]
     pub fn gaps(&self) -> Vec<HistoryGap> {
+        self.gaps_between(i64::MIN, i64::MAX)
+    }
+
+    /// Those of them that may hold rows about a period.
+    pub(crate) fn gaps_between(&self, from_ms: i64, until_ms: i64) -> Vec<HistoryGap> {
         let failures = self.failures.lock();
-        let failed = || failures.iter().filter_map(|(at, cause)| Some((self.entries.get(*at)?, cause)));
+        let failed = || {
+            let all = failures.iter().filter_map(|(at, cause)| Some((self.entries.get(*at)?, cause)));
+            all.filter(|(entry, _)| entry.reach.1 >= from_ms && entry.reach.0 <= until_ms)
+        };
         let gap = |(start, end): (i64, i64), text| HistoryGap {
             start_time: Some(timestamp(start)),
             end_time: Some(timestamp(end)),
@@ -199,7 +215,7 @@ impl Source {
             .map(|(entry, _)| entry.span)
             .reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
         gaps.extend(rest.map(|span| {
-            gap(span, format!("{} more files cannot be read", failures.len() - MAX_NAMED_FILES))
+            gap(span, format!("{} more files cannot be read", failed().count() - MAX_NAMED_FILES))
         }));
         gaps
     }

@@ -1,13 +1,15 @@
 //! Compares a query's result with what the ledger counted, and passes on the ledger's data-quality findings.
 
 use featureops_core::ingest::fixed_point::one;
+use featureops_history::plan::Subject;
 use featureops_history::query::{Answer, note};
 use featureops_proto::v1::QueryResult;
-use featureops_state::ExperimentView;
 use featureops_state::history::WRITER;
+use featureops_state::{ExperimentView, State};
 use featureops_text::format::{count_text, number_text};
 
 use super::Question;
+use super::question::Phase;
 use crate::insights::Material;
 
 /// The findings that bias every metric, not only the primary one.
@@ -21,9 +23,42 @@ const ABOUT_USERS: [&str; 7] = [
     "units_in_two_arms",
 ];
 
+/// The history lacks users if it has fewer than the ledger by this share and this number.
+const MISSING_SHARE: f64 = 0.01;
+const MISSING_USERS: u64 = 10;
+
+/// The log position of the last erasure, or 0.
+fn last_erasure(state: &State) -> u64 {
+    let pending = state.history_header().and_then(|header| header.erasures.last());
+    pending.map_or_else(|| state.history_progress(WRITER).erased_position, |erasure| erasure.position)
+}
+
+/// Says so if the history has clearly fewer of a phase's users than the ledger.
+pub(super) fn missing_users(
+    state: &State,
+    subject: &Subject,
+    phase: &Phase,
+    enrolled: u64,
+) -> Option<String> {
+    // The counts of a phase that has ended may still include users who were erased since.
+    if subject.span.closed_ms != 0 && last_erasure(state) > subject.span.closed_position {
+        return None;
+    }
+    let counted: u64 = phase.inputs.strata.iter().flat_map(|own| &own.arms).map(|arm| arm.units).sum();
+    let missing = counted.saturating_sub(enrolled);
+    (missing >= MISSING_USERS && missing as f64 > MISSING_SHARE * counted as f64).then(|| {
+        format!(
+            "users are missing: the history has {} of the {} that enrolled",
+            count_text(enrolled),
+            count_text(counted)
+        )
+    })
+}
+
 pub(super) fn compare(question: &Question, answer: &Answer, result: &mut QueryResult) {
     let (subject, state) = (&question.plan.subject, &question.state);
-    let id = subject.experiments.first().filter(|_| question.experiment.is_some() && question.is_last_phase);
+    let id =
+        subject.experiments.first().filter(|_| question.phase.as_ref().is_some_and(|phase| phase.is_last));
     let Some(material) = id.and_then(|id| Material::of(state, &subject.environment, id)) else { return };
     let findings = material.findings().into_iter().filter(|finding| ABOUT_USERS.contains(&finding.id));
     result.notes.extend(findings.map(|finding| note(finding.id, finding.text)));
@@ -31,9 +66,9 @@ pub(super) fn compare(question: &Question, answer: &Answer, result: &mut QueryRe
         return;
     }
     let view = material.view();
-    for input in
-        view.metrics.iter().filter(|input| question.plan.metrics.iter().any(|own| own.key == input.metric))
-    {
+    let is_asked =
+        |key: &str| question.plan.metrics.iter().any(|own| own.key == key && own.has_plain_totals());
+    for input in view.metrics.iter().filter(|input| is_asked(&input.metric)) {
         let difference = subject.variants.iter().zip(&view.arms).find_map(|(variant, arm)| {
             let rows = result.rows.iter().filter(|row| row.metric == input.metric && row.variant == *variant);
             let (users, total) =
@@ -53,12 +88,7 @@ pub(super) fn compare(question: &Question, answer: &Answer, result: &mut QueryRe
         result.agrees_with_ledger = Some(result.agrees_with_ledger != Some(false) && difference.is_none());
         if let Some(difference) = difference {
             let mut own = answer.ledger_causes.get(&input.metric).cloned().unwrap_or_default();
-            let pending = state
-                .history_header()
-                .and_then(|header| header.erasures.last().map(|erasure| erasure.position));
-            if pending.unwrap_or_else(|| state.history_progress(WRITER).erased_position)
-                > subject.span.opened_position
-            {
+            if last_erasure(state) > subject.span.opened_position {
                 own.push("a user was erased, and the ledger keeps their amounts in merged sums, or in those of an account or a shared device".to_owned());
             }
             let text = format!("{}: {difference}. {}", input.metric, causes(view, result, own));
@@ -82,7 +112,7 @@ fn causes(view: &ExperimentView, result: &QueryResult, mut causes: Vec<String>) 
     causes.extend(known.into_iter().filter(|(applies, _)| *applies).map(|(_, cause)| cause.to_owned()));
     if causes.is_empty() {
         return "The cause is not known. The ledger differs if events arrive late, wait over 60 seconds for their exposure, or precede \
-                an old exposure by seconds, or if the metric was changed after the end"
+                an old exposure by seconds, if a user's ids were linked after both had events, or if the metric was changed after the end"
             .to_owned();
     }
     format!("Cause: {}", causes.join("; "))

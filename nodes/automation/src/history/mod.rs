@@ -3,6 +3,7 @@
 mod ledger;
 mod question;
 pub mod samples;
+mod sums;
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,14 +23,17 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 pub use question::{OwnEvents, Question};
+pub(crate) use sums::{Failure, Wanted};
 
 const MAX_GAPS: usize = 20;
+/// The buffer is encoded in pieces of about this size.
+const PIECE_BYTES: usize = 4 << 20;
 
 /// A node's access to the history.
 #[non_exhaustive]
 pub struct History {
     pub files: OnceLock<Arc<dyn Files>>,
-    /// One query at a time, because each holds a row for every user.
+    /// One query at a time, because each may take the whole memory budget.
     pub queries: Arc<Semaphore>,
 }
 
@@ -132,9 +136,17 @@ impl History {
                 source.add_stored(&part, Table::Events);
             }
         }
-        let buffered = state.outbox(HISTORY).into_iter().flat_map(|outbox| outbox.entries());
-        let lookup = |number| state.experiment_by_number(number);
-        source.add_buffered(encode_entries(buffered.map(AsRef::as_ref), &lookup).map_err(Status::internal)?);
+        let mut buffered = state.outbox(HISTORY).into_iter().flat_map(|outbox| outbox.entries()).peekable();
+        while buffered.peek().is_some() {
+            let mut bytes = 0;
+            let piece = std::iter::from_fn(|| {
+                let entry = buffered.next_if(|_| bytes < PIECE_BYTES)?;
+                bytes += entry.value.len();
+                Some(entry.as_ref())
+            });
+            let encoded = encode_entries(piece, &|number| state.experiment_by_number(number));
+            source.add_buffered(encoded.map_err(Status::internal)?);
+        }
         source.leave_out(&erased);
         Ok(source)
     }

@@ -8,21 +8,24 @@ use featureops_core::ingest::fixed_point::scaled;
 use featureops_core::ingest::properties::{DEFAULT_KEEP, MAX_SEGMENTS};
 use featureops_core::refusal;
 use featureops_decision::confidence::planned_for_pair;
+use featureops_decision::internal::result::tuned_users;
 use featureops_decision::sample_ratio::{self, Shares};
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
 use featureops_history::audience::{Audience, Segments};
 use featureops_history::entries::encode_own;
 use featureops_history::format::Table;
-use featureops_history::plan::{MetricPlan, PRE_PERIOD_MS, Plan, Subject};
+use featureops_history::plan::{MetricPlan, Plan, Subject};
 use featureops_history::query::{self, Answer, note};
 use featureops_history::source::{Progress, Source};
 use featureops_history::sql::{self, Dialect, Location};
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{
-    Experiment, HistoryGap, Metric, Outcome, QueryExperimentRequest, QueryResult, Segment,
+    DecisionInputs, Experiment, HistoryGap, Metric, Outcome, QueryExperimentRequest, QueryResult, QueryRow,
+    Segment,
 };
 use featureops_proto::{Collection, Name, id_of, timestamp, unix_ms};
 use featureops_state::State;
+use featureops_state::history::HISTORY;
 use tonic::Status;
 
 use super::{History, gaps, ledger, parts, unavailable};
@@ -31,9 +34,8 @@ const MAX_METRICS: usize = 16;
 const MAX_OWN_EVENTS: usize = 5_000_000;
 const MAX_OWN_BYTES: usize = 256 << 20;
 const MAX_OWN_NAMES: usize = 1_000;
-/// Events and exposures may arrive this much later than they happened, and a little earlier.
+/// Events and exposures may arrive this much later than they happened.
 const LATE_MS: i64 = 72 * 3_600_000;
-const EARLY_MS: i64 = 6 * 60_000;
 
 /// Events that a caller brings, as files in memory.
 #[derive(Default)]
@@ -117,19 +119,24 @@ pub struct Question {
     pub(super) request: QueryExperimentRequest,
     pub(super) plan: Plan,
     /// Absent for a holdout.
-    pub(super) experiment: Option<Experiment>,
-    pub(super) is_last_phase: bool,
-    phase: u32,
+    pub(super) phase: Option<Phase>,
     own: OwnEvents,
     /// Names among `own` that no metric reads.
     unread_events: Vec<String>,
 }
 
-fn of_experiment(
-    state: &State,
-    name: Name<'_>,
-    phase: u32,
-) -> Result<(Subject, Experiment, u32, bool), Status> {
+/// One phase of an experiment.
+pub(super) struct Phase {
+    pub experiment: Experiment,
+    /// From 1.
+    pub number: u32,
+    pub is_last: bool,
+    /// As of its end, or of now.
+    pub inputs: DecisionInputs,
+}
+
+/// `phase` counts from 1, and 0 is the last one.
+pub(super) fn of_experiment(state: &State, name: Name<'_>, phase: u32) -> Result<(Subject, Phase), Status> {
     let view = state.experiment_view(name.environment, name.id);
     let view = view.ok_or_else(|| {
         refusal::not_found("name", &Name::format(name.environment, Collection::Experiments, name.id))
@@ -143,17 +150,40 @@ fn of_experiment(
             last => refusal::invalid("phase", phase, format!("does not exist; the last one is {last}")),
         });
     };
-    let earlier = state.earlier_phases(experiment.number);
-    let inputs = earlier.get(number - 1).and_then(|own| own.inputs.as_ref()).filter(|_| number < spans.len());
-    subject.allocation_versions = inputs.unwrap_or(&view.inputs).allocation_version;
+    let (earlier, is_last) = (state.earlier_phases(experiment.number), number == spans.len());
+    let inputs = earlier.get(number - 1).filter(|_| !is_last).and_then(|own| own.inputs.clone());
+    let inputs = inputs.unwrap_or(view.inputs);
+    (subject.environment, subject.now_ms) = (name.environment.to_owned(), state.log_time_ms());
+    subject.allocation_versions = inputs.allocation_version;
+    subject.runs = state.result_inputs(experiment.number, span.id).map(|own| own.runs).unwrap_or_default();
     (subject.phase, subject.span, subject.number) = (span.id, span.generation, experiment.number);
     (subject.has_earlier_phase, subject.learns) =
         (number > 1, experiment.policy() != featureops_proto::v1::experiment::Policy::Fixed);
     subject.experiments = vec![name.id.to_owned()];
     subject.variants = experiment.arms.iter().map(|arm| arm.variant.clone()).collect();
+    subject.covariates = experiment.covariates.iter().map(|own| own.attribute.clone()).collect();
     subject.unit_attribute.clone_from(&experiment.unit_attribute);
-    subject.planned_users = planned_for_pair(experiment.planned_units, experiment.arms.len());
-    Ok((subject, experiment, number as u32, number == spans.len()))
+    subject.planned_users = planned_for_pair(tuned_users(&inputs), experiment.arms.len());
+    Ok((subject, Phase { experiment, number: number as u32, is_last, inputs }))
+}
+
+pub(super) fn new_plan(subject: Subject, metrics: Vec<MetricPlan>) -> Plan {
+    Plan::new(subject, metrics, |value, scale| scaled(value, scale).ok())
+}
+
+fn check_caps(request: &QueryExperimentRequest) -> Result<(), Status> {
+    match (request.cap, request.cap_quantile) {
+        (Some(cap), Some(_)) => {
+            Err(refusal::invalid("cap", cap, "cannot be combined with cap_quantile; choose one"))
+        }
+        (Some(cap), _) if !(cap.is_finite() && cap > 0.0) => {
+            Err(refusal::invalid("cap", cap, "must be a number above 0"))
+        }
+        (_, Some(level)) if !(0.5..1.0).contains(&level) => {
+            Err(refusal::invalid("cap_quantile", level, "must be at least 0.5 and below 1, such as 0.99"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn of_holdout(state: &State, name: Name<'_>) -> Result<Subject, Status> {
@@ -174,6 +204,7 @@ fn of_holdout(state: &State, name: Name<'_>) -> Result<Subject, Status> {
     let mut subject = Subject::default();
     subject.experiments =
         experiments.iter().map(|own| id_of(&own.name, Collection::Experiments).to_owned()).collect();
+    (subject.environment, subject.now_ms) = (name.environment.to_owned(), state.log_time_ms());
     subject.holdout = name.id.to_owned();
     subject.variants = vec!["held-out".to_owned(), "others".to_owned()];
     subject.span.opened_ms = start_ms;
@@ -201,22 +232,18 @@ impl Question {
         own: OwnEvents,
     ) -> Result<Self, Status> {
         let environment = Self::environment(&request)?;
-        let (mut subject, experiment, phase, is_last_phase) =
-            match Name::parse(&request.name, Collection::Experiments) {
-                Ok(name) => of_experiment(&state, name, request.phase)
-                    .map(|(subject, own, phase, is_last)| (subject, Some(own), phase, is_last))?,
-                Err(_) => (
-                    of_holdout(
-                        &state,
-                        Name::parse(&request.name, Collection::Holdouts)
-                            .map_err(refusal::bad_name("name"))?,
-                    )?,
-                    None,
-                    0,
-                    false,
-                ),
-            };
-        (subject.environment, subject.now_ms) = (environment.to_owned(), state.log_time_ms());
+        let (mut subject, phase) = match Name::parse(&request.name, Collection::Experiments) {
+            Ok(name) => {
+                of_experiment(&state, name, request.phase).map(|(subject, own)| (subject, Some(own)))?
+            }
+            Err(_) => {
+                let name =
+                    Name::parse(&request.name, Collection::Holdouts).map_err(refusal::bad_name("name"))?;
+                (of_holdout(&state, name)?, None)
+            }
+        };
+        subject.after_stop = request.after_stop;
+        let experiment = phase.as_ref().map(|phase| &phase.experiment);
         let mut keys = request.metrics.clone();
         keys.extend(
             experiment.iter().filter(|_| request.metrics.is_empty()).map(|own| own.primary_metric.clone()),
@@ -226,9 +253,7 @@ impl Question {
         if !(1..=MAX_METRICS).contains(&keys.len()) {
             return Err(refusal::invalid("metrics", keys.len(), "name 1 to 16 metrics with --metric"));
         }
-        if request.cap.is_some_and(|cap| !(cap.is_finite() && cap > 0.0)) {
-            return Err(refusal::invalid("cap", request.cap.unwrap_or_default(), "must be a number above 0"));
-        }
+        check_caps(&request)?;
         if request.per_user && subject.unit_attribute.is_empty() {
             return Err(refusal::invalid(
                 "per_user",
@@ -252,6 +277,9 @@ impl Question {
             let mut plan = MetricPlan::new(&metric, (&request.event_filter, request.cap), &find)
                 .map_err(|error| refusal::invalid("metrics", key, error))?;
             plan.key.clone_from(key);
+            if let Some(level) = request.cap_quantile {
+                plan.cap_at_quantile(level).map_err(|error| refusal::invalid("metrics", key, error))?;
+            }
             Ok(plan)
         };
         let metrics = keys.iter().map(plan_of).collect::<Result<Vec<_>, Status>>()?;
@@ -272,10 +300,10 @@ impl Question {
         let segments = KnownSegments { state: &state, key, subject: &subject, kept };
         let audience =
             Audience::new(&request.filter, &request.exclude_segments, &segments).map_err(unavailable)?;
-        let mut plan = Plan::new(subject, metrics, |value, scale| scaled(value, scale).ok());
+        let mut plan = new_plan(subject, metrics);
         (plan.audience, plan.by) = (audience, request.by.clone());
         (plan.per_user, plan.complete_windows) = (request.per_user, request.complete_windows);
-        Ok(Self { state, request, plan, experiment, is_last_phase, phase, own, unread_events })
+        Ok(Self { state, request, plan, phase, own, unread_events })
     }
 
     #[must_use]
@@ -290,15 +318,13 @@ impl Question {
             .or((!self.own.is_empty()).then_some("a query with events of your own runs only on the node"))
     }
 
-    /// The times of the events that may count.
-    fn period(&self) -> (i64, i64) {
-        let subject = &self.plan.subject;
-        (subject.span.opened_ms - LATE_MS - PRE_PERIOD_MS, subject.end_ms() + EARLY_MS)
+    fn phase_number(&self) -> u32 {
+        self.phase.as_ref().map_or(0, |phase| phase.number)
     }
 
     pub(super) fn open(&self, history: &History, progress: Arc<Progress>) -> Result<Source, Status> {
-        let mut source =
-            history.open(&self.state, self.plan.subject.span.opened_ms, self.period(), progress)?;
+        let subject = &self.plan.subject;
+        let mut source = history.open(&self.state, subject.span.opened_ms, subject.period(), progress)?;
         for file in &self.own.files {
             source.add_own(file.clone(), self.own.names.iter().cloned());
         }
@@ -352,6 +378,16 @@ impl Question {
         Ok((statements.collect(), Vec::from_iter(gap)))
     }
 
+    /// The users in an engine's rows and those who may be in no file yet, if the rows are about everyone.
+    #[must_use]
+    pub fn enrolled_at_most(&self, rows: &[QueryRow]) -> Option<u64> {
+        let is_everyone = self.plan.audience.is_everyone() && !self.plan.complete_windows;
+        let metric = self.plan.metrics.iter().find(|metric| is_everyone && metric.has_plain_totals())?;
+        let users: u64 =
+            rows.iter().filter(|row| row.metric == metric.key).map(|row| u64::from(row.users)).sum();
+        Some(users + self.state.outbox(HISTORY).map_or(0, |outbox| outbox.records()))
+    }
+
     /// A result that holds only SQL.
     #[must_use]
     pub fn printed(&self, sql: String, more: Vec<HistoryGap>) -> QueryResult {
@@ -361,7 +397,7 @@ impl Question {
             sql,
             complete: gaps.is_empty(),
             gaps,
-            phase: self.phase,
+            phase: self.phase_number(),
             exploratory: self.is_exploratory(),
             ..QueryResult::default()
         }
@@ -370,7 +406,7 @@ impl Question {
     fn is_exploratory(&self) -> bool {
         let request = &self.request;
         let is_declared = |key: &String| {
-            self.experiment.as_ref().is_some_and(|own| {
+            self.phase.as_ref().map(|phase| &phase.experiment).is_some_and(|own| {
                 own.primary_metric == *key
                     || own.secondary_metrics.contains(key)
                     || own.guardrails.iter().any(|guardrail| guardrail.metric == *key)
@@ -386,7 +422,8 @@ impl Question {
         let request = &self.request;
         self.plan.audience.is_everyone()
             && request.event_filter.is_empty()
-            && request.cap.is_none()
+            && request.cap.or(request.cap_quantile).is_none()
+            && !(request.after_stop && self.plan.subject.span.closed_ms != 0)
             && self.own.is_empty()
     }
 
@@ -397,18 +434,25 @@ impl Question {
     pub fn finish(&self, mut answer: Answer, engine: &str) -> Result<QueryResult, Status> {
         let mut result = std::mem::take(&mut answer.result);
         result.gaps.splice(..0, self.gaps());
+        if let Some((phase, enrolled)) =
+            self.phase.as_ref().zip(answer.enrolled).filter(|_| result.gaps.is_empty())
+        {
+            let text = ledger::missing_users(&self.state, &self.plan.subject, phase, enrolled);
+            result.gaps.extend(text.map(|text| HistoryGap { text, ..HistoryGap::default() }));
+        }
         if let Some(gap) =
             result.gaps.first().filter(|_| result.rows.is_empty() && self.plan.audience.is_everyone())
         {
             return Err(unavailable(format!("the history has no user of this experiment; {}", gap.text)));
         }
         (result.name, result.engine, result.phase) =
-            (self.request.name.clone(), engine.to_owned(), self.phase);
+            (self.request.name.clone(), engine.to_owned(), self.phase_number());
         (result.complete, result.exploratory) = (result.gaps.is_empty(), self.is_exploratory());
         if result.rows.is_empty() {
             result.notes.push(note("no_users", "no user has enrolled, or none is left after the filters"));
         }
-        if self.plan.subject.allocation_versions > 1 {
+        let Subject { runs, allocation_versions, .. } = &self.plan.subject;
+        if runs.len() > 1 || runs.is_empty() && *allocation_versions > 1 {
             let text = "the weights changed, so lifts compare users who enrolled under the same weights, and may differ from the ratio of the means; \
                         a quantile's lift is not adjusted in this way";
             result.notes.push(note("reallocated", text));

@@ -1,21 +1,21 @@
 //! The same query as SQL over the history's files. It returns only sums, one row for each segment, variant and stratum.
 
+mod answer;
 mod dialect;
 
 use featureops_evaluation::events::VALUE;
-use featureops_proto::v1::QueryRow;
 use featureops_proto::v1::metric::Kind;
-use serde::Deserialize;
 
+pub use answer::analyze;
+use answer::ladder;
 pub use dialect::Dialect;
 use dialect::{Property, joined};
 
+use crate::MINUTE_MS;
 use crate::audience::Rule;
-use crate::measure::repeats;
+use crate::grouping::Cohorts;
 use crate::plan::{EARLY_MINUTES, Measure, MetricPlan, PRE_PERIOD_MS, Plan, Shape, TICK_MS};
-use crate::population::{ALL, NONE};
-use crate::summary::{Cells, Form, Sums};
-use crate::{MINUTE_MS, Result};
+use crate::selection::{ALL, NONE};
 
 /// Where the files are, and whether there are any of each table. Both engines fail on a pattern that matches nothing.
 #[derive(Debug, Clone, Default)]
@@ -25,18 +25,21 @@ pub struct Location {
     pub has_links: bool,
 }
 
-/// Rising levels around a quantile's own, dense near it. The ends of its interval are interpolated between them.
-fn ladder(level: f64) -> Vec<f64> {
-    let offsets = (0..16).map(|step| 0.99 * level.min(1.0 - level) / 1.5_f64.powi(step));
-    let (below, above) =
-        (offsets.clone().map(|offset| level - offset), offsets.rev().map(|offset| level + offset));
-    below.chain([level]).chain(above).collect()
+/// Whether a step is the same as the one before.
+fn repeats(steps: &[Measure], at: usize) -> bool {
+    at.checked_sub(1)
+        .and_then(|before| steps.get(before))
+        .zip(steps.get(at))
+        .is_some_and(|(before, own)| before.key == own.key)
 }
 
-fn interpolate(levels: &[f64], values: &[f64], wanted: f64) -> Option<f64> {
-    let at = levels.partition_point(|level| *level < wanted).clamp(1, levels.len() - 1);
-    let (from, to, low, high) = (levels.get(at - 1)?, levels.get(at)?, values.get(at - 1)?, values.get(at)?);
-    Some(low + (high - low) * (wanted - from) / (to - from))
+/// Whether one event may fit two steps, other than a step and its repetitions.
+fn has_rival_steps(metric: &MetricPlan) -> bool {
+    let steps = &metric.measures;
+    let has_rival = |(at, own): (usize, &Measure)| {
+        !repeats(steps, at) && steps.iter().take(at).any(|earlier| earlier.event == own.event)
+    };
+    metric.shape == Shape::Funnel && steps.iter().enumerate().any(has_rival)
 }
 
 /// Why a plan has no SQL, if it has none.
@@ -48,7 +51,11 @@ pub fn obstacle(plan: &Plan) -> Option<&'static str> {
     let measures = plan.metrics.iter().flat_map(|metric| &metric.measures);
     let compares_text = measures.flat_map(|measure| &measure.metric.filter).any(has_bound)
         || plan.audience.rules.iter().any(|rule| rule.any_condition(has_bound));
+    let has_cap_quantile = plan.metrics.iter().any(|metric| metric.cap_quantiles() != [None; 2]);
+    let has_rivals = plan.metrics.iter().any(has_rival_steps);
     holdout
+        .or(has_cap_quantile.then_some("a cap at a quantile is computed only on the node"))
+        .or(has_rivals.then_some("a funnel with different steps on one event runs only on the node"))
         .or(plan.per_user.then_some("a query per user runs only on the node"))
         .or(compares_text.then_some("a query that compares versions or dates runs only on the node"))
 }
@@ -74,7 +81,7 @@ pub fn statement(dialect: Dialect, location: &Location, plan: &Plan, metric: &Me
         writer.tables.iter().map(|(name, body)| format!("{name} as (\n  {body}\n)")).collect();
     format!(
         "with {}\nselect {} as metric, segment, variant, stratum, count(*) as users, {mean} as mean,\n  sum(y) as sum_y, sum(y * y) as sum_yy, \
-         sum(x) as sum_x, sum(x * x) as sum_xx, sum(x * y) as sum_xy{more}\nfrom per_unit\ngroup by segment, variant, stratum\norder by segment, variant, stratum{}",
+         sum(x) as sum_x, sum(x * x) as sum_xx, sum(x * y) as sum_xy, min(y) as min_y{more}\nfrom per_unit\ngroup by segment, variant, stratum\norder by segment, variant, stratum{}",
         tables.join(", "),
         dialect.literal(&metric.key),
         dialect.pick("", "\nsettings join_use_nulls = 1")
@@ -97,30 +104,27 @@ impl Writer<'_> {
         )
     }
 
-    /// `identities` says which unit an id stands for between two log positions.
+    /// `identities` says which unit a linked id stands for.
     fn identities(&mut self) {
         let dialect = self.dialect;
-        let first = dialect.pick("arg_min", "argMin");
+        let (first, last) = dialect.pick(("arg_min", "arg_max"), ("argMin", "argMax"));
+        let (time, arrival) = (dialect.milliseconds("event_time"), dialect.milliseconds("time"));
         self.add("enrolled", format!(
-            "select unit_hash as unit, {first}(variant, log_position) as arm, min(log_position) as position,\n  \
-             {first}({}, log_position) as start_ms, {first}(allocation_version, log_position) as version,\n  \
-             {first}(attributes, case when attributes = '{{}}' then {} else log_position end) as traits\n  {}\n  group by unit_hash",
-            dialect.milliseconds("event_time"), i64::MAX, self.of_phase("exposures")
+            "select unit_hash as unit, {first}(variant, {time}) as arm, min({time}) as start_ms,\n  \
+             {first}({arrival}, {time}) as known_ms, {first}(allocation_version, {time}) as version,\n  \
+             {first}(attributes, case when attributes = '{{}}' then {} else {time} end) as traits\n  {}\n  group by unit_hash",
+            i64::MAX, self.of_phase("exposures")
         ));
-        if !self.location.has_links {
-            return;
+        if self.location.has_links {
+            self.add(
+                "identities",
+                format!(
+                    "select user_hash as id, {last}(unit_hash, log_position) as target {}\n  \
+                 and unit_hash in (select unit from enrolled) group by user_hash",
+                    self.of_phase("links")
+                ),
+            );
         }
-        let order = "partition by id order by since, is_link";
-        let next = dialect.pick(
-            format!("lead(since, 1, {}) over ({order})", i64::MAX),
-            format!("leadInFrame(assumeNotNull(since), 1, toInt64({})) over ({order} rows between current row and 1 following)", i64::MAX),
-        );
-        self.add("identities", format!(
-            "select id, target, since, case when row_number() over ({order}) = 1 then 0 else since end as valid_from,\n  {next} as valid_to\n  \
-             from (select unit as id, unit as target, position as since, 0 as is_link from enrolled\n  \
-             union all select user_hash as id, unit_hash as target, log_position as since, 1 as is_link {}) as ids",
-            self.of_phase("links")
-        ));
     }
 
     fn rule(&self, rule: &Rule) -> String {
@@ -138,7 +142,7 @@ impl Writer<'_> {
                 ids.sort_unstable();
                 let list = joined(ids.into_iter().map(i64::to_string), ",", "");
                 if self.location.has_links {
-                    format!("(unit in (select target from identities where id in {list}))")
+                    format!("(unit in {list} or unit in (select target from identities where id in {list}))")
                 } else {
                     format!("(unit in {list})")
                 }
@@ -154,15 +158,26 @@ impl Writer<'_> {
                 format!("coalesce({}, '{NONE}')", Property { dialect, column: "traits", name }.as_label())
             }
         };
-        let stratum = dialect.divide("greatest(version - 1, 0)", plan.subject.versions_per_stratum());
-        let complete = plan
-            .complete_windows
-            .then(|| format!("start_ms <= {}", metric.complete_before_ms(&plan.subject)));
-        let kept =
-            joined(plan.audience.rules.iter().map(|rule| self.rule(rule)).chain(complete), "and", "true");
+        let stratum = match Cohorts::of_query(plan) {
+            Cohorts::Versions { each, last } => {
+                format!("least({}, {last})", dialect.divide("greatest(version - 1, 0)", each))
+            }
+            Cohorts::Runs(runs) if runs.len() == 1 => "0".to_owned(),
+            Cohorts::Runs(runs) => {
+                let time = "least(greatest(known_ms, start_ms), start_ms + 999)";
+                let cases = runs
+                    .iter()
+                    .skip(1)
+                    .rev()
+                    .map(|run| format!("when {time} >= {} then {}", run.start_ms, run.cohort));
+                format!("case {} else 0 end", Vec::from_iter(cases).join("\n  "))
+            }
+        };
+        let last_ms = Some(plan.last_enrollment_ms(metric)).filter(|ms| *ms != i64::MAX);
+        let rules = plan.audience.rules.iter().map(|rule| self.rule(rule));
+        let kept = joined(rules.chain(last_ms.map(|ms| format!("start_ms <= {ms}"))), "and", "true");
         self.add("units", format!(
-            "select unit, arm, position, start_ms, least({stratum}, {}) as layer, {segment} as label\n  from enrolled where {kept}",
-            plan.subject.strata() - 1
+            "select unit, arm, start_ms, traits, {stratum} as layer, {segment} as label\n  from enrolled where {kept}"
         ));
     }
 
@@ -202,38 +217,42 @@ impl Writer<'_> {
             ""
         }
         .to_owned();
-        let (mut user, mut since, mut in_force) = ("e.user_hash", "0".to_owned(), "");
+        let mut user = "e.user_hash";
         if self.location.has_links {
             joins.push_str("\n  left join identities as i on i.id = e.user_hash");
-            (user, since) = ("i.target", format!("case when {named} is null then i.since else 0 end"));
-            in_force =
-                "\n  and (i.id is null or (e.log_position >= i.valid_from and e.log_position < i.valid_to))";
+            user = "i.target, e.user_hash";
         }
         let filter = joined(
             measure.metric.filter.iter().map(|own| property(&own.attribute).condition(own)),
             "and",
             "true",
         );
-        self.add(format!("events{at}"), format!(
-            "select coalesce({named}, {user}) as owner, {since} as linked, {} as amount, e.has_time as timed,\n  \
+        self.add(
+            format!("events{at}"),
+            format!(
+                "select coalesce({named}, {user}) as owner, coalesce({named}, e.user_hash) as own_id,\n  \
+             {} as amount, e.has_time as timed,\n  \
              {} as event_ms, {} as arrival_ms, e.log_position as arrived\n  from {} as e{joins}\n  \
-             where e.environment = {} and e.event = {} and {filter}{in_force}",
-            self.value(measure), dialect.milliseconds("e.event_time"), dialect.milliseconds("e.time"),
-            dialect.files(&self.location.root, "events"), dialect.literal(&subject.environment), dialect.literal(&measure.event)
-        ));
+             where e.environment = {} and e.event = {} and {filter}",
+                self.value(measure),
+                dialect.milliseconds("e.event_time"),
+                dialect.milliseconds("e.time"),
+                dialect.files(&self.location.root, "events"),
+                dialect.literal(&subject.environment),
+                dialect.literal(&measure.event)
+            ),
+        );
         let (span, minute) = (&subject.span, |number| dialect.divide(number, MINUTE_MS));
         let age = format!("{} - {}", minute("event_ms"), minute("start_ms"));
-        let before_end = match span.closed_ms {
-            0 => String::new(),
-            end_ms => format!(
-                "\n  and (arrived < {} or (timed = 1 and event_ms <= {}))",
-                span.closed_position,
-                end_ms + TICK_MS
-            ),
+        let before_end = if subject.has_end() {
+            let (position, end_ms) = (span.closed_position, span.closed_ms + TICK_MS);
+            format!("\n  and (arrived < {position} or (timed = 1 and event_ms <= {end_ms}))")
+        } else {
+            String::new()
         };
         self.add(format!("hits{at}"), format!(
             "select owner, amount, event_ms, label as own_label, arm as own_arm, {age} >= 0 as is_after\n  from events{at} join units on unit = owner\n  \
-             where amount is not null and (({age} < 0 and event_ms >= start_ms - {PRE_PERIOD_MS} and linked <= position)\n  \
+             where amount is not null and (({age} < 0 and event_ms >= start_ms - {PRE_PERIOD_MS} and own_id = unit)\n  \
              or ({age} between {} and {} and {} <= {} + {EARLY_MINUTES}\n  \
              and ((timed = 1 and {} >= {}) or (timed = 0 and arrived >= {})){before_end}))",
             measure.start_minutes, measure.window_minutes, minute("event_ms"), minute("arrival_ms"),
@@ -242,30 +261,36 @@ impl Writer<'_> {
     }
 
     /// Adds `per_unit`. Returns the expression of the mean, and further columns.
-    fn values(&mut self, metric: &MetricPlan) -> (&'static str, &'static str) {
+    fn values(&mut self, metric: &MetricPlan) -> (&'static str, String) {
         const MEAN: (&str, &str) = ("sum(y) / count(*)", "");
         const RATIO: (&str, &str) = ("sum(y) / nullif(sum(x), 0)", "");
-        let dialect = self.dialect;
+        let (dialect, uses_past) = (self.dialect, self.plan.uses_past(metric));
         let finished = |measure: &Measure, total: &str| match (measure.is_proportion(), measure.cap) {
             (true, _) => format!("least(coalesce({total}, 0), 1)"),
-            (_, Some(cap)) => format!("least(coalesce({total}, 0), {cap:e})"),
+            (_, Some(cap)) => format!("greatest(least(coalesce({total}, 0), {cap:e}), -{cap:e})"),
             (_, None) => format!("coalesce({total}, 0)"),
         };
+        let past = |value: String| if uses_past { value } else { "0".to_owned() };
         let totals = |at: usize| {
             format!(
                 "\n  left join (select owner, sum(case when is_after then amount end) as total, count(case when is_after then 1 end) as hits,\n  \
-                 sum(case when not is_after then amount end) as past from hits{at} group by owner) as t{at} on t{at}.owner = u.unit"
+                 sum(case when not is_after then amount end) as past, count(case when not is_after then 1 end) as past_hits\n  \
+                 from hits{at} group by owner) as t{at} on t{at}.owner = u.unit"
             )
         };
-        let mut more = "";
-        let (y, x, joins, result) = match (metric.shape, metric.measures.as_slice()) {
+        let (mut more, mut further) = ("", Vec::new());
+        let (y, x, joins, (mean, last)) = match (metric.shape, metric.measures.as_slice()) {
             (Shape::Ratio, [above, below]) => {
+                further.extend([finished(above, "t0.past"), finished(below, "t1.past")].map(past));
                 (finished(above, "t0.total"), finished(below, "t1.total"), totals(0) + &totals(1), RATIO)
             }
             (Shape::EventMean, [own]) => {
+                further.extend([finished(own, "t0.past"), "coalesce(t0.past_hits, 0)".to_owned()].map(past));
                 (finished(own, "t0.total"), "coalesce(t0.hits, 0)".to_owned(), totals(0), RATIO)
             }
-            (Shape::Total, [own]) => (finished(own, "t0.total"), finished(own, "t0.past"), totals(0), MEAN),
+            (Shape::Total, [own]) => {
+                (finished(own, "t0.total"), past(finished(own, "t0.past")), totals(0), MEAN)
+            }
             (Shape::Quantile(level), _) => {
                 let levels =
                     ladder(level).iter().map(|own| format!("{own:.8}")).collect::<Vec<_>>().join(", ");
@@ -298,96 +323,53 @@ impl Writer<'_> {
                 )
             }
             (_, steps) => {
-                for at in 0..steps.len() {
-                    let (join, order) = match at.checked_sub(1) {
-                        None => (String::new(), String::new()),
-                        Some(before) => (
-                            format!(" join step{before} as s on s.who = h.owner"),
-                            format!(
-                                " and h.event_ms {} s.reached_ms",
-                                if repeats(steps, at) { ">" } else { ">=" }
-                            ),
-                        ),
-                    };
-                    self.add(format!("step{at}"), format!(
-                        "select h.owner as who, min(h.event_ms) as reached_ms from hits{at} as h{join}\n  where h.is_after and h.amount <> 0{order} group by h.owner"
-                    ));
-                }
+                (0..steps.len()).for_each(|at| self.step(steps, at));
                 let joins =
                     format!("\n  left join step{} as s on s.who = u.unit", steps.len().saturating_sub(1));
                 ("case when s.who is null then 0 else 1 end".to_owned(), "0".to_owned(), joins, MEAN)
             }
         };
-        let (y, x) = (dialect.double(&y), dialect.double(&x));
-        self.add("per_unit", format!("select u.label as segment, u.arm as variant, u.layer as stratum, {y} as y, {x} as x{more}\n  from units as u{joins}"));
-        result
-    }
-}
-
-/// A row of a statement's result.
-#[derive(Deserialize)]
-struct Returned {
-    segment: String,
-    variant: String,
-    stratum: usize,
-    users: f64,
-    mean: Option<f64>,
-    sum_y: f64,
-    sum_yy: f64,
-    sum_x: f64,
-    sum_xx: f64,
-    sum_xy: f64,
-    ladder: Option<Vec<f64>>,
-}
-
-/// Analyzes a statement's result, given as one JSON object for each line.
-///
-/// # Errors
-/// The text is no such result.
-pub fn analyze(plan: &Plan, metric: &MetricPlan, lines: &str) -> Result<Vec<QueryRow>> {
-    let parse =
-        |line| serde_json::from_str::<Returned>(line).map_err(|_| format!("unexpected answer: {line:.300}"));
-    let returned = lines.lines().map(parse).collect::<Result<Vec<_>>>()?;
-    let mut rows = Vec::new();
-    for segment in returned.chunk_by(|a, b| a.segment == b.segment) {
-        let mut cells = Cells::new(&plan.subject, 1);
-        let arm_of =
-            |row: &Returned| plan.subject.variants.iter().position(|variant| *variant == row.variant);
-        for row in segment {
-            let sums = Sums {
-                n: row.users,
-                y: row.sum_y,
-                yy: row.sum_yy,
-                x: row.sum_x,
-                xx: row.sum_xx,
-                xy: row.sum_xy,
-            };
-            arm_of(row)
-                .and_then(|arm| cells.at(0, arm, row.stratum))
-                .into_iter()
-                .for_each(|cell| cell.merge(&sums));
+        let declared =
+            self.plan.covariates(metric).iter().map(|name| Property { dialect, column: "u.traits", name });
+        further.extend(declared.map(|own| format!("coalesce({}, 0)", own.as_value())));
+        let (mut names, mut columns, mut sums) =
+            (vec!["y".to_owned(), "x".to_owned()], String::new(), Vec::new());
+        for (at, value) in further.iter().enumerate() {
+            names.push(format!("z{at}"));
+            columns += &format!(",\n  {} as z{at}", dialect.double(value));
+            sums.push(format!("sum(z{at})"));
+            sums.extend(names.iter().map(|other| format!("sum(z{at} * {other})")));
         }
-        let label = segment.first().map(|row| row.segment.clone()).unwrap_or_default();
-        let template = QueryRow { metric: metric.key.clone(), segment: label, ..QueryRow::default() };
-        rows.extend(match metric.shape {
-            Shape::Quantile(level) => {
-                let at = |arm: usize, wanted: f64| {
-                    let row = segment.iter().find(|row| arm_of(row) == Some(arm))?;
-                    if wanted == level {
-                        row.mean
-                    } else {
-                        interpolate(&ladder(level), row.ladder.as_ref()?, wanted)
-                    }
-                };
-                cells.quantile_rows(0, level, &|arm, wanted| at(arm, wanted).unwrap_or(0.0), &template)
-            }
-            Shape::Ratio | Shape::EventMean => cells.rows(0, Form::Ratio, &template),
-            shape => {
-                let is_proportion =
-                    shape == Shape::Funnel || metric.measures.iter().all(Measure::is_proportion);
-                cells.rows(0, Form::Total { is_proportion }, &template)
-            }
-        });
+        let (y, x) = (dialect.double(&y), dialect.double(&x));
+        self.add("per_unit", format!("select u.label as segment, u.arm as variant, u.layer as stratum, {y} as y, {x} as x{columns}{more}\n  from units as u{joins}"));
+        (
+            mean,
+            if sums.is_empty() {
+                last.to_owned()
+            } else {
+                format!(",\n  [{}] as more_sums{last}", sums.join(", "))
+            },
+        )
     }
-    Ok(rows)
+
+    /// `stepN` holds who took a step, and when. A repeated step needs a later one of the user's numbered events.
+    fn step(&mut self, steps: &[Measure], at: usize) {
+        let (join, order) = match at.checked_sub(1) {
+            None => (String::new(), ""),
+            Some(before) => (
+                format!(" join step{before} as s on s.who = h.owner"),
+                if repeats(steps, at) {
+                    " where h.nth > s.reached_nth"
+                } else {
+                    " where h.event_ms >= s.reached_ms"
+                },
+            ),
+        };
+        let is_numbered = repeats(steps, at) || repeats(steps, at + 1);
+        let nth = if is_numbered { "row_number() over (partition by owner order by event_ms)" } else { "0" };
+        self.add(format!("step{at}"), format!(
+            "select h.owner as who, min(h.event_ms) as reached_ms, min(h.nth) as reached_nth\n  \
+             from (select owner, event_ms, {nth} as nth from hits{at} where is_after and amount <> 0) as h{join}{order}\n  group by h.owner"
+        ));
+    }
 }

@@ -51,6 +51,7 @@ pub async fn run(host: &Host, question: &Question) -> Result<QueryResult, Status
         answer.result.rows.extend(analyze(question.plan(), metric, &lines).map_err(failed)?);
     }
     answer.result.gaps = gaps;
+    answer.enrolled = question.enrolled_at_most(&answer.result.rows);
     let text = "ClickHouse returns only sums. For days, funnel steps, and checks of files and properties, add --local";
     answer.result.notes.push(note("engine", text));
     question.finish(answer, "clickhouse")

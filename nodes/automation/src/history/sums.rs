@@ -1,0 +1,143 @@
+//! The sums that judge experiments, for all that are due at once.
+
+use std::sync::Arc;
+
+use featureops_evaluation::UnitKey;
+use featureops_history::internal::{self, Scorecard, Summed};
+use featureops_history::plan::{MetricPlan, Subject};
+use featureops_history::source::Progress;
+use featureops_proto::v1::result_metric::Role;
+use featureops_proto::v1::{MetricSums, ResultMetric};
+use featureops_proto::{Collection, Name};
+use featureops_state::State;
+
+use super::question::{Phase, new_plan, of_experiment};
+use super::{History, gaps, ledger};
+
+/// A phase of an experiment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    pub number: u32,
+    pub generation: u32,
+    /// Only the guardrails, followed beyond the stop.
+    pub after_stop: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// A file cannot be read now, or the work was cancelled.
+    Unreadable(String),
+    /// The history will never have the whole phase, or the phase is too large for it.
+    Gap(String),
+}
+
+/// What turns a scorecard's sums into the answer.
+struct Asked {
+    phase: Phase,
+    /// Each with the reason why it is not in the scorecard's plan, if it is not.
+    metrics: Vec<(ResultMetric, Option<String>)>,
+}
+
+fn prepare(state: &State, wanted: Wanted) -> Result<(Scorecard, Asked), Failure> {
+    let unknown = || Failure::Gap("the experiment no longer has this phase".to_owned());
+    let experiment = state.experiment_by_number(wanted.number).ok_or_else(unknown)?;
+    let name = Name::parse(&experiment.name, Collection::Experiments).map_err(|_| unknown())?;
+    let at = state.phase_spans(wanted.number).iter().position(|span| span.id == wanted.generation);
+    let (mut subject, phase) =
+        of_experiment(state, name, at.ok_or_else(unknown)? as u32 + 1).map_err(|_| unknown())?;
+    subject.after_stop = wanted.after_stop;
+    if state.history_header().is_none() {
+        return Err(Failure::Gap("the history is off".to_owned()));
+    }
+    if let Some(gap) = gaps(state, subject.span.opened_ms, subject.end_ms()).into_iter().next() {
+        return Err(Failure::Gap(gap.text));
+    }
+    let mut listed = state.result_inputs(wanted.number, wanted.generation).ok_or_else(unknown)?.metrics;
+    let followed_minutes = listed.iter().flat_map(|own| [own.start_minutes, own.window_minutes]).collect();
+    listed.retain(|own| !wanted.after_stop || own.role() == Role::Guardrail);
+    let (mut plans, mut metrics) = (Vec::new(), Vec::new());
+    for metric in listed {
+        let find = |key: &str| state.metric(&subject.environment, key);
+        let definition = find(&metric.metric).ok_or_else(|| "its definition was deleted".to_owned());
+        let plan = definition.and_then(|own| MetricPlan::new(&own, (&[], None), &find));
+        metrics.push((metric, plan.map(|plan| plans.push(plan)).err()));
+    }
+    let optimizer = phase.inputs.optimizer.as_ref();
+    let limit_seconds = optimizer.and_then(|own| own.follow_up.as_ref()?.limit_seconds);
+    let scorecard = Scorecard {
+        plan: new_plan(subject, plans),
+        has_primary: metrics.first().is_some_and(|(own, why)| own.role() == Role::Primary && why.is_none()),
+        followed_minutes,
+        limit_minutes: limit_seconds.map(|seconds| u32::try_from(seconds / 60).unwrap_or(0)),
+        confirmation_ms: optimizer.and_then(|own| Some(own.confirmation.as_ref()?.start_ms)),
+    };
+    Ok((scorecard, Asked { phase, metrics }))
+}
+
+fn finish(
+    state: &State,
+    subject: &Subject,
+    asked: Asked,
+    summed: Summed,
+) -> Result<Vec<MetricSums>, Failure> {
+    if let Some(file) = summed.unreadable.into_iter().next() {
+        return Err(Failure::Unreadable(file.text));
+    }
+    if let Some(text) = ledger::missing_users(state, subject, &asked.phase, summed.enrolled) {
+        return Err(Failure::Gap(text));
+    }
+    let mut computed = summed.metrics.into_iter();
+    let sums = |(metric, unavailable): (ResultMetric, Option<String>)| {
+        let sums = match unavailable {
+            Some(unavailable) => MetricSums { unavailable, ..MetricSums::default() },
+            None => computed.next().unwrap_or_default(),
+        };
+        MetricSums { metric: Some(metric), ..sums }
+    };
+    Ok(asked.metrics.into_iter().map(sums).collect())
+}
+
+impl History {
+    /// For each phase, the sums of its scorecard's metrics in their order. It blocks.
+    pub(crate) fn sums(
+        &self,
+        state: &State,
+        _key: &UnitKey,
+        wanted: &[Wanted],
+        progress: Arc<Progress>,
+    ) -> Vec<Result<Vec<MetricSums>, Failure>> {
+        let mut scorecards = Vec::new();
+        let add = |wanted: &Wanted| {
+            let (scorecard, asked) = prepare(state, *wanted)?;
+            scorecards.push(scorecard);
+            Ok(asked)
+        };
+        let asked: Vec<Result<Asked, Failure>> = wanted.iter().map(add).collect();
+        let mut found = match self.scan(state, &scorecards, progress) {
+            Ok(found) => scorecards.iter().zip(found),
+            Err(failure) => return asked.into_iter().map(|own| own.and(Err(failure.clone()))).collect(),
+        };
+        let answer = |asked: Result<Asked, Failure>| {
+            let asked = asked?;
+            let (scorecard, summed) =
+                found.next().ok_or_else(|| Failure::Unreadable("it was not read".to_owned()))?;
+            finish(state, &scorecard.plan.subject, asked, summed.map_err(Failure::Gap)?)
+        };
+        asked.into_iter().map(answer).collect()
+    }
+
+    fn scan(
+        &self,
+        state: &State,
+        scorecards: &[Scorecard],
+        progress: Arc<Progress>,
+    ) -> Result<Vec<Result<Summed, String>>, Failure> {
+        let subjects = || scorecards.iter().map(|own| &own.plan.subject);
+        let start_ms = subjects().map(|subject| subject.span.opened_ms).min();
+        let period = subjects().map(Subject::period).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+        let Some((start_ms, period)) = start_ms.zip(period) else { return Ok(Vec::new()) };
+        let source = self.open(state, start_ms, period, progress);
+        let source = source.map_err(|status| Failure::Unreadable(status.message().to_owned()))?;
+        internal::sums(&source, scorecards).map_err(Failure::Unreadable)
+    }
+}

@@ -1,0 +1,98 @@
+//! The sums that judge experiments. Not a stable interface.
+
+use featureops_proto::AGE_BIN_MINUTES;
+use featureops_proto::v1::{HistoryGap, MetricSums};
+use featureops_text::format::plural;
+
+use crate::figures::Figures;
+use crate::grouping::Grouping;
+use crate::job::{Job, Purpose};
+use crate::plan::{MetricPlan, Plan};
+use crate::source::Source;
+use crate::{Result, passes};
+
+/// For the encoded sums of one experiment, roughly.
+const MAX_BYTES: usize = 300_000;
+/// A metric is computed if at most one of this many events lacks a property that it reads, as oversized events do.
+const EVENTS_PER_LOSS: u64 = 1_000;
+
+/// An experiment's phase with the metrics of its result.
+pub struct Scorecard {
+    pub plan: Plan,
+    /// The first metric is the primary one.
+    pub has_primary: bool,
+    /// Lengths of follow-up that the groups must tell apart.
+    pub followed_minutes: Vec<u32>,
+    /// The explicit minimum duration.
+    pub limit_minutes: Option<u32>,
+    /// When the confirmation phase began.
+    pub confirmation_ms: Option<i64>,
+}
+
+#[derive(Debug, PartialEq)]
+pub struct Summed {
+    /// In the order of the plan's metrics.
+    pub metrics: Vec<MetricSums>,
+    pub enrolled: u64,
+    /// Files that it needs and that cannot be read.
+    pub unreadable: Vec<HistoryGap>,
+}
+
+/// Replaces the memory that a pass may hold about users.
+pub fn set_budget(source: &mut Source, bytes: usize) {
+    source.budget = bytes;
+}
+
+impl Scorecard {
+    fn job(&self) -> Job<'_> {
+        let (plan, limit_minutes) = (&self.plan, self.limit_minutes.map_or(i64::MAX, i64::from));
+        let cell_bytes = |metric: &MetricPlan| {
+            let columns =
+                metric.outcomes() * (1 + usize::from(plan.uses_past(metric))) + plan.covariates(metric).len();
+            24 + 4 * columns * (columns + 3)
+        };
+        let variant_bytes = plan.metrics.iter().map(cell_bytes).sum::<usize>() + 8 * AGE_BIN_MINUTES.len();
+        let most = MAX_BYTES / (variant_bytes * plan.subject.variants.len().max(1) + 16 * plan.metrics.len());
+        let mut needed: Vec<u32> = self.followed_minutes.iter().copied().chain(self.limit_minutes).collect();
+        needed.sort_unstable();
+        needed.dedup();
+        let mut job = Job::new(plan, Purpose::Result { has_primary: self.has_primary, limit_minutes });
+        job.grouping = Grouping::of_result(plan, &needed, self.confirmation_ms, most);
+        job
+    }
+}
+
+fn of_metric(job: &Job<'_>, metric: &MetricPlan, figures: &Figures) -> MetricSums {
+    let lost = figures.tallies.iter().find_map(|tally| {
+        let mut not_kept = tally.types.iter().map(|(name, [not_kept, ..])| (name, *not_kept));
+        not_kept.find(|(_, events)| events * EVENTS_PER_LOSS > tally.joined)
+    });
+    let Some((name, events)) = lost else { return figures.sums(job, metric, 0) };
+    MetricSums {
+        metric: Some(metric.describe(false)),
+        unavailable: format!("the history did not keep the property '{name}' of {}", plural(events, "event")),
+        ..MetricSums::default()
+    }
+}
+
+/// The sums of all scorecards, which share their passes over the files. One that does not fit in memory gets an error.
+///
+/// # Errors
+/// The work was cancelled.
+pub fn sums(source: &Source, scorecards: &[Scorecard]) -> Result<Vec<Result<Summed>>> {
+    let mut jobs: Vec<Job<'_>> = scorecards.iter().map(Scorecard::job).collect();
+    passes::run(source, &mut jobs)?;
+    let finish = |job: Job<'_>| {
+        if job.is_too_large {
+            return Err(
+                "the experiment has too many users for the memory budget of the history's queries".to_owned()
+            );
+        }
+        let (from_ms, until_ms) = job.plan.subject.period();
+        let metrics =
+            job.plan.metrics.iter().zip(&job.figures).map(|(metric, own)| of_metric(&job, metric, own));
+        let (enrolled, unreadable) = (job.selection.enrolled(), source.gaps_between(from_ms, until_ms));
+        Ok(Summed { metrics: metrics.collect(), enrolled, unreadable })
+    };
+    Ok(jobs.into_iter().map(finish).collect())
+}

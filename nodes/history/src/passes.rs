@@ -1,0 +1,134 @@
+//! Runs jobs within the memory budget. Small ones share their passes over the files. A large one reads them once for each part
+//! of the hash space.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::Result;
+use crate::format::Table;
+use crate::job::{Job, Stage};
+use crate::population::{self, Directory, Population};
+use crate::scan;
+use crate::sorted::Part;
+use crate::source::Source;
+
+const STAGES: [Stage; 3] = [Stage::Survey, Stage::Sketch, Stage::Sum];
+const MAX_PARTS: u64 = 1 << 10;
+const TOO_LARGE: &str = "the query has too many users, or too many in one account, for a node's memory budget for queries; \
+                             run it with --sql, or set up ClickHouse with 'featureops history set --clickhouse'";
+
+/// Leaves slack for attributes, and for parts of unequal size.
+fn planned(bytes: usize) -> usize {
+    (bytes - bytes / 5).max(1)
+}
+
+/// # Errors
+/// The job does not fit, names an attribute that no user has, or was cancelled.
+pub fn run_one<'a>(source: &Source, mut job: Job<'a>) -> Result<Job<'a>> {
+    run(source, std::slice::from_mut(&mut job))?;
+    if job.is_too_large {
+        return Err(TOO_LARGE.to_owned());
+    }
+    job.selection.check(job.plan).map(|()| job)
+}
+
+/// # Errors
+/// The query was cancelled.
+pub fn run(source: &Source, mut jobs: &mut [Job<'_>]) -> Result<()> {
+    let users = source.bytes(Table::Exposures) + source.bytes(Table::Links);
+    let pass_bytes = |job: &Job<'_>| users + job.event_passes() * source.bytes(Table::Events);
+    let pass_bytes = jobs.iter().map(pass_bytes).max().unwrap_or(0);
+    source.progress.bytes_total.store(users + pass_bytes, Relaxed);
+    let sizes = population::count(source, &Vec::from_iter(jobs.iter().map(|job| &job.plan.subject)))?;
+    jobs.iter_mut().zip(sizes).for_each(|(job, rows)| job.expect(rows));
+    let (cost, room) = (|job: &Job<'_>| job.user_bytes() + job.sketch_bytes(), planned(source.budget));
+    let passes = jobs.iter().map(cost).sum::<usize>().div_ceil(room).max(1) as u64;
+    source.progress.bytes_total.store(users + passes * pass_bytes, Relaxed);
+    while !jobs.is_empty() {
+        let mut bytes = 0;
+        let fitting = jobs.iter().take_while(|job| {
+            bytes += cost(job);
+            bytes <= room
+        });
+        let (count, batch) = (fitting.count().max(1), std::mem::take(&mut jobs));
+        let (batch, rest) = batch.split_at_mut(count);
+        run_together(source, batch)?;
+        jobs = rest;
+    }
+    source.progress.bytes_total.store(source.progress.bytes_read.load(Relaxed), Relaxed);
+    Ok(())
+}
+
+/// The budget without what the jobs' sketches may take.
+fn room_for_users(source: &Source, jobs: &[Job<'_>]) -> usize {
+    source.budget - jobs.iter().map(Job::sketch_bytes).sum::<usize>().min(source.budget / 4 * 3)
+}
+
+fn run_together(source: &Source, jobs: &mut [Job<'_>]) -> Result<()> {
+    let (room, expected) = (room_for_users(source, jobs), jobs.iter().map(Job::user_bytes).sum::<usize>());
+    let mut populations = None;
+    if let Some(spare) = room.checked_sub(expected) {
+        let (spare, directory) = (spare / jobs.len().max(1), Directory::default());
+        let orders = jobs.iter_mut().map(|job| {
+            let room = job.user_bytes() + spare;
+            job.order(Part::WHOLE, &directory, room)
+        });
+        populations = population::load(source, orders.collect())?;
+    }
+    let Some(mut populations) = populations else {
+        if let [job] = jobs {
+            return run_in_parts(source, job);
+        }
+        let (first, second) = jobs.split_at_mut(jobs.len() / 2);
+        return run_together(source, first).and_then(|()| run_together(source, second));
+    };
+    for stage in STAGES {
+        let mut due: Vec<_> =
+            jobs.iter_mut().zip(&mut populations).filter(|(job, _)| job.needs(stage)).collect();
+        due.iter_mut().for_each(|(job, _)| job.begin(stage));
+        read(source, stage, &mut due)?;
+        due.iter_mut().for_each(|(job, _)| job.end(stage));
+    }
+    Ok(())
+}
+
+fn run_in_parts(source: &Source, job: &mut Job<'_>) -> Result<()> {
+    let room = room_for_users(source, std::slice::from_ref(job));
+    let most = room / 4 * 3 / size_of::<i64>();
+    let Some(directory) = population::directory(source, &job.plan.subject, job.rows().units, most)? else {
+        job.is_too_large = true;
+        return Ok(());
+    };
+    let room = room.saturating_sub(size_of_val(directory.as_slice()));
+    let mut parts = (job.user_bytes().div_ceil(planned(room)) as u64).clamp(2, MAX_PARTS);
+    for stage in STAGES {
+        let mut next = Some(0_u64).filter(|_| job.needs(stage));
+        if next.is_none() {
+            continue;
+        }
+        job.begin(stage);
+        while let Some(first) = next {
+            let part = Part { first, last: first.saturating_add(u64::MAX / parts) };
+            let loaded = population::load(source, vec![job.order(part, &directory, room)])?;
+            if let Some(mut population) = loaded.and_then(|mut all| all.pop()) {
+                read(source, stage, &mut [(&mut *job, &mut population)])?;
+                next = part.last.checked_add(1);
+            } else if parts < MAX_PARTS {
+                parts *= 2;
+            } else {
+                job.is_too_large = true;
+                return Ok(());
+            }
+        }
+        job.end(stage);
+    }
+    Ok(())
+}
+
+/// One stage on one part of each job.
+fn read(source: &Source, stage: Stage, due: &mut [(&mut Job<'_>, &mut Population)]) -> Result<()> {
+    let mut scans: Vec<_> = due.iter_mut().map(|(job, population)| job.scan(stage, population)).collect();
+    scans.retain(|scan| !scan.population.units.is_empty());
+    scan::run(source, &scans)?;
+    scans.into_iter().flat_map(|scan| scan.listeners).for_each(|own| own.meter.into_inner().finish());
+    Ok(())
+}

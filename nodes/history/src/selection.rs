@@ -1,0 +1,131 @@
+//! Applies a query's audience and breakdown to each part of its population.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::plan::Plan;
+use crate::population::Population;
+use crate::{Result, json};
+
+pub const ALL: &str = "all";
+pub const NONE: &str = "(none)";
+const OTHER: &str = "(other)";
+pub const MAX_SEGMENTS: usize = 100;
+/// Users come in the order of their hashes, so a label that is not among the first so many is rare.
+const MAX_LABELS: usize = 10_000;
+/// The segment of a unit that the query leaves out.
+pub const LEFT_OUT: u8 = u8::MAX;
+
+pub struct Selection {
+    /// The labels, of which the last may stand for all others.
+    pub segments: Vec<String>,
+    /// Users by variant: those in the audience, and the rest.
+    pub kept: Vec<u64>,
+    pub gone: Vec<u64>,
+    labels: BTreeMap<Box<str>, u64>,
+    has_more_labels: bool,
+    /// The attributes that some user has.
+    seen: BTreeSet<String>,
+}
+
+impl Selection {
+    pub fn new(plan: &Plan) -> Self {
+        let (none, segments) = (vec![0; plan.subject.variants.len()], vec![ALL.to_owned()]);
+        let (labels, has_more_labels, seen) = Default::default();
+        Self { segments, kept: none.clone(), gone: none, labels, has_more_labels, seen }
+    }
+
+    pub fn enrolled(&self) -> u64 {
+        self.kept.iter().chain(&self.gone).sum()
+    }
+
+    /// Leaves out the units that are not in the audience. Returns the label of each object of attributes.
+    fn filter(&mut self, plan: &Plan, population: &mut Population) -> Vec<Box<str>> {
+        if plan.audience.is_everyone() && plan.by.is_empty() {
+            return Vec::new();
+        }
+        let Population { units, links, attributes: objects, .. } = population;
+        let links = links.iter().filter(|_| !plan.audience.is_everyone());
+        let mut linked: Vec<(u32, i64)> = links.filter_map(|link| Some((link.unit?, link.id))).collect();
+        linked.sort_unstable();
+        let mut order: Vec<(u32, u32)> = units.iter().map(|unit| unit.attributes).zip(0..).collect();
+        order.sort_unstable();
+        let (mut labels, mut ids) = (vec![Box::default(); objects.len()], Vec::new());
+        for same in order.chunk_by(|a, b| a.0 == b.0) {
+            let object = same.first().map_or(0, |(object, _)| *object as usize);
+            let attributes = objects.get(object).map(|json| json::all(json)).unwrap_or_default();
+            self.seen.extend(attributes.keys().filter(|name| !name.starts_with('#')).cloned());
+            let label = attributes.get(&plan.by).and_then(json::label);
+            labels.get_mut(object).into_iter().for_each(|own| *own = label.as_deref().unwrap_or(NONE).into());
+            for &(_, at) in same {
+                let Some(unit) = units.get_mut(at as usize) else { continue };
+                let own = linked.iter().skip(linked.partition_point(|own| own.0 < at));
+                ids.clear();
+                ids.extend(own.take_while(|own| own.0 == at).map(|own| own.1).chain([unit.key]));
+                let is_kept = plan.audience.rules.iter().all(|rule| rule.holds(&attributes, &ids));
+                unit.segment = if is_kept { 0 } else { LEFT_OUT };
+            }
+        }
+        if plan.by.is_empty() { Vec::new() } else { labels }
+    }
+
+    /// Counts the labels. All parts must be surveyed before [`Self::choose_segments`].
+    pub fn survey(&mut self, plan: &Plan, population: &mut Population) {
+        let labels = self.filter(plan, population);
+        let kept = population.units.iter().filter(|unit| unit.segment != LEFT_OUT);
+        for label in kept.filter_map(|unit| labels.get(unit.attributes as usize)) {
+            if let Some(users) = self.labels.get_mut(label) {
+                *users += 1;
+            } else if self.labels.len() < MAX_LABELS {
+                self.labels.insert(label.clone(), 1);
+            } else {
+                self.has_more_labels = true;
+            }
+        }
+    }
+
+    /// Gives the most common labels a segment each.
+    pub fn choose_segments(&mut self) {
+        let mut labels = Vec::from_iter(std::mem::take(&mut self.labels));
+        if labels.is_empty() {
+            return;
+        }
+        labels.sort_by_key(|(_, users)| std::cmp::Reverse(*users));
+        self.has_more_labels |= labels.len() > MAX_SEGMENTS;
+        self.segments = labels.into_iter().take(MAX_SEGMENTS).map(|(label, _)| label.into()).collect();
+        self.segments.sort();
+        self.segments.extend(self.has_more_labels.then(|| OTHER.to_owned()));
+    }
+
+    /// Sets each unit's segment.
+    pub fn assign(&mut self, plan: &Plan, population: &mut Population) {
+        let named = self.segments.len() - usize::from(self.has_more_labels);
+        let labels = self.filter(plan, population);
+        let segment = |label: Box<str>| self.segments.iter().take(named).position(|own| **own == *label);
+        let segments: Vec<u8> =
+            labels.into_iter().map(|label| segment(label).unwrap_or(named) as u8).collect();
+        for unit in population.units.iter_mut().filter(|unit| unit.segment != LEFT_OUT) {
+            unit.segment = segments.get(unit.attributes as usize).copied().unwrap_or(0);
+        }
+    }
+
+    pub fn count(&mut self, population: &Population) {
+        for unit in population.units.iter() {
+            let users = if unit.segment == LEFT_OUT { &mut self.gone } else { &mut self.kept };
+            users.get_mut(usize::from(unit.arm)).into_iter().for_each(|users| *users += 1);
+        }
+    }
+
+    /// Fails if the plan names an attribute that no user has.
+    pub fn check(&self, plan: &Plan) -> Result<()> {
+        let mut asked = plan.audience.attributes.iter().chain([&plan.by]).filter(|name| !name.is_empty());
+        let Some(missing) = asked.find(|name| self.enrolled() > 0 && !self.seen.contains(*name)) else {
+            return Ok(());
+        };
+        let have = Vec::from_iter(self.seen.iter().map(String::as_str)).join(", ");
+        Err(format!(
+            "no exposure has the user attribute '{missing:.128}' (they have: {}). If evaluations send it, keep it from now on \
+             with 'featureops history set --keep'. To filter by an event's property, use --event-where",
+            if have.is_empty() { "none" } else { &have }
+        ))
+    }
+}
