@@ -1,6 +1,7 @@
 """The history through crashes, erasures, damage and limits."""
 
 import random
+import shutil
 import threading
 import time
 from pathlib import Path
@@ -60,6 +61,51 @@ class Storage(NodeTest):
             result = self.node.query()
             self.assertFalse(result.get("complete") or result.get("agreesWithLedger"))
             self.assertIn(path.name, gaps(result))
+
+    def test_an_erasure_waits_for_a_missing_file(self) -> None:
+        node, (path,) = self.node, self.node.files("events")
+        user_hash, away = node.read("unit hash u")["units"][0]["userHash"], path.rename(Path(node.folder, "away"))
+        node.run("unit erase --key u")
+        wait_for("the problem", lambda: f"{path.name} is missing" in node.read("history status").get("problem", ""))
+        self.assertEqual(node.read("history status")["pendingErasures"], "1")
+        away.rename(path)
+        self.assertEqual(totals(node.query()), [(0, 0), (1, 1)])
+        node.run("history flush")
+        self.assertEqual((self.rows(f"user_hash = {user_hash}"), self.rows()), (0, 2))
+
+    def test_an_empty_file_stands_for_one_that_is_lost(self) -> None:
+        (path,) = self.node.files("events")
+        path.write_bytes(b"")
+        self.node.run("unit erase --key u")
+        self.node.run("history flush")
+        self.assertIn(path.name, gaps(self.node.query()))
+
+    def test_a_restore_is_a_named_gap(self) -> None:
+        node, data = self.node, Path(self.node.folder, "data")
+        node.run(f"backup create {node.folder}/one.fobackup --with-unit-key")
+        node.send([exposure("w", "a")], [event(ORDER, "w")])
+        node.run("history flush")
+        address, process = node.nodes[1]
+        process.kill()
+        process.wait()
+        old = data.rename(data.with_name("old"))
+        node.run(f"restore {node.folder}/one.fobackup --data {data}")
+        shutil.copytree(old / "history", data / "history")
+        node.start(address)
+        result = node.query()
+        self.assertEqual((totals(result), result.get("complete", False)), ([(1, 1), (1, 1)], False))
+        self.assertIn("restored from a backup", gaps(result))
+        node.start_experiment("--primary-metric orders", key="later")
+        node.send([exposure("u", "a", experiment="later")])
+        self.assertTrue(node.query(key="later")["complete"])
+
+    def test_fewer_users_than_the_ledger_has_are_a_gap(self) -> None:
+        node, (first,) = self.node, self.node.files("exposures")
+        node.send([exposure(f"user-{n}", "a") for n in range(50)])
+        node.run("history flush")
+        (second,) = set(node.files("exposures")) - {first}
+        shutil.copy(first, second)
+        self.assertIn("the history has 2 of the 52", gaps(node.query()))
 
     def test_an_unwritable_folder_stops_nothing_else(self):
         node, folder = self.node, Path(self.node.folder, "data/history/events")

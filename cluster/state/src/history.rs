@@ -191,6 +191,16 @@ impl State {
         spans.filter(had_users).collect()
     }
 
+    /// Notes in a restored state that the history lacks everything from the backup's time to now.
+    #[doc(hidden)]
+    pub fn add_restore_gap(&mut self, now_ms: i64) {
+        let (time_ms, is_recording) = (self.log_time_ms(), self.records_history());
+        if let Some(outbox) = self.store.outboxes.get_mut(HISTORY).filter(|_| is_recording) {
+            let (kind, end_ms, value) = (Kind::Gap.into(), now_ms.max(time_ms), b"restore".to_vec());
+            outbox.append(OutboxEntry { kind, time_ms, end_ms, value, ..OutboxEntry::default() });
+        }
+    }
+
     pub(crate) fn history_phase(&self, number: u32) -> u32 {
         let phased = self.experiments.get(&number).filter(|record| has_phases(record));
         phased.map_or(1, |record| record.generations.len() as u32)

@@ -90,6 +90,7 @@ pub async fn restore_with(
         position,
     };
     state.restore_as(&restoration).map_err(|refusal| refusal.message)?;
+    state.add_restore_gap(environment.clock.unix_ms());
     state.check().map_err(|violation| format!("the restored state is inconsistent: {violation}"))?;
     let encoded = state.encode();
     let tokens = state.token_records().count();

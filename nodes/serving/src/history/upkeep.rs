@@ -10,6 +10,7 @@ use featureops_core::store;
 use featureops_history::entries::{part_id, path};
 use featureops_history::erase::Erased;
 use featureops_history::format::Table;
+use featureops_history::source::Files as _;
 use featureops_proto::log::{HistoryErasure, HistoryPart, HistoryProgress};
 use featureops_state::State;
 use featureops_state::history::{HISTORY, MAX_PARTS, WRITER};
@@ -20,11 +21,13 @@ use super::{POLL_INTERVAL, in_background, lacks_url, may_run, save, settings};
 use crate::host::Host;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Each attempt at an erasure reads every file, so the pause grows to this many intervals.
+const MAX_RETRY_INTERVALS: u32 = 24;
 /// Retention is checked when the files or the settings change, and this often.
 const CHECK_INTERVAL_MS: i64 = 3_600_000;
 
 pub(super) async fn run(host: Arc<Host>) {
-    let mut checked = None;
+    let (mut checked, mut failures) = (None, 0);
     loop {
         supervisor::sleep(POLL_INTERVAL * 2).await;
         if !may_run(&host) {
@@ -52,8 +55,10 @@ pub(super) async fn run(host: Arc<Host>) {
             tracing::warn!(error = progress.error, "the event history cannot be maintained");
         }
         let is_saved = progress == before || save(&host, WRITER, &progress, "").await.is_ok();
-        if !is_saved || !progress.error.is_empty() {
-            supervisor::sleep(RETRY_INTERVAL).await;
+        failures =
+            if is_saved && progress.error.is_empty() { 0 } else { MAX_RETRY_INTERVALS.min(failures + 1) };
+        if failures > 0 {
+            supervisor::sleep(RETRY_INTERVAL * failures).await;
         }
     }
 }
@@ -129,27 +134,33 @@ async fn erase(
             let _ = erased.follow_links(&asked, links);
         }
     }
-    let (erased, mut damaged) = (Arc::new(erased), None);
-    // Links come last, because a repeated attempt finds the users' devices in them.
+    let (erased, mut unreadable) = (Arc::new(erased), None);
     for table in Table::ALL {
+        // Links come last and wait for the rest, because a repeated attempt finds the users' devices in them.
+        if table == Table::Links && unreadable.is_some() {
+            break;
+        }
         for part in with(table) {
             let (destination, path, erased) =
                 (host.history_store.open(&part.root)?, path(part, table), Arc::clone(&erased));
-            let Some(bytes) = destination.get(&path).await? else { continue };
-            match in_background(host, move || erased.rewrite(table, bytes))
-                .await
-                .and_then(|rewritten| rewritten)
-            {
+            let rewritten = match destination.get(&path).await? {
+                // The file may exist elsewhere, and come back with the user in it.
+                None => Err("is missing".to_owned()),
+                Some(bytes) if bytes.is_empty() => Ok(None),
+                Some(bytes) => in_background(host, move || erased.rewrite(table, bytes)).await.flatten(),
+            };
+            match rewritten {
                 Ok(Some(rewritten)) => destination.put(&path, rewritten.into()).await?,
                 Ok(None) => {}
-                Err(error) => {
-                    damaged = Some(format!(
-                        "an erasure cannot finish: {path} {error}; put back a copy of it, or delete it"
-                    ))
-                }
+                Err(cause) => unreadable = unreadable.or(Some((part, path, cause))),
             }
         }
-        damaged.take().map_or(Ok(()), Err)?;
+    }
+    if let Some((part, path, cause)) = unreadable {
+        return Err(format!(
+            "an erasure cannot finish: {}/{path} {cause}; put back a copy of it, or an empty file if it is lost for good",
+            host.history_store.location(&part.root)
+        ));
     }
     progress.erased_position = position;
     Ok(())
