@@ -151,7 +151,9 @@ class Queries(unittest.TestCase):
     def test_a_cap_at_a_quantile(self) -> None:
         body = {"name": "environments/production/experiments/test", "capQuantile": 0.9}
         revenue = self.revenue()
-        self.assert_means(self.node.call("HistoryService/QueryExperiment", body), revenue.clip(upper=revenue.quantile(0.9)))
+        self.assert_means(
+            self.node.call("HistoryService/QueryExperiment", body), revenue.clip(upper=revenue.quantile(0.9))
+        )
         for change, cause in (({"sql": "DUCKDB"}, "only on the node"), ({"capQuantile": 1}, "below 1")):
             status, answer = self.node.post("/featureops.v1.HistoryService/QueryExperiment", body | change)
             self.assertEqual(status // 100, 4)
