@@ -162,6 +162,7 @@ impl State {
     fn weight_run(&self, number: u32) -> Option<WeightRun> {
         let (record, ledger) = (self.experiments.get(&number)?, self.ledgers.get(&number));
         Some(WeightRun {
+            allocation_version: record.allocation_version,
             start_ms: self.clock.now_ms(),
             earlier_users: ledger.map_or(0, |own| own.rows.saturating_add(own.thinned)),
             weights_basis_points: weights_of(&record.runs, record.definition.as_ref()?.arms.len()),

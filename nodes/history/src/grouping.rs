@@ -10,6 +10,8 @@ use crate::format::Row;
 use crate::plan::{Plan, Shape, Subject};
 use crate::selection::MAX_SEGMENTS;
 
+/// An exposure's time may be this much too early: it has whole seconds, and a node that stamps it allows for delays.
+pub const STAMP_SLACK_MS: i64 = 5_000;
 const MAX_COHORTS: usize = 64;
 /// Cohorts are not merged below this.
 const MIN_COHORTS: usize = 4;
@@ -29,6 +31,8 @@ pub struct Group {
 #[derive(Debug, Clone)]
 pub struct Run {
     pub start_ms: i64,
+    /// The allocation's first version in it.
+    pub version: i64,
     /// The index of its first run.
     pub cohort: u32,
     pub closed_variants: u32,
@@ -58,7 +62,8 @@ impl Cohorts {
         let run = |(cohort, run): (u32, &WeightRun)| {
             let closed = (0..u32::BITS).zip(&run.weights_basis_points).filter(|(_, weight)| **weight == 0);
             let closed_variants = closed.fold(0, |bits, (arm, _)| bits | 1 << arm);
-            Run { start_ms: run.start_ms, cohort, closed_variants, weights: run.weights_basis_points.clone() }
+            let (version, weights) = (i64::from(run.allocation_version), run.weights_basis_points.clone());
+            Run { start_ms: run.start_ms, version, cohort, closed_variants, weights }
         };
         let mut runs: Vec<Run> = (0..).zip(&subject.runs).map(run).collect();
         while runs.len() > most {
@@ -149,20 +154,23 @@ impl Grouping {
 
     /// The index of an exposure's group.
     pub fn of(&mut self, exposure: &Row) -> u16 {
-        // Its time has whole seconds. Its arrival tells on which side of a change within that second it was.
-        let time_ms = exposure.time.clamp(exposure.event_time, exposure.event_time + 999);
+        // Near a change of the weights, its arrival and the allocation's version at that moment tell on which side it was.
+        let time_ms = exposure.time.clamp(exposure.event_time, exposure.event_time + STAMP_SLACK_MS);
+        let mut confirming = time_ms >= self.confirmation_ms;
         let (cohort, closed_variants) = match &self.cohorts {
             Cohorts::Runs(runs) => {
-                let run = runs.get(runs.partition_point(|run| run.start_ms <= time_ms).saturating_sub(1));
-                run.map_or((0, 0), |run| (run.cohort, run.closed_variants))
+                let begun = runs
+                    .partition_point(|run| run.start_ms <= time_ms && run.version <= exposure.detail)
+                    .max(1);
+                confirming &= runs.get(begun).is_none_or(|next| next.start_ms > self.confirmation_ms);
+                runs.get(begun - 1).map_or((0, 0), |run| (run.cohort, run.closed_variants))
             }
             Cohorts::Versions { each, last } => (((exposure.detail - 1).max(0) / each).min(*last) as u32, 0),
         };
         let minutes = (self.end_ms - exposure.event_time) / MINUTE_MS;
         let reached = self.followed_minutes.iter().rfind(|own| i64::from(**own) <= minutes);
         let followed_minutes = reached.copied().unwrap_or(0);
-        let group =
-            Group { cohort, followed_minutes, closed_variants, confirming: time_ms >= self.confirmation_ms };
+        let group = Group { cohort, followed_minutes, closed_variants, confirming };
         *self.known.entry(group).or_insert_with(|| {
             self.groups.push(group);
             (self.groups.len() - 1) as u16

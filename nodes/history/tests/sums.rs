@@ -288,6 +288,22 @@ fn cohorts_follow_the_weights_at_the_exposure() {
 }
 
 #[test]
+fn the_version_tells_cohorts_apart_within_one_tick() {
+    // The weights change at the time of all arrivals. The last exposure is late.
+    let exposures = [(1, 2_500), (2, 2_500), (2, 2_500), (2, MINUTE)].into_iter().zip(1..);
+    let records = Vec::from_iter(exposures.map(|((allocation_version, age_ms), unit)| {
+        Record::Identity(HistoryIdentity { allocation_version, ..exposure(1, unit, 0, NOW - age_ms) })
+    }));
+    let run =
+        |start_ms, allocation_version| WeightRun { start_ms, allocation_version, ..WeightRun::default() };
+    let mut card = Scorecard { confirmation_ms: Some(NOW), ..scorecard(plan_of(1, &["bought"])) };
+    card.plan.subject.runs = vec![run(START, 1), run(NOW, 2)];
+    let groups = sums(&source(&records, 10), &[card]).remove(0).metrics.remove(0).groups;
+    let found = groups.iter().map(|group| (group.cohort, group.confirming, group.cells[0].users));
+    assert_eq!(Vec::from_iter(found), [(0, false, 1), (0, false, 1), (1, true, 2)]);
+}
+
+#[test]
 fn a_wide_scorecard_stays_small() {
     let mut plan = plan_of(1, &["per-buyer"; 32]);
     let run = |at: u32| WeightRun {

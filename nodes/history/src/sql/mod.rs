@@ -13,7 +13,7 @@ use dialect::{Property, joined};
 
 use crate::MINUTE_MS;
 use crate::audience::Rule;
-use crate::grouping::Cohorts;
+use crate::grouping::{Cohorts, STAMP_SLACK_MS};
 use crate::plan::{EARLY_MINUTES, Measure, MetricPlan, PRE_PERIOD_MS, Plan, Shape, TICK_MS};
 use crate::selection::{ALL, NONE};
 
@@ -164,12 +164,13 @@ impl Writer<'_> {
             }
             Cohorts::Runs(runs) if runs.len() == 1 => "0".to_owned(),
             Cohorts::Runs(runs) => {
-                let time = "least(greatest(known_ms, start_ms), start_ms + 999)";
-                let cases = runs
-                    .iter()
-                    .skip(1)
-                    .rev()
-                    .map(|run| format!("when {time} >= {} then {}", run.start_ms, run.cohort));
+                let time = format!("least(greatest(known_ms, start_ms), start_ms + {STAMP_SLACK_MS})");
+                let cases = runs.iter().skip(1).rev().map(|run| {
+                    format!(
+                        "when {time} >= {} and version >= {} then {}",
+                        run.start_ms, run.version, run.cohort
+                    )
+                });
                 format!("case {} else 0 end", Vec::from_iter(cases).join("\n  "))
             }
         };
