@@ -19,10 +19,12 @@ const TRANSIENT: &[&str] = &["logTime", "position", "bytes", "rows", "ownerEpoch
 
 /// Derived results that the releases got wrong, as (command, field). A status had its own interval, which differed from
 /// the analysis, and memory counted an undecided experiment as a win. Both are checked against the right values instead.
+/// A verdict's sentence has been rewritten.
 const CORRECTED: &[(&str, &str)] = &[
     ("experiment status", ".contrasts[].lower:"),
     ("experiment status", ".contrasts[].upper:"),
     ("experiment status", ".contrasts[].standardError:"),
+    ("experiment status", ".decisions[].reason:"),
     ("memory search", ".shrunken."),
     ("memory stats", ".improvement."),
     ("memory stats", ".successRate."),
