@@ -28,7 +28,8 @@ pub fn apply(current: &Flag, draft: Option<FlagDraft>) -> Result<Flag, Status> {
     let mut next = definition::changed(current.clone(), &ScheduledChange { base: None, flag, update_mask })?;
     featureops_state::settle_sticky_splits(&mut next, Some(current))
         .map_err(|error| refusal::refused(&error))?;
-    Ok(Flag { allocation: current.allocation.clone(), trip: current.trip.clone(), ..next })
+    let held_variants = current.held_variants.iter().filter(|held| held.applies_to(&next)).cloned().collect();
+    Ok(Flag { allocation: current.allocation.clone(), trip: current.trip.clone(), held_variants, ..next })
 }
 
 /// What callers get today of a flag that the draft would create: the default in their code. That is taken to be the
@@ -60,6 +61,7 @@ pub(super) fn serving(flag: &Flag) -> Flag {
     let mut used: BTreeSet<&String> =
         flag.default_variant.iter().chain(&safe_variant).chain(flag.forced.values()).collect();
     used.extend(flag.allocation.iter().flat_map(|allocation| &allocation.variants));
+    used.extend(flag.held_variants.iter().map(|held| &held.variant));
     for serve in flag.rules.iter().filter_map(|rule| rule.serve.as_ref()) {
         match serve {
             Serve::Variant(variant) => used.extend([variant]),
