@@ -32,7 +32,7 @@ use tokio::time::sleep;
 use tonic::Request;
 
 /// Connectors and certificates need real sockets and files, so the simulator has none.
-const KINDS: [&str; 28] = [
+const KINDS: [&str; 29] = [
     "bandit learner",
     "campaign",
     "campaign placement",
@@ -52,6 +52,7 @@ const KINDS: [&str; 28] = [
     "placement",
     "publisher",
     "readiness",
+    "results",
     "schedules",
     "stale-flag learner",
     "summaries",
@@ -352,7 +353,7 @@ async fn hangs(host: Arc<Host>, cluster: Arc<Cluster>) {
     let is_slow = |kind: &str| {
         kind.ends_with("learner")
             || kind.starts_with("history")
-            || ["campaign", "summaries", "webhook events"].contains(&kind)
+            || ["campaign", "results", "summaries", "webhook events"].contains(&kind)
     };
     let others = || {
         KINDS

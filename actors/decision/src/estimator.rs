@@ -25,7 +25,7 @@ use crate::analysis::effect::is_thin;
 use crate::covariates::{FREEDOM_MIN, solve};
 use crate::matrix::Matrix;
 
-/// Users that both variants need before they are compared.
+/// Users that both variants need before their difference is tested.
 pub(crate) const USERS_MIN: u64 = 10;
 const COHORT_USERS: f64 = 20.0;
 /// The weight of a cohort's pooled variance in each of its cells, in users.
@@ -66,6 +66,10 @@ pub(crate) struct Difference {
 }
 
 impl Estimate {
+    pub fn has_enough_users(&self) -> bool {
+        self.users.iter().all(|users| *users >= USERS_MIN as f64)
+    }
+
     /// As a share of the base variant's mean.
     pub fn lift(&self, difference: &Difference) -> Option<f64> {
         let [base, _] = self.means;
@@ -119,13 +123,13 @@ struct Linear {
     coefficients: Vec<f64>,
 }
 
-/// Compares two variants among some of a metric's groups. `None` with too few users, or a ratio without a denominator.
+/// Compares two variants among some of a metric's groups. `None` with under two users in one, or a ratio without a denominator.
 pub(crate) fn estimate(sums: &MetricSums, groups: &[&SumsGroup], pair: [usize; 2]) -> Option<Estimate> {
     let is_open = |group: &SumsGroup| pair.iter().all(|arm| group.closed_variants >> (arm % 32) & 1 == 0);
     let design =
         Design::new(sums.metric.as_ref()?.form(), groups.iter().copied().filter(|own| is_open(own)), pair);
     let users = [0, 1].map(|side| design.cells(side).map(|(_, cell)| cell.users()).sum::<f64>());
-    if users.iter().any(|users| *users < USERS_MIN as f64) {
+    if users.iter().any(|users| *users < 2.0) {
         return None;
     }
     let plain = [design.mean(0)?, design.mean(1)?];

@@ -17,7 +17,7 @@
 //! | `sum_per_user` | yes, if it decides a lower-is-better verdict | a mean adds up several events per user |
 //! | `no_values` | no | a mean's events are all worth 1, the default for a missing value |
 //! | `dominated` | no | a few users make up most of an arm's variance |
-//! | `ahead_of_exposure` | no | a large share of events has no time and arrived just before its exposure |
+//! | `outside_window`, `ahead_of_exposure` | no | a large share of events is affected |
 //!
 //! An owner holds back for the first three (`blocks.rs`), and when `unmatched` or `sum_per_user` blocks (`quality.rs`).
 
@@ -307,7 +307,9 @@ mod tests {
         assert_eq!(ids(&Evidence { inputs: &empty, last_unit_ms: 0, ..base }), [("no_traffic", false)]);
         assert_eq!(ids(&Evidence { started_ms: DAY_MS, ..base }), [("zombie", false)]);
         assert_eq!(ids(&Evidence { proposed_ms: Some(90 * DAY_MS), ..base }), [("zombie", false)]);
-        let many = inputs(20_000, 500);
+        let unplanned = inputs(20_000, 500);
+        assert_eq!(ids(&Evidence { inputs: &unplanned, ..base }), []);
+        let many = v1::DecisionInputs { planned_units: 15_000, ..unplanned };
         assert_eq!(ids(&Evidence { inputs: &many, ..base }), [("zombie", false)]);
         // What is over is no zombie.
         assert_eq!(ids(&Evidence { inputs: &many, running: false, ..base }), []);

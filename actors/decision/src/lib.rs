@@ -55,6 +55,7 @@ pub mod internal {
         };
     }
     pub use crate::analysis::fieller::Fieller;
+    pub use crate::verdict::assess_as_first_engine;
 }
 
 /// The version of the decisions' mathematics. Any change of a recorded number's bits is a new version.

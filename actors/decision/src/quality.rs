@@ -22,6 +22,7 @@ const UNMATCHED_ALPHA: f64 = 0.001;
 /// Later users of shared devices, as a share of all units, from which they are reported and from which they block.
 const SHARED_SHARE: f64 = 0.02;
 const SHARED_SHARE_BLOCKS: f64 = 0.25;
+const OUTSIDE_WINDOW_SHARE: f64 = 1.0 / 3.0;
 const AHEAD_SHARE: f64 = 0.2;
 /// A per-event mean that changes by less does not explain a change in the total.
 const PER_EVENT_CHANGE: f64 = 0.01;
@@ -114,6 +115,13 @@ pub(crate) fn findings(inputs: &v1::DecisionInputs, verdicts: &BTreeMap<String, 
             ));
         }
     };
+    say(
+        "outside_window",
+        (of("OUTSIDE_WINDOW"), of("OUTSIDE_WINDOW") + counted),
+        OUTSIDE_WINDOW_SHARE,
+        "came after their user's attribution window and were not counted, so an effect that appears later is not \
+         measured; to see it, use a metric with a longer --window, or --window experiment",
+    );
     say(
         "ahead_of_exposure",
         (counts(inputs).map_or(0.0, |counts| counts.ahead_of_exposure as f64), counted),

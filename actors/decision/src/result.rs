@@ -71,6 +71,7 @@ struct Scorecard {
     primary: MetricSums,
     /// The primary metric first.
     rows: Vec<Row>,
+    after_stop: Vec<Row>,
     follow_up: Option<FollowUp>,
     counted: Counted,
     verdict_ms: Option<i64>,
@@ -172,7 +173,7 @@ impl Scorecard {
         };
         let mut rows: Vec<Row> = sums.iter().enumerate().map(row).collect();
         table::correct_over(rows.get_mut(1..).unwrap_or_default(), variants.len());
-        Self { variants, primary, rows, follow_up, counted, verdict_ms: None, test }
+        Self { variants, primary, rows, after_stop: Vec::new(), follow_up, counted, verdict_ms: None, test }
     }
 
     /// The result without verdicts, warnings and source.
@@ -238,7 +239,8 @@ pub fn judge_in(inputs: &v1::DecisionInputs, context: &Context) -> Result<Judgem
         let mut rows: Vec<Row> =
             history.after_stop.iter().map(|own| Row::new(&board.variants, own, 0, board.test)).collect();
         table::correct_over(&mut rows, board.variants.len());
-        result.after_stop = rows.into_iter().map(|row| row.result).collect();
+        result.after_stop = rows.iter().map(|row| row.result.clone()).collect();
+        board.after_stop = rows;
     }
     let oversight = verdicts::Oversight::of(inputs, context, &result.warnings)?;
     let (assessment, harmed) = verdicts::decide(&board, oversight, &mut result);
@@ -342,6 +344,12 @@ impl Judgement {
             .flatten()
             .filter_map(|own| test.detectable(&own.estimate, growth))
             .reduce(f64::min)
+    }
+
+    /// What speaks against a shipped variant by now: the primary metric, or a guardrail that was followed beyond the stop.
+    pub fn regressions(&self, arm: usize) -> impl Iterator<Item = &MetricResult> {
+        let rows = self.board.rows.iter().take(1).chain(&self.board.after_stop);
+        rows.filter(move |row| row.is_harmed(arm)).map(|row| &row.result)
     }
 
     /// Whether a ramp must not grow: its treatment is held, or everyone so far shows it to be worse.

@@ -81,7 +81,11 @@ pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
 }
 
 /// The first engine's verdicts. Only its recorded decisions use them, so not a byte may change.
-pub(crate) fn assess_as_first_engine(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
+///
+/// # Errors
+/// When the inputs are inconsistent.
+#[doc(hidden)]
+pub fn assess_as_first_engine(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
     let primary = metric_of(inputs, v1::Role::Primary)?;
     let reading = follow_up::reading(inputs)?;
     let counted = reading.as_ref().map_or(inputs, Reading::inputs);

@@ -4,7 +4,7 @@
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::v1::metric::{Aggregation, Direction, Kind};
+use featureops_proto::v1::metric::{Aggregation, Direction, Kind, LateRule};
 use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{self, HistorySums, Metric, ResultInputs, ResultMetric, WeightRun, principal};
 
@@ -12,7 +12,7 @@ use crate::State;
 use crate::allocation::weights_of;
 use crate::apply::refuse;
 use crate::ledger::MAX_MINUTE;
-use crate::metrics::{MAX_LATE_SECONDS, window_minutes};
+use crate::metrics::{MAX_LATE_SECONDS, late_limit_ms, window_minutes};
 use crate::optimizer::{follow_up_limit_seconds, has_phases, schedule};
 use crate::store::{Change, Resource};
 
@@ -33,7 +33,13 @@ pub struct JudgedPhase {
     pub number: u32,
     /// From 1.
     pub generation: u32,
+    /// It is the experiment's current or last phase.
+    pub is_last: bool,
+    pub is_confirming: bool,
     pub start_ms: i64,
+    /// When and where in the log it ended. 0 while it runs.
+    pub closed_ms: i64,
+    pub closed_position: u64,
     /// Until when late events can change its result. `None` while it runs.
     pub open_until_ms: Option<i64>,
     /// For the phase that shipped a variant: until when its guardrails are followed.
@@ -309,7 +315,12 @@ impl State {
                 experiment: record.experiment.clone(),
                 number: record.number,
                 generation,
+                is_last: generation == last,
+                is_confirming: span.closed_ms == 0
+                    && record.optimizer.as_ref().is_some_and(|own| own.confirmation.is_some()),
                 start_ms: span.opened_ms,
+                closed_ms: span.closed_ms,
+                closed_position: span.closed_position,
                 open_until_ms,
                 followed_until_ms,
             })
@@ -321,7 +332,9 @@ impl State {
     fn late_ms(&self, record: &ExperimentRecord) -> i64 {
         let metrics =
             record.slots.iter().filter_map(|slot| self.metric_by_number(slot.metric)?.definition.as_ref());
-        metrics.map(crate::metrics::late_limit_ms).max().unwrap_or(MAX_LATE_SECONDS * 1_000)
+        let late_ms =
+            |own: &Metric| if own.late_rule() == LateRule::CountUntilEnd { 0 } else { late_limit_ms(own) };
+        metrics.map(late_ms).max().unwrap_or(MAX_LATE_SECONDS * 1_000)
     }
 
     /// The phases of one experiment that began while the history was on, oldest first.
@@ -344,10 +357,10 @@ impl State {
         self.experiments.values().filter(is_open).flat_map(|record| self.judged_phases_of(record)).collect()
     }
 
-    /// When a phase's sums were stored, without decoding them. `None` before its first scan.
+    /// The log time and position at which a phase's sums were stored, without decoding them. `None` before its first scan.
     #[must_use]
-    pub fn sums_stored_ms(&self, phase: &JudgedPhase) -> Option<i64> {
+    pub fn sums_stored_at(&self, phase: &JudgedPhase) -> Option<(i64, u64)> {
         let id = crate::state::key(&phase.environment, &phase.id());
-        self.store.get(HistorySums::COLLECTION, &id).map(|record| record.update_ms)
+        self.store.get(HistorySums::COLLECTION, &id).map(|record| (record.update_ms, record.position))
     }
 }

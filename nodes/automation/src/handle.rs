@@ -71,6 +71,7 @@ impl Automation {
             Task::with("optimizer placement", self, |this| this.owners.clone().run(this.replica.clone())),
             Task::with("schedules", &self.replica, move |replica| schedules::run(replica, Arc::clone(&due))),
             Task::with("summaries", &self.core, summaries::run).deadline(summaries::DEADLINE),
+            crate::results::task(self),
             campaigns::actor::task(self),
             webhooks::task(&self.core, self.owners.supervisor()),
         ];

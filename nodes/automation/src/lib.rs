@@ -11,7 +11,15 @@ pub mod history;
 pub mod insights;
 pub mod learning;
 pub mod memory;
+mod results;
 pub mod tasks;
 pub mod webhooks;
 
 pub use handle::Automation;
+
+/// For the other crates of featureops. It is no part of the public interface.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::insights::hygiene::add_to_result;
+    pub use crate::results::{freshen, refresh_for_analysis};
+}

@@ -156,7 +156,11 @@ fn a_round_needs_conversions_rather_than_days() {
 #[test]
 fn a_lift_is_never_worse_than_losing_everything() {
     let results = results::of_round(&inputs([(40_000, 2_400), (1_000, 10), (150, 60)]));
-    assert_eq!((results.lifts["new"].lower, results.holdout.unwrap().lower), (-1.0, -1.0));
+    let holdout = results.holdout.unwrap();
+    assert!(
+        results.lifts["new"].lower == -1.0 && (-1.0..holdout.estimate).contains(&holdout.lower),
+        "{results:?}"
+    );
 }
 
 /// A campaign whose first round screened out the variants `a` and `b` on an early reading.

@@ -49,8 +49,11 @@ impl Test {
         ratio(users, self.tuned_users * 2.0 / self.variants.max(2) as f64, self.alpha())
     }
 
-    /// `None` if no user differs from another.
+    /// `None` with too few users, or if none differs from another.
     pub fn of(&self, found: &Estimate, effect: &Difference) -> Option<Tested> {
+        if !found.has_enough_users() {
+            return None;
+        }
         let ratio =
             Some(self.ratio(found.effective_users)).filter(|own| *own > 0.0 && effect.variance > 0.0)?;
         let (error, critical) = (libm::sqrt(effect.variance), two_sided_radius(ratio, self.alpha()));

@@ -14,7 +14,6 @@ use crate::estimator::{ALPHA, Accumulator, Difference, Estimate, Test, Tested, e
 #[derive(Debug, Clone)]
 pub(crate) struct Compared {
     pub estimate: Estimate,
-    /// `None` if no user differs from another.
     pub tested: Option<Tested>,
 }
 
@@ -89,12 +88,12 @@ impl Row {
 
     fn compare(&self, cell: &mut MetricCell, compared: Option<&Compared>) {
         cell.set_reading(Reading::Inconclusive);
-        let Some(Compared { estimate, tested: Some(tested) }) = compared else { return };
+        let Some(Compared { estimate, tested }) = compared else { return };
+        (cell.lift, cell.difference) = (estimate.lift(&estimate.effect), Some(estimate.effect.estimate));
+        let Some(tested) = tested else { return };
         let finite = |end: f64| Some(end).filter(|end| end.is_finite());
-        cell.lift = estimate.lift(&estimate.effect);
         (cell.lift_lower, cell.lift_upper) =
             tested.lift.map_or((None, None), |(a, b)| (finite(a), finite(b)));
-        cell.difference = Some(estimate.effect.estimate);
         (cell.difference_lower, cell.difference_upper) =
             (Some(tested.difference.0), Some(tested.difference.1));
         cell.standard_error = Some(libm::sqrt(estimate.effect.variance));

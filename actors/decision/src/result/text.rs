@@ -53,7 +53,7 @@ fn change(form: Form, cell: &MetricCell) -> String {
 
 /// `purchase changes by +12.3% (...)`; `None` without a comparison.
 fn movement(row: &MetricResult, arm: usize) -> Option<String> {
-    let (metric, cell) = (row.metric.as_ref()?, row.cells.get(arm).filter(|cell| cell.difference.is_some())?);
+    let (metric, cell) = (row.metric.as_ref()?, row.cells.get(arm).filter(|cell| cell.p_value.is_some())?);
     Some(format!("{} changes by {}", metric.metric, change(metric.form(), cell)))
 }
 
@@ -97,7 +97,9 @@ pub(super) fn variant(
                 if is_over { "had" } else { "have had" }
             )
         }
-        Ruling::Unmeasured if primary.is_some_and(|row| row.of(arm).is_some()) => {
+        Ruling::Unmeasured
+            if primary.is_some_and(|row| row.of(arm).is_some_and(|own| own.estimate.has_enough_users())) =>
+        {
             format!(
                 "No user differs from another in {metric}{yet}, so '{name}' cannot be compared with '{control}'."
             )

@@ -177,7 +177,7 @@ pub(super) fn chance_of_best(row: &Row, arm: usize, treatments: &[usize]) -> f64
 }
 
 fn contrast(row: &Row, arm: usize) -> Option<Contrast> {
-    let found = &row.of(arm)?.estimate;
+    let found = Some(&row.of(arm)?.estimate).filter(|own| own.has_enough_users())?;
     let ([control, mean], effect) = (found.means, found.effect);
     Some(Contrast {
         difference: effect.estimate,

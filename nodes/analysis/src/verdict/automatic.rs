@@ -1,4 +1,4 @@
-//! The verdict that a running experiment's automatic decisions follow. A live report states it instead of making its own.
+//! A live report that states an optimizer's verdict. It remains for programs that call it; a node prints the experiment's result.
 
 use featureops_decision::follow_up::Reading;
 use featureops_decision::verdict::{ArmVerdict, Assessment, USERS_MIN};

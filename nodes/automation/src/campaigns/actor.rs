@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 
 use super::{command, situation};
 use crate::Automation;
+use crate::results::refresh_for_decision;
 use crate::tasks::placement::owns_flag;
 
 const TASK: &str = "campaign";
@@ -176,9 +177,10 @@ impl Runner {
 
 impl Subject for Runner {
     type Claim = Campaign;
-    type Output = Step;
+    /// With whether the round waits only for a fresh result.
+    type Output = (Step, bool);
 
-    async fn claim(&self) -> Option<(Campaign, Fit<Step>)> {
+    async fn claim(&self) -> Option<(Campaign, Fit<Self::Output>)> {
         let now_ms = self.automation.clock.monotonic_ms();
         if now_ms < self.pace.lock().next_look_ms || self.automation.accepts_writes().is_err() {
             return None;
@@ -190,12 +192,16 @@ impl Subject for Runner {
         let campaign = situation.campaign.clone();
         let interval_ms = (campaign.min_duration_seconds.unsigned_abs() * 10).min(MAX_LOOK_INTERVAL_MS);
         self.pace.lock().next_look_ms = now_ms + interval_ms;
-        let step: Fit<Step> = Box::new(move |_| campaign::next(&situation));
+        let step: Fit<Self::Output> =
+            Box::new(move |_| (campaign::next(&situation), campaign::awaits_fresh_sums(&situation)));
         Some((campaign, step))
     }
 
-    async fn finish(&self, campaign: Campaign, step: Result<Step, Failure>) {
-        let result = match step {
+    async fn finish(&self, campaign: Campaign, step: Result<Self::Output, Failure>) {
+        if let (Ok((_, true)), Some(round)) = (&step, campaign.rounds.last()) {
+            return refresh_for_decision(&self.automation, &self.environment, &round.experiment).await;
+        }
+        let result = match step.map(|(step, _)| step) {
             Ok(Step::Wait(_)) => Ok(()),
             Ok(Step::Pause(reason)) => self.submit(&campaign, Change::Pause(reason)).await,
             Ok(Step::Propose(plan)) => Box::pin(self.propose(&campaign, plan)).await,

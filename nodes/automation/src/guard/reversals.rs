@@ -1,8 +1,7 @@
-//! Finds shipped variants that later evidence shows to be worse: events that arrived late, or a campaign's holdout.
+//! Finds shipped variants that later evidence shows to be worse: late events, a guardrail's window, or a campaign's holdout.
 
-use featureops_decision::analysis::ALPHA;
-use featureops_decision::{analysis, follow_up};
-use featureops_proto::v1::{Campaign, Experiment, Incident, IncidentEvent, Role};
+use featureops_decision::internal::result::{harm_text, judge};
+use featureops_proto::v1::{Campaign, Experiment, Incident, IncidentEvent};
 use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_text::format::percent_text;
@@ -26,7 +25,7 @@ impl Reversal {
     pub fn describe(&self, incident: &mut Incident) {
         let Self { flag, variant, baseline, evidence, .. } = self;
         incident.summary = format!(
-            "Flag {flag} serves '{variant}', which was shipped but is worse than '{baseline}': {evidence}. No traffic was moved."
+            "Flag {flag} serves '{variant}', which was shipped but is worse than '{baseline}': {evidence} No traffic was moved."
         );
         incident.next_actions =
             vec![format!("To go back, run: featureops flag set {flag} --update --default {baseline}")];
@@ -50,7 +49,13 @@ pub(super) fn is_reversal(incident: &Incident) -> bool {
 
 /// The reversals that have no incident yet.
 pub(super) fn unreported(state: &State) -> Vec<Reversal> {
-    let experiments = state.shipped_experiments().filter_map(|experiment| of_experiment(state, &experiment));
+    let followed = state.open_judged_phases().into_iter().filter(|phase| phase.followed_until_ms.is_some());
+    let mut shipped: Vec<Experiment> =
+        followed.filter_map(|phase| state.experiment_by_number(phase.number)).collect();
+    shipped.extend(state.shipped_experiments());
+    shipped.sort_by_key(|experiment| experiment.number);
+    shipped.dedup_by_key(|experiment| experiment.number);
+    let experiments = shipped.iter().filter_map(|experiment| of_experiment(state, experiment));
     let mut found: Vec<Reversal> = experiments.collect();
     for environment in state.environments_after("", usize::MAX) {
         let campaigns = state.stored_in::<Campaign>(&environment, "");
@@ -62,29 +67,28 @@ pub(super) fn unreported(state: &State) -> Vec<Reversal> {
 
 fn of_experiment(state: &State, experiment: &Experiment) -> Option<Reversal> {
     let name = Name::parse(&experiment.name, Collection::Experiments).ok()?;
-    let inputs = state.experiment_view(name.environment, name.id)?.inputs;
-    let reading = follow_up::reading(&inputs).ok()?;
-    let lines = analysis::contrasts(reading.as_ref().map_or(&inputs, |own| own.inputs()), ALPHA).ok()?;
-    let line =
-        lines.iter().find(|line| line.role == Role::Primary && line.variant == experiment.shipped_variant)?;
-    let lower_is_better = inputs.metrics.first()?.lower_is_better;
-    if !(if lower_is_better { line.lower > 0.0 } else { line.upper < 0.0 }) {
+    let variant = &experiment.shipped_variant;
+    state.flag(name.environment, &experiment.flag).filter(|flag| flag.default_variant() == variant)?;
+    let arm = experiment.arms.iter().position(|arm| arm.variant == *variant)?;
+    let found = judge(&state.experiment_view(name.environment, name.id)?.inputs).ok()?;
+    let changes: Vec<String> = found.regressions(arm).map(|row| harm_text(row, arm)).collect();
+    if changes.is_empty() {
         return None;
     }
-    let change = line.contrast.relative().map_or_else(|| "worse".to_owned(), percent_text);
     Some(Reversal {
         environment: name.environment.to_owned(),
         flag: experiment.flag.clone(),
-        variant: line.variant.clone(),
+        variant: variant.clone(),
         baseline: experiment.arms.first()?.variant.clone(),
         shipped: IncidentEvent {
             kind: SHIPPED.to_owned(),
-            description: format!("experiment {} shipped {}", name.id, line.variant),
+            description: format!("experiment {} shipped {variant}", name.id),
             time: experiment.end_time,
         },
         evidence: format!(
-            "with the events that have arrived by now, {} is {change} in experiment {}",
-            line.metric, name.id
+            "with the events that have arrived by now in experiment {}, {}",
+            name.id,
+            changes.join(" ")
         ),
     })
 }
@@ -102,7 +106,7 @@ fn of_campaign(state: &State, environment: &str, id: &str) -> Option<Reversal> {
             time: round.and_then(|round| round.end_time).or(Some(timestamp(0))),
         },
         evidence: format!(
-            "its lift in {} over the holdout of campaign {id} is {}",
+            "its lift in {} over the holdout of campaign {id} is {}.",
             campaign.primary_metric,
             percent_text(lift.estimate)
         ),

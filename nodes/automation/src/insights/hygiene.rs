@@ -3,7 +3,9 @@
 use featureops_core::Core;
 use featureops_decision::hygiene::{Edits, Evidence, Finding, findings};
 use featureops_proto::v1::decision::Status;
-use featureops_proto::v1::{ExperimentAnalysis, ExperimentStatus, Flag, HygieneFinding, experiment};
+use featureops_proto::v1::{
+    ExperimentAnalysis, ExperimentResult, ExperimentStatus, Flag, HygieneFinding, ResultNote, experiment,
+};
 use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::{ExperimentView, History, State};
 
@@ -91,10 +93,23 @@ pub fn message(finding: &Finding) -> HygieneFinding {
     HygieneFinding { id: finding.id.to_owned(), text: finding.text.clone(), blocks: finding.blocks }
 }
 
+/// Adds the findings that a result lacks to its warnings.
+pub fn add_to_result(findings: &[HygieneFinding], result: Option<&mut ExperimentResult>) {
+    let Some(result) = result else { return };
+    let is_known = |id: &str| result.warnings.iter().chain(&result.notes).any(|own| own.id == id);
+    let missing = findings.iter().filter(|own| !is_known(&own.id));
+    let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
+    let missing: Vec<ResultNote> = missing
+        .map(|own| ResultNote { id: own.id.clone(), text: sentence(&own.text), blocks: own.blocks })
+        .collect();
+    result.warnings.extend(missing);
+}
+
 /// Adds the findings that depend on this node's sampled users.
 pub fn annotate_status(core: &Core, environment: &str, mut status: ExperimentStatus) -> ExperimentStatus {
     if let Some(experiment) = &status.experiment {
         status.hygiene.splice(..0, obstacles::findings(core, environment, experiment, status.exposed_units));
+        add_to_result(&status.hygiene, status.result.as_mut());
     }
     status
 }
@@ -104,5 +119,6 @@ pub fn annotate_analysis(core: &Core, environment: &str, id: &str, analysis: &mu
     if let Some(experiment) = core.replica.read(|state| state.experiment(environment, id)) {
         let enrolled = analysis.arms.iter().map(|arm| arm.units).sum();
         analysis.hygiene.splice(..0, obstacles::findings(core, environment, &experiment, enrolled));
+        add_to_result(&analysis.hygiene, analysis.result.as_mut());
     }
 }

@@ -43,10 +43,7 @@ pub fn of(
 ) -> ExperimentAnalysis {
     let method = METHODS.iter().find(|(method, _)| *method == report.method);
     let results: Vec<EffectResult> = report.lines.iter().map(|line| result(line, report, traffic)).collect();
-    let decisions = report.verdicts.iter().map(|verdict| {
-        let own = results.iter().find(|result| result.variant == verdict.arm);
-        decision(verdict, own)
-    });
+    let decisions = report.verdicts.iter().map(decision);
     ExperimentAnalysis {
         name: view.experiment.name.clone(),
         state: view.experiment.state,
@@ -126,11 +123,10 @@ fn estimate(scaled: &Result<Scaled, Undefined>) -> EffectEstimate {
     }
 }
 
-/// The verdict with what only a running experiment has: what a winner is worth, and how long the rest takes.
-fn decision(verdict: &Verdict, primary: Option<&EffectResult>) -> ArmDecision {
+fn decision(verdict: &Verdict) -> ArmDecision {
     let word =
         WORDS.iter().find(|(word, _)| *word == verdict.decision).map_or(Word::Unspecified, |(_, w)| *w);
-    let mut narrative: Vec<StatedSentence> = verdict
+    let narrative: Vec<StatedSentence> = verdict
         .sentences
         .iter()
         .map(|sentence| StatedSentence {
@@ -138,21 +134,6 @@ fn decision(verdict: &Verdict, primary: Option<&EffectResult>) -> ArmDecision {
             statistics: sentence.statistics.clone(),
         })
         .collect();
-    if let Some(primary) = primary {
-        let mut say =
-            |text: String| narrative.push(StatedSentence { text, statistics: vec![primary.id.clone()] });
-        if let (Word::KeepRunning, Some(units), Some(left)) =
-            (word, primary.units_to_power, &primary.days_left)
-            && units > 0.0
-            && verdict.sentences.iter().any(|sentence| sentence.text.starts_with("Keep running"))
-        {
-            say(format!(
-                "At current traffic, {} more units take {}.",
-                count_text(units.ceil() as u64),
-                days_text(left)
-            ));
-        }
-    }
     ArmDecision { variant: verdict.arm.clone(), verdict: word.into(), narrative, early: false }
 }
 

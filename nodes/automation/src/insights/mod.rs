@@ -1,52 +1,46 @@
-//! The analysis of a running experiment: what State holds of it, through the tests and the verdict of a file's analysis.
+//! An experiment's result, status and analysis, from the replicated state.
 //!
 //! ```text
-//!   State ── Material, under its lock ──> running (effects within strata) ─┐
-//!                    │                    hygiene ─────────────────────────┼──> featureops_analysis::live ──> message
-//!                    ├──────────────────> traffic (days left) ─────────────┤
-//!                    └─ sample ─────────> segments (exploratory) ──────────┘
+//!   State ── Material ──> outcome (the result) ─┬─> status
+//!                                               └─> analysis, which adds other tests and a search for segments
 //! ```
 //!
 //! Nothing is kept between two answers, so any node gives them.
 
 pub mod draft;
+mod fields;
 pub mod hygiene;
 pub mod message;
 pub mod obstacles;
+mod outcome;
 mod phases;
 mod segments;
 pub mod status;
 pub(crate) mod traffic;
-mod verdicts;
 mod windows;
-
-use std::sync::Arc;
 
 use featureops_core::refusal;
 use featureops_decision::analysis::bayes::Prior;
-use featureops_decision::analysis::running::{Comparison, comparisons};
 use featureops_decision::confidence::planned_for_pair;
-use featureops_decision::follow_up::{self, Reading};
+use featureops_decision::follow_up;
 use featureops_decision::hygiene::{Finding, is_non_negative};
 use featureops_decision::sample_ratio;
 use featureops_proto::log::PhaseRecord;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
-use featureops_proto::v1::metric::Kind as MetricKind;
+use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{
-    AnalyzeExperimentRequest, DecisionInputs, ExperimentAnalysis, MetricInput, Role, SegmentSearch,
-    experiment,
+    AnalyzeExperimentRequest, ExperimentAnalysis, ExperimentResult, NotableSegment, ResultMetric,
+    SegmentSearch, StatedSentence, experiment,
 };
 use featureops_state::{ExperimentView, State, strata_digest};
 use tonic::Status;
 
 use crate::insights::hygiene::Look;
 use featureops_analysis::Method;
-use featureops_analysis::live::{Automatic, Kind, Metric, Question, Seen, report_following};
-use featureops_text::format::count_text;
+use featureops_analysis::live::{Kind, Metric, Question, Seen, report_with_bounds};
+use outcome::Outcome;
 use traffic::Traffic;
 
-/// Relative harm that a guardrail allows when its experiment states none.
-const LIMIT_BASIS_POINTS: u32 = 500;
 /// Earlier looks that a request may name.
 const LOOKS_MAX: usize = 99;
 
@@ -131,9 +125,20 @@ impl Print {
         // A verdict can change with time alone, when more users complete their window.
         let counted = follow_up::reading(&view.inputs).ok().flatten().map(|reading| reading.status());
         let counted = counted.map_or(0, |counted| counted.users << 1 | u64::from(counted.early));
-        let state = counted << 8 | view.experiment.state as u64;
+        let history = view.inputs.optimizer.iter().filter_map(|own| own.result.as_ref()?.history.as_ref());
+        let cells =
+            history.flat_map(|own| &own.metrics).flat_map(|own| &own.groups).flat_map(|own| &own.cells);
+        let read = cells.fold(0_u64, |sum, cell| sum.wrapping_add(cell.users).wrapping_add(cell.events));
+        let state = counted.wrapping_add(read << 28) << 8 | view.experiment.state as u64;
         Self([strata_digest(&view.strata), view.rows, view.marked, view.crossed, view.lost, state])
     }
+}
+
+/// An experiment's result as it is stored; `None` when there is no such experiment.
+#[must_use]
+#[doc(hidden)]
+pub fn result(state: &State, environment: &str, id: &str) -> Option<ExperimentResult> {
+    Some(Material::of(state, environment, id)?.outcome().ok()?.found.result)
 }
 
 /// What is read of an experiment while State is held.
@@ -143,7 +148,7 @@ pub struct Material {
     traffic: Traffic,
     position: u64,
     log_time_ms: i64,
-    phases: Arc<Vec<PhaseRecord>>,
+    phases: Vec<PhaseRecord>,
     moved_users: u64,
     /// The cluster has newer verdict rules than the experiment.
     predates_level: bool,
@@ -160,7 +165,7 @@ impl Material {
             traffic: Traffic::of(state, environment, id, &view),
             position: state.position(),
             log_time_ms: state.log_time_ms(),
-            phases: state.earlier_phases(view.experiment.number),
+            phases: phases::of(state, view.experiment.number),
             moved_users: state.moved_users(view.experiment.number),
             predates_level: state.rules_version() >= 3 && view.experiment.rules_version < 3,
             windows: windows::of(state, environment, &view),
@@ -189,6 +194,23 @@ impl Material {
         segments::search_history(automation, state, &self.view, question, &self.traffic)
     }
 
+    /// The segments that a result names. It blocks.
+    pub(crate) fn notable_segments(
+        &self,
+        automation: &crate::Automation,
+        state: &State,
+    ) -> Vec<NotableSegment> {
+        let Ok(question) = question(&AnalyzeExperimentRequest::default()) else { return Vec::new() };
+        let searched = self.segments_in_history(automation, state, &question);
+        segments::notable(
+            &searched.unwrap_or_else(|| segments::search(state, &self.view, &question, &self.traffic)),
+        )
+    }
+
+    fn outcome(&self) -> Result<Outcome, Status> {
+        Outcome::of(&self.view, self.findings(), &self.traffic)
+    }
+
     /// Whether nothing more is to come.
     #[must_use]
     pub fn is_over(&self) -> bool {
@@ -205,8 +227,7 @@ impl Material {
         sampled: Option<&State>,
     ) -> Result<ExperimentAnalysis, Status> {
         let view = &self.view;
-        let findings = self.findings().into_iter().chain(partly_tested(&view.inputs)).collect();
-        let mut answer = analyze(view, findings, &self.traffic, question)?;
+        let mut answer = analyze(view, self.outcome()?, &self.traffic, question)?;
         answer.position = featureops_core::request::position(self.position);
         answer.log_time = featureops_proto::timestamp_if_set(self.log_time_ms);
         answer.earlier_phases = phases::results(view, &self.phases);
@@ -219,7 +240,6 @@ impl Material {
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let mut findings = self.look.findings(&self.view);
         findings.extend(phases::moved(&self.view, self.moved_users));
-        findings.extend(windows::incomplete(&self.view, &self.windows));
         if self.predates_level {
             findings.extend(windows::older_rules(&self.view, &self.windows, self.log_time_ms));
         }
@@ -227,88 +247,86 @@ impl Material {
     }
 }
 
-/// The analysis of one phase.
+/// Whether the question asks for the result's own test.
+fn is_default(question: &Question) -> bool {
+    question.method == Method::Sequential
+        && question.alpha == featureops_decision::analysis::ALPHA
+        && question.horizon == 0
+        && question.srm_threshold == sample_ratio::ALPHA
+}
+
+/// The result's estimates under the test that was asked for.
 fn analyze(
     view: &ExperimentView,
-    findings: Vec<Finding>,
+    outcome: Outcome,
     traffic: &Traffic,
     question: &Question,
 ) -> Result<ExperimentAnalysis, Status> {
-    let default_test = verdicts::is_default(question);
+    let (result, is_default) = (&outcome.found.result, is_default(question));
+    // A test for one look needs a size that was fixed in advance.
+    let planned = if question.method == Method::Sequential {
+        result.tuned_users
+    } else {
+        view.experiment.planned_units
+    };
     let question = Question {
         horizon: match question.horizon {
-            0 => planned_for_pair(view.experiment.planned_units, view.experiment.arms.len()).round() as u64,
+            0 => planned_for_pair(planned, view.experiment.arms.len()).round() as u64,
             named => named,
         },
         ..question.clone()
     };
-    let everyone = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
-    let reading = follow_up::reading(&view.inputs).map_err(|error| refusal::not_now(error.to_string()))?;
-    let mut metrics: Vec<(&MetricInput, Vec<Comparison>)> = Vec::new();
-    for metric in &everyone.metrics {
-        // Guardrails never wait.
-        let counted = reading.as_ref().filter(|_| metric.role() != Role::Guardrail);
-        let found = comparisons(counted.map_or(&everyone, Reading::inputs), metric)
-            .map_err(|error| refusal::not_now(format!("{}: {error}", metric.metric)))?;
-        metrics.push((metric, found));
-    }
-    metrics.sort_by_key(|(metric, _)| metric.role() != Role::Primary);
     let variants = view.experiment.arms.iter().zip(&view.arms);
+    let blocks = outcome.hygiene.iter().filter(|own| own.blocks && own.id != "sample_ratio");
     let seen = Seen {
         arms: variants.map(|(arm, totals)| (arm.variant.clone(), totals.units)).collect(),
         srm: sample_ratio::of_inputs(&view.inputs),
-        metrics: metrics.into_iter().map(|(metric, found)| (metric_of(metric), found)).collect(),
-        hygiene: findings,
+        metrics: outcome.found.comparisons().map(|(metric, found)| (metric_of(metric), found)).collect(),
+        hygiene: blocks
+            .map(|own| Finding { id: "", text: own.text.clone(), blocks: true, arm: None })
+            .collect(),
         over: view.experiment.state() == experiment::State::Stopped,
     };
     let non_negative = |metric: &Metric| {
-        everyone.metrics.iter().any(|input| input.metric == metric.name && is_non_negative(&everyone, input))
+        view.metrics
+            .iter()
+            .any(|input| input.metric == metric.name && is_non_negative(&outcome.inputs, input))
     };
-    let assessment = verdicts::assess(&view.inputs);
-    let automatic =
-        assessment.as_ref().map(|assessment| Automatic::new(assessment, reading.as_ref(), default_test));
-    let made = report_following(&seen, &question, &non_negative, automatic)
+    let made = report_with_bounds(&seen, &question, non_negative)
         .map_err(|failure| refusal::invalid("method", "", failure.message))?;
     let mut answer = message::of(&made, &question, view, traffic);
-    for (arm, decision) in (1..).zip(&mut answer.decisions) {
-        decision.early =
-            assessment.is_some() && reading.as_ref().is_some_and(|reading| reading.is_early_for(arm));
+    for ((arm, own), decision) in (1..).zip(&result.variants).zip(&mut answer.decisions) {
+        if is_default || outcome.overrides_other_tests(arm, own) {
+            *decision = outcome.decision(arm, own);
+        } else if !decision.verdict().as_str_name().eq_ignore_ascii_case(&own.verdict) {
+            let text = format!("Automatic decisions use the default sequential test. {}", own.text);
+            decision.narrative.push(StatedSentence { text, statistics: Vec::new() });
+        }
     }
-    answer.follow_up = reading.as_ref().map(Reading::status);
+    if is_default {
+        outcome.restate(&mut answer.results);
+        answer.hygiene.clone_from(&outcome.hygiene);
+    } else {
+        answer.hygiene.retain(|own| !own.id.is_empty());
+        answer.hygiene.extend(outcome.hygiene.iter().filter(|own| own.id != "sample_ratio").cloned());
+        answer.hygiene.sort_by_key(|own| !own.blocks);
+    }
+    answer.follow_up = outcome.found.follow_up();
+    answer.result = Some(outcome.found.result);
     Ok(answer)
 }
 
-/// Units that came about when the weights changed are in no test of the ratio: a good p says nothing of them.
-fn partly_tested(inputs: &DecisionInputs) -> Option<Finding> {
-    let tested = inputs.sample_ratio.as_ref()?.units.iter().sum::<u64>();
-    (tested < inputs.exposed_units / 10 * 9).then(|| Finding {
-        id: "partly_tested",
-        text: format!(
-            "the sample ratio check covers {} of {} units; the rest arrived before the last resume or \
-             within minutes of a weight change, or are known only by a receipt",
-            count_text(tested),
-            count_text(inputs.exposed_units)
-        ),
-        blocks: false,
-        arm: None,
-    })
-}
-
-fn metric_of(input: &MetricInput) -> Metric {
-    let limit = match input.limit_basis_points {
-        0 => LIMIT_BASIS_POINTS,
-        stated => stated,
-    };
+fn metric_of(metric: &ResultMetric) -> Metric {
     Metric {
-        name: input.metric.clone(),
+        name: metric.metric.clone(),
         column: String::new(),
-        kind: match input.kind() {
-            MetricKind::Proportion => Kind::Proportion,
-            MetricKind::Ratio => Kind::Ratio("denominator".to_owned()),
-            MetricKind::Mean | MetricKind::Count | MetricKind::Unspecified => Kind::Mean,
+        kind: match metric.form() {
+            Form::Proportion => Kind::Proportion,
+            Form::Ratio => Kind::Ratio("denominator".to_owned()),
+            Form::Mean | Form::Quantile | Form::Unspecified => Kind::Mean,
         },
-        lower_is_better: input.lower_is_better,
-        guardrail: (input.role() == Role::Guardrail).then(|| f64::from(limit) / 10_000.0),
+        lower_is_better: metric.lower_is_better,
+        guardrail: (metric.role() == Role::Guardrail).then_some(metric.limit),
         range: None,
     }
 }

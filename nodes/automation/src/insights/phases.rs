@@ -4,14 +4,25 @@ use featureops_decision::hygiene::Finding;
 use featureops_proto::log::PhaseRecord;
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::{DecisionInputs, Experiment, PhaseResult, experiment};
-use featureops_state::{ArmTotals, ExperimentView};
+use featureops_state::{ArmTotals, ExperimentView, State};
 use featureops_text::format::count_text;
 
-use super::status::Results;
+use super::outcome::Outcome;
+use super::status::arms;
 use super::traffic::Traffic;
 
 /// Parts of the hash space.
 const PARTS: f64 = 256.0;
+
+/// An experiment's earlier phases, each with the sums that were last read for it.
+pub fn of(state: &State, number: u32) -> Vec<PhaseRecord> {
+    let mut phases = Vec::clone(&state.earlier_phases(number));
+    for inputs in phases.iter_mut().filter_map(|phase| phase.inputs.as_mut()) {
+        let generation = inputs.generation;
+        inputs.optimizer.iter_mut().for_each(|own| own.result = state.result_inputs(number, generation));
+    }
+    phases
+}
 
 /// Oldest first.
 pub fn results(current: &ExperimentView, phases: &[PhaseRecord]) -> Vec<PhaseResult> {
@@ -26,22 +37,21 @@ fn result(current: &ExperimentView, number: u32, phase: &PhaseRecord) -> Option<
         strata: inputs.strata.clone(),
         weights: inputs.weights.clone(),
         inputs: inputs.clone(),
+        verdicts: Default::default(),
         ..current.clone()
     };
-    let question = super::question(&Default::default()).ok()?;
-    let analysis = super::analyze(&view, Vec::new(), &Traffic::default(), &question).ok();
-    let results = Results::of(&view, analysis.as_ref(), super::verdicts::assess(inputs).as_ref());
+    let outcome = Outcome::of(&view, Vec::new(), &Traffic::default()).ok()?;
     Some(PhaseResult {
         number,
         start_time: timestamp_if_set(phase.start_ms),
         end_time: timestamp_if_set(inputs.optimizer.as_ref()?.follow_up.as_ref()?.end_ms),
         ended_by: phase.ended_by.clone(),
-        arms: results.arms,
-        result: None,
-        contrasts: results.contrasts,
-        decisions: results.decisions,
-        follow_up: analysis.and_then(|analysis| analysis.follow_up),
+        arms: arms(&view, Some(&outcome)),
+        contrasts: outcome.contrasts(),
+        decisions: outcome.verdicts(),
+        follow_up: outcome.found.follow_up(),
         kept: if inputs.kept_parts == 0 { 1.0 } else { f64::from(inputs.kept_parts) / PARTS },
+        result: Some(outcome.found.result),
     })
 }
 

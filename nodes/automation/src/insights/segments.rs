@@ -12,7 +12,8 @@ use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
-    Arm, Condition, Experiment, MetricInput, Role, Rule, SegmentConfirmation, SegmentFinding, SegmentSearch,
+    Arm, Condition, Experiment, MetricInput, NotableSegment, Role, Rule, SegmentCondition,
+    SegmentConfirmation, SegmentFinding, SegmentSearch,
 };
 use featureops_proto::{Collection, Name};
 use featureops_state::{ExperimentView, State};
@@ -21,8 +22,10 @@ use prost_types::Value;
 use super::traffic::Traffic;
 use featureops_analysis::discover::{TOLD_MAX, TOO_FEW, message_of};
 use featureops_analysis::live::Question;
-use featureops_text::format::value_text;
+use featureops_text::format::{digits, value_text};
 use featureops_text::rule::describe_rule;
+
+const NOTABLE_MAX: usize = 3;
 
 /// Looks for segments under the primary metric, for each arm against control.
 #[must_use]
@@ -56,6 +59,42 @@ pub fn search(state: &State, view: &ExperimentView, question: &Question, traffic
     });
     let rows = Rows::of(users, dimensions.len(), metric.kind() == Kind::Ratio);
     search_rows((&rows, dimensions), metric, view, question, traffic)
+}
+
+/// The clearest findings, as a result names them.
+pub(super) fn notable(search: &SegmentSearch) -> Vec<NotableSegment> {
+    let mut findings: Vec<&SegmentFinding> =
+        search.findings.iter().filter(|own| own.against_others).collect();
+    findings.sort_by(|a, b| a.adjusted_p_value.total_cmp(&b.adjusted_p_value));
+    let segment = |own: &SegmentFinding| {
+        let condition = |own: &SegmentCondition| match own.value.as_str() {
+            "" => format!("{} is absent", own.attribute),
+            value => format!("{} = {}", own.attribute, value_text(&literal(value))),
+        };
+        let text = format!(
+            "Where {} ({:.0}% of users), '{}' changes {} by {} per user, against {} among the others. Confirm this with \
+             an experiment of its own.",
+            own.conditions.iter().map(condition).collect::<Vec<_>>().join(" and "),
+            100.0 * own.share,
+            own.variant,
+            search.metric,
+            digits(own.effect, 3),
+            digits(own.others_effect, 3),
+        );
+        NotableSegment {
+            variant: own.variant.clone(),
+            attributes: own.conditions.iter().map(|own| (own.attribute.clone(), own.value.clone())).collect(),
+            share: own.share,
+            difference: own.effect,
+            others_difference: own.others_effect,
+            p_value: own.adjusted_p_value,
+            text,
+        }
+    };
+    let is_finite = |own: &&SegmentFinding| {
+        (own.effect + own.others_effect + own.share + own.adjusted_p_value).is_finite()
+    };
+    findings.into_iter().filter(is_finite).take(NOTABLE_MAX).map(segment).collect()
 }
 
 /// The same among the attributes that the history keeps. `None` if the ledger has a sample, or the history lacks the experiment.

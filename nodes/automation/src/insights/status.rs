@@ -1,25 +1,23 @@
-//! An experiment's status for people: the ledger's totals, and what the decision room's analysis makes of its strata.
-//!
-//! Nothing is computed here but means; the statistics are `featureops_decision`'s, the integers are State's.
+//! An experiment's status: its result, the ledger's totals, and what its owner is waiting for.
 
 use featureops_core::replication::replica::Replica;
 use featureops_core::request;
-use featureops_decision::analysis::effect::Undefined;
-use featureops_decision::follow_up::{self, Reading};
+use featureops_decision::internal::result::{Judgement, missed_events, next_promotion_step};
 use featureops_decision::policy::engine::Evidence;
+use featureops_decision::policy::promotion::Step;
 use featureops_decision::policy::{bandit, ramp, thompson};
-use featureops_decision::verdict::Assessment;
-use featureops_decision::{analysis, blocks, sample_ratio};
+use featureops_decision::{blocks, sample_ratio};
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{
-    ArmStatus, ArmVerdict, AutonomyLevel, ContrastStatus, DecisionInputs, EffectEstimate, EffectResult,
-    ExperimentAnalysis, ExperimentStatus, MetricInput, MetricTotals, RampStatus, Role, experiment,
+    ArmStatus, AutonomyLevel, DecisionInputs, ExperimentStatus, MetricInput, MetricTotals, RampStatus,
+    experiment,
 };
 use featureops_state::{ArmTotals, ExperimentView};
 
-use crate::insights::{Material, hygiene, verdicts};
+use super::outcome::Outcome;
+use super::{Material, hygiene, phases};
 
 /// The status; nothing when there is no such experiment.
 #[must_use]
@@ -32,35 +30,36 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         let policy_state = state.policy_state(material.view.experiment.number).cloned();
         Some((material, safe_variant, policy_state))
     })?;
-    let assessment = verdicts::assess(&material.view.inputs);
-    let question = super::question(&Default::default()).ok()?;
-    let analysis = material.analysis(&question, None).ok();
-    let hygiene = material.findings().iter().map(hygiene::message).collect();
+    let outcome = material.outcome().ok();
+    let hygiene = match &outcome {
+        Some(outcome) => outcome.hygiene.clone(),
+        None => material.findings().iter().map(hygiene::message).collect(),
+    };
+    let earlier_phases = phases::results(&material.view, &material.phases);
     let Material { view, position, log_time_ms, .. } = material;
-    let Results { mut arms, contrasts, decisions } =
-        Results::of(&view, analysis.as_ref(), assessment.as_ref());
+    let mut arms = arms(&view, outcome.as_ref());
     if let Some(safe) = &safe_variant {
         for arm in &mut arms {
             arm.weight_basis_points = if arm.variant == *safe { featureops_state::BUCKETS } else { 0 };
         }
     }
-    let ExperimentAnalysis { follow_up, earlier_phases, .. } = analysis.unwrap_or_default();
-    let running = assessment.as_ref().filter(|_| view.experiment.state() == experiment::State::Running);
-    let evidence = assessment.as_ref().and_then(|found| Evidence::of(&view.inputs, found));
+    let judged = outcome.as_ref().map(|own| &own.found).filter(|_| view.inputs.optimizer.is_some());
+    let running = judged.filter(|_| view.experiment.state() == experiment::State::Running);
+    let evidence = judged.and_then(|found| Evidence::of(&view.inputs, &found.assessment));
     let bandit = evidence
         .zip(policy_state)
         .map(|(evidence, state)| featureops_bandits::live::status(&evidence, &state, running.is_some()));
     Some(ExperimentStatus {
         bandit,
         arms,
-        follow_up,
+        follow_up: judged.and_then(Judgement::follow_up),
         earlier_phases,
         exposed_units: view.rows,
         blocked: blocked(&view, running),
-        decisions,
-        promotion: running.map(|found| verdicts::promotion(&view.inputs, found)).unwrap_or_default(),
+        decisions: outcome.as_ref().map(Outcome::verdicts).unwrap_or_default(),
+        promotion: running.map(|found| promotion(&view.inputs, found)).unwrap_or_default(),
         sample_ratio_p: sample_ratio::of_inputs(&view.inputs),
-        contrasts,
+        contrasts: outcome.as_ref().map(Outcome::contrasts).unwrap_or_default(),
         verdicts: view.verdicts,
         marked_units: view.marked,
         crossed_units: view.crossed,
@@ -82,88 +81,45 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         folded: view.folded,
         hygiene,
         experiment: Some(view.experiment),
-        result: None,
+        result: outcome.map(|own| own.found.result),
     })
 }
 
-/// One phase's numbers. Intervals and verdicts are those of the default analysis, so that the two never disagree.
-pub(super) struct Results {
-    pub arms: Vec<ArmStatus>,
-    pub contrasts: Vec<ContrastStatus>,
-    pub decisions: Vec<ArmVerdict>,
-}
-
-impl Results {
-    pub fn of(
-        view: &ExperimentView,
-        analysis: Option<&ExperimentAnalysis>,
-        assessment: Option<&Assessment>,
-    ) -> Self {
-        let results = analysis.map(|analysis| analysis.results.as_slice()).unwrap_or_default();
-        let beliefs = match assessment {
-            Some(assessment) => assessment.beliefs.as_ref().map(|beliefs| beliefs.p_best.clone()),
-            None => thompson::beliefs(&view.inputs).ok().flatten().map(|(best, _)| best),
+/// The ledger's totals of each arm, with the result's means.
+pub(super) fn arms(view: &ExperimentView, outcome: Option<&Outcome>) -> Vec<ArmStatus> {
+    let beliefs = match outcome.filter(|_| view.inputs.optimizer.is_some()) {
+        Some(own) => own.found.assessment.beliefs.as_ref().map(|beliefs| beliefs.p_best.clone()),
+        None => thompson::beliefs(&view.inputs).ok().flatten().map(|(best, _)| best),
+    };
+    let compared: Vec<_> = outcome.iter().flat_map(|own| own.found.comparisons()).collect();
+    let arms = view.experiment.arms.iter().zip(&view.arms).enumerate().map(|(index, (arm, totals))| {
+        let metric = |metric: &MetricInput| {
+            let all = compared.iter().find(|(own, _)| own.metric == metric.metric);
+            let own = all.and_then(|(_, all)| all.get(index.saturating_sub(1)));
+            let side = own
+                .map(|own| if index == 0 { (own.units.0, own.means.0) } else { (own.units.1, own.means.1) });
+            let adjusted_mean = side.filter(|(units, _)| *units > 0.0).map(|(_, mean)| mean);
+            MetricTotals { adjusted_mean, ..totals_of(metric, totals) }
         };
-        let arms = view.experiment.arms.iter().zip(&view.arms).enumerate().map(|(index, (arm, totals))| {
-            let metric = |metric: &MetricInput| {
-                let mut own = results.iter().filter(|result| result.metric == metric.metric);
-                let adjusted_mean = match index {
-                    0 => own.next().filter(|own| own.control_units > 0.0).map(|own| own.control_mean),
-                    _ => own
-                        .nth(index - 1)
-                        .filter(|own| own.treatment_units > 0.0)
-                        .map(|own| own.treatment_mean),
-                };
-                MetricTotals { adjusted_mean, ..totals_of(metric, totals) }
-            };
-            ArmStatus {
-                variant: arm.variant.clone(),
-                weight_basis_points: view.weights.get(index).copied().unwrap_or_default(),
-                units: totals.units,
-                metrics: view.metrics.iter().map(metric).collect(),
-                probability_best: beliefs.as_ref().and_then(|beliefs| beliefs.get(index).copied()),
-                established: arm.established,
-            }
-        });
-        let decisions = analysis.zip(assessment).into_iter().flat_map(|(analysis, assessment)| {
-            analysis.decisions.iter().zip(&assessment.arms).map(|(shown, own)| verdicts::summary(shown, own))
-        });
-        Self { arms: arms.collect(), contrasts: contrasts(view, results), decisions: decisions.collect() }
-    }
+        ArmStatus {
+            variant: arm.variant.clone(),
+            weight_basis_points: view.weights.get(index).copied().unwrap_or_default(),
+            units: totals.units,
+            metrics: view.metrics.iter().map(metric).collect(),
+            probability_best: beliefs.as_ref().and_then(|beliefs| beliefs.get(index).copied()),
+            established: arm.established,
+        }
+    });
+    arms.collect()
 }
 
-fn contrasts(view: &ExperimentView, results: &[EffectResult]) -> Vec<ContrastStatus> {
-    let everyone = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
-    let reading = follow_up::reading(&view.inputs).ok().flatten();
-    let lines = |inputs: &DecisionInputs, guardrails: bool| {
-        let metrics = inputs.metrics.iter().filter(|metric| (metric.role() == Role::Guardrail) == guardrails);
-        let inputs = DecisionInputs { metrics: metrics.cloned().collect(), ..inputs.clone() };
-        analysis::contrasts(&inputs, analysis::ALPHA).unwrap_or_default()
-    };
-    let mut all = lines(reading.as_ref().map_or(&everyone, Reading::inputs), false);
-    all.extend(lines(&everyone, true));
-    all.sort_by_key(|line| view.metrics.iter().position(|metric| metric.metric == line.metric));
-    let has_no_baseline = |lift: &EffectEstimate| lift.undefined == Undefined::BaselineVariationZero.name();
-    let shown = |line: &analysis::Line| {
-        let mut status = line.status();
-        let result = results.iter().find(|own| own.metric == line.metric && own.variant == line.variant);
-        let defined = |estimate: &&EffectEstimate| estimate.undefined.is_empty();
-        if let Some(absolute) = result.and_then(|own| own.absolute.as_ref()).filter(defined) {
-            (status.lower, status.upper) = (absolute.lower, absolute.upper);
-            status.standard_error = absolute.standard_error;
-        }
-        if result
-            .is_some_and(|own| own.control_mean == 0.0 || own.relative.as_ref().is_some_and(has_no_baseline))
-        {
-            status.relative = None;
-        }
-        if let Some(relative) = result.and_then(|own| own.relative.as_ref()).filter(defined) {
-            status.relative = Some(relative.estimate);
-            (status.relative_lower, status.relative_upper) = (Some(relative.lower), Some(relative.upper));
-        }
-        status
-    };
-    all.iter().map(shown).collect()
+/// What a promotion is waiting for.
+fn promotion(inputs: &DecisionInputs, found: &Judgement) -> String {
+    match next_promotion_step(inputs, found) {
+        Ok(Step::Wait(text)) => text,
+        Ok(Step::Decide(decision)) => decision.reason,
+        Ok(Step::None) | Err(_) => String::new(),
+    }
 }
 
 /// Where a ramp stands, and what it waits for.
@@ -191,8 +147,8 @@ fn ramp_of(inputs: &DecisionInputs) -> Option<RampStatus> {
     })
 }
 
-/// Why no autonomous growth happens now; the fold has the last word on each.
-fn blocked(view: &ExperimentView, assessment: Option<&Assessment>) -> Vec<String> {
+/// Why no autonomous growth happens now; the state machine has the last word on each.
+fn blocked(view: &ExperimentView, judged: Option<&Judgement>) -> Vec<String> {
     let mut reasons = Vec::new();
     if view.experiment.state() != experiment::State::Running {
         reasons.push(format!("the experiment is {}", view.experiment.state().as_str_name()));
@@ -223,14 +179,18 @@ fn blocked(view: &ExperimentView, assessment: Option<&Assessment>) -> Vec<String
     reasons.extend(
         featureops_decision::hygiene::blocking_event_problem(&view.inputs).map(|finding| finding.text),
     );
-    match assessment {
+    if view.inputs.policy() == Policy::Thompson {
+        reasons.extend(missed_events(&view.inputs).filter(|own| own.blocks).map(|own| own.text));
+    }
+    match judged {
         None => reasons.extend(capped(&view.inputs)),
-        Some(found) => {
+        Some(judged) => {
+            let found = &judged.assessment;
             // A bandit that moves away from a worse arm is not blocked by it.
             let ramp = view.inputs.policy() == Policy::Ramp;
             let held = |arm| (ramp && found.is_held(arm)) || found.harms.iter().any(|harm| harm.arm == arm);
             reasons.extend(found.arms.iter().filter(|own| held(own.arm)).map(|own| own.reason.clone()));
-            if ramp && !held(1) && follow_up::looks_worse(&view.inputs, 1) {
+            if ramp && !held(1) && judged.holds_ramp() {
                 reasons.push("the ramp is held: the treatment looks worse than control so far".to_owned());
             }
             if view.inputs.policy() == Policy::Thompson

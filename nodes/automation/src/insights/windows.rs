@@ -1,17 +1,14 @@
 //! Findings about attribution windows that a result does not cover.
 
-use featureops_decision::follow_up;
 use featureops_decision::hygiene::Finding;
 use featureops_proto::unix_ms;
-use featureops_proto::v1::{Role, experiment};
+use featureops_proto::v1::experiment;
 use featureops_state::{ExperimentView, State};
 
 const DEFAULT_SECONDS: i64 = 7 * 86_400;
 
 /// A metric of the experiment whose window has a fixed length.
 pub struct Window {
-    metric: String,
-    role: Role,
     seconds: i64,
 }
 
@@ -20,29 +17,9 @@ pub fn of(state: &State, environment: &str, view: &ExperimentView) -> Vec<Window
         let metric = state.metric(environment, &input.metric).filter(|own| !own.whole_experiment_window)?;
         let seconds =
             Some(metric.attribution_window_seconds).filter(|own| *own > 0).unwrap_or(DEFAULT_SECONDS);
-        Some(Window { metric: input.metric.clone(), role: input.role(), seconds })
+        Some(Window { seconds })
     });
     windows.collect()
-}
-
-/// Other metrics use the primary metric's users, who may not have completed a longer window.
-pub fn incomplete(view: &ExperimentView, windows: &[Window]) -> Option<Finding> {
-    let primary = windows.iter().find(|own| own.role == Role::Primary)?;
-    let reading = follow_up::reading(&view.inputs).ok()?.filter(|reading| !reading.is_early())?;
-    let youngest =
-        reading.inputs().strata.iter().rfind(|cohort| cohort.arms.iter().any(|arm| arm.units > 0))?;
-    let end_ms = view.inputs.optimizer.as_ref()?.follow_up.as_ref()?.end_ms;
-    let now_ms = if end_ms == 0 { view.inputs.log_time_ms } else { end_ms };
-    let followed = now_ms / 1_000 - 60 * (i64::from(youngest.start_minute) + i64::from(youngest.minutes));
-    let longer = windows.iter().filter(|own| own.seconds > primary.seconds.max(followed));
-    let names: Vec<&str> = longer.map(|own| own.metric.as_str()).collect();
-    let text = format!(
-        "the result for {} is an early reading: its window is longer than that of {}, and not all users have completed \
-         it, so a variant whose events only come later can look different",
-        names.join(", "),
-        primary.metric
-    );
-    (!names.is_empty()).then_some(Finding { id: "longer_window", text, blocks: false, arm: None })
 }
 
 /// For an experiment that started below feature level 5, while its result can still change.

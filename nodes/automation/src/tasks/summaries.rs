@@ -15,6 +15,7 @@ use featureops_state::{DueSummary, State};
 use tonic::Status;
 
 use crate::insights::{Material, question};
+use crate::results::is_settled;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An analysis can queue behind other heavy work.
@@ -31,6 +32,11 @@ pub async fn run<H: AsRef<Core>>(handle: Arc<H>) {
             continue;
         }
         for due in core.replica.read(|state| state.due_summaries(SUMMARIES_PER_INTERVAL)) {
+            let is_settled =
+                |state: &State| is_settled(state, &due.environment, &due.experiment, due.is_final);
+            if !core.replica.read(is_settled) {
+                continue;
+            }
             if let Err(error) = write(core, &due).await {
                 tracing::debug!(experiment = due.experiment, %error, "summary not stored; will retry");
             }

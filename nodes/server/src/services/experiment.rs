@@ -27,6 +27,7 @@ use crate::services::page::Page;
 use crate::services::sent::{Sent, sent};
 use crate::services::{Streamed, name, required, until_drain};
 use featureops_api::rpc::experiment_service_server::ExperimentService;
+use featureops_automation::internal::{add_to_result, freshen};
 
 /// Arms of an experiment.
 const ARMS_MAX: usize = 32;
@@ -276,6 +277,7 @@ impl ExperimentService for Experiments {
     ) -> Result<Response<ExperimentStatus>, Status> {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Experiments, "name")?;
+        Box::pin(freshen(&self.0.automation, name.environment, name.id)).await;
         let status = status::of(&self.0.replica, name.environment, name.id);
         let status = status.map(|status| annotate(&self.0, name.environment, status));
         status.map(Response::new).ok_or_else(|| refusal::not_found("name", &request.name))
@@ -298,10 +300,13 @@ impl ExperimentService for Experiments {
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut shown = Vec::new();
+            Box::pin(freshen(&host.automation, &environment, &id)).await;
             while let Some(status) = status::of(&host.replica, &environment, &id) {
                 let status = annotate(&host, &environment, status);
                 // Log time and position move by themselves; only a change of the rest is news.
-                let quiet = ExperimentStatus { log_time: None, position: String::new(), ..status.clone() };
+                let mut quiet =
+                    ExperimentStatus { log_time: None, position: String::new(), ..status.clone() };
+                quiet.result.iter_mut().for_each(|result| result.data_time = None);
                 let bytes = quiet.encode_to_vec();
                 if bytes != shown {
                     shown = bytes;
@@ -321,9 +326,8 @@ impl ExperimentService for Experiments {
 
 /// Adds the findings that only this node can make, from its sampled users and its sync clients.
 fn annotate(host: &Host, environment: &str, status: ExperimentStatus) -> ExperimentStatus {
-    crate::fronts::in_process::annotate(
-        host,
-        environment,
-        hygiene::annotate_status(host, environment, status),
-    )
+    let status = hygiene::annotate_status(host, environment, status);
+    let mut status = crate::fronts::in_process::annotate(host, environment, status);
+    add_to_result(&status.hygiene, status.result.as_mut());
+    status
 }

@@ -26,6 +26,7 @@ use crate::replication::freshness;
 use crate::services::{Streamed, name, until_drain};
 use featureops_analysis::live::Question;
 use featureops_api::rpc::insights_server::Insights;
+use featureops_automation::internal::{freshen, refresh_for_analysis};
 
 /// Shortest time between two answers of one watch.
 const WATCH_INTERVAL: Duration = Duration::from_secs(3);
@@ -66,7 +67,9 @@ impl Asked {
     /// The answer of now, what it was made from, and whether it is the last.
     async fn answer(&self) -> Result<(ExperimentAnalysis, Print, bool), Status> {
         // Boxed: what asks a cluster is too deep a future to lie within a service's.
-        let stale = !Box::pin(freshness::reach(&self.host, PATH)).await;
+        let is_reached = Box::pin(freshness::reach(&self.host, PATH)).await;
+        let (automation, environment) = (&self.host.automation, &self.environment);
+        let stale = !(is_reached && Box::pin(refresh_for_analysis(automation, environment, &self.id)).await);
         let material = self.look()?;
         let (print, over) = (material.print(), material.is_over());
         // A look over tens of thousands of sampled units is not for the lock that apply waits for.
@@ -95,6 +98,7 @@ impl Asked {
             }
             // Room first, then the look: what waits for a slow reader is never older than it must be.
             let Ok(room) = sender.reserve().await else { return };
+            Box::pin(freshen(&self.host.automation, &self.environment, &self.id)).await;
             let now = self.host.replica.read(|state| Print::of(state, &self.environment, &self.id));
             if now == Some(shown) {
                 continue;

@@ -2,8 +2,9 @@
 //!
 //! Without it three seeds run and one may fail. That catches gross faults only; it does not measure a rate.
 
+use featureops_decision::analysis;
+use featureops_decision::internal::result::judge;
 use featureops_decision::traffic::{Audience, Behavior};
-use featureops_decision::{analysis, verdict};
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
@@ -33,10 +34,14 @@ pub fn median(mut values: Vec<usize>) -> usize {
 fn finds_an_effect(mut trial: Trial) -> bool {
     while trial.hour < 240 {
         trial.step([Behavior::default(); 2]);
-        let lines = analysis::contrasts(&trial.inputs, analysis::ALPHA).unwrap();
-        let differs =
-            lines.iter().any(|line| line.role == Role::Primary && (line.lower > 0.0 || line.upper < 0.0));
-        let verdict = verdict::assess(&trial.inputs).unwrap().arms[0].verdict;
+        let judged = judge(&trial.inputs).unwrap();
+        let differs = if trial.inputs.optimizer.is_some() {
+            judged.result.metrics[0].cells[1].p_value.is_some_and(|p| p < analysis::ALPHA)
+        } else {
+            let lines = analysis::contrasts(&trial.inputs, analysis::ALPHA).unwrap();
+            lines.iter().any(|line| line.role == Role::Primary && (line.lower > 0.0 || line.upper < 0.0))
+        };
+        let verdict = judged.assessment.arms[0].verdict;
         if differs || matches!(verdict, Verdict::Ship | Verdict::Kill) || !trial.is_running() {
             return true;
         }

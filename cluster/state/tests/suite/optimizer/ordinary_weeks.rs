@@ -154,7 +154,7 @@ fn a_prompt_winner_ships_at_most_three_days_later_than_without_follow_up() {
     let cases = POLICIES.into_iter().flat_map(|policy| [(policy, true), (policy, false)]);
     // The other cases vary too much from seed to seed for a small median.
     for (policy, established) in cases.take(count(1, 4)) {
-        let [before, now] = [4, 5].map(|level| {
+        let [before, now] = [4, featureops_state::FEATURE_LEVEL].map(|level| {
             let setup = Setup { level, established, ..setup(policy) };
             let hours = (0..count(7, 200)).map(|seed| {
                 let mut trial = Trial::new(seed as u64, setup);

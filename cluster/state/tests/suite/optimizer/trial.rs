@@ -9,6 +9,8 @@ use featureops_proto::log::{self, entry::Command};
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self, AutonomyLevel};
+use featureops_state::history::HISTORY;
+use featureops_state::store::{CLUSTER, put_record};
 use featureops_state::{Enrollments, ExperimentView, FEATURE_LEVEL, State};
 
 use crate::driver::{Driver, batch, boolean_flag, done};
@@ -38,6 +40,8 @@ pub struct Setup {
     pub arms: usize,
     /// Of the primary metric; 0 for the default.
     pub window_days: i64,
+    /// The history is on, so a result has only the sums that a test stores.
+    pub history: bool,
 }
 
 impl Default for Setup {
@@ -54,6 +58,7 @@ impl Default for Setup {
             level: FEATURE_LEVEL,
             arms: 2,
             window_days: 0,
+            history: false,
         }
     }
 }
@@ -122,6 +127,14 @@ impl Trial {
     pub fn new(seed: u64, setup: Setup) -> Self {
         let mut driver = Driver::new();
         driver.raise(setup.level);
+        if setup.history {
+            driver.done(put_record(
+                CLUSTER,
+                HISTORY,
+                &v1::HistorySettings { enabled: true, ..Default::default() },
+                "",
+            ));
+        }
         let errors = if setup.kind == Kind::Count { Kind::Count } else { Kind::Proportion };
         for (id, kind, direction) in
             [("primary", setup.kind, Direction::HigherIsBetter), ("errors", errors, Direction::LowerIsBetter)]

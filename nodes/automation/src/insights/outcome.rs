@@ -1,0 +1,235 @@
+//! Completes an experiment's result with what only a node knows: its state, its traffic and the checks of its flag.
+
+use featureops_decision::analysis::winners_curse::corrected;
+use featureops_decision::hygiene::Finding;
+use featureops_decision::internal::result::{Context, Judgement, is_from_history, judge_in, percent};
+use featureops_proto::v1::experiment::State as Phase;
+use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::result_metric::Role;
+use featureops_proto::v1::{
+    DecisionInputs, DetectableEffect, ExperimentResult, HygieneFinding, MetricCell, MetricResult, ResultNote,
+};
+use featureops_proto::{Collection, id_of, timestamp, unix_ms};
+use featureops_state::ExperimentView;
+use featureops_text::format::count_text;
+use tonic::Status;
+
+use super::traffic::Traffic;
+
+const DAY_MS: i64 = 86_400_000;
+/// The outlook is for the users so far, and for those of so many more days.
+const OUTLOOK_DAYS: [i64; 3] = [0, 7, 28];
+/// Results are refreshed at least hourly.
+const STALE_MS: i64 = 2 * 3_600_000;
+/// Findings that explain the numbers and ask for no action.
+const NOTES: [&str; 4] = ["diluted", "moved", "incomplete_windows", "outside_window"];
+/// Findings about events that only the ledger loses.
+const OF_LEDGER: [&str; 2] = ["late", "waiting_full"];
+/// Shares of fewer events say nothing.
+const EVENTS_MIN: u64 = 100;
+
+/// One phase's result, and its findings as the older fields list them.
+pub(super) struct Outcome {
+    pub found: Judgement,
+    pub hygiene: Vec<HygieneFinding>,
+    /// With all generations of an experiment that has no phases.
+    pub inputs: DecisionInputs,
+}
+
+impl Outcome {
+    pub fn of(view: &ExperimentView, findings: Vec<Finding>, traffic: &Traffic) -> Result<Self, Status> {
+        let inputs = DecisionInputs { strata: view.strata.clone(), ..view.inputs.clone() };
+        let mut context = Context::default();
+        context.is_over = view.experiment.state() == Phase::Stopped;
+        context.block = findings.iter().find(|own| own.blocks).cloned().map(ResultNote::from);
+        let mut found = judge_in(&inputs, &context)
+            .map_err(|error| featureops_core::refusal::not_now(error.to_string()))?;
+        let mut hygiene: Vec<HygieneFinding> = Vec::new();
+        for finding in
+            findings.into_iter().filter(|own| applies(own, view, &found.result)).collect::<Vec<_>>()
+        {
+            // Returning users always have events after their window.
+            hygiene.extend((finding.id != "outside_window").then(|| super::hygiene::message(&finding)));
+            let is_note = NOTES.contains(&finding.id) || (finding.id == "no_traffic" && view.rows > 0);
+            let list = if is_note { &mut found.result.notes } else { &mut found.result.warnings };
+            if list.iter().all(|own| (own.id.as_str(), own.blocks) != (finding.id, finding.blocks)) {
+                list.push(finding.into());
+            }
+        }
+        found.result.name.clone_from(&view.experiment.name);
+        found.result.action = action(view, &found);
+        found.result.outlook = outlook(view, &found, traffic);
+        let result = &mut found.result;
+        result.warnings.extend(stale(view, result));
+        result.warnings.sort_by_key(|own| !own.blocks);
+        result.notes.extend(winners_curse(result).into_iter().chain(events_of_others(view)));
+        let is_listed = |own: &&ResultNote| {
+            hygiene.iter().any(|other| (&other.id, other.blocks) == (&own.id, own.blocks))
+        };
+        let missing: Vec<ResultNote> =
+            result.warnings.iter().filter(|own| !is_listed(own)).cloned().collect();
+        hygiene.extend(missing.into_iter().map(|ResultNote { id, text, blocks }| HygieneFinding {
+            id,
+            text,
+            blocks,
+        }));
+        hygiene.sort_by_key(|own| !own.blocks);
+        Ok(Self { found, hygiene, inputs })
+    }
+}
+
+/// Whether a finding about the ledger's counts also concerns the result.
+fn applies(finding: &Finding, view: &ExperimentView, result: &ExperimentResult) -> bool {
+    let is_silent = |row: &MetricResult| row.cells.iter().all(|cell| cell.total == 0.0);
+    let is_guardrail =
+        |row: &&MetricResult| row.metric.as_ref().is_some_and(|own| own.role() == Role::Guardrail);
+    match finding.id {
+        id if OF_LEDGER.contains(&id) => !is_from_history(&view.inputs),
+        // A metric of a later period, such as retention, has no events before users reach it.
+        "no_outcomes" => result.metrics.first().is_some_and(is_silent) && result.users > 0,
+        // Rare and slow events need time, too.
+        "silent_guardrail" => {
+            let is_due = |row: &&MetricResult| {
+                row.metric.as_ref().is_some_and(|own| !result.open_guardrails.contains(&own.metric))
+            };
+            result.metrics.iter().filter(is_guardrail).filter(is_due).any(is_silent)
+        }
+        "no_traffic" => view.experiment.enrollment_close_time.is_none(),
+        "zombie" => result.open_guardrails.is_empty(),
+        _ => true,
+    }
+}
+
+fn stale(view: &ExperimentView, result: &ExperimentResult) -> Option<ResultNote> {
+    let age_ms = view.inputs.log_time_ms - unix_ms(result.data_time.as_ref()?);
+    let is_stale = age_ms > STALE_MS
+        && view.experiment.state() == Phase::Running
+        && result.reading() != Reading::Blocked;
+    is_stale.then(|| ResultNote {
+        id: "stale".to_owned(),
+        text: format!(
+            "The result is {} hours old. Run 'featureops experiment analyze', and see 'featureops doctor'.",
+            age_ms / 3_600_000
+        ),
+        blocks: false,
+    })
+}
+
+/// What is left of a significant lift once it is known to have been chosen for being significant.
+pub(super) fn lift_after_selection(cell: &MetricCell) -> Option<f64> {
+    let (difference, error) = (cell.difference?, cell.standard_error?);
+    let kept = corrected(difference, error, (cell.difference_upper? - difference) / error) / difference;
+    matches!(cell.reading(), Reading::Better | Reading::Worse).then_some(cell.lift? * kept)
+}
+
+fn winners_curse(result: &ExperimentResult) -> Option<ResultNote> {
+    let cell = result.metrics.first()?.cells.iter().find(|cell| cell.variant == result.variant)?;
+    let lift = lift_after_selection(cell).filter(|lift| (lift / cell.lift() - 1.0).abs() > 0.05)?;
+    let text = format!(
+        "Results that are only just significant tend to overstate the effect (winner's curse); plan for {}.",
+        percent(lift)
+    );
+    (result.reading() == Reading::Better).then(|| ResultNote {
+        id: "winners_curse".to_owned(),
+        text,
+        blocks: false,
+    })
+}
+
+/// Many events of other users are no sign of bias, but most of them may be.
+fn events_of_others(view: &ExperimentView) -> Option<ResultNote> {
+    let of = |name: &str| view.verdicts.get(name).copied().unwrap_or(0);
+    // Each user's first exposure is among the counted events.
+    let (others, counted) = (of("NO_EXPOSURE"), of("COUNTED").saturating_sub(view.rows));
+    let text = format!(
+        "Most events of these metrics ({}) belong to users outside the experiment, or to a key that changed at sign-in \
+         without an anonymousId.",
+        count_text(others)
+    );
+    (others >= EVENTS_MIN && others > counted).then(|| ResultNote {
+        id: "no_exposure".to_owned(),
+        text,
+        blocks: false,
+    })
+}
+
+fn outlook(view: &ExperimentView, found: &Judgement, traffic: &Traffic) -> Vec<DetectableEffect> {
+    let result = &found.result;
+    if view.experiment.state() != Phase::Running
+        || !matches!(result.reading(), Reading::Early | Reading::Inconclusive)
+    {
+        return Vec::new();
+    }
+    let is_open = view.experiment.enrollment_close_time.is_none();
+    let per_day = traffic
+        .days_of_all(1.0)
+        .filter(|_| is_open)
+        .map(|left| 1.0 / left.days)
+        .filter(|own| own.is_finite());
+    let complete_ms = view.inputs.log_time_ms + found.follow_up_ms();
+    let step_ms = if found.follow_up_ms() < 3_600_000 { 60_000 } else { 3_600_000 };
+    let point = |days: i64| {
+        let more = if days == 0 { 0.0 } else { per_day? * days as f64 };
+        let users = result.enrolled_users as f64 + more;
+        let time_ms = (complete_ms + days * DAY_MS).max(result.verdict_time.as_ref().map_or(0, unix_ms));
+        let time = Some(timestamp((time_ms / step_ms + 1) * step_ms));
+        Some(DetectableEffect { time, users: users as u64, lift: found.detectable(users)? })
+    };
+    OUTLOOK_DAYS.into_iter().filter_map(point).collect()
+}
+
+fn action(view: &ExperimentView, found: &Judgement) -> String {
+    let (result, id) = (&found.result, id_of(&view.experiment.name, Collection::Experiments));
+    let stop = format!("featureops experiment stop {id}");
+    let ship = format!("{stop} --ship {}", result.variant);
+    let is_automatic = view.inputs.optimizer.as_ref().is_some_and(|own| own.auto_promote);
+    match (view.experiment.state(), result.reading()) {
+        (Phase::Draft, _) => format!("Start it with 'featureops experiment start {id}'."),
+        (Phase::Stopped | Phase::Unspecified, _) => String::new(),
+        (Phase::Tripped, _) => {
+            format!(
+                "Fix the cause and run 'featureops resume {} --reason TEXT', or end it with '{stop}'.",
+                view.experiment.flag
+            )
+        }
+        (_, Reading::Blocked) => "Do not decide on these numbers. Fix the cause first.".to_owned(),
+        (_, Reading::Mixed) => format!(
+            "Decide whether the gain is worth the harm; it will not ship automatically. End it with '{stop}', and add \
+             '--ship {}' to ship anyway.",
+            result.variant
+        ),
+        (_, Reading::Worse) if result.variants.iter().all(|own| own.verdict == "kill") => {
+            format!("End it with '{stop}'.")
+        }
+        (_, Reading::Better) if found.assessment.winner().is_some() => {
+            let open = result.open_guardrails.join(", ");
+            let until = found
+                .guardrails_complete_ms
+                .map(|ms| format!(", until {}", timestamp(ms)))
+                .unwrap_or_default();
+            let afterwards = match is_from_history(&view.inputs) {
+                true => "harm that shows later opens an incident",
+                false => "later harm goes unseen without the event history",
+            };
+            match (open.is_empty(), is_automatic) {
+                (true, true) => {
+                    format!("It ships automatically after its confirmation. To ship it now, run '{ship}'.")
+                }
+                (true, false) => format!("Ship it with '{ship}'."),
+                (false, _) => format!(
+                    "{} for users to complete the window of the guardrail {open}{until}. If you ship sooner with \
+                     '{ship}', {afterwards}.",
+                    if is_automatic { "The automatic ship waits" } else { "Wait" }
+                ),
+            }
+        }
+        (_, Reading::Early) => match result.verdict_time {
+            Some(time) => format!("Keep it running. The first verdict is possible at {time}."),
+            None => "Keep it running.".to_owned(),
+        },
+        (_, Reading::Inconclusive) => {
+            "Keep it running, or end it if no change within the interval would matter.".to_owned()
+        }
+        _ => "Keep it running.".to_owned(),
+    }
+}

@@ -1,0 +1,134 @@
+//! Keeps the sums that judge each experiment up to date with the event history.
+//!
+//! Everyone reads results from the replicated sums, so all nodes and surfaces agree. The leader refreshes them within a
+//! quarter of a core. A request refreshes them first if it must see every acknowledged event, or if that is cheap.
+
+mod learner;
+mod scan;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use featureops_actors::supervisor;
+use featureops_core::store;
+use featureops_proto::v1::HistorySums;
+use featureops_state::State;
+use featureops_state::results::JudgedPhase;
+use featureops_state::store::put_record;
+
+pub(crate) use learner::task;
+
+use crate::Automation;
+
+/// A scan of more than this is not made for a status.
+const CHEAP_BYTES: u64 = 32 << 20;
+const CHEAP_FILES: usize = 1_000;
+/// Files from this long before the start hold users' past and late events.
+const LOOK_BACK_MS: i64 = 17 * 86_400_000;
+/// How long a status waits for other queries.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why sums are refreshed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// Only if something has changed.
+    Status,
+    /// The same, at a low priority.
+    Routine,
+    /// The files are read again, and segments are searched.
+    Analysis,
+    /// An automatic ship or kill follows, so the sums are stored even if they are unchanged.
+    Decision,
+}
+
+fn stored(state: &State, phase: &JudgedPhase) -> Option<HistorySums> {
+    state.stored(&phase.environment, &phase.id()).map(|stored| stored.value)
+}
+
+/// Whether no scan can change the sums any more.
+fn is_finished(phase: &JudgedPhase, sums: &HistorySums) -> bool {
+    !sums.gap.is_empty() || (sums.is_final && phase.followed_until_ms.is_none_or(|ms| sums.time_ms > ms))
+}
+
+/// Whether an ended experiment's summary can be written: its sums were read after the end, or are final.
+pub(crate) fn is_settled(state: &State, environment: &str, experiment: &str, is_final: bool) -> bool {
+    state.judged_phases(environment, experiment).iter().all(|phase| {
+        stored(state, phase).is_some_and(|sums| {
+            let has_seen_end = sums.position >= phase.closed_position;
+            sums.is_final || !sums.gap.is_empty() || (has_seen_end && !is_final)
+        })
+    })
+}
+
+fn is_cheap(state: &State, phases: &[JudgedPhase]) -> bool {
+    let since_ms = phases.iter().map(|phase| phase.start_ms - LOOK_BACK_MS).min().unwrap_or(0);
+    let mut bytes = 0;
+    crate::history::parts(state).filter(|part| part.last_ms >= since_ms).enumerate().all(|(count, part)| {
+        bytes += part.files.values().sum::<u64>();
+        bytes <= CHEAP_BYTES && count < CHEAP_FILES
+    })
+}
+
+/// Scans the history once for these phases and stores their sums.
+async fn refresh(automation: &Arc<Automation>, phases: Vec<JudgedPhase>, need: Need, is_small: bool) {
+    let turn = supervisor::idle(Arc::clone(&automation.history.queries).acquire_owned());
+    let _turn = match need {
+        Need::Status => match tokio::time::timeout(TURN_TIMEOUT, turn).await {
+            Ok(turn) => turn,
+            Err(_) => return,
+        },
+        _ => turn.await,
+    };
+    let (shared, (sender, receiver)) = (Arc::clone(automation), tokio::sync::oneshot::channel());
+    let work = Box::new(move || {
+        let state = shared.replica.copy();
+        drop(sender.send((scan::read(&shared, &state, phases, need), _turn)));
+    });
+    let compute = &automation.compute;
+    supervisor::idle(if is_small { compute.run(work) } else { compute.train(work) }).await;
+    // The turn lasts until the sums are stored, so that the next request finds them.
+    let Ok((found, _turn)) = receiver.await else { return };
+    for (phase, sums) in found {
+        let command = put_record(&phase.environment, &phase.id(), &sums, "");
+        if let Err(error) = Box::pin(store::propose(&automation.replica, "results", command)).await {
+            tracing::debug!(experiment = phase.experiment, %error, "sums not stored");
+        }
+    }
+}
+
+async fn refresh_experiment(automation: &Arc<Automation>, environment: &str, id: &str, need: Need) {
+    let (phases, is_small) = automation.replica.read(|state| {
+        let mut phases = state.judged_phases(environment, id);
+        phases.retain(|phase| scan::is_due(state, phase, need));
+        let is_small = !phases.is_empty() && is_cheap(state, &phases);
+        (phases, is_small)
+    });
+    if !phases.is_empty() && (is_small || need != Need::Status) && automation.accepts_writes().is_ok() {
+        Box::pin(refresh(automation, phases, need, is_small)).await;
+    }
+}
+
+/// Brings an experiment's result up to date, if that is cheap.
+pub async fn freshen(automation: &Arc<Automation>, environment: &str, id: &str) {
+    // A node without a majority cannot store sums, and still answers.
+    let refreshed = refresh_experiment(automation, environment, id, Need::Status);
+    let _ = tokio::time::timeout(2 * TURN_TIMEOUT, refreshed).await;
+}
+
+/// Makes an experiment's result include every event that this node has applied. Returns whether it does.
+pub async fn refresh_for_analysis(automation: &Arc<Automation>, environment: &str, id: &str) -> bool {
+    let sequence = automation.replica.read(scan::sequence);
+    refresh_experiment(automation, environment, id, Need::Analysis).await;
+    automation.replica.read(|state| {
+        let is_read = |phase: &JudgedPhase| {
+            stored(state, phase)
+                .is_some_and(|own| own.sequence >= sequence || own.is_final || !own.gap.is_empty())
+        };
+        state.judged_phases(environment, id).iter().all(is_read)
+    })
+}
+
+/// Refreshes a result just before an automatic decision on it.
+pub(crate) async fn refresh_for_decision(automation: &Arc<Automation>, environment: &str, id: &str) {
+    refresh_experiment(automation, environment, id, Need::Decision).await;
+}

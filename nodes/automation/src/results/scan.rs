@@ -1,0 +1,166 @@
+//! One scan of the history, and what it makes of each phase's stored sums.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use featureops_history::source::Progress;
+use featureops_proto::v1::{HistorySums, MetricSums};
+use featureops_state::State;
+use featureops_state::history::{HISTORY, WRITER};
+use featureops_state::results::JudgedPhase;
+
+use super::{Need, is_finished, stored};
+use crate::Automation;
+use crate::history::{Failure, Wanted};
+use crate::insights::Material;
+
+/// Files that stay unreadable for this long count as a gap.
+const UNREADABLE_MS: i64 = 86_400_000;
+/// Segments are not searched among fewer users and events.
+const SEGMENT_SIZE_MIN: u64 = 400;
+
+pub(super) fn sequence(state: &State) -> u64 {
+    state.outbox(HISTORY).map_or(0, |outbox| outbox.header.last_sequence)
+}
+
+/// Whether a scan now would give the stored sums again.
+fn is_current(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
+    let pending = state.history_header().and_then(|header| header.erasures.last());
+    let erased = pending.map_or_else(|| state.history_progress(WRITER).erased_position, |own| own.position);
+    let has_same_metrics = || {
+        let wanted = state.result_inputs(phase.number, phase.generation).map(|own| own.metrics);
+        wanted.is_some_and(|wanted| sums.metrics.iter().filter_map(|own| own.metric.as_ref()).eq(&wanted))
+    };
+    // Windows complete by the minute.
+    sums.time_ms / 60_000 == state.log_time_ms() / 60_000
+        && sums.sequence == sequence(state)
+        && sums.position >= erased.max(phase.closed_position)
+        && sums.unreadable.is_empty()
+        && state.records_history()
+        && (sums.is_final || (!is_closing(state, phase) && has_same_metrics()))
+}
+
+/// Whether the phase's late events are in.
+fn is_closing(state: &State, phase: &JudgedPhase) -> bool {
+    phase.open_until_ms.is_some_and(|ms| state.log_time_ms() > ms)
+}
+
+pub(super) fn is_due(state: &State, phase: &JudgedPhase, need: Need) -> bool {
+    stored(state, phase).is_none_or(|sums| {
+        let is_forced = matches!(need, Need::Analysis | Need::Decision);
+        !is_finished(phase, &sums) && (is_forced || !is_current(state, phase, &sums))
+    })
+}
+
+/// The users and events of the primary metric.
+fn size(sums: &HistorySums) -> u64 {
+    let cells = sums.metrics.iter().take(1).flat_map(|own| &own.groups).flat_map(|group| &group.cells);
+    cells.fold(0, |sum, cell| sum.saturating_add(cell.users).saturating_add(cell.events))
+}
+
+/// Takes in what a scan found. The time stays that of the last scan that succeeded.
+fn update(
+    state: &State,
+    phase: &JudgedPhase,
+    sums: &mut HistorySums,
+    found: Result<Vec<MetricSums>, Failure>,
+) {
+    let now_ms = state.log_time_ms();
+    let gap = match found {
+        Ok(metrics) => {
+            (sums.metrics, sums.time_ms, sums.is_final) = (metrics, now_ms, is_closing(state, phase));
+            (sums.unreadable, sums.unreadable_since_ms) = (String::new(), 0);
+            return;
+        }
+        Err(Failure::Gap(cause)) => cause,
+        Err(Failure::Unreadable(cause)) => {
+            if sums.unreadable.is_empty() {
+                sums.unreadable_since_ms = now_ms;
+            }
+            if now_ms - sums.unreadable_since_ms < UNREADABLE_MS {
+                sums.unreadable = cause;
+                return;
+            }
+            cause
+        }
+    };
+    sums.unreadable.clear();
+    // A stop freezes the verdict, so sums from after it stay.
+    if phase.closed_ms != 0 && sums.time_ms >= phase.closed_ms {
+        sums.is_final = true;
+    } else {
+        *sums = HistorySums { gap, ..HistorySums::default() };
+    }
+}
+
+/// The phases' new sums, except those that need not be stored. It blocks.
+pub(super) fn read(
+    automation: &Automation,
+    state: &State,
+    phases: Vec<JudgedPhase>,
+    need: Need,
+) -> Vec<(JudgedPhase, HistorySums)> {
+    let Some(key) = automation.unit_key.get() else { return Vec::new() };
+    // The experiment may have ended, or another request may have refreshed it, since the phases were chosen.
+    let current = |old: JudgedPhase| {
+        let mut phases = state.judged_phases(&old.environment, &old.experiment).into_iter();
+        let phase =
+            phases.find(|own| own.generation == old.generation).filter(|own| is_due(state, own, need))?;
+        let sums = stored(state, &phase);
+        Some((phase, sums))
+    };
+    let phases: Vec<(JudgedPhase, Option<HistorySums>)> = phases.into_iter().filter_map(current).collect();
+    let parts = |phase: &JudgedPhase, sums: &Option<HistorySums>| {
+        let until_stop = sums.as_ref().is_none_or(|own| !own.is_final).then_some(false);
+        until_stop.into_iter().chain(phase.followed_until_ms.map(|_| true))
+    };
+    let wanted = phases.iter().flat_map(|(phase, sums)| {
+        parts(phase, sums).map(|after_stop| Wanted {
+            number: phase.number,
+            generation: phase.generation,
+            after_stop,
+        })
+    });
+    let wanted: Vec<Wanted> = wanted.collect();
+    if wanted.is_empty() {
+        return Vec::new();
+    }
+    let progress = Arc::new(Progress::default());
+    progress.leaves_core_free.store(true, Relaxed);
+    let mut found = automation.history.sums(state, key, &wanted, progress).into_iter();
+    // A search for segments reads the files again, so a routine scan makes only one.
+    let mut searches = usize::from(matches!(need, Need::Routine | Need::Analysis));
+    let mut changed = Vec::new();
+    for (phase, old) in phases {
+        let mut sums = old.clone().unwrap_or_default();
+        for (after_stop, found) in parts(&phase, &old).zip(&mut found) {
+            match found {
+                found if !after_stop => update(state, &phase, &mut sums, found),
+                Ok(metrics) => sums.after_stop = metrics,
+                Err(_) => {}
+            }
+        }
+        if old.as_ref().is_some_and(|own| own.is_final) {
+            sums.time_ms = state.log_time_ms();
+        }
+        let is_new = size(&sums) != sums.segment_users && sums.unreadable.is_empty();
+        let has_grown =
+            size(&sums) / 5 * 4 > sums.segment_users || need == Need::Analysis || phase.closed_ms != 0;
+        if searches > 0 && phase.is_last && is_new && has_grown && size(&sums) >= SEGMENT_SIZE_MIN {
+            searches -= 1;
+            let material = Material::of(state, &phase.environment, &phase.experiment);
+            sums.segments = material.map(|own| own.notable_segments(automation, state)).unwrap_or_default();
+            sums.segment_users = size(&sums);
+        }
+        (sums.position, sums.sequence) = (state.position(), sequence(state));
+        let is_same = old.is_some_and(|old| {
+            let is_repeated =
+                HistorySums { position: old.position, time_ms: old.time_ms, ..sums.clone() } == old;
+            is_repeated && is_current(state, &phase, &old)
+        });
+        if need == Need::Decision || !is_same {
+            changed.push((phase, sums));
+        }
+    }
+    changed
+}
