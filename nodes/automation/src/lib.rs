@@ -21,5 +21,6 @@ pub use handle::Automation;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::insights::hygiene::add_to_result;
+    pub use crate::insights::query::{add_to_query, is_plain};
     pub use crate::results::{freshen, refresh_for_analysis};
 }

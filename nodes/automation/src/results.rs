@@ -33,7 +33,7 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 enum Need {
     /// Only if something has changed.
     Status,
-    /// The same, at a low priority.
+    /// The same, whatever it costs.
     Routine,
     /// The files are read again, and segments are searched.
     Analysis,
@@ -126,6 +126,11 @@ pub async fn refresh_for_analysis(automation: &Arc<Automation>, environment: &st
         };
         state.judged_phases(environment, id).iter().all(is_read)
     })
+}
+
+/// The same, unless the stored sums have them already.
+pub(crate) async fn refresh_for_query(automation: &Arc<Automation>, environment: &str, id: &str) {
+    refresh_experiment(automation, environment, id, Need::Routine).await;
 }
 
 /// Refreshes a result just before an automatic decision on it.

@@ -14,6 +14,7 @@ pub mod message;
 pub mod obstacles;
 mod outcome;
 mod phases;
+pub(crate) mod query;
 mod segments;
 pub mod status;
 pub(crate) mod traffic;
