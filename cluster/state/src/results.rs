@@ -357,6 +357,12 @@ impl State {
         self.experiments.values().filter(is_open).flat_map(|record| self.judged_phases_of(record)).collect()
     }
 
+    /// The number of the last entry that the history has taken.
+    #[must_use]
+    pub fn history_sequence(&self) -> u64 {
+        self.outbox(crate::history::HISTORY).map_or(0, |outbox| outbox.header.last_sequence)
+    }
+
     /// The log time and position at which a phase's sums were stored, without decoding them. `None` before its first scan.
     #[must_use]
     pub fn sums_stored_at(&self, phase: &JudgedPhase) -> Option<(i64, u64)> {

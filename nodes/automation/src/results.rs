@@ -117,7 +117,7 @@ pub async fn freshen(automation: &Arc<Automation>, environment: &str, id: &str) 
 
 /// Makes an experiment's result include every event that this node has applied. Returns whether it does.
 pub async fn refresh_for_analysis(automation: &Arc<Automation>, environment: &str, id: &str) -> bool {
-    let sequence = automation.replica.read(scan::sequence);
+    let sequence = automation.replica.read(State::history_sequence);
     refresh_experiment(automation, environment, id, Need::Analysis).await;
     automation.replica.read(|state| {
         let is_read = |phase: &JudgedPhase| {

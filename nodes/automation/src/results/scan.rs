@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use featureops_history::source::Progress;
 use featureops_proto::v1::{HistorySums, MetricSums};
 use featureops_state::State;
-use featureops_state::history::{HISTORY, WRITER};
+use featureops_state::history::WRITER;
 use featureops_state::results::JudgedPhase;
 
 use super::{Need, is_finished, stored};
@@ -19,10 +19,6 @@ const UNREADABLE_MS: i64 = 86_400_000;
 /// Segments are not searched among fewer users and events.
 const SEGMENT_SIZE_MIN: u64 = 400;
 
-pub(super) fn sequence(state: &State) -> u64 {
-    state.outbox(HISTORY).map_or(0, |outbox| outbox.header.last_sequence)
-}
-
 /// Whether a scan now would give the stored sums again.
 fn is_current(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
     let pending = state.history_header().and_then(|header| header.erasures.last());
@@ -33,7 +29,7 @@ fn is_current(state: &State, phase: &JudgedPhase, sums: &HistorySums) -> bool {
     };
     // Windows complete by the minute.
     sums.time_ms / 60_000 == state.log_time_ms() / 60_000
-        && sums.sequence == sequence(state)
+        && sums.sequence == state.history_sequence()
         && sums.position >= erased.max(phase.closed_position)
         && sums.unreadable.is_empty()
         && state.records_history()
@@ -152,7 +148,7 @@ pub(super) fn read(
             sums.segments = material.map(|own| own.notable_segments(automation, state)).unwrap_or_default();
             sums.segment_users = size(&sums);
         }
-        (sums.position, sums.sequence) = (state.position(), sequence(state));
+        (sums.position, sums.sequence) = (state.position(), state.history_sequence());
         let is_same = old.is_some_and(|old| {
             let is_repeated =
                 HistorySums { position: old.position, time_ms: old.time_ms, ..sums.clone() } == old;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use featureops_api::rpc::history_service_server::HistoryService;
 use featureops_automation::history::{OwnEvents, Question, unavailable};
+use featureops_automation::internal::{add_to_query, is_plain};
 use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::ingest::validation::detail;
 use featureops_core::offload;
@@ -64,6 +65,20 @@ fn authorize(
 }
 
 async fn answer(
+    host: Arc<Host>,
+    request: QueryExperimentRequest,
+    own: OwnEvents,
+    progress: Arc<Progress>,
+) -> Result<QueryResult, Status> {
+    let is_plain = own.is_empty() && is_plain(&request);
+    let mut result = Box::pin(run(Arc::clone(&host), request, own, progress)).await?;
+    if is_plain {
+        Box::pin(add_to_query(&host.automation, &mut result)).await;
+    }
+    Ok(result)
+}
+
+async fn run(
     host: Arc<Host>,
     request: QueryExperimentRequest,
     own: OwnEvents,
