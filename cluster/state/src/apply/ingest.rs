@@ -301,6 +301,7 @@ impl State {
             };
         }
         let now_ms = self.clock.now_ms();
+        let is_judged = self.feature_level() >= crate::results::LEVEL;
         let Some(ledger) = self.ledgers.get_mut(&number) else { return Verdict::NotRunning };
         // A row ahead of log time would fall into a cohort that has not started yet.
         let unix_minute =
@@ -323,13 +324,25 @@ impl State {
         if let (Exposed::New, Some(second)) = (exposed, second) {
             ledger.identity.recent.insert(unit, Enrolled { second, arm });
         }
+        // Exposures can arrive out of order. The history starts a user's window at the earliest.
+        let is_earlier = exposed == Exposed::Repeated
+            && is_judged
+            && fact.is_some()
+            && ledger.row(unit).is_some_and(|row| {
+                let (minute, known) = (ledger.minute(unix_minute), ledger.identity.recent.get(unit));
+                let is_earlier_second =
+                    || second.is_some_and(|own| known.is_none_or(|known| own < known.second));
+                row.arm == arm && (minute < row.minute || (minute == row.minute && is_earlier_second()))
+            });
         let sums = ledger.entries;
         let told: Vec<Option<i64>> =
             fact.iter().flat_map(|fact| &fact.covariates).map(|told| told.value).collect();
         ledger.tell(unit, exposed, &told);
         let held = ledger.entries;
         self.sums_changed(number, sums, held);
-        if matches!(exposed, Exposed::New | Exposed::Found | Exposed::Thinned) && self.records_history() {
+        if (is_earlier || matches!(exposed, Exposed::New | Exposed::Found | Exposed::Thinned))
+            && self.records_history()
+        {
             let identity = HistoryIdentity {
                 experiment: number,
                 phase: self.history_phase(number),
