@@ -442,6 +442,8 @@ fn the_python_engine_serves_what_the_server_serves() {
     run(&drawn, "exported_v3.json", &mut command(), &[]);
     let families = families(300, 20, v1::FractionalVersion::FractionalVersion3);
     run(&families, "exported_families_v3.json", &mut command(), &[]);
+    let holdouts = crate::holdouts::suite(v1::FractionalVersion::FractionalVersion3);
+    run(&holdouts, "exported_holdouts_v3.json", &mut command(), &[]);
 }
 
 #[test]
@@ -462,6 +464,7 @@ fn the_node_engine_serves_what_the_server_serves() {
     run(&drawn, "exported_v2.json", &mut command(), &[&modules]);
     let families = families(300, 20, generation);
     run(&families, "exported_families_v2.json", &mut command(), &[&modules]);
+    run(&crate::holdouts::suite(generation), "exported_holdouts_v2.json", &mut command(), &[&modules]);
 }
 
 /// The cases are worth their time: every reason and many answers occur among them.

@@ -1,11 +1,12 @@
 //! Variants that holdouts keep after a ship, and placement by the anonymous id: on a node and in the exported rule.
 
-use featureops_evaluation::flagd::{export, import};
+use featureops_evaluation::flagd::{export, export_for_sync, import};
 use featureops_evaluation::internal::{met_after_ship, slots_to_remember};
 use featureops_evaluation::{Context, Snapshot, compile, evaluate, explain};
 use featureops_proto::v1::{self, Flag, Reason, rule};
 use proptest::prelude::*;
 use prost_types::{Struct, Value};
+use serde_json::{Value as Json, json};
 
 use crate::generated::{self, ENVIRONMENT, FLAG, unit};
 
@@ -82,6 +83,31 @@ fn served(flag: Flag, context: impl Fn(usize) -> Struct) -> String {
     });
     assert_eq!(native, exported);
     native
+}
+
+/// For other engines: a shipped flag in a second experiment, and what a node serves users with each kind of anonymous id.
+pub fn suite(generation: v1::FractionalVersion) -> Json {
+    let environment = v1::Environment { fractional: generation.into(), ..Default::default() };
+    let flag = Flag { allocation: allocation(&["q4"]), ..shipped() };
+    let snapshot = Snapshot::empty().apply([compile(&flag, &environment).unwrap()], 1, 0);
+    let case = |number: usize| {
+        let mut context = json!({ "targetingKey": format!("user-{number}") });
+        let mut attributes = unit(&format!("user-{number}"));
+        let device = format!("device-{number}");
+        let ids = [
+            (json!(device), device.as_str().into()),
+            (json!(""), "".into()),
+            (json!(number), (number as f64).into()),
+        ];
+        if let Some((text, value)) = ids.into_iter().nth(number % 4) {
+            context["anonymousId"] = text;
+            attributes.fields.insert("anonymousId".to_owned(), value);
+        }
+        let variant = evaluate(&snapshot, ENVIRONMENT, FLAG, &Context::new(&attributes), 0).variant;
+        json!({ "flag": FLAG, "type": "string", "context": context, "variant": variant })
+    };
+    let cases: Vec<Json> = (0..400).map(case).collect();
+    json!({ "document": export_for_sync(&[flag], &environment), "cases": cases })
 }
 
 #[test]
