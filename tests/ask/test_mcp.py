@@ -65,7 +65,10 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
                 (await self.call(client, "draft_experiment", experiment="trial", **design))["state"], "DRAFT"
             )
             self.node.run("experiment start trial")
-            self.assertIn("trial", str(await self.call(client, "analyze_experiment", experiment="trial")))
+            result = (await self.call(client, "analyze_experiment", experiment="trial"))["result"]
+            self.assertEqual((result["reading"], result["segments"]), ("EARLY", []))
+            answer = await self.call(client, "ask", text="is trial significant yet?")
+            self.assertIn(result["headline"], answer["text"])
             alarm = await self.call(client, "raise_alarm", flag="checkout", reason="errors")
         self.assertEqual(
             self.node.call("DecisionService/GetDecision", name=alarm["decision"])["principal"]["kind"], "AGENT"

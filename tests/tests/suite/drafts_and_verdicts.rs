@@ -173,14 +173,47 @@ fn an_early_reading_is_labelled_and_is_no_win_in_memory() {
             assert_eq!(page.matches(status["followUp"]["text"].as_str().unwrap()).count(), 1, "{page}");
             let [lower, upper] =
                 ["relativeLower", "relativeUpper"].map(|end| status["contrasts"][0][end].as_f64().unwrap());
-            assert!(page.contains(&format!("{:+.2}% to {:+.2}%", 100.0 * lower, 100.0 * upper)), "{page}");
-            let is_bare = |line: &str| line.contains("significant") && !line.contains("early reading");
-            assert!(lower > 0.0 && !page.lines().any(is_bare), "{page}");
+            let interval = format!("{:+.1}% to {:+.0}%", 100.0 * lower, 100.0 * upper);
+            let row = page.lines().find(|line| line.starts_with("purchase  on")).expect(&page);
+            assert!(lower > 0.0 && row.contains(&interval) && row.ends_with("early reading"), "{page}");
+            assert!(page.contains("Result: early reading") && !page.contains("significant"), "{page}");
         }
-        shop.says(0, "warning: on is shipped on an early reading", "experiment stop test --ship on");
+        shop.says(0, "warning: shipping on: early reading", "experiment stop test --ship on");
         assert_eq!(shop.remembered().await["early"], true);
         shop.says(0, "on: early reading", "experiment summary list");
         assert_eq!(shop.record(), [0, 0]);
+    });
+}
+
+#[test]
+fn a_mixed_result_reads_the_same_everywhere_and_is_no_win_in_memory() {
+    with_shop(async |shop| {
+        shop.run(
+            "experiment run cart --name test --metric purchase --secondary refund:lower --min-duration 0s",
+        );
+        shop.traffic([100, 200]).await;
+        let refunds = |variant: &'static str, users| {
+            (0..users).map(move |user| json!({"metric": "refund", "unit": format!("{variant}-{user}")}))
+        };
+        shop.report(refunds("off", 20).chain(refunds("on", 100)).collect()).await;
+        let result = shop.json("experiment status test")["result"].clone();
+        let headline = result["headline"].as_str().unwrap();
+        assert!(result["reading"] == "MIXED" && headline.contains("refund changes by +400%"), "{result}");
+        for command in ["experiment status test", "experiment analyze test"] {
+            let page = shop.run(command);
+            assert_eq!(page.matches(headline).count(), 1, "{page}");
+            assert!(
+                page.contains("Result: mixed result") && page.contains("10.00%  100 of 1,000 users"),
+                "{page}"
+            );
+        }
+        shop.0.says(0, headline, &["ask", "is test significant yet?"]);
+        shop.says(0, "CONFIDENCE INTERVAL", "experiment analyze test --method fixed");
+        shop.says(0, &format!("shipping on: mixed result\n  {headline}"), "experiment stop test --ship on");
+        assert_eq!(shop.remembered().await["verdict"], "mixed");
+        assert_eq!(shop.record(), [0, 0]);
+        shop.says(0, headline, "experiment summary get test");
+        shop.says(0, "on: mixed result", "experiment summary list");
     });
 }
 
@@ -335,7 +368,11 @@ fn a_latency_that_users_fail_to_report_does_not_win() {
             let load = |variant: &str, user: usize, ms: usize| json!({"metric": "load", "unit": format!("{variant}-{user}"), "value": ms + user % 50});
             let control = (0..1_000).map(|user| load("off", user, 300));
             shop.report(control.chain((0..reporting).map(|user| load("on", user, 420))).collect()).await;
-            shop.says(0, "Blocked: load adds up each user's values", "experiment analyze test");
+            shop.says(
+                0,
+                "Result: blocked\nThe data cannot be trusted. load adds up each user's values",
+                "experiment analyze test",
+            );
         });
     }
 }

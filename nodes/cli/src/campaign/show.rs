@@ -77,6 +77,9 @@ pub fn status(page: &mut Page, campaign: &v1::Campaign) {
     if last.results.as_ref().is_some_and(|results| results.early) {
         page.line(Tone::Warn, "These lifts are an early reading: too few users had had time to convert.");
     }
+    if let Some(results) = last.results.as_ref().filter(|results| !results.mixed.is_empty()) {
+        page.line(Tone::Plain, format!("Mixed result: {}.", results.mixed.join(", ")));
+    }
     if let Some(results) = last.results.as_ref().filter(|results| !results.undecided.is_empty()) {
         page.line(Tone::Plain, format!("Undecided: {}.", results.undecided.join(", ")));
     }

@@ -109,7 +109,7 @@ fn round(cx: &Context, round: &v1::CampaignRound) -> Markup {
             (bounds(results.lifts.get(&variant.variant).copied()), variant.variant == round.winner);
         let name = ui::titled(
             variations::preview(variant.value.as_ref()),
-            html! { (variant.variant) @if won { ", the winner" } @else if results.undecided.contains(&variant.variant) { ", undecided" } },
+            html! { (variant.variant) @if won { ", the winner" } @else if results.mixed.contains(&variant.variant) { ", a mixed result" } @else if results.undecided.contains(&variant.variant) { ", undecided" } },
         );
         row![
             name,
