@@ -64,6 +64,11 @@ def main() -> None:
         (message,) = accepted["chat"].values()
         assert "&lt;!channel&gt; errors" in message["text"], message
         assert delivery("moved")["failed"] == "1" and "307" in delivery("moved")["lastError"]
+        cluster.run("experiment run cart --metric purchase")
+        cluster.run("experiment stop cart-test")
+        wait_for("the experiment's end", lambda: list(accepted["ops"].values())[-1]["type"] == "experiment.stop")
+        ended = list(accepted["ops"].values())[-1]["data"]
+        assert ended["result"]["reading"] == "EARLY" and ended["summary"].endswith(ended["result"]["headline"]), ended
         cluster.run("webhook delete chat")
         print(cluster.run("webhook list"))
 

@@ -70,11 +70,24 @@ fn signature(secret: &str, id: &str, seconds: i64, body: &str) -> Option<String>
 fn body(format: Format, stored: &Stored<WebhookEvent>) -> String {
     let (environment, event) = (&stored.environment, &stored.value);
     let body = match format {
-        Format::Generic => json!({
-            "type": event.r#type,
-            "timestamp": timestamp(stored.create_ms).to_string(),
-            "data": {"environment": environment, "flag": event.flag, "resource": event.resource, "summary": event.summary},
-        }),
+        Format::Generic => {
+            let texts = [
+                ("environment", environment),
+                ("flag", &event.flag),
+                ("resource", &event.resource),
+                ("summary", &event.summary),
+            ];
+            let mut data: serde_json::Map<_, _> =
+                texts.into_iter().map(|(name, text)| (name.to_owned(), json!(text))).collect();
+            data.extend(
+                event
+                    .result
+                    .as_ref()
+                    .and_then(super::result::json)
+                    .map(|result| ("result".to_owned(), result)),
+            );
+            json!({"type": event.r#type, "timestamp": timestamp(stored.create_ms).to_string(), "data": data})
+        }
         Format::Slack => {
             // Unescaped, users' text could mention a channel or disguise a link.
             let summary = event.summary.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");

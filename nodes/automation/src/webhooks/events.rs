@@ -53,6 +53,8 @@ pub const CHANGE_TYPES: &[&str] =
     &["change.requested", "change.applied", "change.scheduled", "change.rejected", "change.cancelled"];
 /// The weekly stale-flag report, which its learner queues.
 pub const STALE_WEEKLY: &str = "stale.weekly";
+/// A person ended an experiment, with or without shipping a variant.
+pub const EXPERIMENT_STOP: &str = "experiment.stop";
 const CURSOR_ID: &str = "cluster";
 const AUDIT_BATCH: usize = 5_000;
 const WEEK_MS: i64 = 7 * DAY_MS;
@@ -106,6 +108,14 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
     let (event_type, flag, summary) = match record.action.as_str() {
         "flag.trip" => ("flag.trip", id.to_owned(), format!("{by} tripped {id}. {detail}")),
         "flag.resume" => ("flag.resume", id.to_owned(), format!("{by} resumed {id}. {detail}")),
+        EXPERIMENT_STOP => {
+            let ended = state.experiment(environment, id).filter(|own| own.start_time.is_some())?;
+            let shipped = match ended.shipped_variant.as_str() {
+                "" => "without shipping".to_owned(),
+                variant => format!("and shipped {variant}"),
+            };
+            (EXPERIMENT_STOP, ended.flag, format!("{by} ended experiment {id} {shipped}."))
+        }
         "decision.resolve" => {
             let decision = state.decision(environment, id.parse().ok()?)?;
             if decision.status() == DecisionStatus::Applied {

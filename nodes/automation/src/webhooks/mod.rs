@@ -4,6 +4,7 @@
 
 mod delivery;
 mod events;
+mod result;
 pub mod template;
 
 use std::sync::Arc;
@@ -19,6 +20,8 @@ use featureops_state::store::{ABSENT, put_record};
 use tonic::{Code, Status};
 
 pub use delivery::SECRET_PREFIX;
+#[doc(hidden)]
+pub use events::EXPERIMENT_STOP;
 pub use events::{CHANGE_TYPES, GUARDRAIL_TYPES, STALE_WEEKLY, TYPES};
 
 const TASK: &str = "webhooks";
@@ -47,8 +50,16 @@ pub(crate) fn queue_command(state: &State, environment: &str, mut event: Webhook
         && state
             .stored_in::<Webhook>(environment, "")
             .any(|webhook| wants(&webhook.id, &webhook.value, &event));
+    if !is_needed {
+        return None;
+    }
+    if let Some(found) = result::of(state, environment, &event) {
+        event.summary = result::with_headline(&event.summary, &found);
+        event.result = (state.feature_level() >= featureops_state::results::LEVEL).then_some(found);
+    }
     event.summary = event.summary.chars().take(MAX_SUMMARY_CHARACTERS).collect();
-    is_needed.then(|| put_record(environment, &event.id, &event, ABSENT))
+    result::shorten(&mut event);
+    Some(put_record(environment, &event.id, &event, ABSENT))
 }
 
 /// Queues an event, unless no webhook wants it or its id is queued already.

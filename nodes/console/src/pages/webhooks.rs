@@ -5,11 +5,12 @@ use v1::webhook::Format;
 use crate::pages::prelude::*;
 
 /// Prefixes of event types.
-const EVENTS: [(&str, &str); 8] = [
+const EVENTS: [(&str, &str); 9] = [
     ("change", "Change requests"),
     ("flag", "Kill switch"),
     ("rollout", "Rollout steps"),
     ("decision", "Automatic decisions"),
+    ("experiment", "Ended experiments"),
     ("guardrail", "Guardrails without data"),
     ("incident", "Incidents"),
     ("campaign", "Campaigns"),
