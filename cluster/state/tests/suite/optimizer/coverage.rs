@@ -106,7 +106,7 @@ fn run(seed: u64, shop: Shop, policy: Policy, source: Source) -> Run {
         let mut batch =
             Batch { time_ms: trial.driver.state.log_time_ms(), cells: vec![Default::default(); arms] };
         trial.step_with(|trial, allocation, exposures, _| {
-            let regulars = 0.1 + 0.9 * libm::exp(-f64::from(trial.hour) / 84.0);
+            let regulars = libm::exp(-f64::from(trial.hour) / 120.0);
             for _ in 0..(shop.users_per_day / 24.0) as usize {
                 let (user, is_regular) = (rng.bits(), rng.unit() < regulars);
                 let arm = trial.arm(allocation, user);
