@@ -1,7 +1,7 @@
-//! Microseconds per P(best) of three and of ten arms.
+//! Benchmarks P(best) for three and ten arms, in microseconds.
 //!
-//! `cargo bench -p featureops-decision --bench best` prints the median of 15 rounds. A plain loop: what is measured is
-//! far above the clock's resolution.
+//! `cargo bench -p featureops-decision --bench best` prints the median of 15 rounds. A plain loop suffices
+//! because the measured time is far above the clock's resolution.
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock; nothing under test does")]
 #![allow(clippy::indexing_slicing, reason = "a benchmark may stop on a wrong setup")]
 
@@ -13,7 +13,7 @@ use featureops_decision::best::{Posterior, probability_best};
 const ROUNDS: usize = 15;
 const CALLS: u32 = 2_000;
 
-/// (units, rate) an arm.
+/// `arms` holds (units, rate) per arm.
 fn report(arms: &[(f64, f64)]) {
     let posteriors: Vec<Posterior> = arms
         .iter()

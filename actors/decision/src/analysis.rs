@@ -1,11 +1,14 @@
-//! Analysis for people: every arm against control, for every metric, over all generations, at equal strata.
+//! Compares every arm with control on every metric, over all generations and within strata.
 //!
-//! The folder beside holds the analysis of any experiment from sums that add up: `arm` -> `effect` -> one of `frequentist`,
-//! `sequential`, `group`, `bayes`; `multiplicity` over many; `power` before and midway; `exact`, over `bounded`, for tiny samples; `adjusted`
-//! for several covariates, `sketch` for quantiles; `peeking` measures them all.
-//! `ruling` says what to do with an arm.
-//! `running` makes the effects of a running experiment, `segments` looks for those in which they differ, `winners_curse` for what is left of a
-//! winner's.
+//! The submodules analyze any experiment from additive sums. The pipeline is `arm` -> `effect` -> one of
+//! `frequentist`, `sequential`, `group` or `bayes`.
+//!
+//! - `multiplicity` corrects for multiple tests, and `power` computes sample size and power.
+//! - `exact`, built on `bounded`, handles tiny samples; `adjusted` several covariates; `sketch` quantiles.
+//! - `peeking` measures each method's error rate under repeated looks.
+//! - `ruling` recommends what to do with an arm.
+//! - `running` estimates the effects of a running experiment, `segments` finds heterogeneous effects, and
+//!   `winners_curse` corrects a winner's estimate for selection bias.
 
 pub mod adjusted;
 pub mod arm;
@@ -35,7 +38,7 @@ use crate::contrast::{Contrast, adjust};
 use crate::error::InputError;
 use crate::moments::{Both, Scope, both};
 
-/// Error of an interval: it holds at every look, for one arm and one metric.
+/// Error rate of an interval across all looks, for one arm and one metric.
 pub const ALPHA: f64 = 0.05;
 
 /// An arm against control under one metric.
@@ -55,25 +58,26 @@ pub struct Line {
     pub lower: f64,
     /// Its upper end.
     pub upper: f64,
-    /// What the experiment's covariates did to the numbers above; absent when it declares none.
+    /// The effect of covariate adjustment on the values above; `None` if the experiment has no covariates.
     pub adjustment: Option<Adjustment>,
 }
 
-/// The same contrast without covariates, and what they took.
+/// The unadjusted contrast, and the variance that the covariates removed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Adjustment {
-    /// Without them.
+    /// The unadjusted contrast.
     pub contrast: Contrast,
-    /// Anytime-valid interval without them.
+    /// Its anytime-valid interval.
     pub interval: Interval,
-    /// By covariate, 0 where it was dropped; none while there is too little data, and then the plain contrast decides.
+    /// Coefficient per covariate, 0 if dropped. Empty while there is too little data; the unadjusted contrast
+    /// is then used.
     pub theta: Vec<(String, f64)>,
     /// 1 - adjusted variance / plain variance.
     pub variance_reduction: f64,
 }
 
 impl Line {
-    /// As the API shows it.
+    /// Converts to the API message.
     #[must_use]
     pub fn status(&self) -> v1::ContrastStatus {
         v1::ContrastStatus {
@@ -116,10 +120,10 @@ impl Adjustment {
     }
 }
 
-/// All lines, metrics in order, arms in order; an arm that shares no stratum with control has none.
+/// One line per metric and arm, in order. An arm that shares no stratum with control is omitted.
 ///
 /// # Errors
-/// When the inputs contradict themselves.
+/// When the inputs are inconsistent.
 pub fn contrasts(inputs: &v1::DecisionInputs, alpha: f64) -> Result<Vec<Line>, InputError> {
     let planned = planned_for_pair(inputs.planned_units, inputs.arms.len());
     let mut lines = Vec::new();
@@ -145,7 +149,7 @@ pub fn contrasts(inputs: &v1::DecisionInputs, alpha: f64) -> Result<Vec<Line>, I
                     0.0
                 },
             });
-            // As in the verdict: an arm that a bandit starves looks steadier than it is.
+            // As in the verdict: the variance of an arm that a bandit starves of traffic is underestimated.
             let bandit = inputs.optimizer.is_some() && inputs.policy() == v1::experiment::Policy::Thompson;
             let variance =
                 if bandit { contrast.variance.max(contrast.null_variance) } else { contrast.variance };

@@ -131,7 +131,7 @@ const PANEL: f64 = 1.8;
 /// Panels at most: 32 arms of disjoint widths need fewer than 32 x 24.
 const PANELS_MAX: usize = 2_048;
 
-/// What is believed about one arm's mean.
+/// The posterior of one arm's mean.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Posterior {
     /// alpha, beta >= 1.
@@ -143,9 +143,9 @@ pub enum Posterior {
     },
     /// Any mean, sd >= 0.
     Normal {
-        /// Of the arm's mean.
+        /// Posterior mean.
         mean: f64,
-        /// Standard deviation of that belief, not of a unit.
+        /// Posterior standard deviation, not that of a unit.
         sd: f64,
     },
 }
@@ -172,7 +172,7 @@ impl Posterior {
         }
     }
 
-    /// The same belief about the negated (normal) or complementary (Beta) mean.
+    /// The posterior of the negated (normal) or complementary (Beta) mean.
     fn mirrored(self) -> Self {
         match self {
             Self::Beta { alpha, beta } => Self::Beta { alpha: beta, beta: alpha },
@@ -188,7 +188,7 @@ impl Posterior {
     }
 }
 
-/// An arm made ready for the grid.
+/// An arm prepared for the grid.
 struct Ready {
     arm: usize,
     shape: Shape,
@@ -220,7 +220,8 @@ impl Ready {
                 (Shape::Beta { a, b, ln_front: -ln_beta(alpha, beta) }, lower, upper, sd)
             }
             Posterior::Normal { mean, sd } => {
-                // A point mass gets a width its neighbours in f64 can resolve: ties split evenly, nothing divides by 0.
+                // Give a point mass a width that f64 can resolve, so ties split evenly and nothing divides
+                // by 0.
                 let sd = sd.max(mean.abs() * 1e-12).max(1e-150);
                 let shape =
                     Shape::Normal { mean, inverse_sd: 1.0 / sd, front: 1.0 / (sd * 2.506_628_274_631_000_7) };
@@ -301,7 +302,7 @@ fn next_panel(arms: &[Ready], floor: f64, right: f64) -> Option<(usize, f64)> {
     let mut playing = 0;
     for arm in arms {
         if arm.upper < right {
-            // The next arm begins here: its density is not smooth across its own cut.
+            // The next arm starts here, and its density is not smooth across its own cutoff.
             left = left.max(arm.upper);
             break;
         }
@@ -311,7 +312,7 @@ fn next_panel(arms: &[Ready], floor: f64, right: f64) -> Option<(usize, f64)> {
     (left < right).then_some((playing, left))
 }
 
-/// Adds one panel's share to every playing arm.
+/// Adds one panel's contribution to every active arm.
 fn panel(arms: &mut [Ready], left: f64, right: f64) {
     let half = 0.5 * (right - left);
     let middle = 0.5 * (right + left);
@@ -336,7 +337,7 @@ fn panel(arms: &mut [Ready], left: f64, right: f64) {
         }
         for ((cdf, row), product) in arm.cdf.iter_mut().zip(&INTEGRATION).zip(&mut product) {
             let above = arm.above + half * dot(row, &arm.density);
-            // Kept off 0 so that the product over the others can be had by division.
+            // Kept above 0 so that the product over the other arms can be computed by division.
             *cdf = (1.0 - above).clamp(1e-30, 1.0);
             *product *= *cdf;
         }
@@ -379,14 +380,14 @@ mod tests {
     }
 
     #[test]
-    fn the_grid_is_a_few_panels_and_ends_within_its_bound() {
+    fn the_grid_needs_few_panels_and_stays_within_its_limit() {
         let three = cost(&[0.04, 0.05, 0.06].map(|rate| beta(1_000.0, rate)));
         assert!(three.0 <= 15 && three.1 <= 300, "{three:?}");
         let ten: Vec<Posterior> =
             (0..10).map(f64::from).map(|arm| beta(500.0 + 20.0 * arm, 0.05 + 0.002 * arm)).collect();
         let ten = cost(&ten);
         assert!(ten.0 <= 20 && ten.1 <= 1_200, "{ten:?}");
-        // Each arm a tenth as wide as the one before, all of them around one mean: every width walks its own panels.
+        // Same mean, each arm a tenth as wide as the previous one: every width needs its own panels.
         let nested: Vec<Posterior> =
             (0..32).map(|arm| Posterior::Normal { mean: 0.0, sd: libm::pow(0.1, f64::from(arm)) }).collect();
         let nested = cost(&nested);

@@ -1,34 +1,35 @@
-//! What stands in the way of autonomous decisions: signs that the data does not mean what it says.
+//! Data-quality problems that block automatic decisions.
 //!
-//! A trip is not blocked by them: stopping a variant on doubtful data costs less than serving a harmful one.
+//! They do not block a guardrail trip: stopping a variant on doubtful data costs less than serving a harmful
+//! one.
 
 use featureops_proto::v1;
 
 use crate::sample_ratio::{self, same_shares};
 
-/// Marked plus lost units beyond this share of exposed ones block.
+/// Blocks when marked and lost units exceed this share of exposed units.
 pub const UNRECORDED_SHARE_MAX: f64 = 0.005;
 /// Crossed units beyond this share block fixed tests.
 pub const CROSSED_SHARE_MAX: f64 = 0.01;
-/// Marked units that differ between arms at this level block.
+/// Significance level of the test that marked units differ between arms.
 pub const MARKED_ALPHA: f64 = 0.001;
 
-/// One reason.
+/// A reason to block.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Block {
-    /// Exposures recorded only from a receipt, and lost ones, over .5 % of exposed units.
+    /// Receipt-only and lost exposures exceed 0.5% of exposed units.
     Unrecorded {
         /// Their share.
         share: f64,
     },
-    /// Marked exposures differ between arms: what is lost is not lost at random.
+    /// Marked exposures differ between arms, so data is not missing at random.
     UnequalMarks {
-        /// Of the test of equal shares.
+        /// p-value of the test of equal shares.
         p_value: f64,
     },
-    /// Units do not arrive in the weights' shares.
+    /// Sample ratio mismatch.
     SampleRatio {
-        /// Of the chi-square test.
+        /// p-value of the chi-square test.
         p_value: f64,
     },
     /// More than 1 % of units saw two arms. Blocks fixed tests only.
@@ -39,13 +40,13 @@ pub enum Block {
 }
 
 impl Block {
-    /// Whether it forbids the reallocation of a bandit, or only a test at a fixed size.
+    /// Whether it also blocks bandit reallocation, not just a fixed-horizon test.
     #[must_use]
     pub const fn stops_learning(&self) -> bool {
         !matches!(self, Self::Crossed { .. })
     }
 
-    /// A sentence for people.
+    /// A human-readable description.
     #[must_use]
     pub fn text(&self) -> String {
         let percent = |share: f64| crate::number::ten_digits(libm::round(share * 10_000.0) / 100.0);
@@ -72,7 +73,7 @@ impl Block {
     }
 }
 
-/// Everything that stands in the way, in a fixed order.
+/// All blocks that apply, in a fixed order.
 #[must_use]
 pub fn blocks(inputs: &v1::DecisionInputs) -> Vec<Block> {
     let mut found = Vec::new();
@@ -83,16 +84,16 @@ pub fn blocks(inputs: &v1::DecisionInputs) -> Vec<Block> {
         }
     }
     let shown: f64 = by_arm.iter().map(|units| *units as f64).sum();
-    // The counts of marked, lost and crossed units run over all generations, the strata shown over one.
+    // Marked, lost and crossed units are counted over all generations; the strata cover only one.
     let exposed = (inputs.exposed_units as f64).max(shown);
     if exposed > 0.0 {
-        // Marked and lost ones are counted since the start; units that left when a budget was full were exposed too.
+        // Marked and lost units are counted since the start, so include the units removed by thinning.
         let ever = exposed + inputs.thinned_units as f64;
         let share = (inputs.marked_units as f64 + inputs.lost_units as f64) / ever;
         if share > UNRECORDED_SHARE_MAX {
             found.push(Block::Unrecorded { share });
         }
-        // Marked against the others: marked units are among the exposed ones.
+        // Compare marked with unmarked units. The exposed counts include the marked ones.
         if inputs.marked_by_arm.len() == by_arm.len() {
             let others: Vec<u64> = by_arm
                 .iter()

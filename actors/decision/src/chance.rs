@@ -1,6 +1,8 @@
-//! Chance as a value: the only randomness of the room, handed in by the shell and therefore repeatable.
+//! The crate's only source of randomness: a seeded RNG that the caller passes in, so results are
+//! reproducible.
 //!
-//! `SplitMix64` (Steele, Lea, Flood 2014): 64 bits of state, equidistributed, good enough for seeds and simulations, not for secrets.
+//! `SplitMix64` (Steele, Lea, Flood 2014): 64 bits of state, equidistributed. Suitable for seeds and
+//! simulations, not for secrets.
 
 /// A repeatable source of random bits. Equal seeds give equal sequences on any CPU.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -9,7 +11,7 @@ pub struct Chance {
 }
 
 impl Chance {
-    /// The sequence that belongs to `seed`.
+    /// Creates a generator from `seed`.
     #[must_use]
     pub const fn from_seed(seed: u64) -> Self {
         Self { state: seed }

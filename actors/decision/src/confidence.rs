@@ -1,14 +1,17 @@
-//! Anytime-valid intervals and evidence: they hold at every look at once, so nobody needs to promise when to look.
+//! Anytime-valid intervals and e-values. They hold at all looks simultaneously, so looks need no schedule.
 //!
-//! All of them are the normal mixture (Robbins 1970; Howard et al. 2021, propositions 5 and 6; for estimated variances
-//! asymptotically, Waudby-Smith et al., arXiv 2103.06476, theorem 2.2). In terms of an estimate with standard error `se`:
+//! All use the normal mixture (Robbins 1970; Howard et al. 2021, propositions 5 and 6; asymptotically for
+//! estimated variances, Waudby-Smith et al., arXiv 2103.06476, theorem 2.2). For an estimate with standard
+//! error `se`:
 //!
-//! - `ratio` r = information so far / mixture's own, constant c(alpha) x units / planned units; it must grow with the
-//!   information only, so for contrasts it is counted in `effective_units`, not in units of arms that starve;
+//! - `ratio` r = information so far / the mixture's information = c(alpha) x units / planned units. It must
+//!   grow only with information, so contrasts use `effective_units`, which accounts for arms with little
+//!   traffic;
 //! - two-sided radius: se sqrt((1 + 1/r) ln((1 + r) / alpha^2));
-//! - one-sided evidence against "no effect", an e-value: e = 2 (1+r)^(-1/2) exp(z^2 r / (2 (1+r))) Phi(z sqrt(r / (1+r))).
+//! - one-sided e-value against "no effect": e = 2 (1+r)^(-1/2) exp(z^2 r / (2 (1+r))) Phi(z sqrt(r / (1+r))).
 //!
-//! P(any look excludes the truth) <= alpha once samples are large enough for the central limit; hence minimum units.
+//! P(any look excludes the true value) <= alpha once the central limit theorem applies, hence the minimum
+//! sample sizes.
 
 use crate::contrast::Contrast;
 use crate::special::ln_normal_cdf;
@@ -57,7 +60,7 @@ pub struct Interval {
     pub upper: f64,
 }
 
-/// Units planned for an experiment that names none.
+/// Default planned sample size.
 const PLANNED_UNITS: u64 = 20_000;
 
 /// Units planned over all arms.
@@ -78,7 +81,7 @@ pub fn interval(contrast: &Contrast, planned: f64, alpha: f64) -> Interval {
     let radius =
         contrast.standard_error() * two_sided_radius(ratio(contrast.effective_units, planned, alpha), alpha);
     if radius.is_nan() {
-        // No spread and no information: nothing is excluded.
+        // No variance and no information: the interval is unbounded.
         return Interval { lower: f64::NEG_INFINITY, upper: f64::INFINITY };
     }
     Interval { lower: contrast.difference - radius, upper: contrast.difference + radius }

@@ -1,44 +1,46 @@
-//! Arms compared within strata: what each arm's mean would be at the same mix of hours, and how sure that is.
+//! Compares arms within strata: each arm's mean at a common mix of hours, with its uncertainty.
 //!
-//! The allocation learns, so it moves with time; behaviour moves with time too. An arm that got its traffic in the
-//! evening looks better than one that got it at night: pooled moments trip a harmless arm in most experiments with a
-//! daily swing. So arms are compared within strata only, by an additive model, mean(s, a) = stratum(s) + arm(a),
-//! solved by weighted least squares with one weight a stratum:
+//! Both an adaptive allocation and user behavior change over time. An arm that got its traffic in the evening
+//! looks better than one that got it at night, so pooled moments trip a harmless arm in most experiments with
+//! a daily cycle. Arms are therefore compared only within strata, using the additive model mean(s, a) =
+//! stratum(s) + arm(a), solved by weighted least squares with one weight per stratum:
 //!
-//! - weight w_s = 1 / t_s, t_s the stratum's total variance over all arms, shrunk to the experiment's with 400 units. It is a
-//!   function of the pooled values only, so that under no effect it is independent of which arm had them.
-//! - arm effects solve L d = b, the Laplacian of the arms-by-strata design:
-//!   L = sum_s w_s (diag(n_s) - n_s n_s' / N_s), b_a = sum_s w_s n_sa (m_sa - m_s).
-//! - their covariance is the sandwich L^-1 (sum_s w_s^2 C_s) L^-1, C_s the covariance of n_sa (m_sa - m_s) with each cell's
-//!   own variance, shrunk with 100 units to t_s r_a (r_a: the arm's variance relative to its strata's). Proportions vary
-//!   by arm and hour at once; the intervals cover without assuming that they do not.
-//! - adjusted means put the arms on the level of all units' mix of strata.
-//! - quasi-variances q_a with q_a + q_b close to var(d_a - d_b) for all pairs (Firth & de Menezes 2004) let the arms
-//!   be treated as independent where a method needs that.
+//! - The weight is w_s = 1 / t_s, where t_s is the stratum's total variance over all arms, shrunk towards the
+//!   experiment's with 400 pseudo-units. It depends only on pooled values, so under the null it is
+//!   independent of assignment.
+//! - Arm effects solve L d = b, with the Laplacian of the arms-by-strata design L = sum_s w_s (diag(n_s) -
+//!   n_s n_s' / N_s) and b_a = sum_s w_s n_sa (m_sa - m_s).
+//! - Their covariance is the sandwich L^-1 (sum_s w_s^2 C_s) L^-1. C_s is the covariance of n_sa (m_sa - m_s)
+//!   using each cell's own variance, shrunk with 100 pseudo-units towards t_s r_a (r_a is the arm's variance
+//!   relative to its strata's). The intervals therefore cover even when variances differ by both arm and
+//!   hour.
+//! - Adjusted means evaluate each arm at the strata mix of all units.
+//! - Quasi-variances q_a, with q_a + q_b close to var(d_a - d_b) for all pairs (Firth & de Menezes 2004), let
+//!   a method treat the arms as independent.
 //!
-//! With one stratum everything reduces to the plain means and variances, exactly.
+//! With one stratum this reduces exactly to the plain means and variances.
 //!
-//! Where sums are folded into clusters of units (`moments.rs`), what a cell says of its variance weighs its clusters less one,
-//! not its units, and the shrinkage constants are in clusters too: a twentieth, because a cluster's sum, a sum over many
-//! units, is close to normal, and its square tells more than that of one skewed unit. (Where behaviour swings by half, a
-//! quarter weighs strata too much alike and makes standard errors 11 % larger than units would; a twentieth, .6 % smaller:
-//! `cargo test -p featureops-decision clusters:: -- --nocapture`.)
+//! After sums are compacted into clusters of units (`moments.rs`), a cell's variance has clusters - 1 degrees
+//! of freedom, and the shrinkage constants are scaled to a twentieth. A cluster's sum is nearly normal, so
+//! its square is more informative than that of one skewed unit. (When behavior swings by half, a quarter
+//! weights strata too evenly and inflates standard errors by 11% over per-unit sums; a twentieth makes them
+//! 0.6% smaller: `cargo test -p featureops-decision clusters:: -- --nocapture`.)
 
 use crate::error::InputError;
 use crate::matrix::Matrix;
 use crate::moments::{Cell, Table};
 
-/// Units with which a stratum's variance is shrunk to the experiment's.
+/// Pseudo-units that shrink a stratum's variance towards the experiment's.
 const STRATUM_SHRINKAGE_UNITS: f64 = 400.0;
-/// Units with which a cell's variance is shrunk to what stratum and arm predict.
+/// Pseudo-units that shrink a cell's variance towards the value predicted from its stratum and arm.
 const CELL_SHRINKAGE_UNITS: f64 = 100.0;
-/// Units with which an arm's relative variance is shrunk to 1 (several strata only).
+/// Pseudo-units that shrink an arm's relative variance towards 1 (several strata only).
 const ARM_SHRINKAGE_UNITS: f64 = 10.0;
 
-/// The shrinkage constants in clusters, beside those in units.
+/// Scales the shrinkage constants from units to clusters.
 const CLUSTER_SHARE: f64 = 0.05;
 
-/// One arm on the common level.
+/// One arm, adjusted to the common strata mix.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct AdjustedArm {
     /// Units in the table, after any discount.
@@ -67,10 +69,10 @@ pub struct Adjusted {
     pairs: Vec<Vec<Cell>>,
 }
 
-/// An arm less control.
+/// An arm minus control.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Contrast {
-    /// Adjusted mean of the arm less that of control.
+    /// The arm's adjusted mean minus control's.
     pub difference: f64,
     /// Variance of the difference.
     pub variance: f64,
@@ -99,7 +101,8 @@ impl Contrast {
 }
 
 impl Adjusted {
-    /// Arm less control (arm 0); `None` when no chain of shared strata connects them, or either has no units.
+    /// Arm minus control (arm 0); `None` when no chain of shared strata connects them, or either has no
+    /// units.
     #[must_use]
     pub fn contrast(&self, arm: usize) -> Option<Contrast> {
         let (own, control) = (self.arms.get(arm)?, self.arms.first()?);
@@ -166,7 +169,7 @@ pub fn adjust(table: &Table) -> Result<Option<Adjusted>, InputError> {
         null_covariance: Matrix::zero(table.arms),
         pairs: table.strata.clone(),
     };
-    // Nothing varies: every mean is the same and known.
+    // No variance: all means are equal and exact.
     if unit_variance <= 0.0 {
         for arm in &mut adjusted.arms {
             arm.variance = if arm.units > 0.0 { 0.0 } else { f64::INFINITY };
@@ -189,7 +192,7 @@ pub fn adjust(table: &Table) -> Result<Option<Adjusted>, InputError> {
     Ok(Some(adjusted))
 }
 
-/// One stratum: the textbook's numbers.
+/// One stratum: plain means and variances.
 fn plain(table: &Table, cells: &[Cell], mean: f64) -> Adjusted {
     let mut covariance = Matrix::zero(table.arms);
     let mut null_covariance = Matrix::zero(table.arms);
@@ -247,7 +250,7 @@ struct Reference {
     mean: f64,
     /// Total sum of squares about `mean`.
     squares: f64,
-    /// Of clusters, where sums are folded.
+    /// Degrees of freedom of the clusters, if sums are compacted.
     cluster_freedom: Option<f64>,
 }
 
@@ -316,7 +319,7 @@ fn solve(
         (Matrix::zero(size), Matrix::zero(size), Matrix::zero(size));
     let mut right = vec![0.0; size];
     for ((cells, stratum), variance) in table.strata.iter().zip(references).zip(variances) {
-        // A stratum of arms that nothing links to the reference tells nothing about it.
+        // A stratum with no arm linked to the reference carries no information about it.
         if !cells.iter().zip(&adjusted.arms).any(|(cell, arm)| arm.linked && cell.units > 0.0) {
             continue;
         }
@@ -366,7 +369,7 @@ fn solve(
     let effect_of = |arm: usize| {
         places.get(arm).copied().flatten().and_then(|place| effects.get(place).copied()).unwrap_or(0.0)
     };
-    // The level at which the linked arms' effects average to the linked units' mean.
+    // Choose the intercept so that the linked arms' effects average to the linked units' mean.
     let linked = |arm: &AdjustedArm| if arm.linked { arm.units } else { 0.0 };
     let units: f64 = adjusted.arms.iter().map(linked).sum();
     let level = adjusted
@@ -392,7 +395,7 @@ fn solve(
     Ok(())
 }
 
-/// A unit's variance in a cell, as the cell says it, shrunk to what stratum and arm predict.
+/// A cell's per-unit variance, shrunk towards the value predicted from its stratum and arm.
 fn own_variance(cell: &Cell, freedom_back: f64, predicted: f64) -> f64 {
     let freedom = (cell.units - 1.0 + freedom_back).max(0.0);
     if cell.clusters > 0.0 && freedom > 0.0 {
@@ -455,7 +458,7 @@ fn quasi_variances(adjusted: &mut Adjusted) {
         members => {
             let mut normal = Matrix::zero(members.len());
             let mut target = vec![0.0; members.len()];
-            // Scaled to the smallest pair, or the squares leave the range of f64.
+            // Scale by the smallest pair to keep the squares within the range of f64.
             let unit = members
                 .iter()
                 .flat_map(|left| {
@@ -485,7 +488,8 @@ fn quasi_variances(adjusted: &mut Adjusted) {
                         .iter()
                         .filter(|other| *other != arm)
                         .fold(f64::INFINITY, |least, other| least.min(pair(*arm, *other)));
-                    // An arm far better known than all others can come out negative: its part of any contrast is negligible.
+                    // A much more precise arm can come out negative. Its contribution to any contrast is
+                    // negligible.
                     (*arm, (value * unit).max(0.005 * least))
                 })
                 .collect()

@@ -1,30 +1,33 @@
-//! Covariates: what was known of the units before their exposure is taken from their outcomes (CUPED; Deng, Xu, Kohavi &
-//! Walker 2013, equations 3 to 5; with several, Lin 2013 without interactions).
+//! Variance reduction with pre-exposure covariates (CUPED; Deng, Xu, Kohavi & Walker 2013, equations 3 to 5;
+//! for several covariates, Lin 2013 without interactions).
 //!
-//! With Y the outcome (of a ratio: linearised as in `moments.rs`), X_j the covariates and theta one vector for the whole table,
+//! With Y the outcome (linearized as in `moments.rs` for a ratio), X_j the covariates and one theta for the
+//! whole table,
 //!
 //! ```text
 //!   Z = Y - sum_j theta_j (X_j - stratum's mean of X_j)      A theta = b      A_jk = sum over cells of S(X_j, X_k)
 //!                                                                             b_j  = sum over cells of S(Y, X_j)
 //! ```
 //!
-//! where S is the sum of products of deviations from the means *of the cell*, so neither an effect nor an hour can enter theta.
-//! Randomisation makes X the same in all arms but for chance, so whatever theta is, the difference of Z estimates that of Y: without
-//! bias for a given theta, with one of order 1/n for a learned one. Its spread is smaller by the squared correlation.
+//! where S is the sum of products of deviations from the *cell* means, so neither the treatment effect nor
+//! the hour affects theta. Randomization balances X across arms in expectation, so the difference in Z
+//! estimates the difference in Y: unbiased for a fixed theta, and with bias of order 1/n for an estimated
+//! one. Its variance shrinks by the squared correlation.
 //!
-//! One theta over all strata, not one a stratum. What is learned from a table costs its degrees of freedom, and a stratum may have few
-//! of them (64 clusters an arm, or a night's handful of units), while the loss from a theta that is not quite a stratum's own is of
-//! second order, and never a bias. It also does not change when neighbouring strata are merged.
+//! Theta is shared by all strata. Estimating it costs degrees of freedom, and a stratum may have few (64
+//! clusters per arm, or a handful of units at night), whereas a slightly wrong theta causes only a
+//! second-order loss and no bias. A shared theta also does not change when adjacent strata merge.
 //!
-//! A missing value was counted as 0. That, too, is a function of what was known before the exposure, so nothing above changes.
+//! A missing covariate counts as 0. That is still a function of pre-exposure data, so the above holds.
 //!
-//! After the fold S is known by cluster only, and so are the squares of Z. Where those of Y are still known by unit, of a proportion or a
-//! capped metric, they steady them (a control variate): squares(Z) + c (squares by unit - squares by cluster of Y), with
-//! c = (1 - R^2)^2, the regression of a normal residual's square on the outcome's, which leaves 1 - (1 - R^2)^2 of the clusters'
-//! uncertainty. So a covariate that explains little costs nothing.
+//! After compaction, S and the squares of Z are known only per cluster. Where the squares of Y are still
+//! known per unit (proportions and capped metrics), they serve as a control variate: squares(Z) + c (squares
+//! by unit - squares by cluster of Y). Here c = (1 - R^2)^2 is the regression of a normal residual's square
+//! on the outcome's, which leaves 1 - (1 - R^2)^2 of the clusters' uncertainty. A weak covariate therefore
+//! costs nothing.
 //!
-//! Precision: the residuals' squares lose one degree of freedom a covariate, and theta's own uncertainty adds to the difference
-//! as in any analysis of covariance; both are in the cells' squares. A covariate that follows from those before it is dropped.
+//! The cells' squares include the loss of one degree of freedom per covariate and the uncertainty of theta,
+//! as in any analysis of covariance. A covariate that is collinear with earlier ones is dropped.
 
 use featureops_proto::v1;
 
@@ -34,14 +37,14 @@ use crate::matrix::Matrix;
 use crate::moments::{Both, Cell, Scope, both, metric_of};
 use crate::number::number;
 
-/// Covariates at most, as the experiment allows.
+/// Maximum covariates per experiment.
 pub const COVARIATES_MAX: usize = 4;
-/// Degrees of freedom below which nothing is taken: theta would be noise.
+/// With fewer degrees of freedom theta would be noise, so no adjustment is made.
 pub const FREEDOM_MIN: f64 = 50.0;
-/// What must be left of a covariate's squares when those before it have taken theirs.
+/// Collinearity threshold: the share of a covariate's squares that earlier covariates must leave unexplained.
 const LEFT_MIN: f64 = 1e-9;
 
-/// What the moments say of the covariates of one arm in one stratum, in the covariates' units and weighted as the cell is.
+/// Covariate statistics of one arm in one stratum, in the covariates' units and weighted like the cell.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Beside {
     /// Mean of each.
@@ -53,7 +56,7 @@ pub struct Beside {
 }
 
 impl Beside {
-    /// Of a cell without units.
+    /// The statistics of an empty cell.
     #[must_use]
     pub fn none(covariates: usize) -> Self {
         Self {
@@ -64,9 +67,9 @@ impl Beside {
     }
 }
 
-/// Takes the covariates' part from the cells, in place. Returns theta by covariate, 0 where it was dropped; `None`, and nothing is
-/// changed, when there is too little to learn it from. `by_unit`: the same cells with the outcome's squares by unit, where the others
-/// are of clusters.
+/// Adjusts the cells in place and returns theta per covariate, 0 if dropped. With too little data, returns
+/// `None` and changes nothing. `by_unit` holds the same cells with per-unit outcome squares, if the others
+/// are per cluster.
 #[must_use]
 pub fn take(
     strata: &mut [Vec<Cell>],
@@ -137,7 +140,8 @@ fn mean(beside: &Beside, at: usize) -> f64 {
     beside.means.get(at).copied().unwrap_or(0.0)
 }
 
-/// Degrees of freedom of sums over the cells, each weighed by its units (Satterthwaite 1946): units or clusters less one.
+/// Degrees of freedom of sums over the cells, weighted by units (Satterthwaite 1946). Each cell has its units
+/// or clusters minus one.
 fn freedom(strata: &[Vec<Cell>]) -> f64 {
     let (mut units, mut spread) = (0.0, 0.0);
     for cell in strata.iter().flatten() {
@@ -186,7 +190,8 @@ pub(crate) fn solve(normal: &Matrix, target: &[f64]) -> Vec<f64> {
     theta.map(|theta| if theta.is_finite() { theta } else { 0.0 }).collect()
 }
 
-/// For a record: theta of every covariate, and what the adjustment did to each arm's contrast. None without covariates.
+/// The numbers for a decision record: each theta, and the adjustment's effect on each contrast. Empty without
+/// covariates.
 pub(crate) fn numbers(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Vec<v1::Number> {
     let mut numbers = Vec::new();
     if inputs.covariates.is_empty() {
@@ -213,13 +218,13 @@ pub(crate) fn numbers(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> 
     numbers
 }
 
-/// A sentence on them for the story of a record of the primary metric.
+/// The decision record's sentence about the primary metric's covariates.
 pub(crate) fn story(inputs: &v1::DecisionInputs) -> Option<v1::Sentence> {
     let metric = metric_of(inputs, v1::Role::Primary).ok()?;
     sentence(inputs, metric)
 }
 
-/// The same of another metric.
+/// The same for any metric.
 pub(crate) fn sentence(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<v1::Sentence> {
     let numbers: Vec<v1::Number> =
         numbers(inputs, metric).into_iter().filter(|number| number.name.starts_with("theta.")).collect();
@@ -236,7 +241,7 @@ pub(crate) fn sentence(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) ->
     })
 }
 
-/// Covariates of the inputs, which must not be more than there can be.
+/// The inputs' covariates, checked against the limit.
 pub(crate) fn checked(inputs: &v1::DecisionInputs) -> Result<&[v1::CovariateInput], InputError> {
     if inputs.covariates.len() > COVARIATES_MAX {
         return Err(InputError::Shape("more covariates than an experiment may declare"));

@@ -1,59 +1,59 @@
-//! A draft before its first unit: is its hypothesis one, does anything guard it, how many units does it take, how long do they come?
+//! Reviews a draft experiment before it starts: its hypothesis, guardrails, sample size and duration.
 //!
 //! | id | open when |
 //! |---|---|
-//! | `hypothesis` | it names no metric, no direction or no size: nothing could prove it wrong |
-//! | `guardrails` | no metric would stop an arm that does harm |
-//! | `history` | nothing is known of the primary metric, so no size can be said |
-//! | `size` | fewer units are planned than the smallest effect that matters takes |
-//! | `duration` | they take more than eight weeks at the traffic seen |
+//! | `hypothesis` | it lacks a metric, direction or size, so it is not falsifiable |
+//! | `guardrails` | no metric would stop a harmful arm |
+//! | `history` | the primary metric has no history, so no sample size can be computed |
+//! | `size` | fewer units are planned than the minimum detectable effect needs |
+//! | `duration` | collecting them takes more than eight weeks at current traffic |
 //!
-//! Open points are for people to weigh; none keeps an experiment from its start.
+//! Open points are advisory and never prevent a start.
 
 use crate::analysis::power::Midway;
 
-/// Power that a size is for.
+/// Target power for sample sizes.
 pub const POWER: f64 = 0.8;
-/// Days beyond which people, and what they do, are not the same any more.
+/// Over a longer experiment, the users and their behavior drift.
 const DAYS_MAX: f64 = 56.0;
-/// Units that the search for a size begins at.
+/// Starting point of the sample size search.
 const START_UNITS: f64 = 100.0;
-/// Beginnings of words that say which way.
+/// Word prefixes that indicate a direction.
 const DIRECTIONS: [&str; 30] = [
     "rais", "ris", "rose", "increas", "grow", "lift", "improv", "more", "higher", "better", "gain", "boost",
     "add", "lower", "reduc", "decreas", "fewer", "less", "drop", "cut", "shorten", "fast", "quick", "fall",
     "halve", "double", "up", "down", "save", "worse",
 ];
 
-/// What stands in a draft, or is known of what it is about.
+/// A draft's settings and its primary metric's history.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Draft<'a> {
-    /// In people's words.
+    /// Free text.
     pub hypothesis: &'a str,
     /// The primary metric's key.
     pub metric: &'a str,
-    /// Metrics that stop an arm.
+    /// Number of guardrail metrics.
     pub guardrails: usize,
     /// Shares of all units, control first.
     pub shares: &'a [f64],
-    /// Units planned in all.
+    /// Total planned units.
     pub planned: u64,
     /// The smallest relative lift that would matter.
     pub lift: f64,
-    /// Error of all comparisons together.
+    /// Family-wise alpha.
     pub alpha: f64,
-    /// The primary metric's mean and variance of one unit, as an earlier experiment had them.
+    /// The primary metric's mean and per-unit variance in an earlier experiment.
     pub history: Option<(f64, f64)>,
 }
 
-/// A point, settled or open.
+/// One review item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Point {
-    /// Its name, always the same.
+    /// A stable identifier.
     pub id: &'static str,
-    /// Somebody should look at it.
+    /// Whether it needs attention.
     pub open: bool,
-    /// A sentence for people, without its full stop.
+    /// A human-readable sentence, without a final period.
     pub text: String,
 }
 
@@ -61,7 +61,7 @@ fn point(id: &'static str, open: bool, text: impl Into<String>) -> Point {
     Point { id, open, text: text.into() }
 }
 
-/// What a sentence lacks to be proven wrong: a metric, a direction, a size.
+/// The missing parts of a falsifiable hypothesis: metric, direction or size.
 #[must_use]
 pub fn lacks(hypothesis: &str, metric: &str) -> Vec<&'static str> {
     let lower = hypothesis.to_lowercase();
@@ -81,7 +81,7 @@ pub fn lacks(hypothesis: &str, metric: &str) -> Vec<&'static str> {
         .collect()
 }
 
-/// Whether a hypothesis can be proven wrong.
+/// Checks that a hypothesis is falsifiable.
 #[must_use]
 pub fn hypothesis(text: &str, metric: &str) -> Point {
     let example = format!("for example: {metric} rises by 2%, because fewer people have to search");
@@ -98,8 +98,8 @@ pub fn hypothesis(text: &str, metric: &str) -> Point {
     }
 }
 
-/// Units over all arms until every arm's comparison with control finds the lift, looked at at any time; `None` when no size does, or too
-/// little is known.
+/// Total units needed for every arm's sequential test against control to detect the lift; `None` if no size
+/// suffices or the history is missing.
 #[must_use]
 pub fn units_needed(draft: &Draft<'_>) -> Option<f64> {
     let (mean, variance) = draft.history.filter(|(mean, variance)| *mean != 0.0 && *variance > 0.0)?;
@@ -134,7 +134,7 @@ pub fn units_to_plan(mut draft: Draft<'_>) -> Option<u64> {
     Some(draft.planned)
 }
 
-/// All points. `days`: until the units needed have come, at the traffic seen.
+/// All review items. `days` is the time to collect the needed units at current traffic.
 #[must_use]
 pub fn points(draft: &Draft<'_>, needed: Option<f64>, days: Option<f64>) -> Vec<Point> {
     let mut found = vec![hypothesis(draft.hypothesis, draft.metric)];
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_those_of_the_textbook_and_more_for_looking_at_any_time() {
+    fn sample_sizes_match_the_textbook_plus_the_cost_of_sequential_testing() {
         // 10 % of units convert.
         let draft = Draft {
             metric: "paid",
@@ -238,7 +238,7 @@ mod tests {
         let goal = Goal { alpha: 0.05, power: 0.8, ratio: 1.0 };
         let fixed = 2.0 * units_for_proportions(0.1, 0.11, goal, Formula::Unpooled).unwrap();
         assert!(needed > 1.2 * fixed && needed < 2.0 * fixed, "{needed} {fixed}");
-        // An arm that is held at a fifth takes more, and so do three arms.
+        // An arm capped at a fifth needs more units, and so do three arms.
         let capped = units_needed(&Draft { shares: &[0.8, 0.2], ..draft.clone() }).unwrap();
         let three = units_needed(&Draft { shares: &[0.34, 0.33, 0.33], ..draft.clone() }).unwrap();
         assert!(capped > 1.4 * needed && three > 1.4 * needed, "{needed} {capped} {three}");

@@ -1,19 +1,19 @@
-//! Why inputs cannot be decided on: data that contradicts itself is named, never repaired.
+//! Errors for invalid decision inputs. Inconsistent data is reported, never repaired.
 
 use std::fmt;
 
-/// Inputs no decision can rest on.
+/// Why no decision can be made from the inputs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InputError {
     /// Fewer than 2 or more than 32 arms.
     Arms(usize),
-    /// A list has not the length its neighbours have.
+    /// Lists have mismatched lengths.
     Shape(&'static str),
-    /// Moments that no data can have, as `n Q < S^2` or more conversions than units.
+    /// Impossible moments, such as `n Q < S^2` or more conversions than units.
     Moments(&'static str),
     /// Floor, cap, weights or prior outside their range.
     Range(&'static str),
-    /// No metric of the needed role, or of a kind that is not known.
+    /// No metric has the required role, or a metric's kind is unknown.
     Metric(&'static str),
     /// The arms' design cannot be solved in floating point.
     Degenerate,

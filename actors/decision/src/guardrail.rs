@@ -1,9 +1,9 @@
-//! Guardrails: when an arm harms, by enough and beyond doubt, it is stopped.
+//! `guardrail/1`: stops an arm whose harm is both large enough and statistically significant.
 //!
-//! The literal rule "stop at a 5 % drop" stops a harmless variant in more than half of all experiments. Here three things must
-//! hold at once for a guardrail metric and an arm: both arms have the minimum of units; the harm is beyond the limit,
-//! relative to control, at equal strata; and one-sided anytime-valid evidence excludes "no harm". The .05 of false
-//! trips is shared over arms and guardrails, so it holds for the experiment and for every look.
+//! The naive rule "stop at a 5% drop" stops a harmless variant in more than half of all experiments. A trip
+//! therefore needs three conditions: both arms have the minimum sample; the stratified harm relative to
+//! control exceeds the limit; and a one-sided anytime-valid test rejects "no harm". The false trip rate of
+//! 0.05 is split over arms and guardrails, so it holds for the whole experiment across all looks.
 
 use featureops_proto::v1;
 
@@ -14,11 +14,11 @@ use crate::moments::{Scope, table};
 
 /// Name and version in the records.
 pub const POLICY: &str = "guardrail/1";
-/// False trips of an experiment without harm, over all looks, arms and guardrails.
+/// False trip rate per harmless experiment, over all looks, arms and guardrails.
 pub const ALPHA: f64 = 0.05;
-/// Limit of relative harm when the guardrail states none.
+/// Default limit of relative harm.
 pub const LIMIT_BASIS_POINTS: u32 = 500;
-/// Units of both arms when the guardrail states none.
+/// Default minimum units per arm.
 pub const UNITS_MIN: u64 = 1_000;
 
 /// One arm under one guardrail.
@@ -30,11 +30,11 @@ pub struct Judgement {
     pub variant: String,
     /// The guardrail's metric.
     pub metric: String,
-    /// Arm less control, within strata.
+    /// Arm minus control, within strata.
     pub contrast: Contrast,
     /// Relative to control, positive is harm; infinite when control's mean is 0.
     pub harm: f64,
-    /// Harm beyond it is too much.
+    /// The largest tolerated harm.
     pub limit: f64,
     /// ln e against "no harm".
     pub ln_evidence: f64,
@@ -58,10 +58,10 @@ impl Judgement {
     }
 }
 
-/// Every arm under every guardrail, where a contrast exists. Guardrails in order, arms in order.
+/// Evaluates each guardrail for each arm that has a contrast, in guardrail and then arm order.
 ///
 /// # Errors
-/// When the inputs contradict themselves.
+/// When the inputs are inconsistent.
 pub fn judge(inputs: &v1::DecisionInputs) -> Result<Vec<Judgement>, InputError> {
     let guardrails = || inputs.metrics.iter().filter(|metric| metric.role == v1::Role::Guardrail as i32);
     let arms = inputs.arms.len();
@@ -82,7 +82,7 @@ pub fn judge(inputs: &v1::DecisionInputs) -> Result<Vec<Judgement>, InputError> 
             let harmful = direction * contrast.difference;
             let harm = match contrast.relative() {
                 Some(relative) => direction * relative,
-                // Any harm is beyond any share of nothing.
+                // With a zero baseline, any harm exceeds every relative limit.
                 None if harmful > 0.0 => f64::INFINITY,
                 None => 0.0,
             };
@@ -105,10 +105,10 @@ pub fn judge(inputs: &v1::DecisionInputs) -> Result<Vec<Judgement>, InputError> 
     Ok(judgements)
 }
 
-/// The arm to stop, if any: the one with most evidence, ties to the first.
+/// The arm to stop, if any: the one with the most evidence, or the first on a tie.
 ///
 /// # Errors
-/// When the inputs contradict themselves.
+/// When the inputs are inconsistent.
 pub fn trip(inputs: &v1::DecisionInputs) -> Result<Option<Judgement>, InputError> {
     let mut worst: Option<Judgement> = None;
     for judgement in judge(inputs)? {

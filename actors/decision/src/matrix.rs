@@ -1,4 +1,4 @@
-//! Small dense symmetric matrices: at most 32 arms. Exactly what the contrasts need and nothing that a solver library does.
+//! Small dense symmetric matrices (at most 32 arms), with only the operations that contrasts need.
 
 /// A square matrix, row by row.
 #[derive(Debug, Clone, PartialEq)]
@@ -14,13 +14,13 @@ impl Matrix {
         Self { size, values: vec![0.0; size * size] }
     }
 
-    /// Rows, and columns.
+    /// The number of rows, which equals the number of columns.
     #[must_use]
     pub const fn size(&self) -> usize {
         self.size
     }
 
-    /// One value; 0 outside.
+    /// One element; 0 if out of range.
     #[must_use]
     pub fn at(&self, row: usize, column: usize) -> f64 {
         if column >= self.size {
@@ -29,7 +29,7 @@ impl Matrix {
         self.values.get(row * self.size + column).copied().unwrap_or(0.0)
     }
 
-    /// Adds to one value; nothing outside.
+    /// Adds to one element; ignored if out of range.
     pub fn add(&mut self, row: usize, column: usize, value: f64) {
         if column < self.size
             && let Some(place) = self.values.get_mut(row * self.size + column)

@@ -1,4 +1,4 @@
-//! Numbers as the records show them: decimal, ten significant digits, the same text everywhere.
+//! Formats numbers for decision records: decimal, ten significant digits, identical on every platform.
 
 use featureops_proto::v1;
 

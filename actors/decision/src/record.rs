@@ -1,7 +1,7 @@
-//! From a verdict to the record that is kept: every deciding field of a `Decision`, a function of its inputs alone.
+//! Builds decision records. Every deciding field of a `Decision` is a pure function of its inputs.
 //!
-//! A number has a name; a sentence names the numbers it rests on; replay compares the bytes of both. Fields that belong to
-//! the moment (status, sequence, principal, time, inverse) are the owner's to fill and are not touched here.
+//! Numbers are named, each sentence lists the numbers it cites, and replay compares the bytes of both. The
+//! owner fills in the remaining fields (status, sequence, principal, time, inverse).
 
 use featureops_proto::v1;
 
@@ -17,13 +17,13 @@ use crate::policy::thompson::{self, Allocation};
 use crate::policy::weights::WHOLE;
 use crate::winner::{self, Winner};
 
-/// Error of the displayed intervals, shared over the arms.
+/// Alpha of the displayed intervals, split over the arms.
 const INTERVAL_ALPHA: f64 = 0.05;
 
 /// The record of a reallocation.
 ///
 /// # Errors
-/// When the inputs contradict themselves.
+/// When the inputs are inconsistent.
 pub fn reallocation(
     inputs: &v1::DecisionInputs,
     allocation: &Allocation,
@@ -156,10 +156,10 @@ pub fn trip(inputs: &v1::DecisionInputs, judgement: &Judgement) -> v1::Decision 
     }
 }
 
-/// The record of a proposal to promote.
+/// The record of a proposed promotion.
 ///
 /// # Errors
-/// When the inputs contradict themselves.
+/// When the inputs are inconsistent.
 pub fn promotion(inputs: &v1::DecisionInputs, winner: &Winner) -> Result<v1::Decision, InputError> {
     let primary = metric_of(inputs, v1::Role::Primary)?;
     let adjusted = adjust(&table(inputs, primary, Scope::Generation)?)?;

@@ -1,30 +1,32 @@
-//! Sample-ratio mismatch: do units arrive in the shares that were asked for? If not, every comparison is void.
+//! Sample ratio mismatch (SRM): tests whether units arrive in the configured shares. A mismatch invalidates
+//! every comparison.
 //!
-//! Pearson's chi-square, generalised to strata whose expected shares differ: with observed less expected d summed over
-//! strata and V = sum_s N_s (diag(p_s) - p_s p_s'), d' V^- d is chi-square with (arms with expected units) - 1 degrees of
-//! freedom. With one stratum it is Pearson's statistic. Arms of weight 0 are no degree of freedom.
+//! Pearson's chi-square, generalized to strata with different expected shares: with d = observed - expected
+//! summed over strata and V = sum_s N_s (diag(p_s) - p_s p_s'), d' V^- d is chi-square with (arms with
+//! expected units) - 1 degrees of freedom. With one stratum it is Pearson's statistic. Arms of weight 0 add
+//! no degree of freedom.
 //!
-//! Hours of the ledger are no such strata once weights changed inside them: the inputs then carry the sums over allocations
-//! ([`v1::SampleRatio`]), of the units that were surely assigned under their weights. Units in a second arm, known by a receipt only,
-//! or seen within two minutes of a change are in none of them, so while an experiment is reallocated all the time its test stands as
-//! it was.
+//! The ledger's hours cannot serve as strata if weights changed within them. The inputs then carry sums per
+//! allocation ([`v1::SampleRatio`]) of the units known to be assigned under its weights. These exclude units
+//! in a second arm, known only from a receipt, or seen within two minutes of a change, so the test does not
+//! advance while an experiment is reallocated continuously.
 
 use featureops_proto::v1;
 
 use crate::matrix::Matrix;
 use crate::special::{chi_square_tail, ln_chi_square_tail};
 
-/// Below it the arms' shares contradict the weights.
+/// A smaller p-value indicates a mismatch.
 pub const ALPHA: f64 = 0.001;
 /// Units below which the chi-square approximation is not trusted to block anything.
 pub const UNITS_MIN: u64 = 200;
 
-/// Units of one stratum and the shares they were to have (any positive scale).
+/// One stratum's units and expected shares (on any positive scale).
 #[derive(Debug, Clone, Copy)]
 pub struct Shares<'a> {
     /// Per arm.
     pub units: &'a [u64],
-    /// Per arm; 0 for an arm that was to have none.
+    /// Per arm; 0 for an arm that should get no units.
     pub expected: &'a [f64],
 }
 
@@ -34,7 +36,7 @@ pub fn p_value(strata: &[Shares<'_>]) -> Option<f64> {
     ln_p_value(strata).map(libm::exp)
 }
 
-/// ln of it, also where p is smaller than any float; minus infinity when an arm that was to have no units has some.
+/// ln p, which does not underflow; minus infinity if an arm that should get no units has some.
 #[must_use]
 pub fn ln_p_value(strata: &[Shares<'_>]) -> Option<f64> {
     let arms = strata.first()?.units.len();
@@ -71,7 +73,7 @@ pub fn ln_p_value(strata: &[Shares<'_>]) -> Option<f64> {
 
 /// ln of the upper tail of d' V^- d, for differences that sum to 0; `None` when fewer than two arms were to have units.
 fn tail(apart: &[f64], spread: &Matrix, expected_units: &[f64]) -> Option<f64> {
-    // The differences sum to 0: the last arm with expected units is told by the others.
+    // The differences sum to 0, so the last arm with expected units is redundant.
     let mut members: Vec<usize> =
         expected_units.iter().enumerate().filter_map(|(arm, units)| (*units > 0.0).then_some(arm)).collect();
     members.pop()?;
@@ -117,7 +119,7 @@ pub fn same_shares(left: &[u64], right: &[u64]) -> Option<f64> {
 /// nothing to test, or the lists do not fit each other.
 #[must_use]
 pub fn of_sums(sums: &v1::SampleRatio) -> Option<f64> {
-    /// Basis points of everything.
+    /// 100% in basis points.
     const WHOLE: f64 = 10_000.0;
     let arms = sums.units.len();
     if sums.expected.len() != arms || sums.spread.len() != arms.checked_mul(arms)? {

@@ -14,7 +14,7 @@ pub fn normal_cdf(z: f64) -> f64 {
     0.5 * libm::erfc(-z / SQRT_2)
 }
 
-/// ln P(Z <= z), also where the probability itself underflows.
+/// ln P(Z <= z), even where the probability underflows.
 #[must_use]
 pub fn ln_normal_cdf(z: f64) -> f64 {
     if z > -30.0 {
@@ -25,7 +25,8 @@ pub fn ln_normal_cdf(z: f64) -> f64 {
     -0.5 * z * z - HALF_LN_TWO_PI - libm::log(-z) + libm::log1p(-inverse + 3.0 * inverse * inverse)
 }
 
-/// What Stirling's formula lacks, ln Gamma(x) - [(x - 1/2) ln x - x + ln sqrt(2 pi)], for x >= 10; error below 1e-15 absolute.
+/// The remainder of Stirling's formula, ln Gamma(x) - [(x - 1/2) ln x - x + ln sqrt(2 pi)], for x >= 10;
+/// absolute error below 1e-15.
 fn stirling_error(x: f64) -> f64 {
     let inverse = 1.0 / (x * x);
     (1.0 / 12.0
@@ -63,7 +64,7 @@ pub fn chi_square_tail(x: f64, freedom: u32) -> f64 {
     }
 }
 
-/// ln of [`chi_square_tail`], also where that is smaller than any float.
+/// ln of [`chi_square_tail`], even where that underflows.
 #[must_use]
 pub fn ln_chi_square_tail(x: f64, freedom: u32) -> f64 {
     match gamma_tail(x, freedom) {
@@ -145,7 +146,7 @@ mod tests {
         for z in [-35.0, -31.0, -29.0, -7.0, -4.3, -1.96, -0.5, 0.0, 1.96, 4.3] {
             close(ln_normal_cdf(z), libm::log(normal.cdf(z)), 1e-9);
         }
-        // An error of the logarithm is one of the density, in relation to it.
+        // An absolute error in the logarithm is a relative error in the density.
         for (a, b) in [(1.0, 1.0), (1.0, 1001.0), (3.5, 2.25), (400.0, 9600.0), (12.0, 5.0)] {
             let (ours, theirs) = (ln_beta(a, b), statrs::function::beta::ln_beta(a, b));
             assert!((ours - theirs).abs() <= 1e-9, "ln B({a}, {b}): {ours} against {theirs}");

@@ -1,10 +1,10 @@
 //! A seeded model of ordinary web traffic, for statistical tests, simulations and the demo.
 //!
-//! Users return with log-normal frequency, and some visits are by people who never come back. Users differ in how often
-//! they buy and hit errors. Volume and conversion follow daily and weekly cycles. Conversions may arrive hours later, most
-//! visits earn nothing, and some users never reach the flag. Nobody sends a receipt.
+//! Users return with log-normal frequency, and some visit only once. They differ in how often they buy and
+//! hit errors. Volume and conversion follow daily and weekly cycles. Conversions may arrive hours later, most
+//! visits earn nothing, and some users never reach the flag. No receipts are sent.
 //!
-//! [`Traffic`] says who visits; [`Visit::respond`] says what they do under the variant that the caller serves.
+//! [`Traffic`] generates visits, and [`Visit::respond`] gives their outcome under the served variant.
 
 use std::f64::consts::TAU;
 
@@ -72,7 +72,7 @@ pub struct Visit {
     seed: u64,
 }
 
-/// What came of a visit.
+/// The outcome of a visit.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Response {
     /// The user hit an error.

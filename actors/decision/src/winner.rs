@@ -1,7 +1,8 @@
-//! A winner, proposed to people: P(best) alone never promotes.
+//! `winner/1`: proposes a winner for a person to promote.
 //!
-//! P(best) >= .95 looked at continuously names a winner among equals in a third of experiments. So a proposal also needs
-//! one-sided anytime-valid evidence against control within strata, .05 shared over the arms, and the minimum of units in both.
+//! Monitored continuously, P(best) >= 0.95 declares a winner in a third of experiments with equal arms. A
+//! proposal therefore also needs the minimum sample in both arms and one-sided anytime-valid evidence against
+//! control within strata, with alpha 0.05 split over the arms.
 
 use featureops_proto::v1;
 
@@ -15,9 +16,9 @@ use crate::policy::thompson;
 pub const POLICY: &str = "winner/1";
 /// P(best) that a winner needs.
 pub const P_BEST_MIN: f64 = 0.95;
-/// False proposals of an experiment without effect, over all looks and arms.
+/// False proposal rate per experiment without an effect, over all looks and arms.
 pub const ALPHA: f64 = 0.05;
-/// Units of both arms when the primary metric states none.
+/// Default minimum units per arm.
 pub const UNITS_MIN: u64 = 1_000;
 
 /// An arm that could be promoted.
@@ -29,7 +30,7 @@ pub struct Winner {
     pub variant: String,
     /// Probability of being best.
     pub p_best: f64,
-    /// Arm less control, within strata.
+    /// Arm minus control, within strata.
     pub contrast: Contrast,
     /// ln e against "no better than control".
     pub ln_evidence: f64,
@@ -41,10 +42,10 @@ pub struct Winner {
     pub units_min: u64,
 }
 
-/// The winner, if the data names one.
+/// The winner, if there is one.
 ///
 /// # Errors
-/// When the inputs contradict themselves.
+/// When the inputs are inconsistent.
 pub fn winner(inputs: &v1::DecisionInputs) -> Result<Option<Winner>, InputError> {
     let metric = metric_of(inputs, v1::Role::Primary)?;
     let Some((p_best, _)) = thompson::beliefs(inputs)? else { return Ok(None) };

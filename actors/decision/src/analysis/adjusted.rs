@@ -1,8 +1,10 @@
-//! A metric with several covariates: one number a unit that tells the most of them together, and then the usual adjusted arm.
+//! Reduces several covariates to their best linear combination, so that the single-covariate adjustment
+//! applies.
 //!
-//! With S the sums of products of deviations over the pooled units of both arms, theta solves S(X, X) theta = S(X, Y), and
-//! x = theta'X is the covariate (Deng, Xu, Kohavi & Walker 2013, section 3.2, for several: Lin 2013 without interactions). With one
-//! covariate the result is that of [`super::arm::pooled_theta`].
+//! With S the sums of products of deviations over the pooled units of both arms, theta solves S(X, X) theta =
+//! S(X, Y), and x = theta'X is the covariate (Deng, Xu, Kohavi & Walker 2013, section 3.2; for several
+//! covariates, Lin 2013 without interactions). With one covariate the result matches
+//! [`super::arm::pooled_theta`].
 
 use super::arm::{Arm, Part};
 use crate::matrix::Matrix;
@@ -12,17 +14,17 @@ use crate::matrix::Matrix;
 pub struct Covaried {
     /// Units.
     pub n: f64,
-    /// Taken from each Y, as [`Part::shift`]; the same in both arms.
+    /// Subtracted from each Y, like [`Part::shift`]; the same in both arms.
     pub shift: f64,
     /// Sum of Y.
     pub sum: f64,
     /// Sum of its squares.
     pub sum_squares: f64,
-    /// Of each covariate.
+    /// Sum of each covariate.
     pub sums: Vec<f64>,
-    /// Of each covariate times Y.
+    /// Sum of each covariate times Y.
     pub with_metric: Vec<f64>,
-    /// Of each two covariates' products: (0, 0), (1, 0), (1, 1), (2, 0) …
+    /// Sum of products of each pair of covariates: (0, 0), (1, 0), (1, 1), (2, 0) …
     pub products: Vec<f64>,
 }
 
@@ -49,7 +51,7 @@ impl Covaried {
     }
 }
 
-/// Both arms with the covariates as one. A covariate that is constant, or follows from those before it, is left out.
+/// Both arms with the covariates combined into one. Constant and collinear covariates are dropped.
 #[must_use]
 pub fn combined(control: &Covaried, treatment: &Covaried) -> (Arm, Arm) {
     let count = control.sums.len().min(treatment.sums.len());
@@ -131,10 +133,11 @@ mod tests {
     }
 
     #[test]
-    fn each_covariate_takes_its_part_and_a_repeated_one_changes_nothing() {
+    fn each_covariate_reduces_variance_and_a_duplicate_changes_nothing() {
         let (one, both) = (found(|a, _| vec![a]), found(|a, b| vec![a, b]));
         let again = found(|a, b| vec![a, 7.0, a * 2.0 + 1.0, b]);
-        // Var Y = 5/12 + .01/12; without a 1.01/12, without both .01/12 (and the treatment's own, which totals have).
+        // Var Y = 5/12 + .01/12; 1.01/12 after removing a, .01/12 after both (totals also include the
+        // treatment effect).
         let error = |variance: f64| (2.0 * variance / 5_000.0_f64).sqrt();
         assert!((one.1 / error(1.01 / 12.0) - 1.0).abs() < 0.03, "{one:?}");
         assert!((both.1 / error(0.01 / 12.0) - 1.0).abs() < 0.03, "{both:?}");

@@ -10,23 +10,23 @@
 
 use std::fmt;
 
-/// Standard normal quantile of .975.
+/// The 0.975 quantile of the standard normal distribution.
 pub(crate) const Z_975: f64 = 1.959_963_984_540_054;
 
 /// Why an arm's sums cannot be analysed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArmError {
-    /// A sum is infinite or no number.
+    /// A sum is infinite or NaN.
     NotFinite(&'static str),
     /// A count is negative or not whole.
     Count(&'static str),
-    /// A proportion with more conversions than units, or fewer than none.
+    /// A proportion whose conversions are negative or exceed its units.
     Proportion,
-    /// Squares that add up to less than the sum asks for.
+    /// The sum of squares is too small for the sum.
     Squares,
     /// The arms are of different kinds.
     Kinds,
-    /// A quantile's level is not between 0 and 1, or the ends of its interval are the wrong way round.
+    /// A quantile's level is not between 0 and 1, or its interval's bounds are reversed.
     Quantile,
 }
 
@@ -54,12 +54,12 @@ impl std::error::Error for ArmError {}
 pub struct Part {
     /// Units.
     pub n: f64,
-    /// Sum of what each value is above `shift`.
+    /// Sum of (value - `shift`).
     pub sum: f64,
-    /// Sum of the squares of that; of a proportion, the sum.
+    /// Sum of (value - `shift`)^2; equal to `sum` for a proportion.
     pub sum_squares: f64,
-    /// Taken from each value before it was added, so that a small spread around a large mean is not lost (Chan, Golub & LeVeque 1983);
-    /// usually 0.
+    /// Subtracted from each value to avoid cancellation when the spread is small and the mean large (Chan,
+    /// Golub & LeVeque 1983); usually 0.
     pub shift: f64,
     /// Every value is 0 or 1.
     pub proportion: bool,
@@ -78,7 +78,7 @@ impl Part {
         Self { n, sum, sum_squares, shift: 0.0, proportion: false }
     }
 
-    /// The same sums, of values from which `shift` was taken.
+    /// Marks the sums as computed from values minus `shift`.
     #[must_use]
     pub const fn shifted(self, shift: f64) -> Self {
         Self { shift, ..self }
@@ -99,7 +99,7 @@ impl Part {
         if self.n <= 1.0 { 0.0 } else { (self.sum_squares - self.sum * self.sum / self.n) / (self.n - 1.0) }
     }
 
-    /// Sums over both, which have one shift.
+    /// Adds two parts that have the same shift.
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
         Self {
@@ -124,7 +124,7 @@ impl Part {
         if self.proportion && !(0.0..=self.n).contains(&self.sum) {
             return Err(ArmError::Proportion);
         }
-        // (sum)^2 <= n times the sum of squares, for any numbers; but for what rounding took.
+        // (sum)^2 <= n times the sum of squares always holds, up to rounding.
         if !self.proportion && self.sum * self.sum > self.n * self.sum_squares * (1.0 + 1e-9) + 1e-300 {
             return Err(ArmError::Squares);
         }
@@ -145,21 +145,21 @@ pub fn covariance(left: &Part, right: &Part, products: f64) -> f64 {
     (products - left.sum * right.sum / n) / (n - 1.0)
 }
 
-/// What an arm showed under one metric.
+/// An arm's sufficient statistics for one metric.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Arm {
     /// Proportion, mean, count or winsorised mean.
     Single(Part),
     /// Sum over sum.
     Ratio {
-        /// The upper part.
+        /// The numerator's sums.
         numerator: Part,
-        /// The lower part.
+        /// The denominator's sums.
         denominator: Part,
         /// Sum of products.
         products: f64,
     },
-    /// A metric with what was known of its units before the exposure.
+    /// A metric with a pre-exposure covariate.
     Adjusted {
         /// The metric.
         post: Part,
@@ -202,7 +202,7 @@ impl Arm {
         matches!(self, Self::Ratio { denominator, .. } if denominator.sum.abs() <= 1e-12 * libm::sqrt(denominator.sum_squares))
     }
 
-    /// The mean that people know, without any adjustment.
+    /// The unadjusted mean.
     #[must_use]
     pub fn plain_mean(&self) -> f64 {
         match self {
@@ -216,7 +216,7 @@ impl Arm {
         }
     }
 
-    /// The mean after `theta`.
+    /// The mean, adjusted with `theta`.
     #[must_use]
     pub fn mean(&self, theta: f64) -> f64 {
         match self {
@@ -225,7 +225,7 @@ impl Arm {
         }
     }
 
-    /// Variance of one unit's share in the mean, after `theta`.
+    /// Per-unit variance, adjusted with `theta`.
     #[must_use]
     pub fn variance(&self, theta: f64) -> f64 {
         match self {
@@ -254,7 +254,7 @@ impl Arm {
         }
     }
 
-    /// Sums over both, where they can be added; quantiles cannot.
+    /// Adds two arms' sums. Quantiles cannot be added.
     #[must_use]
     pub fn plus(&self, other: &Self) -> Option<Self> {
         Some(match (self, other) {
@@ -275,7 +275,7 @@ impl Arm {
     }
 
     /// # Errors
-    /// Sums that no data can have.
+    /// When no data could produce these sums.
     pub fn check(&self) -> Result<(), ArmError> {
         match self {
             Self::Single(part) => part.check(),

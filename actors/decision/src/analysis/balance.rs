@@ -13,7 +13,7 @@ pub fn equal_shares(users: &[(usize, bool, u64)]) -> Vec<bool> {
     let mut cells = BTreeMap::<usize, [Vec<(u64, usize)>; 2]>::new();
     for (at, (cohort, is_treated, hash)) in users.iter().enumerate() {
         let [control, treated] = cells.entry(*cohort).or_default();
-        // Not the bits that chose the sample, the arm or a half.
+        // Use bits independent of those that chose the sample, the arm and the half.
         if *is_treated { treated } else { control }.push((Chance::from_seed(!hash).bits(), at));
     }
     if cells.len() <= 1 {

@@ -1,22 +1,22 @@
-//! The effect as a belief: a normal likelihood with a normal prior, or none.
+//! Bayesian estimate of an effect: a normal likelihood with a normal or flat prior.
 //!
-//! Proper priors only where one is named: precision-weighted mean, precisions add (Gelman et al. 2013, eq. 2.10). Not valid under
-//! peeking with a flat prior: the narrative says so.
+//! With a normal prior, the posterior mean is precision-weighted and precisions add (Gelman et al. 2013, eq.
+//! 2.10). A flat prior is not valid under peeking, and the report warns about that.
 
 use super::distribution::{normal_density, normal_quantile};
 use super::effect::{Effect, Scale};
 use crate::special::{ln_normal_cdf, normal_cdf};
 
-/// A belief about the relative lift before the data.
+/// A normal prior on the relative lift.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Prior {
     /// Mean of the relative lift.
     pub mean: f64,
-    /// Standard deviation of it.
+    /// Its standard deviation.
     pub sd: f64,
 }
 
-/// A belief about the effect after the data.
+/// The posterior of the effect.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Posterior {
     /// Mean.
@@ -27,18 +27,18 @@ pub struct Posterior {
     pub lower: f64,
     /// Upper end.
     pub upper: f64,
-    /// P(treatment better than control): above it, unless less is better.
+    /// P(treatment beats control), in the metric's preferred direction.
     pub chance_to_win: f64,
-    /// ln of it, also where it is smaller than any float.
+    /// Its logarithm, which does not underflow.
     pub ln_chance_to_win: f64,
-    /// E[max(effect, 0)]: what is lost by staying with control.
+    /// E[max(effect, 0)]: the expected loss of keeping control.
     pub risk_control: f64,
-    /// E[max(-effect, 0)]: what is lost by taking the treatment.
+    /// E[max(-effect, 0)]: the expected loss of shipping the treatment.
     pub risk_treatment: f64,
 }
 
 impl Posterior {
-    /// The same where less is better: the treatment wins when it is below control.
+    /// Converts to a metric where lower is better.
     #[must_use]
     pub fn of_less(self) -> Self {
         let z = if self.sd > 0.0 { -self.mean / self.sd } else { 0.0 };
@@ -66,8 +66,8 @@ pub fn expected_excess(mean: f64, sd: f64) -> f64 {
     (sd * normal_density(z) + mean * normal_cdf(z)).max(0.0)
 }
 
-/// What to believe of an effect, with the central interval of error `alpha`. A prior about the lift is scaled by control's mean
-/// where the effect is absolute.
+/// The posterior of an effect, with a central 1 - `alpha` credible interval. For an absolute effect, the
+/// prior on the lift is scaled by control's mean.
 #[must_use]
 pub fn posterior(effect: &Effect, prior: Option<Prior>, alpha: f64) -> Posterior {
     let (mean, variance) = match prior {

@@ -1,13 +1,14 @@
-//! Sequences without "enough units for the central limit": uniform boundaries, and means of values in [0, 1].
+//! Non-asymptotic confidence sequences: uniform boundaries, and means of values in [0, 1].
 //!
-//! Boundaries are for a sum with intrinsic time v (Howard, Ramdas, McAuliffe & Sekhon 2021): the chance that it ever passes them is
-//! at most alpha. For small samples and tiny rates, where an asymptotic sequence promises nothing.
+//! A sum with intrinsic time v ever crosses a boundary with probability at most alpha (Howard, Ramdas,
+//! McAuliffe & Sekhon 2021). Used for small samples and tiny rates, where asymptotic sequences have no
+//! guarantee.
 
 use super::distribution::ln_incomplete_gamma;
 use crate::confidence::{one_sided_evidence, ratio, ratio_at_plan, two_sided_radius};
 use crate::special::ln_beta;
 
-/// All mixtures here are tuned at this error, whichever they are used at.
+/// All mixtures here are tuned at this alpha, regardless of the alpha they are used at.
 const TUNED_AT: f64 = 0.05;
 
 /// Two-sided normal mixture (proposition 5 with eq. 14), tightest at `v_best`.
@@ -136,8 +137,8 @@ pub fn rate_interval(successes: f64, trials: f64, trials_best: f64, alpha: f64) 
     (if lower <= 1e-12 { 0.0 } else { lower }, if upper >= 1.0 - 1e-12 { 1.0 } else { upper })
 }
 
-/// Predictable bets: sqrt(2 ln(1/alpha) / (t ln(1 + t) sigma^2)), from what was known before each value (Waudby-Smith & Ramdas
-/// 2024, eq. 15).
+/// Predictable bets: sqrt(2 ln(1/alpha) / (t ln(1 + t) sigma^2)), computed from earlier values only
+/// (Waudby-Smith & Ramdas 2024, eq. 15).
 struct Bets {
     ln_inverse: f64,
     t: f64,
@@ -151,7 +152,7 @@ impl Bets {
         Self { ln_inverse: -libm::log(alpha), t: 0.0, sum: 0.0, squares: 0.0, variance: 0.25 }
     }
 
-    /// The bet on the next value, `value`, which is known only afterwards.
+    /// Returns the bet on `value`, computed before observing it, then updates the state.
     fn next(&mut self, value: f64) -> f64 {
         self.t += 1.0;
         let bet = libm::sqrt(2.0 * self.ln_inverse / (self.t * libm::log1p(self.t) * self.variance));
@@ -188,8 +189,8 @@ pub fn empirical_bernstein(values: &[f64], alpha: f64) -> (f64, f64) {
     (lower.clamp(0.0, 1.0), upper.clamp(0.0, 1.0))
 }
 
-/// Hedged capital (Waudby-Smith & Ramdas 2024, theorem 3): the means on a grid of 1 / `breaks` whose bets did not pay, one step wider
-/// on both sides because the truth may lie between two of them.
+/// Hedged capital (Waudby-Smith & Ramdas 2024, theorem 3): the unrejected means on a grid of 1 / `breaks`,
+/// widened by one step on each side because the true mean may lie between grid points.
 #[must_use]
 pub fn betting(values: &[f64], alpha: f64, breaks: u32) -> (f64, f64) {
     let breaks = breaks.clamp(1, 10_000);
@@ -214,8 +215,8 @@ pub fn betting(values: &[f64], alpha: f64, breaks: u32) -> (f64, f64) {
     first.map_or((0.0, 1.0), |first| ((first - step).max(0.0), (last + step).min(1.0)))
 }
 
-/// The same set of means without a grid: the capital of bets on a higher mean falls with the mean they are held against, that of bets on a
-/// lower one rises, so each end is found by bisection.
+/// The same interval without a grid. The capital of upward bets decreases with the hypothesized mean and that
+/// of downward bets increases, so bisection finds each bound.
 #[must_use]
 pub fn betting_interval(values: &[f64], alpha: f64) -> (f64, f64) {
     let goal = core::f64::consts::LN_2 - libm::log(alpha);
@@ -231,7 +232,7 @@ pub fn betting_interval(values: &[f64], alpha: f64) -> (f64, f64) {
         capital.sum::<f64>() > goal
     };
     let end = |above: bool| {
-        // From the end of all means, which may be refuted, to that which never is.
+        // Bisect between the extreme that may be rejected and the one that never is.
         let (mut out, mut inside) = if above { (0.0, 1.0) } else { (1.0, 0.0) };
         if !refuted(out, above) {
             return out;
@@ -255,7 +256,7 @@ mod tests {
     use crate::chance::Chance;
 
     #[test]
-    fn ends_by_bisection_lie_within_a_step_of_the_grids() {
+    fn bisection_bounds_are_within_one_grid_step() {
         let mut chance = Chance::from_seed(3);
         for size in [0, 1, 10, 200] {
             let values: Vec<f64> = (0..size).map(|_| chance.unit() * chance.unit()).collect();

@@ -1,9 +1,10 @@
-//! Distributions of analysis: quantiles and tails, in log space where a tail may be smaller than any float.
+//! Quantiles and tail probabilities, in log space where a tail could underflow.
 //!
-//! Errors are relative; each is tested against closed forms, published tables or an independent library.
+//! Stated errors are relative. Each function is tested against closed forms, published tables or an
+//! independent library.
 //!
-//! Quantiles and densities come from statrs, whose last bit may depend on the platform. Decisions that must replay exactly use
-//! `special` or the log-space functions here.
+//! Quantiles and densities come from statrs, whose last bit may depend on the platform. Decisions that must
+//! replay exactly use `special` or the log-space functions here.
 
 use statrs::distribution::{Continuous, ContinuousCDF, Normal, StudentsT};
 
@@ -11,7 +12,7 @@ use crate::special::{ln_beta, ln_normal_cdf, normal_cdf};
 
 /// ln sqrt(2 pi).
 const HALF_LN_TWO_PI: f64 = 0.918_938_533_204_672_8;
-/// Terms of a series or continued fraction before it is given up; a shape s needs about 10 sqrt(s).
+/// Maximum terms of a series or continued fraction; a shape s needs about 10 sqrt(s).
 const TERMS_MAX: u32 = 1_000_000;
 
 /// Density of the standard normal distribution.
@@ -172,7 +173,7 @@ fn normal_of_student(t: f64, freedom: f64) -> f64 {
     libm::sqrt(y) * (1.0 + inner / scale)
 }
 
-/// An upper tail's quantiles: what all distributions of a test share is found once.
+/// Quantiles for one upper-tail probability, caching the work that all distributions of a test share.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct UpperTail {
     tail: f64,
@@ -180,7 +181,7 @@ pub struct UpperTail {
 }
 
 impl UpperTail {
-    /// Of this chance, 0 < tail < 1.
+    /// Requires 0 < tail < 1.
     #[must_use]
     pub fn new(tail: f64) -> Self {
         Self { tail, z: -normal_quantile(tail) }
@@ -188,8 +189,9 @@ impl UpperTail {
 
     /// t with P(T > t) = tail.
     ///
-    /// By Cornish and Fisher's expansion (Abramowitz & Stegun 26.7.5) from 1,000 degrees of freedom on, where what it leaves out is below
-    /// 1e-12 for tails down to 1e-9; below, that is where the search begins.
+    /// Uses the Cornish-Fisher expansion (Abramowitz & Stegun 26.7.5) from 1,000 degrees of freedom on, where
+    /// its error is below 1e-12 for tails down to 1e-9. With fewer, the expansion is the starting point of a
+    /// search.
     #[must_use]
     pub fn student(&self, freedom: f64) -> f64 {
         let z = self.z;
@@ -225,7 +227,7 @@ impl UpperTail {
     }
 }
 
-/// Where a smooth function is 0, from near by; `None` when it does not settle within a few steps.
+/// Finds a root of a smooth function close to `near`; `None` if it does not converge within a few steps.
 fn secant(near: f64, function: impl Fn(f64) -> f64) -> Option<f64> {
     let (mut last, mut at) = (near * 1.000_1 + 1e-9, near);
     let (mut before, mut now) = (function(last), function(at));
@@ -278,6 +280,6 @@ pub fn noncentral_student_tail(t: f64, freedom: f64, shift: f64) -> f64 {
         mass += density;
         sum += density * normal_cdf(shift - t * s);
     }
-    // Dividing by the rule's own mass takes away what it and ln Gamma of a large argument err by.
+    // Normalizing by the quadrature's own mass cancels its error and that of ln Gamma at large arguments.
     sum / mass
 }

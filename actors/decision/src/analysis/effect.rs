@@ -1,33 +1,33 @@
-//! The effect of a treatment: difference or relative lift, its variance and degrees of freedom.
+//! A treatment effect: the difference or relative lift, its variance and its degrees of freedom.
 //!
-//! The relative lift is (b - a) / |a| with a's plain mean below, so that more is a lift also where means are negative; its variance is the
-//! delta method's,
-//! Var(b) / a^2 + Var(a) b^2 / a^4 (Fieller 1954; Deng et al. 2018, eq. 4). With a covariate the adjusted difference stands over
-//! the plain mean, and the covariance of the two is part of the variance. Degrees of freedom are Welch and Satterthwaite's.
+//! The relative lift is (b - a) / |a|, where the denominator is a's unadjusted mean, so an increase is
+//! positive even for negative means. Its variance is Var(b) / a^2 + Var(a) b^2 / a^4 by the delta method
+//! (Fieller 1954; Deng et al. 2018, eq. 4). With a covariate, the adjusted difference is divided by the
+//! unadjusted mean, and the variance includes their covariance. Degrees of freedom are Welch-Satterthwaite.
 
 use super::arm::{Arm, Part, covariance, pooled_theta};
 use crate::special::chi_square_tail;
 
-/// What the effect is counted in.
+/// The scale of an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scale {
-    /// Share of control's mean.
+    /// Relative to control's mean.
     Relative,
     /// The metric's own unit.
     Absolute,
 }
 
-/// Why there is no effect to speak of.
+/// Why an effect cannot be estimated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Undefined {
-    /// An arm of fewer than two units, or whose metric does not vary: nothing says how far chance moves it.
+    /// An arm has fewer than two units or a constant metric, so its variance is unknown.
     ZeroNegativeVariance,
-    /// Control's mean is 0: no share of it can be formed.
+    /// Control's mean is 0, so the relative lift is undefined.
     BaselineVariationZero,
 }
 
 impl Undefined {
-    /// The name that the results carry.
+    /// The name used in results.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -36,7 +36,7 @@ impl Undefined {
         }
     }
 
-    /// What it means and what can be done.
+    /// An explanation and a suggested fix.
     #[must_use]
     pub const fn meaning(self) -> &'static str {
         match self {
@@ -62,11 +62,11 @@ pub struct Effect {
     pub freedom: f64,
     /// Units of both arms.
     pub units: f64,
-    /// Control's plain mean.
+    /// Control's unadjusted mean.
     pub baseline: f64,
-    /// Counted in.
+    /// The scale of `estimate`.
     pub scale: Scale,
-    /// What the covariate was multiplied by.
+    /// The covariate's coefficient.
     pub theta: f64,
 }
 
@@ -78,7 +78,7 @@ impl Effect {
     }
 }
 
-/// (Var(a)/n + Var(b)/n)^2 over its parts: Welch (1947).
+/// The Welch-Satterthwaite degrees of freedom (Welch 1947).
 fn welch_freedom(a: f64, units_a: f64, b: f64, units_b: f64) -> f64 {
     let (own, other) = (a / units_a, b / units_b);
     let sum = own + other;
@@ -86,8 +86,8 @@ fn welch_freedom(a: f64, units_a: f64, b: f64, units_b: f64) -> f64 {
     if below > 0.0 { sum * sum / below } else { f64::INFINITY }
 }
 
-/// Control's share in the variance of an adjusted relative lift, times control's squared mean: the plain mean below and the
-/// adjusted one above move together.
+/// Control's contribution to the variance of an adjusted relative lift, times control's squared mean.
+/// Accounts for the correlation between the unadjusted denominator and the adjusted numerator.
 fn adjusted_control(post: &Part, pre: &Part, products: f64, other: f64, theta: f64) -> f64 {
     let ratio = other / post.mean();
     (post.variance() * ratio * ratio - 2.0 * theta * covariance(post, pre, products) * ratio
@@ -95,10 +95,10 @@ fn adjusted_control(post: &Part, pre: &Part, products: f64, other: f64, theta: f
         / post.n
 }
 
-/// The effect of `treatment` over `control`, of arms that both vary.
+/// The effect of `treatment` over `control`. Both arms must have nonzero variance.
 ///
 /// # Errors
-/// When one does not, or a share of nothing is asked for.
+/// When an arm has no variance, or a relative lift is requested for a zero baseline.
 pub fn effect(control: &Arm, treatment: &Arm, scale: Scale) -> Result<Effect, Undefined> {
     let theta = pooled_theta(control, treatment);
     let own = (control.variance(theta), treatment.variance(theta));
@@ -110,23 +110,23 @@ fn both_vary(control: &Arm, treatment: &Arm, theta: f64) -> bool {
     control.variance(theta) > 0.0 && treatment.variance(theta) > 0.0
 }
 
-/// Events of an arm below which its own variance is not relied on, where it is the smaller by far.
+/// With fewer events, a much smaller arm's own variance is unreliable.
 const FEW_EVENTS: f64 = 100.0;
 
-/// Whether an arm with so many units, whose mean and variance of one unit are these, may have seen few events by chance, and so a low mean
-/// and a low variance at once. Its own variance then finds harm where there is none: of 4 expected events in a twentieth of the units, in
-/// 11 % instead of 2.5 %. Events are counted as n m^2 / (m^2 + s^2), which of a rate is its successes.
+/// Whether a small arm has so few events that its mean and variance may both be low by chance. Its own
+/// variance would then report false harm: with 4 expected events in a twentieth of the units, in 11% of cases
+/// instead of 2.5%. Events are estimated as n m^2 / (m^2 + s^2), which for a rate equals the successes.
 #[must_use]
 pub fn is_thin(units: f64, other_units: f64, mean: f64, variance: f64) -> bool {
     let square = mean * mean;
     units < 0.5 * other_units && units * square < FEW_EVENTS * (square + variance)
 }
 
-/// Variances of one unit in both arms. An arm without any event does not vary, and yet chance moves it: it has that of both together, as if
-/// there were no effect; one with few events has no less. `None` when neither varies.
+/// Per-unit variances of both arms. An arm without events has zero sample variance, so it gets the pooled
+/// variance; an arm with few events gets at least that. `None` when neither arm varies.
 fn variances(control: &Arm, treatment: &Arm, theta: f64) -> Option<(f64, f64)> {
     let (a, b) = (control.variance(theta), treatment.variance(theta));
-    // `greater` also catches what is no number.
+    // These comparisons are also false for NaN.
     match (a > 0.0, b > 0.0) {
         (true, true) => {
             let thin = |arm: &Arm, other: &Arm| {
@@ -148,10 +148,11 @@ fn variances(control: &Arm, treatment: &Arm, theta: f64) -> Option<(f64, f64)> {
     }
 }
 
-/// The same with a given theta, as one over all strata; one arm alone may be constant.
+/// Like `effect`, with a given theta such as one pooled over all strata. One arm may be constant.
 ///
 /// # Errors
-/// When neither arm varies or one has fewer than two units, or a share of nothing is asked for.
+/// When neither arm varies, one has fewer than two units, or a relative lift is requested for a zero
+/// baseline.
 pub fn effect_with(control: &Arm, treatment: &Arm, scale: Scale, theta: f64) -> Result<Effect, Undefined> {
     of_variances(control, treatment, scale, theta, variances(control, treatment, theta))
 }
@@ -190,9 +191,9 @@ fn of_variances(
     Ok(Effect { estimate: difference / baseline.abs(), variance, freedom, units, baseline, scale, theta })
 }
 
-/// Post-stratification: the strata's differences weighted by their share of all units, with the variance that belongs to it
-/// (Miratrix, Sekhon & Yu 2013, eq. 4). Strata in which an arm does not vary or is empty are pooled into one, so that no unit is
-/// lost. Relative lift: over the likewise weighted mean of control, variances and covariance by the delta method.
+/// Post-stratification: weights each stratum's difference by its share of units, with the matching variance
+/// (Miratrix, Sekhon & Yu 2013, eq. 4). Strata with an empty or constant arm are pooled so that no unit is
+/// lost. The relative lift divides by control's mean under the same weights, using the delta method.
 ///
 /// # Errors
 /// As [`effect`], when no stratum is left.
@@ -218,7 +219,7 @@ pub fn post_stratified(strata: &[(Arm, Arm)], scale: Scale) -> Result<Effect, Un
         if both_vary(&a, &b, theta) {
             kept.push((a, b));
         } else if let Some((first_a, first_b)) = kept.first_mut() {
-            // Too thin even together: they join the first stratum rather than vanish.
+            // Still too sparse when pooled: merge them into the first stratum instead of dropping them.
             if let Some((sum_a, sum_b)) = first_a.plus(&a).zip(first_b.plus(&b)) {
                 (*first_a, *first_b) = (sum_a, sum_b);
             }
@@ -269,19 +270,19 @@ pub fn post_stratified(strata: &[(Arm, Arm)], scale: Scale) -> Result<Effect, Un
     Ok(Effect { estimate: difference / baseline.abs(), variance, ..effect })
 }
 
-/// Whether effects of several groups are one: Cochran's test.
+/// Cochran's test of whether several groups share one effect.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Heterogeneity {
     /// Weighted squares around the common effect.
     pub q: f64,
-    /// Groups less one.
+    /// Number of groups minus one.
     pub freedom: u32,
-    /// Chance of such a q when all are one.
+    /// The p-value under a common effect.
     pub p_value: f64,
 }
 
-/// Q = sum of (effect - common effect)^2 / variance, chi-square with a degree of freedom less than there are groups (Cochran 1954).
-/// `None` with fewer than two groups.
+/// Q = sum of (effect - common effect)^2 / variance, chi-square with groups - 1 degrees of freedom (Cochran
+/// 1954). `None` with fewer than two groups.
 #[must_use]
 pub fn heterogeneity(effects: &[Effect]) -> Option<Heterogeneity> {
     let freedom = u32::try_from(effects.len()).ok()?.checked_sub(1).filter(|freedom| *freedom > 0)?;
@@ -314,14 +315,14 @@ mod tests {
     }
 
     #[test]
-    fn a_small_arm_with_few_events_has_the_variance_of_both_at_least() {
+    fn a_small_arm_with_few_events_gets_at_least_the_pooled_variance() {
         let rate = |units: f64, sum: f64| Arm::Single(Part::proportion(units, sum));
         let (control, canary) = (rate(38_000.0, 76.0), rate(2_000.0, 1.0));
         let z = |found: Effect| found.estimate / found.standard_error();
         assert!(z(effect(&control, &canary, Scale::Absolute).unwrap()) < -2.5, "as the sums alone say");
         let found = effect_with(&control, &canary, Scale::Absolute, 0.0).unwrap();
         assert!(z(found) > -1.6, "{found:?}");
-        // Where events are many, or the arms alike, nothing changes.
+        // Nothing changes with many events or similar arm sizes.
         for (control, arm) in [(rate(4e5, 2e4), rate(4e4, 1.5e3)), (rate(500.0, 30.0), rate(500.0, 12.0))] {
             let plain = effect(&control, &arm, Scale::Absolute);
             assert_eq!(effect_with(&control, &arm, Scale::Absolute, 0.0), plain);
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn less_of_a_negative_mean_is_a_loss() {
+    fn a_decrease_of_a_negative_mean_is_a_negative_lift() {
         let arm = |mean: f64| Arm::Single(Part::mean_of(100.0, 100.0 * mean, 100.0 * (mean * mean + 1.0)));
         let found = effect(&arm(-10.0), &arm(-10.25), Scale::Relative).unwrap();
         assert!((found.estimate + 0.025).abs() < 1e-12, "{found:?}");
@@ -350,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_that_differ_are_told_from_those_that_do_not() {
+    fn heterogeneity_is_detected_only_when_groups_differ() {
         let effect = |estimate, variance| Effect {
             estimate,
             variance,

@@ -1,24 +1,25 @@
-//! Two arms of any size, looked at at any time, without the central limit: a sequence for each arm's mean, and what both allow.
+//! Non-asymptotic, anytime-valid comparison of two arms, from one confidence sequence per arm.
 //!
-//! Each arm's interval fails at any time with a chance of at most alpha / 2, so both hold together with at least 1 - alpha, and then the
-//! difference lies within [lower b - upper a, upper b - lower a] and the ratio within [lower b / upper a, upper b / lower a]. That costs
-//! some width against a test made for the difference alone, and nothing in validity: for tens of units, or rates near 0.
+//! Each arm's sequence ever misses with probability at most alpha / 2, so both hold with at least 1 - alpha.
+//! The difference then lies in [lower b - upper a, upper b - lower a] and the ratio in [lower b / upper a,
+//! upper b / lower a]. This is wider than a direct test of the difference, but stays valid for tens of units
+//! and for rates near 0.
 
 use super::bounded::{betting_interval, rate_interval};
 use super::effect::Scale;
 use super::frequentist::Test;
 
-/// Smallest error that is looked for.
+/// Logarithm of the smallest p-value searched for.
 const LN_P_MIN: f64 = -80.0;
 
-/// What an arm showed.
+/// An arm's observations.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Sample<'a> {
     /// Successes among trials.
     Rate {
-        /// Those that converted.
+        /// Units that converted.
         successes: f64,
-        /// All.
+        /// All units.
         trials: f64,
     },
     /// Values between 0 and 1, in an order that does not depend on them.
@@ -33,7 +34,7 @@ impl Sample<'_> {
         }
     }
 
-    /// Interval of the mean that holds at every size with a chance of at least 1 - `alpha`; rates are tightest at `trials_best`.
+    /// Confidence sequence for the mean at level 1 - `alpha`. For rates it is tightest at `trials_best`.
     #[must_use]
     pub fn interval(&self, trials_best: f64, alpha: f64) -> (f64, f64) {
         match self {
@@ -43,8 +44,9 @@ impl Sample<'_> {
     }
 }
 
-/// The treatment's difference to control, or its relative lift, for units planned over both arms. Where values were moved into [0, 1],
-/// `moved` is what a lift adds to both means again. p is the smallest error at which the arms' intervals part.
+/// The treatment's difference from control, or its relative lift. Planned units cover both arms. If values
+/// were shifted into [0, 1], `moved` is added back to both means for a lift. p is the smallest alpha at which
+/// the arms' intervals are disjoint.
 #[must_use]
 pub fn compare(
     control: &Sample,
@@ -62,7 +64,7 @@ pub fn compare(
         Scale::Relative => {
             let (a, b) = ((a.0 + moved, a.1 + moved), (b.0 + moved, b.1 + moved));
             if a.0 <= 0.0 && moved < 0.0 {
-                // A mean that may be 0 or negative: its share says nothing.
+                // The baseline may be 0 or negative, so the relative lift is unbounded.
                 (f64::NEG_INFINITY, f64::INFINITY)
             } else {
                 let over =
@@ -75,7 +77,7 @@ pub fn compare(
         let (a, b) = both(libm::exp(ln_alpha));
         a.1 < b.0 || b.1 < a.0
     };
-    // Without units nothing parts; the search would say so after all its steps.
+    // Without units the intervals always overlap, so skip the search.
     let none = control.trials() < 1.0 || treatment.trials() < 1.0;
     let (mut low, mut high) = (LN_P_MIN, 0.0);
     if none || !parted(-1e-9) {
@@ -97,7 +99,8 @@ mod tests {
     use super::*;
     use crate::chance::Chance;
 
-    /// Experiments in which a sequence ever excluded the truth, looked at after every fifth pair of units.
+    /// Counts experiments whose sequence ever excluded the true value, looking after every fifth pair of
+    /// units.
     fn failures(
         runs: u32,
         units: usize,
@@ -139,7 +142,7 @@ mod tests {
 
     #[test]
     fn intervals_hold_at_every_look_of_tiny_samples() {
-        // At an error of .2, so that too many failures would show: 5 standard errors above 60 of 300 are 95.
+        // Alpha is .2 so that excess failures show: 95 is 5 standard errors above the expected 60 of 300.
         let rare = failures(
             300,
             60,
@@ -148,7 +151,7 @@ mod tests {
             true,
         );
         assert!(rare < 95, "{rare}");
-        // A lump at 0 and a long tail, which the central limit is worst at.
+        // A point mass at 0 and a long tail: the worst case for the normal approximation.
         let spend = |chance: &mut Chance, _: bool| (chance.unit() - 0.8).max(0.0) * 5.0;
         let skewed = failures(300, 60, spend, 0.0, false);
         assert!(skewed < 95, "{skewed}");
@@ -162,7 +165,7 @@ mod tests {
         let p = test.p_value();
         let at = compare(&rate(2.0, 40.0), &rate(30.0, 40.0), Scale::Absolute, 0.0, 80.0, p);
         assert!(at.lower.abs() < 1e-3, "{at:?}");
-        // Nobody converted in control: no relative lift has an upper end, and the difference has both.
+        // No conversions in control: the relative lift has no upper bound, but the difference is bounded.
         let none = compare(&rate(0.0, 20.0), &rate(5.0, 20.0), Scale::Relative, 0.0, 40.0, 0.05);
         assert!(none.upper.is_infinite() && none.lower > -1.0);
         let nobody = compare(&rate(0.0, 0.0), &rate(5.0, 20.0), Scale::Absolute, 0.0, 40.0, 0.05);

@@ -1,9 +1,9 @@
-//! One look at a size fixed beforehand: Welch's t-test on an effect, one- or two-sided, and against a margin.
+//! Fixed-horizon tests: Welch's t-test, one- or two-sided, and non-inferiority.
 
 use super::distribution::{UpperTail, ln_student_tail};
 use super::effect::Effect;
 
-/// Which effects count against "no effect".
+/// The alternative hypothesis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     /// Either direction.
@@ -21,7 +21,7 @@ pub struct Test {
     pub lower: f64,
     /// Upper end.
     pub upper: f64,
-    /// ln p: also where p is smaller than any float.
+    /// ln p, which does not underflow.
     pub ln_p: f64,
 }
 
@@ -39,7 +39,7 @@ pub fn p_of(ln_p: f64) -> f64 {
     if ln_p.is_nan() { 1.0 } else { libm::exp(ln_p.min(0.0)).max(f64::MIN_POSITIVE) }
 }
 
-/// Welch's test of an effect against `null`, with the interval of error `alpha`.
+/// Welch's test of an effect against `null`, with a 1 - `alpha` confidence interval.
 #[must_use]
 pub fn welch(effect: &Effect, null: f64, alpha: f64, side: Side) -> Test {
     let tail = UpperTail::new(if side == Side::Both { alpha / 2.0 } else { alpha });
@@ -47,7 +47,8 @@ pub fn welch(effect: &Effect, null: f64, alpha: f64, side: Side) -> Test {
     welch_within(effect, null, radius, side)
 }
 
-/// The two-sided test on both scales of one comparison, which share their degrees of freedom; `tail` is that of half the error.
+/// The two-sided test on both scales of one comparison, which share their degrees of freedom. `tail` is for
+/// alpha / 2.
 #[must_use]
 pub fn welch_both(relative: Option<&Effect>, absolute: &Effect, tail: &UpperTail) -> (Option<Test>, Test) {
     let t = tail.student(absolute.freedom);
@@ -75,8 +76,8 @@ fn welch_within(effect: &Effect, null: f64, radius: f64, side: Side) -> Test {
     }
 }
 
-/// Non-inferiority: is the treatment worse than control by less than `margin` > 0? `higher_is_better` tells what worse is
-/// (Wellek 2010, section 2.1). A small p says yes.
+/// Non-inferiority test (Wellek 2010, section 2.1). A small p shows that the treatment is worse than control
+/// by less than `margin` > 0. `higher_is_better` gives the direction.
 #[must_use]
 pub fn non_inferior(effect: &Effect, margin: f64, alpha: f64, higher_is_better: bool) -> Test {
     if higher_is_better {

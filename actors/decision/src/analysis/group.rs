@@ -1,13 +1,14 @@
-//! Looks at declared shares of a declared size: group sequential boundaries by spending the error.
+//! Group sequential boundaries by alpha spending, for looks at planned fractions of a planned sample.
 //!
-//! The score S_k = Z_k sqrt(t_k) moves as a Brownian motion; its density over the paths that have not stopped is carried from look
-//! to look by quadrature (Armitage, McPherson & Rowe 1969), and every boundary takes what the spending function (Lan & DeMets
-//! 1983; Kim & DeMets 1987) allows between two looks. Two-sided and symmetric.
+//! The score S_k = Z_k sqrt(t_k) is a Brownian motion. Its density over the paths that have not stopped is
+//! propagated between looks by quadrature (Armitage, McPherson & Rowe 1969), and each boundary uses the alpha
+//! that the spending function (Lan & DeMets 1983; Kim & DeMets 1987) allows since the previous look.
+//! Boundaries are two-sided and symmetric.
 
 use super::distribution::normal_quantile;
 use crate::special::normal_cdf;
 
-/// How error is spent over the share t of the information, a(0) = 0, a(1) = alpha.
+/// How alpha is spent over the information fraction t, with a(0) = 0 and a(1) = alpha.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Spending {
     /// 2 (1 - Phi(z(1 - a/2) / sqrt(t))) with a = alpha / 2 on each side: close to O'Brien and Fleming's boundaries (Lan & DeMets 1983).
@@ -19,7 +20,7 @@ pub enum Spending {
 }
 
 impl Spending {
-    /// Error spent by share `t`.
+    /// Alpha spent by information fraction `t`.
     #[must_use]
     pub fn spent(self, t: f64, alpha: f64) -> f64 {
         let t = t.clamp(0.0, 1.0);
@@ -34,14 +35,14 @@ impl Spending {
     }
 }
 
-/// Looks of one design; more would say nothing that a confidence sequence does not say better.
+/// Maximum looks per design. For more, use a confidence sequence.
 pub const LOOKS_MAX: usize = 1_000;
-/// Beyond so many standard deviations nothing is integrated: 2 Phi(-8.5) < 2e-17.
+/// Integration limit in standard deviations: 2 Phi(-8.5) < 2e-17.
 const REACH: f64 = 8.5;
 /// Quadrature nodes of one look.
 const NODES_MAX: usize = 4_001;
 
-/// Why looks make no design.
+/// Why a design is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DesignError {
     /// Shares must rise, each above 0 and the last at most 1.
@@ -66,7 +67,7 @@ impl core::fmt::Display for DesignError {
 
 impl std::error::Error for DesignError {}
 
-/// Density of the paths that go on, on an even grid around 0.
+/// Density of the paths that have not stopped, on a uniform grid around 0.
 struct Surviving {
     from: f64,
     step: f64,
@@ -75,7 +76,7 @@ struct Surviving {
 }
 
 impl Surviving {
-    /// Chance that a path of these leaves +-`bound` within the next `spread`.
+    /// Probability that a path leaves +-`bound` in the next step, of width `spread`.
     fn leaving(&self, bound: f64, spread: f64) -> f64 {
         self.at(|score| normal_cdf((score - bound) / spread) + normal_cdf((-bound - score) / spread))
     }
@@ -109,10 +110,10 @@ impl Surviving {
     }
 }
 
-/// Critical |z| at each look; infinite where next to nothing is spent, as at O'Brien and Fleming's first ones.
+/// Critical |z| at each look; infinite where almost no alpha is spent, as at early O'Brien-Fleming looks.
 ///
 /// # Errors
-/// Looks or alpha that make no design.
+/// When the looks or alpha are invalid.
 pub fn boundaries(shares: &[f64], alpha: f64, spending: Spending) -> Result<Vec<f64>, DesignError> {
     if shares.is_empty() || shares.len() > LOOKS_MAX {
         return Err(DesignError::Looks);
@@ -197,7 +198,7 @@ pub fn constant_boundary(looks: usize, alpha: f64, power: f64) -> f64 {
     0.5 * (low + high)
 }
 
-/// Chance that |Z| passes `bound`(share) at any of `looks` equal looks without an effect.
+/// Probability under the null that |Z| crosses `bound`(share) at any of `looks` equally spaced looks.
 #[must_use]
 pub fn crossing(looks: usize, bound: impl Fn(f64) -> f64) -> f64 {
     let step = 1.0 / looks as f64;

@@ -1,15 +1,15 @@
-//! Many tests at once: which to believe, and p-values that already know of the others.
+//! Multiple-testing corrections: rejections and adjusted p-values.
 
 /// Rejections and adjusted p-values, in the order of the input.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Adjusted {
-    /// Believed at the level asked for.
+    /// Whether each null hypothesis is rejected at the requested level.
     pub reject: Vec<bool>,
-    /// The level at which each would just be believed, at most 1.
+    /// The smallest level at which each would be rejected, at most 1.
     pub adjusted: Vec<f64>,
 }
 
-/// How tests are taken together.
+/// The correction method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Correction {
     /// Benjamini & Hochberg (1995): false discovery rate, independent or positively dependent tests.
@@ -32,7 +32,7 @@ fn order(values: &[f64]) -> Vec<usize> {
     order
 }
 
-/// Takes the p-values together.
+/// Applies the correction.
 #[must_use]
 pub fn correct(p_values: &[f64], alpha: f64, correction: Correction) -> Adjusted {
     let tests = p_values.len() as f64;
@@ -70,7 +70,7 @@ pub fn correct(p_values: &[f64], alpha: f64, correction: Correction) -> Adjusted
             }
         }
     }
-    // A level met exactly is met: the products above may end one bit beyond it.
+    // Allow for rounding, so that a p-value exactly at the level is rejected.
     let reject = adjusted.iter().map(|p| *p <= alpha * (1.0 + 4.0 * f64::EPSILON)).collect();
     Adjusted { reject, adjusted }
 }

@@ -1,7 +1,8 @@
-//! What looking again and again does to each method: simulated experiments, stopped at the first look that rejects.
+//! Measures each method's error rate under repeated looks, by simulating experiments that stop at the first
+//! rejection.
 //!
-//! Chance is handed in, so a table is repeatable from its seed. Used by tests, which fail when a method does not hold, and by the
-//! benchmark that prints the table.
+//! The caller supplies the RNG, so results are reproducible from a seed. Used by the validity tests and by
+//! the benchmark that prints the table.
 
 use super::arm::{Arm, Part};
 use super::bayes::{Prior, posterior};
@@ -12,10 +13,10 @@ use super::group::{Spending, boundaries, constant_boundary};
 use super::sequential::{confidence_sequence, mixture_ratio_test};
 use crate::chance::Chance;
 
-/// What units do.
+/// The distribution of outcomes.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Outcome {
-    /// Convert with these chances in control and treatment.
+    /// Conversion rates of control and treatment.
     Rates(f64, f64),
     /// Spend exp(sigma Z): a heavy tail, the same in both arms.
     LogNormal(f64),
@@ -28,16 +29,16 @@ pub enum Outcome {
     },
 }
 
-/// An experiment that is looked at again and again.
+/// An experiment with repeated looks.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Scenario {
     /// Looks.
     pub looks: usize,
-    /// Units that come to each arm between two looks.
+    /// New units per arm between two looks.
     pub step: u32,
-    /// What they do.
+    /// Their outcome distribution.
     pub outcome: Outcome,
-    /// Standard deviation of the belief about the relative lift, and of the mixtures (times the base rate).
+    /// Standard deviation of the prior on the relative lift, and of the mixtures (times the base rate).
     pub prior_sd: f64,
 }
 
@@ -75,7 +76,7 @@ fn normals(chance: &mut Chance) -> (f64, f64) {
     (radius * libm::cos(angle), radius * libm::sin(angle))
 }
 
-/// How many of `trials` with chance `rate` succeed; two trials a draw.
+/// A binomial sample of `trials` with probability `rate`; each random draw serves two trials.
 fn successes(chance: &mut Chance, trials: u32, rate: f64) -> f64 {
     let below = (rate.clamp(0.0, 1.0) * 4_294_967_296.0) as u64;
     let mut count = 0_u64;
@@ -133,7 +134,7 @@ fn tally(method: impl Into<String>, interval: bool, decide: Decide) -> Tally {
     Tally { method: method.into(), decide, any: 0, last: 0, missed: 0, looks: 0, interval }
 }
 
-/// Error of every method here.
+/// Significance level of every method here.
 pub const ALPHA: f64 = 0.05;
 
 fn methods(scenario: &Scenario) -> Vec<Tally> {
@@ -202,7 +203,8 @@ fn methods(scenario: &Scenario) -> Vec<Tally> {
         ));
     }
     for (name, power) in [("group_seq_pocock", 0.0), ("group_seq_obrien_fleming", 0.5)] {
-        // The recursion's kernels narrow as looks come close: past 100 the spending functions below say the same.
+        // The recursion's kernels narrow as looks get closer. Past 100 looks, the spending functions below
+        // are equivalent.
         if looks <= 100 {
             let constant = constant_boundary(looks, ALPHA, power);
             all.push(tally(

@@ -1,4 +1,4 @@
-//! How many units, how much power, how much longer, and how likely success is.
+//! Sample size, power, remaining duration and assurance.
 
 use super::distribution::{noncentral_student_tail, normal_quantile, student_upper_quantile};
 use crate::confidence::{ratio, two_sided_radius};
@@ -15,18 +15,18 @@ pub enum Formula {
     CohenH,
 }
 
-/// What a design must say.
+/// The targets of a design.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Goal {
-    /// Two-sided error.
+    /// Two-sided significance level.
     pub alpha: f64,
-    /// Chance to find the effect.
+    /// Probability of detecting the effect.
     pub power: f64,
     /// Units of the treatment for each unit of control.
     pub ratio: f64,
 }
 
-/// Why no size can be given.
+/// Why no sample size can be computed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GoalError {
     /// A value outside its range.
@@ -46,7 +46,7 @@ impl core::fmt::Display for GoalError {
 
 impl std::error::Error for GoalError {}
 
-/// Units of control at most.
+/// Maximum control units.
 const UNITS_MAX: f64 = 1e15;
 
 impl Goal {
@@ -89,7 +89,7 @@ fn smallest(goal: f64, floor: f64, power: impl Fn(f64) -> f64) -> Result<f64, Go
     Ok(0.5 * (low + high))
 }
 
-/// Units of control to tell two proportions apart; not rounded.
+/// Control units needed to detect a difference between two proportions; not rounded.
 ///
 /// # Errors
 /// A value outside its range.
@@ -160,26 +160,26 @@ pub fn power_at(size: f64, error: f64, radius: f64) -> f64 {
     normal_cdf((size.abs() - radius) / error) + normal_cdf(-(size.abs() + radius) / error)
 }
 
-/// A running experiment, as its power sees it.
+/// The inputs of a power calculation for a running experiment.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Midway {
     /// Variance of the effect now.
     pub variance: f64,
     /// Units of both arms now.
     pub units: f64,
-    /// The effect to be found, in the effect's own unit.
+    /// The effect to detect, on the effect's scale.
     pub size: f64,
-    /// Error of all tests together; shared evenly (Bonferroni).
+    /// Family-wise alpha, split evenly (Bonferroni).
     pub alpha: f64,
-    /// (Arms less control) x metrics.
+    /// Treatment arms x metrics.
     pub tests: f64,
-    /// Looks at any time, tuned for so many units; one look at the end without.
+    /// The sample size that a sequential test is tuned for; `None` for a fixed-horizon test.
     pub sequential: Option<f64>,
 }
 
 impl Midway {
-    /// Power once `factor` times today's units came on top. The variance shrinks as units grow; the sequence's interval is that of
-    /// all units then.
+    /// Power after adding `factor` times the current units. The variance and the sequential interval are
+    /// those of the resulting total.
     #[must_use]
     pub fn power(&self, factor: f64) -> f64 {
         let alpha = self.alpha / self.tests.max(1.0);
@@ -193,10 +193,10 @@ impl Midway {
         power_at(self.size, error, radius)
     }
 
-    /// By how many times today's units must come on top for `power`; 0 when it is there already.
+    /// Additional units needed to reach `power`, as a multiple of the current units; 0 if already reached.
     ///
     /// # Errors
-    /// No size up to 2^27 times today's reaches it, or a value is outside its range.
+    /// No size up to 2^27 times the current one reaches it, or a value is outside its range.
     pub fn factor_for(&self, power: f64) -> Result<f64, GoalError> {
         if !(power > 0.0 && power < 1.0) {
             return Err(GoalError::Range("power must lie between 0 and 1"));
@@ -227,19 +227,19 @@ impl Midway {
     }
 }
 
-/// Assurance: power averaged over a normal belief about the effect (O'Hagan, Stevens & Campbell 2005, eq. 3), here in closed form
-/// for success = "significant and in the right direction": the estimate to come is normal with the prior's mean and the sum of
-/// both variances.
+/// Assurance: power averaged over a normal prior on the effect (O'Hagan, Stevens & Campbell 2005, eq. 3),
+/// where success is a significant result in the right direction. It has a closed form because the future
+/// estimate is normal with the prior's mean and the sum of both variances.
 #[must_use]
 pub fn assurance(prior_mean: f64, prior_sd: f64, error: f64, alpha: f64) -> f64 {
     let radius = normal_quantile(1.0 - alpha / 2.0) * error;
     normal_cdf((prior_mean - radius) / libm::sqrt(error * error + prior_sd * prior_sd))
 }
 
-/// How many days `units` take with `daily` arrivals seen on past days: mean and interval of error `alpha`.
+/// Days needed to collect `units`, given past `daily` arrivals: the mean and a 1 - `alpha` interval.
 ///
-/// The arrivals to come are the past days' mean, give or take its own error and their own spread (prediction interval, Student's
-/// t). Needs two days; with one day the interval is unbounded.
+/// This is a Student's t prediction interval, which covers both the error of the daily mean and day-to-day
+/// variation. With only one day of data it is unbounded.
 #[must_use]
 pub fn duration(units: f64, daily: &[f64], alpha: f64) -> Option<(f64, f64, f64)> {
     let days = daily.len() as f64;

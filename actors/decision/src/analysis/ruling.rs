@@ -1,24 +1,24 @@
-//! What to do with an arm, by criteria that are said. Words and sentences are made elsewhere; what is decided is decided here.
+//! Recommends what to do with an arm. Returns a code; the wording is produced elsewhere.
 //!
-//! On the primary metric and the guardrails, the first line that holds:
+//! The first matching row applies:
 //!
 //! | ruling | verdict | when |
 //! |---|---|---|
-//! | `Blocked` | blocked | the data contradict their own plan |
-//! | `Harmed`, `Worse` | kill | a guardrail or the primary metric is worse by more than chance |
-//! | `ByChance` | keep running | the primary is better, but not believed among all arms (Holm 1979) |
-//! | `Unguarded` | keep running | the primary is better, and a guardrail is not yet shown to stay within its margin |
-//! | `Beaten` | kill | the primary is better, and that of another arm to ship is better still, by more than chance |
-//! | `Better` | ship | the primary is better, and nothing speaks against it |
+//! | `Blocked` | blocked | a data-quality check failed |
+//! | `Harmed`, `Worse` | kill | a guardrail or the primary metric is significantly worse |
+//! | `ByChance` | keep running | the primary is better, but not after correcting for all arms (Holm 1979) |
+//! | `Unguarded` | keep running | the primary is better, but a guardrail may exceed its margin |
+//! | `Beaten` | kill | the primary is better, but another shippable arm is significantly better still |
+//! | `Better` | ship | the primary is better, and no row above applies |
 //! | `Unmeasured` | keep running | no effect can be estimated |
-//! | `Powered` | iterate | nothing was found where the smallest change that matters would have been, with a power of 80 % |
-//! | `Exhausted` | iterate | the horizon is reached |
+//! | `Powered` | iterate | no effect found, with 80% power for the minimum detectable effect |
+//! | `Exhausted` | iterate | the planned sample size is reached |
 //! | `Underpowered` | keep running | anything else |
 
 use super::effect::{Effect, Scale};
 use super::multiplicity::{Correction, correct};
 
-/// Power at which "nothing found" means something.
+/// Power at which a null result is informative.
 const ENOUGH_POWER: f64 = 0.8;
 
 /// A guardrail's part of the evidence.
@@ -26,30 +26,30 @@ const ENOUGH_POWER: f64 = 0.8;
 pub struct Guarded {
     /// As [`Evidence::primary`].
     pub direction: i8,
-    /// Shown to be worse by less than its margin.
+    /// Non-inferiority within its margin is established.
     pub kept: bool,
 }
 
-/// What is known of one arm against control.
+/// The evidence for one arm against control.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Evidence<'a> {
-    /// Something is wrong with the data.
+    /// A data-quality check failed.
     pub blocked: bool,
-    /// +1 when the primary metric's interval says better, -1 worse, 0 when it says neither.
+    /// +1 if the primary metric is significantly better, -1 if significantly worse, otherwise 0.
     pub primary: i8,
-    /// The primary metric's effect is believed among all arms ([`believed`]).
+    /// The primary effect is still significant after correcting for all arms ([`believed`]).
     pub believed: bool,
-    /// Another arm would be shipped, too, and is better than this one by more than chance ([`apart`]).
+    /// Another shippable arm is significantly better than this one ([`apart`]).
     pub beaten: bool,
-    /// In their order.
+    /// The guardrails, in order.
     pub guards: &'a [Guarded],
-    /// For the smallest change that matters; absent while no effect can be estimated.
+    /// Power for the minimum detectable effect; `None` while no effect can be estimated.
     pub power: Option<f64>,
-    /// Nothing more is to come: the units planned are there.
+    /// The planned sample size is reached.
     pub exhausted: bool,
 }
 
-/// Why an arm is shipped, killed or neither. Places are those of [`Evidence::guards`].
+/// Why an arm is shipped, killed or neither. Indices refer to [`Evidence::guards`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ruling {
     Blocked,
@@ -65,7 +65,7 @@ pub enum Ruling {
     Underpowered,
 }
 
-/// The first criterion that holds.
+/// Returns the first matching ruling.
 #[must_use]
 pub fn rule(evidence: &Evidence<'_>) -> Ruling {
     if evidence.blocked {
@@ -91,19 +91,18 @@ pub fn rule(evidence: &Evidence<'_>) -> Ruling {
     }
 }
 
-/// With several arms, one of them looks better by chance more often than the error says. Whether the arm at `own` still does after Holm's
-/// correction over the p-values of all arms.
+/// Whether the arm at index `own` is still significant after Holm's correction over the p-values of all arms.
 #[must_use]
 pub fn believed(p: &[f64], own: usize, alpha: f64) -> bool {
     correct(p, alpha, Correction::Holm).reject.get(own).copied().unwrap_or(false)
 }
 
-/// A treatment beside control, for a comparison with another one.
+/// A treatment's effect against control, for comparison with another treatment.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Treated {
     /// Its difference to control.
     pub effect: Effect,
-    /// Variance of the arm's own mean, as it stands in `effect`.
+    /// The contribution of the arm's own mean to the variance of `effect`.
     pub own_variance: f64,
     /// The arm's units.
     pub units: f64,
@@ -111,15 +110,15 @@ pub struct Treated {
     pub mean: f64,
 }
 
-/// The difference of `own` less `other`, both known as differences from one control, which falls out. `None`: nothing says how far chance
-/// moves it.
+/// `own` minus `other`. Both are differences from the same control, which cancels. `None` if the variance is
+/// unknown.
 #[must_use]
 pub fn between(own: &Treated, other: &Treated) -> Option<Effect> {
     let effect = Effect {
         estimate: own.effect.estimate - other.effect.estimate,
         variance: own.own_variance + other.own_variance,
         freedom: own.effect.freedom.min(other.effect.freedom),
-        // Of a balanced pair that would tell as much.
+        // The size of a balanced pair with the same information.
         units: 4.0 * own.units * other.units / (own.units + other.units),
         baseline: other.mean,
         scale: Scale::Absolute,
@@ -128,7 +127,7 @@ pub fn between(own: &Treated, other: &Treated) -> Option<Effect> {
     (effect.variance.is_finite() && effect.variance > 0.0).then_some(effect)
 }
 
-/// Whether two of so many arms to ship differ by more than chance, with as many pairs to look at (Bonferroni).
+/// Whether two of `arms` shippable arms differ significantly, Bonferroni-corrected for the number of pairs.
 #[must_use]
 pub fn apart(ln_p: f64, arms: usize, alpha: f64) -> bool {
     let pairs = (arms * arms.saturating_sub(1) / 2).max(1) as f64;
@@ -150,7 +149,7 @@ mod tests {
     };
 
     #[test]
-    fn the_first_criterion_that_holds() {
+    fn the_first_matching_ruling_applies() {
         let guard = |direction, kept| Guarded { direction, kept };
         let (kept, open) = ([guard(0, true)], [guard(0, true), guard(0, false)]);
         let harmed = [guard(0, true), guard(-1, false)];
@@ -172,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_many_arms_must_show_more() {
+    fn more_arms_require_stronger_evidence() {
         assert!(believed(&[0.03], 0, 0.05));
         assert!(!believed(&[0.03, 0.4, 0.9], 0, 0.05));
         assert!(believed(&[0.03, 0.001], 0, 0.05), "the smallest first, then what is left");
@@ -180,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn two_treatments_differ_as_if_control_were_not_there() {
+    fn control_cancels_when_comparing_two_treatments() {
         use crate::analysis::arm::{Arm, Part};
         use crate::analysis::effect::effect;
 
@@ -200,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_arms_two_must_differ_more() {
+    fn more_arms_require_a_larger_pairwise_difference() {
         let ln_p = libm::log(0.02);
         assert!(apart(ln_p, 2, 0.05) && !apart(ln_p, 3, 0.05));
     }

@@ -1,22 +1,24 @@
-//! Where an effect differs: segments found in a sample of units, honestly, and always exploratory.
+//! Exploratory discovery of segments with a different treatment effect, using sample splitting.
 //!
 //! ```text
-//!   units ── by hash ──┬─ one half proposes:  outcome model, scores, how much each candidate stands out ──> weights
-//!                      └─ the other confirms: scores by that model, tested at the proposed side, weighted ──> findings
-//!   and the same the other way round, each with half of the error
+//!   units ── by hash ──┬─ one half proposes:  outcome model, scores, each candidate's z ──> weights
+//!                      └─ the other confirms: scores from that model, weighted one-sided tests ──> findings
+//!   then the halves swap roles; each direction uses half of alpha
 //! ```
 //!
-//! Candidates are all values of a dimension and all pairs of values of two. Each level has its own share of the error, so that the few
-//! simple segments are not drowned by the many pairs; inside a level the proposing half shares it out (weighted Benjamini-Hochberg; Genovese,
-//! Roeder & Wasserman 2006, section 3). What proposes is independent of what confirms, so no look at the outcomes is paid for twice.
-//! Of findings that hold each other only the strongest is told, and none that is but the echo of a stronger one.
+//! Candidates are all values of one dimension and all pairs of values from two. Each of these levels has its
+//! own share of alpha, so the many pairs do not swamp the few simple segments. Within a level, the proposing
+//! half sets the weights (weighted Benjamini-Hochberg; Genovese, Roeder & Wasserman 2006, section 3). The
+//! halves are independent, so proposing does not bias the test. Of nested findings only the strongest is
+//! reported, and findings that a stronger one explains are dropped.
 //!
-//! The score of a unit is doubly robust (`scores.rs`): its mean over a segment estimates the effect there, whatever the
-//! outcome model is worth, because the chance to be treated is known.
+//! Unit scores are doubly robust (`scores.rs`). The treatment probability is known, so their mean over a
+//! segment estimates its effect even if the outcome model is poor.
 //!
-//! What a finding claims: where no overall effect shows in the proposing half, that the segment has one, and seems to lead the others;
-//! where one shows, or the allocation moved with time, that the segment's differs from that of everybody else. So an effect that all
-//! have is no finding, but for a tenth of experiments where it is hardly seen.
+//! If the proposing half shows no overall effect, a finding claims that the segment has an effect and appears
+//! to exceed the other units. If it shows one, or the allocation changed over time, a finding claims that the
+//! segment's effect differs from that of all other units. A uniform effect thus yields no finding, except in
+//! about a tenth of the experiments where it is barely detectable.
 
 mod scores;
 mod sums;
@@ -29,24 +31,23 @@ use crate::special::normal_cdf;
 use scores::scores;
 use sums::{Candidate, candidates};
 
-/// Dimensions at most.
+/// Maximum number of dimensions.
 pub const DIMENSIONS_MAX: usize = 8;
-/// Values of one dimension that are looked at, the most frequent ones.
+/// Only this many of a dimension's most frequent values are considered.
 pub const VALUES_MAX: usize = 20;
-/// Units at most; callers sample by hash.
+/// Maximum number of units; callers sample by hash.
 pub const UNITS_MAX: usize = 1 << 20;
-/// How strongly the proposing half's standard errors weigh: found by simulation, flat between 1 and 2.
+/// How strongly the proposing half's z affects the weights. Tuned by simulation; flat between 1 and 2.
 const BOLDNESS: f64 = 1.5;
-/// Standard errors beyond which more of them weigh no more.
+/// Cap on the z used for weighting.
 const STANDS_OUT_MAX: f64 = 5.0;
-/// Standard errors of the overall effect from which on segments are held against everybody else.
+/// From this z of the overall effect on, segments are compared with all other units instead of with zero.
 const OVERALL_SHOWS: f64 = 1.0;
-/// Standard errors by which a segment that is held against no effect must be beyond the others, too: an effect that everybody has is no
-/// segment's.
+/// The z by which a segment tested against zero must also exceed the other units, to exclude uniform effects.
 const BEYOND_OTHERS: f64 = 1.645;
-/// Share of the error that the simple segments get.
+/// Share of alpha for single-dimension segments.
 const SIMPLE_SHARE: f64 = 0.8;
-/// Of the confirmatory experiment.
+/// Design targets of the confirmatory experiment.
 const GOAL: Goal = Goal { alpha: 0.05, power: 0.8, ratio: 1.0 };
 
 /// A categorical attribute.
@@ -61,11 +62,11 @@ pub struct Dimension {
 /// Units of control and of one treatment, in columns of equal length.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Units {
-    /// What is known of each.
+    /// The units' attributes.
     pub dimensions: Vec<Dimension>,
     /// By dimension, then by unit.
     pub codes: Vec<Vec<u16>>,
-    /// Splits them; any function of the unit alone.
+    /// Assigns units to halves; must depend only on the unit.
     pub hashes: Vec<u64>,
     /// In the treatment, not in control.
     pub treated: Vec<bool>,
@@ -73,19 +74,19 @@ pub struct Units {
     pub outcomes: Vec<f64>,
 }
 
-/// How to look.
+/// Search parameters.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Search {
-    /// Chance of a unit of the two arms to be in the treatment.
+    /// Probability that a unit of the two arms is in the treatment.
     pub treated_share: f64,
-    /// Share of false ones among the findings, on average; without any effect the chance to find one.
+    /// False discovery rate. Without any effect, this is the probability of a finding.
     pub alpha: f64,
-    /// The chance never moved with time. Where it did, a segment's own effect cannot be told from the hour's, but its difference from
-    /// everybody else's can.
+    /// The treatment probability never changed. Otherwise a segment's own effect is confounded with time, but
+    /// its difference from the other units is not.
     pub steady: bool,
 }
 
-/// What a finding is held against.
+/// The null hypothesis of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Against {
     /// No effect.
@@ -99,42 +100,42 @@ pub enum Against {
 pub struct Finding {
     /// One or two (dimension, value), all of which hold.
     pub conditions: Vec<(String, String)>,
-    /// Of all sampled units.
+    /// The segment's share of all sampled units.
     pub share: f64,
-    /// The effect in it, by the half that confirmed it.
+    /// The effect in the segment, estimated on the confirming half.
     pub effect: f64,
     /// Its standard error.
     pub error: f64,
-    /// The effect on everybody else.
+    /// The effect on all other units.
     pub others: f64,
-    /// What the p-value below is of.
+    /// The null hypothesis of `adjusted_p`.
     pub against: Against,
-    /// With everything that was looked at.
+    /// The p-value, adjusted for all candidates.
     pub adjusted_p: f64,
-    /// Units of an experiment in this segment alone, both arms, that finds what its effect is worth after the winner's curse with a
-    /// chance of 80 %; absent when no size would.
+    /// Total units for a confirmatory experiment in this segment with 80% power for the effect corrected for
+    /// the winner's curse; `None` if no size suffices.
     pub confirm_units: Option<u64>,
 }
 
-/// Everything that was looked at, and what was found.
+/// The findings and the extent of the search.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Discovery {
     /// Strongest first.
     pub findings: Vec<Finding>,
     /// Segments that were tested.
     pub candidates: u64,
-    /// Units that were looked at.
+    /// Units analyzed.
     pub units: u64,
 }
 
-/// Why there is nothing to search.
+/// Why the search input is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SearchError {
     /// Columns of unequal length, codes without a value, too many dimensions or units.
     Shape(&'static str),
-    /// A share or an error outside (0, 1).
+    /// A share or alpha outside (0, 1).
     Range(&'static str),
-    /// A value that is no number.
+    /// A value is NaN or infinite.
     NotFinite,
 }
 
@@ -149,8 +150,8 @@ impl core::fmt::Display for SearchError {
 
 impl std::error::Error for SearchError {}
 
-/// Makes of the parts of a ratio of sums what each unit adds to it, in place of its numerator: (above - ratio * below) / mean of below
-/// (delta method; Deng, Knoblich & Lu 2018, section 2). Without anything below, the numerators stay.
+/// Linearizes a ratio of sums in place: each numerator becomes (above - ratio * below) / mean of below (delta
+/// method; Deng, Knoblich & Lu 2018, section 2). Does nothing if the denominator sums to zero.
 pub fn linearise(above: &mut [f64], below: &[f64]) {
     let (all_above, all_below) = (above.iter().sum::<f64>(), below.iter().sum::<f64>());
     if all_below > 0.0 {
@@ -161,18 +162,18 @@ pub fn linearise(above: &mut [f64], below: &[f64]) {
     }
 }
 
-/// Looks for segments.
+/// Searches for segments.
 ///
 /// # Errors
-/// Columns that do not fit each other, or numbers outside their range.
+/// Inconsistent columns, or numbers outside their range.
 pub fn discover(units: &Units, search: Search) -> Result<Discovery, SearchError> {
     check(units, search)?;
-    // Not the bits that chose the sample or the arm.
+    // Use bits independent of those that chose the sample and the arm.
     let second: Vec<bool> =
         units.hashes.iter().map(|hash| crate::chance::Chance::from_seed(*hash).bits() & 1 == 1).collect();
     let mut found: Vec<Told> = Vec::new();
     let mut looked_at = 0;
-    // Of each unit, the score by a model that never saw it.
+    // Each unit's score from the model that was not trained on it.
     let mut honest = vec![0.0; units.outcomes.len()];
     for proposing in [false, true] {
         let scores = scores(units, search.treated_share, &second, proposing);
@@ -195,7 +196,7 @@ pub fn discover(units: &Units, search: Search) -> Result<Discovery, SearchError>
         if told.iter().any(|(before, _)| within(before, &conditions) || within(&conditions, before)) {
             continue;
         }
-        // Of two halves of everybody, the one in which more happens.
+        // Of two complementary segments, keep the one with the larger effect.
         match told.iter_mut().find(|(before, _)| is_the_rest(units, before, &conditions)) {
             Some(before) if finding.effect.abs() > before.1.effect.abs() => *before = (conditions, finding),
             Some(_) => {}
@@ -213,8 +214,8 @@ pub fn discover(units: &Units, search: Search) -> Result<Discovery, SearchError>
 /// A finding and its conditions: (dimension, code).
 type Told = (Vec<(usize, u16)>, Finding);
 
-/// Leaves out a segment that differs from everybody else only because a stronger finding is among them: beside those who are in none of the
-/// stronger ones it must still stand out. This only takes findings away.
+/// Drops segments that differ from the other units only because those include a stronger finding. A segment
+/// must still stand out against the units in no stronger finding. This can only remove findings.
 fn without_echoes(units: &Units, scores: &[f64], told: Vec<Told>) -> Vec<Told> {
     let holds = |conditions: &[(usize, u16)], at: usize| {
         let one = |(dimension, code): &(usize, u16)| {
@@ -272,7 +273,7 @@ fn check(units: &Units, search: Search) -> Result<(), SearchError> {
     if units.outcomes.iter().any(|value| !value.is_finite()) { Err(SearchError::NotFinite) } else { Ok(()) }
 }
 
-/// One way round.
+/// One direction of the sample split.
 struct Each {
     against: Against,
     alpha: f64,
@@ -281,7 +282,7 @@ struct Each {
 }
 
 impl Each {
-    /// (what stands out, its standard error) in one half.
+    /// The tested contrast and its standard error in one half.
     fn stands_out(&self, own: &sums::Sums, whole: &sums::Sums) -> (f64, f64) {
         match self.against {
             Against::Nothing => (own.mean(), own.error()),
@@ -298,7 +299,7 @@ impl Each {
             })
             .collect();
         let weights = weights(candidates, &proposed);
-        // p over weight: the weighted procedure is the plain one on these.
+        // The weighted procedure is the plain one applied to p / weight.
         let tests: Vec<f64> = candidates
             .iter()
             .zip(&proposed)
@@ -325,7 +326,8 @@ impl Each {
         found
     }
 
-    /// Whether a segment that is held against no effect also leads the others, over both halves. This only takes findings away.
+    /// Whether a segment tested against zero also exceeds the other units, over both halves. This can only
+    /// remove findings.
     fn is_its_own(&self, candidate: &Candidate, side: f64) -> bool {
         let lead = |own: &sums::Sums, whole: &sums::Sums| {
             let (lead, error) = beyond_others(own, whole);
@@ -358,21 +360,21 @@ impl Each {
             error,
             others: self.whole.confirming.less(&candidate.confirming).mean(),
             against: self.against,
-            // Both ways round.
+            // Doubled because both directions of the split are tested.
             adjusted_p: (2.0 * adjusted).min(1.0),
             confirm_units: per_arm.map(|units| 2 * libm::ceil(units) as u64),
         }
     }
 }
 
-/// How far a segment is beyond everybody else, and the standard error of that.
+/// The difference between a segment and all other units, and its standard error.
 fn beyond_others(own: &sums::Sums, whole: &sums::Sums) -> (f64, f64) {
     let others = whole.less(own);
     let (left, right) = (own.error(), others.error());
     (own.mean() - others.mean(), libm::sqrt(left * left + right * right))
 }
 
-/// Shares of the error, 1 on average: each level has its own, inside it the proposing half shares it out.
+/// Test weights with mean 1. Each level has a fixed share, which the proposing half distributes.
 fn weights(candidates: &[Candidate], proposed: &[f64]) -> Vec<f64> {
     let bold = |side: &f64| libm::exp(BOLDNESS * side.abs().min(STANDS_OUT_MAX));
     let sum_of = |level: usize| {
@@ -393,12 +395,12 @@ fn weights(candidates: &[Candidate], proposed: &[f64]) -> Vec<f64> {
     candidates.iter().zip(proposed).map(weight).collect()
 }
 
-/// Whether all that one asks for is asked for by the other.
+/// Whether one list of conditions is a subset of the other.
 fn within(inner: &[(usize, u16)], outer: &[(usize, u16)]) -> bool {
     inner.iter().all(|one| outer.contains(one))
 }
 
-/// Whether one is all that the other is not.
+/// Whether the two segments are complements.
 fn is_the_rest(units: &Units, left: &[(usize, u16)], right: &[(usize, u16)]) -> bool {
     match (left, right) {
         ([(dimension, _)], [(other, _)]) => {

@@ -12,11 +12,11 @@ use super::effect::Effect;
 use super::frequentist::{Side, Test};
 use crate::confidence::{ratio, two_sided_radius};
 
-/// Where the search for a one-sided p begins and ends: below it says "at most this".
+/// Lower limit of the search for a one-sided p. Smaller values are reported as this one.
 const P_MIN: f64 = 1e-5;
-/// A one-sided interval exists for errors below one half.
+/// A one-sided interval exists only for alpha below one half.
 const P_MAX: f64 = 0.4999;
-/// How near 0 the interval's end must come for its error to count as p, in the effect's unit.
+/// How close to 0 the interval's bound must be for the search to stop, on the effect's scale.
 const END_TOLERANCE: f64 = 1e-6;
 
 /// Radius of the one-sided sequence in standard errors; infinite without information.
@@ -55,7 +55,7 @@ pub fn confidence_sequence(effect: &Effect, planned: f64, alpha: f64, side: Side
     }
 }
 
-/// The error at which `end` of the interval passes 0, by bisection; it grows with the error.
+/// Bisects for the alpha at which the bound `end` crosses 0. The bound increases with alpha.
 fn one_sided_p(end: impl Fn(f64) -> f64) -> f64 {
     let (mut low, mut high) = (P_MIN, P_MAX);
     if end(low) > 0.0 {

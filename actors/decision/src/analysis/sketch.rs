@@ -1,33 +1,34 @@
-//! The distribution of any number of values in bounded memory: exact while they are few or repeat, then in ever wider buckets.
+//! A bounded-memory quantile sketch: exact while there are few distinct values, then increasingly coarse.
 //!
-//! A value's bits, turned so that they sort as numbers do, are its bucket; when there are too many buckets, each two neighbours become
-//! one by losing the last bit. A bucket's width is therefore a share of its values: with 2^16 buckets and values that span a factor of
-//! 1,000, less than 1.6 in 10,000, and values within a bucket are taken to lie evenly. What is kept depends on the values alone, never on
-//! their order or on how they were parted: sketches merge into what one sketch of everything would be.
+//! A value's bucket is its bit pattern, transformed to sort numerically. When there are too many buckets,
+//! neighbors merge by dropping the last bit. Bucket width is therefore relative: below 1.6 in 10,000 with
+//! 2^16 buckets and values that span a factor of 1,000. Values are assumed uniform within a bucket. The state
+//! does not depend on the order or partitioning of the values, so merged sketches equal a single sketch of
+//! all values.
 
 use super::arm::{Arm, Z_975};
 
-/// Values that wait to be counted, at least.
+/// Minimum size of the buffer of uncounted values.
 const WAITING_MIN: usize = 1_024;
 /// The sign.
 const SIGN: u64 = 1 << 63;
 
-/// Values, counted.
+/// A histogram of values.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sketch {
     buckets_max: usize,
-    /// Bits that were lost.
+    /// Number of low bits dropped.
     lost: u32,
-    /// (place, values), in order.
+    /// (bucket key, count), in order.
     buckets: Vec<(u64, u64)>,
     waiting: Vec<u64>,
     lowest: f64,
     highest: f64,
 }
 
-/// Bits that sort as the numbers do.
+/// Maps a value to bits that sort in numeric order.
 const fn place_of(value: f64) -> u64 {
-    // Both zeros are one.
+    // Normalize -0.0 to 0.0.
     let bits = (value + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
 }
@@ -36,7 +37,7 @@ const fn value_of(place: u64) -> f64 {
     f64::from_bits(if place & SIGN == 0 { !place } else { place & !SIGN })
 }
 
-/// Neighbours at the same place become one.
+/// Merges adjacent buckets with the same key.
 fn join(buckets: &mut Vec<(u64, u64)>) {
     buckets.dedup_by(|next, kept| {
         let same = next.0 == kept.0;
@@ -48,7 +49,7 @@ fn join(buckets: &mut Vec<(u64, u64)>) {
 }
 
 impl Sketch {
-    /// Of nothing, with at most so many buckets.
+    /// An empty sketch with at most `buckets_max` buckets.
     #[must_use]
     pub fn new(buckets_max: usize) -> Self {
         Self {
@@ -91,7 +92,7 @@ impl Sketch {
         }
     }
 
-    /// Adds what another has counted.
+    /// Merges another sketch into this one.
     pub fn merge(&mut self, other: &Self) {
         let mut other = other.clone();
         self.settle();
@@ -108,7 +109,7 @@ impl Sketch {
         self.settle();
     }
 
-    /// This, and what another has counted.
+    /// This sketch merged with another.
     #[must_use]
     pub fn merged(mut self, other: &Self) -> Self {
         self.merge(other);
@@ -142,7 +143,7 @@ struct Step {
 }
 
 impl Step {
-    /// The value at a place of this step, from 0.
+    /// The value at zero-based position `place` within this step.
     fn at(&self, place: u64) -> f64 {
         if self.first >= self.last {
             return self.first;
@@ -159,7 +160,7 @@ pub struct Ranked {
 }
 
 impl Ranked {
-    /// Values.
+    /// Number of values.
     #[must_use]
     pub const fn count(&self) -> u64 {
         self.count
@@ -170,7 +171,7 @@ impl Ranked {
         self.steps.get(step).or(self.steps.last()).map_or(0.0, |step| step.at(place - step.before.min(place)))
     }
 
-    /// The value at place `level` of them all, between neighbours by their distance (Hyndman & Fan 1996, type 7); 0 of none.
+    /// The linearly interpolated quantile at `level` (Hyndman & Fan 1996, type 7); 0 if empty.
     #[must_use]
     pub fn at_level(&self, level: f64) -> f64 {
         let place = level.clamp(0.0, 1.0) * self.count.saturating_sub(1) as f64;
@@ -178,9 +179,9 @@ impl Ranked {
         below + (place - libm::floor(place)) * (self.value(libm::ceil(place) as u64) - below)
     }
 
-    /// The quantile with its 95 % interval (Woodruff 1952), both of the mid-distribution: half of the values that are equal count as below
-    /// them, and between neighbours it is a line (Ma, Genton & Parzen 2011). The plain quantile of whole numbers jumps from one to the next by
-    /// chance, which no interval of its own knows of.
+    /// The mid-distribution quantile (Ma, Genton & Parzen 2011) with its 95% interval (Woodruff 1952): half
+    /// of the tied values count as below, with linear interpolation between neighbors. The plain quantile of
+    /// integers jumps between values, and its interval would not reflect that.
     #[must_use]
     pub fn quantile(&self, level: f64) -> Arm {
         let n = self.count as f64;
@@ -215,7 +216,7 @@ impl Ranked {
     pub fn excess(&self, cut: f64) -> (f64, f64) {
         let (mut sum, mut squares) = (0.0, 0.0);
         for step in self.steps.iter().rev().take_while(|step| step.last > cut) {
-            // Of a wide step its middle stands for all, but not for less than the cut.
+            // Represent a wide step by its midpoint, but never by less than the cut.
             let (value, count) = (f64::midpoint(step.first, step.last).max(cut), step.count as f64);
             sum += count * (value - cut);
             squares += count * (value * value - cut * cut);
@@ -251,11 +252,11 @@ mod tests {
     }
 
     #[test]
-    fn medians_of_whole_numbers_differ_by_chance_as_often_as_they_say() {
+    fn integer_medians_have_the_nominal_false_positive_rate() {
         use crate::analysis::effect::{Scale, effect};
         use crate::analysis::frequentist::{Side, welch};
         let mut chance = Chance::from_seed(3);
-        // Rounds played: a long tail of whole numbers, the median near the border of two of them.
+        // Rounds played: long-tailed integers, with the median near the boundary between two values.
         let mut arm = || {
             let mut sketch = Sketch::new(4_096);
             for _ in 0..2_000 {
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn near_beyond_and_the_same_however_the_values_were_parted() {
+    fn coarse_sketches_are_accurate_and_independent_of_partitioning() {
         let mut chance = Chance::from_seed(2);
         // A spend that spans factors of thousands.
         let values: Vec<f64> =

@@ -7,11 +7,11 @@
 use super::distribution::normal_density;
 use crate::special::normal_cdf;
 
-/// Standard errors beyond the bound from which on nothing is left to correct.
+/// This many standard errors beyond the bound, the correction is negligible.
 const FAR: f64 = 8.0;
 
-/// What is left of `estimate`, with standard error `error`, once it is known that it was reported for lying beyond `bound` standard
-/// errors. An estimate that does not is returned as it is: it was not chosen.
+/// Corrects `estimate`, with standard error `error`, for having been selected by exceeding `bound` standard
+/// errors. An estimate within the bound was not selected and is returned unchanged.
 #[must_use]
 pub fn corrected(estimate: f64, error: f64, bound: f64) -> f64 {
     let z = (estimate / error).abs();
@@ -41,7 +41,7 @@ mod tests {
     use crate::chance::Chance;
 
     #[test]
-    fn what_was_not_chosen_or_is_beyond_doubt_stays() {
+    fn unselected_and_overwhelming_estimates_are_unchanged() {
         assert_eq!(corrected(1.0, 1.0, 1.96), 1.0);
         assert_eq!(corrected(-30.0, 1.0, 1.96), -30.0);
         assert_eq!(corrected(3.0, 1.0, f64::INFINITY), 3.0);
@@ -51,7 +51,8 @@ mod tests {
         assert!((corrected(0.4, 0.2, 1.96) + corrected(-2.0, 1.0, 1.96) * 0.2).abs() < 1e-12);
     }
 
-    /// Effects of a programme, normal about 0: the winners' estimates exaggerate, the corrected ones hardly do.
+    /// With true effects normal around 0, the winners' raw estimates are inflated and the corrected ones
+    /// barely are.
     #[test]
     fn winners_of_many_experiments_are_no_longer_exaggerated() {
         let mut chance = Chance::from_seed(11);

@@ -171,7 +171,7 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Mixes shares with an equal split, which is larger while the beliefs are cautious.
+    /// Mixes shares with an equal split, which gets more weight while the estimates are cautious.
     pub(super) fn explore(&self, shares: &[f64], default: f64, reason: &str) -> Proposal {
         let needed = self.assessment.beliefs.as_ref().filter(|beliefs| beliefs.cautious);
         let spread = self.exploration(needed.map_or(default, |beliefs| beliefs.exploration));

@@ -1,5 +1,6 @@
-//! Policies: from what is believed about the arms to weights in basis points. A policy is named with its version, and a
-//! version never changes its arithmetic: a recorded decision must replay to the same bytes, or be refused by name.
+//! Allocation policies, which turn posteriors into weights in basis points. A policy's name includes its
+//! version, and a version's arithmetic never changes: a recorded decision either replays to the same bytes or
+//! fails with an error that names the policy.
 
 pub mod bandit;
 pub mod contextual;

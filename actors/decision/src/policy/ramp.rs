@@ -1,14 +1,14 @@
-//! `ramp/1`: the treatment's weight climbs by steps that people chose; what is decided is when, and whether at all.
+//! `ramp/1`: decides whether and when a treatment advances through user-defined weight steps.
 //!
 //! ```text
-//!   the step in force: the highest that the treatment's weight reaches
-//!     held by log time ── enough exposed units ── no guardrail looks worse than its limit ── the cap has room
-//!       ─> REALLOCATE to the next step       one that takes an approval is proposed, at any level
+//!   current step: the highest that the treatment's weight reaches
+//!     hold time elapsed ── enough exposed units ── no guardrail estimate over its limit ── within the cap
+//!       ─> REALLOCATE to the next step       a step that needs approval is only proposed, at any level
 //!       ─> PROMOTE, after the last           a person promotes
 //! ```
 //!
-//! A guardrail trips on evidence beyond doubt. A climb asks for less: where the point in the middle of a guardrail's
-//! anytime-valid interval lies beyond the limit of harm, more traffic waits until it does not.
+//! Tripping a guardrail needs significant evidence, but pausing a ramp does not: the next step waits while
+//! the midpoint of a guardrail's anytime-valid interval exceeds its harm limit.
 
 use featureops_proto::v1;
 
@@ -22,15 +22,15 @@ use crate::record::{bounds, common, contrasts, sentence};
 
 /// Name and version in the records.
 pub const POLICY: &str = "ramp/1";
-/// Error of the displayed intervals.
+/// Alpha of the displayed intervals.
 const INTERVAL_ALPHA: f64 = 0.05;
 
-/// Where a ramp stands.
+/// A ramp's progress.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Standing {
-    /// Index of the step in force; `None`: below the first.
+    /// Index of the current step; `None` below the first.
     pub step: Option<usize>,
-    /// Index of the next; `None`: the last is in force.
+    /// Index of the next step; `None` at the last.
     pub next: Option<usize>,
     /// Log time until which the step is held.
     pub hold_until_ms: i64,
@@ -38,53 +38,53 @@ pub struct Standing {
     pub held_ms: i64,
     /// Exposed units of the treatment in the generation.
     pub units: u64,
-    /// Units the step asks for.
+    /// Minimum units for this step.
     pub units_min: u64,
-    /// What comes next takes a person.
+    /// The next step needs approval.
     pub approval: bool,
 }
 
 /// What a ramp waits for.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Wait {
-    /// The step is held by log time.
+    /// The step's hold time has not elapsed.
     Hold {
         /// Unix milliseconds.
         until_ms: i64,
     },
-    /// Units of the treatment.
+    /// The treatment has too few units.
     Units {
         /// Exposed so far.
         units: u64,
-        /// Asked for.
+        /// Required.
         units_min: u64,
     },
     /// A guardrail's metric looks worse than its limit.
     Guardrail {
         /// The metric.
         metric: String,
-        /// Relative harm, its estimate.
+        /// Estimated relative harm.
         harm: f64,
         /// The limit.
         limit: f64,
     },
     /// The cap on new arms, or the environment's budget.
     Cap {
-        /// What the next step asks for, in basis points.
+        /// The next step's weight, in basis points.
         wanted: u32,
-        /// What there is.
+        /// The allowed weight.
         cap: u32,
     },
 }
 
 impl Wait {
-    /// Whether it is more than a matter of time and traffic, so that people should hear of it.
+    /// Whether users should be notified, because time and traffic alone will not resolve it.
     #[must_use]
     pub const fn stands_in_the_way(&self) -> bool {
         matches!(self, Self::Guardrail { .. } | Self::Cap { .. })
     }
 
-    /// A sentence for people.
+    /// A human-readable description.
     #[must_use]
     pub fn text(&self) -> String {
         match self {
@@ -113,15 +113,15 @@ impl Wait {
 /// A step that may be taken now.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Climb {
-    /// Where it stands.
+    /// The ramp's progress.
     pub standing: Standing,
-    /// The next step's weights; `None`: the last was held, promote.
+    /// The next step's weights; `None` after the last step, which means promote.
     pub weights: Option<Vec<u32>>,
-    /// Every guardrail, as it was judged.
+    /// The result of every guardrail.
     pub judgements: Vec<guardrail::Judgement>,
 }
 
-/// Go, or wait and for what.
+/// Whether to advance or wait.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Verdict {
     /// Take the next step.
@@ -130,10 +130,10 @@ pub enum Verdict {
     Wait(Vec<Wait>),
 }
 
-/// Where the ramp stands at the frozen position.
+/// The ramp's progress at the frozen log position.
 ///
 /// # Errors
-/// When the inputs are no ramp's.
+/// When the inputs are not those of a ramp.
 pub fn standing(inputs: &v1::DecisionInputs) -> Result<Standing, InputError> {
     let [_, weight] = *inputs.weights.as_slice() else { return Err(InputError::Shape("weights of a ramp")) };
     let steps = &inputs.ramp_steps;
@@ -151,16 +151,16 @@ pub fn standing(inputs: &v1::DecisionInputs) -> Result<Standing, InputError> {
         hold_until_ms: inputs.allocated_ms.saturating_add(hold_ms),
         held_ms: inputs.log_time_ms.saturating_sub(inputs.allocated_ms),
         units: units.fold(0, u64::saturating_add),
-        // A step that nobody has seen has shown nothing.
+        // A step needs at least one exposed unit.
         units_min: current.map_or(0, |step| step.minimum_units.max(1)),
         approval: next.and_then(|next| steps.get(next)).is_none_or(|step| step.approval),
     })
 }
 
-/// Decides on the frozen inputs alone.
+/// Decides from the frozen inputs only.
 ///
 /// # Errors
-/// When the inputs contradict themselves; never panics.
+/// When the inputs are inconsistent; never panics.
 pub fn decide(inputs: &v1::DecisionInputs) -> Result<Verdict, InputError> {
     let standing = standing(inputs)?;
     let judgements = guardrail::judge(inputs)?;
@@ -193,10 +193,10 @@ pub fn decide(inputs: &v1::DecisionInputs) -> Result<Verdict, InputError> {
     Ok(Verdict::Go(Box::new(Climb { standing, weights, judgements })))
 }
 
-/// The record of a step, or of a proposal to promote.
+/// The decision record for a step or a proposed promotion.
 ///
 /// # Errors
-/// When the inputs contradict themselves.
+/// When the inputs are inconsistent.
 pub fn record(inputs: &v1::DecisionInputs, climb: &Climb) -> Result<v1::Decision, InputError> {
     let standing = &climb.standing;
     let variant = inputs.arms.get(1).map(|arm| arm.variant.clone()).unwrap_or_default();

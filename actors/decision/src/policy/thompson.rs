@@ -1,16 +1,19 @@
-//! `thompson/1`: Thompson sampling by probability matching, a little sharpened. Each arm's weight follows its exact
-//! probability of being best.
+//! `thompson/1`: Thompson sampling by slightly sharpened probability matching. Each arm's weight follows its
+//! exact probability of being best.
 //!
-//! Chapelle & Li 2011 draw one sample a unit; here the allocation is published for everybody, so the probability itself
-//! is the weight (Scott 2010), to the power 5/4: matching is asymptotically right and early on too patient, above all when
-//! outcomes come in batches. On near ties the power costs tail, because an arm that only chance put ahead is followed
-//! further; 3/2 would gain less than it risks. Its regret: `cargo test -p featureops-decision regret:: -- --nocapture`.
-//! One hundredth of all traffic is shared equally, so that no arm is ever starved of evidence; bounds come next; a change
-//! of less than 50 basis points is not worth a flip of anybody's variant.
+//! Chapelle & Li 2011 draw one sample per unit. Here one allocation is published for all units, so the
+//! probability itself is the weight (Scott 2010), raised to the power 5/4: plain matching is asymptotically
+//! right but explores too much early on, especially with batched outcomes. On near ties the exponent worsens
+//! tail regret, because a lucky arm is followed further; 3/2 would risk more than it gains. To measure
+//! regret, run `cargo test -p featureops-decision regret:: -- --nocapture`.
 //!
-//! Proportions: Beta(prior + successes, prior + failures). With several strata the adjusted mean m and its quasi-variance
-//! v stand for m (1 - m) / v units. Means, counts and ratios: normal, with a unit-information prior at the mean
-//! of all units (Kass & Wasserman 1995), so that an arm without units is uncertain and not infinite.
+//! One percent of traffic is split equally so that every arm keeps collecting evidence, and then the bounds
+//! apply. Changes below 50 basis points are skipped to avoid switching users' variants.
+//!
+//! Proportions use Beta(prior + successes, prior + failures). With several strata, the adjusted mean m and
+//! its quasi-variance v represent m (1 - m) / v units. Means, counts and ratios use a normal posterior with a
+//! unit-information prior at the overall mean (Kass & Wasserman 1995), so an arm without units has a finite
+//! variance.
 
 use featureops_proto::v1;
 
@@ -31,16 +34,16 @@ pub const MOVE_MIN_BASIS_POINTS: u32 = 50;
 /// Units with which an arm's variance is shrunk to that of all arms (normal posteriors).
 const VARIANCE_SHRINKAGE_UNITS: f64 = 10.0;
 
-/// What the policy makes of its inputs.
+/// The policy's result.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Allocation {
     /// P(best) per arm.
     pub p_best: Vec<f64>,
-    /// Belief about each arm's mean.
+    /// The posterior of each arm's mean.
     pub posteriors: Vec<Posterior>,
     /// P(best) as weights, before sharpening, exploration and bounds.
     pub unbounded: Vec<u32>,
-    /// What the policy wants: sums to 10,000 and keeps the bounds.
+    /// The proposed weights, which sum to 10,000 and satisfy the bounds.
     pub weights: Vec<u32>,
     /// Basis points that would change arm.
     pub moved: u32,
@@ -57,19 +60,19 @@ pub enum Stay {
     TooSmall,
 }
 
-/// Move, or stay and why. The allocation is there whenever it could be computed.
+/// Whether to reallocate. Includes the allocation whenever it could be computed.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Verdict {
     /// Serve these weights.
     Move(Allocation),
-    /// Keep those in force.
+    /// Keep the current weights.
     Stay(Stay, Option<Allocation>),
 }
 
-/// Decides on the frozen inputs alone.
+/// Decides from the frozen inputs only.
 ///
 /// # Errors
-/// When the inputs contradict themselves; never panics.
+/// When the inputs are inconsistent; never panics.
 pub fn decide(inputs: &v1::DecisionInputs) -> Result<Verdict, InputError> {
     if inputs.policy() == v1::experiment::Policy::Fixed {
         return Ok(Verdict::Stay(Stay::FixedPolicy, None));
@@ -97,10 +100,10 @@ pub fn decide(inputs: &v1::DecisionInputs) -> Result<Verdict, InputError> {
     Ok(Verdict::Move(allocation))
 }
 
-/// The bounds the inputs state.
+/// The bounds in the inputs.
 ///
 /// # Errors
-/// When they cannot be kept at all.
+/// When they cannot be satisfied.
 pub fn bounds_of(inputs: &v1::DecisionInputs) -> Result<Bounds, InputError> {
     if !(2..=crate::moments::ARMS_MAX).contains(&inputs.arms.len()) {
         return Err(InputError::Arms(inputs.arms.len()));
@@ -118,10 +121,10 @@ pub fn moved(before: &[u32], after: &[u32]) -> u32 {
 /// P(best), and the posteriors it follows from, in the order of the arms.
 pub type Beliefs = (Vec<f64>, Vec<Posterior>);
 
-/// What is believed under the primary metric; `None` without data.
+/// P(best) and posteriors for the primary metric; `None` without data.
 ///
 /// # Errors
-/// When the inputs contradict themselves.
+/// When the inputs are inconsistent.
 pub fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputError> {
     let metric = metric_of(inputs, v1::Role::Primary)?;
     let table = table(inputs, metric, Scope::Learner)?;
@@ -161,13 +164,13 @@ pub(super) fn posteriors(
     Ok(Some(adjusted.arms.iter().map(|arm| normal(&adjusted, arm)).collect()))
 }
 
-/// Pseudo-observations of a proportion. 0 is what an absent field reads as: one success, one failure.
+/// Prior pseudo-observations of a proportion. An unset field (0) means one success and one failure.
 fn prior(learner: Option<&v1::LearnerRecord>) -> Result<(f64, f64), InputError> {
     let read = |millionths: u64| if millionths == 0 { 1.0 } else { millionths as f64 / 1e6 };
     let (alpha, beta) = learner.map_or((1.0, 1.0), |learner| {
         (read(learner.prior_alpha_millionths), read(learner.prior_beta_millionths))
     });
-    // Below 1 the density is infinite at an end of the unit interval, which no quadrature on a grid survives.
+    // Below 1 the density is infinite at 0 or 1, which breaks the quadrature.
     if alpha < 1.0 || beta < 1.0 || alpha + beta > 1e9 {
         return Err(InputError::Range("prior pseudo-observations below 1"));
     }
@@ -179,10 +182,10 @@ fn stratified_beta(arm: &crate::contrast::AdjustedArm, alpha: f64, beta: f64) ->
         return Posterior::Beta { alpha, beta };
     }
     let mean = arm.mean.clamp(0.0, 1.0);
-    // Off the ends, where the variance of a share would be 0 and the units infinite.
+    // Stay away from 0 and 1, where the variance would be 0 and the effective units infinite.
     let inner = (mean * arm.units + 1.0) / (arm.units + 2.0);
     let worth = if arm.variance > 0.0 { inner * (1.0 - inner) / arm.variance } else { arm.units };
-    // Strata explain a part of the variance, never half of it; beyond that the quasi-variance is at fault.
+    // Strata are assumed to explain at most half of the variance; more is an artifact of the quasi-variance.
     let units = worth.min(2.0 * arm.units);
     Posterior::Beta { alpha: alpha + mean * units, beta: beta + (1.0 - mean) * units }
 }

@@ -1,21 +1,21 @@
-//! Weights in basis points: integers that sum to 10,000 and keep the bounds exactly, whatever floating point says.
+//! Converts shares to integer basis points that sum to 10,000 and satisfy the bounds exactly.
 //!
-//! Bounds first in real numbers, then the largest remainder (Hamilton) rounding, then integer repair: rounding can
-//! pass a bound by a basis point or two, and a bound that is almost kept is broken.
+//! Applies the bounds in real numbers, rounds by largest remainder (Hamilton), then repairs in integers,
+//! because rounding can violate a bound by a basis point or two.
 
 use crate::error::InputError;
 
 /// All traffic.
 pub const WHOLE: u32 = 10_000;
 
-/// What a vector of weights must keep. The first arm is control.
+/// Constraints on weights. The first arm is control.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bounds {
     /// Control never falls below it.
     pub control_floor: u32,
     /// All arms that are not established together never exceed it.
     pub new_arm_cap: u32,
-    /// Per arm. Control is never counted as new: the cap must leave somewhere to send the rest.
+    /// Per arm. Control never counts as new, because it receives the traffic above the cap.
     pub established: Vec<bool>,
 }
 
@@ -36,7 +36,7 @@ impl Bounds {
         arm != 0 && !self.established.get(arm).copied().unwrap_or(false)
     }
 
-    /// Whether weights keep every bound and sum to the whole.
+    /// Whether the weights satisfy every bound and sum to 10,000.
     #[must_use]
     pub fn hold(&self, weights: &[u32]) -> bool {
         let new: u64 = weights
@@ -51,7 +51,7 @@ impl Bounds {
             && new <= u64::from(self.new_arm_cap)
     }
 
-    /// The shares nearest to `shares` in their own proportions that keep the bounds, in real numbers.
+    /// Rescales `shares` proportionally to satisfy the bounds, in real numbers.
     fn bounded(&self, shares: &[f64]) -> Vec<f64> {
         let whole = f64::from(WHOLE);
         let mut bounded = shares.to_vec();
@@ -82,10 +82,10 @@ impl Bounds {
         bounded
     }
 
-    /// Integer weights for shares that are not negative; they are normalised first.
+    /// Normalizes non-negative shares and converts them to integer weights.
     ///
     /// # Errors
-    /// When lengths differ, or a share is negative, infinite or no number.
+    /// When lengths differ, or a share is negative, infinite or NaN.
     pub fn weights(&self, shares: &[f64]) -> Result<Vec<u32>, InputError> {
         let sum: f64 = shares.iter().sum();
         let fit = shares.iter().all(|share| share.is_finite() && *share >= 0.0);

@@ -1,8 +1,9 @@
-//! Moments of hash clusters beside those of single units: the same means, intervals that cover as often, and nearly the
-//! same standard errors.
+//! Moments of hash clusters give the same means and coverage as per-unit moments, and nearly the same
+//! standard errors.
 //!
-//! Two arms over strata in which behaviour swings by half and, where the allocation learns, so do the arms' shares. The second
-//! model here keeps every unit's values, and makes both kinds of moments from them. FEATUREOPS_LONG: five times the runs.
+//! Two arms run over strata in which behavior swings by half, as do the arms' shares under adaptive
+//! allocation. The reference model keeps every unit's values and derives both kinds of moments.
+//! FEATUREOPS_LONG: five times the runs.
 
 use crate::harness::{close, is_long, metric, on_two_threads, proportions, runs, slot};
 use featureops_decision::chance::Chance;
@@ -31,7 +32,7 @@ impl Units {
         }
     }
 
-    /// As the ledger has them after its fold: a proportion by unit, sums by cluster.
+    /// The moments after ledger compaction: a proportion per unit, sums per cluster.
     fn by_cluster(&self) -> v1::ArmMoments {
         let mut clusters = vec![(0_i128, [0_i128; SLOTS]); CLUSTERS];
         for (cluster, values) in &self.0 {
@@ -93,7 +94,7 @@ pub fn true_lift(world: World, seed: u64) -> f64 {
 fn values(chance: &mut Chance, swing: f64, shift: f64) -> [i128; SLOTS] {
     let converted = i128::from(chance.unit() < 0.1 * swing);
     let revenue = ((swing * normal(chance).exp() + shift) * 1e6).round() as i128;
-    // A unit's own inclination makes its views alike: n is units, not views.
+    // A unit's views are correlated, so n is units, not views.
     let (inclination, mut views, mut clicks) = (0.2 + 0.6 * chance.unit(), 1_i128, 0_i128);
     while chance.unit() < 0.7 && views < 40 {
         views += 1;
@@ -131,7 +132,7 @@ pub fn run(world: World, seed: u64) -> [v1::DecisionInputs; 2] {
             let mut so_far = inputs.clone();
             so_far.strata.truncate(at + 1);
             if let Verdict::Move(allocation) = thompson::decide(&so_far).unwrap() {
-                // Some traffic is always left to either arm, as bounds do: without it there is nothing to compare.
+                // Keep some traffic on each arm, as the bounds do, so that they stay comparable.
                 let weight = allocation.weights[1].clamp(1_500, 8_500);
                 inputs.weights = vec![10_000 - weight, weight];
             }
@@ -145,7 +146,7 @@ fn contrast(inputs: &v1::DecisionInputs, metric: usize) -> Contrast {
     adjust(&table).unwrap().unwrap().contrast(1).unwrap()
 }
 
-/// Per metric and kind of moments: the share of 95 % intervals that hold the truth.
+/// Coverage of the 95% intervals, per metric and kind of moments.
 fn coverage(world: World, runs: u64) -> [[f64; 2]; 3] {
     let truths = [world.shift, 0.0, 0.0];
     let all = on_two_threads(runs, |seed| {
@@ -172,7 +173,7 @@ fn coverage(world: World, runs: u64) -> [[f64; 2]; 3] {
     shares
 }
 
-/// Within .95 +- .01; the usual number of runs adds an error of its own, two of which are let through.
+/// Asserts coverage of .95 +- .01, plus two standard errors of the simulation.
 fn all_cover(shares: [[f64; 2]; 3]) {
     let slack = if is_long() { 0.01 } else { 0.02 };
     let (least, most) = (0.95 - slack, 0.95 + slack);
@@ -181,19 +182,19 @@ fn all_cover(shares: [[f64; 2]; 3]) {
 
 #[test]
 #[ignore = "run by .ci/long"]
-fn intervals_cover_before_and_after_the_fold() {
+fn intervals_cover_before_and_after_compaction() {
     let world = World { strata: 12, units: 1_000, learns: false, shift: 0.1 };
     all_cover(coverage(world, runs(2_000)));
 }
 
 #[test]
 #[ignore = "run by .ci/long"]
-fn intervals_cover_before_and_after_the_fold_while_the_allocation_learns() {
+fn intervals_cover_before_and_after_compaction_under_adaptive_allocation() {
     let world = World { strata: 12, units: 1_000, learns: true, shift: 0.1 };
     all_cover(coverage(world, runs(2_000)));
 }
 
-/// A fold within the experiment's first hour leaves 64 clusters an arm, and thinning a part of them.
+/// Compaction in the first hour leaves 64 clusters per arm, and thinning leaves fewer.
 #[test]
 fn intervals_cover_with_one_stratum_of_clusters() {
     let world = World { strata: 1, units: 8_000, learns: false, shift: 0.0 };
@@ -220,7 +221,7 @@ fn standard_errors_of_clusters_are_those_of_units() {
     }
 }
 
-/// What the test of coverage must notice: clusters' squares read as if they were units'.
+/// Negative control: treating clusters' squares as units' squares must fail the coverage test.
 #[test]
 fn squares_of_clusters_read_as_those_of_units_do_not_cover() {
     let world = World { strata: 1, units: 2_000, learns: false, shift: 0.0 };
@@ -235,7 +236,7 @@ fn squares_of_clusters_read_as_those_of_units_do_not_cover() {
     assert!(covered.iter().all(|covered| *covered), "sums over 30 units have 30 times the spread");
 }
 
-/// Every unit its own cluster: the same numbers, but for what few degrees of freedom add.
+/// With one unit per cluster the results match, apart from the correction for few degrees of freedom.
 #[test]
 fn clusters_of_one_unit_are_units() {
     let [units, _] = run(World { strata: 1, units: 900, learns: false, shift: 0.0 }, 7);

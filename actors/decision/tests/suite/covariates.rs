@@ -1,5 +1,6 @@
-//! Covariates: theta and the estimate against least squares by hand; intervals that cover for means, proportions and ratios, before
-//! and after the fold, while behaviour drifts and the allocation learns; and the spread they take away.
+//! Checks CUPED's theta and estimate against explicit least squares, its variance reduction, and its coverage
+//! for means, proportions and ratios: before and after compaction, with drifting behavior and adaptive
+//! allocation.
 //!
 //! FEATUREOPS_LONG: five times the runs.
 
@@ -47,7 +48,7 @@ impl Sums {
         }
     }
 
-    /// As the ledger has them, before or after its fold.
+    /// The ledger's moments, before or after compaction.
     fn moments(&self, pairs: &[v1::PairInput], folded: bool) -> v1::ArmMoments {
         let over = |of: &dyn Fn(i128, &[i128]) -> i128| -> i128 {
             self.clusters.iter().map(|(units, sums)| of(*units, sums)).sum()
@@ -121,14 +122,15 @@ const WORLD: World =
 /// Correlation of revenue with the covariate where both are normal.
 const RHO: f64 = 0.7;
 
-/// Converted, revenue, clicks, views and covariate of one unit: all lean on what the unit was before.
+/// One unit's conversion, revenue, clicks, views and covariate, all correlated with its pre-exposure
+/// behavior.
 fn values(chance: &mut Chance, world: World, swing: f64, shift: f64) -> [i128; METRICS + 1] {
     let before = normal(chance);
     let own = RHO * before + (1.0 - RHO * RHO).sqrt() * normal(chance);
     let rate = (0.1 * swing * (0.8 * before).exp().min(4.0)).min(0.9);
     let converted = i128::from(chance.unit() < rate);
     let revenue = if world.skewed { swing * own.exp() } else { 5.0 * swing + own };
-    // A unit's own inclination makes its views alike: n is units, not views.
+    // A unit's views are correlated, so n is units, not views.
     let inclination = 0.25 + 0.25 * before.clamp(-0.9, 2.0);
     let (mut views, mut clicks) = (1_i128, 0_i128);
     while chance.unit() < 0.7 && views < 40 {
@@ -171,7 +173,7 @@ fn run(world: World, seed: u64) -> [v1::DecisionInputs; 2] {
             let mut so_far = by_unit.clone();
             so_far.strata.truncate(at + 1);
             if let Verdict::Move(allocation) = thompson::decide(&so_far).unwrap() {
-                // Some traffic is always left to either arm, as bounds do: without it there is nothing to compare.
+                // Keep some traffic on each arm, as the bounds do, so that they stay comparable.
                 let weight = allocation.weights[1].clamp(1_500, 8_500);
                 by_unit.weights = vec![10_000 - weight, weight];
             }
@@ -188,8 +190,8 @@ fn contrasts(inputs: &v1::DecisionInputs, metric: usize) -> [Contrast; 2] {
     [&plain, &adjusted].map(|table| adjust(table).unwrap().unwrap().contrast(1).unwrap())
 }
 
-/// Per metric and kind of moments: the share of 95 % intervals that hold the truth, and how the mean variance of the adjusted
-/// contrast, and its own spread over runs, stand to the plain one's.
+/// Per metric and kind of moments: coverage of the 95% intervals, and the adjusted contrast's estimated and
+/// empirical variance relative to the unadjusted one.
 fn coverage(world: World, runs: u64) -> [[(f64, f64, f64); 2]; 3] {
     let truths = [world.shift, 0.0, 0.0];
     let all = on_two_threads(runs, |seed| {
@@ -226,8 +228,8 @@ fn coverage(world: World, runs: u64) -> [[(f64, f64, f64); 2]; 3] {
     shown
 }
 
-/// Within .95 +- .01; the usual number of runs adds an error of its own, two of which are let through. The spread is less than
-/// without covariates, and what the variance says it is.
+/// Asserts coverage of .95 +- .01, plus two standard errors of the simulation. The empirical variance must be
+/// lower than without covariates and match the estimate.
 fn all_cover(shown: [[(f64, f64, f64); 2]; 3]) {
     let slack = if is_long() { 0.01 } else { 0.02 };
     for (covered, variance, spread) in shown.into_iter().flatten() {
@@ -238,24 +240,24 @@ fn all_cover(shown: [[(f64, f64, f64); 2]; 3]) {
 
 #[test]
 #[ignore = "run by .ci/long"]
-fn intervals_cover_before_and_after_the_fold() {
+fn intervals_cover_before_and_after_compaction() {
     all_cover(coverage(WORLD, runs(2_000)));
 }
 
 #[test]
 #[ignore = "run by .ci/long"]
-fn intervals_cover_before_and_after_the_fold_while_the_allocation_learns() {
+fn intervals_cover_before_and_after_compaction_under_adaptive_allocation() {
     all_cover(coverage(World { learns: true, ..WORLD }, runs(2_000)));
 }
 
-/// A fold within the experiment's first hour leaves 64 clusters an arm.
+/// Compaction in the first hour leaves 64 clusters per arm.
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_cover_with_one_stratum_of_clusters() {
     all_cover(coverage(World { strata: 1, units: 8_000, shift: 0.0, ..WORLD }, runs(2_000)));
 }
 
-/// A fifth of the covariates is missing, which says nothing of the unit: the rest still helps.
+/// A fifth of the covariate values are missing at random; the rest still reduce variance.
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_cover_where_covariates_are_missing() {
@@ -264,7 +266,7 @@ fn intervals_cover_where_covariates_are_missing() {
 
 #[test]
 #[ignore = "run by .ci/long"]
-fn a_correlation_of_seven_tenths_takes_half_of_the_variance() {
+fn a_correlation_of_seven_tenths_halves_the_variance() {
     let shown = coverage(World { skewed: false, units: 2_000, ..WORLD }, runs(1_000));
     for (covered, variance, spread) in shown[0] {
         assert!((variance - (1.0 - RHO * RHO)).abs() < 0.015, "{variance}");
@@ -273,7 +275,7 @@ fn a_correlation_of_seven_tenths_takes_half_of_the_variance() {
     }
 }
 
-/// What the tests of coverage must notice: an effect of the variant on the covariate itself.
+/// Negative control: a variant that affects the covariate itself must be noticed.
 #[test]
 fn a_covariate_that_the_variant_changes_is_noticed() {
     let missed = on_two_threads(100, |seed| {
@@ -346,7 +348,7 @@ fn plain_world(third: impl Fn(&[i128]) -> i128) -> (v1::DecisionInputs, Vec<(usi
 /// With the arm's means in each stratum free, theta is the slope of least squares, and the cells' squares sum to its residuals'.
 /// The third covariate follows from the first two, or is the same for all: it is dropped, and nothing else changes.
 #[test]
-fn theta_is_that_of_least_squares_and_what_follows_from_others_is_dropped() {
+fn theta_matches_least_squares_and_collinear_covariates_are_dropped() {
     for third in [(|v: &[i128]| 3 * v[4] - 2 * v[5] + 7) as fn(&[i128]) -> i128, |_| 12] {
         let (inputs, units) = plain_world(third);
         for (metric, read) in
@@ -408,7 +410,7 @@ fn a_ratio_is_adjusted_as_its_linearised_outcome_is() {
 }
 
 #[test]
-fn too_little_data_is_left_alone_and_says_so() {
+fn too_little_data_is_reported_and_not_adjusted() {
     let [mut inputs, _] = run(World { strata: 1, units: 40, ..WORLD }, 3);
     let lines = analysis::contrasts(&inputs, 0.05).unwrap();
     let adjustment = lines[0].status().adjustment.unwrap();
@@ -430,7 +432,8 @@ fn analysis_shows_both_intervals_and_which_decides() {
     assert!(line.upper - line.lower < 0.8 * (shown.upper - shown.lower));
 }
 
-/// A record says theta and what was gained, and is recomputed byte for byte, from folded moments too.
+/// A record includes theta and the variance reduction, and replays byte for byte, also from compacted
+/// moments.
 #[test]
 fn a_decision_on_adjusted_moments_is_replayed() {
     for mut inputs in run(World { shift: 0.6, skewed: false, ..WORLD }, 1) {
@@ -464,7 +467,7 @@ fn inputs_that_lack_a_product_are_refused() {
     assert!(!refused(&|_| {}));
 }
 
-/// A capped metric keeps the squares of its units over the fold, and beside covariates those of its clusters, too.
+/// A capped metric keeps per-unit squares through compaction, and with covariates also per-cluster squares.
 #[test]
 fn a_capped_metric_is_read_by_unit_and_adjusted_by_cluster() {
     let [mut by_unit, mut folded] = run(World { skewed: false, ..WORLD }, 11);
@@ -490,8 +493,8 @@ fn a_capped_metric_is_read_by_unit_and_adjusted_by_cluster() {
     assert!(table.strata.iter().flatten().all(|cell| cell.clusters == 0.0));
 }
 
-/// Two days and a half, a look every 20 minutes, behaviour swinging by half while the allocation learns: neither trips nor wins
-/// among equals, and intervals that hold at every look.
+/// Simulates two and a half days with a look every 20 minutes, behavior swinging by half and adaptive
+/// allocation. Equal arms should neither trip nor win, and intervals should hold at every look.
 fn any_look(folded: bool, thompson_learns: bool, seed: u64) -> (bool, bool, bool) {
     let world = World { skewed: true, shift: 0.0, ..WORLD };
     let mut chance = Chance::from_seed(0x100c_5eed + seed);

@@ -1,4 +1,4 @@
-//! The analysis of experiments against closed forms and published tables, each cited where it stands.
+//! Checks the analysis against closed forms and published tables, cited at each test.
 
 use featureops_decision::analysis::arm::{Arm, ArmError, Part};
 use featureops_decision::analysis::bayes::{Prior, posterior};
@@ -56,7 +56,7 @@ fn student_has_its_closed_forms_and_agrees_with_an_independent_library() {
 }
 
 #[test]
-fn tails_never_print_as_nothing() {
+fn tails_never_underflow_to_zero() {
     let big = |sum: f64| Arm::Single(Part::proportion(1e7, sum));
     let found = effect(&big(1e6), &big(3e6), Scale::Absolute).unwrap();
     let test = welch(&found, 0.0, 0.05, Side::Both);
@@ -97,14 +97,14 @@ fn welch_on_students_sleep_data() {
     close(less.p_value() * 2.0, test.p_value(), 1e-12);
     close(less.p_value() + greater.p_value(), 1.0, 1e-12);
     close(less.upper, test.upper, 1e-12);
-    // Not worse by more than 4 hours: surely. By 1 hour: nobody knows.
+    // Non-inferior at a margin of 4 hours, inconclusive at 1 hour.
     assert!(non_inferior(&found, 4.0, 0.05, true).p_value() < 0.05);
     assert!(non_inferior(&found, 1.0, 0.05, true).p_value() > 0.05);
     close(non_inferior(&found, 0.0, 0.025, false).p_value(), less.p_value(), 1e-12);
 }
 
 #[test]
-fn what_has_no_effect_says_so_by_name() {
+fn undefined_effects_name_their_reason() {
     let rate = |n: f64, sum: f64| Arm::Single(Part::proportion(n, sum));
     let zero = Undefined::ZeroNegativeVariance;
     assert_eq!(effect(&rate(0.0, 0.0), &rate(10.0, 5.0), Scale::Absolute), Err(zero));
@@ -125,7 +125,7 @@ fn a_ratio_over_ones_is_its_mean_and_a_covariate_without_relation_changes_nothin
     close(ratio.plain_mean(), part.mean(), 1e-15);
     close(ratio.variance(0.0), part.variance(), 1e-12);
     let adjusted = Arm::Adjusted { post: part, pre: part, products: part.sum_squares };
-    // A covariate that is the metric itself takes everything.
+    // A covariate equal to the metric removes all variance.
     let found = effect(&adjusted, &adjusted, Scale::Absolute);
     assert!(found.is_err() || found.unwrap().variance.abs() < 1e-12);
     close(
@@ -136,7 +136,7 @@ fn a_ratio_over_ones_is_its_mean_and_a_covariate_without_relation_changes_nothin
 }
 
 #[test]
-fn one_stratum_is_no_stratum_and_thin_ones_are_not_lost() {
+fn post_stratification_handles_single_and_sparse_strata() {
     let pair = (Arm::Single(Part::proportion(100.0, 30.0)), Arm::Single(Part::proportion(120.0, 50.0)));
     for scale in [Scale::Absolute, Scale::Relative] {
         assert_eq!(post_stratified(&[pair], scale), effect(&pair.0, &pair.1, scale));
@@ -174,7 +174,7 @@ fn spending_boundaries() {
     for (ours, table) in bounds.iter().zip([4.8769, 3.3569, 2.6803, 2.2898, 2.0310]) {
         close(*ours, table, 2e-4);
     }
-    // One look is the fixed test, whatever is spent how.
+    // With one look, every spending function gives the fixed-horizon test.
     for spending in [Spending::OBrienFleming, Spending::Pocock, Spending::Power(2.0)] {
         close(boundaries(&[1.0], 0.05, spending).unwrap()[0], 1.959_964, 1e-6);
     }
@@ -188,7 +188,7 @@ fn spending_boundaries() {
 
 /// Benjamini & Hochberg (1995), section 4.1: 15 p-values, of which their procedure rejects four and Bonferroni's three.
 #[test]
-fn many_tests_at_once() {
+fn multiple_testing_corrections() {
     let p = [
         0.0001, 0.0004, 0.0019, 0.0095, 0.0201, 0.0278, 0.0298, 0.0344, 0.0459, 0.3240, 0.4262, 0.5719,
         0.6528, 0.7590, 1.0000,
@@ -206,7 +206,7 @@ fn many_tests_at_once() {
 
 /// Cohen (1988), table 2.4.1: 393, 64 and 26 units each for d = .2, .5, .8 at .05 and power .8.
 #[test]
-fn sizes_of_the_textbook() {
+fn sample_sizes_match_the_textbook() {
     let goal = Goal { alpha: 0.05, power: 0.8, ratio: 1.0 };
     for (d, units) in [(0.2, 393.4), (0.5, 63.77), (0.8, 25.52)] {
         close(units_for_means(d, goal).unwrap(), units, 0.01);
@@ -219,7 +219,7 @@ fn sizes_of_the_textbook() {
     assert!(units_for_proportions(0.5, 1.1, goal, Formula::Pooled).is_err());
     assert!(units_for_proportions(0.5, 0.5, goal, Formula::CohenH).is_err());
     assert!(units_for_means(0.2, Goal { alpha: 1.0, ..goal }).is_err());
-    // Assurance: a flat belief around no effect succeeds one time in two; a certain one has the plain power.
+    // Assurance is one half under a flat prior, and equals the power under a point prior.
     close(assurance(0.0, 1e6, 1.0, 0.05), 0.5, 1e-5);
     close(assurance(2.801_585, 0.0, 1.0, 0.05), 0.8, 1e-6);
 }
@@ -238,12 +238,12 @@ fn midway_power_is_that_of_the_design() {
 }
 
 #[test]
-fn beliefs_add_their_precisions() {
+fn posterior_precisions_add() {
     let arm = |sum: f64| Arm::Single(Part::proportion(1_000.0, sum));
     let lift = effect(&arm(100.0), &arm(120.0), Scale::Relative).unwrap();
     let flat = posterior(&lift, None, 0.05);
     close(flat.mean, 0.2, 1e-12);
-    // One loss less the other is the effect itself.
+    // The difference of the two expected losses is the effect.
     close(flat.risk_control - flat.risk_treatment, 0.2, 1e-12);
     let firm = posterior(&lift, Some(Prior { mean: 0.0, sd: 1e-6 }), 0.05);
     close(firm.mean, 0.0, 1e-9);
@@ -254,7 +254,7 @@ fn beliefs_add_their_precisions() {
 
 /// Intervals of each kind around a lift of a tenth, of proportions, ratios and adjusted means: .95 within three standard errors.
 #[test]
-fn fixed_intervals_cover_what_they_promise() {
+fn fixed_horizon_intervals_have_nominal_coverage() {
     let mut chance = Chance::from_seed(20_261);
     let runs = 4_000;
     let (mut ratios, mut adjusted, mut strata) = (0, 0, 0);
@@ -301,7 +301,7 @@ fn fixed_intervals_cover_what_they_promise() {
 
 /// Durations: intervals of 90 % over Poisson-like days hold 85 to 95 %.
 #[test]
-fn durations_hold_what_they_promise() {
+fn duration_intervals_have_nominal_coverage() {
     let mut chance = Chance::from_seed(7);
     let (mut within, runs) = (0, 4_000);
     let mut day = || 1_000.0 + 300.0 * ((0..12).map(|_| chance.unit()).sum::<f64>() - 6.0);

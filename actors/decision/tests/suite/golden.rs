@@ -42,7 +42,7 @@ fn sample_ratio_agrees() {
 }
 
 #[test]
-fn contrasts_of_one_stratum_are_the_textbooks() {
+fn single_stratum_contrasts_match_the_reference() {
     check_contrasts(reference());
 }
 
@@ -77,7 +77,7 @@ fn check_best_arm(folder: &Path) {
         for (ours, exact) in ours.iter().zip(case["exact_best_arm_prob"].as_array().unwrap()) {
             assert!(close(*ours, exact.as_f64().unwrap(), 0.0, 1e-7), "{ours} against {exact}");
         }
-        // The policy's own Beta posteriors agree with the peer's draws once there are a thousand units.
+        // The policy's Beta posteriors agree with the reference's samples from a thousand units on.
         if cells.iter().all(|(units, _)| *units >= 1_000) {
             let (p_best, _) = thompson::beliefs(&proportions(&[cells])).unwrap().unwrap();
             for (ours, peer) in p_best.iter().zip(case["peer_best_arm_prob"].as_array().unwrap()) {
@@ -120,7 +120,7 @@ fn check_boundaries(folder: &Path) {
     for case in data["boundaries"].as_array().unwrap() {
         let number = |name: &str| case[name].as_f64().unwrap();
         let (v, plan, alpha) = (number("v"), number("v_opt"), number("alpha"));
-        // The peer's boundaries are for sums (a standard error is sqrt(v)) and always tuned at .05.
+        // The reference's boundaries are for sums (a standard error is sqrt(v)) and always tuned at .05.
         let two = v.sqrt() * confidence::two_sided_radius(confidence::ratio(v, plan, 0.05), alpha);
         let one = v.sqrt() * one_sided_boundary(confidence::ratio(v, plan, 0.1), alpha);
         assert!(close(two, number("normal_mixture_two_sided"), 1e-9, 0.0), "{two} {case}");
@@ -196,7 +196,7 @@ fn check_contrasts(folder: &Path) {
         let contrast = adjust(&table).unwrap().and_then(|adjusted| adjusted.contrast(1));
         let absolute = &case["expected"]["absolute"];
         let expected = &absolute["frequentist"];
-        // Where the peer refuses (a baseline of 0, no units) it prints zeros.
+        // The reference prints zeros for undefined cases (a baseline of 0, no units).
         if !expected["error"].is_null() && expected["error"] != "None" {
             continue;
         }
@@ -209,7 +209,7 @@ fn check_contrasts(folder: &Path) {
         same(contrast.difference, &expected["estimate"]);
         same(contrast.standard_error(), &expected["se"]);
         let p = 2.0 * normal_cdf(-(contrast.difference / contrast.standard_error()).abs());
-        // The peer uses Student's t; for thousands of units the two agree to a few digits.
+        // The reference uses Student's t; for thousands of units the two agree to a few digits.
         if case["control"]["n"].as_f64().unwrap() > 10_000.0 {
             assert!(close(p, expected["p_value"].as_f64().unwrap(), 1e-3, 1e-9), "{id}");
         }
@@ -219,7 +219,7 @@ fn check_contrasts(folder: &Path) {
         for plan in [1_000.0, 5_000.0, 50_000.0] {
             let sequence = &absolute[format!("sequential_{plan}").as_str()];
             if let Some(ends) = sequence["ci"].as_array() {
-                // The peer counts all units; for decisions we count the balanced pair's worth of them.
+                // The reference counts all units, whereas decisions count the equivalent balanced pair.
                 let radius = confidence::two_sided_radius(confidence::ratio(units, plan, 0.05), 0.05);
                 same(contrast.difference - radius * contrast.standard_error(), &ends[0]);
                 same(contrast.difference + radius * contrast.standard_error(), &ends[1]);

@@ -1,4 +1,4 @@
-//! The decisions, proven by golden numbers and by thousands of simulated experiments.
+//! Tests the decision logic against reference values and simulated experiments.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,4 +1,4 @@
-//! Whatever the inputs say, the answer is a decision or an error: never a panic, never weights out of bounds, never NaN.
+//! Any input yields a decision or an error: never a panic, out-of-bounds weights or NaN.
 
 use crate::harness;
 
@@ -187,12 +187,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: featureops_testkit::count(500, 4_000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_question_has_an_answer(inputs in inputs()) {
+    fn arbitrary_inputs_never_panic(inputs in inputs()) {
         answers(inputs)?;
     }
 
     #[test]
-    fn every_question_has_an_answer_beside_covariates(
+    fn arbitrary_inputs_with_covariates_never_panic(
         mut inputs in inputs(),
         covariates in prop::collection::vec((0_u32..4, 0_u32..20), 1..6),
         cross in prop::collection::vec(integer(), 10),

@@ -1,4 +1,4 @@
-//! The mind's rules, one story each; and that a recorded decision replays to the same bytes.
+//! One test per rule of the owner's decision logic, and byte-exact replay of recorded decisions.
 
 use crate::harness;
 
@@ -47,7 +47,7 @@ fn harmful() -> FrozenView {
     view
 }
 
-/// The second arm is better beyond doubt.
+/// The second arm is significantly better.
 fn won() -> FrozenView {
     let mut view = view();
     view.inputs.strata[0].arms = vec![converted(20_000, 1_000), converted(20_000, 1_400)];
@@ -137,7 +137,7 @@ fn one_change_in_flight_repeated_under_its_own_sequence() {
     let again = submitted(step(&mut owner, Event::Unanswered { sequence: 11 })).unwrap();
     assert_eq!((again.0, &again.1), (stamp, &decision));
     assert!(step(&mut owner, Event::Unanswered { sequence: 4 }).is_empty());
-    // The answer got lost, a view shows it arrived: the mind goes on.
+    // The reply was lost, but a view shows that the change was applied, so the owner continues.
     newer.last_sequence = 11;
     assert_eq!(submitted(look(&mut owner, &newer)).unwrap().0.sequence, 12);
 }
@@ -165,7 +165,7 @@ fn after_a_refusal_it_waits_for_a_newer_view() {
         newer.inputs.frozen_position = 8;
         assert!(submitted(look(&mut owner, &newer)).is_some());
     }
-    // What a newer view does not cure is not tried twice a second.
+    // A rejection that a newer view cannot fix is not retried twice a second.
     let mut owner = Owner::new(Config::default());
     submitted(look(&mut owner, &view())).unwrap();
     step(&mut owner, Event::Replied { sequence: 11, accepted: Err(ErrorCode::OverCap) });
@@ -215,7 +215,7 @@ fn a_reason_is_noted_once() {
 }
 
 #[test]
-fn levels_say_what_becomes_of_a_reallocation() {
+fn the_autonomy_level_determines_how_a_reallocation_is_handled() {
     for (level, status) in [
         (Level::A1Observe, Status::Shadow),
         (Level::A2Recommend, Status::Proposed),
@@ -262,7 +262,7 @@ fn a_waiting_proposal_is_not_made_again_at_every_tick() {
 }
 
 #[test]
-fn harm_comes_first_and_ignores_what_holds_growth() {
+fn trips_take_priority_and_ignore_holds_on_growth() {
     let mut view = harmful();
     let now = view.inputs.log_time_ms;
     view.cool_down_until_ms = now + 1_000;
@@ -330,7 +330,7 @@ fn an_owner_rebuilt_from_a_view_decides_as_the_old_one() {
 }
 
 #[test]
-fn replay_gives_the_same_bytes_or_says_what_is_gone() {
+fn replay_gives_the_same_bytes_or_reports_what_is_missing() {
     for view in [view(), harmful(), won()] {
         let decision = decide(&view).unwrap();
         // Through the wire and back, as the log keeps it.
@@ -358,8 +358,8 @@ fn replay_gives_the_same_bytes_or_says_what_is_gone() {
 }
 
 #[test]
-fn an_alarm_is_not_replayed_its_evidence_is_the_monitors() {
-    // As the fold files it: no inputs, no engine.
+fn a_monitor_alarm_is_not_replayed() {
+    // As the state machine records it: no inputs, no engine.
     let alarm = v1::Decision {
         action: Kind::Trip as i32,
         status: Status::Applied as i32,

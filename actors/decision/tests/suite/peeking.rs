@@ -1,4 +1,4 @@
-//! What peeking does to each method: error and power at any look, beside the bars.
+//! Checks each method's error rate and power under repeated looks against their targets.
 
 use featureops_decision::analysis::peeking::{Outcome, Row, Scenario, simulate};
 use featureops_decision::chance::Chance;
@@ -29,7 +29,7 @@ fn error_at_any_look() {
         }
         let fleming = row("spending_obrien_fleming");
         assert!((0.034..=0.066).contains(&fleming.any_look), "{fleming:?}");
-        // A check that cannot fail is a defect: what does not hold is seen not to.
+        // Negative control: the invalid method must fail this check.
         assert!(row("naive_z").any_look > naive);
         assert!(row("bayes_flat_ctw>.975_or<.025").any_look > naive);
     }

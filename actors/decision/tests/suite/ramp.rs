@@ -1,4 +1,5 @@
-//! `ramp/1`, rule by rule: one step at a time, held, seen, harmless; and a record that replays to the same bytes.
+//! Tests each rule of `ramp/1` (hold time, minimum units, guardrails, one step at a time) and byte-exact
+//! replay.
 
 use crate::harness;
 
@@ -14,7 +15,7 @@ use prost::Message as _;
 
 const STEP_MS: i64 = 60_000;
 
-/// At the first of 1 %, 5 % and 50 %, the last by approval; held, seen, and as harmless as can be.
+/// A ramp of 1%, 5% and 50% (the last needs approval) at its first step, with every condition to advance met.
 fn view() -> FrozenView {
     let mut inputs = proportions(&[vec![(9_900, 500), (2_000, 100)]]);
     inputs.metrics.push(v1::MetricInput {
@@ -79,7 +80,7 @@ fn waits(view: &FrozenView) -> Vec<Wait> {
 }
 
 #[test]
-fn the_next_step_when_the_one_in_force_was_held_and_seen() {
+fn advances_after_the_hold_time_and_minimum_units() {
     let decision = decide(&view()).unwrap();
     assert_eq!((decision.action(), decision.status()), (Kind::Reallocate, Status::Applied));
     assert_eq!((decision.policy.as_str(), decision.reason.as_str()), ("ramp/1", "step 2 of 3"));
@@ -97,7 +98,7 @@ fn the_next_step_when_the_one_in_force_was_held_and_seen() {
 }
 
 #[test]
-fn the_step_in_force_follows_from_the_weights() {
+fn the_current_step_follows_from_the_weights() {
     for (weight, after) in
         [(0, 100), (99, 100), (100, 500), (300, 500), (499, 500), (500, 5_000), (4_999, 5_000)]
     {
@@ -112,7 +113,7 @@ fn the_step_in_force_follows_from_the_weights() {
 }
 
 #[test]
-fn what_it_waits_for() {
+fn reports_each_reason_to_wait() {
     let mut early = view();
     early.inputs.allocated_ms += 1;
     assert_eq!(waits(&early), [Wait::Hold { until_ms: early.inputs.log_time_ms + 1 }]);
@@ -128,7 +129,7 @@ fn what_it_waits_for() {
     nobody.inputs.weights = vec![10_000, 0];
     assert_eq!(waits(&nobody), [Wait::Units { units: 0, units_min: 1 }]);
 
-    // 6 % more errors: beyond the limit of 5 %, far from beyond doubt, so nothing trips.
+    // 6% more errors: over the 5% limit but far from significant, so nothing trips.
     let mut harmful = view();
     harmful.inputs.strata[0].arms[0].slots[1] = harness::slot(990, 990);
     harmful.inputs.strata[0].arms[1].slots[1] = harness::slot(212, 212);
@@ -146,7 +147,7 @@ fn what_it_waits_for() {
 }
 
 #[test]
-fn what_holds_growth_holds_a_ramp() {
+fn holds_on_growth_also_pause_a_ramp() {
     let now = view().inputs.log_time_ms;
     type Hold = fn(&mut FrozenView, i64);
     let held: [(&str, Hold); 6] = [
@@ -178,7 +179,7 @@ fn a_step_that_takes_an_approval_is_proposed_at_any_level() {
 }
 
 #[test]
-fn what_waits_or_was_refused_is_not_asked_again_until_the_weights_change() {
+fn a_pending_or_rejected_step_is_not_proposed_again_until_the_weights_change() {
     for view in [at(500), at(5_000)] {
         let asked = decide(&view).unwrap();
         let recent = |status, time_ms| Recent {
@@ -202,7 +203,7 @@ fn what_waits_or_was_refused_is_not_asked_again_until_the_weights_change() {
 }
 
 #[test]
-fn a_guardrail_beyond_doubt_trips_as_ever() {
+fn significant_harm_still_trips_the_guardrail() {
     let mut view = view();
     view.inputs.strata[0].arms[1].slots[1] = harness::slot(160, 160);
     view.inputs.allocated_ms = view.inputs.log_time_ms;
@@ -229,7 +230,7 @@ fn replay_gives_the_same_bytes() {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, cases: 2_048, ..ProptestConfig::default() })]
 
-    /// From wherever it stands: exactly the next step, never beyond one, never before its time.
+    /// From any state, a ramp advances exactly one step and never early.
     #[test]
     fn no_step_is_skipped(
         steps in prop::collection::btree_set(1u32..=10_000, 1..=32),

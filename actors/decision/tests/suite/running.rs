@@ -1,5 +1,5 @@
-//! What is told of a running experiment: with one stratum the numbers of its sums, and intervals that cover while the allocation
-//! learns and behaviour swings by half over the day.
+//! Results of a running experiment match its plain sums with one stratum, and intervals cover under adaptive
+//! allocation while behavior swings by half over the day.
 
 use featureops_decision::analysis::arm::{Arm, Part};
 use featureops_decision::analysis::effect::{Effect, Scale, Undefined, effect};
@@ -45,7 +45,7 @@ fn one_stratum_gives_the_numbers_of_its_sums() {
 }
 
 #[test]
-fn what_cannot_be_compared_is_said_and_no_error() {
+fn an_impossible_comparison_is_reported_without_an_error() {
     let empty = proportions(&[vec![(0, 0), (0, 0)]]);
     let constant = proportions(&[vec![(100, 0), (100, 0)]]);
     for inputs in [empty, constant] {
@@ -64,7 +64,8 @@ fn what_cannot_be_compared_is_said_and_no_error() {
     assert!((found.standard_error() / error - 1.0).abs() < 0.02, "{found:?} {error}");
 }
 
-/// Shares of 95 % intervals that hold the truth: of the mean's difference and lift, the proportion's lift, the ratio's lift.
+/// Coverage of the 95% intervals for the mean's difference and lift, the proportion's lift and the ratio's
+/// lift.
 fn coverage(world: World, runs: u64) -> [f64; 4] {
     let all = on_two_threads(runs, |seed| {
         let [inputs, _] = run(world, seed);
@@ -91,13 +92,13 @@ fn coverage(world: World, runs: u64) -> [f64; 4] {
     shares
 }
 
-/// Within .95 +- .01; the usual number of runs adds an error of its own, two of which are let through.
+/// Asserts coverage of .95 +- .01, plus two standard errors of the simulation.
 fn all_cover(shares: &[f64]) {
     let slack = if is_long() { 0.01 } else { 0.02 };
     assert!(shares.iter().all(|share| (0.95 - slack..=0.95 + slack).contains(share)), "{shares:?}");
 }
 
-/// Without an effect, what does not cover 0 is a false finding: coverage is one less the type-I error.
+/// Without an effect, coverage equals one minus the type I error rate.
 #[test]
 #[ignore = "run by .ci/long"]
 fn intervals_cover_and_errors_keep_their_level_while_the_allocation_learns() {
@@ -106,7 +107,7 @@ fn intervals_cover_and_errors_keep_their_level_while_the_allocation_learns() {
     }
 }
 
-/// The check can fail: the same runs with their hours pooled.
+/// Negative control: the same runs with their hours pooled.
 #[test]
 fn pooled_hours_do_not_cover() {
     let world = World { strata: 12, units: 1_000, learns: true, shift: 0.0 };

@@ -1,7 +1,7 @@
-//! Segment discovery: nothing where nothing is, something where something is, and a design that would confirm it.
+//! Tests segment discovery: false positives, power and the size of the confirmatory experiment.
 //!
-//! Five dimensions with 2, 2, 2, 4 and 4 values make 90 candidates. A unit converts with 10 %, more or less by two of them, so that the
-//! outcome model has something to learn. FEATUREOPS_LONG: ten times the runs.
+//! Five dimensions with 2, 2, 2, 4 and 4 values make 90 candidates. The conversion rate is 10% and varies
+//! with two of them, so the outcome model has something to learn. FEATUREOPS_LONG: ten times the runs.
 
 use featureops_decision::analysis::segments::{Dimension, Discovery, Search, Units, discover};
 use featureops_decision::chance::Chance;
@@ -11,7 +11,7 @@ use crate::harness::{is_long, on_two_threads};
 const VALUES: [u16; 5] = [2, 2, 2, 4, 4];
 const SEARCH: Search = Search { treated_share: 0.5, alpha: 0.05, steady: true };
 
-/// Added to the rate of treated units: in everybody, and in those with value 0 of a dimension.
+/// The effect on treated units' rate: overall, and for those with value 0 of a dimension.
 #[derive(Clone, Copy, Default)]
 struct World {
     units: usize,
@@ -62,7 +62,7 @@ fn share(all: &[Discovery], passes: impl Fn(&[(String, String)]) -> bool) -> f64
     all.iter().filter(passing).count() as f64 / all.len() as f64
 }
 
-/// What anybody does with a table of segments: each tested by itself at 5 %.
+/// The naive approach: test each segment separately at 5%.
 fn naive_claims(units: &Units) -> bool {
     let mut cells = std::collections::BTreeMap::<Vec<(usize, u16)>, [(f64, f64); 2]>::new();
     for (at, (treated, y)) in units.treated.iter().zip(&units.outcomes).enumerate() {
@@ -104,7 +104,7 @@ fn without_an_effect_hardly_any_experiment_has_a_finding() {
 
 #[test]
 #[ignore = "run by .ci/long"]
-fn an_effect_that_everybody_has_is_no_segment() {
+fn a_uniform_effect_yields_no_segment() {
     let runs = runs(100);
     let mut most = 0.0_f64;
     for overall in [0.01, 0.02, 0.04] {
@@ -126,7 +126,7 @@ fn two_points_in_a_segment_are_found() {
     let runs = runs(300);
     for (dimension, units, least) in worlds {
         let all = found(World { units, planted: Some((dimension, 0.02)), ..World::default() }, runs);
-        // Of two values, either tells of both.
+        // With two values, a finding for either one identifies the effect.
         let name = format!("d{dimension}");
         let told =
             |(own, value): &(String, String)| *own == name && (VALUES[dimension] == 2 || value == "v0");
@@ -142,7 +142,7 @@ fn two_points_in_a_segment_are_found() {
     }
 }
 
-/// A finding comes with the size of the experiment that would confirm it: about that of a textbook for what is left of the effect.
+/// A finding's confirmatory sample size is close to the textbook size for the corrected effect.
 #[test]
 fn a_finding_has_a_design_and_bad_columns_are_named() {
     let world = World { units: 40_000, planted: Some((0, 0.05)), ..World::default() };

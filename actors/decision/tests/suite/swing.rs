@@ -1,9 +1,9 @@
-//! The hard case: behaviour swings by half over the day while the allocation learns, and everything is looked at all the time.
+//! The hard case: behavior swings by half over the day, with adaptive allocation and continuous monitoring.
 //!
-//! 14 days of 30,000 units and three days of 50,000, hourly strata merged into at most 64 as the fold merges them, a
-//! decision every 20 minutes. FEATUREOPS_RUNS sets the number of runs (400).
-//! Harmless arms must not trip and must not win; a planted drop must be caught; pooled moments must fail the same check,
-//! or the check could not.
+//! Runs 14 days of 30,000 units and three days of 50,000, with a decision every 20 minutes. Hourly strata are
+//! merged into at most 64, as in the state machine. FEATUREOPS_RUNS sets the number of runs (400). Harmless
+//! arms must neither trip nor win, an injected drop must be caught, and pooled moments must fail the same
+//! check as a negative control.
 
 use crate::harness::{is_long, metric, on_two_threads, proportions, slot};
 use featureops_decision::chance::Chance;
@@ -33,7 +33,7 @@ struct World {
     pooled: bool,
     merge: Merge,
     steps: u32,
-    /// Conversions are values of a mean, and their sums are folded into clusters.
+    /// Treat conversions as a mean metric, with sums compacted into clusters.
     folded: bool,
 }
 
@@ -73,7 +73,7 @@ const CLUSTERS: usize = 64;
 /// Units and sum of each cluster of one arm in one stratum.
 type Clusters = [(i128, i128); CLUSTERS];
 
-/// The arm's moments as the ledger has them after its fold.
+/// The arm's moments after ledger compaction.
 fn folded(clusters: &Clusters) -> v1::ArmMoments {
     let sum = |of: &dyn Fn(i128, i128) -> i128| -> i128 { clusters.iter().map(|(n, s)| of(*n, *s)).sum() };
     let moments = v1::SlotMoments {
@@ -92,14 +92,14 @@ fn folded(clusters: &Clusters) -> v1::ArmMoments {
 /// How neighbours are chosen for merging.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Merge {
-    /// As the fold does it (`cluster/state`, `ledger/strata.rs`), to the integer: the pair whose arms' shares of units
-    /// differ least, weighted by units, the oldest of equals.
+    /// The state machine's exact rule (`cluster/state`, `ledger/strata.rs`): the pair whose arm shares differ
+    /// least, weighted by units, or the oldest on a tie.
     MostAlike,
-    /// What the fold's choice is compared with: the oldest among the shortest pairs.
+    /// The baseline rule: the oldest of the shortest pairs.
     Shortest,
 }
 
-/// What pooling the two would confound, in the fold's units.
+/// The confounding that merging the two would cause, on the state machine's scale.
 fn apart(left: &v1::Stratum, right: &v1::Stratum) -> u128 {
     let units = |stratum: &v1::Stratum| stratum.arms.iter().map(|arm| u128::from(arm.units)).sum::<u128>();
     let (n, m) = (units(left), units(right));
@@ -155,7 +155,7 @@ fn run(world: World, seed: u64, stop_at_trip: bool) -> Seen {
     let mut clusters: Vec<Vec<Clusters>> = Vec::new();
     let empty = inputs.strata.remove(0);
     let mut seen = Seen::default();
-    // The day's hour at which the experiment starts matters as little as chance makes it.
+    // Start at a random time of day.
     let start = chance.unit();
     for step in 0..world.steps {
         if step % STEPS_PER_HOUR == 0 && !(world.pooled && step > 0) {
@@ -268,7 +268,7 @@ fn harmless_arms_neither_trip_nor_win_three_arms() {
     assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);
 }
 
-/// Equal shares throughout: nothing starves, so evidence grows as fast as it can, and wrongly so as often as it can.
+/// Equal shares make evidence grow fastest, which is the worst case for false positives.
 #[test]
 fn harmless_arms_neither_trip_nor_win_at_equal_shares() {
     let (trips, winners, missed) = rates(World { thompson: false, ..AA }, runs());
@@ -286,9 +286,9 @@ fn harmless_arms_neither_trip_nor_win_in_three_fast_days() {
     }
 }
 
-/// The same, once the sums are folded into clusters.
+/// The same after the sums are compacted into clusters.
 #[test]
-fn harmless_arms_neither_trip_nor_win_after_the_fold() {
+fn harmless_arms_neither_trip_nor_win_after_compaction() {
     for thompson in [true, false] {
         let (trips, winners, missed) = rates(World { thompson, folded: true, ..FAST }, runs());
         assert!(trips <= 0.05 && winners <= 0.05 && missed <= 0.05);

@@ -1,17 +1,19 @@
-//! Doubly robust scores with a known chance to be treated (Robins, Rotnitzky & Zhao 1994; as scores of an effect, Kennedy 2023, eq. 3):
+//! Doubly robust scores with a known treatment probability (Robins, Rotnitzky & Zhao 1994; as effect scores,
+//! Kennedy 2023, eq. 3):
 //!
 //! psi = m1(x) - m0(x) + w / e (y - m1(x)) - (1 - w) / (1 - e) (y - m0(x))
 //!
-//! m0 and m1 are additive over the dimensions' values, learned from the proposing half only: mean + sum_d g_d(value), by two rounds of
-//! backfitting, each value's part shrunk to 0 with 20 units. The mean of psi is unbiased however poor they are; good ones make it precise.
+//! m0 and m1 are additive models, mean + sum_d g_d(value), fitted on the proposing half by two rounds of
+//! backfitting. Each term is shrunk towards 0 with 20 pseudo-units. The mean of psi is unbiased for any
+//! model; a good model lowers its variance.
 
 use super::Units;
 
-/// Units with which a value's part is shrunk to 0.
+/// Pseudo-units that shrink each term towards 0.
 const SHRINKAGE_UNITS: f64 = 20.0;
 const ROUNDS: usize = 2;
 
-/// By unit.
+/// One score per unit.
 pub fn scores(units: &Units, share: f64, second: &[bool], proposing: bool) -> Vec<f64> {
     let [control, treatment] = [false, true].map(|arm| {
         let learns: Vec<bool> = second
@@ -29,7 +31,7 @@ pub fn scores(units: &Units, share: f64, second: &[bool], proposing: bool) -> Ve
     .collect()
 }
 
-/// What the units that `learns` marks let expect of every unit.
+/// Predictions for all units, from a model fitted on those marked in `learns`.
 fn predictions(units: &Units, learns: &[bool]) -> Vec<f64> {
     let count = learns.iter().filter(|learns| **learns).count();
     let sum: f64 = units.outcomes.iter().zip(learns).filter(|(_, learns)| **learns).map(|(y, _)| y).sum();
@@ -47,7 +49,7 @@ fn predictions(units: &Units, learns: &[bool]) -> Vec<f64> {
                     *left += y - expected;
                 }
             }
-            // What is left beside the other dimensions, with this one's present part put back.
+            // Partial residuals: add this dimension's current term back.
             let fresh: Vec<f64> = sums
                 .iter()
                 .zip(part.iter())

@@ -2,12 +2,12 @@
 
 use super::{Units, VALUES_MAX};
 
-/// Segments tested at most, those with the most units.
+/// Maximum segments tested; the largest are kept.
 const CANDIDATES_MAX: usize = 2_000;
 /// Units of each half that a candidate needs.
 const UNITS_MIN: f64 = 200.0;
-/// Units' worth of spread that the proposing half needs: below it a few large values, or a few rare conversions, make a mean that is
-/// far from normal. For a rare conversion it is their number.
+/// Effective units that the proposing half needs. With fewer, a few large values or rare conversions make the
+/// mean far from normal. For a rare conversion this is the number of conversions.
 const INFORMATIVE_MIN: f64 = 40.0;
 
 /// Sums of scores.
@@ -31,7 +31,7 @@ impl Sums {
         if self.units > 0.0 { self.sum / self.units } else { 0.0 }
     }
 
-    /// Of one score.
+    /// Variance of one score.
     pub fn variance(&self) -> f64 {
         if self.units <= 1.0 {
             return 0.0;
@@ -39,12 +39,12 @@ impl Sums {
         ((self.squares - self.sum * self.sum / self.units) / (self.units - 1.0)).max(0.0)
     }
 
-    /// Of the mean; infinite without units.
+    /// Standard error of the mean; infinite without units.
     pub fn error(&self) -> f64 {
         if self.units > 0.0 { libm::sqrt(self.variance() / self.units) } else { f64::INFINITY }
     }
 
-    /// Those of the others.
+    /// These sums without `part`.
     pub fn less(&self, part: &Self) -> Self {
         Self {
             units: self.units - part.units,
@@ -59,7 +59,7 @@ impl Sums {
     }
 }
 
-/// A segment, or everybody.
+/// A segment, or the whole population.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Candidate {
     /// (dimension, code), in the order of the dimensions.
@@ -77,7 +77,7 @@ impl Candidate {
         self.proposing.units + self.confirming.units
     }
 
-    /// Enough of them, and of the others: all but everybody is no segment.
+    /// Whether both the segment and its complement are large enough.
     fn is_worth_it(&self, whole: &Self) -> bool {
         let enough = |own: &Sums, all: &Sums| own.units >= UNITS_MIN && all.units - own.units >= UNITS_MIN;
         enough(&self.proposing, &whole.proposing)
@@ -86,10 +86,10 @@ impl Candidate {
     }
 }
 
-/// A rare value: its units are in no cell of the dimension.
+/// Marks a rare value, whose units belong to no cell of the dimension.
 const RARE: u8 = u8::MAX;
 
-/// Everybody, and the candidates.
+/// The whole population, and the candidates.
 pub fn candidates(
     units: &Units,
     scores: &[f64],

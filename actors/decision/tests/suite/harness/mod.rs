@@ -2,12 +2,12 @@
 
 use featureops_proto::v1;
 
-/// Whether more is to be run than there is time for in every change (`FEATUREOPS_LONG`).
+/// Whether the long test tier is enabled (`FEATUREOPS_LONG`).
 pub fn is_long() -> bool {
     featureops_testkit::long()
 }
 
-/// So many runs, or five times as many.
+/// `usual` runs, or five times as many in the long tier.
 pub fn runs(usual: u64) -> u64 {
     if is_long() { usual * 5 } else { usual }
 }
@@ -96,7 +96,7 @@ pub fn on_two_threads<T: Send>(seeds: u64, work: impl Fn(u64) -> T + Sync) -> Ve
     })
 }
 
-/// The mean, and the value 95 % of the way up.
+/// The mean and the 95th percentile.
 pub fn mean_and_p95(values: &[f64]) -> (f64, f64) {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
