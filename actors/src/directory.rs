@@ -12,7 +12,7 @@ use crate::owner::{self, Notices};
 use crate::ports::Ports;
 use crate::supervisor::{FlagKey, Handle, Supervisor};
 
-/// Owners that one node runs at most: ten times the fleet's stated size, so that one node can carry all of it.
+/// Maximum owners per node: ten times the documented fleet size, so that one node can run all of it.
 pub const OWNERS_MAX: usize = 10_000;
 
 /// The state of a supervised task.
@@ -34,31 +34,31 @@ pub enum Standing {
     },
 }
 
-/// One line of health.
+/// One owner's health.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerHealth {
     /// Number of the experiment.
     pub experiment: u32,
-    /// Epoch of the assignment that is wanted.
+    /// Epoch of the requested assignment.
     pub epoch: u64,
-    /// How it fares.
+    /// Its task's state.
     pub standing: Standing,
     /// Crashes since it was assigned.
     pub crashes: u64,
 }
 
-/// What became of a notice.
+/// The result of sending a notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Notice {
-    /// Cast to the owner.
+    /// Sent to the owner.
     Sent,
-    /// One is under way; its taker will read the newest view.
+    /// A notice is already pending, and the owner will read the newest view.
     Coalesced,
-    /// No owner runs here for it. One that starts reads the view first.
+    /// No owner runs here. A new owner reads the view when it starts.
     NoOwner,
 }
 
-/// The directory has no room for another owner.
+/// The directory has reached its limit of owners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Full;
 

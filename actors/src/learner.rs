@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Claiming and recording a run can queue behind reports or call a language model.
 const HANG_DEADLINE: Duration = Duration::from_secs(300);
 
-/// CPU-bound training. Its argument returns true once nobody waits for the result.
+/// CPU-bound training. Its argument returns true once the run is cancelled.
 pub type Fit<T> = Box<dyn FnOnce(&dyn Fn() -> bool) -> T + Send>;
 
 /// Why training returned no result.

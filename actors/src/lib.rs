@@ -18,7 +18,7 @@ use directory::{Directory, Full, Notice, OwnerHealth};
 use ports::Ports;
 use supervisor::{FlagKey, Restarts, Supervisor};
 
-/// All owners of one node. A clone is the same owners.
+/// All owners of one node. Clones share them.
 #[derive(Clone)]
 pub struct Owners {
     directory: Arc<Directory>,
@@ -58,10 +58,11 @@ impl Owners {
         &self.supervisor
     }
 
-    /// As [`Self::assigned`], under the actor of the experiment's flag. `flag` is called only for a new assignment.
+    /// Like [`Self::assigned`], under the actor of the experiment's flag. `flag` is called only for a new
+    /// assignment.
     ///
     /// # Errors
-    /// As there.
+    /// [`Full`]: the experiment gets no automatic decisions.
     pub fn assigned_under(
         &self,
         experiment: u32,
@@ -89,7 +90,7 @@ impl Owners {
         self.directory.frozen(experiment)
     }
 
-    /// How every owner fares.
+    /// The health of every owner.
     #[must_use]
     pub fn health(&self) -> Vec<OwnerHealth> {
         self.directory.health()

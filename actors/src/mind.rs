@@ -1,9 +1,10 @@
-//! Where minds come from. A seam with one implementation in the product, and one that panics in the tests.
+//! The interface between an owner's actor and its decision logic. Tests substitute an implementation that
+//! panics.
 
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, Owner};
 
-/// A pure step function over what happens.
+/// Pure decision logic: takes an event and returns actions.
 pub trait Mind: Send + 'static {
     /// One step; see `featureops_decision::owner`.
     fn step(&mut self, event: Event, now_ms: i64, chance: &mut Chance) -> Vec<Action>;
@@ -15,13 +16,13 @@ impl Mind for Owner {
     }
 }
 
-/// Makes a mind that has seen nothing.
+/// A factory for decision logic.
 pub trait Minds: Send + Sync + 'static {
-    /// A new mind for the experiment.
+    /// Creates the experiment's decision logic in its initial state.
     fn mind(&self, experiment: u32) -> Box<dyn Mind>;
 }
 
-/// The product's minds.
+/// The production factory.
 #[derive(Debug, Clone, Default)]
 pub struct OwnerMinds(pub Config);
 

@@ -1,4 +1,4 @@
-//! What the shells ask of the rest of the node. The node implements these; the shells never see how.
+//! The interfaces that actors need from the rest of the node, which implements them.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,14 +10,14 @@ use featureops_proto::{ErrorCode, log, v1};
 
 use crate::mind::Minds;
 
-/// An answer on its way.
+/// A pending reply to a proposal.
 pub type Submission = Pin<Box<dyn Future<Output = Answer> + Send>>;
-/// Work that occupies a core for a while.
+/// CPU-bound work.
 pub type Work = Box<dyn FnOnce() + Send>;
-/// The end of such work.
+/// Resolves when the work is done.
 pub type Worked = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A decision with the stamp that apply fences by.
+/// A decision with the stamp that the state machine uses for fencing.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Proposal {
     /// Number of the experiment.
@@ -28,27 +28,27 @@ pub struct Proposal {
     pub decision: v1::Decision,
 }
 
-/// What became of a proposal.
+/// The outcome of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// Committed, and it took effect as recorded.
     Accepted,
-    /// Committed as a refusal.
+    /// Committed, but rejected by the state machine.
     Refused(ErrorCode),
-    /// No answer: it may or may not be committed. The same sequence may be proposed again, and is answered once.
+    /// No reply: it may or may not be committed. Proposing the same sequence again is idempotent.
     Unknown,
 }
 
-/// The way into the log. Bounded by its implementation.
+/// Submits proposals to the log. Implementations must bound their queue.
 pub trait Proposer: Send + Sync + 'static {
     /// Proposes the decision. The future may be dropped; the outcome is then unknown.
     fn submit(&self, proposal: Proposal) -> Submission;
 }
 
-/// What an owner reads at each look.
+/// What an owner reads on each wake-up.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OwnerView {
-    /// The frozen position, with the epoch of the assignment in force.
+    /// The frozen view, with the current assignment's epoch.
     pub frozen: FrozenView,
     /// The experiment's seed.
     pub seed: u64,
@@ -56,23 +56,23 @@ pub struct OwnerView {
 
 /// Reads of the committed state.
 pub trait Views: Send + Sync + 'static {
-    /// What the owner of the experiment may know, as last frozen; nothing when there is no such experiment.
+    /// The experiment's latest frozen view; `None` if there is no such experiment.
     fn owner_view(&self, experiment: u32) -> Option<OwnerView>;
 }
 
 /// The node's clock.
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds of unix time. It stamps notes only: every rule reads log time from the view.
+    /// Unix time in milliseconds. Only for timestamps of notes: every rule uses log time from the view.
     fn now_ms(&self) -> i64;
 }
 
-/// Where minds think: off the threads that serve evaluations in production, inline in simulation.
+/// Runs decision logic: off the evaluation threads in production, inline in simulation.
 pub trait Compute: Send + Sync + 'static {
-    /// Runs the work to its end. Work that is never run ends the owner that asked for it, as a crash.
+    /// Runs the work to completion. Dropping it unrun crashes the owner that submitted it.
     fn run(&self, work: Work) -> Worked;
 }
 
-/// Thinks where it stands. For tests and simulation: a simulated machine has one core.
+/// Runs work on the calling thread. For tests and simulation, where a machine has one core.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Inline;
 
@@ -85,22 +85,24 @@ impl Compute for Inline {
 /// All ports of one node's owners.
 #[derive(Clone)]
 pub struct Ports {
-    /// The way into the log.
+    /// Submits proposals to the log.
     pub proposer: Arc<dyn Proposer>,
     /// Reads of the committed state.
     pub views: Arc<dyn Views>,
     /// The node's clock.
     pub clock: Arc<dyn Clock>,
-    /// Where minds think.
+    /// Runs decision logic.
     pub compute: Arc<dyn Compute>,
-    /// Where minds come from.
+    /// Creates decision logic.
     pub minds: Arc<dyn Minds>,
 }
 
-/// The chance of one step: a function of what the log knows, so that a restarted owner, or the next one, draws the same.
+/// The RNG for one step. It depends only on logged values, so a restarted or new owner draws the same
+/// numbers.
 #[must_use]
 pub fn chance_of(seed: u64, epoch: u64, sequence: u64) -> Chance {
-    // Each word is drawn through the generator before the next is mixed in: neighbours share no stream.
+    // Pass each word through the generator before mixing in the next, so that adjacent inputs give unrelated
+    // streams.
     let mut mixed = Chance::from_seed(seed).bits();
     mixed = Chance::from_seed(mixed ^ epoch).bits();
     mixed = Chance::from_seed(mixed ^ sequence).bits();

@@ -39,10 +39,10 @@ pub type Run = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Wraps every run, given its task's kind. The simulator injects faults here.
 pub type Wrapper = Arc<dyn Fn(&'static str, Run) -> Run + Send + Sync>;
 
-/// How crashes are answered.
+/// The restart policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restarts {
-    /// Crashes within `window` after which an owner is held.
+    /// Crashes within `window` after which a task is suspended.
     pub crashes_max: usize,
     /// The window.
     pub window: Duration,
