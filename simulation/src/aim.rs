@@ -1,7 +1,7 @@
-//! Faults that are aimed: at a moment of a ledger or of a snapshot, not at a time.
+//! Faults that are triggered by a ledger or snapshot event instead of by time.
 //!
-//! A follower folds what reaches the disk, as it is written and before it is synced, and so knows of a fold or a thinning in the
-//! millisecond in which its entry comes; of a snapshot the disk itself says that it is being written.
+//! A follower applies each entry as it is written to the disk, before the sync, so it detects a compaction or
+//! thinning within the same millisecond. The disk itself reports when a snapshot is being written.
 
 use std::fmt;
 
@@ -14,34 +14,34 @@ use crate::plan::{Brim, Plan, Plant};
 use crate::refold::proposal;
 use crate::workload::{ENVIRONMENT, EXPERIMENTS};
 
-/// What a fault waits for.
+/// The event that triggers a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// Few sums are missing to a fold.
+    /// The ledger is a few sums short of compaction.
     BeforeFold,
-    /// An entry at which a ledger folds is written.
+    /// An entry that compacts a ledger is written.
     Fold,
-    /// An entry at which a ledger thins is written.
+    /// An entry that thins a ledger is written.
     Thinning,
     /// The first write of a snapshot.
     Snapshot,
 }
 
 impl Moment {
-    /// Every one.
+    /// All triggers.
     pub const ALL: &'static [Self] = &[Self::BeforeFold, Self::Fold, Self::Thinning, Self::Snapshot];
 }
 
-/// A fault and the moment it waits for.
+/// A fault and its trigger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Aim {
-    /// What it waits for.
+    /// The trigger.
     pub moment: Moment,
-    /// So many of these are let go by first.
+    /// Occurrences of the trigger to skip first.
     pub skips: u64,
-    /// How long after the moment it falls.
+    /// Delay after the trigger.
     pub after_ms: u64,
-    /// What happens.
+    /// The fault to inject.
     pub fault: Fault,
 }
 
@@ -74,7 +74,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// From an empty disk on; `None` in worlds whose ledgers are far from their bounds.
+    /// Starts from an empty disk. `None` if this run's ledgers are far from their limits.
     #[must_use]
     pub fn new(plan: &Plan, machine: u64) -> Option<Self> {
         let brim = plan.brim.clone()?;
@@ -93,7 +93,7 @@ impl Follower {
         })
     }
 
-    /// What falls on the machine for what happened since the last look.
+    /// The faults triggered on this machine since the last call.
     pub fn look(&mut self, disk: &SimulatedDisk, now_ms: u64) -> Vec<ScheduledFault> {
         if self.aims.is_empty() && !self.leaks {
             return Vec::new();
@@ -161,7 +161,7 @@ impl Follower {
             }
             self.is_near = is_near;
         }
-        // What was lost and is folded again is no news.
+        // Entries that are applied again after a loss trigger nothing.
         if begins_anew { Vec::new() } else { moments }
     }
 

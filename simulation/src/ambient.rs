@@ -1,11 +1,13 @@
-//! The process's clock and chance, taken over: the simulator binary brings its own `getrandom` and `clock_gettime`.
+//! Overrides libc's `getrandom` and `clock_gettime`, so that the whole process uses simulated time and seeded
+//! randomness.
 //!
-//! Product code asks `Environment` for both. What is left are dependencies: the seed of a hash map, the scheduler's first random
-//! number, a library's timestamp. The linker prefers these definitions to libc's, so nothing in the process can reach
-//! the machine's own. They are compiled into this one binary and nowhere else; that is why no compiler flag is needed.
+//! Product code gets both from `Environment`, but dependencies do not: hash map seeds, the scheduler's RNG,
+//! library timestamps. The linker prefers these definitions to libc's, and they are compiled only into the
+//! simulator binary, so no compiler flag is needed.
 //!
-//! Until `arm` is called, both answer from the machine: the process has to start before it has a seed. Unsafe code is
-//! allowed here because these four functions have C's signatures, and each pointer is written only within what C promises.
+//! Until `arm` is called they forward to the kernel, because the process starts before it has a seed. Unsafe
+//! code is allowed here because these four functions have C signatures; each writes through its pointer only
+//! as the C contract allows.
 
 #![allow(unsafe_code)]
 
@@ -19,15 +21,15 @@ static ARMED: AtomicBool = AtomicBool::new(false);
 static CHANCE: AtomicU64 = AtomicU64::new(0);
 static ELAPSED_NANOS: AtomicU64 = AtomicU64::new(0);
 
-/// The moment at which every world begins: 2026-01-01T00:00:00Z.
+/// The start time of every run: 2026-01-01T00:00:00Z.
 const EPOCH_SECONDS: u64 = 1_767_225_600;
 
-/// Processor time that one simulated second may take, and the checkers after the last.
+/// CPU time allowed for one simulated second, and for the checkers after the last.
 const STILL_SECONDS_MAX: libc::time_t = 300;
-/// The signal that ends a process beyond it.
+/// The signal that kills a process over that limit.
 pub const STOOD_STILL: libc::c_int = libc::SIGVTALRM;
 
-/// The handle the world turns its clock with.
+/// The handle through which a run advances the process's clock.
 pub struct Process;
 
 impl Ambient for Process {
@@ -46,7 +48,8 @@ impl Ambient for Process {
     }
 }
 
-/// A task that never yields keeps simulated time, and so every bound of a world, from going on. Processor time goes on all the same.
+/// Resets a CPU-time watchdog. A task that never yields stops simulated time, so no simulated timeout would
+/// fire.
 fn wind_watchdog() {
     let after = |tv_sec| libc::timeval { tv_sec, tv_usec: 0 };
     let timer = libc::itimerval { it_interval: after(0), it_value: after(STILL_SECONDS_MAX) };
@@ -54,19 +57,19 @@ fn wind_watchdog() {
     unsafe { libc::setitimer(libc::ITIMER_VIRTUAL, &raw const timer, std::ptr::null_mut()) };
 }
 
-/// The process ends quietly when whoever reads its output is gone, as `head` is soon.
+/// Exits quietly when the reader of the output closes the pipe, as `head` does.
 pub fn end_with_reader() {
     // SAFETY: no handler is installed; the signal does what it does to any process.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
 }
 
-/// Local time is UTC from here on: a library writes it into its log, and so into every trace. Called first of all.
+/// Sets the time zone to UTC, because a library logs local time into the trace. Must be called first.
 pub fn in_utc() {
     // SAFETY: the process has one thread yet.
     unsafe { std::env::set_var("TZ", "UTC0") };
 }
 
-/// The machine's own monotonic clock, for telling how long a seed took.
+/// The real monotonic clock, for measuring how long a seed took.
 pub fn machine_micros() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the kernel writes one timespec, which outlives the call.
@@ -75,7 +78,8 @@ pub fn machine_micros() -> u64 {
     seconds.saturating_mul(1_000_000).saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000)
 }
 
-// One atomic step per draw: the world has one thread, and a draw from another would show as a digest that does not repeat.
+// One atomic step per draw. A run is single-threaded, so a draw from another thread would show as a changed
+// digest.
 fn draw() -> u64 {
     mix(CHANCE.fetch_add(STEP, Ordering::SeqCst).wrapping_add(STEP))
 }
@@ -91,10 +95,10 @@ unsafe fn fill(buffer: *mut libc::c_void, length: usize) {
     }
 }
 
-/// libc's, from the seed.
+/// Replaces libc's function with seeded randomness.
 ///
 /// # Safety
-/// As libc's: `buffer` has `length` bytes.
+/// As in libc: `buffer` has `length` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(
     buffer: *mut libc::c_void,
@@ -111,10 +115,10 @@ pub unsafe extern "C" fn getrandom(
     libc::ssize_t::try_from(written).unwrap_or(-1)
 }
 
-/// libc's, from the seed.
+/// Replaces libc's function with seeded randomness.
 ///
 /// # Safety
-/// As libc's: `buffer` has `length` bytes.
+/// As in libc: `buffer` has `length` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getentropy(buffer: *mut libc::c_void, length: libc::size_t) -> libc::c_int {
     // SAFETY: the caller's promise.
@@ -122,10 +126,11 @@ pub unsafe extern "C" fn getentropy(buffer: *mut libc::c_void, length: libc::siz
     if usize::try_from(written) == Ok(length) { 0 } else { -1 }
 }
 
-/// libc's, showing the world's time: wall clocks from the epoch, monotonic ones from one second.
+/// Replaces libc's function with simulated time. Wall clocks start at the run's epoch, monotonic clocks at
+/// one second.
 ///
 /// # Safety
-/// As libc's: `time` points to one timespec.
+/// As in libc: `time` points to one timespec.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     if !ARMED.load(Ordering::SeqCst) {
@@ -145,10 +150,10 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
     0
 }
 
-/// libc's, showing the world's time.
+/// Replaces libc's function with simulated time.
 ///
 /// # Safety
-/// As libc's: `time` points to one timeval.
+/// As in libc: `time` points to one timeval.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gettimeofday(time: *mut libc::timeval, _zone: *mut libc::c_void) -> libc::c_int {
     let mut shown = libc::timespec { tv_sec: 0, tv_nsec: 0 };

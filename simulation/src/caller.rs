@@ -1,7 +1,7 @@
-//! A client's end of the wire: real gRPC over the simulated network, with a deadline on everything.
+//! A simulated client: real gRPC over the simulated network, with a deadline on every call.
 //!
-//! A cut wire loses messages for good (the simulated TCP does not send again), so an answer that was lost never comes. After a
-//! deadline the connection is thrown away, and the outcome is what it is for every real client: unknown.
+//! The simulated TCP does not retransmit, so a response lost in a partition never arrives. After a deadline
+//! the connection is dropped and the outcome is unknown, as for a real client.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tonic_types::StatusExt as _;
 
 use crate::trace::Trace;
 
-/// Port of everything a node serves.
+/// The node's client port.
 pub const PORT: u16 = 7400;
 /// How long a call may take.
 pub const DEADLINE: Duration = Duration::from_millis(3_000);
@@ -24,39 +24,39 @@ pub const DEADLINE: Duration = Duration::from_millis(3_000);
 /// Metadata of an answer that may be stale.
 const STALE: &str = "featureops-stale";
 
-/// What a caller is told whose request has no answer and never will have: the fold stopped.
+/// The error for a request that will never be answered because the state machine halted.
 pub const GIVEN_UP: &str = "given up";
 
-/// Whether clients give up what has no answer, in a world whose fold stopped. Clones share it.
+/// Whether clients stop retrying because the state machine halted. Clones share it.
 #[derive(Clone, Default)]
 pub struct GivenUp(Arc<AtomicBool>);
 
 impl GivenUp {
-    /// From now on they do.
+    /// Makes clients stop retrying.
     pub fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Whether they do.
+    /// Whether clients have stopped retrying.
     #[must_use]
     pub fn get(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// What a caller knows after a call.
+/// The outcome of a call.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer<T> {
-    /// It was done.
+    /// Succeeded.
     Ok(T),
-    /// It was refused for good, with the reason.
+    /// Rejected permanently, with the reason.
     Refused(String),
-    /// Nobody can say: ask again.
+    /// The outcome is unknown; retry.
     Unknown(String),
 }
 
 impl<T> Answer<T> {
-    /// The value, when it was done.
+    /// The value, on success.
     pub fn ok(self) -> Option<T> {
         match self {
             Self::Ok(value) => Some(value),
@@ -69,20 +69,20 @@ impl<T> Answer<T> {
 pub struct Caller {
     /// Its host name.
     pub name: String,
-    /// Whom it says it is.
+    /// The principal that it claims to be.
     pub principal: String,
     /// How long a call may take.
     pub deadline: Duration,
     trace: Trace,
     node: String,
-    /// Whether the last answer said that it may lack what was acknowledged elsewhere.
+    /// Whether the last response was marked as possibly stale.
     pub was_stale: bool,
-    /// Whether the last answer was the node's own word that it failed: not that of a wire that broke.
+    /// Whether the last error came from the node itself, not from the transport.
     pub was_own_fault: bool,
-    /// Nodes to turn to in turn when there is no answer.
+    /// Nodes to fail over to, in order.
     nodes: Vec<String>,
     channel: Option<Channel>,
-    /// Whether to ask again is in vain.
+    /// Whether retrying is pointless.
     pub given_up: GivenUp,
 }
 
@@ -104,7 +104,7 @@ impl Caller {
         }
     }
 
-    /// The same, turning to these nodes, one after the other, whenever there is no answer.
+    /// Adds nodes to fail over to when a call gets no response.
     #[must_use]
     pub fn with(mut self, nodes: Vec<String>) -> Self {
         self.nodes = nodes;
@@ -134,7 +134,7 @@ impl Caller {
         }
     }
 
-    /// The way to its node.
+    /// The channel to its node.
     pub fn channel(&mut self) -> Option<Channel> {
         if self.channel.is_none() {
             let node = self.node.clone();
@@ -160,7 +160,8 @@ impl Caller {
         answer
     }
 
-    /// As [`Caller::call`], for an answer that holds a figure of the real machine, as its memory: the trace gets its kind only.
+    /// Like [`Caller::call`], for a response with nondeterministic data such as memory usage. Only its kind
+    /// is traced.
     pub async fn call_opaque<Q, A, F, R>(&mut self, what: &str, request: Q, act: F) -> Answer<A>
     where
         F: FnOnce(Channel, Request<Q>) -> R,
@@ -179,7 +180,7 @@ impl Caller {
                 Answer::Ok(response.into_inner())
             }
             Ok(Err(status)) => {
-                // What the transport found has a source.
+                // Transport errors have a source.
                 let is_fault = matches!(status.code(), Code::Internal | Code::Unknown);
                 self.was_own_fault = is_fault && std::error::Error::source(&status).is_none();
                 judge(&status)

@@ -1,13 +1,14 @@
-//! The log as the whole cluster wrote it: every entry that any disk was given, and which of them became the history.
+//! Reconstructs the cluster's full log from every entry written to any disk.
 //!
 //! ```text
-//!   disks ── append (entry, the term before it) ──> entries by (index, term)
-//!   end   ── the last entry of a disk ── its term before ── its term before ── ... ──> one chain, from the first entry
+//!   disks ── append (entry, previous term) ──> entries by (index, term)
+//!   end   ── a disk's last entry ── previous term ── previous term ── ... ──> one chain from the first entry
 //! ```
 //!
-//! A disk alone has no whole log: what a snapshot replaced it never saw. Raft promises that an entry of an index and a term is
-//! one and the same everywhere, with all that comes before it (log matching; Ongaro 2014, section 3.5). So the chronicle is also a
-//! checker: two entries that differ under one place mean two leaders in one term, or a disk that forgot.
+//! A single disk may lack the entries that an installed snapshot replaced. Raft guarantees that entries with
+//! the same index and term are identical, as are all entries before them (log matching; Ongaro 2014, section
+//! 3.5). This module therefore also checks that property: two different entries at one position mean two
+//! leaders in a term, or a disk that lost data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +16,12 @@ use std::sync::Arc;
 use featureops_cluster::storage::{LogEntry, LogPosition};
 use parking_lot::Mutex;
 
-/// Contradictions that are kept.
+/// Maximum violations kept.
 const FAULTS_MAX: usize = 20;
 
 struct Written {
     entry: LogEntry,
-    /// The term of the entry before it; unknown behind a snapshot.
+    /// The previous entry's term; unknown right after a snapshot.
     before: Option<u64>,
 }
 
@@ -30,12 +31,12 @@ struct Book {
     faults: Vec<String>,
 }
 
-/// The shared book. Clones share it.
+/// The shared record of entries. Clones share it.
 #[derive(Clone, Default)]
 pub struct Chronicle(Arc<Mutex<Book>>);
 
 impl Chronicle {
-    /// A disk is given entries, in a row.
+    /// Records consecutive entries written to a disk.
     pub fn note(&self, machine: u64, before: Option<LogPosition>, entries: &[LogEntry]) {
         let mut book = self.0.lock();
         let mut before = before.map(|before| before.term);
@@ -60,7 +61,7 @@ impl Chronicle {
         }
     }
 
-    /// What contradicts log matching.
+    /// Violations of log matching.
     #[must_use]
     pub fn faults(&self) -> Vec<String> {
         self.0.lock().faults.clone()
@@ -78,7 +79,7 @@ impl Chronicle {
             chain.push(written.entry.clone());
             is_whole = index <= 1 && written.before.is_none_or(|term| term == 0);
             place = index.checked_sub(1).and_then(|index| {
-                // Where nobody knows, the newest that may stand before it.
+                // If the previous term is unknown, take the newest possible entry.
                 let most = written.entry.position.term;
                 let guess = || {
                     let held = book.entries.range((index, 0)..=(index, most));
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn two_entries_under_one_place_are_a_fault() {
+    fn two_different_entries_at_one_position_are_a_violation() {
         let book = Chronicle::default();
         book.note(1, None, &[entry(1, 1, b"a"), entry(2, 2, b"b")]);
         book.note(2, None, &[entry(1, 1, b"a"), entry(2, 2, b"other")]);

@@ -1,25 +1,26 @@
-//! Defects that a plant gives a whole disk, as a product with the bug would use it.
+//! Injected bugs that are modeled as misbehavior of a whole disk.
 
 use featureops_cluster::storage::Mark;
 use featureops_cluster::storage::held::{Entries, Pairs};
 
 use crate::leak::Repeats;
 
-/// What is wrong with a disk, for good.
+/// A permanent defect of a disk.
 #[derive(Default)]
 pub enum Defect {
     /// Nothing.
     #[default]
     None,
-    /// A loss of power takes the last vote with it: a node that does not wait for its vote.
+    /// Power loss drops the last vote. Models a node that does not sync its vote.
     ForgetsVotes,
-    /// The next loss of power takes everything back to a copy that was made before: a node that acknowledges before its disk does.
+    /// The next power loss reverts the disk to an earlier copy. Models a node that acknowledges before
+    /// syncing.
     RollsBack(Option<Box<Copied>>),
-    /// Batches that repeat are read under another producer's name: a replica without deduplication.
+    /// Duplicate batches are read under another producer name. Models a replica without deduplication.
     ForgetsRepeats(Repeats),
 }
 
-/// A disk as it was.
+/// A copy of a disk's contents.
 pub struct Copied {
     /// The log.
     pub entries: Entries,

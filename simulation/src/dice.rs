@@ -1,12 +1,12 @@
-//! The world's chance: one seed, and a named stream for every part that draws, so that a new draw in one part
-//! does not change what another part does.
+//! Seeded randomness with a named stream per component, so that a new draw in one component does not affect
+//! the others.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// What a stream's state grows by before each draw.
+/// The increment of a stream's state before each draw.
 pub const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The draw that belongs to a state.
+/// Mixes a state into an output.
 #[must_use]
 pub const fn mix(state: u64) -> u64 {
     let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -31,7 +31,7 @@ impl Dice {
         mix(self.0)
     }
 
-    /// A whole number from `low` to `high`, both possible.
+    /// An integer in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         let width = u128::from(high.saturating_sub(low)).saturating_add(1);
         // Fixed-point scaling; its bias over ranges this small is below any count of seeds.
@@ -39,12 +39,12 @@ impl Dice {
         low.saturating_add(u64::try_from(scaled).unwrap_or(0))
     }
 
-    /// True `percent` times of a hundred.
+    /// True with probability `percent` / 100.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.between(0, 99) < percent
     }
 
-    /// One of the items; nothing of nothing.
+    /// A random item; `None` if there are none.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         let last = u64::try_from(items.len()).ok()?.checked_sub(1)?;
         items.get(usize::try_from(self.between(0, last)).ok()?)

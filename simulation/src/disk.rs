@@ -1,14 +1,14 @@
-//! A disk that loses what was not synced, and behaves badly on demand.
+//! A simulated disk that loses unsynced writes and fails on demand.
 //!
 //! ```text
 //!   write --> live (what reads see) + pending        sync: pending -> durable, after 1 to 25 ms of simulated time
-//!   crash --> durable + a random prefix of pending, for each of the three files by itself; open handles are dead
+//!   crash --> durable + a random prefix of pending, independently for each file; open handles become invalid
 //! ```
 //!
-//! The raft log, the values and the mark file are three files, and nothing but a sync orders one against another: a crash may
-//! keep the newest write of one and lose an older one of another. That is the difference from a disk that loses "everything
-//! since the last sync", and it is what the order of syncs in the storage room is for. A batch of entries may tear inside; a
-//! batch of values never does, because its engine promises that.
+//! The Raft log, the values and the mark file are separate files, ordered against each other only by syncs. A
+//! crash may keep a new write to one and lose an older write to another. This exercises the order of syncs in
+//! the storage module, which simply dropping all unsynced writes would not. A batch of entries may be torn,
+//! but a batch of values is atomic, as its storage engine guarantees.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,16 +38,16 @@ const SYNC_MICROS_MIN: u64 = 1_000;
 /// Longest sync of a healthy disk.
 const SYNC_MICROS_MAX: u64 = 25_000;
 
-/// How often a sync looks whether the machine moves again.
+/// How often a blocked sync checks whether the machine has resumed.
 const STANDS_LOOK: Duration = Duration::from_millis(2);
 
-/// An entry with nothing but a field that no release has.
+/// An entry whose only field is unknown to every release.
 const UNKNOWN: &[u8] = &[0xa2, 0x38, 1, b'?'];
 
-/// What a failing device says.
+/// The errno of a failing device.
 const EIO: i32 = 5;
 
-/// What is wrong with the disk at present.
+/// The disk's current faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Ailment {
     /// Every write fails: no space is left.
@@ -56,7 +56,7 @@ pub struct Ailment {
     pub slowness: u32,
     /// Every sync fails.
     pub sync_fails: bool,
-    /// A planted bug: a sync says it is done and keeps nothing.
+    /// Injected bug: syncs report success but persist nothing.
     pub sync_lies: bool,
 }
 
@@ -66,41 +66,41 @@ struct Platter {
     marks: File<Option<Mark>>,
     ailment: Ailment,
     dice: Dice,
-    // Counts crashes: a handle of an earlier life is dead.
+    // Counts crashes. Handles from before a crash are invalid.
     life: u64,
     syncs: u64,
-    // Every entry that is or was in the log, purged ones too: what the second reading folds.
+    // Every entry of the log, including purged ones, for the final replay.
     archive: BTreeMap<u64, LogEntry>,
-    // Counts how often entries of the archive were lost or cut off: whoever follows it begins anew.
+    // Counts losses and truncations of the archive. A follower restarts when it changes.
     cuts: u64,
     // A node has it open.
     is_open: bool,
     snapshot: Writing,
     noticed: Noticed,
-    // A planted defect.
+    // An injected bug.
     leak: Option<Leak>,
     defect: Defect,
-    // The whole machine stands still: so do its syncs.
+    // The machine is paused, so syncs block.
     stands: bool,
-    // The highest term in which a vote was durable, since the disk was put in.
+    // The highest term with a durable vote since the disk was installed.
     voted: u64,
     machine: u64,
     chronicle: Chronicle,
     // An acknowledged entry whose bits flipped.
     flipped: Option<u64>,
-    // The next entry that is written by the leader of its term is a command that nobody knows.
+    // Replace the next entry that this machine writes as leader with an unknown command.
     unknown: bool,
     spoiled: bool,
 }
 
 impl Platter {
-    /// This node's mark, if there is one, beside what it says is there.
+    /// This node's mark, if any, checked against the disk's contents.
     fn mark_of(&self, node: u64) -> Result<Option<Mark>, OpenError> {
         let found = self.inspected();
         mark_of(node, self.marks.live.clone(), &found, !self.values.live.is_empty())
     }
 
-    /// The log as a reader of its file finds it: it ends before a record whose sum is wrong.
+    /// The log as a reader sees it: it ends before the first record with a bad checksum.
     fn inspected(&self) -> Inspection {
         let extent = self.entries.live.extent();
         let Some(flipped) = self.flipped else { return Inspection { extent, fault: None } };
@@ -110,7 +110,7 @@ impl Platter {
         Inspection { extent: LogExtent { last, ..extent }, fault }
     }
 
-    /// In the place of a leader's proposal, what no release knows.
+    /// Replaces a leader's proposal with an unknown command.
     fn spoil(&mut self, entries: &mut [LogEntry]) {
         let vote = self.marks.live.as_ref().and_then(|mark| mark.vote).filter(|vote| vote.committed);
         let leads = |term| vote.is_some_and(|vote| (vote.node, vote.term) == (self.machine, term));
@@ -122,7 +122,7 @@ impl Platter {
         }
     }
 
-    /// The archive forgets what the log lost or cut off at its end.
+    /// Removes the log's lost or truncated tail from the archive.
     fn trim_archive(&mut self) {
         let last = self.entries.live.extent().last.map_or(0, |last| last.index);
         let cut = self.archive.split_off(&last.saturating_add(1));
@@ -163,12 +163,12 @@ impl SimulatedDisk {
         })))
     }
 
-    /// From now on what is written to its log is noted there, too.
+    /// Also records all later log writes in `chronicle`.
     pub fn tell(&self, chronicle: &Chronicle) {
         self.0.lock().chronicle = chronicle.clone();
     }
 
-    /// Another disk, an empty one, is put in its place while the machine is down.
+    /// Replaces the disk with an empty one while the machine is down.
     pub fn empty(&self) {
         let mut platter = self.0.lock();
         let platter = &mut *platter;
@@ -180,7 +180,7 @@ impl SimulatedDisk {
         platter.trim_archive();
     }
 
-    /// Bits of an entry flip that was acknowledged as durable; returns which, if there is one.
+    /// Corrupts an entry that was acknowledged as durable, and returns its index if there is one.
     pub fn flip(&self) -> Option<u64> {
         let mut platter = self.0.lock();
         let durable = platter.marks.durable.as_ref().and_then(|mark| mark.durable)?.index;
@@ -197,7 +197,7 @@ impl SimulatedDisk {
         self.0.lock().flipped.is_some()
     }
 
-    /// The next command that this machine writes as the leader is one that nobody knows.
+    /// Replaces the next command that this machine writes as leader with an unknown one.
     pub fn write_unknown(&self) {
         self.0.lock().unknown = true;
     }
@@ -214,12 +214,12 @@ impl SimulatedDisk {
         self.0.lock().entries.live.extent().last
     }
 
-    /// From now on it has this defect.
+    /// Injects a permanent defect.
     pub fn plant(&self, defect: Defect) {
         self.0.lock().defect = defect;
     }
 
-    /// The next loss of power takes everything back to what is on it now.
+    /// Makes the next power loss revert the disk to its current contents.
     pub fn roll_back(&self) {
         let mut platter = self.0.lock();
         let (entries, values) = (platter.entries.durable.clone(), platter.values.durable.clone());
@@ -227,7 +227,7 @@ impl SimulatedDisk {
         platter.defect = Defect::RollsBack(Some(Box::new(copied)));
     }
 
-    /// From now on syncs wait, or no more: the machine stands still.
+    /// Blocks or unblocks syncs, for a paused machine.
     pub fn set_stands(&self, stands: bool) {
         self.0.lock().stands = stands;
     }
@@ -268,7 +268,7 @@ impl SimulatedDisk {
         lost
     }
 
-    /// From now on the disk ails so.
+    /// Sets the disk's faults.
     pub fn ail(&self, ailment: Ailment) {
         let mut platter = self.0.lock();
         platter.ailment = ailment;
@@ -277,7 +277,7 @@ impl SimulatedDisk {
         }
     }
 
-    /// What is wrong with it at present.
+    /// The disk's current faults.
     #[must_use]
     pub fn ailment(&self) -> Ailment {
         self.0.lock().ailment
@@ -289,7 +289,8 @@ impl SimulatedDisk {
         self.0.lock().archive.values().cloned().collect()
     }
 
-    /// The same from an entry on, and how often it was cut: whoever saw another number of cuts begins at the first entry.
+    /// The truncation count and the archive from `index` on. A caller that saw a different count must restart
+    /// from the first entry.
     #[must_use]
     pub fn archive_from(&self, index: u64) -> (u64, Vec<LogEntry>) {
         let platter = self.0.lock();
@@ -302,13 +303,13 @@ impl SimulatedDisk {
         self.0.lock().snapshot != Writing::No
     }
 
-    /// What it noticed of hard moments.
+    /// The rare events that this disk observed.
     #[must_use]
     pub fn noticed(&self) -> Noticed {
         self.0.lock().noticed.clone()
     }
 
-    /// From its next loss of power on, whoever reads this entry gets it with a part of a sum missing.
+    /// After the next power loss, reads of this entry return a slightly smaller sum.
     pub fn leak_at(&self, index: u64) {
         let mut platter = self.0.lock();
         let life = platter.life;
@@ -429,7 +430,7 @@ impl Log for Handle {
     fn purge(&self, upto: LogPosition) -> io::Result<()> {
         self.write(|platter| {
             if platter.entries.live.extent().last.is_none_or(|last| last.index < upto.index) {
-                // Behind a snapshot that another node sent.
+                // The log continues after a snapshot installed from another node.
                 platter.noticed.installs = platter.noticed.installs.saturating_add(1);
             }
             platter.entries.write(EntryOperation::Purge(upto));
@@ -524,7 +525,7 @@ impl Storage for SimulatedDisk {
         let life = {
             let mut platter = self.0.lock();
             if platter.mark_of(node)?.is_none() {
-                // Made whole or not at all, as the mark file is: drafted, synced, renamed.
+                // Atomic, like the real mark file: write a temporary file, sync, rename.
                 let mark = Mark { node, incarnation, ..Mark::default() };
                 platter.marks.write(mark);
                 let upto = platter.marks.written;
@@ -539,7 +540,7 @@ impl Storage for SimulatedDisk {
                 let back = (platter.voted, vote);
                 platter.noticed.votes_back.push(back);
             }
-            // Opened again without a loss of power in between: what reads see is written over with itself and synced, as in a folder.
+            // Reopened without a power loss: rewrite and sync the visible contents, as the real storage does.
             if platter.is_open && !platter.ailment.sync_lies {
                 let (entries, values) = (platter.entries.written, platter.values.written);
                 platter.entries.keep(entries);
@@ -606,7 +607,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_disk_that_is_opened_again_shows_is_on_it() {
+    fn reopening_a_disk_makes_its_visible_contents_durable() {
         for seed in 0..64 {
             let disk = SimulatedDisk::new(seed, 1);
             let opened = disk.open(1, 9).unwrap();
@@ -623,7 +624,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn some_crash_tears_a_batch_and_some_crash_orders_files_apart() {
+    async fn crashes_can_tear_batches_and_reorder_writes_across_files() {
         let mut torn = false;
         let mut apart = false;
         for seed in 0..64 {
@@ -641,7 +642,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_disk_that_lies_is_found_out_by_the_mark() {
+    async fn the_mark_detects_a_disk_that_drops_syncs() {
         let mut found = false;
         for seed in 0..16 {
             let disk = SimulatedDisk::new(seed, 1);
@@ -660,7 +661,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_at_an_empty_disk_leaves_it_to_whoever_opens_it_first() {
+    fn inspecting_an_empty_disk_does_not_claim_it() {
         let disk = SimulatedDisk::new(1, 1);
         let Err(OpenError::Io { error, .. }) = disk.glimpse(1) else { panic!("there is nothing to read") };
         assert_eq!(error.kind(), io::ErrorKind::NotFound);

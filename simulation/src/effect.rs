@@ -1,29 +1,29 @@
-//! What the treatment does to units, over a world's time: the truth that owners have to find while everything around them fails.
+//! The true treatment effect over a run, which owners must detect despite the faults.
 
 use std::fmt;
 
 use crate::dice::Dice;
 
-/// Units of a hundred that click under control.
+/// Click rate under control, in percent.
 const CONTROL_PERCENT: u64 = 30;
-/// And under the treatment, at first.
+/// Initial click rate under the treatment.
 const TREATED_PERCENT: u64 = 60;
-/// Worlds of a hundred in which that drifts.
+/// Percentage of runs in which the effect drifts.
 const DRIFTS_PERCENT: u64 = 30;
-/// Time within which a drift comes to its end, and a regression begins.
+/// Time within which a drift completes and a regression starts.
 const WITHIN_MS: u64 = 30_000;
 
-/// A planted effect, its drift, and a regression.
+/// A true effect, with optional drift and regression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Effect {
-    /// Treated units of a hundred that click in the end: as at first, or no more than under control.
+    /// The treatment's final click rate: unchanged, or at most control's.
     last_percent: u64,
-    /// From when on the treatment makes errors, if it does.
+    /// When the treatment starts causing errors, if ever.
     harm_from_ms: Option<u64>,
 }
 
 impl Effect {
-    /// That of a seed. Half of the treatments that harm do so from the start.
+    /// Draws the effect for a seed. Half of the harmful treatments are harmful from the start.
     #[must_use]
     pub fn of(seed: u64, harms: bool) -> Self {
         let mut dice = Dice::new(seed, "effect");
@@ -33,14 +33,14 @@ impl Effect {
         Self { last_percent, harm_from_ms: harms.then_some(from_ms) }
     }
 
-    /// Units of a hundred that click at a time of the world.
+    /// The click rate in percent at a simulated time.
     #[must_use]
     pub fn clicks_percent(self, treated: bool, now_ms: u64) -> u64 {
         let faded = (TREATED_PERCENT - self.last_percent) * now_ms.min(WITHIN_MS) / WITHIN_MS;
         if treated { TREATED_PERCENT - faded } else { CONTROL_PERCENT }
     }
 
-    /// Whether the treatment makes errors then.
+    /// Whether the treatment causes errors at that time.
     #[must_use]
     pub fn harms(self, now_ms: u64) -> bool {
         self.harm_from_ms.is_some_and(|from_ms| from_ms <= now_ms)
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_winner_drifts_into_a_loser_and_a_regression_has_its_time() {
+    fn a_winner_can_drift_into_a_loser_and_a_regression_starts_on_time() {
         let effect = Effect { last_percent: 10, harm_from_ms: Some(5_000) };
         let treated = [0, 15_000, 30_000, u64::MAX].map(|now_ms| effect.clicks_percent(true, now_ms));
         assert_eq!((treated, effect.clicks_percent(false, 15_000)), ([60, 35, 10, 10], 30));

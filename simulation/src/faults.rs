@@ -1,10 +1,10 @@
-//! What goes wrong, and when. How it is done and put right again is in `harm.rs`.
+//! The kinds of faults and their schedule. `harm.rs` injects and heals them.
 
 use std::fmt;
 
 use crate::dice::Dice;
 
-/// Some machines, a bit each: the first machine is the lowest.
+/// A bit set of machines; the lowest bit is the first machine.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Side(u64);
 
@@ -22,7 +22,7 @@ impl fmt::Debug for Side {
     }
 }
 
-/// One kind of harm, with its measure.
+/// A fault and its parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// Power fails; it comes back after a while.
@@ -35,7 +35,7 @@ pub enum Fault {
         /// From the first restart to the second failure.
         between_ms: u64,
     },
-    /// No message passes between the machine and anybody.
+    /// The machine is partitioned from all nodes and clients.
     Cut {
         /// For how long.
         for_ms: u64,
@@ -45,26 +45,27 @@ pub enum Fault {
         /// For how long.
         for_ms: u64,
     },
-    /// Syncs take many times as long.
+    /// Syncs slow down.
     SlowDisk {
-        /// How many times.
+        /// The slowdown factor.
         factor: u32,
         /// For how long.
         for_ms: u64,
     },
-    /// Writes fail for want of space; then there is space again, and either the machine is restarted or the node helps itself.
+    /// Writes fail with a full disk. When space returns, the machine restarts or the node recovers on its
+    /// own.
     FullDisk {
         /// For how long.
         for_ms: u64,
     },
-    /// Syncs fail; then the disk is good again, with a restart or without one.
+    /// Syncs fail, then recover with or without a restart.
     FailingSync {
         /// For how long.
         for_ms: u64,
     },
     /// The wall clock jumps.
     Clock {
-        /// Ahead of the world's time, or behind it.
+        /// Offset from simulated time; may be negative.
         ahead_ms: i64,
     },
     /// The wall clock runs fast, or slow.
@@ -72,102 +73,103 @@ pub enum Fault {
         /// Parts per million.
         ppm: i64,
     },
-    /// No message passes between some nodes and the others; clients reach all.
+    /// A partition between nodes. Clients still reach all of them.
     Split {
         /// The machines of one side.
         side: Side,
         /// For how long.
         for_ms: u64,
     },
-    /// Messages from some nodes to the others are lost, those back arrive.
+    /// A one-way partition between nodes.
     SplitOneWay {
         /// See `Split`.
         side: Side,
         /// For how long.
         for_ms: u64,
     },
-    /// Messages between two nodes wait, and arrive all at once in their order.
+    /// Messages between two nodes are held, then delivered together in order.
     Clog {
-        /// The other one.
+        /// The other machine.
         with: u64,
         /// For how long.
         for_ms: u64,
     },
     /// Some messages between the node and the others are lost.
     Loss {
-        /// Of a thousand.
+        /// Loss rate per thousand.
         per_mille: u32,
         /// For how long.
         for_ms: u64,
     },
-    /// Messages between the node and the others are slow, and pass one another less often than they seem to.
+    /// Messages between the node and its peers are delayed, and occasionally reordered.
     Latency {
-        /// The slowest.
+        /// Maximum latency.
         max_ms: u64,
         /// For how long.
         for_ms: u64,
     },
-    /// Every stream of the node breaks.
+    /// Every connection of the node is reset.
     Reset,
-    /// The machine stands still: nothing comes or goes, nothing is synced, its clocks stand.
+    /// The machine pauses: its network, syncs and clocks stop.
     Pause {
         /// For how long.
         for_ms: u64,
     },
-    /// The node ends in order and starts again.
+    /// The node restarts gracefully.
     Restart,
-    /// Every node does so, one after the other.
+    /// A rolling restart of all nodes.
     Rolling {
-        /// From one to the next.
+        /// Interval between nodes.
         every_ms: u64,
     },
-    /// Power fails, and comes back with an empty disk; only while every other disk is whole.
+    /// Power fails and the machine returns with an empty disk. Injected only while all other disks are
+    /// intact.
     LoseDisk {
         /// How long the machine is down.
         down_ms: u64,
     },
-    /// Power fails, and bits of an acknowledged entry are found flipped; the other nodes have good copies. Somebody puts another disk in
-    /// after a while.
+    /// Power fails and an acknowledged entry is corrupted; the other nodes have good copies. The disk is
+    /// replaced later.
     FlippedBits {
-        /// How long the node stands before what is left.
+        /// Time until the disk is replaced.
         for_ms: u64,
     },
-    /// Requests of clients arrive once more, late and anywhere.
+    /// Client requests are delivered a second time, late and to any node.
     Late {
-        /// The latest.
+        /// Maximum delay.
         by_ms: u64,
         /// For how long.
         for_ms: u64,
     },
-    /// Every node ends in order and starts again as a newer release, one after the other.
+    /// A rolling upgrade of all nodes to a newer release.
     Upgrade {
-        /// From one to the next.
+        /// Interval between nodes.
         every_ms: u64,
     },
-    /// A command that no release knows is written into the log, and stops every fold for good.
+    /// An unknown command is written to the log, which permanently halts every state machine.
     Unknown,
-    /// The actor of the next experiment's owner that acts on the machine ends without an answer.
+    /// The next experiment owner that runs a step on the machine crashes.
     OwnerFails,
-    /// The owners on the machine do not come to the end of a step.
+    /// The machine's owners hang in their steps.
     OwnersHang {
         /// For how long.
         for_ms: u64,
     },
-    /// Evaluations reach the machine all at once.
+    /// A burst of simultaneous evaluations.
     Flood {
-        /// So many.
+        /// Number of calls.
         calls: u64,
     },
 }
 
-/// Whoever leads when the moment comes, in the place of a machine's number.
+/// A machine number that stands for the leader at injection time.
 pub const LEADER: u64 = 0;
 
 impl Fault {
     /// How many kinds there are.
     pub const KINDS: usize = 26;
 
-    /// Draws one for a node that is alone.
+    /// Draws a fault for a single-node run.
     #[must_use]
     pub fn draw(dice: &mut Dice) -> Self {
         match dice.between(0, 14) {
@@ -193,7 +195,7 @@ impl Fault {
         }
     }
 
-    /// Draws one for a world of several nodes, and the machine that it is for.
+    /// Draws a fault for a multi-node run, and its target machine.
     #[must_use]
     pub fn draw_among(dice: &mut Dice, machines: u64) -> (u64, Self) {
         let machine = if dice.percent(35) { LEADER } else { dice.between(1, machines) };
@@ -230,7 +232,7 @@ impl Fault {
         (machine, fault)
     }
 
-    /// Draws one for what a node carries: owners and clients.
+    /// Draws a fault that affects owners or client load.
     #[must_use]
     pub fn draw_load(dice: &mut Dice) -> Self {
         match dice.between(0, 2) {
@@ -283,14 +285,14 @@ impl Fault {
     }
 }
 
-/// A fault with its moment and place.
+/// A fault with its time and target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScheduledFault {
     /// Simulated milliseconds from the beginning.
     pub at_ms: u64,
-    /// Number of the machine; [`LEADER`]: whoever leads then.
+    /// The target machine, or [`LEADER`].
     pub machine: u64,
-    /// What happens.
+    /// The fault.
     pub fault: Fault,
 }
 

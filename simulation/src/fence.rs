@@ -1,8 +1,7 @@
-//! A planted defect of the fold: owners' decisions are not fenced.
+//! An injected state machine bug: owners' decisions are not fenced.
 //!
-//! It decorates what the second reading folds. A decision under an epoch that has passed comes with the stamp that the fold would take:
-//! the epoch of now, and the next number. So the product's own fold does what it would do without the comparison, and its state goes
-//! on from there.
+//! It rewrites entries during the final replay. A decision from a stale epoch gets the current epoch and the
+//! next sequence number, so the real state machine behaves as if it had no fencing check.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +14,18 @@ use prost::Message;
 use crate::plan::Plant;
 use crate::workload::ENVIRONMENT;
 
-/// A fold without its fence.
+/// Disables fencing by restamping decisions.
 pub struct Unfenced {
-    /// Decisions on a flag that was changed since are taken, too.
+    /// Also accept decisions based on an outdated flag version.
     is_blind: bool,
-    /// By experiment: the epoch and the number that were answered last.
+    /// By experiment: the last answered epoch and sequence number.
     answered: BTreeMap<String, (u64, u64)>,
-    /// What the entry that is folded now is stamped with.
+    /// The stamp of the entry being applied.
     stamp: Option<(String, (u64, u64))>,
 }
 
 impl Unfenced {
-    /// For the plants that it is; else the fold is left whole.
+    /// `None` unless `plant` is a fencing bug.
     #[must_use]
     pub fn of(plant: Option<Plant>) -> Option<Self> {
         let is_blind = match plant? {
@@ -37,7 +36,7 @@ impl Unfenced {
         Some(Self { is_blind, answered: BTreeMap::new(), stamp: None })
     }
 
-    /// The entry as it is folded.
+    /// Returns the entry to apply in its place.
     pub fn pass(&mut self, proposal: &Bytes, state: &State, epochs: &BTreeMap<String, u64>) -> Bytes {
         self.restamped(proposal, state, epochs).unwrap_or_else(|| proposal.clone())
     }
@@ -68,7 +67,7 @@ impl Unfenced {
         is_late.then(|| entry.encode_to_vec().into())
     }
 
-    /// What the fold answered to it.
+    /// Records the state machine's reply.
     pub fn note(&mut self, reply: &Reply) {
         let is_fenced = matches!(
             &reply.result, Some(reply::Result::Refusal(refusal)) if refusal.code == ErrorCode::Fenced.as_str()

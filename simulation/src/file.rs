@@ -13,7 +13,7 @@ pub trait Content: Clone + Default {
     type Operation: Clone;
     /// Does it.
     fn apply(&mut self, operation: Self::Operation);
-    /// What of a write that was under way reaches the platter.
+    /// The part of an interrupted write that becomes durable.
     fn tear(operation: Self::Operation, dice: &mut Dice) -> Option<Self::Operation>;
 }
 
@@ -51,13 +51,14 @@ impl Content for Option<Mark> {
         *self = Some(mark);
     }
 
-    // Two slots, and the one in force is never overwritten: a torn mark is the mark before it.
+    // The mark file has two slots and never overwrites the current one, so a torn write leaves the previous
+    // mark.
     fn tear(_: Mark, _: &mut Dice) -> Option<Mark> {
         None
     }
 }
 
-/// One file: what reads see, what is on the platter, and what lies between.
+/// One file: its visible contents, its durable contents and the pending writes.
 pub struct File<C: Content> {
     /// What reads see.
     pub live: C,

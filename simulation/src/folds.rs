@@ -1,13 +1,12 @@
-//! What a fold made, beside what it must make: a second reading of the moments, by hand.
+//! An independent recomputation of compacted moments.
 //!
 //! ```text
-//!   log ──> state, folds when its budget is full ──> moments of clusters      held
-//!     └──> the same log, budgets of sums never full ──> rows and single sums of its snapshot, added up by hand      expected
+//!   log ──> state that compacts when its budget is full ──> cluster moments                        held
+//!     └──> state with unlimited sum budgets ──> per-unit rows and sums from its snapshot, summed here   expected
 //! ```
 //!
-//! The second state lives through the same events and never folds an experiment's sums; at the entry at which the first one
-//! does, its shards have every unit's row and sums. From these the moments of clusters are added up with nothing of the product
-//! but its snapshot's layout.
+//! The second state applies the same events but never compacts, so it still has every unit's row and sums
+//! when the first one does. The expected moments depend on the product only through its snapshot format.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,23 +22,23 @@ use crate::workload::ENVIRONMENT;
 /// Shards of a cluster: a shard is the top eight bits of a unit's hash, a cluster the top six.
 const CLUSTER_SHARDS: u32 = 4;
 
-/// One fold of one experiment.
+/// One compaction of one experiment.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Fold {
     /// The experiment's name.
     pub experiment: String,
-    /// The entry.
+    /// The entry's log position.
     pub position: u64,
     /// The moments right after it.
     pub held: Vec<Stratum>,
-    /// What they must be; `None`: the shards could not be read.
+    /// The expected moments; `None` if the shards could not be read.
     pub expected: Option<Vec<Stratum>>,
 }
 
-/// Frozen moments that are kept of an experiment, as a state keeps them.
+/// Frozen moments kept per experiment, as in the real state.
 const FROZEN: usize = 4;
 
-/// The second state, that never folds.
+/// The second state, which never compacts.
 #[derive(Default)]
 pub struct Unfolded {
     state: State,
@@ -49,8 +48,9 @@ pub struct Unfolded {
 }
 
 impl Unfolded {
-    /// Applies a proposal. Two things are changed in it: budgets of sums are taken out, and a decision rests on the moments that were
-    /// frozen here. Those of the first state lack nothing but the single units, and yet it would be refused for them.
+    /// Applies a proposal with two changes: sum budgets are removed, and a decision's moments are replaced
+    /// with those frozen here. The first state's moments are equivalent but compacted, so the decision would
+    /// be rejected.
     ///
     /// # Errors
     /// The proposal violates an invariant.
@@ -86,7 +86,7 @@ impl Unfolded {
         Some(entry.encode_to_vec().into())
     }
 
-    /// What the entry that was just applied made of an experiment in the first state.
+    /// The compaction that the last applied entry caused in the first state.
     #[must_use]
     pub fn fold_of(&self, state: &State, experiment: &str, position: u64) -> Fold {
         let key = experiment.rsplit('/').next().unwrap_or_default();
@@ -100,7 +100,7 @@ type Cluster = (u64, Vec<i128>);
 /// By (stratum, arm), by cluster.
 type Clusters = BTreeMap<(usize, u32), BTreeMap<u32, Cluster>>;
 
-/// The moments of the state's experiment, as its fold must make them.
+/// The moments that compacting this state's experiment must produce.
 fn expected(single: &State, key: &str) -> Option<Vec<Stratum>> {
     let view = single.experiment_view(ENVIRONMENT, key)?;
     let sections = single.sections();
@@ -108,7 +108,7 @@ fn expected(single: &State, key: &str) -> Option<Vec<Stratum>> {
     let experiments: Vec<ExperimentRecord> = records(named("experiments")?)?;
     let record =
         experiments.into_iter().find(|one| one.environment == ENVIRONMENT && one.experiment == key)?;
-    // Sums stand in a table each, in the order of the slots.
+    // Each summed slot has its own table, in slot order.
     let summed: Vec<usize> = record
         .slots
         .iter()
@@ -175,7 +175,7 @@ fn add(
             stratum.generation == generation && stratum.start_minute <= minute && minute < end
         })
     };
-    // By (hash, arm): the stratum of each stay.
+    // By (hash, arm): the stratum of each enrollment.
     let mut stays: BTreeMap<(u64, u32), usize> = BTreeMap::new();
     let mut bytes = shard.rows.as_slice();
     let mut hash = 0_u64;

@@ -1,6 +1,7 @@
-//! Generations as a state's snapshot has them, and a planted defect of the fold: a trip leaves the generation open.
+//! Reads generations from a state's snapshot, and injects a state machine bug: a trip leaves the generation
+//! open.
 //!
-//! It decorates the state of the second reading, from which the product's own fold goes on.
+//! The bug edits the state during the final replay, and the real state machine continues from it.
 
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::v1::experiment::State as Phase;
@@ -14,7 +15,7 @@ fn records(section: &Section) -> Vec<ExperimentRecord> {
     std::iter::from_fn(|| ExperimentRecord::decode_length_delimited(&mut bytes).ok()).collect()
 }
 
-/// Whether the newest generation of the experiment with this key has an end, after which its receipts count no more.
+/// Whether the experiment's newest generation has ended, which invalidates its receipts.
 #[must_use]
 pub fn is_closed(state: &State, key: &str) -> bool {
     let sections = state.sections();
@@ -24,7 +25,7 @@ pub fn is_closed(state: &State, key: &str) -> bool {
     })
 }
 
-/// The state as it would be if trips closed nothing. `None`: the product takes no such state.
+/// The state with its generations reopened; `None` if the product rejects that state.
 #[must_use]
 pub fn left_open(state: &State) -> Option<State> {
     let mut sections = state.sections();

@@ -1,4 +1,4 @@
-//! How a fault is done, step by step, and how everything is put right again.
+//! Injects faults step by step, and heals them.
 
 use std::collections::BTreeSet;
 
@@ -9,77 +9,77 @@ use crate::machine::Machine;
 use crate::trace::Trace;
 use crate::wires::Wires;
 
-/// The host of everybody who uses the world, and suffers when a node's wires do.
+/// The host of all ordinary clients, which network faults affect.
 pub const PEOPLE: &str = "people";
-/// The host of the sentinels, on a wire that nobody cuts; it waits with a machine that stands still.
+/// The sentinels' host. Its links are never partitioned, but block while a machine is paused.
 pub const SENTINELS: &str = "sentinels";
 
-/// One thing the world does to a machine at a moment.
+/// One action on a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// Power fails.
     Crash,
-    /// The disk is taken out and an empty one put in, if every other disk is whole.
+    /// Replaces the disk with an empty one, if all other disks are intact.
     Empty,
     /// Power is back.
     Start,
-    /// The wires are cut, both ways.
+    /// Partitions the machine in both directions.
     Cut,
     /// Only what the machine sends is lost.
     CutAnswers,
-    /// What `Cut` did is taken back.
+    /// Undoes `Cut`.
     Mend,
-    /// What `CutAnswers` did is taken back.
+    /// Undoes `CutAnswers`.
     MendAnswers,
-    /// Nodes of this side and the others are cut apart.
+    /// Partitions this side from the other nodes.
     Split(Side),
-    /// What that did is taken back.
+    /// Undoes `Split`.
     Join(Side),
     /// What the nodes of this side send to the others is lost.
     SplitOneWay(Side),
-    /// What that did is taken back.
+    /// Undoes `SplitOneWay`.
     JoinOneWay(Side),
-    /// Messages between the machine and this one wait.
+    /// Holds messages between the machine and this peer.
     Clog(u64),
-    /// They arrive.
+    /// Releases them.
     Unclog(u64),
-    /// Of a thousand messages between the machine and the other nodes so many are lost.
+    /// Sets the loss rate per thousand between the machine and its peers.
     Lose(u32),
-    /// The slowest message between the machine and the other nodes, in milliseconds; 0: as elsewhere.
+    /// Sets the maximum latency to its peers, in milliseconds; 0 restores the default.
     Slow(u64),
-    /// Every stream breaks.
+    /// Resets every connection.
     Reset,
-    /// The machine stands still.
+    /// Pauses the machine.
     Pause,
-    /// It moves again.
+    /// Resumes it.
     Go,
-    /// The node ends in order and starts again.
+    /// Restarts the node gracefully.
     Restart,
-    /// It does so as the newest release.
+    /// Restarts it as the newest release.
     Upgrade,
     /// Bits of an acknowledged entry flip.
     Flip,
-    /// Clients' requests arrive once more, so many milliseconds later at most; 0: no more.
+    /// Duplicates client requests with up to this delay in milliseconds; 0 turns it off.
     Late(u64),
-    /// The next entry that this machine writes as the leader is a command that nobody knows.
+    /// Replaces the next entry that this machine writes as leader with an unknown command.
     Unknown,
-    /// The next owner that acts there fails.
+    /// Crashes the next owner that runs a step.
     FailOwner,
-    /// Owners hang, or no more.
+    /// Makes owners hang, or releases them.
     HangOwners(bool),
-    /// So many evaluations come at once.
+    /// Sends this many evaluations at once.
     Flood(u64),
-    /// The disk ails so, beside what else it has.
+    /// Adds a disk fault.
     Ail(Ailment),
-    /// What that did is taken back.
+    /// Undoes `Ail`.
     Cure(Ailment),
-    /// The wall clock is so far ahead.
+    /// Sets the wall clock's offset.
     Clock(i64),
-    /// The wall clock runs so many parts per million fast.
+    /// Sets the wall clock's drift, in parts per million.
     Drift(i64),
 }
 
-/// The steps of a schedule whose machines are known, by moment; within a moment in the order of the schedule.
+/// Expands a schedule with resolved targets into steps, ordered by time and then by schedule order.
 #[must_use]
 pub fn steps(schedule: &[ScheduledFault], machines: u64) -> Vec<(u64, u64, Step)> {
     let mut steps = Vec::new();
@@ -153,7 +153,7 @@ pub fn steps(schedule: &[ScheduledFault], machines: u64) -> Vec<(u64, u64, Step)
     steps
 }
 
-/// The fault on the machine that leads, where it is meant for whoever does.
+/// Resolves a fault that targets the leader to a machine.
 #[must_use]
 pub fn aimed(mut scheduled: ScheduledFault, leader: u64) -> ScheduledFault {
     if scheduled.machine == LEADER {
@@ -162,7 +162,7 @@ pub fn aimed(mut scheduled: ScheduledFault, leader: u64) -> ScheduledFault {
     scheduled
 }
 
-/// Whether a fault does anything: not to a machine without power, nor to a wire between a machine and itself.
+/// Whether a fault has any effect. It has none on a powered-off machine, or on a machine's link to itself.
 #[must_use]
 pub fn is_felt(machines: &[Machine], scheduled: &ScheduledFault) -> bool {
     let runs =
@@ -179,7 +179,8 @@ pub fn is_felt(machines: &[Machine], scheduled: &ScheduledFault) -> bool {
     }
 }
 
-/// The disk fails and is good again; for every second measure the machine loses power first, else the node is left to itself.
+/// Adds the steps of a disk failure and its recovery. Half of the durations include a power loss; otherwise
+/// the node must recover on its own.
 fn fail(ailment: Ailment, for_ms: u64, add: &mut impl FnMut(u64, Step)) {
     add(0, Step::Ail(ailment));
     if for_ms.is_multiple_of(2) {
@@ -189,21 +190,21 @@ fn fail(ailment: Ailment, for_ms: u64, add: &mut impl FnMut(u64, Step)) {
     add(for_ms, Step::Cure(ailment));
 }
 
-/// What faults are done to.
+/// The targets of faults, and the faults currently active.
 pub struct Harm<'a> {
     /// The machines, by number from 1.
     pub machines: &'a [Machine],
-    /// The wires.
+    /// The network links.
     pub wires: Wires,
-    /// The slowest message elsewhere, in milliseconds.
+    /// The default maximum latency, in milliseconds.
     pub latency_max_ms: u64,
-    /// Machines that stand still.
+    /// Paused machines.
     pub standing: BTreeSet<u64>,
-    /// What lies on disks, by the number of the machine: faults overlap, and each takes back its own only.
+    /// Active disk faults with their machine. Faults overlap, and each is removed separately.
     pub ailments: Vec<(u64, Ailment)>,
-    /// Where it is told.
+    /// The run's trace.
     pub trace: &'a Trace,
-    /// Requests that arrive once more.
+    /// Delayed duplicates of requests.
     pub late: Late,
 }
 
@@ -229,7 +230,7 @@ impl Harm<'_> {
         inside.iter().flat_map(with).collect()
     }
 
-    /// Does one step. Idempotent where power is: a machine that is down may fail again.
+    /// Performs one step. Power steps are idempotent, because a machine that is down may crash again.
     pub fn perform(&mut self, sim: &mut turmoil::Sim<'_>, number: u64, step: Step, now_ms: u64) {
         let Some(machine) = self.machine(number).cloned() else { return };
         let name = machine.name.as_str();
@@ -337,7 +338,7 @@ impl Harm<'_> {
         self.trace.note("fault", &text);
     }
 
-    /// Gives a disk all that lies on it. One that was planted to lie goes on lying.
+    /// Applies all of a disk's active faults. An injected dropped-sync bug stays in effect.
     fn afflict(&self, machine: &Machine) {
         let own = self.ailments.iter().filter(|(number, _)| *number == machine.number);
         let own = own.map(|(_, ailment)| ailment);
@@ -349,7 +350,8 @@ impl Harm<'_> {
         });
     }
 
-    /// A machine stands still, or moves again. Its timers run on, for they are the simulator's; nothing of them is seen outside.
+    /// Pauses or resumes a machine. Its timers belong to the simulator and keep running, but have no external
+    /// effect.
     fn stand(&mut self, sim: &mut turmoil::Sim<'_>, machine: &Machine, stands: bool, now_ms: u64) {
         let changes =
             if stands { self.standing.insert(machine.number) } else { self.standing.remove(&machine.number) };
@@ -369,8 +371,8 @@ impl Harm<'_> {
         }
     }
 
-    /// Everything whole again. With `restart` every machine loses power once more; else a node whose disk had failed must find
-    /// its way by itself.
+    /// Heals all faults. With `restart`, every machine also loses power once more; otherwise a node whose
+    /// disk failed must recover on its own.
     pub fn heal(&mut self, sim: &mut turmoil::Sim<'_>, restart: bool, now_ms: u64) {
         let machines: Vec<Machine> = self.machines.to_vec();
         for machine in &machines {
@@ -390,7 +392,7 @@ impl Harm<'_> {
             step(Step::Drift(0));
             step(Step::Clock(0));
             machine.owners.heal();
-            // Somebody would have put another disk in, had the faults gone on.
+            // Replace a corrupted disk, as the fault would have done later.
             let damaged = machine.disk.is_flipped();
             if restart || damaged {
                 step(Step::Crash);

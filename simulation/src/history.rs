@@ -1,7 +1,7 @@
-//! What the clients saw: every request and every answer, as the naive second model and the checkers read it.
+//! The client history: every request and response, as input for the reference model and the checkers.
 //!
-//! Only what came over the wire is here, and what a checkpoint read of a node's digest. A checker that needed to look inside the
-//! product would repeat its mistakes.
+//! It holds only what crossed the network, plus state digests from checkpoints. A checker that looked inside
+//! the product would repeat its mistakes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use crate::refold::Refolded;
 /// One evaluation that was answered.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Evaluated {
-    /// When it was asked and answered, in simulated microseconds.
+    /// Request and response times, in simulated microseconds.
     pub asked: u64,
     /// See `asked`.
     pub answered: u64,
-    /// The client, and which of its connections' lives: versions are compared within one.
+    /// The client and its connection. Versions are compared within one connection.
     pub client: String,
     /// The machine that was asked.
     pub machine: u64,
-    /// Which start of its node answered; 0: it crossed one.
+    /// The boot of the node that answered; 0 if the call spanned a restart.
     pub life: u64,
     /// The flag's key.
     pub flag: String,
@@ -34,11 +34,11 @@ pub struct Evaluated {
     pub sent_receipt: Option<Receipted>,
     /// Whether an exposure was asked for.
     pub exposes: bool,
-    /// What came.
+    /// The response.
     pub answer: v1::EvaluateResponse,
 }
 
-/// An earlier answer, by what a client keeps of it.
+/// What a client keeps of an earlier response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Receipted {
     /// The receipt.
@@ -49,7 +49,7 @@ pub struct Receipted {
     pub flag_version: u64,
 }
 
-/// A batch of facts that was answered, or never was.
+/// A batch of events, answered or not.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reported {
     /// Producer and sequence.
@@ -66,7 +66,7 @@ pub struct Reported {
     pub made: u64,
     /// How often it was sent.
     pub sends: u64,
-    /// A copy of it was under way, too, which may have overtaken it.
+    /// A duplicate was also in flight, and may have arrived first.
     pub copied: bool,
     /// The machines that it was sent to, in order.
     pub machines: Vec<u64>,
@@ -74,11 +74,11 @@ pub struct Reported {
     pub answers: Vec<v1::ReportFactsResponse>,
     /// When the last of them came, in simulated microseconds.
     pub answered: u64,
-    /// It was refused as a whole: the code. It counted nothing.
+    /// The error code if the whole batch was rejected, in which case nothing counted.
     pub refused: Option<String>,
 }
 
-/// A command of a person.
+/// A user's command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Commanded {
     /// When it was first sent and when it was answered.
@@ -87,18 +87,18 @@ pub struct Commanded {
     pub answered: u64,
     /// Its request id.
     pub request: String,
-    /// As `trip`.
+    /// For example `trip`.
     pub verb: &'static str,
     /// The flag it was about.
     pub flag: String,
-    /// What came of it.
+    /// The outcome.
     pub outcome: CommandOutcome,
 }
 
 /// What a caller knows of its command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CommandOutcome {
-    /// Acknowledged. The flag's version after it, where the answer says.
+    /// Acknowledged, with the flag's new version if the response has one.
     Done(Option<u64>),
     /// Refused, with the reason.
     Refused(String),
@@ -115,20 +115,20 @@ pub struct FlagRead {
     pub answered: u64,
     /// The machine that was asked.
     pub machine: u64,
-    /// The answer said that it may lack what was acknowledged elsewhere.
+    /// The response was marked as possibly stale.
     pub stale: bool,
     /// The flag.
     pub flag: String,
-    /// The version that came.
+    /// The version returned.
     pub version: u64,
 }
 
-/// A sentinel's question to its node.
+/// A sentinel's request to its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
     /// The machine.
     pub machine: u64,
-    /// Which start of its node.
+    /// The node's boot number.
     pub life: u64,
     /// When it was asked, and when it was given up or answered.
     pub asked: u64,
@@ -136,30 +136,30 @@ pub struct Probe {
     pub answered: u64,
     /// The flag.
     pub flag: String,
-    /// The node served all that time, and its machine did not stand still.
+    /// The node was serving and unpaused throughout, so it had to answer.
     pub owed: bool,
     /// The node could reach no majority.
     pub minor: bool,
-    /// The version that came.
+    /// The version returned.
     pub version: Option<u64>,
 }
 
-/// A start of a node that came to its end.
+/// A completed node start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Started {
     /// The machine.
     pub machine: u64,
-    /// Which start it was.
+    /// The boot number.
     pub life: u64,
     /// How often it had been given an empty disk.
     pub disk: u64,
-    /// How often power had failed under its nodes.
+    /// Power losses so far.
     pub losses: usize,
-    /// When it began, and from when on the node served, in simulated microseconds.
+    /// When it began and when the node started serving, in simulated microseconds.
     pub began: u64,
     /// See `began`.
     pub served: u64,
-    /// The machine stood still meanwhile, or its disk ailed.
+    /// The machine was paused or had a disk fault during the start.
     pub hindered: bool,
 }
 
@@ -172,9 +172,9 @@ pub struct Standing {
     pub asked: u64,
     /// The term.
     pub term: u64,
-    /// Who leads it; 0: nobody is known.
+    /// The leader; 0 if unknown.
     pub leader: u64,
-    /// It says that it leads itself.
+    /// The node claims to be the leader.
     pub leads: bool,
 }
 
@@ -183,7 +183,7 @@ pub struct Standing {
 pub struct Checkpoint {
     /// The machine.
     pub machine: u64,
-    /// Which start of the node.
+    /// The node's boot number.
     pub life: u64,
     /// Position of the last applied entry.
     pub position: u64,
@@ -204,24 +204,24 @@ pub struct Settled {
     pub decisions: Vec<v1::Decision>,
     /// Their replays.
     pub replays: Vec<(String, v1::ReplayDecisionResponse)>,
-    /// The node's judgement of its audit chain.
+    /// The node's verification of its audit chain.
     pub audit: Option<v1::VerifyAuditResponse>,
     /// The chain itself, oldest first.
     pub records: Vec<v1::AuditRecord>,
     /// The node's health.
     pub health: Option<v1::NodeHealth>,
-    /// What could not be read, and why: after healing, service is demanded.
+    /// Failed reads and their errors. After healing, each is a liveness violation.
     pub failures: Vec<String>,
 }
 
-/// Whether a unit is on a list: as acknowledged changes say, and as a node says.
+/// A unit's expected and reported membership in a list.
 #[derive(Debug, Clone)]
 pub struct Membership {
     /// The unit.
     pub unit: String,
-    /// What the last acknowledged change of it made of it.
+    /// According to its last acknowledged change.
     pub expected: bool,
-    /// What was answered.
+    /// According to the node.
     pub told: bool,
 }
 
@@ -243,7 +243,7 @@ pub struct ErasedClick {
     pub unit: String,
 }
 
-/// Everything seen.
+/// Everything recorded in a run.
 #[derive(Debug, Clone, Default)]
 pub struct Seen {
     /// Evaluations answered.
@@ -262,19 +262,20 @@ pub struct Seen {
     pub memberships: Vec<Membership>,
     /// Erasures.
     pub erased: Vec<Erased>,
-    /// Of these units the last erasure was not acknowledged, or something of them was sent and never answered: nothing is known.
+    /// Units in an unknown state: their last erasure was not acknowledged, or a request about them went
+    /// unanswered.
     pub unsure: BTreeSet<String>,
-    /// Clicks of units that are erased: where sums are folded they stay.
+    /// Clicks of erased units, which remain in compacted sums.
     pub erased_clicks: Vec<ErasedClick>,
-    /// Faults that were aimed, as they fell.
+    /// Event-triggered faults that were injected.
     pub struck: Vec<ScheduledFault>,
-    /// Faults as they fell, on the machine that they fell on.
+    /// Injected faults, with their resolved machines.
     pub done: Vec<ScheduledFault>,
     /// The hash of every unit that was named, by the key that the first machine has at the end.
     pub hashes: BTreeMap<String, u64>,
-    /// Per machine, what its disk noticed.
+    /// Per machine, the rare events that its disk observed.
     pub noticed: Vec<(u64, Noticed)>,
-    /// Questions of sentinels.
+    /// The sentinels' requests.
     pub probes: Vec<Probe>,
     /// Starts, in their order.
     pub starts: Vec<Started>,
@@ -282,19 +283,19 @@ pub struct Seen {
     pub standings: Vec<Standing>,
     /// Steps that owners of experiments took after healing.
     pub owner_steps: u64,
-    /// What was brought to its end of what is rare, by its name.
+    /// Names of the rare scenarios that completed.
     pub ended_well: Vec<&'static str>,
-    /// What in the logs contradicts log matching.
+    /// Violations of log matching.
     pub contradictions: Vec<String>,
     /// Digests.
     pub checkpoints: Vec<Checkpoint>,
     /// Starts that a node refused, and why.
     pub refused_starts: Vec<String>,
-    /// What must not be, and was: nodes that ended by themselves, served what they must not, or were let in.
+    /// Violations: nodes that exited on their own, served when they must not, or were wrongly admitted.
     pub ended: Vec<String>,
     /// Per machine, at the end.
     pub settled: Vec<(u64, Settled)>,
-    /// Per machine, what its log says.
+    /// Per machine, the result of replaying its log.
     pub refolded: Vec<(u64, Refolded)>,
 }
 

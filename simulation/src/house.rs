@@ -1,4 +1,4 @@
-//! Where a node lives: started with its machine, ended in order when it is asked to, started again when that is worth it.
+//! A node's lifecycle on a simulated machine: start, graceful shutdown and restart.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::workload::World;
 
 /// Port for the other nodes.
 pub const PEER_PORT: u16 = 7401;
-/// Time between two digests of a node's state, in looks.
+/// Polls between two digests of a node's state.
 const CHECKPOINT_LOOKS: u64 = 45;
-/// How often it is looked whether the node is to end.
+/// How often to poll for a shutdown request.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long a machine waits before it starts a node again whose start ended.
+/// Delay before retrying a failed start.
 const START_AGAIN: Duration = Duration::from_millis(500);
 
-/// What was brought to its end when a node did not vote on a damaged log, for the marks.
+/// Coverage counter: a node refused to vote with a corrupted log.
 pub const DAMAGE_REFUSED: &str = "damaged log refused";
 
 fn peer_address(machine: &Machine) -> String {
@@ -47,7 +47,7 @@ fn config_of(machine: &Machine, world: &World) -> NodeConfig {
         config.drain_timeout = Duration::from_secs(2);
         config.peer_listen = Some(SocketAddr::from(([0, 0, 0, 0], PEER_PORT)));
         config.advertise = peer_address(machine);
-        // The first machine founds the cluster, once; on another disk it joins as everybody does.
+        // The first machine bootstraps the cluster once. On a new disk it joins like any other.
         if machine.number > 1 || machine.life.emptied() > 0 {
             let others = world.machines.iter().filter(|other| other.number != machine.number);
             config.join = others.map(peer_address).collect();
@@ -56,8 +56,8 @@ fn config_of(machine: &Machine, world: &World) -> NodeConfig {
     config
 }
 
-/// A node from its machine's power to its loss. A start that ends while the disk ails is begun again, as a service manager
-/// does it; any other that ends leaves the machine idle.
+/// Runs a node from power-on to power loss. A start that fails during a disk fault is retried, as by a
+/// service manager. Any other failed start leaves the machine idle.
 pub async fn node(machine: Machine, world: World) -> turmoil::Result {
     loop {
         while !machine.life.is_powered() {
@@ -69,11 +69,11 @@ pub async fn node(machine: Machine, world: World) -> turmoil::Result {
         let config = config_of(&machine, &world);
         let (disk, began) = (machine.life.emptied(), now_micros());
         let hinders = || machine.life.stands() || machine.disk.ailment() != Ailment::default();
-        // What comes and goes within a start is seen at neither end of it.
+        // Use counters, because a pause that begins and ends during the start is visible at neither end.
         let delays = || (machine.life.times_stood(), machine.disk.noticed().slow_syncs);
         let (hindered, delays_before) = (hinders(), delays());
         let refuses = || machine.disk.ailment().full || machine.disk.ailment().sync_fails;
-        // A disk may be well again at the very moment at which the start ends.
+        // The disk may recover at the very moment the start fails.
         let refused = refuses();
         match Node::start_with(environment, config, Arc::new(machine.clone())).await {
             Ok(node) => {
@@ -111,11 +111,12 @@ pub async fn node(machine: Machine, world: World) -> turmoil::Result {
             Err(error) => {
                 world.trace.note("node", format!("{} did not start: {error}", machine.name));
                 if machine.disk.is_flipped() && error.to_string().contains("disk loss") {
-                    // As it should be: somebody puts another disk in.
+                    // Expected: the disk will be replaced.
                     world.history.write(|seen| seen.ended_well.push(DAMAGE_REFUSED));
                     return std::future::pending().await;
                 }
-                // A process that ends lets go of its ports. Here a request of the life before may still be answered.
+                // A real process releases its ports on exit. Here the previous boot may still be answering a
+                // request.
                 let held = error.to_string().contains("cannot be bound");
                 let ails =
                     held || refused || refuses() || error.to_string().contains("no space to initialize");

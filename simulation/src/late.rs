@@ -1,8 +1,8 @@
-//! Requests that arrive once more, late: as from a proxy that kept one, and tries it again on another node when its sender has long had
-//! an answer.
+//! Delayed duplicate requests, as from a proxy that retries on another node long after the sender got its
+//! response.
 //!
-//! Every command has a request id and every batch a sequence, so the second arrival changes nothing. Whatever it changed would be found by
-//! the checkers of counts, lists and versions.
+//! Every command has a request id and every batch a sequence number, so a duplicate must change nothing. The
+//! checkers of counts, lists and versions would detect any change.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -21,26 +21,26 @@ const SENDS_MAX: u64 = 200;
 /// Pause between two sends.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What was brought to its end when a late request was answered, for the marks.
+/// Coverage counter: a delayed duplicate was answered.
 pub const ANSWERED: &str = "late repeat answered";
 
-/// Whether requests are kept for later, and for how long. Clones share it.
+/// The maximum delay of duplicates, if enabled. Clones share it.
 #[derive(Clone)]
 pub struct Late(Arc<Mutex<(u64, Dice)>>);
 
 impl Late {
-    /// None are, yet.
+    /// Starts disabled.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new((0, Dice::new(seed, "late")))))
     }
 
-    /// From now on requests arrive once more, up to so many milliseconds later; 0: no more.
+    /// Duplicates requests with a delay of up to `by_ms`; 0 disables it.
     pub fn set(&self, by_ms: u64) {
         self.0.lock().0 = by_ms;
     }
 
-    /// When and on which machine a request arrives once more; every third one does.
+    /// Draws a delay and a machine for one in three requests.
     fn draw(&self, machines: u64) -> Option<(Duration, u64)> {
         let mut late = self.0.lock();
         let by_ms = late.0;
@@ -51,8 +51,8 @@ impl Late {
     }
 }
 
-/// Lets a request arrive once more where that is the fault of the hour; whether it does. The copy's answer reaches nobody, and it may overtake what it
-/// is a copy of.
+/// Sends a delayed duplicate if that fault is active, and returns whether it did. The duplicate may overtake
+/// the original, and its response is discarded.
 pub fn again<Q, A, F, R>(world: &World, sent: &Caller, what: &str, request: &Q, act: F) -> bool
 where
     Q: Clone + 'static,
@@ -73,8 +73,8 @@ where
     true
 }
 
-/// Repeats a request, which has an id of its own, until it is answered; and how often it was sent. Given the world, each send may arrive once
-/// more, late.
+/// Retries an idempotent request until it is answered, and returns the number of attempts too. If a run is
+/// passed, each attempt may be duplicated.
 pub async fn until_answered<Q, A, F, R>(
     late: Option<&World>,
     caller: &mut Caller,

@@ -1,7 +1,7 @@
-//! A planted defect: a fold that forgets a part of one sum, on the lives that make it again from the log.
+//! An injected bug: a compaction loses part of one sum when it is replayed from the log.
 //!
-//! It decorates what a node reads of its own log: the entry at which the ledger folded comes with one outcome a little
-//! smaller than it was proposed. The live node folded the whole; a node that starts before the fold holds less afterwards.
+//! When a node rereads the entry that compacted the ledger, one outcome is slightly smaller than proposed. A
+//! node that restarts from before that entry thus diverges from one that applied it live.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use prost::Message;
 
 use crate::refold::{proposal, with_proposal};
 
-/// Where it leaks, and from which life of the machine on.
+/// The affected entry, and the boot after which it is affected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leak {
     /// The entry.
     pub index: u64,
-    /// Lives after this one read it so.
+    /// Later boots read the altered entry.
     pub life: u64,
 }
 
@@ -30,13 +30,13 @@ impl Leak {
     }
 }
 
-/// The second planted defect: batches of facts that were in the log before are read under another producer's name, as a replica
-/// without deduplication counts them.
+/// A second injected bug: duplicate event batches are read under another producer name, so they count twice,
+/// as on a replica without deduplication.
 #[derive(Debug, Default)]
 pub struct Repeats(BTreeMap<(String, u64), u64>);
 
 impl Repeats {
-    /// The entry as it is read; the first that brings a batch is the one that is read as it is.
+    /// The entry as it is read. The first occurrence of a batch is unchanged.
     #[must_use]
     pub fn pass(&mut self, entry: LogEntry) -> LogEntry {
         let decoded = proposal(&entry.payload).and_then(|proposal| Entry::decode(proposal).ok());
@@ -58,14 +58,14 @@ impl Repeats {
     }
 }
 
-/// Whether a record has what can leak.
+/// Whether a record has a value that this bug can alter.
 #[must_use]
 pub fn can_leak(record: &Bytes) -> bool {
     lessened(record).is_some()
 }
 
-/// The record with its last broken value less by the smallest part of its scale: whole ones may be of a metric that counts events,
-/// whatever their value.
+/// Reduces the record's last fractional value by one unit of its scale. Whole values may belong to a count
+/// metric, which ignores them.
 fn lessened(record: &Bytes) -> Option<Bytes> {
     let mut entry = Entry::decode(proposal(record)?).ok()?;
     let Some(Command::Ingest(ingest)) = &mut entry.command else { return None };

@@ -1,5 +1,5 @@
-//! A world in a box: runs the real node on a simulated disk, clock and network, breaks it on purpose, and checks what its clients
-//! saw. One seed is one world; the same seed is the same world, to the microsecond.
+//! Deterministic simulation: runs real nodes on a simulated disk, clock and network, injects faults, and
+//! checks what the clients saw. A seed determines a run to the microsecond.
 
 #![forbid(unsafe_code)]
 
@@ -39,11 +39,11 @@ pub mod world;
 
 use std::time::Duration;
 
-/// The process's own clock and chance, which the simulator binary has taken over. A library cannot: it would do so for whoever
-/// links it.
+/// Control of the process's clock and randomness. The simulator binary implements it, because a library would
+/// override them for every program that links it.
 pub trait Ambient {
-    /// From here on the process's chance comes from the seed, and its clock stands at the beginning.
+    /// Seeds the process's randomness and sets its clock to the start of the run.
     fn arm(&self, seed: u64);
-    /// Turns the process's clock to so long after the beginning.
+    /// Sets the process's clock to `elapsed` after the start.
     fn turn(&self, elapsed: Duration);
 }

@@ -1,7 +1,7 @@
-//! One simulated machine: what the real node gets as its `Environment`.
+//! One simulated machine, which provides the real node's `Environment`.
 //!
-//! Its clock may run ahead or behind, its disk may ail, its network is turmoil's, and it has one core and no threads: heavy
-//! work takes simulated time. Everything else about the node is the product's own code, unpatched.
+//! Its clock may be skewed, its disk may fail, and its network is turmoil's. It has one core and no threads,
+//! so heavy work takes simulated time. Everything else is unmodified product code.
 
 use std::io;
 use std::sync::Arc;
@@ -19,40 +19,40 @@ use crate::net::{Net, Resets};
 use crate::processor::{Owners, Processor};
 use crate::trace::now_micros;
 
-/// The moment at which every world begins, in unix milliseconds: 2026-01-01T00:00:00Z.
+/// The start time of every run, in Unix milliseconds: 2026-01-01T00:00:00Z.
 pub const EPOCH_MS: i64 = 1_767_225_600_000;
 
 /// The wall clock of one machine, which a fault may move, and which may run fast or slow.
 #[derive(Clone, Default)]
 pub struct WallClock {
     ahead_ms: Arc<AtomicI64>,
-    // Parts per million that it runs fast, and since when, in microseconds of the world.
+    // The drift in parts per million, and when it began, in simulated microseconds.
     drift_ppm: Arc<AtomicI64>,
     drifts_from: Arc<AtomicU64>,
-    // Microseconds of the world at which it stands, and one more; 0: it runs.
+    // The simulated microsecond at which it stopped, plus one; 0 while it runs.
     stands_at: Arc<AtomicU64>,
 }
 
 impl WallClock {
-    /// Moves the clock to so many milliseconds ahead of the world's time.
+    /// Sets the clock's offset from simulated time.
     pub fn set_ahead_ms(&self, ahead_ms: i64, now_ms: u64) {
         self.ahead_ms.store(ahead_ms, Ordering::Relaxed);
         self.drifts_from.store(now_ms.saturating_mul(1_000), Ordering::Relaxed);
     }
 
-    /// From now on it runs so many parts per million fast; what it drifted so far is set right.
+    /// Sets the drift in parts per million, discarding the drift so far.
     pub fn set_drift_ppm(&self, ppm: i64, now_ms: u64) {
         self.drift_ppm.store(ppm, Ordering::Relaxed);
         self.drifts_from.store(now_ms.saturating_mul(1_000), Ordering::Relaxed);
     }
 
-    /// Stops it, as the whole machine stops; or lets it run on, at the world's time.
+    /// Stops the clock for a paused machine, or resumes it at simulated time.
     pub fn set_stands(&self, stands: bool, now_ms: u64) {
         let at = if stands { now_ms.saturating_mul(1_000).saturating_add(1) } else { 0 };
         self.stands_at.store(at, Ordering::Relaxed);
     }
 
-    /// Its own microseconds since the world began.
+    /// Microseconds since the start of the run, by this clock.
     fn micros(&self) -> u64 {
         self.stands_at.load(Ordering::Relaxed).checked_sub(1).unwrap_or_else(now_micros)
     }
@@ -96,53 +96,53 @@ impl Entropy for SeededEntropy {
 pub struct Machine {
     /// Its number, from 1.
     pub number: u64,
-    /// Its host name in the world.
+    /// Its host name.
     pub name: String,
     /// Its disk.
     pub disk: SimulatedDisk,
     /// Its clock.
     pub clock: WallClock,
-    /// Streams of its own, which may be reset.
+    /// Its connections, which can be reset.
     pub resets: Resets,
-    /// What the world asks of it and knows of it.
+    /// Its node's lifecycle requests and status.
     pub life: Life,
-    /// What befalls the owners that run on it.
+    /// Fault injection for its owners.
     pub owners: Owners,
     keys: Arc<Mutex<Keys>>,
     seed: u64,
-    // Counts starts, so that each life draws other chance, as a real one would.
+    // Counts boots, so that each gets different randomness.
     starts: Arc<AtomicI64>,
 }
 
-/// The files of keys: durable at once, as the real ones are.
+/// The key files. Writes are immediately durable, like the real ones.
 #[derive(Default)]
 struct Keys {
     unit: Option<[u8; KEY_BYTES]>,
     peer: Option<PeerKey>,
 }
 
-/// What the world asks of a machine's node, and what is known of it.
+/// The simulator's requests to a machine's node, and the node's status.
 #[derive(Clone, Default)]
 pub struct Life {
-    /// Its node is to run at all: a spare waits for its turn.
+    /// Whether the node should run. A spare starts powered off.
     powered: Arc<AtomicBool>,
-    /// Its node is to end in order, and to start again.
+    /// A graceful restart is requested.
     stopping: Arc<AtomicBool>,
-    /// Since when its node serves, in microseconds, and one more; 0: it does not.
+    /// The microsecond at which the node started serving, plus one; 0 if it is not serving.
     serves_from: Arc<AtomicU64>,
-    /// Its node can reach no majority, by the wires.
+    /// Partitions keep the node from reaching a majority.
     is_minor: Arc<AtomicBool>,
-    /// It stands still.
+    /// The machine is paused.
     stands: Arc<AtomicBool>,
-    /// How often it stood still.
+    /// Counts pauses and resumes.
     stood: Arc<AtomicU64>,
-    /// It is taken out of service: the world empties it.
+    /// The machine is being retired, and its disk will be wiped.
     retiring: Arc<AtomicBool>,
-    /// It was emptied, and so joins whatever its number is.
+    /// Counts disk wipes. After one, even the first machine joins instead of bootstrapping.
     emptied: Arc<AtomicU64>,
-    /// The highest feature level that its release knows; 0: the build's own.
+    /// The highest feature level of its release; 0 means this build's.
     level_max: Arc<AtomicU32>,
-    /// Evaluations that are to reach it all at once.
+    /// The size of a requested burst of evaluations.
     flood: Arc<AtomicU64>,
 }
 
@@ -153,12 +153,12 @@ impl Life {
         self.powered.load(Ordering::Relaxed)
     }
 
-    /// Its node runs from now on, or no more.
+    /// Powers the node on or off.
     pub fn set_powered(&self, powered: bool) {
         self.powered.store(powered, Ordering::Relaxed);
     }
 
-    /// What the release knows that it starts from now on; none: all that there is.
+    /// Sets the highest feature level for later starts; `None` means this build's.
     pub fn set_level_max(&self, level: Option<u32>) {
         self.level_max.store(level.unwrap_or(0), Ordering::Relaxed);
     }
@@ -169,18 +169,18 @@ impl Life {
         Some(self.level_max.load(Ordering::Relaxed)).filter(|level| *level > 0)
     }
 
-    /// Its node ends in order and starts again.
+    /// Requests a graceful restart.
     pub fn ask_to_restart(&self) {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it is to end now; asked once.
+    /// Takes a pending restart request.
     #[must_use]
     pub fn takes_restart(&self) -> bool {
         self.stopping.swap(false, Ordering::Relaxed)
     }
 
-    /// Its node serves from now on, or no more.
+    /// Records whether the node is serving.
     pub fn set_serves(&self, serves: bool) {
         let from = if serves { now_micros().saturating_add(1) } else { 0 };
         self.serves_from.store(from, Ordering::Relaxed);
@@ -198,47 +198,47 @@ impl Life {
         self.is_minor.load(Ordering::Relaxed)
     }
 
-    /// As the wires are now.
+    /// Records whether it is cut off from every majority.
     pub fn set_minor(&self, is_minor: bool) {
         self.is_minor.store(is_minor, Ordering::Relaxed);
     }
 
-    /// Whether the machine stands still.
+    /// Whether the machine is paused.
     #[must_use]
     pub fn stands(&self) -> bool {
         self.stands.load(Ordering::Relaxed)
     }
 
-    /// It stands still from now on, or no more.
+    /// Pauses or resumes the machine.
     pub fn set_stands(&self, stands: bool) {
         self.stands.store(stands, Ordering::Relaxed);
         self.stood.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Grows with each time that it stood still or went on.
+    /// Increases with each pause and resume.
     #[must_use]
     pub fn times_stood(&self) -> u64 {
         self.stood.load(Ordering::Relaxed)
     }
 
-    /// It is taken out of service: no power, and an empty disk.
+    /// Retires the machine: powers it off and requests a disk wipe.
     pub fn retire(&self) {
         self.set_powered(false);
         self.retiring.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it is to be emptied now; asked once.
+    /// Takes a pending wipe request.
     #[must_use]
     pub fn takes_retirement(&self) -> bool {
         self.retiring.swap(false, Ordering::Relaxed)
     }
 
-    /// So many evaluations are to reach it at once.
+    /// Requests a burst of evaluations.
     pub fn ask_for_flood(&self, calls: u64) {
         self.flood.store(calls, Ordering::Relaxed);
     }
 
-    /// How many; asked once.
+    /// Takes the size of the pending burst.
     #[must_use]
     pub fn takes_flood(&self) -> u64 {
         self.flood.swap(0, Ordering::Relaxed)
@@ -277,14 +277,14 @@ impl Machine {
         u64::try_from(self.starts.load(Ordering::Relaxed)).unwrap_or(0)
     }
 
-    /// Empties the disk, the files of keys among it: another one was put in its place.
+    /// Replaces the disk, including the key files, with an empty one.
     pub fn empty(&self) {
         self.disk.empty();
         *self.keys.lock() = Keys::default();
         self.life.emptied.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The world of the node's next life.
+    /// The `Environment` for the node's next boot.
     #[must_use]
     pub fn environment(&self) -> Environment {
         let life = self.starts.fetch_add(1, Ordering::Relaxed);

@@ -1,7 +1,8 @@
-//! The simulator's command line: `featureops-sim run --seed N` lives through one world in this process; whatever needs more than one
-//! world starts itself again, one process a seed.
+//! The simulator's command line. `featureops-sim run --seed N` runs one seed in this process; commands that
+//! need several runs spawn one process per seed.
 //!
-//! One process per seed, because libraries keep state for the whole process (counters, thread-locals) that no seed resets.
+//! Separate processes are needed because libraries keep process-wide state (counters, thread-locals) that no
+//! seed resets.
 
 mod ambient;
 mod command;
@@ -102,9 +103,9 @@ enum Command {
     },
 }
 
-/// Exit code for what could not be done at all; a world that fails has 1.
+/// Exit code when the command could not be run. A failing simulation exits with 1.
 const CANNOT: u8 = 2;
-/// Worlds of one sweep.
+/// Maximum seeds per sweep.
 const SEEDS_MAX: u64 = 1_000_000;
 
 /// A year of experiments.
@@ -134,7 +135,7 @@ struct Programme {
 }
 
 impl Programme {
-    /// The command that does the same.
+    /// The command line that repeats this run.
     fn again(&self) -> String {
         let Self { seed, teams, days, places, length, .. } = self;
         format!("programme --seed {seed} --teams {teams} --days {days} --places {places} --length {length}")
@@ -210,7 +211,7 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
     }
 }
 
-/// Places in a list.
+/// Indices into a list.
 #[derive(Clone)]
 struct Places(Vec<usize>);
 

@@ -1,7 +1,8 @@
-//! The hard moments of a world: what a disk noticed of them, what the log says of them, and how often each came.
+//! Coverage counters: how often each rare but important situation occurred, according to the disks and the
+//! log.
 //!
-//! A world in which no ledger folds proves nothing about the fold. The marks are the counts of what is rare and matters
-//! ("sometimes" events): `featureops-sim` prints them, and a test fails when a few seeds reach one of them never.
+//! A run in which no ledger is compacted proves nothing about compaction. `featureops-sim` prints these
+//! counters ("sometimes" assertions), and a test fails if a few seeds never reach one of them.
 
 use std::fmt;
 
@@ -16,14 +17,14 @@ use crate::late::ANSWERED as LATE_ANSWERED;
 use crate::workload::flood::ANSWERED as FLOOD_ANSWERED;
 use crate::workload::steward::{KEPT_OUT, RAISED};
 
-/// Entries between a fold and a loss of power within which the one is aimed at the other.
+/// A power loss within this many entries of a compaction counts as coinciding with it.
 pub const NEAR: u64 = 20;
 
-/// Where a snapshot's manifest stands among the values, and how all its parts' names begin.
+/// The key of a snapshot's manifest, and the key prefix of its parts.
 const MANIFEST: &[u8] = b"snapshot/manifest";
 const SNAPSHOT: &[u8] = b"snapshot/";
 
-/// As much of a snapshot's manifest as is needed: its place in the log.
+/// The only part of a snapshot's manifest needed here: its log position.
 #[derive(Clone, PartialEq, Message)]
 struct Manifest {
     #[prost(message, optional, tag = "2")]
@@ -36,19 +37,19 @@ struct Place {
     index: u64,
 }
 
-/// The place in the log of a snapshot, by its manifest.
+/// A snapshot's log position, read from its manifest.
 #[must_use]
 pub fn place_of(manifest: &[u8]) -> Option<u64> {
     Manifest::decode(manifest).ok()?.position.map(|place| place.index)
 }
 
-/// The name under which values keep the manifest.
+/// The manifest's key.
 #[must_use]
 pub fn manifest_name() -> &'static [u8] {
     MANIFEST
 }
 
-/// Whether a write is part of a snapshot's.
+/// Whether a write belongs to a snapshot.
 #[must_use]
 pub fn is_of_snapshot(changes: &[Change]) -> bool {
     changes.iter().any(|change| match change {
@@ -57,15 +58,15 @@ pub fn is_of_snapshot(changes: &[Change]) -> bool {
     })
 }
 
-/// How far the writing of a snapshot has come.
+/// The progress of writing a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Writing {
     /// None is being written.
     #[default]
     No,
-    /// Its first chunks are.
+    /// Its first chunks are written.
     Begun,
-    /// Its manifest stands in this write, which no sync has covered yet.
+    /// Its manifest is in this write, which is not synced yet.
     Sealed(u64),
 }
 
@@ -105,26 +106,26 @@ pub struct Lost {
 /// A disk that a node opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Opened {
-    /// Place of its snapshot, if it had one.
+    /// Log position of its snapshot, if any.
     pub snapshot: Option<u64>,
     /// The log's last entry.
     pub last: u64,
 }
 
-/// What one disk noticed.
+/// The rare events that one disk observed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Noticed {
-    /// Syncs that an ailment made slow.
+    /// Syncs slowed by a fault.
     pub slow_syncs: u64,
-    /// Losses of power under a node.
+    /// Power losses while a node was running.
     pub losses: Vec<Lost>,
     /// Nodes that opened it.
     pub opened: Vec<Opened>,
-    /// Times that a snapshot under way found no room.
+    /// Snapshot writes that hit a full disk.
     pub snapshots_without_room: u64,
     /// Snapshots of another node that were stored.
     pub installs: u64,
-    /// Terms of a vote that was durable, and of the one that was found when the disk was opened, where that is older.
+    /// Lost votes: the term of a durable vote, and the older term found when the disk was opened.
     pub votes_back: Vec<(u64, u64)>,
 }
 
@@ -135,12 +136,12 @@ impl Noticed {
     }
 }
 
-/// How often the rare things came in one world.
+/// The coverage counters of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Marks(Vec<(&'static str, u64)>);
 
 impl Marks {
-    /// Of all that was seen.
+    /// Computes the counters from the history.
     #[must_use]
     pub fn of(seen: &Seen) -> Self {
         let mut marks: Vec<(&'static str, u64)> = NAMES.iter().map(|name| (*name, 0)).collect();
@@ -180,7 +181,7 @@ impl Marks {
     }
 }
 
-/// What only several nodes can meet.
+/// The counters that need several nodes.
 fn of_cluster(seen: &Seen, add: &mut impl FnMut(&'static str, usize)) {
     let mut leaders: Vec<(u64, u64)> = seen
         .standings
@@ -189,13 +190,13 @@ fn of_cluster(seen: &Seen, add: &mut impl FnMut(&'static str, usize)) {
         .map(|standing| (standing.term, standing.leader))
         .collect();
     leaders.sort_unstable();
-    // One that is elected again is no other.
+    // Re-electing the same node is not a leader change.
     leaders.dedup_by_key(|(_, leader)| *leader);
     add(LEADER_CHANGED, leaders.len().saturating_sub(1));
     let Some((_, log)) = seen.refolded.first() else { return };
     let late = || log.stamped.iter().filter(|stamped| stamped.late);
     add(STALE_OWNER, late().count());
-    // It came to the log right after the move, and not from one that had not heard of it for long.
+    // It was in flight during the reassignment, not sent by an owner that was long out of date.
     let in_flight = late().filter(|stamped| stamped.position.saturating_sub(stamped.assigned) <= NEAR);
     add(MOVED_IN_FLIGHT, in_flight.count());
     add(RACED, log.stamped.iter().filter(|stamped| stamped.raced).count());
@@ -240,7 +241,7 @@ const HARMED: &str = "campaign round ended by harm";
 const LEADER_CHANGED: &str = "leader changed under load";
 const STALE_OWNER: &str = "stale owner rejected";
 const MOVED_IN_FLIGHT: &str = "owner moved with a decision in flight";
-/// An owner's actor ended in a step.
+/// An owner's actor crashed during a step.
 pub const OWNER_FAILED: &str = "owner failed in a step";
 const RACED: &str = "trip raced a reallocation";
 const INSTALLED: &str = "snapshot installed under writes";
@@ -259,7 +260,7 @@ const NO_ROOM: &str = "disk full during a snapshot";
 const FROM_BEFORE: &str = "restored before a compaction, compacted again";
 const FROM_AFTER: &str = "restored after a compaction";
 
-/// Those of ledgers, which worlds of one node meet.
+/// The ledger counters, which single-node runs also reach.
 pub const OF_LEDGERS: &[&str] = &[
     FOLDED,
     THINNED,
@@ -271,7 +272,7 @@ pub const OF_LEDGERS: &[&str] = &[
     FROM_AFTER,
 ];
 
-/// Every mark.
+/// All counters.
 pub const NAMES: &[&str] = &[
     FOLDED,
     THINNED,

@@ -1,4 +1,4 @@
-//! A machine's end of the wires: turmoil's streams, which may be reset under whoever holds them.
+//! A machine's network transport: turmoil streams that a fault can reset.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,16 +15,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 struct Streams {
     resets: u64,
     opened: u64,
-    /// Who waits on a stream, by its number; gone with the stream.
+    /// The waker of each open stream, by its number.
     waiting: BTreeMap<u64, Waker>,
 }
 
-/// Every stream that one machine opened or took, to be reset at once. Clones share them.
+/// All of one machine's streams, so that they can be reset together. Clones share them.
 #[derive(Clone, Default)]
 pub struct Resets(Arc<Mutex<Streams>>);
 
 impl Resets {
-    /// Resets every stream there is; later ones are whole.
+    /// Resets all open streams. Later ones are unaffected.
     pub fn reset(&self) {
         let waiting = {
             let mut streams = self.0.lock();
@@ -46,12 +46,12 @@ struct Wire {
     stream: turmoil::net::TcpStream,
     resets: Resets,
     number: u64,
-    /// Resets when it was opened.
+    /// The reset count when it was opened.
     began: u64,
 }
 
 impl Wire {
-    /// An error once it is reset; else the waker is kept for that.
+    /// Fails if the stream was reset; otherwise registers the waker.
     fn check(&self, waker: &Waker) -> io::Result<()> {
         let mut streams = self.resets.0.lock();
         if streams.resets != self.began {
@@ -107,7 +107,7 @@ pub struct Net {
 }
 
 impl Net {
-    /// With streams that `resets` resets.
+    /// A transport whose streams `resets` can reset.
     #[must_use]
     pub fn of(resets: Resets) -> Self {
         Self { resets }
@@ -135,8 +135,8 @@ impl Listener for NetListener {
 impl Transport for Net {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            // A simulated machine has one address. Its clients and peers live on other machines, which the wire between them is
-            // there to be cut.
+            // A simulated machine has one address, and its clients and peers are on other machines so that
+            // they can be partitioned.
             let address = SocketAddr::from(([0, 0, 0, 0], address.port()));
             let listener = turmoil::net::TcpListener::bind(address).await?;
             Ok(Box::new(NetListener { listener, resets: self.resets.clone() }) as Box<dyn Listener>)

@@ -1,6 +1,6 @@
-//! What one seed means: every option of a world, drawn once, before it begins, and printed.
+//! A run's plan: every option, drawn from the seed and printed before the run starts.
 //!
-//! Nothing else decides anything: two worlds with equal plans are equal worlds.
+//! Equal plans produce identical runs.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,29 +11,30 @@ use crate::effect::Effect;
 use crate::faults::{Fault, LEADER, ScheduledFault};
 pub use crate::planted::{Place, Plant};
 
-/// Budgets so small that ledgers fold and thin within the world, a crowd that fills them, and what is aimed at it.
+/// Ledger budgets small enough to force compaction and thinning, the traffic that fills them, and the faults
+/// they trigger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Brim {
-    /// Sums of one experiment: beyond them it folds.
+    /// Sums per experiment before compaction.
     pub experiment_sums: u64,
-    /// Sums over all; 0: as ever.
+    /// Total sums; 0 keeps the default.
     pub sums: u64,
-    /// Units of one experiment: beyond them it thins; 0: as ever.
+    /// Units per experiment before thinning; 0 keeps the default.
     pub experiment_units: u64,
-    /// Units that changed arms, of one experiment: as `experiment_units`.
+    /// Like `experiment_units`, for units that changed arms.
     pub experiment_crossed: u64,
     /// Units of the crowd.
     pub crowd: u64,
     /// Events of the crowd's largest batch.
     pub events_max: u64,
-    /// Entries between two snapshots: more often than elsewhere.
+    /// Entries between snapshots, fewer than in other runs.
     pub snapshot_every_entries: u64,
-    /// What falls at which moment.
+    /// Event-triggered faults.
     pub aims: Vec<Aim>,
 }
 
 impl Brim {
-    /// In how many worlds of a hundred.
+    /// Percentage of runs with these budgets.
     const PERCENT: u64 = 40;
 
     fn of(seed: u64, plant: Option<Plant>) -> Option<Self> {
@@ -69,13 +70,13 @@ impl Brim {
                 8 => Fault::FailingSync { for_ms: dice.between(50, 600) },
                 _ => Fault::FullDisk { for_ms: dice.between(50, 1_000) },
             };
-            // Without room only a snapshot's own moment is of interest, and there at once.
+            // A full disk is interesting only right as a snapshot starts.
             let full = moment == Moment::Snapshot && dice.percent(40);
             let fault = if full { Fault::FullDisk { for_ms: dice.between(50, 1_000) } } else { fault };
             brim.aims.push(Aim { moment, skips, after_ms: if full { 0 } else { after_ms }, fault });
         }
         if plant == Some(Plant::LeakyFold) {
-            // The defect shows on a life that makes a fold again.
+            // The bug shows only when a restart replays a compaction.
             let fault = Fault::Crash { down_ms: 100 };
             brim.aims = vec![Aim { moment: Moment::Fold, skips: 0, after_ms: 150, fault }];
         }
@@ -94,22 +95,22 @@ impl fmt::Display for Brim {
     }
 }
 
-/// Kinds of faults in a world, at least.
+/// Minimum kinds of faults per run.
 const KINDS_MIN: usize = 6;
-/// Milliseconds of a tick; much of what a world costs is ticks.
+/// Milliseconds per tick. Ticks account for much of a run's cost.
 const TICK_MS: u64 = 4;
 /// The same with several nodes, each of which is run at every tick.
 const CLUSTER_TICK_MS: u64 = 8;
-/// Worlds of a hundred whose tick is one millisecond.
+/// Percentage of runs with a one-millisecond tick.
 const FINE_PERCENT: u64 = 5;
-/// Worlds of a hundred whose fold is stopped.
+/// Percentage of runs whose state machine halts.
 const STOPS_PERCENT: u64 = 4;
-/// Worlds of several nodes, of a hundred, that are upgraded.
+/// Percentage of multi-node runs with an upgrade.
 const UPGRADES_PERCENT: u64 = 15;
-/// Time that a cluster has to come together before anything goes wrong.
+/// Time for the cluster to form before the first fault.
 const FORMED_MS: u64 = 6_000;
 
-/// How many nodes vote in the world of a seed.
+/// The number of voters for a seed.
 fn machines_of(seed: u64, plant: Option<Plant>) -> u64 {
     if let Some(plant) = plant {
         return if plant.is_of_clusters() { 3 } else { 1 };
@@ -121,22 +122,22 @@ fn machines_of(seed: u64, plant: Option<Plant>) -> u64 {
     }
 }
 
-/// The options of one world.
+/// The options of one run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Where all of it comes from.
+    /// The seed of all other options.
     pub seed: u64,
     /// Nodes that vote.
     pub machines: u64,
-    /// Machines without a node, which take the place of others.
+    /// Spare machines that can replace others.
     pub spares: u64,
     /// Entries that nodes keep behind a snapshot.
     pub keep_entries: u64,
-    /// Longest time between two changes that people make to a cluster of several nodes.
+    /// Longest time between two manual membership changes in a multi-node run.
     pub churn_max_ms: u64,
     /// Service clients.
     pub services: u64,
-    /// Clients that only evaluate: by them one sees whether evaluation goes on when nothing else does.
+    /// Clients that only evaluate, to show that evaluation continues when writes are blocked.
     pub visitors: u64,
     /// Units that services evaluate for.
     pub units: u64,
@@ -144,9 +145,9 @@ pub struct Plan {
     pub effect: Effect,
     /// Simulated time under faults.
     pub faults_ms: u64,
-    /// Simulated time after all is healed, in which service is demanded.
+    /// Simulated time after healing, in which liveness is required.
     pub healed_ms: u64,
-    /// Time between two looks at the wires: hosts run so long by themselves.
+    /// The simulator's tick: how long hosts run between message deliveries.
     pub tick_ms: u64,
     /// Fastest message.
     pub latency_min_ms: u64,
@@ -158,30 +159,30 @@ pub struct Plan {
     pub snapshot_every_entries: u64,
     /// Bytes of entries between two, at least.
     pub snapshot_every_bytes: u64,
-    /// Batches in a hundred that are sent again although they were answered.
+    /// Percentage of batches that are resent although they were answered.
     pub repeats_percent: u64,
     /// Autonomy the experiments are started with, 2 to 4.
     pub autonomy: u64,
-    /// What goes wrong, and when.
+    /// The fault schedule.
     pub faults: Vec<ScheduledFault>,
     /// Whether every machine loses power once more when all is healed.
     pub restarts: bool,
-    /// Ledgers near their bounds, if they are.
+    /// Tiny ledger budgets, if this run has them.
     pub brim: Option<Brim>,
     /// Whether the nodes begin as an older release and are upgraded.
     pub upgrades: bool,
-    /// The planted defect, if any.
+    /// The injected bug, if any.
     pub plant: Option<Plant>,
-    /// Voters, where somebody said how many.
+    /// An explicit number of voters.
     pub voters: Option<u64>,
-    /// Seconds under faults, where somebody said how many.
+    /// An explicit duration of the fault phase, in seconds.
     pub seconds: Option<u64>,
-    /// Places in the whole list of the faults that were left in, where some were left out.
+    /// Indices of the faults that were kept, if some were removed.
     pub kept: Option<Vec<usize>>,
 }
 
 impl Plan {
-    /// Every fault in words, by its place: the scheduled ones, then those that are aimed.
+    /// Describes every fault in index order: scheduled ones, then event-triggered ones.
     #[must_use]
     pub fn told_faults(&self) -> Vec<String> {
         let scheduled = self.faults.iter().map(ToString::to_string);
@@ -189,7 +190,7 @@ impl Plan {
         scheduled.chain(aimed).collect()
     }
 
-    /// Leaves out all faults but these, by their places.
+    /// Keeps only the faults with these indices.
     pub fn keep_faults(&mut self, kept: &[usize]) {
         let mut places = 0..;
         let mut is_kept = || places.next().is_some_and(|at| kept.contains(&at));
@@ -206,8 +207,8 @@ impl Plan {
         Self::among(seed, plant, None)
     }
 
-    /// Faults end after so many seconds, whatever the seed says: for a look, or a build without optimisation. In a longer time the
-    /// same ones are further apart.
+    /// Overrides the length of the fault phase, for a quick look or an unoptimized build. A longer phase
+    /// spreads the same faults further apart.
     pub fn end_after(&mut self, seconds: u64) {
         self.seconds = Some(seconds);
         let before_ms = self.faults_ms.max(1);
@@ -221,7 +222,7 @@ impl Plan {
         self.faults.retain(|scheduled| scheduled.at_ms < last_ms);
     }
 
-    /// The plan of a seed with this many voters, whatever the seed says.
+    /// The plan of a seed, optionally overriding its number of voters.
     #[must_use]
     pub fn among(seed: u64, plant: Option<Plant>, voters: Option<u64>) -> Self {
         let mut dice = Dice::new(seed, "plan");
@@ -245,7 +246,7 @@ impl Plan {
             latency_max_ms: latency_min_ms.saturating_add(dice.between(1, 40)),
             think_max_ms: dice.between(12, 100),
             snapshot_every_entries: dice.between(30, 600),
-            // From a dice of its own: every seed before it stays the world that it was but for this.
+            // A separate random stream, so that this option does not change a seed's other options.
             snapshot_every_bytes: Dice::new(seed, "snapshot bytes").between(4 << 10, 256 << 10),
             repeats_percent: dice.between(0, 40),
             autonomy: dice.between(2, 4),
@@ -274,7 +275,7 @@ impl Plan {
             }
             let fault = Fault::draw(&mut dice);
             kinds.insert(fault.kind());
-            // Nothing before the experiments run: an empty world cannot lose anything.
+            // No faults before the experiments run, because there is nothing to lose yet.
             let at_ms = dice.between(1_500, faults_ms.saturating_sub(500));
             plan.faults.push(ScheduledFault { at_ms, machine: 1, fault });
         }
@@ -285,13 +286,13 @@ impl Plan {
             plan.faults.push(ScheduledFault { at_ms, machine: 1, fault: Fault::Crash { down_ms: 300 } });
         }
         plan.faults.sort_by_key(|scheduled| scheduled.at_ms);
-        // A clock that is set right is a jump to a node that goes on: only a start takes the clock as it finds it.
+        // Correcting a clock looks like a jump to a running node. Only a restart accepts the clock as it is.
         let jumped = plan.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::Clock { .. }));
         plan.restarts = jumped || plant.is_some() || Dice::new(seed, "heal").percent(50);
         plan
     }
 
-    /// In few worlds the fold is stopped, late: nothing is demanded of writes from there on.
+    /// Halts the state machine late in a few runs. Writes need not succeed after that.
     fn stop_some(&mut self) {
         let mut dice = Dice::new(self.seed, "unknown");
         if dice.percent(STOPS_PERCENT) && self.plant.is_none() {
@@ -300,7 +301,7 @@ impl Plan {
         }
     }
 
-    /// What a node carries goes wrong, too. From a dice of its own: all else stays as it was.
+    /// Adds owner and load faults, from a separate random stream so that other options are unaffected.
     fn burden(&mut self, from_ms: u64) {
         let mut dice = Dice::new(self.seed, "load");
         for _ in 0..dice.between(0, 4) {
@@ -316,13 +317,13 @@ impl Plan {
         self.seed % 2 == 1 && self.brim.is_none() && !self.upgrades && self.plant.is_none()
     }
 
-    /// Whether the fold is stopped.
+    /// Whether the state machine halts in this run.
     #[must_use]
     pub fn stops(&self) -> bool {
         self.faults.iter().any(|scheduled| scheduled.fault == Fault::Unknown)
     }
 
-    /// Makes it a world of several nodes: longer, with more that goes wrong, and of other kinds.
+    /// Turns this into a multi-node run: longer, with more faults of more kinds.
     fn widen(&mut self) {
         let mut dice = Dice::new(self.seed, "cluster");
         self.brim = None;
@@ -334,7 +335,7 @@ impl Plan {
         self.healed_ms = 8_000;
         self.services = dice.between(1, 3);
         self.think_max_ms = dice.between(20, 120);
-        // The wire between two nodes is short, mostly.
+        // Latency between nodes is usually low.
         self.latency_max_ms = self.latency_min_ms.saturating_add(dice.between(1, 15));
         self.snapshot_every_entries = dice.between(60, 500);
         self.keep_entries = dice.between(10, 200);
@@ -347,13 +348,13 @@ impl Plan {
                 break;
             }
             let (machine, fault) = Fault::draw_among(&mut dice, self.machines.saturating_add(self.spares));
-            // What may fall on a spare without power does not count.
+            // A fault that may hit a powered-off spare does not count.
             if machine <= self.machines
                 && !matches!(fault, Fault::Clog { .. } | Fault::Split { .. } | Fault::SplitOneWay { .. })
             {
                 kinds.insert(fault.kind());
             }
-            // Nothing before the cluster is one: it would only come to be later.
+            // No faults before the cluster has formed; they would only delay it.
             self.faults.push(ScheduledFault { at_ms: dice.between(FORMED_MS, last_ms), machine, fault });
         }
         let mut release = Dice::new(self.seed, "release");
@@ -400,7 +401,7 @@ impl Plan {
         self.machines.saturating_add(self.spares)
     }
 
-    /// The command that does something with the same world: runs it again, shrinks it, draws it.
+    /// The command line that applies `verb` (run, shrink or report) to this plan.
     #[must_use]
     pub fn command(&self, verb: &str) -> String {
         let plant = self.plant.map_or_else(String::new, |plant| format!(" --inject {}", plant.name()));
@@ -415,7 +416,7 @@ impl Plan {
     }
 }
 
-/// Places of faults, as the command line takes them.
+/// Fault indices in command-line format.
 #[must_use]
 pub fn told_places(places: &[usize]) -> String {
     let places: Vec<String> = places.iter().map(ToString::to_string).collect();
@@ -482,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn two_hundred_seeds_meet_every_kind_of_fault() {
+    fn two_hundred_seeds_cover_every_kind_of_fault() {
         let kinds: std::collections::BTreeSet<&str> = (0..200)
             .flat_map(|seed| Plan::of(seed, None).faults)
             .map(|scheduled| scheduled.fault.kind())

@@ -1,8 +1,8 @@
-//! Planted defects: what a product with the bug would have shown, put where the checkers look.
+//! Injects bugs into the recorded history, to verify that the checkers detect them.
 //!
-//! Some are real ones, which work inside the world (a disk whose syncs lie, nodes that forget their vote) or in the second reading of its log
-//! (a fold without its fence). The others change the record of a world that was fine. A plant that finds no place to go says so: it must
-//! never pass for a caught one.
+//! Other bugs act during the run (a disk that drops syncs, nodes that forget their vote) or during the final
+//! log replay (a state machine without fencing). A bug that cannot be injected is reported as such, so it is
+//! never counted as caught.
 
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{self, Decision};
@@ -12,11 +12,11 @@ use crate::checks::tripped_at;
 use crate::history::{CommandOutcome, Commanded, Seen, Settled};
 use crate::plan::{Place, Plan, Plant};
 
-/// Plants into the record. False when there was no place for it.
+/// Injects the plan's bug into the history. Returns false if there is no suitable place.
 pub fn plant(plan: &Plan, seen: &mut Seen) -> bool {
     match plan.plant.filter(|plant| plant.place() == Place::Record) {
         None => true,
-        // The operator writes it down, as the command is answered.
+        // The operator injects this one when the command is answered.
         Some(Plant::LostCommand) => true,
         Some(cluster) if cluster.is_of_clusters() => plant_in_cluster(cluster, plan, seen),
         Some(Plant::TreatmentUnderTrip) => {
@@ -59,7 +59,7 @@ pub fn plant(plan: &Plan, seen: &mut Seen) -> bool {
         Some(Plant::LateAdvice) => {
             let mut advice = seen.refolded.iter_mut().flat_map(|(_, refolded)| &mut refolded.advice);
             let Some(made) = advice.find_map(|advised| advised.made.as_mut()) else { return false };
-            // Another change had come between.
+            // As if another change had come in between.
             *made = made.saturating_add(1);
             true
         }
@@ -193,12 +193,12 @@ pub fn plant(plan: &Plan, seen: &mut Seen) -> bool {
             checkpoint.digest ^= 1;
             true
         }
-        // One that is lived is none of the record, and one without a place here has none.
+        // The remaining bugs are not injected into the history.
         Some(_) => false,
     }
 }
 
-/// What several nodes would have shown.
+/// Injects a bug that needs several nodes.
 fn plant_in_cluster(plant: Plant, plan: &Plan, seen: &mut Seen) -> bool {
     match plant {
         Plant::TwoLeaders => {
@@ -242,7 +242,7 @@ fn plant_in_cluster(plant: Plant, plan: &Plan, seen: &mut Seen) -> bool {
             let mut checks = health.flat_map(|health| &mut health.checks);
             let Some(check) = checks.find(|check| check.name == "log time") else { return false };
             (check.ok, check.detail) = (false, "log time is 3600000 ms ahead of the clock".to_owned());
-            // Where most clocks were ahead it has a reason.
+            // If most clocks were ahead, this finding would be legitimate.
             !is_explained(plan, check)
         }
         Plant::MisplacedOwner => {
@@ -268,7 +268,7 @@ fn shared_slot(settled: &mut Settled) -> bool {
     true
 }
 
-/// Takes a version from an answer that was asked for after another one of its flag and life had come.
+/// Lowers the version of a response requested after an earlier one for the same flag and boot had arrived.
 fn old_version(seen: &mut Seen) -> bool {
     let came: Vec<_> = seen
         .evaluations
@@ -287,7 +287,7 @@ fn old_version(seen: &mut Seen) -> bool {
     true
 }
 
-/// Gives the first allocation that was read these weights, its runs as they are.
+/// Replaces the weights of the first allocation that was read, leaving its bucket runs unchanged.
 fn weights(seen: &mut Seen, weights: [u32; 2]) -> bool {
     let flags = seen.settled.iter_mut().flat_map(|(_, settled)| &mut settled.flags);
     let Some(allocation) = flags.filter_map(|(flag, _)| flag.allocation.as_mut()).next() else {

@@ -1,6 +1,6 @@
-//! The planted defects by name, and who must find each.
+//! The injectable bugs, and the checkers that must find each.
 
-/// Defects that a test plants, to see that a checker finds them.
+/// Bugs that a test injects to verify that a checker finds them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plant {
     /// The disk says it synced and did not.
@@ -11,21 +11,21 @@ pub enum Plant {
     TreatmentUnderTrip,
     /// A client's record of an evaluation that returned its receipt shows another arm.
     FlippedArm,
-    /// The fold leaves the generation open at a trip.
+    /// The state machine leaves the generation open at a trip.
     OpenGeneration,
     /// A node's digest is recorded wrong after a restart.
     WrongDigest,
     /// The acknowledgement of a command is recorded with a version the flag never had.
     LostCommand,
-    /// Evaluations stop while the disk ails, as they would in a node that writes before it answers.
+    /// Evaluations stop during a disk fault, as in a node that writes before it answers.
     SilentUnderAilment,
     /// An agent's approval is recorded as done.
     AgentApproved,
     /// Advice is recorded as taken although another change had overtaken it.
     LateAdvice,
-    /// A node's answer about a unit on a list is recorded as the other one.
+    /// A node's answer about a unit's list membership is recorded inverted.
     LostUnit,
-    /// A unit is held after its erasure.
+    /// A unit is retained after its erasure.
     KeptUnit,
     /// A ramp's decision is recorded with a step that it skipped.
     SkippedStep,
@@ -37,7 +37,7 @@ pub enum Plant {
     OverCap,
     /// An experiment is recorded with more traffic for new arms than its environment's budget.
     OverBudget,
-    /// The fold does a command again that comes again.
+    /// The state machine executes a retried command again.
     RequestForgotten,
     /// An evaluation is recorded without a variant.
     NoVariant,
@@ -63,21 +63,21 @@ pub enum Plant {
     StaleRead,
     /// A decision's replay is recorded as another decision.
     OtherReplay,
-    /// A fold forgets the smallest part of a sum, on the lives that make it again from the log: as sums of floats drift with their order.
+    /// Replaying a compaction from the log loses the smallest part of a sum, as reordered float sums would.
     LeakyFold,
-    /// A fold is recorded with the sums of single units but one.
+    /// A compaction is recorded with one unit's sums missing.
     ShortFold,
-    /// One replica counts a batch again that comes again.
+    /// One replica counts a duplicate batch twice.
     NoDedup,
     /// Nodes forget their vote when they lose power.
     VoteForgotten,
-    /// Every node but one acknowledges what its disk does not hold: a majority's power fails.
+    /// All nodes but one acknowledge unsynced writes, and then a majority loses power.
     EarlyAck,
-    /// One node counts as a majority: what it acknowledged is gone with it.
+    /// One node counts as a majority, so its acknowledged writes are lost with it.
     MinorityCommit,
-    /// The fold takes a decision under an epoch that has passed.
+    /// The state machine accepts a decision from a stale epoch.
     FenceSkipped,
-    /// The fold takes such a decision, and also when the flag was changed since.
+    /// The state machine accepts such a decision even if the flag has changed since.
     EpochIgnored,
     /// Two nodes are recorded as leaders of one term.
     TwoLeaders,
@@ -85,7 +85,7 @@ pub enum Plant {
     SilentReplica,
     /// A read on one node is recorded as older than one that had come before it on another.
     StaleReplica,
-    /// An acknowledged command is recorded as never come to the log.
+    /// An acknowledged command is recorded as missing from the log.
     UnloggedCommand,
     /// Log time is recorded as an hour ahead, as it would be if the leader's clock alone counted.
     RunawayTime,
@@ -93,19 +93,19 @@ pub enum Plant {
     MisplacedOwner,
 }
 
-/// Where a defect is planted.
+/// Where a bug is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// In the world, which lives with it.
+    /// Into the live run.
     World,
-    /// In the second reading of the log, which is folded with it: its checkers see what a fold does that has it.
+    /// Into the final log replay, so that checkers see how a state machine with the bug behaves.
     Reading,
-    /// In the record of a world that was fine: it shows that its checkers can fail, and no more.
+    /// Into the history of a correct run. This shows only that the checker can fail.
     Record,
 }
 
 impl Plant {
-    /// Every plant, with its name on the command line and the properties of which one must find it.
+    /// Every bug, with its command-line name and the properties of which one must find it.
     pub const ALL: &'static [(Self, &'static str, &'static [&'static str])] = &[
         (Self::DroppedSync, "dropped-sync", &["E1", "R3", "H1", "H1c", "R1", "S1", "V"]),
         (Self::DoubleCount, "double-count", &["E1"]),
@@ -153,13 +153,13 @@ impl Plant {
         (Self::MisplacedOwner, "misplaced-owner", &["V"]),
     ];
 
-    /// The plant of a name.
+    /// Looks up a bug by name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(_, text, _)| *text == name).map(|(plant, _, _)| *plant)
     }
 
-    /// Where it is planted.
+    /// Where it is injected.
     #[must_use]
     pub fn place(self) -> Place {
         match self {
@@ -177,7 +177,7 @@ impl Plant {
         }
     }
 
-    /// Whether it needs a world of several nodes; the others are planted in worlds of one.
+    /// Whether it needs a multi-node run. The others are injected into single-node runs.
     #[must_use]
     pub fn is_of_clusters(self) -> bool {
         self >= Self::NoDedup

@@ -1,4 +1,4 @@
-//! Where a machine computes: work takes simulated time, and owners fail or hang on demand.
+//! A machine's simulated CPU: work takes simulated time, and owners crash or hang on demand.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,12 +11,12 @@ use crate::dice::Dice;
 
 /// The longest that one piece of work takes, in microseconds.
 const WORK_US_MAX: u64 = 3_000;
-/// How often an owner that hangs looks whether it may go on.
+/// How often a hung owner checks whether it may continue.
 const LOOK: Duration = Duration::from_millis(20);
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// What befalls the owners on one machine, and what they do. Clones share it.
+/// Fault injection and step counts for one machine's owners. Clones share it.
 #[derive(Clone, Default)]
 pub struct Owners {
     fails: Arc<AtomicBool>,
@@ -26,17 +26,17 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// The next step that one of them takes is lost, and so is its actor.
+    /// Drops the next step of any owner, which crashes its actor.
     pub fn fail(&self) {
         self.fails.store(true, Ordering::Relaxed);
     }
 
-    /// Whatever step they take does not end, from now on or no more.
+    /// Makes steps hang, or releases them.
     pub fn set_hang(&self, hang: bool) {
         self.hang.store(hang, Ordering::Relaxed);
     }
 
-    /// All is well with them. Their steps count from here.
+    /// Clears the faults and resets the step count.
     pub fn heal(&self) {
         self.set_hang(false);
         self.fails.store(false, Ordering::Relaxed);
@@ -49,21 +49,21 @@ impl Owners {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// Steps that they took since all was well.
+    /// Steps taken since healing.
     #[must_use]
     pub fn steps(&self) -> u64 {
         self.steps.load(Ordering::Relaxed)
     }
 }
 
-/// The processor of one life of a node.
+/// The processor for one boot of a node.
 pub struct Processor {
     dice: Mutex<Dice>,
     owners: Owners,
 }
 
 impl Processor {
-    /// One whose work takes as long as the dice say.
+    /// A processor that draws the duration of work from `dice`.
     #[must_use]
     pub fn new(dice: Dice, owners: Owners) -> Self {
         Self { dice: Mutex::new(dice), owners }
@@ -85,7 +85,7 @@ impl Compute for Processor {
             while owners.hang.load(Ordering::Relaxed) {
                 tokio::time::sleep(LOOK).await;
             }
-            // Without its answer the actor ends, as one does that panics.
+            // Dropping the work ends the actor, as a panic would.
             if owners.fails.swap(false, Ordering::Relaxed) {
                 owners.failed.fetch_add(1, Ordering::Relaxed);
             } else {

@@ -1,7 +1,8 @@
-//! The second reading of the log: everything that reached a disk, folded again from the beginning.
+//! The final replay: applies the whole log to a fresh state machine.
 //!
-//! The nodes got to their state by snapshots, restarts and replays. This gets there in one go. What the nodes told the auditor must
-//! be what the log says: a snapshot that lost something, an entry applied twice, or a state that differs from its log shows here.
+//! The nodes reached their state through snapshots, restarts and partial replays, and what they reported to
+//! the auditor must match this single pass. That exposes a lossy snapshot, an entry applied twice, or a state
+//! that diverged from its log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use crate::generation::{is_closed, left_open};
 use crate::plan::Plant;
 use crate::workload::{ENVIRONMENT, EXPERIMENTS};
 
-/// As much of a log record as is needed: the proposal, absent in raft's own entries.
+/// The only part of a log record needed here: the proposal, which Raft's own entries lack.
 #[derive(Clone, PartialEq, Message)]
 struct Record {
     #[prost(bytes = "bytes", tag = "2")]
@@ -41,16 +42,16 @@ pub fn with_proposal(proposal: Bytes) -> Bytes {
     Record { proposal }.encode_to_vec().into()
 }
 
-/// What the log says.
+/// The result of replaying the log.
 #[derive(Debug, Clone, Default)]
 pub struct Refolded {
-    /// Entries folded.
+    /// Entries applied.
     pub entries: u64,
-    /// Why the fold stopped, if it did.
+    /// Why the state machine halted, if it did.
     pub violation: Option<String>,
-    /// Digests at the places asked for.
+    /// Digests at the requested positions.
     pub digests: Vec<(u64, u64)>,
-    /// The first of the state's own invariants that did not hold at one of them, of all that it has.
+    /// The first invariant violation found by a full check at those positions.
     pub unsound: Option<String>,
     /// Flags at the end.
     pub flags: Vec<v1::Flag>,
@@ -62,55 +63,55 @@ pub struct Refolded {
     pub audit: Vec<v1::AuditRecord>,
     /// Experiments at the end.
     pub experiments: Vec<Counted>,
-    /// Of the units that were asked about, those that something holds at the end.
+    /// The queried units that are still stored at the end.
     pub held: Vec<String>,
-    /// Ledgers that folded, each beside a recomputation.
+    /// Ledger compactions, each with its recomputation.
     pub folds: Vec<Fold>,
     /// Decisions with an owner's stamp, in order.
     pub stamped: Vec<Stamped>,
     /// The node of each running experiment's owner at the end.
     pub owners: Vec<u64>,
-    /// The place of the last entry that gave owners their nodes.
+    /// Position of the last entry that assigned owners.
     pub assigned: u64,
-    /// Experiments that went on after a trip.
+    /// Experiments that resumed after a trip.
     pub resumed: Vec<Resumed>,
-    /// What came of advice.
+    /// The outcomes of the adviser's commands.
     pub advice: Vec<Advised>,
-    /// Batches of facts that were in the log before.
+    /// Duplicate event batches.
     pub repeated: u64,
     /// Commands by their request ids.
     pub requests: BTreeMap<String, Arrived>,
-    /// What experiments gave to new arms while their environment had a budget for them, at each change.
+    /// The new arms' traffic at each change while their environment had a budget.
     pub budgeted: Vec<Budgeted>,
-    /// Places at which units of half of a ledger's hash space left.
+    /// Positions at which a ledger was thinned by half of its hash space.
     pub thinnings: Vec<u64>,
     /// What guarded flags and the campaign did.
     pub automation: Automation,
 }
 
-/// How often a command came, and how often the fold judged it.
+/// How often a command was logged, and how often it was executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Arrived {
-    /// Entries of the log that brought it.
+    /// Log entries that contain it.
     pub times: u64,
-    /// Those of them that it did, or refused for good: of a repeat it leaves no record.
+    /// Those that were applied or permanently rejected. A deduplicated retry leaves no audit record.
     pub judged: u64,
 }
 
 /// An experiment under its environment's budget. Shares are in basis points.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Budgeted {
-    /// The place of the entry after which it was so.
+    /// Position of the entry that caused this state.
     pub position: u64,
     /// The experiment's key.
     pub experiment: &'static str,
-    /// What its arms get that are not established.
+    /// Traffic of its new arms.
     pub share: u32,
-    /// What they may get.
+    /// The most they may get.
     pub budget: u32,
 }
 
-/// What experiments give to new arms, where there is a budget; only what is new since `last`.
+/// The new arms' traffic of each experiment under a budget, if it changed since `last`.
 fn budgeted(state: &State, position: u64, last: &mut BTreeMap<&'static str, (u32, u32)>) -> Vec<Budgeted> {
     let Some(budget) = state.oversight(ENVIRONMENT).new_arm_budget_basis_points else { return Vec::new() };
     let mut found = Vec::new();
@@ -126,7 +127,7 @@ fn budgeted(state: &State, position: u64, last: &mut BTreeMap<&'static str, (u32
     found
 }
 
-/// The command as a fold takes it that remembers no request: under another id.
+/// The command under a new request id, to model a state machine without deduplication.
 fn forgotten(command: &Entry, times: u64) -> Bytes {
     let request_id = format!("{} {times}", command.request_id);
     Entry { request_id, ..command.clone() }.encode_to_vec().into()
@@ -135,7 +136,7 @@ fn forgotten(command: &Entry, times: u64) -> Bytes {
 /// A decision that an owner stamped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stamped {
-    /// Its place.
+    /// Its log position.
     pub position: u64,
     /// The experiment's key.
     pub experiment: String,
@@ -143,22 +144,22 @@ pub struct Stamped {
     pub epoch: u64,
     /// See `epoch`.
     pub sequence: u64,
-    /// The epoch of the experiment's owner right before it; none while it does not run.
+    /// The owner's epoch just before it; `None` if the experiment is not running.
     pub current: Option<u64>,
-    /// The place of the last entry before it that gave owners their nodes.
+    /// Position of the last earlier entry that assigned owners.
     pub assigned: u64,
-    /// Whether it was refused because its epoch had passed.
+    /// Whether it was rejected for a stale epoch.
     pub late: bool,
-    /// Whether it was not refused.
+    /// Whether it was accepted.
     pub accepted: bool,
     /// A reallocation that came after a trip which its owner had not seen.
     pub raced: bool,
 }
 
-/// An experiment that goes on after a trip.
+/// An experiment that resumed after a trip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Resumed {
-    /// The place of the entry by which it does.
+    /// Position of the entry that resumed it.
     pub position: u64,
     /// The experiment's key.
     pub experiment: &'static str,
@@ -166,26 +167,26 @@ pub struct Resumed {
     pub tripped: u32,
     /// Whether the trip closed that one.
     pub closed: bool,
-    /// Generation in which it goes on.
+    /// Generation in which it resumed.
     pub resumed: u32,
 }
 
 /// Weights that the adviser set, as the log has them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Advised {
-    /// The place of the entry.
+    /// The entry's log position.
     pub position: u64,
     /// The experiment's name.
     pub experiment: String,
     /// The weights.
     pub weights: Vec<u32>,
-    /// The experiment's etag that they rest on.
+    /// The experiment etag that they were based on.
     pub read: String,
-    /// The experiment's version that they made; none: they were refused.
+    /// The resulting experiment version; `None` if they were rejected.
     pub made: Option<u64>,
 }
 
-/// Nobody but the adviser says which etag its weights rest on.
+/// Only the adviser sends an etag with its weights.
 fn advised(position: u64, entry: &Entry, reply: &Reply) -> Option<Advised> {
     let Some(Command::SetAllocation(set)) = &entry.command else { return None };
     let made = match &reply.result {
@@ -201,7 +202,7 @@ fn advised(position: u64, entry: &Entry, reply: &Reply) -> Option<Advised> {
     })
 }
 
-/// Notes which experiments went on after a trip with the entry at `position`; `tripped` holds those that have not.
+/// The experiments that the entry at `position` resumed after a trip. `tripped` tracks those still tripped.
 fn resumed(state: &State, position: u64, tripped: &mut BTreeMap<&'static str, (u32, bool)>) -> Vec<Resumed> {
     let mut found = Vec::new();
     for key in EXPERIMENTS.iter().copied() {
@@ -218,7 +219,7 @@ fn resumed(state: &State, position: u64, tripped: &mut BTreeMap<&'static str, (u
     found
 }
 
-/// What the log says of one experiment's ledger.
+/// One experiment's ledger according to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counted {
     /// Resource name.
@@ -229,7 +230,7 @@ pub struct Counted {
     pub rows: u64,
     /// Sums of single units.
     pub entries: u64,
-    /// Units that left when a budget was full, and whether sums are held by cluster.
+    /// Units removed by thinning, and whether sums are compacted.
     pub thinned: u64,
     /// See `thinned`.
     pub folded: bool,
@@ -278,8 +279,8 @@ fn stamped(
 /// Most records read back.
 const KEPT: usize = 100_000;
 
-/// Folds a whole log, takes digests where the nodes took theirs, and looks for units by their hash. Beside it a state
-/// is folded whose budgets of sums are never full, by which it is judged what each ledger's fold made.
+/// Replays a whole log, takes digests at the positions where the nodes did, and looks up units by hash. A
+/// second state with unlimited sum budgets runs alongside to verify each compaction.
 #[must_use]
 pub fn refold(
     entries: Vec<LogEntry>,
@@ -328,7 +329,7 @@ pub fn refold(
         if !command.request_id.is_empty() {
             let arrived = refolded.requests.entry(command.request_id.clone()).or_default();
             arrived.times = arrived.times.saturating_add(1);
-            // Whoever read again comes under the same id with another etag.
+            // After an etag mismatch, the caller retries under the same id with a new etag.
             let for_good = |record: &v1::AuditRecord| record.refused != ErrorCode::EtagMismatch.as_str();
             let judged = state.audit_from(audited + 1, KEPT).iter().any(for_good);
             arrived.judged = arrived.judged.saturating_add(u64::from(judged));

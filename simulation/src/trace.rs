@@ -1,7 +1,8 @@
-//! The trace: everything the world saw, in order, hashed into one digest.
+//! The trace: all events of a run, in order, hashed into one digest.
 //!
-//! Two runs of one seed must give one digest; that is the test the whole room stands on. Every log event of product code and
-//! libraries at level info, every request, answer, fault and checkpoint goes in, each with its simulated microseconds.
+//! Two runs of one seed must give the same digest, which is the simulator's determinism check. It covers
+//! every info-level log event of the product and its libraries and every request, response, fault and
+//! checkpoint, each with its simulated time.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -18,12 +19,12 @@ use xxhash_rust::xxh3::Xxh3Default;
 /// Lines kept for a person to read when a seed fails.
 const LINES_KEPT: usize = 200;
 
-/// Landmarks kept for a picture of the world.
+/// Landmarks kept for the timeline report.
 const LANDMARKS_KEPT: usize = 20_000;
 /// Kinds of events that are landmarks.
 const LANDMARKS: &[&str] = &["fault", "node", "steward", "leader", "panic", "finding"];
 
-/// Where each event is told as it comes.
+/// Where events are echoed as they occur.
 #[derive(Debug, Default)]
 pub enum Echo {
     /// Nowhere.
@@ -35,7 +36,7 @@ pub enum Echo {
     Lines(std::fs::File),
 }
 
-/// An event that a picture of the world shows: microseconds, kind, text.
+/// An event shown in the timeline report: microseconds, kind, text.
 pub type Landmark = (u64, String, String);
 
 struct Kept {
@@ -44,13 +45,13 @@ struct Kept {
     landmarks: Vec<Landmark>,
     events: u64,
     echo: Echo,
-    /// Why the file lacks the events after some.
+    /// The error that stopped writes to the file.
     echo_error: Option<std::io::Error>,
-    /// The world's time, for what happens on none of its hosts.
+    /// Simulated time, for events outside any host.
     micros: u64,
 }
 
-/// The trace of one world. Clones share it.
+/// The trace of one run. Clones share it.
 #[derive(Clone)]
 pub struct Trace(Arc<Mutex<Kept>>);
 
@@ -69,12 +70,12 @@ impl Trace {
         })))
     }
 
-    /// The world has come so far: faults happen between the turns of its hosts.
+    /// Sets the simulated time for events between host steps, such as faults.
     pub fn turn(&self, elapsed: Duration) {
         self.0.lock().micros = micros(elapsed);
     }
 
-    /// Adds one event. Its text is written once, into the line of one that is kept no more.
+    /// Adds one event, reusing the buffer of the line that it evicts.
     pub fn note(&self, kind: &str, text: impl std::fmt::Display) {
         let mut kept = self.0.lock();
         let kept = &mut *kept;
@@ -91,12 +92,12 @@ impl Trace {
         kept.events = kept.events.saturating_add(1);
         match &mut kept.echo {
             Echo::Nowhere => {}
-            // A panic here would wait for the trace, to be noted in it.
+            // A panic here would deadlock, because the panic hook writes to the trace.
             Echo::Stderr => drop(writeln!(std::io::stderr(), "{line}")),
             Echo::Lines(file) => {
                 let event = serde_json::json!({ "at_us": micros, "kind": kind, "text": text });
                 if let Err(error) = writeln!(file, "{event}") {
-                    // Full, most likely. The world goes on as it would.
+                    // Most likely a full disk. The run continues unchanged.
                     kept.echo = Echo::Nowhere;
                     kept.echo_error = Some(error);
                 }
@@ -108,7 +109,7 @@ impl Trace {
         kept.lines.push_back(line);
     }
 
-    /// Why not every event is in the file that it was to be told in; asked once.
+    /// Takes the error that stopped writes to the file, if any.
     #[must_use]
     pub fn take_echo_error(&self) -> Option<std::io::Error> {
         self.0.lock().echo_error.take()
@@ -139,7 +140,7 @@ fn micros(elapsed: Duration) -> u64 {
     u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Simulated microseconds since the world began; 0 outside its hosts.
+/// Simulated microseconds since the start of the run; 0 outside its hosts.
 #[must_use]
 pub fn now_micros() -> u64 {
     turmoil::sim_elapsed().map_or(0, micros)
@@ -201,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happens_between_the_turns_of_hosts_has_its_time() {
+    fn events_between_host_steps_get_the_simulated_time() {
         let trace = Trace::new(Echo::Nowhere);
         trace.turn(Duration::from_millis(1_500));
         trace.note("fault", "node-1 Crash");

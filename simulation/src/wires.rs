@@ -1,16 +1,16 @@
-//! The wires between hosts: what is cut, which way, and what is held back. Faults overlap; each takes back its own only.
+//! The state of the network links between hosts. Faults overlap, and each is undone separately.
 //!
 //! ```text
-//!   whole      messages arrive after their latency
-//!   cut        messages of one way, or of both, are lost for good
-//!   clogged    messages of both ways wait, and arrive in order when the last clog is gone
+//!   healthy    messages arrive after their latency
+//!   cut        messages in one or both directions are lost
+//!   clogged    messages in both directions are held, and arrive in order when the last clog ends
 //! ```
 //!
-//! A cut is stronger than a clog: what waited arrives before the cut begins.
+//! A cut overrides a clog: held messages are delivered before the cut begins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Faults that lie on the wire from one host to another.
+/// The active faults on one direction of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Way {
     cuts: u32,
@@ -27,7 +27,7 @@ enum State {
     Clogged,
 }
 
-/// Every wire that a fault lies on.
+/// All links with active faults.
 #[derive(Debug, Default)]
 pub struct Wires {
     ways: BTreeMap<(String, String), Way>,
@@ -35,21 +35,21 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// Messages from one host to another are lost from now on; one more reason for it.
+    /// Adds a cut: messages from `from` to `to` are lost.
     pub fn cut(&mut self, sim: &mut turmoil::Sim<'_>, from: &str, to: &str) {
         let way = self.way(from, to);
         way.cuts = way.cuts.saturating_add(1);
         self.settle(sim, from, to);
     }
 
-    /// One reason less.
+    /// Removes one cut.
     pub fn mend(&mut self, sim: &mut turmoil::Sim<'_>, from: &str, to: &str) {
         let way = self.way(from, to);
         way.cuts = way.cuts.saturating_sub(1);
         self.settle(sim, from, to);
     }
 
-    /// Messages between two hosts wait from now on; one more reason for it.
+    /// Adds a clog: messages between the two hosts are held.
     pub fn clog(&mut self, sim: &mut turmoil::Sim<'_>, one: &str, other: &str) {
         for (from, to) in [(one, other), (other, one)] {
             let way = self.way(from, to);
@@ -58,7 +58,7 @@ impl Wires {
         self.settle(sim, one, other);
     }
 
-    /// One reason less.
+    /// Removes one clog.
     pub fn unclog(&mut self, sim: &mut turmoil::Sim<'_>, one: &str, other: &str) {
         for (from, to) in [(one, other), (other, one)] {
             let way = self.way(from, to);
@@ -67,7 +67,7 @@ impl Wires {
         self.settle(sim, one, other);
     }
 
-    /// Of a thousand messages between two hosts so many are lost from now on.
+    /// Sets the loss rate per thousand between two hosts.
     pub fn lose(&mut self, sim: &mut turmoil::Sim<'_>, one: &str, other: &str, per_mille: u32) {
         for (from, to) in [(one, other), (other, one)] {
             self.way(from, to).lost_per_mille = per_mille;
@@ -75,7 +75,7 @@ impl Wires {
         self.settle(sim, one, other);
     }
 
-    /// Every wire is whole.
+    /// Heals every link.
     pub fn heal(&mut self, sim: &mut turmoil::Sim<'_>) {
         let pairs: Vec<(String, String)> = self.states.keys().cloned().collect();
         self.ways.clear();
@@ -94,7 +94,7 @@ impl Wires {
         whole(one, other) && whole(other, one)
     }
 
-    /// Those of `hosts` that a host can talk to, itself among them.
+    /// How many of `hosts` a host can reach, including itself.
     #[must_use]
     pub fn reached(&self, host: &str, hosts: &BTreeSet<String>) -> usize {
         hosts.iter().filter(|other| *other == host || self.joins(host, other)).count()
@@ -121,7 +121,8 @@ impl Wires {
     fn settle(&mut self, sim: &mut turmoil::Sim<'_>, one: &str, other: &str) {
         let (one, other) = if one < other { (one, other) } else { (other, one) };
         let wanted = (self.wanted(one, other), self.wanted(other, one));
-        // turmoil loses a message by cutting both ways and mending both, which would mend a cut of one way, too.
+        // turmoil drops a message by failing and repairing both directions, which would also heal a one-way
+        // cut.
         let lost =
             if wanted == (State::Whole, State::Whole) { self.way(one, other).lost_per_mille } else { 0 };
         sim.set_link_fail_rate(one, other, f64::from(lost) / 1_000.0);

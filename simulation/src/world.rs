@@ -1,12 +1,12 @@
-//! One world, from its plan to its findings.
+//! One simulation run, from its plan to its findings.
 //!
 //! ```text
 //!   0 ....... faults_ms ....... + healed_ms ............ all clients done ..... + settle ....... end
-//!   | faults  | heal: mend, restart | closing: finish what is under way | audit | check
+//!   | faults  | heal: repair, restart | closing: finish pending work | audit | check
 //! ```
 //!
-//! First safety under faults, then everything is healed, then service is demanded. The world is one thread; its steps are a few
-//! milliseconds, within which turmoil runs each host in an order drawn from the seed.
+//! Safety is tested under faults, and liveness after healing. A run is single-threaded. In each step of a few
+//! milliseconds, turmoil runs the hosts in an order drawn from the seed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
@@ -42,14 +42,14 @@ use crate::workload::{
     overseer, sentinel, service, shop, steward, witness,
 };
 
-/// Simulated time after which a world that does not end is ended.
+/// Simulated time after which a run that does not finish is aborted.
 const CLOSING_MS_MAX: u64 = 60_000;
 /// Time between the last client's end and the audit.
 const SETTLE_MS: u64 = 1_500;
-/// How often it is looked who can reach a majority, in milliseconds.
+/// How often to recompute which nodes can reach a majority, in milliseconds.
 const MINORITY_EVERY_MS: u64 = 20;
 
-/// What came of a world.
+/// The result of a run.
 pub struct Outcome {
     /// Digest of its trace.
     pub digest: u64,
@@ -57,22 +57,22 @@ pub struct Outcome {
     pub events: u64,
     /// Simulated time it took.
     pub simulated_ms: u64,
-    /// A defect was to be planted, and this world has no place for it: it proves nothing of the defect.
+    /// The requested bug could not be injected, so this run proves nothing about it.
     pub is_unplanted: bool,
-    /// Findings, in the order of the checkers that were asked.
+    /// Findings, in the order of the checkers that ran.
     pub findings: Vec<(&'static str, &'static str, Finding)>,
-    /// How often what is rare and matters came.
+    /// Coverage counters.
     pub marks: Marks,
-    /// Faults that fell, by kind.
+    /// Injected faults by kind.
     pub faults: Vec<(&'static str, u64)>,
-    /// What a picture of it shows.
+    /// The events for the timeline report.
     pub landmarks: Vec<Landmark>,
     /// The trace's end.
     pub tail: Vec<String>,
 }
 
 impl Outcome {
-    /// Every property holds, in the world that was asked for.
+    /// Whether every property holds, and any requested bug was injected.
     #[must_use]
     pub fn passes(&self) -> bool {
         !self.is_unplanted && self.violations().next().is_none()
@@ -90,7 +90,7 @@ fn epoch() -> std::time::SystemTime {
     UNIX_EPOCH + Duration::from_millis(u64::try_from(EPOCH_MS).unwrap_or(0))
 }
 
-/// Runs a world to its end.
+/// Runs a simulation to its end.
 pub fn run(plan: Plan, ambient: &dyn Ambient, trace: Trace, level: tracing::Level) -> Outcome {
     ambient.arm(plan.seed);
     let subscriber = TraceSubscriber::new(trace.clone(), level);
@@ -157,10 +157,10 @@ fn inhabit(plan: Plan, ambient: &dyn Ambient, trace: &Trace) -> Outcome {
     Outcome { digest, events, simulated_ms, is_unplanted, findings, marks, faults, landmarks, tail }
 }
 
-/// Reads the logs once more: what they say when they are folded from the first entry, and how it compares.
+/// Replays the logs from the first entry, for comparison with the nodes.
 fn read_again(world: &World, seen: &mut Seen) {
     let places: Vec<u64> = seen.checkpoints.iter().map(|checkpoint| checkpoint.position).collect();
-    // By the key that the machines have: what was erased is looked for by its hash.
+    // Erased units are looked up by hash, using the machines' unit key.
     let key = world.machines.iter().find_map(|machine| UnitKeyStore::read(machine).ok().flatten());
     let hash = |unit: &String| Some((unit.clone(), key.as_ref()?.hash(unit.as_bytes())));
     if key.is_none() && !seen.erased.is_empty() {
@@ -185,7 +185,7 @@ fn read_again(world: &World, seen: &mut Seen) {
     seen.contradictions.extend(world.chronicle.faults());
     let refolded = refold(entries, &places, &erased, world.plan.plant);
     for (position, digest) in &refolded.digests {
-        // The second reading is one more replica, of a life of its own.
+        // The replay counts as one more replica.
         let checkpoint = Checkpoint { machine: 0, life: 0, position: *position, digest: *digest };
         seen.checkpoints.push(checkpoint);
     }
@@ -201,7 +201,7 @@ fn read_again(world: &World, seen: &mut Seen) {
     seen.hashes = units.iter().filter_map(hash).collect();
 }
 
-/// A panic anywhere in product code is a finding, also where a task swallows it.
+/// Records every panic in product code as a finding, even if a task catches it.
 fn hear_panics(history: &History, trace: &Trace) {
     let (history, trace) = (history.clone(), trace.clone());
     std::panic::set_hook(Box::new(move |panic| {
@@ -212,7 +212,7 @@ fn hear_panics(history: &History, trace: &Trace) {
     }));
 }
 
-/// Lives through the plan. Returns the simulated milliseconds, and what ended the world before its time.
+/// Executes the plan. Returns the simulated milliseconds, and the error if the run ended early.
 fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<String>) {
     let plan = &world.plan;
     let mut sim = turmoil::Builder::new()
@@ -253,7 +253,7 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
         let now_ms = u64::try_from(sim.elapsed().as_millis()).unwrap_or(u64::MAX);
         ambient.turn(sim.elapsed());
         trace.turn(sim.elapsed());
-        // Who was to write it may lead, and so write it, only after the faults.
+        // The chosen machine may become leader, and write the command, only after the fault phase.
         if plan.stops() && world.machines.iter().any(|machine| machine.disk.wrote_unknown()) {
             world.given_up.set();
         }
@@ -321,7 +321,8 @@ fn live(world: &World, ambient: &dyn Ambient, trace: &Trace) -> (u64, Option<Str
     }
 }
 
-/// A disk is lost only while every other one is whole and in use, and nothing else is done to the membership; else power fails.
+/// Downgrades a disk loss to a power loss unless all other disks are intact and in use and no membership
+/// change is in progress.
 fn sparing(world: &World, mut scheduled: ScheduledFault) -> ScheduledFault {
     if let Fault::LoseDisk { down_ms } | Fault::FlippedBits { for_ms: down_ms } = scheduled.fault {
         let voters = world.machines.iter().filter(|machine| machine.life.is_powered());
@@ -334,11 +335,11 @@ fn sparing(world: &World, mut scheduled: ScheduledFault) -> ScheduledFault {
     scheduled
 }
 
-/// Defects that begin within the world.
+/// Injects the bugs that start during the run.
 fn plant_live(world: &World, now_ms: u64) {
     let plan = &world.plan;
     let others = || world.machines.iter().filter(|machine| machine.number > 1);
-    // Some seconds before everybody's power fails.
+    // A few seconds before all machines lose power.
     let copies_ms = (plan.faults_ms / 2).saturating_sub(3_000);
     let is_copied = (copies_ms..copies_ms.saturating_add(plan.tick_ms)).contains(&now_ms);
     match plan.plant {
@@ -361,11 +362,11 @@ fn plant_live(world: &World, now_ms: u64) {
     }
 }
 
-/// One client's life.
+/// One client's task.
 type Client = Pin<Box<dyn Future<Output = turmoil::Result>>>;
 
-/// Everybody who uses the world, and the sentinels, whose wires nobody cuts. Each of the two lives on one host of the simulator, which
-/// asks for work a thousand times a simulated second and host.
+/// The ordinary clients and the sentinels, whose links are never partitioned. Each group shares one simulator
+/// host, because every host is polled a thousand times per simulated second.
 fn clients(world: &World, active: &Arc<AtomicU64>) -> (Vec<Client>, Vec<Client>) {
     let plan = &world.plan;
     let (mut people, mut sentinels): (Vec<Client>, Vec<Client>) = (Vec::new(), Vec::new());
@@ -400,7 +401,7 @@ fn clients(world: &World, active: &Arc<AtomicU64>) -> (Vec<Client>, Vec<Client>)
     (people, sentinels)
 }
 
-/// Lives them all, each as a task of its own.
+/// Runs each client as its own task.
 async fn together(clients: Vec<Client>) -> turmoil::Result {
     let tasks: Vec<_> = clients.into_iter().map(tokio::task::spawn_local).collect();
     for task in tasks {

@@ -1,14 +1,15 @@
-//! Every order in which two nodes, one flag, a leader and a person can act, and messages be late, doubled or lost: an exhaustive
-//! model of ownership and fencing, over the product's own fold and mind.
+//! An exhaustive model check of ownership and fencing with the real state machine and decision logic. It
+//! covers every interleaving of two nodes, a leader and a person on one flag, with delayed, duplicated and
+//! lost messages.
 //!
 //! ```text
 //!   leader: assign A | assign B | tick        person: set weights | trip | resume
-//!   node:   what it proposed when it had learned the first n entries arrives, for every n, as often as you like
+//!   node:   the proposal it made after learning the first n entries arrives, for any n, any number of times
 //! ```
 //!
-//! What a message holds follows from where its sender stood in the log. A node may have been paused there for any time, its message may
-//! have been on its way for any time, arrive twice, or never: all of that is the choice of which message arrives next. So a state of
-//! the model is the log alone. An owner that crashes keeps nothing: each proposal is made by a mind that has seen one view.
+//! A message's content follows from its sender's log position. Pauses, delays, duplicates and losses all
+//! reduce to the choice of which message arrives next, so the model's state is just the log. A crashed owner
+//! keeps nothing, so each proposal comes from fresh decision logic that has seen one view.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test may fail loudly")]
 
@@ -22,12 +23,12 @@ use featureops_server::tasks::owners::frozen_view;
 use featureops_simulation::programme::fold::Fold;
 use stateright::{Checker as _, Model, Property};
 
-/// Entries after the common beginning.
+/// Maximum entries after the common prefix.
 const LOG_MAX: usize = 5;
 const EXPERIMENT: &str = "environments/shop/experiments/e";
 const FLAG: &str = "environments/shop/flags/e";
 
-/// What stands in the log.
+/// A log entry of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 enum Command {
     Tick,
@@ -35,7 +36,7 @@ enum Command {
     Weights,
     Trip,
     Resume,
-    /// What a node proposed where it stood then.
+    /// A node's proposal, made at an earlier log position.
     Decide(Message),
 }
 
@@ -46,7 +47,7 @@ struct Message {
     learned: u8,
 }
 
-/// What came of an entry.
+/// The outcome of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Outcome {
     Applied,
@@ -57,7 +58,8 @@ enum Outcome {
 
 type World = Vec<(Command, Outcome)>;
 
-/// Two nodes and a flag; with a defect an owner stamps a message anew when it is sent, by what the log holds then.
+/// Two nodes and a flag. With the injected bug, an owner restamps a message from the current log when it
+/// sends it.
 struct Fencing {
     begin: Fold,
     restamps: bool,
@@ -127,7 +129,7 @@ fn fold() -> Fold {
     fold
 }
 
-/// What a mind that has seen nothing else proposes at this state.
+/// What fresh decision logic proposes in this state.
 fn proposed(fold: &Fold, node: u8) -> Option<(OwnerStamp, v1::Decision)> {
     let state = &fold.state;
     let number = state.experiment("shop", "e")?.number;
@@ -150,7 +152,7 @@ fn proposed(fold: &Fold, node: u8) -> Option<(OwnerStamp, v1::Decision)> {
     })
 }
 
-/// Applies an entry behind `before`, which this state holds.
+/// Applies an entry after `before`, which this state has already applied.
 fn append(fold: &mut Fold, before: &[Command], command: Command, restamps: bool) -> Outcome {
     let answered = match command {
         Command::Tick => {
@@ -216,16 +218,16 @@ fn append(fold: &mut Fold, before: &[Command], command: Command, restamps: bool)
     }
 }
 
-/// What a node says, by the entries that it has learned.
+/// A node's proposal, by the entries that it has learned.
 type Sent = BTreeMap<(Vec<Command>, u8, bool), Option<(OwnerStamp, v1::Decision)>>;
 
 thread_local! {
-    /// The common beginning, and what messages held: a message follows from the entries that its sender had learned.
+    /// The common prefix, and a cache of messages by the entries that their sender had learned.
     static BEGIN: Fold = fold();
     static SENT: std::cell::RefCell<Sent> = const { std::cell::RefCell::new(BTreeMap::new()) };
 }
 
-/// The state behind these entries.
+/// The state after these entries.
 fn replayed(begin: &Fold, log: &[Command], restamps: bool) -> Fold {
     let mut fold = begin.clone();
     for at in 0..log.len() {
@@ -234,7 +236,7 @@ fn replayed(begin: &Fold, log: &[Command], restamps: bool) -> Fold {
     fold
 }
 
-/// What a node proposes behind these entries.
+/// What a node proposes after these entries.
 fn said(learned: &[Command], node: u8, restamps: bool) -> Option<(OwnerStamp, v1::Decision)> {
     let key = (learned.to_vec(), node, restamps);
     if let Some(known) = SENT.with_borrow(|sent| sent.get(&key).cloned()) {
@@ -350,7 +352,7 @@ fn no_order_of_pauses_and_late_messages_lets_a_stale_owner_decide() {
 }
 
 #[test]
-fn an_owner_that_stamps_anew_when_it_repeats_is_found() {
+fn an_owner_that_restamps_its_retries_is_caught() {
     let checker = Fencing { begin: fold(), restamps: true }.checker().spawn_bfs().join();
     let found = checker.discovery("a decision that is applied was made knowing all that binds it");
     println!("{:?}", found.unwrap().into_actions());

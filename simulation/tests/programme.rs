@@ -1,11 +1,11 @@
-//! A programme is the same whoever runs it, finds no fault, and its score is of what was true.
+//! A programme is deterministic, violates no invariant, and makes good decisions against the ground truth.
 
 #![allow(clippy::unwrap_used, reason = "a test may fail loudly")]
 
 use featureops_simulation::programme::{Size, run};
 
 #[test]
-fn a_programme_is_the_same_by_one_and_by_two_and_decides_well() {
+fn a_programme_scores_well_and_the_same_with_one_or_two_jobs() {
     let size = Size { days: 45, places: 3, length: 14 };
     let one = run(11, 2, size, 2).unwrap();
     println!("{}", one.table());
@@ -16,7 +16,7 @@ fn a_programme_is_the_same_by_one_and_by_two_and_decides_well() {
     let all = one.all();
     assert!(all.experiments >= 18 && all.reallocations > 50, "{}", one.table());
     assert!(one.replayed > 0 && one.checks > 5_000);
-    // Far inside what would be bad luck: false winners and trips are bounded at .05 an experiment.
+    // A generous bound: false winners and trips each have a rate of at most .05 per experiment.
     assert!(all.false_winners <= 4 && all.false_trips <= 4, "{}", one.table());
     assert!(all.missed <= 2, "{}", one.table());
 }

@@ -1,4 +1,5 @@
-//! The simulator as a user runs it: one process per seed. Determinism first: nothing else here means anything without it.
+//! Tests the simulator binary, one process per seed. Determinism comes first because everything else depends
+//! on it.
 
 #![allow(
     clippy::unwrap_used,
@@ -23,9 +24,9 @@ fn digest(text: &str) -> &str {
     text.split("digest ").nth(1).expect("no digest was printed").split_whitespace().next().unwrap()
 }
 
-/// Short worlds: also a build without optimisation lives through them in seconds.
+/// Short runs, which take seconds even in an unoptimized build.
 #[test]
-fn one_seed_is_one_world_and_another_seed_another() {
+fn a_seed_determines_the_run_and_seeds_differ() {
     let meta = |seed, nodes| {
         let (output, text) = simulate(&["meta", "--seed", seed, "--nodes", nodes, "--seconds", "9"]);
         assert!(output.status.success() && text.contains("the same twice"), "{text}");
@@ -42,10 +43,10 @@ fn a_few_seeds_hold_every_property() {
     assert!(output.status.success(), "{text}");
 }
 
-/// What is rare and matters, in a few seeds: a sweep that never meets a fold proves nothing about folds.
+/// A few seeds must reach every rare situation. A sweep without a compaction proves nothing about compaction.
 #[test]
 #[ignore = "run by .ci/long"]
-fn a_few_seeds_meet_every_hard_moment_of_a_ledger() {
+fn a_few_seeds_reach_every_rare_ledger_situation() {
     let (output, text) = simulate(&["sweep", "--seeds", "16..24", "--nodes", "1", "--few"]);
     assert!(output.status.success(), "{text}");
     for mark in featureops_simulation::moments::OF_LEDGERS {
@@ -55,21 +56,21 @@ fn a_few_seeds_meet_every_hard_moment_of_a_ledger() {
     }
 }
 
-/// Each is found by a checker that is for it: one that cannot fail proves nothing.
+/// Each bug must be found by its intended checker, which shows that the checker can fail.
 #[test]
 #[ignore = "run by .ci/long"]
-fn every_planted_defect_is_found() {
+fn every_injected_bug_is_found() {
     let (output, text) = simulate(&["bugs", "--within", "200"]);
     assert!(output.status.success(), "{text}");
 }
 
-/// Runs a line of the shell in which `$0` is the simulator.
+/// Runs a shell command in which `$0` is the simulator.
 fn shell(line: &str) -> Output {
     Command::new("sh").args(["-c", line, env!("CARGO_BIN_EXE_featureops-sim")]).output().unwrap()
 }
 
 #[test]
-fn a_world_whose_process_dies_fails_and_is_named() {
+fn a_run_whose_process_dies_fails_and_is_named() {
     for words in ["sweep --few --seeds 1..2", "shrink --seed 1"] {
         let output = shell(&format!("ulimit -c 0; ulimit -t 1; \"$0\" {words} --seconds 3600"));
         let text = String::from_utf8_lossy(&output.stdout);
@@ -87,7 +88,7 @@ fn a_trace_ends_with_its_reader() {
 }
 
 #[test]
-fn a_defect_of_several_nodes_is_not_planted_in_one() {
+fn a_multi_node_bug_is_not_injected_into_a_single_node_run() {
     let (output, _) = simulate(&["sweep", "--seeds", "1..2", "--nodes", "1", "--plant", "no-dedup"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("use 3 or 5"), "{output:?}");

@@ -1,4 +1,5 @@
-//! G2: what a program outside advises is taken whole and on time, or not at all.
+//! G2: weights from an external adviser are applied completely and at the etag they were based on, or not at
+//! all.
 
 use super::Finding;
 use crate::history::Seen;

@@ -1,4 +1,5 @@
-//! A1, A3 and A4: maps of buckets and slots of a layer as each machine settled on them, and what decisions and budgets made of weights before.
+//! A1, A3 and A4: each machine's final bucket maps and layer slots, and the weights that decisions and
+//! budgets produced along the way.
 
 use featureops_proto::v1;
 
@@ -7,7 +8,7 @@ use crate::history::Seen;
 use crate::plan::Plan;
 use crate::refold::Budgeted;
 
-/// As the operator creates its experiments.
+/// The new-arm cap that the operator gives its experiments.
 const CAP: u32 = 6_000;
 const FLOOR: u32 = 1_000;
 

@@ -1,4 +1,4 @@
-//! L1: the audit chain has no gap, every record links to the one before it, and every node tells the same chain.
+//! L1: the audit chain has no gap, every record links to the previous one, and all nodes have the same chain.
 
 use std::collections::BTreeMap;
 

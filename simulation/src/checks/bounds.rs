@@ -1,4 +1,4 @@
-//! Q1: what the nodes say of their own bounds, and that none of their parts stands still.
+//! Q1: nodes stay within their limits, and their health checks report no stalled component.
 
 use std::collections::BTreeSet;
 
@@ -31,19 +31,20 @@ pub fn kept(plan: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// Whether what a node finds of itself is what was done to it.
+/// Whether the injected faults explain a failing health check.
 #[must_use]
 pub fn is_explained(plan: &Plan, check: &Check) -> bool {
     let met = |fault: fn(&Fault) -> bool| plan.faults.iter().any(|scheduled| fault(&scheduled.fault));
     match check.name.as_str() {
-        // A start takes the clock it finds. Where most clocks that are heard were ahead, log time is still when they are mended, for it
-        // never goes back; that the node says so is what it owes. One clock of several must not do that.
+        // A node accepts the clock it finds at startup. If most clocks were ahead, log time stays ahead after
+        // they are fixed because it never goes back, and the node must report that. A single wrong clock
+        // among several must not cause this.
         "log time" => {
             let ahead = plan
                 .faults
                 .iter()
                 .filter(|scheduled| matches!(scheduled.fault, Fault::Clock { ahead_ms } if ahead_ms > 0));
-            // Whoever leads may be another machine each time.
+            // The leader may be a different machine each time.
             let clocks: BTreeSet<(u64, u64)> = ahead
                 .map(|scheduled| {
                     (scheduled.machine, if scheduled.machine == LEADER { scheduled.at_ms } else { 0 })
@@ -51,11 +52,11 @@ pub fn is_explained(plan: &Plan, check: &Check) -> bool {
                 .collect();
             check.detail.contains("ahead of") && clocks.len() >= if plan.machines > 1 { 2 } else { 1 }
         }
-        // Somebody left ledgers no room: they are nearly full, and take exposures no more.
+        // The ledger budgets were made tiny, so ledgers are nearly full and reject exposures.
         "ledger" | "exposures" => plan.brim.is_some(),
         // The shop's traffic ends before the nodes are examined.
         "guardrails" => plan.has_shop() && check.detail.contains("no events"),
-        // The longest sync is told for a while.
+        // The slowest sync stays in the report for a while.
         "disk sync" => met(|fault| {
             matches!(
                 fault,

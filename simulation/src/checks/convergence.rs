@@ -1,4 +1,5 @@
-//! After healing, service is demanded: nodes run, evaluations are answered, facts and commands are acknowledged, reads work.
+//! Liveness after healing: nodes run, evaluations are answered, events and commands are acknowledged, and
+//! reads work.
 
 use super::Finding;
 use crate::history::{CommandOutcome, Reported, Seen, Settled};
@@ -6,10 +7,10 @@ use crate::plan::Plan;
 
 /// Time after healing in which a node may still be starting.
 const GRACE_MICROS: u64 = 2_000_000;
-/// And after that, in which leaders may still change hands.
+/// Further time in which leadership may still change.
 const SETTLED_MICROS: u64 = 2_000_000;
 
-/// Entries after which an owner runs that was given to a node: two seconds of ticks at least.
+/// Entries after which an assigned owner must be running: at least two seconds of ticks.
 const ASSIGNED_ENTRIES: u64 = 8;
 
 /// Liveness.
@@ -37,7 +38,7 @@ pub fn served(plan: &Plan, seen: &Seen) -> Finding {
     let done = |outcome: &CommandOutcome| !matches!(outcome, CommandOutcome::Unknown);
     let commands = seen.commands.iter().filter(|command| command.answered > healed && done(&command.outcome));
     finding.case(commands.count() > 0, || "no command was answered after healing".to_owned());
-    // Nothing is wrong with these: whoever refuses one does not serve.
+    // These commands are valid, so a rejection is a liveness failure.
     for command in seen.commands.iter().filter(|command| command.verb == "set" && command.asked > healed) {
         finding.case(matches!(command.outcome, CommandOutcome::Done(_)), || {
             format!("a flag could not be set after healing: {:?}", command.outcome)
@@ -53,7 +54,7 @@ pub fn served(plan: &Plan, seen: &Seen) -> Finding {
         });
     }
     let settled = healed.saturating_add(SETTLED_MICROS);
-    // One that was taken out of the cluster knows no more of it.
+    // A removed member has no current view of the cluster.
     let is_member = |machine: u64| seen.settled.iter().any(|(number, _)| *number == machine);
     for read in seen.reads.iter().filter(|read| read.asked > settled && is_member(read.machine)) {
         finding.case(!read.stale, || {
@@ -66,7 +67,7 @@ pub fn served(plan: &Plan, seen: &Seen) -> Finding {
         format!("{running} experiments run, and none of their actors made a decision after healing")
     });
     let last = seen.refolded.first().map_or(0, |(_, log)| log.assigned.saturating_add(ASSIGNED_ENTRIES));
-    // Who was read before an owner came to it says nothing of that owner.
+    // Skip nodes whose health was read before an owner reached them.
     for (machine, settled) in seen.settled.iter().filter(|(_, settled)| position(settled) > last) {
         let (owes, runs) = (assigned.iter().filter(|node| *node == machine).count(), owners(settled));
         finding.case(runs >= owes, || {
@@ -78,7 +79,7 @@ pub fn served(plan: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// Owners on a node, by its own word.
+/// The number of owners that a node reports.
 fn owners(settled: &Settled) -> usize {
     let checks = settled.health.iter().flat_map(|health| &health.checks);
     let told =

@@ -1,13 +1,15 @@
-//! E1 and E2: the naive second model. It adds up what the answers said and compares with what the experiment shows.
+//! E1 and E2: a naive reference model. It adds up the acknowledged events and compares them with the
+//! experiment's results.
 //!
-//! An event held for its exposure (WAITING) may be counted later or not, and a batch that was never answered may be counted or
-//! not: both widen the range upwards. Everything else is exact: below the range a fact is lost, above it one counts twice.
+//! An event waiting for its exposure (WAITING) and an unanswered batch may or may not be counted, so both
+//! raise the upper bound. Everything else is exact: a result below the range means a lost event, and one
+//! above it a double count.
 //!
-//! A ledger that thinned has only units of the lower part of the hash space, with all that they ever did: the model looks at these
-//! units and no others. One that folded keeps what erased units had clicked before.
+//! A thinned ledger keeps only units in the lower part of the hash space, with all their events, so the model
+//! counts only those. A compacted ledger keeps the earlier clicks of erased units.
 //!
-//! Each event counts in exactly one phase, and a user once in each. An earlier phase is frozen: it keeps users that are erased
-//! or thinned out later.
+//! Each event counts in exactly one phase, and a user once in each. An earlier phase is frozen: it keeps
+//! users that are erased or thinned out later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,8 +81,8 @@ pub fn events(plan: &Plan, seen: &Seen) -> Finding {
         for report in &seen.reports {
             let verdicts = verdicts(report);
             for (index, (name, unit)) in report.metrics.iter().zip(&report.units).enumerate() {
-                // One that was refused counted nothing, unless an earlier send of it had no answer, or the network repeated it later at
-                // a node that took it.
+                // A rejected batch counted nothing, unless an earlier attempt went unanswered or a delayed
+                // duplicate reached a node that accepted it.
                 if *name != metric || (report.refused.is_some() && report.sends == 1 && !repeats) {
                     continue;
                 }
@@ -94,7 +96,7 @@ pub fn events(plan: &Plan, seen: &Seen) -> Finding {
             }
         }
         let of_erased = || seen.erased_clicks.iter().filter(|click| click.experiment == *experiment);
-        // Of units whose last erasure was not acknowledged they stay in any case.
+        // Clicks remain for units whose last erasure was not acknowledged.
         let (erased, held) =
             (of_erased().count(), of_erased().filter(|click| seen.unsure.contains(&click.unit)).count());
         for (machine, status) in status(seen, experiment) {

@@ -1,4 +1,4 @@
-//! S1: two states at one position have one digest, on every machine and over every restart.
+//! S1: states at the same log position have the same digest, on every machine and across restarts.
 
 use std::collections::BTreeMap;
 

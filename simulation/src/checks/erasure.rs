@@ -1,6 +1,6 @@
-//! H9: whoever was erased is in no row, no sample, no waiting outcome and on no list, by what the log says when it is folded
-//! anew. The eraser's last act on each of its units is an erasure; one that was refused, or a unit of something that was sent and never
-//! answered, says nothing.
+//! H9: after replaying the log, an erased unit is in no row, sample, waiting outcome or list. The eraser's
+//! last action on each unit is an erasure. Units with a rejected erasure or an unanswered request are
+//! skipped.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::plan::Plan;
 /// H9.
 pub fn gone(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
-    // Whom an erasure found, so that a case is one in which there was something to erase.
+    // Count only units that an erasure actually found.
     let mut found: BTreeMap<&str, u64> = BTreeMap::new();
     for erased in seen.erased.iter().filter(|erased| !seen.unsure.contains(&erased.unit)) {
         let stays = found.entry(&erased.unit).or_default();
@@ -35,7 +35,7 @@ mod tests {
     use crate::refold::Refolded;
 
     #[test]
-    fn a_unit_of_which_nothing_is_known_is_no_finding() {
+    fn a_unit_with_an_unknown_outcome_is_not_a_violation() {
         let plan = Plan::of(1, None);
         let held = Refolded { held: vec!["u".to_owned()], ..Refolded::default() };
         let mut seen = Seen {

@@ -41,16 +41,17 @@ pub fn total(_: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// How long a node may take to end in order: on a full disk it tries for a while to save what it holds, and serves nobody then.
+/// How long a graceful shutdown may take. On a full disk the node keeps trying to save its state and serves
+/// no requests.
 const ENDING_MS: u64 = 8_000;
 /// Time a node may take to start, and a client to notice that it is back, in milliseconds.
 const RECOVERY_MS: u64 = 4_000;
-/// Shorter ailments prove nothing: a client may have been elsewhere.
+/// Shorter disk faults prove nothing, because clients may have been calling other nodes.
 const WINDOW_MS_MIN: u64 = 300;
 
-/// Times, in simulated microseconds, in which a disk ails and nothing else is wrong.
+/// Periods, in simulated microseconds, with a disk fault and no other fault.
 pub fn ailing_windows(plan: &Plan, seen: &Seen) -> Vec<std::ops::Range<u64>> {
-    // Nobody answers while a machine is down or cut off; the recovery counts in.
+    // A machine cannot answer while it is down, partitioned or recovering.
     let down = |fault: &Fault| match *fault {
         Fault::Crash { down_ms } => Some((0, down_ms)),
         Fault::CrashTwice { between_ms } => Some((0, between_ms.saturating_add(300))),
@@ -62,7 +63,7 @@ pub fn ailing_windows(plan: &Plan, seen: &Seen) -> Vec<std::ops::Range<u64>> {
         }
         _ => None,
     };
-    // Where there are several nodes, their sentinels tell it more exactly.
+    // With several nodes, the sentinels check this more precisely.
     if plan.machines > 1 {
         return Vec::new();
     }
@@ -102,7 +103,7 @@ pub fn under_ailment(plan: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// An answer of a version, as the nodes gave it.
+/// A response with its flag version.
 struct Told<'a> {
     flag: &'a str,
     machine: u64,
@@ -112,11 +113,11 @@ struct Told<'a> {
     version: u64,
 }
 
-/// H5, versions: an answer asked for after another one came is of no older version, over restarts too, until power fails: how far the log is
-/// known to be committed is not synced.
+/// H5, monotonic versions: a request sent after a response arrived never gets an older version. This holds
+/// across restarts but not across power loss, because the commit index is not synced.
 pub fn versions(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
-    // By machine and life: the first life since power failed last.
+    // By machine and boot: the first boot since the last power loss.
     let (mut since, mut last) = (BTreeMap::new(), BTreeMap::new());
     for Started { machine, life, losses, .. } in &seen.starts {
         let (known, first) = *last.entry(*machine).or_insert((*losses, *life));
@@ -168,7 +169,7 @@ pub fn versions(_: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// H5 on every node, in every phase of every fault: while a node serves and its machine moves, it answers.
+/// H5 on every node during every fault: a running node on an unpaused machine answers.
 pub fn on_every_node(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     for probe in seen.probes.iter().filter(|probe| probe.owed) {
@@ -180,11 +181,11 @@ pub fn on_every_node(_: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// How long a start may take that nothing hinders, in simulated microseconds: a node asks for two and a half seconds what is newest, and
-/// for 0.3 more for a unit key that it lacks.
+/// How long an unhindered start may take, in simulated microseconds. A node spends two and a half seconds
+/// asking for the newest state, and 0.3 more for a missing unit key.
 const START_US_MAX: u64 = 3_000_000;
 
-/// Whether each start is one of a node that has served flags from its disk before, with nothing in its way.
+/// Per start: whether it was unhindered, and the node had served flags from this disk before.
 pub fn owed_starts(seen: &Seen) -> Vec<bool> {
     let disks: BTreeMap<(u64, u64), u64> =
         seen.starts.iter().map(|started| ((started.machine, started.life), started.disk)).collect();
@@ -207,7 +208,7 @@ pub fn owed_starts(seen: &Seen) -> Vec<bool> {
     seen.starts.iter().map(|started| !started.hindered && has_served(started)).collect()
 }
 
-/// H5 after a start: who has served flags from its disk serves them again, whomever it can reach.
+/// H5 after a start: a node that served flags from its disk serves them again, even if it reaches no peer.
 pub fn after_starts(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     for (started, _) in seen.starts.iter().zip(owed_starts(seen)).filter(|(_, owed)| *owed) {

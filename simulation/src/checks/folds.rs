@@ -1,4 +1,4 @@
-//! F1: what a fold made of an experiment's sums is what a recomputation from every unit's row and sums makes of them.
+//! F1: an experiment's compacted sums match a recomputation from every unit's row and sums.
 
 use super::Finding;
 use crate::history::Seen;

@@ -1,4 +1,4 @@
-//! A flag's history as the settled nodes tell it; and H1 for commands: what was acknowledged is in it.
+//! A flag's final history, and H1 for commands: every acknowledged command is in it.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use crate::workload::flag_name;
 /// Changes of one flag by version, as far as they are kept.
 pub type Changes<'a> = BTreeMap<u64, &'a str>;
 
-/// A flag with its kept versions, from the first machine: that all tell the same is another checker's matter. Where the fold stopped nobody
-/// was asked, and the log says it.
+/// A flag and its retained versions from the first machine; another checker compares machines. If the state
+/// machine halted, no node was audited and they come from the log.
 fn told<'a>(seen: &'a Seen, flag: &str) -> Option<(&'a Flag, &'a [FlagVersionRecord])> {
     let name = flag_name(flag);
     if let Some((_, settled)) = seen.settled.first() {
@@ -44,9 +44,10 @@ pub fn is_tripped(changes: &Changes<'_>, version: u64) -> Option<bool> {
 
 /// H1 for commands.
 ///
-/// Each is in the log that all nodes agree on. An answer shows the flag as it is when the answer is made: an owner's reallocation may have passed the command by, and
-/// reallocations are not in the kept history. So an acknowledged version lies at or below the flag's, every acknowledged
-/// definition is one record of the history, and a trip or resume holds at the version it was acknowledged with.
+/// Each command is in the agreed log. A response shows the flag at response time, possibly after an owner's
+/// reallocation, which the retained history omits. So an acknowledged version is at most the flag's, every
+/// acknowledged definition is one history record, and a trip or resume is in effect at its acknowledged
+/// version.
 pub fn commands(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     let mut definitions: BTreeMap<&str, usize> = BTreeMap::new();

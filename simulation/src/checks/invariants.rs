@@ -1,4 +1,5 @@
-//! I: what the state says of itself. The fold asks some of its invariants, of what a command touched; here all are asked, of all that there is.
+//! I: the state's own invariants. The state machine checks only those that a command affects; this checks all
+//! of them on the whole state.
 
 use super::Finding;
 use crate::history::Seen;

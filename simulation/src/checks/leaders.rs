@@ -1,4 +1,4 @@
-//! What raft promises, seen from outside: one leader a term, one entry a place, and a vote that is never taken back.
+//! Raft's safety properties, observed from outside: one leader per term, log matching, and durable votes.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::Finding;
 use crate::history::Seen;
 use crate::plan::Plan;
 
-/// One leader a term: whoever says who leads a term says the same, and only one says it of itself.
+/// One leader per term: all nodes agree on a term's leader, and only one claims to be it.
 pub fn one_a_term(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     let mut leaders: BTreeMap<u64, u64> = BTreeMap::new();
@@ -20,7 +20,7 @@ pub fn one_a_term(_: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// One entry a place (log matching), over all that any disk was ever given.
+/// Log matching, over every entry written to any disk.
 pub fn one_entry_a_place(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     for contradiction in &seen.contradictions {

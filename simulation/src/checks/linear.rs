@@ -1,7 +1,7 @@
-//! H2: the control plane has one order for everybody, and it is that of real time.
+//! H2: the control plane is linearizable.
 //!
-//! A flag's version is its position in that order, so no search is needed: whoever asks after an answer of version v was there gets
-//! v or a newer one, whichever node either of them asked.
+//! A flag's version gives its position in the total order, so no search is needed: a request sent after a
+//! response with version v gets v or newer, from any node.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub fn one_order(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     // By flag: (asked, answered, version, who).
     let mut told: BTreeMap<&str, Vec<(u64, u64, u64, String)>> = BTreeMap::new();
-    // One that says that it may be stale promises nothing.
+    // A read marked as stale has no guarantee.
     for read in seen.reads.iter().filter(|read| !read.stale) {
         let who = format!("a read on machine {}", read.machine);
         told.entry(&read.flag).or_default().push((read.asked, read.answered, read.version, who));

@@ -1,5 +1,5 @@
-//! H8: a unit is on a segment's list when its addition was acknowledged last, and not when its removal was; at once, through
-//! every fault, and at the end.
+//! H8: a unit is on a segment's list exactly when its last acknowledged change was an addition. Checked
+//! immediately, during faults and at the end.
 
 use super::Finding;
 use crate::history::Seen;

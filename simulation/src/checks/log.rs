@@ -1,4 +1,4 @@
-//! S1 and L1 by the log: what the nodes told is what their log says, folded again from the first entry.
+//! S1 and L1 against the log: what the nodes reported matches a replay of their log from the first entry.
 
 use featureops_proto::v1::decision::Status;
 
@@ -7,7 +7,7 @@ use crate::history::Seen;
 use crate::plan::Plan;
 use crate::refold::Counted;
 
-/// The verdict on an outcome that waited in vain.
+/// The verdict on an outcome whose exposure never arrived.
 const NO_EXPOSURE: &str = "NO_EXPOSURE";
 
 /// R1.
@@ -62,12 +62,12 @@ pub fn told(_: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// Whether a decision may have another status after the auditor's read: somebody resolves it, takes it back, or passes it by.
+/// Whether a decision's status may change after the audit, by being resolved, reverted or superseded.
 fn may_change(status: Status) -> bool {
     matches!(status, Status::Proposed | Status::Applied)
 }
 
-/// What the log says, without the outcomes whose time to wait for an exposure ended after the auditor's read.
+/// The log's counts, without outcomes whose wait for an exposure expired after the audit.
 fn without_later(said: &Counted, told: &Counted) -> Counted {
     let is_late = |(verdict, _): &(String, u64)| verdict == NO_EXPOSURE;
     let (later, before) =

@@ -1,7 +1,7 @@
-//! The checkers: one file per property, each a function of the plan and of what the clients saw.
+//! The checkers: one file per property, each a function of the plan and the client history.
 //!
-//! A checker also says how many cases it looked at. One that looked at nothing proves nothing, and the simulator shows it; one
-//! that cannot fail is a defect, and the planted defects (`planted.rs`) are there to find it.
+//! A checker also counts its cases, so the simulator can show when it checked nothing. The injected bugs
+//! (`planted.rs`) verify that each checker can fail.
 
 mod advice;
 mod allocation;
@@ -38,9 +38,9 @@ use crate::plan::Plan;
 /// What one checker found.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Finding {
-    /// Cases it looked at.
+    /// Cases checked.
     pub looked: u64,
-    /// What was wrong, each in one sentence.
+    /// One sentence per violation.
     pub violations: Vec<String>,
 }
 
@@ -62,13 +62,14 @@ pub fn tripped_at(seen: &Seen, flag: &str, version: u64) -> bool {
     history_of_flag::is_tripped(&history_of_flag::changes(seen, flag), version) == Some(true)
 }
 
-/// What must hold in a world whose fold stopped, too: nobody writes there any more, and nobody is asked at the end.
+/// Properties that must hold even if the state machine halted, when no writes succeed and there is no final
+/// audit.
 const WITHOUT_WRITES: &[&str] = &[
     "I", "R2", "R3", "R4", "H1c", "H1r", "H2", "H3", "H4", "H4t", "H5", "H5a", "H5n", "H5s", "H5v", "H6",
     "H8", "F1", "G1", "G2", "H1", "O3", "S1", "U1", "C1", "V",
 ];
 
-/// Whether a property is asked of a world.
+/// Whether a property applies to this run.
 #[must_use]
 pub fn is_asked(id: &str, plan: &Plan) -> bool {
     !plan.stops() || WITHOUT_WRITES.contains(&id)
@@ -77,7 +78,7 @@ pub fn is_asked(id: &str, plan: &Plan) -> bool {
 /// A checker.
 pub type Check = fn(&Plan, &Seen) -> Finding;
 
-/// Every checker: the property's number, what it says, and the function.
+/// Every checker: the property's id, its description and the function.
 pub const ALL: &[(&str, &str, Check)] = &[
     ("I", "the state's own invariants hold", invariants::sound),
     ("A1", "weights sum to 10,000", allocation::weights),

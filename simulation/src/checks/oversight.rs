@@ -1,4 +1,4 @@
-//! G1: who may decide for the machine. An agent's approval is refused, however often and whenever it is asked.
+//! G1: an agent's attempt to approve a decision is always rejected.
 
 use super::Finding;
 use crate::history::{CommandOutcome, Seen};

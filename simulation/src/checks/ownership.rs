@@ -1,4 +1,4 @@
-//! O1 and O2: what the owners did, by the flag versions they did it on.
+//! O1 and O2: owners' decisions, checked against the flag versions they were based on.
 
 use std::collections::BTreeMap;
 
@@ -41,8 +41,8 @@ pub fn rising(_: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// O2: a reallocation is applied on the very version it was decided on, so that no trip and no person came between. One that a
-/// person approved is that person's act, made on what was shown: what is served must not have changed since.
+/// O2: a reallocation is applied to exactly the version it was decided on, so no trip or manual change came
+/// in between. For one that a person approved, what is served must not have changed since it was proposed.
 pub fn fresh(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     for (_, settled) in &seen.settled {
@@ -67,7 +67,8 @@ pub fn fresh(_: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// O1 by the log: what was decided under an epoch is over when a later one decides, and within an epoch each number comes once.
+/// O1 against the log: no decision of an older epoch follows one of a newer epoch, and each sequence number
+/// occurs once per epoch.
 pub fn epochs(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     let mut newest: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -76,7 +77,7 @@ pub fn epochs(_: &Plan, seen: &Seen) -> Finding {
         let stamp = (stamped.epoch, stamped.sequence);
         let before = newest.entry(&stamped.experiment).or_insert((0, 0));
         let known = *before;
-        // An equal one is a repeat, and is answered as it was.
+        // An equal stamp is a retry, which gets the original response.
         let current = stamped.current;
         finding.case(stamp >= known && current.is_none_or(|current| current == stamped.epoch), || {
             let (experiment, position) = (&stamped.experiment, stamped.position);

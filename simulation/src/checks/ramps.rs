@@ -1,4 +1,4 @@
-//! P1: a ramp's decisions go from step to step, and what takes an approval had one.
+//! P1: a ramp advances one step at a time, and steps that need approval were approved.
 
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{Decision, principal};

@@ -1,5 +1,5 @@
-//! H6 (and H2): a read that was asked for after a write or another read came back is no older than it, or says that it
-//! may be.
+//! H6 (and H2): a read sent after a write or another read completed is at least as new, or is marked as
+//! stale.
 
 use super::Finding;
 use crate::history::{CommandOutcome, Seen};

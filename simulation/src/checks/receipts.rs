@@ -1,4 +1,4 @@
-//! H4: who sends an answer's receipt back gets the same arm, while the receipt's generation lives.
+//! H4: a client that sends a receipt back gets the same arm while the receipt's generation is open.
 
 use super::Finding;
 use super::history_of_flag::changes;
@@ -33,7 +33,7 @@ pub fn flips(_: &Plan, seen: &Seen) -> Finding {
         let kept = changes.first_key_value().is_some_and(|(oldest, _)| *oldest <= from.saturating_add(1));
         let lives =
             kept && !changes.range(from..=to).any(|(version, change)| *version > from && ends(change));
-        // Without a share in the answer the experiment does not serve: its flag's own rules do.
+        // Without a propensity, the response came from the flag's own rules and not from the experiment.
         if !lives || evaluated.answer.propensity_basis_points.is_none() {
             continue;
         }

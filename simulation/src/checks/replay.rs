@@ -4,7 +4,7 @@ use super::Finding;
 use crate::history::Seen;
 use crate::plan::Plan;
 
-/// H7. Only the newest decisions of a flag keep their moments; an older one says that it cannot be recomputed.
+/// H7. Only a flag's newest decisions keep their moments; older ones report that they cannot be replayed.
 pub fn decisions(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     for (_, settled) in &seen.settled {

@@ -1,4 +1,4 @@
-//! H1r: a command that came again under its request id was judged once, and had its first answer again.
+//! H1r: a command retried with the same request id is executed once and gets its original response.
 
 use super::Finding;
 use crate::history::Seen;

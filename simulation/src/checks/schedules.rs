@@ -1,4 +1,4 @@
-//! P2: what was scheduled happened once, not before its time; and nothing is overdue once all is healed.
+//! P2: a scheduled change runs once and never early, and none is overdue after healing.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::Finding;
 use crate::history::Seen;
 use crate::plan::Plan;
 
-/// Log time within which a schedule that is due has happened, when nothing is wrong.
+/// Log time within which a due schedule must run when there are no faults.
 const SLACK_MS: i64 = 3_000;
 
 /// P2.

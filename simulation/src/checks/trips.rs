@@ -32,7 +32,7 @@ pub fn safe(_: &Plan, seen: &Seen) -> Finding {
     finding
 }
 
-/// H4t: an experiment goes on in another generation than that in which it was tripped, so that no receipt from before brings an arm back.
+/// H4t: an experiment resumes in a new generation after a trip, so older receipts cannot bring an arm back.
 pub fn generations(_: &Plan, seen: &Seen) -> Finding {
     let mut finding = Finding::default();
     let all = seen.refolded.first().map(|(_, log)| log.resumed.as_slice()).unwrap_or_default();

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use super::{child, digest_of};
 use crate::Kind;
 
-/// Lives through the world twice. True: every event of the one is that of the other, byte for byte.
+/// Runs the seed twice. Returns true if all events are byte-identical.
 ///
 /// # Errors
-/// A process cannot be started, or a trace not be kept.
+/// A process cannot be started, or a trace cannot be saved.
 pub fn twice(seed: u64, kind: Kind) -> io::Result<bool> {
     let folder = std::env::temp_dir();
     let paths: Vec<PathBuf> = (1..=2)
@@ -49,7 +49,7 @@ pub fn twice(seed: u64, kind: Kind) -> io::Result<bool> {
     }
 }
 
-/// How many lines two files share; or where they part.
+/// The number of lines if the files are equal, or else their first difference.
 fn compare(one: &Path, other: &Path) -> io::Result<Result<u64, String>> {
     let mut lines = BufReader::new(File::open(one)?).lines();
     let mut others = BufReader::new(File::open(other)?).lines();

@@ -1,4 +1,5 @@
-//! The commands, one file each. Each says whether all was well; an error is the machine's, not the world's.
+//! The subcommands, one per file. Each returns whether the simulation passed; an error means that it could
+//! not be run.
 
 pub mod campaigns;
 pub mod meta;
@@ -22,13 +23,14 @@ use parking_lot::Mutex;
 
 use crate::{CANNOT, Kind, Places, ambient};
 
-/// glibc's allocator keeps what it has: a world makes and drops whole nodes, and their pages would be cleared again each time.
+/// Stops glibc from returning memory to the OS. A run creates and drops whole nodes, and their pages would be
+/// zeroed each time.
 const ALLOCATOR: &str = "glibc.malloc.mmap_threshold=1073741824:glibc.malloc.trim_threshold=4294967296:glibc.malloc.top_pad=33554432";
 
-/// What is said of a defect that was not planted.
+/// The message for a bug that could not be injected.
 const UNPLANTED: &str = "the bug could not be injected in this run; try another seed";
 
-/// This program, to live through a world in a process of its own.
+/// A command that runs one seed in a new process of this program.
 fn child(seed: u64, kind: Kind) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["run", "--seed", &seed.to_string()]);
@@ -45,7 +47,8 @@ fn child(seed: u64, kind: Kind) -> io::Result<Command> {
     Ok(command)
 }
 
-/// Runs a [`child`]: whether its world passed, and what it printed. A process that dies is a violation like any other, to be told and shrunk.
+/// Runs a [`child`] and returns whether it passed and its output. A crashed process counts as a violation, to
+/// be reported and shrunk.
 fn live(child: &mut Command) -> io::Result<(bool, String)> {
     let output = child.output()?;
     let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -64,14 +67,14 @@ fn live(child: &mut Command) -> io::Result<(bool, String)> {
     Ok((output.status.success(), text))
 }
 
-/// Works on each item, on so many at once, until one fails. The answers come in the items' order.
+/// Processes items in parallel until one fails. Results are in the items' order.
 fn side_by_side<T: Sync, R: Send>(
     items: &[T],
     jobs: u32,
     work: impl Fn(&T) -> io::Result<R> + Sync,
 ) -> io::Result<Vec<R>> {
     let (next, done) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
-    // A thread a process, so that none waits for another's world to end.
+    // One thread per process, so that none waits for another run to finish.
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
@@ -90,12 +93,12 @@ fn side_by_side<T: Sync, R: Send>(
     done.into_inner().into_values().collect()
 }
 
-/// An error of a file, with its path.
+/// Adds the path to a file error.
 fn of_file(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// The plan of a world, with these of its faults alone.
+/// A run's plan, optionally with only the given faults.
 fn planned(seed: u64, kind: Kind, faults: Option<&Places>) -> io::Result<Plan> {
     let mut plan = kind.plan(seed);
     if let Some(plant) = kind.plant.filter(|plant| plant.is_of_clusters() && plan.machines == 1) {

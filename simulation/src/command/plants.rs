@@ -1,4 +1,4 @@
-//! Planted defects: how many seeds it takes until the checker that each is for finds it.
+//! `plants`: counts the seeds until each injected bug is found by its checker.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use featureops_simulation::plan::{Place, Plant};
 use super::{child, live, side_by_side};
 use crate::{Kind, ambient};
 
-/// Looks for every defect, or for one. True: each was found within so many seeds, by one of its checkers.
+/// Tries every bug, or only one. Returns true if one of its checkers found each within `within` seeds.
 ///
 /// # Errors
 /// A process cannot be started.
@@ -34,7 +34,7 @@ fn look_for(plant: Plant, name: &str, by: &[&str], within: u64, seconds: Option<
             live(&mut child(seed, Kind { plant: Some(plant), seconds, ..Kind::default() })?)?;
         let finder = by.iter().find(|id| text.contains(&format!("violation {id}:")));
         if let Some(finder) = finder {
-            // Whoever reads of a failure must be able to live through it again.
+            // Include the command that reproduces the failure.
             let again = text.lines().find(|line| line.contains("again with: ")).unwrap_or_default();
             let says_how =
                 again.contains(&format!("--seed {seed} ")) && again.contains(&format!("--inject {name}"));

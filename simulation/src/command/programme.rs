@@ -1,4 +1,4 @@
-//! `programme`: a year of experiments, and what came of it.
+//! `programme`: simulates a year of experiments and reports the results.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use featureops_simulation::programme::{Size, run};
 
 use crate::Programme;
 
-/// Runs it and prints the score; false when something broke that must hold.
+/// Runs it and prints the score. Returns false if an invariant broke.
 pub fn year(asked: &Programme) -> io::Result<bool> {
     let size = Size { days: asked.days, places: asked.places, length: asked.length };
     match run(asked.seed, asked.teams, size, asked.jobs) {

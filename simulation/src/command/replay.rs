@@ -1,4 +1,4 @@
-//! Worlds that are known: seeds that failed once.
+//! `replay`: regression runs of seeds that once failed.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -7,7 +7,7 @@ use std::path::Path;
 use super::{child, digest_of, live, of_file, side_by_side};
 use crate::Kind;
 
-/// One world a line: the seed, the digest or `-`, and what was wrong when a world of this seed failed.
+/// One run per line: the seed, the digest or `-`, and the failure that it found.
 const KNOWN: &str = include_str!("../../seeds/known.txt");
 
 /// A line of the list.
@@ -25,10 +25,11 @@ fn read(line: &'static str) -> io::Result<Known> {
     Ok(Known { seed, digest: words.next().unwrap_or("-"), cause: words.next().unwrap_or("") })
 }
 
-/// Lives through them. True: all hold every property, and tell the digest that is committed unless it is renewed.
+/// Runs the known seeds. Returns true if all pass and match their committed digests, unless those are being
+/// renewed.
 ///
 /// # Errors
-/// A process cannot be started, the list cannot be read, or its renewed form not be written.
+/// A process cannot be started, or the list cannot be read or written.
 pub fn known(only: Option<u64>, renew: Option<&Path>, jobs: u32) -> io::Result<bool> {
     let lines = KNOWN.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let mut worlds = lines.map(read).collect::<io::Result<Vec<Known>>>()?;
@@ -40,7 +41,7 @@ pub fn known(only: Option<u64>, renew: Option<&Path>, jobs: u32) -> io::Result<b
         )));
     }
     if let Some(path) = renew {
-        // Before minutes of worlds: can it be written?
+        // Check that the file is writable before spending minutes on the runs.
         OpenOptions::new().append(true).create(true).open(path).map_err(of_file(path))?;
     }
     let lived = side_by_side(&worlds, jobs, |known| {

@@ -1,4 +1,4 @@
-//! A world as a person can read it: one page, a row a machine, what was done to it and what it did, over simulated time.
+//! `report`: draws a run as an HTML timeline, with one row of faults and events per machine.
 
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
@@ -16,13 +16,13 @@ const SECOND: u64 = 24;
 const ROW: u64 = 46;
 const NAMES: u64 = 90;
 
-/// Lives through it and writes the page. True: it holds every property.
+/// Runs the seed and writes the page. Returns true if every property holds.
 ///
 /// # Errors
 /// The page cannot be written.
 pub fn drawn(seed: u64, kind: Kind, faults: Option<&Places>, out: &Path) -> io::Result<bool> {
     let plan = planned(seed, kind, faults)?;
-    // Before a world is lived through: can it be written? What is there stays until there is something new.
+    // Check that the file is writable before the run, without truncating it.
     OpenOptions::new().write(true).create(true).truncate(false).open(out).map_err(of_file(out))?;
     let (options, machines) = (plan.to_string(), plan.all_machines());
     let outcome = run(plan, &ambient::Process, Trace::new(Echo::Nowhere), tracing::Level::INFO);
@@ -71,7 +71,7 @@ fn page(seed: u64, options: &str, machines: u64, outcome: &Outcome) -> String {
     let mut rows = String::new();
     for (at, (micros, kind, text)) in outcome.landmarks.iter().enumerate() {
         let (x, row) = (x_of(*micros), row_of(text));
-        // Three heights, so that neighbours can be told apart.
+        // Stagger over three heights so that adjacent marks stay readable.
         let up = u64::try_from(at % 3).unwrap_or(0).saturating_mul(8);
         let y = row.saturating_add(1).saturating_mul(ROW).saturating_sub(up);
         let _ = write!(

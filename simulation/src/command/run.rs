@@ -1,4 +1,4 @@
-//! One world in this process.
+//! `run`: runs one seed in this process.
 
 use std::fs::File;
 use std::io;
@@ -13,10 +13,10 @@ use crate::{Run, ambient};
 /// Violations shown.
 const SHOWN: usize = 20;
 
-/// Lives through it and prints what came of it.
+/// Runs the seed and prints the result.
 ///
 /// # Errors
-/// The file of the history cannot be written.
+/// The history file cannot be written.
 pub fn one(asked: &Run) -> io::Result<bool> {
     let plan = planned(asked.seed, asked.kind, asked.faults.as_ref())?;
     let echo = match &asked.history {

@@ -1,5 +1,6 @@
-//! Fewer faults that still make a world fail: all, halves, quarters, ... single ones are left out while it fails by the same property
-//! (delta debugging; Zeller and Hildebrandt 2002, the part that removes).
+//! `shrink`: minimizes a failing run's faults. It removes all, then halves, quarters and so on down to single
+//! faults, as long as the same property fails (the reduction step of delta debugging; Zeller and Hildebrandt
+//! 2002).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,10 +10,10 @@ use featureops_simulation::plan::told_places;
 use super::{UNPLANTED, child, live};
 use crate::Kind;
 
-/// Worlds lived through at most.
+/// Maximum runs.
 const WORLDS_MAX: usize = 120;
 
-/// Prints the faults that are left. False, for the world fails; true when it never did.
+/// Prints the remaining faults. Returns true only if the run does not fail at all.
 ///
 /// # Errors
 /// A process cannot be started.
@@ -59,7 +60,7 @@ pub fn least(seed: u64, kind: Kind) -> io::Result<bool> {
     Ok(false)
 }
 
-/// What a world with these faults alone prints.
+/// The output of a run with only these faults.
 fn told(seed: u64, kind: Kind, kept: &[usize]) -> io::Result<String> {
     live(child(seed, kind)?.args(["--faults", &told_places(kept)])).map(|(_, text)| text)
 }

@@ -1,4 +1,4 @@
-//! Many worlds, a process each, and what they met together.
+//! `sweep`: runs many seeds, one process each, and sums their coverage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,19 +11,19 @@ use crate::{Kind, ambient};
 /// What the children printed, added up.
 #[derive(Default)]
 struct Sums {
-    /// By checker: cases looked at, violations, and the seeds in which it looked at nothing.
+    /// By checker: cases checked, violations, and seeds with no case.
     checkers: BTreeMap<String, (u64, u64, u64)>,
-    /// By mark: how often, and in how many worlds.
+    /// By coverage counter: occurrences, and runs with at least one.
     marks: BTreeMap<String, (u64, u64)>,
-    /// Faults that fell, by kind.
+    /// Injected faults by kind.
     faults: BTreeMap<String, u64>,
     failed: BTreeSet<u64>,
     worlds: u64,
     events: u64,
     simulated_ms: u64,
-    /// Of the shortest world.
+    /// Simulated time of the shortest run.
     shortest_ms: u64,
-    /// Of the world with the fewest.
+    /// The fewest kinds of faults in any run.
     fewest_kinds: usize,
     /// Added up over processes.
     took_ms: u64,
@@ -71,7 +71,7 @@ impl Sums {
     }
 }
 
-/// Lives through the worlds of `from` to before `to`. True: all hold every property, and what is rare came.
+/// Runs the seeds `from..to`. Returns true if all pass and every rare situation occurred.
 ///
 /// # Errors
 /// A process cannot be started.

@@ -1,4 +1,5 @@
-//! The product's fold without a log around it: what a team's people, its services and its owners send, applied in one order.
+//! Drives the real state machine without Raft, applying commands from people, services and owners in one
+//! order.
 
 use featureops_proto::log::{
     self, Batch, Entry, Ingest, Initialize, OwnerStamp, ReceiptKey, Refusal, entry, reply,
@@ -7,23 +8,23 @@ use featureops_proto::v1::{self, principal};
 use featureops_state::{Effect, State};
 use prost::Message as _;
 
-/// By which units are hashed; no key is needed where hashes are drawn.
+/// The unit hash key's id. No real key is needed because hashes are drawn at random.
 const UNIT_KEY: u64 = 1;
 const PRODUCER: &str = "service";
 /// 2026-01-01.
 const BEGIN_MS: i64 = 1_767_225_600_000;
 
-/// What the fold stopped for, or refused though nobody should have been refused.
+/// A state machine halt or an unexpected rejection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Fault(pub String);
 
-/// A state and where its log stands.
+/// A state and its log position.
 #[derive(Clone)]
 pub struct Fold {
-    /// The product's own.
+    /// The real state.
     pub state: State,
-    /// The environment of everything.
+    /// The environment of all resources.
     environment: String,
     position: u64,
     sequence: u64,
@@ -35,7 +36,7 @@ fn principal(kind: principal::Kind, id: &str) -> v1::Principal {
 }
 
 impl Fold {
-    /// A cluster that was founded a moment ago.
+    /// A newly bootstrapped cluster.
     pub fn new(environment: &str) -> Result<Self, Fault> {
         let mut fold = Self {
             state: State::new(),
@@ -55,7 +56,7 @@ impl Fold {
         Ok(fold)
     }
 
-    /// Log time goes on; the experiments that are frozen anew.
+    /// Advances log time and returns the experiments that were frozen again.
     pub fn tick(&mut self, forward_ms: i64) -> Result<Vec<u32>, Fault> {
         self.now_ms = self.now_ms.saturating_add(forward_ms);
         let tick = log::Tick { now_ms: self.now_ms, after_restart: false };
@@ -80,7 +81,7 @@ impl Fold {
         Ok((reply.map_err(|violation| Fault(format!("the state machine stopped: {violation}")))?, effects))
     }
 
-    /// What a person asks for, and must get.
+    /// Applies a user's command, which must be accepted.
     pub fn person(&mut self, command: entry::Command) -> Result<(), Fault> {
         match self.asked(command)? {
             Some(refusal) => Err(Fault(format!("refused: {} ({})", refusal.message, refusal.code))),
@@ -88,7 +89,7 @@ impl Fold {
         }
     }
 
-    /// What a person asks for, and may be refused.
+    /// Applies a user's command, which may be rejected.
     pub fn asked(&mut self, command: entry::Command) -> Result<Option<Refusal>, Fault> {
         let principal = Some(principal(principal::Kind::Human, "analyst"));
         let (reply, _) = self.apply(&Entry { principal, command: Some(command), ..Entry::default() })?;
@@ -109,7 +110,7 @@ impl Fold {
         }
     }
 
-    /// What an owner proposes, and may be refused.
+    /// Applies an owner's decision, which may be rejected.
     pub fn owner(&mut self, stamp: OwnerStamp, decision: v1::Decision) -> Result<Option<Refusal>, Fault> {
         let command = entry::Command::SubmitDecision(log::SubmitDecision { decision: Some(decision) });
         let (reply, _) = self.apply(&Entry {

@@ -1,14 +1,15 @@
-//! A programme: a year of a company's experiments through the real fold and the real minds, against a truth they are never told.
+//! Simulates a company's year of experiments with the real state machine and decision logic, against hidden
+//! true effects.
 //!
-//! No network, no log, no faults: worlds have those. What is measured here is whether decisions are good: regret, false winners,
-//! false trips, missed regressions, and that no look at the oversight invariants ever finds anything.
+//! There is no network, log or fault injection here. It measures decision quality (regret, false winners,
+//! false trips, missed regressions) and checks that the oversight invariants always hold.
 //!
-//! | file | what it holds |
+//! | file | contents |
 //! |---|---|
-//! | `truth.rs` | lifts, seasons, drift and regressions of an experiment, drawn from the seed |
+//! | `truth.rs` | an experiment's lifts, seasonality, drift and regressions, drawn from the seed |
 //! | `year.rs` | a team's year, hour by hour |
-//! | `fold.rs` | the product's fold without a log around it |
-//! | `score.rs` | what came of it |
+//! | `fold.rs` | the state machine without Raft |
+//! | `score.rs` | the results |
 
 pub mod fold;
 pub mod score;
@@ -22,14 +23,14 @@ pub use fold::Fault;
 pub use score::Score;
 pub use year::{Size, Team};
 
-/// Teams of one programme.
+/// Maximum number of teams.
 pub const TEAMS_MAX: u32 = 10_000;
 
 /// Runs every team, `jobs` at a time. The score does not depend on `jobs`.
 ///
 /// # Errors
-/// The first fault of the first team that had one: the fold stopped, an invariant broke, a fact did not count, or a decision does not
-/// replay.
+/// The first failure of the first failing team: the state machine halted, an invariant broke, an event was
+/// not counted, or a decision does not replay.
 pub fn run(seed: u64, teams: u32, size: Size, jobs: u32) -> Result<Score, Fault> {
     let next = AtomicU32::new(0);
     let scores = Mutex::new(Vec::new());

@@ -1,65 +1,65 @@
-//! What came of a programme: counted by policy, told as a table and as JSON.
+//! A programme's results by policy, as a table or JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use featureops_proto::v1::experiment::Policy;
 
-/// A regression is plain when errors rise by half at least, and this many units met it.
+/// A regression is clear-cut if errors rise by at least half and this many units were affected.
 const PLAIN: (f64, u64) = (1.5, 10_000);
 
-/// A trip, held against what is true.
+/// A trip, classified against the truth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trip {
     /// The arm does harm.
     Right {
-        /// From the first harmed unit on.
+        /// Hours since the first harmed unit.
         hours: u32,
         /// Units harmed by then.
         units: u64,
     },
-    /// It does none.
+    /// The arm is harmless.
     False,
 }
 
-/// Of the experiments of one policy.
+/// Totals over the experiments of one policy.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct OfPolicy {
-    /// Begun.
+    /// Experiments started.
     pub experiments: u64,
-    /// Of them with no arm that differs from control.
+    /// Those in which no arm differs from control.
     pub without_effect: u64,
     /// Visits by exposed users.
     pub units: u64,
     /// Reallocations that were applied.
     pub reallocations: u64,
-    /// Sum over units of what the best arm would have brought more, in lifts.
+    /// Sum over units of the best arm's lift minus the served arm's.
     pub regret: f64,
-    /// The same, had every unit had an even chance of every arm.
+    /// The same under an even split.
     pub regret_of_even: f64,
     /// Promotions that were proposed.
     pub promotions: u64,
-    /// Of them, of an arm that was no better than control over its own data; of a ramp, of one that does harm.
+    /// Promotions of an arm that was no better than control during its test; for a ramp, of a harmful arm.
     pub false_winners: u64,
-    /// Of them, of one that was better, and is no longer.
+    /// Promotions of an arm that was better but no longer is.
     pub overtaken: u64,
-    /// Of them, of one that is better, and not the best.
+    /// Promotions of an arm that is better but not the best.
     pub second_best: u64,
     /// Approved by a person.
     pub approved: u64,
-    /// No longer to be approved a day later.
+    /// No longer approvable a day later.
     pub lapsed: u64,
     /// Trips of an arm that does no harm.
     pub false_trips: u64,
-    /// Hours to each right trip.
+    /// Hours to each correct trip.
     pub trip_hours: Vec<u32>,
     /// Units harmed by then.
     pub trip_units: Vec<u64>,
-    /// Regressions that any unit met.
+    /// Regressions that affected any unit.
     pub regressions: u64,
-    /// Of them plain ones.
+    /// The clear-cut ones.
     pub plain: u64,
-    /// Of the plain ones those that did not trip.
+    /// Clear-cut ones that did not trip.
     pub missed: u64,
 }
 
@@ -78,7 +78,7 @@ impl OfPolicy {
     /// Counts a regression of an experiment that has ended.
     pub fn regression(&mut self, factor: f64, units: u64, tripped: bool) {
         self.regressions += 1;
-        // One that tripped early would have become plain.
+        // One that tripped early would have become clear-cut.
         if factor >= PLAIN.0 && (tripped || units >= PLAIN.1) {
             self.plain += 1;
             self.missed += u64::from(!tripped);
@@ -107,7 +107,7 @@ impl OfPolicy {
     }
 }
 
-/// Of a programme, or a part of it.
+/// The results of a programme or a part of it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Score {
     by_policy: BTreeMap<i32, OfPolicy>,
@@ -115,11 +115,11 @@ pub struct Score {
     pub facts: u64,
     /// Decisions that owners proposed.
     pub decisions: u64,
-    /// Of them refused.
+    /// Those that were rejected.
     pub refused: u64,
-    /// Decisions computed again from their record, to the bit.
+    /// Decisions that replayed exactly.
     pub replayed: u64,
-    /// Looks at the oversight invariants, none of which found anything: the first finding ends the programme.
+    /// Checks of the oversight invariants. All passed, because the first violation ends the programme.
     pub checks: u64,
     /// Entries of the logs.
     pub entries: u64,
@@ -131,13 +131,13 @@ fn median<T: Copy + Ord>(values: &[T]) -> Option<T> {
     sorted.get(sorted.len() / 2).copied()
 }
 
-/// `part` of `whole`, in percent; 0 of nothing.
+/// `part` of `whole` in percent; 0 if `whole` is 0.
 fn percent(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { 100.0 * part / whole } else { 0.0 }
 }
 
 impl Score {
-    /// Of one policy.
+    /// The totals of one policy.
     pub fn of(&mut self, policy: Policy) -> &mut OfPolicy {
         self.by_policy.entry(policy.into()).or_default()
     }
@@ -175,7 +175,7 @@ impl Score {
         rows
     }
 
-    /// A table, a policy a column of words a line.
+    /// The results as a text table.
     #[must_use]
     pub fn table(&self) -> String {
         let mut text = String::new();

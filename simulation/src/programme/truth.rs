@@ -1,4 +1,4 @@
-//! What is true of an experiment, and what its owner is never told: lifts, seasons, drift, regressions.
+//! An experiment's ground truth, hidden from its owner: lifts, seasonality, drift and regressions.
 
 use featureops_decision::traffic::Behavior;
 use featureops_proto::v1::experiment::Policy;
@@ -22,7 +22,7 @@ pub enum Drift {
         /// Half-life, in hours.
         half: f64,
     },
-    /// The world changes: from this hour on it is the opposite.
+    /// The lift changes sign at this hour.
     Turns {
         /// Hour of the experiment.
         at: u32,
@@ -40,26 +40,26 @@ pub struct Regression {
     pub factor: f64,
 }
 
-/// One experiment as it is.
+/// The ground truth of one experiment.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Truth {
     /// Of the primary metric.
     pub kind: Kind,
-    /// Who moves its traffic.
+    /// The allocation policy.
     pub policy: Policy,
     /// Control's mean.
     pub base: f64,
-    /// Lifts relative to control, whose own, the first, is 0.
+    /// Lifts relative to control. The first is control's, which is 0.
     pub lifts: Vec<f64>,
-    /// Of all lifts.
+    /// Applies to all lifts.
     pub drift: Drift,
-    /// Swings of the mean over a day and over a week, of every arm alike.
+    /// Daily and weekly amplitude of the mean, the same for every arm.
     pub swings: (f64, f64),
-    /// Units of a day.
+    /// Units per day.
     pub units: f64,
     /// Share of units with an error, under control.
     pub errors: f64,
-    /// What goes wrong.
+    /// The regression, if any.
     pub regression: Option<Regression>,
     /// Whether the arms are new, and so under the cap.
     pub is_new: bool,
@@ -87,7 +87,7 @@ impl Truth {
         let differs = dice.percent(60);
         let mut lifts = vec![0.0];
         for _ in 0..arms {
-            // As experiments are: most ideas do little, some harm, few are large.
+            // As in practice: most ideas do little, some harm, and few have a large effect.
             let lift = (unit(dice) + unit(dice) + unit(dice) - 1.5) * 0.2;
             lifts.push(if differs { lift } else { 0.0 });
         }
@@ -127,7 +127,7 @@ impl Truth {
         self.units / DAY * (1.0 + 0.6 * wave(hour, DAY))
     }
 
-    /// Control's mean in an hour: a morning's unit is another than an evening's.
+    /// Control's mean in this hour, which varies with the time of day.
     pub fn season(&self, hour: u32) -> f64 {
         let (day, week) = self.swings;
         self.base * (1.0 + day * wave(hour, DAY) + week * wave(hour, WEEK))
@@ -149,7 +149,7 @@ impl Truth {
         }
     }
 
-    /// Largest lift of any arm, control among them.
+    /// The largest lift of any arm, including control.
     pub fn best(&self, age: u32) -> f64 {
         (0..self.lifts.len()).map(|arm| self.lift(arm, age)).fold(0.0, f64::max)
     }
@@ -171,7 +171,7 @@ impl Truth {
         Behavior { conversion_rate, order_value, error_rate: self.errors_of(arm, age), ..Behavior::default() }
     }
 
-    /// One unit's value, 0 for none, of the mean `mean`.
+    /// Draws one unit's value from a distribution with mean `mean`; 0 means no conversion.
     pub fn value(&self, mean: f64, dice: &mut Dice) -> f64 {
         match self.kind {
             Kind::Proportion => f64::from(u8::from(unit(dice) < mean)),
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_year_of_truths_has_every_kind_and_none_is_absurd() {
+    fn a_year_of_ground_truths_covers_every_kind_with_plausible_values() {
         let mut dice = Dice::new(3, "truth");
         let all: Vec<Truth> = (0..500).map(|_| Truth::draw(&mut dice, 672)).collect();
         let share = |is: &dyn Fn(&Truth) -> bool| all.iter().filter(|truth| is(truth)).count();

@@ -1,9 +1,10 @@
-//! A team's year: experiments one after another on each of its places, hour by hour, through the real fold and the real minds.
+//! A team's year: back-to-back experiments in each of its slots, hour by hour, with the real state machine
+//! and decision logic.
 //!
 //! ```text
-//!   hour: units arrive ── arms by the allocation in force ──> exposures, outcomes ──> fold
-//!         tick ── frozen ──> mind ── decision ──> fold (bounds, fences, invariants) ──> reply ──> mind
-//!         people: approve a promotion a day after it is proposed; look at a trip, and end the experiment
+//!   hour: units arrive ── current allocation ──> exposures, outcomes ──> state machine
+//!         tick ── frozen view ──> owner ── decision ──> state machine (bounds, fencing, invariants) ── reply ──> owner
+//!         people: approve a promotion a day after it is proposed; review a trip and end the experiment
 //! ```
 
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ const ENVIRONMENT: &str = "shop";
 const BUCKETS: u64 = 10_000;
 /// Decimal places of a metric, by default.
 const SCALE: f64 = 1e6;
-/// Hours until somebody looks at what waits for a person.
+/// Hours until a person reviews a pending item.
 const PERSON: u32 = 24;
 /// Owners decide more than once an hour only after a refusal.
 const STEPS_MAX: usize = 4;
@@ -40,7 +41,7 @@ const STEPS_MAX: usize = 4;
 pub struct Size {
     /// Days of the year.
     pub days: u32,
-    /// Experiments at once, of a team.
+    /// Concurrent experiments per team.
     pub places: u32,
     /// Days of one experiment.
     pub length: u32,
@@ -59,14 +60,14 @@ struct Running {
     mind: Owner,
     chance: Chance,
     began: u32,
-    /// Units that met the regression.
+    /// Units affected by the regression.
     harmed: u64,
     /// Hour of the first harm.
     first_harm: Option<u32>,
-    /// A promotion that waits: its name, and since when.
+    /// A pending promotion: its name and the hour it was proposed.
     waits: Option<(String, u32)>,
     promoted: bool,
-    /// Sum over units of their arm's lift, by arm, and their number: what its data say on average.
+    /// Per arm, the sum of its units' true lifts and their count, giving the mean lift in its data.
     lifts: Vec<(f64, u64)>,
 }
 
@@ -75,10 +76,10 @@ pub struct Team {
     fold: Fold,
     size: Size,
     dice: Dice,
-    /// How many were begun.
+    /// Experiments started.
     begun: u32,
     enrollments: Enrollments,
-    /// What came of it.
+    /// The results.
     pub score: Score,
 }
 
@@ -139,7 +140,7 @@ impl Team {
         Ok(self.score)
     }
 
-    /// Flag, metrics, experiment, owner.
+    /// Creates a flag, its metrics, an experiment and its owner.
     fn begin(&mut self, hour: u32) -> Result<Running, Fault> {
         self.begun += 1;
         let id = format!("e{}", self.begun);
@@ -181,7 +182,7 @@ impl Team {
             approval: false,
         };
         let ramp = truth.policy == Policy::Ramp;
-        // A share of new arms that a person grants; a ramp's steps name their own.
+        // The new-arm cap that a person grants. A ramp's steps set their own shares.
         let cap = if ramp { 10_000 } else { 8_000 };
         self.fold.person(entry::Command::CreateExperiment(log::CreateExperiment {
             experiment: Some(v1::Experiment {
@@ -316,7 +317,7 @@ impl Team {
         Ok(())
     }
 
-    /// The owner looks at a frozen position, until it has nothing more to say.
+    /// Steps the owner on a frozen view until it proposes nothing more.
     fn look(&mut self, experiment: &mut Running, hour: u32) -> Result<(), Fault> {
         for _ in 0..STEPS_MAX {
             let state = &self.fold.state;
@@ -359,12 +360,12 @@ impl Team {
         Ok(())
     }
 
-    /// What the log holds of the decision that was just accepted.
+    /// Checks and scores the decision that was just accepted.
     fn accepted(&mut self, experiment: &mut Running, hour: u32) -> Result<(), Fault> {
         let held = self.fold.state.flag_decisions(ENVIRONMENT, &experiment.id).next().cloned();
         let held = held.ok_or_else(|| missing("the decision"))?;
         let age = hour.saturating_sub(experiment.began);
-        // Each recomputes from what it holds, to the bit.
+        // Every decision must replay exactly from its record.
         if !replay(held.clone()).same {
             return Err(Fault(format!("{} does not replay", held.name)));
         }
@@ -391,8 +392,8 @@ impl Team {
         Ok(())
     }
 
-    /// Whether the arm is what it is proposed as: better than control over its own data, and still. A ramp promises less, that the
-    /// arm does no harm.
+    /// Scores a promotion: the arm should have been better than control during its test, and still be. A ramp
+    /// promises only that the arm is harmless.
     fn judge_promotion(&mut self, experiment: &Running, arm: usize, age: u32) {
         let truth = &experiment.truth;
         let average =
@@ -410,7 +411,7 @@ impl Team {
         }
     }
 
-    /// People. Whether the experiment is over.
+    /// Performs the human actions. Returns whether the experiment is over.
     fn oversee(&mut self, experiment: &mut Running, hour: u32) -> Result<bool, Fault> {
         let held = self
             .fold

@@ -1,7 +1,7 @@
-//! The adviser: a program outside the cluster that reads an experiment, computes weights, and sets them in a person's name.
+//! The adviser: an external program that reads an experiment, computes weights and sets them as a user.
 //!
-//! It is the door by which advice comes in today. What it computes is at times nonsense, and often late: the experiment was changed by then.
-//! What came of it is read from the log.
+//! Its weights are sometimes invalid, and often stale because the experiment has changed in the meantime. The
+//! outcomes are read from the log.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::caller::Caller;
 use crate::dice::Dice;
 use crate::late::until_answered;
 
-/// Weights of two arms that are none: for no arm, one and three, a share that is no number, an endless one, and a sum that is short.
+/// Invalid weights for two arms: the wrong number of arms, a NaN or infinite share, and a sum that is too
+/// small.
 const NONSENSE: &[&[u32]] =
     &[&[], &[10_000], &[3_000, 3_000, 4_000], &[0, 0], &[u32::MAX, 10_001], &[5_000, 4_999]];
 
@@ -24,7 +25,7 @@ struct Adviser {
     request: u64,
 }
 
-/// Advises until the world closes.
+/// Sets weights until the run closes.
 pub async fn run(world: World) -> turmoil::Result {
     let caller = world.caller("adviser", "human:adviser");
     let dice = Dice::new(world.plan.seed, "adviser");

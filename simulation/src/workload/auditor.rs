@@ -1,6 +1,6 @@
-//! The auditor: after everything is healed and has settled, reads all there is to read from every node.
+//! The auditor: reads everything from every node once the cluster has healed and settled.
 //!
-//! By then service is demanded: what cannot be read is a failure by itself.
+//! Liveness is required by then, so a failed read is itself a violation.
 
 use std::time::Duration;
 
@@ -20,9 +20,9 @@ use crate::plan::Plan;
 
 /// Attempts at one read.
 const ATTEMPTS: u64 = 5;
-/// Looks at a node's health: a call that failed once is told for some seconds.
+/// Attempts at a clean health report, because one failed call is reported for several seconds.
 const HEALTH_LOOKS: u64 = 4;
-/// Pause between two.
+/// Pause between attempts.
 const HEALTH_PAUSE: Duration = Duration::from_secs(4);
 /// Pages of one list.
 const PAGES_MAX: usize = 50;

@@ -1,7 +1,7 @@
-//! The crowd: in worlds whose ledgers are at the brim, sets the budgets, as people do, and fills what they leave room for.
+//! The crowd: in runs with tiny ledger budgets, sets those budgets and fills them.
 //!
-//! It reports exposures and outcomes of units of its own in batches, and never evaluates. Each batch is repeated until it is
-//! answered; so is each command.
+//! It reports batches of exposures and outcomes for its own units, and never evaluates. Every batch and
+//! command is retried until it is answered.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ struct Crowd {
     request: u64,
 }
 
-/// Reports until the world closes.
+/// Reports until the run closes.
 pub async fn run(world: World, brim: Brim) -> turmoil::Result {
     let caller = world.caller("crowd", "human:keeper");
     let dice = Dice::new(world.plan.seed, "crowd");
@@ -48,7 +48,7 @@ pub async fn run(world: World, brim: Brim) -> turmoil::Result {
     Ok(())
 }
 
-/// Units come to the two arms by turns; one in sixteen comes to the other one as well.
+/// Units alternate between the two arms, and one in sixteen also sees the other arm.
 fn arm_of(unit: u64, crosses: bool) -> &'static str {
     let arm = usize::try_from((unit % 2) ^ u64::from(crosses)).unwrap_or(0);
     ARMS.get(arm).copied().unwrap_or_default()
@@ -85,7 +85,7 @@ impl Crowd {
         until_answered(None, &mut self.caller, "set budgets", &request, act).await;
     }
 
-    /// A person takes a tenth of the room away; with a word for it, units leave.
+    /// Lowers the budget by a tenth, as a user would. If the request allows it, units are thinned out.
     async fn tighten(&mut self) {
         let less = |budget: u64, least: u64| if budget == 0 { 0 } else { (budget / 10 * 9).max(least) };
         self.brim.experiment_sums = less(self.brim.experiment_sums, 20);
@@ -130,7 +130,7 @@ impl Crowd {
             let (metric, value) = match self.dice.between(0, 3) {
                 0 => (converted(flag), None),
                 1 => (clicks(flag), Some(1.0)),
-                // Never whole, so that a part of it can be told from none.
+                // Always fractional, so that a partial value can be distinguished from a missing one.
                 _ => (
                     spent(flag),
                     Some(f64::from(u16::try_from(self.dice.between(0, 400)).unwrap_or(0)) + 0.25),
@@ -154,7 +154,7 @@ impl Crowd {
         self.report(record, &batch, act).await;
     }
 
-    /// Of the batch that comes next.
+    /// The history record of the next batch.
     fn record(&self) -> Reported {
         Reported {
             producer: "crowd".to_owned(),

@@ -1,7 +1,8 @@
-//! The eraser: exposes units of its own, lets some of them buy something, and erases them again.
+//! The eraser: exposes its own units, converts some of them, and erases them.
 //!
-//! It reports facts itself and never evaluates, so that nothing of its units is on its way when an erasure was answered. Whatever
-//! it does is repeated under its own sequence or id until it is answered; a unit of something without an answer is let go.
+//! It reports events directly and never evaluates, so none of a unit's events is in flight when its erasure
+//! is acknowledged. Every request is retried with the same sequence number or id. A unit with an unanswered
+//! request is excluded from the check.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::dice::Dice;
 use crate::history::{Erased, ErasedClick};
 use crate::late::until_answered;
 
-/// Units that come and go.
+/// The number of units it cycles through.
 const UNITS: u64 = 12;
 
 struct Eraser {
@@ -27,11 +28,11 @@ struct Eraser {
     dice: Dice,
     sequence: u64,
     request: u64,
-    /// Of these nothing is known to be gone.
+    /// Units whose state is unknown.
     lost: BTreeSet<u64>,
 }
 
-/// Exposes and erases until the world closes; then all of its units are erased.
+/// Exposes and erases until the run closes, then erases all its units.
 pub async fn run(world: World) -> turmoil::Result {
     let caller = world.caller("eraser", "human:eraser");
     let dice = Dice::new(world.plan.seed, "eraser");
@@ -101,7 +102,7 @@ impl Eraser {
         }
     }
 
-    /// Something of the unit may come to the log after its last erasure: what is held of it says nothing.
+    /// Excludes a unit, because one of its events may be logged after its last erasure.
     fn lose(&mut self, unit: u64) {
         self.lost.insert(unit);
         self.world.history.write(|seen| seen.unsure.extend([unit_name(unit)]));
@@ -116,7 +117,7 @@ impl Eraser {
     {
         match until_answered(None, &mut self.caller, what, batch, act).await {
             (Answer::Ok(_), _) => true,
-            // An earlier send of it may still come to the log.
+            // An earlier attempt may still reach the log.
             (Answer::Refused(_), sends) => sends == 1,
             (Answer::Unknown(_), _) => false,
         }
@@ -144,7 +145,7 @@ impl Eraser {
                     seen.erased.push(erased);
                 });
             }
-            // It is held on, and that is right.
+            // The erasure was rejected, so the unit may remain.
             Answer::Refused(_) => self.world.history.write(|seen| seen.unsure.extend([unit_name(unit)])),
             Answer::Unknown(_) => self.lose(unit),
         }

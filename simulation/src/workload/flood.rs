@@ -1,4 +1,4 @@
-//! A flood: many evaluations reach one node at the same moment. Whoever else asks it must be answered all the same.
+//! A burst of simultaneous evaluations on one node. Other clients must still be answered.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use featureops_proto::v1;
 use super::{ENVIRONMENT, PLAIN_FLAG, Stage, World, text};
 use crate::caller::Caller;
 
-/// What was brought to its end when each of them was answered, for the marks.
+/// Coverage counter: every call of a burst was answered.
 pub const ANSWERED: &str = "flood answered whole";
-/// How often it is looked whether one is due.
+/// How often to poll for a requested burst.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Sends what is asked for until the world closes.
+/// Sends the requested bursts until the run closes.
 pub async fn run(world: World) -> turmoil::Result {
     while !world.stage.reached(Stage::Closing) {
         tokio::time::sleep(LOOK).await;

@@ -1,7 +1,7 @@
-//! The lister: keeps a segment and its list, and asks who is in it.
+//! The lister: changes a segment's list and queries its membership.
 //!
-//! It alone writes this segment, and repeats every change under its request id until it is answered: so what the list must
-//! hold is known, unit by unit. A unit of a change that stayed without an answer is not asked about any more.
+//! It is the segment's only writer and retries every change with the same request id, so each unit's expected
+//! membership is known. Units of an unanswered change are no longer queried.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::late::until_answered;
 
 /// The segment.
 const SEGMENT: &str = "beta";
-/// Units that come and go.
+/// The number of units it cycles through.
 const UNITS: u64 = 24;
 
 struct Lister {
@@ -29,7 +29,7 @@ struct Lister {
     listed: BTreeMap<u64, bool>,
 }
 
-/// Changes the list until the world closes, then asks about every unit.
+/// Changes the list until the run closes, then queries every unit.
 pub async fn run(world: World) -> turmoil::Result {
     let caller = world.caller("lister", "human:lister");
     let dice = Dice::new(world.plan.seed, "lister");
@@ -73,7 +73,7 @@ impl Lister {
         until_answered(None, &mut self.caller, "set segment", &request, act).await;
     }
 
-    /// Some units come and some go; one of them is told.
+    /// Adds and removes some units, and returns one of them.
     async fn change(&mut self) -> u64 {
         let (mut add, mut remove) = (Vec::new(), Vec::new());
         for unit in 0..UNITS {
@@ -104,7 +104,7 @@ impl Lister {
                 self.listed.extend(remove.iter().map(|unit| (*unit, false)));
                 return add.first().or(remove.first()).copied().unwrap_or(one);
             }
-            // Nothing was changed, unless an earlier send of it was, or this one without an answer.
+            // A rejection means no change only if it answered the first attempt.
             (Answer::Refused(why), 1) if why != GIVEN_UP => {}
             _ => add.iter().chain(&remove).for_each(|unit| {
                 self.listed.remove(unit);
@@ -113,7 +113,7 @@ impl Lister {
         one
     }
 
-    /// Asks whether a unit is in, and records what must be answered.
+    /// Queries a unit's membership and records the expected answer.
     async fn ask(&mut self, unit: u64) {
         let Some(expected) = self.listed.get(&unit).copied() else { return };
         let fields = [("targetingKey".to_owned(), text(&unit_name(unit)))].into();

@@ -1,7 +1,9 @@
-//! Who uses the world: services that evaluate and report, a crowd that fills ledgers, an operator who changes things, a program
-//! that advises, a steward who runs the cluster, sentinels and a witness who look on, an auditor who reads at the end.
+//! The simulated clients: services that evaluate and report, a crowd that fills ledgers, an operator who
+//! changes flags, an external adviser, a steward who manages the cluster, sentinels and a witness that
+//! observe, and an auditor that reads at the end.
 //!
-//! All of them are ordinary clients over the wire. What they do is drawn from the seed; what they see goes into the history.
+//! All are ordinary network clients. Their actions are drawn from the seed, and their observations go into
+//! the history.
 
 pub mod adviser;
 pub mod auditor;
@@ -43,14 +45,14 @@ pub const ARMS: &[&str] = &["control", "treatment"];
 /// Its safe variant.
 pub const SAFE: &str = "safe";
 
-/// How far the world has come.
+/// The stage of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     /// Faults happen.
     Faults = 0,
-    /// Everything is whole: service is demanded.
+    /// All faults are healed, and liveness is required.
     Healed = 1,
-    /// Nothing new is begun; what is under way is brought to its end.
+    /// Clients finish their pending work and start nothing new.
     Closing = 2,
     /// The auditor reads.
     Audit = 3,
@@ -63,26 +65,26 @@ pub struct World {
     pub plan: Arc<Plan>,
     /// The machines.
     pub machines: Arc<Vec<Machine>>,
-    /// The record.
+    /// The client history.
     pub history: History,
     /// The trace.
     pub trace: Trace,
-    /// How far it has come.
+    /// The current stage.
     pub stage: StageCell,
-    /// Who leads, as the sentinels heard last.
+    /// The leader that the sentinels last saw.
     pub leader: LeaderCell,
-    /// Whose place in the cluster is being changed.
+    /// The machine whose membership is being changed.
     pub works: Works,
-    /// The log as everybody wrote it.
+    /// Every log entry written to any disk.
     pub chronicle: Chronicle,
-    /// Requests that arrive once more.
+    /// Delayed duplicates of requests.
     pub late: Late,
-    /// The fold stopped: nobody asks again for what has no answer.
+    /// The state machine halted, so clients stop retrying.
     pub given_up: GivenUp,
 }
 
 impl World {
-    /// A client of the first node, which turns to the others where there are any when it gets no answer.
+    /// A client of the first node that fails over to the others.
     #[must_use]
     pub fn caller(&self, name: &str, principal: &str) -> Caller {
         let first = self.machines.first().map(|machine| machine.name.clone()).unwrap_or_default();
@@ -93,12 +95,12 @@ impl World {
     }
 }
 
-/// Who leads, by the newest term that was heard of.
+/// The leader of the newest known term.
 #[derive(Clone, Default)]
 pub struct LeaderCell(Arc<parking_lot::Mutex<(u64, u64)>>);
 
 impl LeaderCell {
-    /// A node says who leads a term.
+    /// Records a node's report of a term's leader.
     pub fn note(&self, term: u64, leader: u64, trace: &Trace) {
         let mut known = self.0.lock();
         if (term, leader) > *known {
@@ -107,37 +109,37 @@ impl LeaderCell {
         }
     }
 
-    /// The newest term that was heard of.
+    /// The newest known term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.0.lock().0
     }
 
-    /// Its number; 0: nobody said.
+    /// The leader's number; 0 if unknown.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.lock().1
     }
 }
 
-/// One work on the membership at a time: a disk is lost only while all others are whole.
+/// Allows one membership change at a time, so that a disk is lost only while all others are intact.
 #[derive(Clone, Default)]
 pub struct Works(Arc<AtomicU64>);
 
 impl Works {
-    /// Begins one on a machine; false while there is another.
+    /// Starts a change on a machine. Returns false if another is in progress.
     #[must_use]
     pub fn begin(&self, machine: u64) -> bool {
         self.0.compare_exchange(0, machine, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 
-    /// The machine of the one that is under way; 0: none.
+    /// The machine being changed; 0 if none.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }
 
-    /// Nothing is under way any more.
+    /// Ends the change.
     pub fn end(&self) {
         self.0.store(0, Ordering::SeqCst);
     }
@@ -184,13 +186,13 @@ pub fn clicks(flag: &str) -> String {
     format!("{flag}-clicks")
 }
 
-/// Key of the metric that sums what a flag's units spend; in worlds whose ledgers are at the brim only.
+/// Key of the metric that sums what a flag's units spend; only in runs with tiny ledger budgets.
 #[must_use]
 pub fn spent(flag: &str) -> String {
     format!("{flag}-spent")
 }
 
-/// Key of the metric of what is spent a click; where [`spent`] is.
+/// Key of the spend-per-click metric, in the same runs as [`spent`].
 #[must_use]
 pub fn spent_a_click(flag: &str) -> String {
     format!("{flag}-spent-a-click")

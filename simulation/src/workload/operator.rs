@@ -1,6 +1,7 @@
-//! The operator: sets the world up, then changes it as people do, and reads back what was acknowledged.
+//! The operator: creates the flags and experiments, changes them as a user would, and reads back acknowledged
+//! changes.
 //!
-//! A command without an answer is repeated under its request id until there is one; that is what the id is for.
+//! An unanswered command is retried with the same request id until it is answered.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +33,7 @@ use crate::trace::now_micros;
 struct Operator {
     world: World,
     caller: Caller,
-    // The same wire, under a name that may not approve.
+    // A client whose principal may not approve.
     agent: Caller,
     dice: Dice,
     request: u64,
@@ -56,7 +57,7 @@ macro_rules! command {
     }};
 }
 
-/// Short enough for a small world to climb them; the third only when a person says yes.
+/// Steps short enough for a small run to complete. The third needs approval.
 fn ramp_steps() -> Vec<v1::RampStep> {
     let steps = [(500, false), (2_000, false), (4_000, true), (6_000, false)];
     let step =
@@ -72,7 +73,7 @@ fn flag_version(flag: &v1::Flag) -> Option<u64> {
     Some(flag.flag_version)
 }
 
-/// Sets the world up, then acts until it closes.
+/// Creates the resources, then acts until the run closes.
 pub async fn run(world: World) -> turmoil::Result {
     let caller = world.caller("operator", "human:operator");
     let dice = Dice::new(world.plan.seed, "operator");
@@ -122,7 +123,7 @@ impl Operator {
             ..v1::SetLayerRequest::default()
         };
         command!(self, "set layer", LAYER, LayerServiceClient, set_layer, request, no_version);
-        // A layer leaves each of two experiments half of the units at most: not in every world.
+        // A layer leaves each of the two experiments at most half of the units, so only some runs use one.
         let layered = self.dice.percent(50);
         for flag in EXPERIMENTS {
             let mut metrics = vec![
@@ -169,7 +170,7 @@ impl Operator {
                     trust_browsers: false,
                     metric: errors(flag),
                     limit_basis_points: 500,
-                    // Low enough for a small world to reach it.
+                    // Low enough for a small run to reach.
                     minimum_units: 20,
                     statistic: String::new(),
                 }],
@@ -318,7 +319,7 @@ impl Operator {
         }
         let holdout = v1::Holdout {
             name: format!("environments/{ENVIRONMENT}/holdouts/{LAYER}"),
-            // Some are less than before, and refused.
+            // Some values are lower than before, and are rejected.
             basis_points: basis_points.saturating_sub(4_000) / 4,
             everywhere: true,
             ..v1::Holdout::default()

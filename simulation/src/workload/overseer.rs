@@ -1,6 +1,6 @@
-//! The overseer: sets how much new arms of any experiment may get, now more, now less.
+//! The overseer: raises and lowers the environment's traffic budget for new arms.
 //!
-//! A budget below what an experiment gives already is refused. What experiments gave is read from the log.
+//! A budget below an experiment's current share is rejected. The actual shares are read from the log.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::history::{CommandOutcome, Commanded};
 use crate::late::until_answered;
 use crate::trace::now_micros;
 
-/// Sets budgets until the world closes.
+/// Sets budgets until the run closes.
 pub async fn run(world: World) -> turmoil::Result {
     let mut caller = world.caller("overseer", "human:overseer");
     let mut dice = Dice::new(world.plan.seed, "overseer");

@@ -1,7 +1,7 @@
-//! The sentinels: one a machine, on a wire of its own that nobody cuts. Each asks its node for an evaluation again and again, and how
-//! it sees the cluster.
+//! The sentinels: one per machine, on a link that is never partitioned. Each polls its node for an evaluation
+//! and its view of the cluster.
 //!
-//! What a node owes in every phase of every fault is told by them: that it answers while it runs, and of which version.
+//! They verify that a running node answers during every fault, and record the versions it serves.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use crate::history::{Probe, Standing};
 use crate::machine::Machine;
 use crate::trace::now_micros;
 
-/// Pause between two questions.
+/// Pause between requests.
 const PAUSE: Duration = Duration::from_millis(250);
 /// How long a node may take for an evaluation, over a few attempts.
 const PATIENCE: Duration = Duration::from_millis(1_200);
-/// Attempts: the first may find only that the connection is one of the life before.
+/// Attempts. The first may fail on a connection from before a restart.
 const ATTEMPTS: usize = 3;
 
-/// Watches over one machine until the world closes.
+/// Polls one machine until the run closes.
 pub async fn run(world: World, machine: Machine) -> turmoil::Result {
     let name = format!("sentinel-{}", machine.number);
     let mut caller = Caller::new(&name, "agent:sentinel", &machine.name, world.trace.clone());
     caller.deadline = PATIENCE;
     let mut asked = 0_usize;
-    // The disk from which the node served last, by how often the machine was given an empty one.
+    // The disk that the node last served from, identified by the machine's wipe count.
     let mut served = None;
     while !world.stage.reached(Stage::Closing) {
         tokio::time::sleep(PAUSE).await;
@@ -71,7 +71,7 @@ async fn probe(world: &World, machine: &Machine, caller: &mut Caller, flag: &str
                     *served = Some(disk);
                     return;
                 }
-                // It is not let in yet. Whoever served from this disk was, and has flags for good.
+                // The node has not joined yet. One that served from this disk before must always have flags.
                 Answer::Unknown(why) if why.contains("no flags yet") && *served != Some(disk) => {
                     blank = true;
                     return;
@@ -82,7 +82,7 @@ async fn probe(world: &World, machine: &Machine, caller: &mut Caller, flag: &str
         }
     };
     let _ = tokio::time::timeout(PATIENCE, attempts).await;
-    // What was asked of a node that ended or stood still meanwhile says nothing of it.
+    // A request proves nothing if the node stopped or paused during it.
     let ran = serves.is_some() && serves == machine.life.serves_from();
     let moved = stood == machine.life.times_stood() && !machine.life.stands();
     let probe = Probe {

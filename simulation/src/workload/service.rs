@@ -1,4 +1,5 @@
-//! A service: evaluates for its units, sends receipts back, reports exposures and outcomes, and repeats what was not answered.
+//! A service: evaluates flags, sends receipts back, reports exposures and outcomes, and retries unanswered
+//! batches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::trace::now_micros;
 
 /// Batches that may be unanswered at once.
 const UNANSWERED_MAX: usize = 6;
-/// Sends of one batch after which the world is called stuck.
+/// Attempts at one batch before the run counts as stuck.
 const SENDS_MAX: u64 = 200;
 
 enum Body {
@@ -42,7 +43,8 @@ struct Service {
     visits: bool,
 }
 
-/// Lives until the world closes and every batch is answered. One that only visits reports nothing, and so waits for nothing.
+/// Runs until the run closes and every batch is answered. A visitor only evaluates, so it has nothing to wait
+/// for.
 pub async fn run(world: World, name: String, visits: bool) -> turmoil::Result {
     let dice = Dice::new(world.plan.seed, &name);
     let caller = world.caller(&name, &format!("agent:{name}"));
@@ -85,7 +87,7 @@ pub async fn run(world: World, name: String, visits: bool) -> turmoil::Result {
 }
 
 impl Service {
-    /// Any node takes facts and evaluates: now and then the service talks to another.
+    /// Occasionally switches nodes, since any node accepts events and evaluations.
     fn wander(&mut self) {
         if self.dice.percent(5)
             && let Some(machine) = self.dice.pick(&self.world.machines)
@@ -95,7 +97,7 @@ impl Service {
         }
     }
 
-    /// The machine that is asked, and which start of its node is running.
+    /// The target machine and its node's boot number.
     fn asked(&self) -> (u64, u64) {
         let machine = self.caller.machine();
         let found = self.world.machines.iter().find(|found| found.number == machine);
@@ -143,7 +145,7 @@ impl Service {
                     answered: now_micros(),
                     client: self.caller.name.clone(),
                     machine,
-                    // An answer that crossed a restart belongs to no one life.
+                    // A response that spanned a restart belongs to no single boot.
                     life: if (machine, life) == self.asked() { life } else { 0 },
                     flag: flag.to_owned(),
                     unit,
@@ -301,7 +303,8 @@ impl Service {
         }
     }
 
-    /// The planted defect: the same outcomes once more under another name, which is what a node without deduplication does.
+    /// The injected bug: resends the outcomes under another producer name, to model a node without
+    /// deduplication.
     async fn plant_double(&mut self, batch: &Batch) {
         let Body::Outcomes(request) = &batch.body else { return };
         if self.doubled || self.world.plan.plant != Some(Plant::DoubleCount) {

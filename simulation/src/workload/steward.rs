@@ -1,5 +1,6 @@
-//! The steward: the person who runs the cluster. Brings it together, puts a lost disk's node out and in again, takes machines out of
-//! service and others in, hands the lead on, drains nodes, and at the end sees to it that everybody votes.
+//! The steward: the cluster's administrator. It forms the cluster, re-adds nodes that lost their disk,
+//! replaces machines, transfers leadership and drains nodes, and finally makes sure that every node is a
+//! voter.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,38 +18,38 @@ use crate::dice::Dice;
 use crate::machine::Machine;
 use crate::trace::now_micros;
 
-/// Pause between two looks.
+/// Pause between polls.
 const LOOK: Duration = Duration::from_millis(250);
-/// Looks at which a machine that is to take another's place may not be ready; then it is left alone.
+/// Polls to wait for a replacement machine to be ready before giving up.
 const PATIENCE: u64 = 40;
 
-/// What was brought to its end, for the marks.
+/// A coverage counter.
 pub const RAISED: &str = "feature level raised";
 /// See [`RAISED`].
 pub const KEPT_OUT: &str = "older release kept out";
 
-/// What is under way: one at a time, as a careful person does it.
+/// The membership change in progress. There is at most one.
 enum Work {
     None,
-    /// The machine lost its disk: its old member goes, then the new one votes.
+    /// The machine lost its disk: remove its old member, then promote the new one.
     Readmit {
         machine: u64,
         removed: bool,
-        /// The folder that was on the disk; 0: not looked up yet.
+        /// The data folder's id on the lost disk; 0 until looked up.
         lost: u64,
     },
-    /// A spare learns, and then votes instead of the machine.
+    /// A spare joins as a non-voting node, then replaces the machine as a voter.
     Replace {
         old: u64,
         new: u64,
         looks: u64,
     },
-    /// A spare learns and goes again.
+    /// A spare joins as a non-voting node and leaves again.
     Visit {
         machine: u64,
         looks: u64,
     },
-    /// A machine with an old release asks to be let in, which it must not be.
+    /// A machine with an old release asks to join, and must be rejected.
     Outdated {
         machine: u64,
         looks: u64,
@@ -67,7 +68,7 @@ struct Steward {
     raised: bool,
 }
 
-/// Keeps the cluster until the world closes and everybody votes.
+/// Manages the cluster until the run closes and every node is a voter.
 pub async fn run(world: World) -> turmoil::Result {
     let caller = world.caller("steward", "human:steward");
     let dice = Dice::new(world.plan.seed, "steward");
@@ -93,7 +94,7 @@ pub async fn run(world: World) -> turmoil::Result {
         };
         let closing = steward.world.stage.reached(Stage::Closing);
         if steward.world.given_up.get() {
-            // Nobody is promoted or removed by a fold that stands.
+            // A halted state machine cannot promote or remove members.
             if closing {
                 return Ok(());
             }
@@ -122,8 +123,8 @@ fn role(cluster: &v1::Cluster, node: u64) -> Option<Role> {
 }
 
 impl Steward {
-    /// Whether the cluster is as the newest leader sees it. By the view of a node that lags a careful person removes nobody, and takes
-    /// nothing for done.
+    /// Whether this view of the cluster is the newest leader's. A lagging node's view is no basis for
+    /// removing a member or considering a change done.
     fn is_told(&self, cluster: &v1::Cluster) -> bool {
         cluster.leader == cluster.node && cluster.leader != 0 && cluster.term >= self.world.leader.term()
     }
@@ -154,7 +155,8 @@ impl Steward {
         answer
     }
 
-    /// Does what is next. True: everybody who should vote does, as the leader itself says, and nothing is under way.
+    /// Takes the next step. Returns true if the leader reports all expected voters and no change is in
+    /// progress.
     async fn tend(&mut self, cluster: &v1::Cluster) -> bool {
         self.take_up();
         match self.work {
@@ -195,7 +197,7 @@ impl Steward {
         whole && matches!(self.work, Work::None) && self.drained.is_empty()
     }
 
-    /// Takes up what the world did: a disk was lost.
+    /// Starts handling a disk loss that a fault caused.
     fn take_up(&mut self) {
         let lost = self.world.works.get();
         if matches!(self.work, Work::None) && lost != 0 {
@@ -225,14 +227,14 @@ impl Steward {
         matches!(self.ask(&format!("remove {node}"), request, act).await, Answer::Ok(_))
     }
 
-    /// `lost`: the folder that was on the disk. The number alone does not tell: whoever repeats a removal that had no answer may meet the node
-    /// that has joined anew since.
+    /// `lost` is the id of the lost data folder. The node number is not enough, because a retried removal
+    /// could hit the node after it has rejoined.
     async fn readmit(&mut self, cluster: &v1::Cluster, machine: u64, removed: bool, lost: u64) {
         let known = cluster.members.iter().find(|member| member.node == machine);
         let known = known.and_then(|member| u64::from_str_radix(&member.incarnation, 16).ok()).unwrap_or(0);
         let lost = if lost == 0 { known } else { lost };
         if !removed {
-            // What was not answered may have been done: a look tells.
+            // An unanswered removal may have succeeded, so check the current membership.
             let removed = known != lost || known == 0 || self.remove(machine).await;
             self.work = Work::Readmit { machine, removed, lost };
             return;
@@ -260,14 +262,15 @@ impl Steward {
             };
             let _ = self.ask(&format!("replace {old} by {new}"), request, act).await;
         } else if votes(new) {
-            // Half of it was done: the old one goes alone.
+            // The change is half done, so just remove the old member.
             self.remove(old).await;
         } else if looks > PATIENCE {
             self.send_back(new).await;
         }
     }
 
-    /// Whoever let it in lost the lead before that was agreed on. It holds a log by then, and must come again with an empty folder.
+    /// The admitting leader lost leadership before the admission was committed. The node has a log by then,
+    /// so it must rejoin with an empty folder.
     async fn send_back(&mut self, new: u64) {
         let Some(machine) = self.machine(new) else { return };
         let mut caller = Caller::new("steward", "human:steward", &machine.name, self.world.trace.clone());
@@ -289,7 +292,7 @@ impl Steward {
         if looks <= PATIENCE / 2 && !self.world.stage.reached(Stage::Healed) {
             return;
         }
-        // Out of service first: while it runs it may be let in after any look.
+        // Retire it first, because it could be admitted at any time while it runs.
         match self.machine(machine).filter(|machine| machine.life.is_powered()) {
             Some(machine) => machine.life.retire(),
             None if knows => drop(self.remove(machine).await),
@@ -297,7 +300,7 @@ impl Steward {
         }
     }
 
-    /// Removes a machine that is out of service and a member: it was let in by a word that it had sent before.
+    /// Removes a retired machine that a delayed join request made a member.
     async fn clear(&mut self, cluster: &v1::Cluster) -> bool {
         let machines = self.world.machines.iter();
         let gone = machines.filter(|machine| !machine.life.is_powered()).map(|machine| machine.number);
@@ -327,7 +330,7 @@ impl Steward {
         }
     }
 
-    /// An old release asks for a while; it must not become a member.
+    /// Lets an old release try to join for a while. It must not become a member.
     fn keep_out(&mut self, cluster: &v1::Cluster, machine: u64, looks: u64) {
         if self.machine(machine).is_some_and(|machine| machine.life.level_max().is_none()) {
             // It was upgraded with all the others meanwhile.
@@ -363,7 +366,7 @@ impl Steward {
         }
     }
 
-    /// One thing that people do to a cluster under load.
+    /// Performs one administrative action on the loaded cluster.
     async fn churn(&mut self, cluster: &v1::Cluster) {
         let voters: Vec<u64> = cluster
             .members

@@ -1,5 +1,5 @@
-//! The witness: reads flags through one node after another, with nobody's writes in hand. By its reads one sees whether the control
-//! plane has one order for everybody.
+//! The witness: a read-only client that reads flags from one node after another, to check that the control
+//! plane is linearizable.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::dice::Dice;
 use crate::history::FlagRead;
 use crate::trace::now_micros;
 
-/// Reads until the world closes.
+/// Reads until the run closes.
 pub async fn run(world: World) -> turmoil::Result {
     let mut caller = world.caller("witness", "human:witness");
     let mut dice = Dice::new(world.plan.seed, "witness");
