@@ -116,7 +116,7 @@ pub fn rate_interval(successes: f64, trials: f64, trials_best: f64, alpha: f64) 
     };
     let rate = successes / trials;
     let search = |from: f64, end: f64| {
-        // `from` is believed, `end` may be.
+        // `from` is inside the interval; `end` may be too.
         if evidence(end) < goal {
             return end;
         }
