@@ -1,4 +1,5 @@
-//! One node's part in the cluster: started from an environment, asked through a handle, ended in order.
+//! One node's membership in the cluster: startup from an `Environment`, a handle for requests, and graceful
+//! shutdown.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -37,18 +38,18 @@ use crate::storage::{Life, OpenError, SyncTimes, way_out};
 use crate::ticker::{ClockWatch, LogTime, tick};
 use crate::trim::trim;
 
-/// Longest wait for the lanes' end at shutdown, in milliseconds.
+/// Longest wait for the write lanes to finish at shutdown, in milliseconds.
 const LANE_END_MS_MAX: u64 = 5_000;
 
-/// Longest wait until this node holds a change that it asked for, in milliseconds.
+/// Longest wait for this node to apply a membership change that it requested, in milliseconds.
 const SEEN_MS_MAX: u64 = 1_000;
-/// Longest wait for what the members share, in milliseconds.
+/// Timeout for fetching the cluster's shared secret, in milliseconds.
 const SECRET_MS_MAX: u64 = 2_000;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its data folder was not opened.
+    /// Its data folder could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// An option is out of its range.
@@ -57,7 +58,7 @@ pub enum StartError {
         /// Which, and why.
         why: String,
     },
-    /// The disk takes no writes, and what it holds cannot be served meanwhile.
+    /// The disk rejects writes, and its data cannot be served read-only either.
     #[error(
         "{why}; the data cannot be opened read-only either ({glimpse}): {} and start again",
         way_out(why)
@@ -65,45 +66,47 @@ pub enum StartError {
     NoRoom {
         /// The disk's error.
         why: String,
-        /// Why nothing is served.
+        /// Why the read-only open failed.
         glimpse: String,
     },
     /// Raft did not start.
     #[error("raft did not start: {why}; run `featureops doctor`")]
     Raft {
-        /// What it said.
+        /// Raft's error.
         why: String,
     },
 }
 
-/// How a node is.
+/// A node's health.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
     /// This node.
     pub node: u64,
-    /// Its cluster; 0: it is in none yet.
+    /// Its cluster; 0 if it has not joined one.
     pub cluster: u64,
-    /// That of its data folder.
+    /// The incarnation of its data folder.
     pub incarnation: u64,
-    /// Drawn when the folder was opened last: another one is another life of the node. 0: it is not open.
+    /// A random id that changes each time the folder is opened; 0 if it is not open.
     pub boot: u64,
-    /// Whether it has the key by which members prove who they are.
+    /// Whether it has the peer key, which authenticates members.
     pub peer_key: bool,
-    /// Somebody calls, as a member of another cluster, for the node that was here before, in words. It is unproven.
+    /// Describes calls from another cluster's members for the node previously at this address. They are
+    /// unauthenticated.
     pub estranged: Option<String>,
-    /// The members it knows, learners among them.
+    /// The known members, including non-voting nodes.
     pub members: Vec<MemberHealth>,
-    /// What a node that is to join waits for.
+    /// What a joining node is waiting for.
     pub joins: Option<String>,
-    /// Whether its state is at least as new as its membership. One that just joined passes older ones first, which are nobody's business.
+    /// Whether its state is at least as new as its membership. A node that just joined first replays older
+    /// states, which must not be served.
     pub arrived: bool,
-    /// It was told to join nodes of another cluster than the one that it is in, and does not.
+    /// Set if its join addresses belong to another cluster and are therefore ignored.
     pub ignored_join: Option<String>,
-    /// Why it takes no part in its cluster any more, with the way out: it was removed, or its data folder is a copy.
+    /// Why it is excluded from its cluster, and the fix: it was removed, or its data folder is a copy.
     pub excluded: Option<String>,
-    /// Which voters do not answer, while no majority does and nobody leads.
+    /// The unreachable voters, while there is no quorum and no leader.
     pub missing: Option<String>,
-    /// Bytes of snapshots that came from peers since the start.
+    /// Snapshot bytes received from peers since startup.
     pub received_bytes: u64,
     /// The leader it knows.
     pub leader: Option<u64>,
@@ -111,7 +114,7 @@ pub struct Health {
     pub leads: bool,
     /// Its term.
     pub term: u64,
-    /// Position of the last entry its state holds.
+    /// Position of the last applied entry.
     pub applied: u64,
     /// Index of the last entry of its log.
     pub last_log: Option<u64>,
@@ -119,30 +122,30 @@ pub struct Health {
     pub snapshot: Option<u64>,
     /// Index up to which the log was purged.
     pub purged: Option<u64>,
-    /// Where the fold stopped.
+    /// Where the state machine halted.
     pub halted: Option<Halted>,
-    /// How far the wall clock is ahead of the time since start (behind it, when negative), in milliseconds, when the leader
-    /// therefore ticks by the latter.
+    /// The wall clock's offset from monotonic time in milliseconds (positive is ahead), if it is so large
+    /// that the leader's ticks use monotonic time.
     pub clock_off_ms: Option<i64>,
     /// Median and longest time of the last syncs of the log, in milliseconds.
     pub sync_ms: Option<(u64, u64)>,
-    /// The first error of the disk: nothing is acknowledged since.
+    /// The first disk error. Nothing has been acknowledged since.
     pub disk_error: Option<String>,
-    /// Raft has ended, and why.
+    /// Why Raft stopped, if it did.
     pub stopped: Option<String>,
     /// What a node that cannot write waits for.
     pub waits: Option<Waits>,
 }
 
-/// What a node waits for whose disk failed ([`crate::member`]).
+/// What a node with a failed disk is waiting for ([`crate::member`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waits {
-    /// It opens the disk again every few seconds.
+    /// It retries opening the disk every few seconds.
     Tries {
-        /// How often it did.
+        /// Attempts so far.
         attempts: u64,
     },
-    /// What it found when it did does not pass by itself.
+    /// The error is permanent and needs an operator.
     Person,
 }
 
@@ -180,13 +183,14 @@ impl<F: Fold> Clone for Cluster<F> {
 }
 
 impl<F: Fold> Cluster<F> {
-    /// Opens the disk, restores the last snapshot, replays what is known as committed, and starts raft.
+    /// Opens the disk, restores the last snapshot, replays the entries known to be committed, and starts
+    /// Raft.
     ///
-    /// `genesis` is the state before the first entry; `sink` hears of every applied entry from then on, replayed ones
-    /// included.
+    /// `genesis` is the state before the first entry. `sink` is notified of every applied entry, including
+    /// replayed ones.
     ///
     /// # Errors
-    /// See [`StartError`]; above all disk loss, which is never repaired here.
+    /// See [`StartError`]. In particular, disk loss is never repaired here.
     pub async fn start(
         environment: Environment,
         options: Options,
@@ -200,14 +204,15 @@ impl<F: Fold> Cluster<F> {
             open_stores(&environment, options.node, genesis, sink)?;
         shared.growth().bound(options.snapshot_after_bytes);
         let seed = environment.entropy.next_u64();
-        // A folder on which a release ran that does not count starts says none from then on: that release may run on it again, and lose
-        // the number, and the others would take the folder for an old copy.
+        // Once a release that does not count starts has run on this folder, stop counting. That release could
+        // run again and lose the count, and peers would then mistake the folder for an old copy.
         let is_counted = identity.life.number > 0 || identity.cluster == 0;
         let number = if is_counted { identity.life.number.saturating_add(1) } else { 0 };
         let life = Life { number, boot: boot_of(seed) };
-        // Before anybody hears of this start: a copy of the folder that is made from here on is older than it, or equal.
+        // Persist the start before any peer learns of it, so that a later copy of the folder is never newer.
         if let Err(error) = log.lives(life).await {
-            // A full disk: this node starts to be read. Its lane has stopped for good, so it neither votes nor acknowledges.
+            // A full disk: start read-only. The lane has stopped permanently, so the node neither votes nor
+            // acknowledges.
             if !log.lane().fault().passes() {
                 return Err(OpenError::io("marks", error).into());
             }
@@ -218,7 +223,7 @@ impl<F: Fold> Cluster<F> {
         let network = Network(peers.clone());
         let started = Runtime::scope(seed, Raft::new(options.node, Arc::new(config), network, log, machine));
         let raft = started.await.map_err(|error| {
-            // Raft only repeats what the disk said.
+            // Raft's error only repeats the disk's.
             let failed = OpenError::of_faults(&faults);
             failed.map_or_else(|| StartError::Raft { why: error.to_string() }, StartError::from)
         })?;
@@ -257,10 +262,10 @@ impl<F: Fold> Cluster<F> {
         Ok(Self { proposer, facts, clock, seeds: Arc::new(seeds), joins, receiver, syncs, running })
     }
 
-    /// Makes a cluster of its own of a node that is in none: with itself as the one voter.
+    /// Bootstraps a new cluster with this node as its only voter.
     ///
     /// # Errors
-    /// It is in one, one answers where it was told to join, or raft has ended.
+    /// The node is already in a cluster, a cluster answers at one of its join addresses, or Raft has stopped.
     pub async fn initialize(&self) -> Result<(), ChangeError> {
         self.proposer.check()?;
         let own = self.proposer.peers().identity();
@@ -277,10 +282,10 @@ impl<F: Fold> Cluster<F> {
         stand_alone(&self.proposer).await.map_err(failed)
     }
 
-    /// Tells a node that is in no cluster whom to ask, instead of whom it asked so far.
+    /// Replaces the join addresses of a node that is not in a cluster.
     ///
     /// # Errors
-    /// It is in one.
+    /// The node is already in a cluster.
     pub fn join(&self, seeds: Vec<String>) -> Result<(), ChangeError> {
         let own = self.proposer.peers().identity();
         if own.cluster != 0 {
@@ -291,15 +296,17 @@ impl<F: Fold> Cluster<F> {
         Ok(())
     }
 
-    /// What the members share and the log does not hold, of the first that has it: handed over over loopback or TLS only.
+    /// Fetches the shared secret, which is not in the log, from the first member that has it. It is sent only
+    /// over loopback or TLS.
     ///
     /// # Errors
-    /// Why not, in words.
+    /// A message that gives the reason.
     pub async fn secret(&self) -> Result<Option<Vec<u8>>, String> {
         let (own, leader) = (self.proposer.options().node, self.proposer.leader().map(|leader| leader.node));
         let mut others: Vec<_> =
             members::members(&self.proposer).into_iter().filter(|member| member.node != own).collect();
-        // Whoever leads has it as a rule. But a node whose disk was lost may lead before it was given anything.
+        // Ask the leader first. It usually has the secret, but a node that lost its disk may lead before
+        // receiving it.
         others.sort_by_key(|member| Some(member.node) != leader);
         let (peers, within) = (self.proposer.peers(), Duration::from_millis(SECRET_MS_MAX));
         let mut fault = None;
@@ -328,19 +335,19 @@ impl<F: Fold> Cluster<F> {
         Some(self.proposer.peers().relay(&self.proposer.leader()?, message))
     }
 
-    /// Asks every member now: whether it is reached, its release and feature level, its clock.
+    /// Queries every member for its reachability, release, feature level and clock.
     pub async fn survey(&self) -> Vec<Surveyed> {
         survey(&self.proposer).await
     }
 
-    /// Changes the membership, wherever the leader is; answers with the position from which on it is in force.
+    /// Changes the membership through the leader, and returns the position at which the change takes effect.
     ///
     /// # Errors
-    /// It is refused, with the way out, or has no answer.
+    /// The change is rejected, with a suggested fix, or gets no response.
     pub async fn change(&self, change: &Change) -> Result<u64, ChangeError> {
         self.proposer.check()?;
         let position = members::change(&self.proposer, change).await?;
-        // Whoever changed it here sees it here.
+        // Wait so that a read on this node sees the change.
         let seen = self.proposer.reached(position);
         drop(tokio::time::timeout(Duration::from_millis(SEEN_MS_MAX), seen).await);
         Ok(position)
@@ -360,17 +367,19 @@ impl<F: Fold> Cluster<F> {
             .ok_or(ProposeError::NotLeader { leader: None })
     }
 
-    /// Proposes an encoded entry; answers with its position and the fold's reply once it is durable and applied.
+    /// Proposes an encoded entry. Returns its position and the state machine's reply once it is durable and
+    /// applied.
     ///
-    /// An entry that fails [`Fold::check_entry`] is not written. Its reply is the refusal, at the last applied position.
+    /// An entry that fails [`Fold::check_entry`] is not written. Its reply is the rejection, at the last
+    /// applied position.
     ///
     /// # Errors
-    /// See [`ProposeError`]; with all but `Unknown` and `Violated` nothing was written.
+    /// See [`ProposeError`]. Except for `Unknown` and `Violated`, nothing was written.
     pub async fn propose(&self, entry: Bytes) -> Result<(u64, Reply), ProposeError> {
         self.proposer.propose(entry).await
     }
 
-    /// The same as the leader, for what only a leader may say: never handed to another.
+    /// Proposes without forwarding, for entries that only the leader may issue.
     ///
     /// # Errors
     /// As [`Cluster::propose`]; `NotLeader` when another node leads.
@@ -378,48 +387,49 @@ impl<F: Fold> Cluster<F> {
         self.proposer.take(entry).await
     }
 
-    /// Writes one producer's batch of facts, together with those of others.
+    /// Writes one producer's event batch, coalesced with those of other producers.
     ///
     /// # Errors
-    /// As [`Cluster::propose`]; also when the batch is over [`crate::facts::BATCH_BYTES_MAX`], and `NotReady` while the log's
-    /// time has not caught up since the start.
+    /// As [`Cluster::propose`]; also when the batch exceeds [`crate::facts::BATCH_BYTES_MAX`], and `NotReady`
+    /// until log time has caught up after startup.
     pub async fn ingest(&self, batch: Batch) -> Result<BatchReply, ProposeError> {
         self.facts.ingest(batch).await
     }
 
-    /// Whether a proposal would be refused now, whatever it says.
+    /// Checks whether any proposal would be rejected now.
     ///
     /// # Errors
-    /// That of the proposal.
+    /// The error that a proposal would get.
     pub fn check(&self) -> Result<(), ProposeError> {
         self.proposer.check()
     }
 
-    /// Why nothing should be written on this node, if it should not: it is alone, and members of another cluster call it.
+    /// Why writes must be rejected, if this node is alone and members of another cluster are calling it.
     #[must_use]
     pub fn strayed(&self) -> Option<String> {
         self.proposer.strayed()
     }
 
-    /// Looks at the state of this node, as it is. Applying waits meanwhile, so be short.
+    /// Reads this node's current state. This blocks applying entries, so keep it short.
     pub fn read<T>(&self, look: impl FnOnce(&F) -> T) -> T {
         self.proposer.shared().read(look)
     }
 
-    /// The state of this node, as it is; later entries do not change it. While it is held the next entry clones the
-    /// state once, so take it for long work, and [`Cluster::read`] for a look.
+    /// An immutable view of this node's state. Holding it makes the next entry clone the state once, so use
+    /// it for long work and [`Cluster::read`] for short reads.
     #[must_use]
     pub fn frozen(&self) -> Arc<F> {
         self.proposer.shared().frozen()
     }
 
-    /// Position of the last entry that the state holds, to be watched.
+    /// Watches the position of the last applied entry.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.proposer.shared().applied()
     }
 
-    /// Waits until this node's state holds everything acknowledged anywhere before the call; answers with its position.
+    /// Waits until this node has applied everything acknowledged anywhere before the call, and returns that
+    /// position.
     ///
     /// # Errors
     /// `NotLeader`, `Halted`, `ShuttingDown` or `Stopped`.
@@ -427,33 +437,34 @@ impl<F: Fold> Cluster<F> {
         self.proposer.linearizable().await
     }
 
-    /// Whether this node is the only one that votes: what it holds is what there is.
+    /// Whether this node is the only voter, so that its state is authoritative.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.proposer.raft().voter_ids().eq([self.proposer.options().node])
     }
 
-    /// The members that are committed, and the index of the entry by which they came into force; `None` while they change.
+    /// The committed members and the index of their entry; `None` during a membership change.
     #[must_use]
     pub fn committed_members(&self) -> Option<(u64, Vec<ClusterMember>)> {
         members::committed(&self.proposer)
     }
 
-    /// Asks for a snapshot now; it is taken beside everything else.
+    /// Triggers a snapshot in the background.
     ///
     /// # Errors
-    /// `Stopped`: raft has ended.
+    /// `Stopped`: Raft has stopped.
     pub async fn snapshot(&self) -> Result<(), ProposeError> {
         let trigger = self.proposer.raft().trigger();
         let asked = self.proposer.scoped(trigger.snapshot()).await;
         asked.map_err(|error| ProposeError::Stopped { why: error.to_string() })
     }
 
-    /// How this node is, now.
+    /// This node's current health.
     #[must_use]
     pub fn health(&self) -> Health {
         let shared = self.proposer.shared();
-        // Before the metrics are held below: held twice, they wait for whoever waits to write them.
+        // Do this before borrowing the metrics below: borrowing them twice can deadlock with a waiting
+        // writer.
         let members = members::members(&self.proposer);
         let (joining, is_member) = (self.joins.borrow().clone(), is_member(&self.proposer));
         let is_led = self.proposer.is_led_lately();
@@ -472,13 +483,13 @@ impl<F: Fold> Cluster<F> {
             peer_key: self.proposer.peers().keyring().key().is_some(),
             estranged: self.proposer.peers().estranged(false),
             members,
-            // What was said is looked at again every few seconds only.
+            // The join status is refreshed only every few seconds.
             joins: joining.waits.filter(|_| !is_member),
             arrived: shared.was_in(),
             ignored_join: joining.ignored,
             missing: self.proposer.belonging().missing(),
             received_bytes: self.receiver.bytes(),
-            // What it knew when it was one of them, or when that one was last heard, says nothing of now.
+            // The known leader is stale if this node was excluded or has not heard from it recently.
             leader: metrics.current_leader.filter(|_| is_led && excluded.is_none()),
             excluded,
             leads: metrics.state == ServerState::Leader,
@@ -496,11 +507,11 @@ impl<F: Fold> Cluster<F> {
         }
     }
 
-    /// Ends the node in order: no new proposals, facts in flight answered, raft ended, disk settled, folder unlocked.
-    /// A second call finds nothing left to do.
+    /// Shuts down gracefully: rejects new proposals, answers in-flight events, stops Raft, syncs the disk and
+    /// unlocks the folder. Idempotent.
     pub async fn shutdown(&self) {
         if self.running.lock().is_some() {
-            // Before the others have to notice that this node is gone.
+            // Transfer leadership before the others have to detect that this node is gone.
             members::leave(&self.proposer).await;
         }
         self.proposer.close();
@@ -508,22 +519,23 @@ impl<F: Fold> Cluster<F> {
         running.end(&self.proposer).await;
     }
 
-    /// The error of the disk, as one of opening.
+    /// The disk's error, as an `OpenError`.
     pub(crate) fn disk_failure(&self) -> Option<OpenError> {
         OpenError::of_faults(self.proposer.faults())
     }
 
-    /// Whether the disk failed in a way that may pass, under a fold that goes on.
+    /// Whether the disk failure may be transient and the state machine has not halted.
     pub(crate) fn fails_passingly(&self) -> bool {
         self.disk_failure().is_some_and(|error| error.passes()) && self.proposer.shared().halted().is_none()
     }
 
-    /// Bytes of a snapshot that could not be stored: opened with less room, it would be taken at once and fail again.
+    /// The size of a snapshot that could not be stored. Reopening with less free space would retry it at once
+    /// and fail again.
     pub(crate) fn room_wanted(&self) -> u64 {
         self.proposer.shared().growth().wanted()
     }
 
-    /// Does `act` with the state and its position between two entries: none is applied meanwhile.
+    /// Calls `act` with the state and its position while no entry is being applied.
     pub(crate) fn announce(&self, act: impl FnOnce(&F, u64)) {
         self.proposer.shared().announce(act);
     }
@@ -552,7 +564,8 @@ impl Running {
         if open.is_empty() {
             return drop(hold);
         }
-        // A snapshot is still being stored, perhaps: nobody opens the folder before that has ended, this process included.
+        // A snapshot may still be being written, so keep the folder locked until then, even against this
+        // process.
         drop(tokio::spawn(async move {
             for mut lane in open {
                 drop(lane.wait_for(|ended| *ended).await);
@@ -562,7 +575,7 @@ impl Running {
     }
 }
 
-/// The number of a life: from the chance that raft draws its seed from, and as good as apart from that. Never 0.
+/// A boot id, derived from the same random value as Raft's seed but practically independent of it. Never 0.
 fn boot_of(seed: u64) -> u64 {
     seed.rotate_left(32).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1
 }
@@ -571,12 +584,14 @@ async fn initialize<F: Fold>(proposer: &Proposer<F>) -> Result<(), StartError> {
     let begun = proposer.scoped(proposer.raft().is_initialized()).await;
     let begun = begun.map_err(|error| StartError::Raft { why: error.to_string() })?;
     if begun {
-        // A folder of before there were peers names no cluster: it is the one that it founded.
+        // A folder from before multi-node support has no cluster id; it belongs to the cluster that it
+        // bootstrapped.
         return enter(proposer).await;
     }
     let own = proposer.peers().identity();
     if own.cluster != 0 && own.cluster == own.incarnation {
-        // The start that founded it ended before the first entry: there is no such cluster, and nobody else is in it.
+        // Bootstrapping was interrupted before the first entry, so that cluster never existed and has no
+        // other members.
         tracing::warn!("an earlier cluster initialization was interrupted; initializing or joining again");
         proposer.peers().leave();
     }
@@ -592,9 +607,9 @@ async fn enter<F: Fold>(proposer: &Proposer<F>) -> Result<(), StartError> {
     entered.map_err(|error| StartError::Raft { why: error.to_string() })
 }
 
-/// Makes a cluster of one voter, named by its founder's incarnation.
+/// Bootstraps a single-voter cluster, whose id is this node's incarnation.
 async fn found<F: Fold>(proposer: &Proposer<F>) -> Result<(), StartError> {
-    // Before the cluster: the other way round a crash would leave one of before there were keys.
+    // Create the key first. Otherwise a crash could leave a cluster that looks as if it predates peer keys.
     let made = proposer.peers().keyring().make(proposer.peers().environment()).await;
     made.map_err(|error| StartError::Options { why: format!("peer key: {error}") })?;
     enter(proposer).await?;
@@ -606,10 +621,10 @@ async fn found<F: Fold>(proposer: &Proposer<F>) -> Result<(), StartError> {
     made.map_err(|error| StartError::Raft { why: error.to_string() })
 }
 
-/// The only voter need not wait for a leader it would have heard of: it stands for election at once.
+/// A sole voter has no leader to wait for, so it starts an election at once.
 async fn stand_alone<F: Fold>(proposer: &Proposer<F>) -> Result<(), StartError> {
     let raft = proposer.raft();
-    // With others beside it, it asks them first whether its folder is a copy.
+    // If there are other members, it first asks them whether its folder is a copy.
     let has_others = proposer.members().iter().any(|(node, _)| *node != proposer.options().node);
     if has_others
         || !raft.voter_ids().eq([proposer.options().node])

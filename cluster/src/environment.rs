@@ -1,7 +1,7 @@
-//! Everything a node takes from the world, as one value: clock, chance, storage, transport, and where heavy work runs.
+//! A node's external dependencies as one value: clock, randomness, storage, transport and compute.
 //!
-//! Production and simulation differ here and nowhere else. This is the only file of the room that reads a clock or
-//! draws chance from the operating system.
+//! Production and simulation differ only here. No other file in this crate reads the operating system's clock
+//! or randomness.
 
 use std::future::Future;
 use std::io;
@@ -18,27 +18,27 @@ use crate::storage::folder::Folder;
 
 /// Time.
 pub trait Clock: Send + Sync + 'static {
-    /// The wall clock: milliseconds since 1970, which people and jumps of the clock can move.
+    /// The wall clock, in Unix milliseconds. It can jump in either direction.
     fn unix_ms(&self) -> i64;
     /// Milliseconds since some fixed moment of this process; never goes back.
     fn monotonic_ms(&self) -> u64;
 }
 
-/// Chance.
+/// A source of randomness.
 pub trait Entropy: Send + Sync + 'static {
     /// Fills `bytes`.
     fn fill(&self, bytes: &mut [u8]);
 
-    /// Fills `bytes` with what nobody can guess, for keys.
+    /// Fills `bytes` with cryptographically secure randomness, for keys.
     ///
     /// # Errors
-    /// There is no such chance now.
+    /// No secure randomness is available.
     fn fill_secret(&self, bytes: &mut [u8]) -> io::Result<()> {
         self.fill(bytes);
         Ok(())
     }
 
-    /// A number.
+    /// A random number.
     fn next_u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
@@ -51,10 +51,11 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Where heavy work runs.
 pub trait Compute: Send + Sync + 'static {
-    /// Runs `work` to its end: production beside the event loop, simulation inside it.
+    /// Runs `work` to completion: off the event loop in production, inline in simulation.
     fn run(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()>;
 
-    /// The same for a step of an experiment's owner, the one work that may fail or hang and harm nothing else: there simulation lets it.
+    /// Runs a step of an experiment's owner. Such a step may crash or hang without affecting anything else,
+    /// so the simulator injects faults here.
     fn think(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'static, ()> {
         self.run(work)
     }
@@ -98,12 +99,12 @@ pub trait Transport: Send + Sync + 'static {
     fn connect(&self, address: String) -> BoxFuture<'_, io::Result<BoxStream>>;
 }
 
-/// The world of one node; a clone is the same world.
+/// One node's environment. Clones share it.
 #[derive(Clone)]
 pub struct Environment {
     /// Time.
     pub clock: Arc<dyn Clock>,
-    /// Chance.
+    /// Randomness.
     pub entropy: Arc<dyn Entropy>,
     /// The disk.
     pub storage: Arc<dyn Storage>,
@@ -114,7 +115,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// The real world, with data in `folder`.
+    /// The production environment, with data in `folder`.
     #[must_use]
     pub fn production(folder: impl Into<PathBuf>) -> Self {
         Self {
@@ -160,10 +161,10 @@ impl Clock for SystemClock {
     }
 }
 
-/// The operating system's chance.
+/// The operating system's randomness.
 #[derive(Default)]
 pub struct SystemEntropy {
-    /// Used should the system ever refuse, so that numbers for waits and names at least differ; no key is made of them.
+    /// A fallback if the system's source fails, so that jitter and ids still vary. Never used for keys.
     fallback: Mutex<u64>,
 }
 
@@ -215,7 +216,7 @@ impl Compute for BlockingThreads {
     }
 }
 
-/// Runs heavy work where it is asked for; simulation and tests use it.
+/// Runs heavy work on the calling thread, for simulation and tests.
 pub struct Inline;
 
 impl Compute for Inline {

@@ -1,16 +1,18 @@
-//! Facts of all producers, coalesced: many batches become one command of the log, and each caller gets its own batch's reply.
+//! Coalesces event batches from all producers into one log command, and gives each caller its own batch's
+//! reply.
 //!
 //! ```text
 //!   ingest(batch) --> [bounded queue] --> gather 512 events or 5 ms --> propose Ingest{batches} --> replies, one each
 //! ```
 //!
-//! What waits already is taken too, up to 4,096 events: the fold takes many at once faster than few.
+//! Batches that are already queued are added too, up to 4,096 events, because the state machine is faster on
+//! large commands.
 //!
-//! The wait happens only while other commands are in flight: a lone batch is written at once. Commands are handed to raft
-//! in the order in which they were gathered, so that a producer's batches keep their order.
+//! The wait happens only while other commands are in flight, so a lone batch is written at once. Commands
+//! reach Raft in the order they were gathered, which preserves each producer's order.
 //!
-//! A leader gathers nothing until it has brought the log's time up to date: facts of an outage, judged by the time before
-//! it, would be turned off as far too early. A node that does not lead gathers for the leader, which gathers again.
+//! A leader gathers nothing until log time has caught up. Otherwise events from during an outage would be
+//! rejected as too far in the future. A follower coalesces and forwards to the leader, which coalesces again.
 
 use std::time::Duration;
 
@@ -26,7 +28,8 @@ use crate::proposer::{ProposeError, Proposer};
 use crate::storage::ENTRY_BYTES_MAX;
 use crate::ticker::LogTime;
 
-/// Longest batch, in encoded bytes; also what one command gathers, so that a command never breaks the entry's bound.
+/// Maximum encoded bytes of a batch, and of what one command gathers, so that a command never exceeds the
+/// entry limit.
 pub const BATCH_BYTES_MAX: usize = ENTRY_BYTES_MAX / 4;
 
 type Answer = Result<BatchReply, ProposeError>;
@@ -34,12 +37,12 @@ type Answer = Result<BatchReply, ProposeError>;
 pub(crate) struct Waiting {
     batch: Batch,
     bytes: usize,
-    /// A peer sent it: it goes no further.
+    /// A peer forwarded it, so it must not be forwarded again.
     here: bool,
     answer: oneshot::Sender<Answer>,
 }
 
-/// Takes facts in.
+/// The entry point for event batches.
 #[derive(Clone)]
 pub(crate) struct Facts {
     queue: mpsc::Sender<Waiting>,
@@ -52,12 +55,12 @@ impl Facts {
         (Self { queue, bound }, receiver)
     }
 
-    /// Takes a batch, wherever the leader is.
+    /// Ingests a batch, forwarding it to the leader if needed.
     pub(crate) async fn ingest(&self, batch: Batch) -> Answer {
         self.queue(batch, false).await
     }
 
-    /// Takes a batch as the leader; refuses when another node leads.
+    /// Ingests a batch as the leader; fails if another node leads.
     pub(crate) async fn ingest_here(&self, batch: Batch) -> Answer {
         self.queue(batch, true).await
     }
@@ -81,12 +84,12 @@ impl Facts {
     }
 }
 
-/// One command in the making.
+/// A command being assembled.
 #[derive(Default)]
 struct Gathered {
     batches: Vec<Batch>,
     answers: Vec<oneshot::Sender<Answer>>,
-    /// Which of them go no further.
+    /// Which batches must not be forwarded again.
     here: Vec<bool>,
     events: usize,
     bytes: usize,
@@ -111,14 +114,14 @@ impl Gathered {
         self.events >= events_max || self.bytes >= BATCH_BYTES_MAX || self.batches.len() >= events_max
     }
 
-    /// Together with this one it stays within what the fold takes at once.
+    /// Whether adding this batch keeps the command within the state machine's limits.
     fn has_room_for(&self, waiting: &Waiting, events_max: usize) -> bool {
         self.events.saturating_add(waiting.events()) <= events_max
     }
 }
 
 async fn write<F: Fold>(proposer: Proposer<F>, mut gathered: Gathered) {
-    // One turn at the leader that this node knows, and one more where that has changed meanwhile.
+    // One attempt at the known leader, and one more if the leader changed.
     for _ in 0..2 {
         if proposer.leader_elsewhere().is_some() {
             match forward(&proposer, gathered).await {
@@ -143,8 +146,8 @@ async fn write<F: Fold>(proposer: Proposer<F>, mut gathered: Gathered) {
     answer(gathered.answers, Err(ProposeError::NotLeader { leader: proposer.leader_elsewhere() }));
 }
 
-/// Hands to the leader what came from this node's callers; what came from a peer is sent back to it. Gives back what is this
-/// node's own to write, because it leads by now.
+/// Forwards local batches to the leader, and returns peers' batches to their senders. Returns what this node
+/// must write itself because it has become the leader.
 async fn forward<F: Fold>(proposer: &Proposer<F>, gathered: Gathered) -> Option<Gathered> {
     let Gathered { batches, answers, here, .. } = gathered;
     let (mut mine, mut waiting, mut back) = (Vec::new(), Vec::new(), Vec::new());
@@ -186,7 +189,7 @@ fn answer(answers: Vec<oneshot::Sender<Answer>>, replies: Result<Vec<Answer>, Pr
     }
 }
 
-/// One reply per batch; a refusal of the whole command refuses each.
+/// One reply per batch. A rejection of the whole command applies to each.
 fn split(position: u64, reply: Reply, count: usize) -> Result<Vec<BatchReply>, ProposeError> {
     match reply.result {
         Some(reply::Result::Ingested(ingested)) if ingested.batches.len() == count => Ok(ingested.batches),
@@ -198,7 +201,7 @@ fn split(position: u64, reply: Reply, count: usize) -> Result<Vec<BatchReply>, P
     }
 }
 
-/// Waits until facts can be judged by the log's time, a bounded time.
+/// Waits, with a timeout, until log time is current enough to validate events.
 async fn caught_up<F: Fold>(
     proposer: &Proposer<F>,
     log_time: &mut watch::Receiver<LogTime>,
@@ -233,7 +236,7 @@ pub(crate) async fn coalesce<F: Fold>(
     let options = proposer.options().clone();
     let mut closing = proposer.closing();
     let mut writing = FuturesUnordered::new();
-    // Taken from the queue, and too much for the command before it.
+    // A dequeued batch that did not fit into the previous command.
     let mut carried = None;
     loop {
         let next = tokio::select! {
@@ -283,7 +286,7 @@ pub(crate) async fn coalesce<F: Fold>(
             }
         }
         writing.push(write(proposer.clone(), gathered));
-        // The first poll hands the command to raft: in this order, not in that of the tasks' luck.
+        // The first poll hands the command to Raft, so the order does not depend on task scheduling.
         futures_util::future::poll_immediate(writing.next()).await;
     }
     queue.close();

@@ -1,12 +1,12 @@
-//! The seam between the log and what it means: a pure fold over entries.
+//! The interface between the replicated log and its deterministic state machine.
 //!
-//! The room `cluster/state` holds the fold of the product; tests bring smaller ones.
+//! The `cluster/state` crate implements the product's state machine; tests use smaller ones.
 
 use std::fmt;
 
 use featureops_proto::log::{ClusterMember, Refusal, Reply};
 
-/// A broken invariant: the fold met an entry that it must not apply.
+/// A broken invariant: the state machine reached an entry that it must not apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Number and name of the invariant.
@@ -21,7 +21,8 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Where the fold stopped, and why. It stays stopped over restarts, until the log or the binary is another one.
+/// Where and why the state machine halted. It halts again after every restart until the log or the binary
+/// changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Halted {
     /// The entry that was not applied.
@@ -36,18 +37,20 @@ impl fmt::Display for Halted {
     }
 }
 
-/// A deterministic state: the same entries in the same order give the same state, replies and effects on every node.
+/// A deterministic state machine: the same entries in the same order give the same state, replies and effects
+/// on every node.
 ///
-/// `Clone` is taken for each snapshot while entries go on being applied, so it should share its large parts.
+/// It is cloned for each snapshot while entries are still being applied, so `Clone` should share its large
+/// parts.
 pub trait Fold: Clone + Send + Sync + 'static {
-    /// What an applied entry lets the rest of the node know.
+    /// A notification from an applied entry to the rest of the node.
     type Effect: Send + Sync + 'static;
 
-    /// Applies the entry at `position` and pushes what follows from it.
+    /// Applies the entry at `position` and pushes its effects.
     ///
     /// # Errors
-    /// A broken invariant. What is served must then be as it was before; the rest of the state may hold a part of the entry,
-    /// for nothing is applied to it any more and no snapshot is taken of it.
+    /// A broken invariant. The served data must then be unchanged. The rest of the state may reflect part of
+    /// the entry, because no further entry is applied and no snapshot is taken.
     fn apply(
         &mut self,
         position: u64,
@@ -63,23 +66,25 @@ pub trait Fold: Clone + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Refuses an entry that a peer handed over and that none of this node's own would be: in the log it would stop the fold.
+    /// Validates an entry forwarded by a peer, rejecting one that would halt the state machine.
     ///
     /// # Errors
-    /// What is wrong with it, in words.
+    /// A description of the problem.
     fn inspect(_entry: &[u8]) -> Result<(), String> {
         Ok(())
     }
 
-    /// By which token a node that shows `token` (empty: none) is let in; an empty name where nobody asks for one.
+    /// Authorizes a joining node's `token` (empty if it has none). Returns the token's name, or an empty name
+    /// if no token is required.
     ///
     /// # Errors
-    /// Why it is not let in, and the way out.
+    /// Why the node is not admitted, and the fix.
     fn admits(&self, _token: &str) -> Result<String, String> {
         Ok(String::new())
     }
 
-    /// The entry that says that the members now are these, by a node that the token of this name let in; none where nobody tells it.
+    /// The entry that records the new members and the name of the token that admitted the node; `None` if
+    /// this is not recorded.
     fn admission(_token: &str, _index: u64, _members: Vec<ClusterMember>) -> Option<Vec<u8>> {
         None
     }
@@ -87,64 +92,64 @@ pub trait Fold: Clone + Send + Sync + 'static {
     /// The state as bytes, the same on every node.
     fn encode(&self) -> Vec<u8>;
 
-    /// The state that [`Fold::encode`] wrote.
+    /// Decodes what [`Fold::encode`] wrote.
     ///
     /// # Errors
-    /// Why the bytes are not such a state.
+    /// Why the bytes are not a valid state.
     fn decode(bytes: &[u8]) -> Result<Self, String>;
 
-    /// Takes over from the state before it what no encoding holds.
+    /// Carries over the non-serialized fields from the state that this one replaces.
     ///
     /// # Errors
-    /// Why this state may not stand here: it is of a feature level that this build does not know.
+    /// This state has a feature level that this build does not support.
     fn adopt(&mut self, _before: &Self) -> Result<(), String> {
         Ok(())
     }
 
-    /// The feature level that the cluster is at; 0: the fold knows none.
+    /// The cluster's feature level; 0 if the state machine has none.
     fn feature_level(&self) -> u32 {
         0
     }
 
-    /// The time that ticks have brought it to, in milliseconds since 1970.
+    /// Log time, in Unix milliseconds.
     fn log_time_ms(&self) -> i64 {
         0
     }
 
-    /// Whether the cluster began with another one's backup.
+    /// Whether the cluster was restored from another one's backup.
     fn is_restored(&self) -> bool {
         false
     }
 
-    /// Whether nothing was defined yet that clients could rest on.
+    /// Whether no resource that clients could depend on has been defined yet.
     fn is_unused(&self) -> bool {
         false
     }
 
-    /// The highest feature level that this build's fold knows.
+    /// The highest feature level that this build's state machine supports.
     fn feature_level_max(&self) -> u32 {
         0
     }
 }
 
-/// Hears of applied entries, on the path that applies them.
+/// Is notified of applied entries, synchronously on the apply path.
 ///
-/// Both calls come while the state is locked for writing, in the order of positions. So whoever reads the state at some
-/// position finds that this sink was told of every entry up to it, and whoever wants to publish a position without
-/// missing a change takes what the sink was told, position and effects together, and then reads the state.
+/// Both methods are called in position order while the state is write-locked. A reader of the state at some
+/// position can therefore rely on the sink having seen every entry up to it. To publish a position without
+/// missing a change, take the position and effects from the sink together, then read the state.
 ///
-/// In return a sink must not block, must not read the state other than by its argument, must not call back into the
-/// cluster, and must not wait for a lock whose holder reads the state: each of these is a deadlock.
+/// To avoid deadlock, a sink must not block, read the state other than through its argument, call back into
+/// the cluster, or wait for a lock whose holder reads the state.
 pub trait EffectSink<F: Fold>: Send + Sync + 'static {
-    /// The entry at `position` was applied to the fold; called for each one, also without effects, before its proposer is
-    /// answered and before anybody can read `state`. Entries of raft's own never reach the fold and are not told.
+    /// Called for every applied entry, even one without effects, before its proposer gets the reply and
+    /// before `state` can be read. Raft's own entries are not reported.
     fn applied(&self, state: &F, position: u64, effects: &[F::Effect]);
 
-    /// The whole state was replaced by a snapshot taken at `position`; called before anybody can read `state`.
+    /// Called when a snapshot at `position` replaces the whole state, before `state` can be read.
     fn installed(&self, state: &F, position: u64);
 }
 
-/// Hears nothing.
+/// A sink that ignores everything.
 pub struct NoSink;
 
 impl<F: Fold> EffectSink<F> for NoSink {

@@ -1,7 +1,7 @@
-//! What a node that does not lead asks of the leader: to write an entry, to place facts, to say what a read must see.
+//! Forwards a follower's requests to the leader: proposals, event batches and read barriers.
 //!
-//! Between a call that was sent and its answer anything may have happened, and that is what is said then: `Unknown`. Only
-//! where nothing was sent, or the leader says that nothing was written, is it tried again, at whoever leads by then.
+//! A call that was sent but not answered has the outcome `Unknown`. It is retried, at the current leader,
+//! only if nothing was sent or the leader reports that nothing was written.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::peer::failure::{Meaning, read};
 use crate::peer::{Use, was_not_sent};
 use crate::proposer::{ProposeError, Proposer, RETRY_MS_MAX, RETRY_MS_MIN, Refused, unknown};
 
-/// What is left of a call's time.
+/// The time left until the deadline.
 fn left(until: Instant) -> Duration {
     until.saturating_duration_since(Instant::now())
 }
@@ -31,7 +31,7 @@ fn meant(meaning: Meaning) -> Refused {
     }
 }
 
-/// Whether a call was surely not looked at.
+/// Whether a call certainly was not processed.
 fn unheard(status: &Status) -> bool {
     // The caller is checked before anything else.
     was_not_sent(status) || status.code() == Code::FailedPrecondition
@@ -45,7 +45,7 @@ fn refused(leader: u64, status: &Status) -> Refused {
 }
 
 impl<F: Fold> Proposer<F> {
-    /// Hands an entry to the leader; answers once this node's state holds it, or its time is over.
+    /// Forwards an entry to the leader, and returns once this node has applied it or the deadline passes.
     pub(crate) async fn forward_entry(
         &self,
         leader: u64,
@@ -66,16 +66,16 @@ impl<F: Fold> Proposer<F> {
         let reply = Reply::decode(placed.reply.as_slice());
         let reply =
             reply.map_err(|error| Refused::Final(unknown(&format!("the leader's reply: {error}"))))?;
-        // Whoever wrote here reads here. It is written in any case: late is not lost.
+        // Wait for read-your-writes on this node. The entry is committed even if this times out.
         let _ = tokio::time::timeout_at(until, self.reached(placed.position)).await;
         Ok((placed.position, reply))
     }
 
-    /// Asks the leader what a read must see.
+    /// Asks the leader for the read index.
     pub(crate) async fn forward_read(&self, leader: u64, until: Instant) -> Result<u64, Refused> {
         let Some(target) = self.target(leader) else { return Err(Refused::Retry(Some(leader))) };
         let peers = self.peers();
-        // A leader that does not answer is soon none: not the whole time is spent on it.
+        // An unresponsive leader will soon be replaced, so do not spend the whole deadline on it.
         let within = left(until).min(Duration::from_millis(peers.pace().silent_ms / 2));
         let mut client = peers.client(&target.address, Use::Prompt);
         let request = peers.request(&target, BarrierRequest {});
@@ -89,8 +89,8 @@ impl<F: Fold> Proposer<F> {
         }
     }
 
-    /// Hands batches of facts to the leader's coalescer. A batch that is sent twice counts once, so that it is sent again
-    /// until there is an answer or its time is over.
+    /// Forwards event batches to the leader's coalescer. Batches are deduplicated, so they are retried until
+    /// answered or timed out.
     pub(crate) async fn forward_batches(
         &self,
         batches: &[Batch],
@@ -114,7 +114,7 @@ impl<F: Fold> Proposer<F> {
                     Ok(response) if response.answers.len() == batches.len() => {
                         let answers: Vec<_> =
                             response.answers.into_iter().map(|answer| answered(answer.outcome)).collect();
-                        // All together: they are of one moment.
+                        // The batches were sent together, so they are retried together.
                         if !answers.iter().any(|answer| matches!(answer, Err(Refused::Retry(_)))) {
                             return Ok(answers.into_iter().map(|answer| answer.map_err(ended)).collect());
                         }

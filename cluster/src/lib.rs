@@ -1,20 +1,21 @@
-//! Replication: the log, its disk, and the state it folds into, on one node of the cluster.
+//! Replication for one node: the Raft log, its storage and the state machine that it drives.
 //!
 //! ```text
 //!   propose(entry), ingest(batch)          read, frozen, applied, linearizable, health
 //!        |                                       ^
 //!   proposer, facts, ticker                      |
 //!        |                                       |
-//!      openraft ---- raft/machine ---- fold (cluster/state) ---- EffectSink        peer: the other nodes
+//!      openraft ---- raft/machine ---- Fold (cluster/state) ---- EffectSink        peer: the other nodes
 //!        |                 |
 //!   raft/log_store     raft/snapshots
 //!        |                 |
-//!     LogLane          ValueLane            one sync serves every waiting write
+//!     LogLane          ValueLane            group commit: one sync for all waiting writes
 //!        |                 |
-//!   log + marks          values             storage/, the ports and what stands behind them
+//!   log + marks          values             storage/: the traits and their implementations
 //! ```
 //!
-//! Everything from outside (clock, chance, disk, network, threads) comes in through [`environment::Environment`].
+//! All external dependencies (clock, randomness, disk, network, threads) come from
+//! [`environment::Environment`].
 
 #![forbid(unsafe_code)]
 

@@ -1,21 +1,21 @@
-//! A member: a node's part in the cluster that outlives its disk's failures.
+//! A cluster member that survives disk failures by reopening its storage.
 //!
 //! ```text
-//!   start ──> opened ──────────────────────────> writes and reads
+//!   start ──> open ────────────────────────────> writes and reads
 //!     │          ^                                    │ the disk fails
-//!     │ no room  │ probe, open, lead, catch up        v
-//!     └──> glimpse ──> reads what is held <── reads what was held; every write is refused, with the reason
+//!     │ disk     │ probe, open, lead, catch up        v
+//!     └─ full ─> read-only <───────────────── serves the last state; rejects writes with the reason
 //! ```
 //!
-//! A failed write or sync is final for what was opened ([`crate::storage::lane`]): nothing is acknowledged on it again. So
-//! the whole of it is ended and opened anew, as a restart of the process would, with every check of a start. What was
-//! acknowledged is on the disk and comes back; what was in flight was answered `Unknown`, and is there or not.
+//! After a failed write or sync, the open storage never acknowledges again ([`crate::storage::lane`]). So
+//! everything is closed and reopened with all startup checks, as in a process restart. Acknowledged writes
+//! are on disk and come back. In-flight writes were answered with `Unknown` and may or may not be there.
 //!
-//! Readers see no step back: the state before stays in place until the new one leads and holds all of its log. The sink
-//! hears nothing of the new one's replay; at the moment of the change it is told that the whole state was replaced.
+//! Reads never go backwards: the old state is served until the new one has caught up with its log. The sink
+//! sees none of that replay, and is told at the switch that the whole state was replaced.
 //!
-//! What cannot pass by itself is not tried again: lost or damaged data, another process in the folder, a fold that
-//! stopped at a violation.
+//! Permanent errors are not retried: lost or corrupt data, another process in the folder, or a halted state
+//! machine.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,16 +41,16 @@ use crate::raft::types::{Membership, Proposal};
 use crate::raft::{record, snapshots};
 use crate::storage::OpenError;
 
-/// How often the disk's errors are looked at, in milliseconds.
+/// How often to poll for disk errors, in milliseconds.
 const LOOK_MS: u64 = 250;
-/// Time between two attempts to open again, in milliseconds.
+/// Time between attempts to reopen, in milliseconds.
 const RETRY_MS: u64 = 3_000;
-/// What a member reads and writes at present.
+/// Whether the member's storage is open.
 #[allow(clippy::large_enum_variant, reason = "there is one of a node, and it is never moved about")]
 enum Standing<F: Fold> {
     /// Opened.
     Open(Cluster<F>),
-    /// Not opened: the last state, and how the node was.
+    /// Not open: the last state and health.
     Waiting { state: Arc<F>, health: Box<Health> },
 }
 
@@ -61,7 +61,7 @@ struct Inner<F: Fold> {
     genesis: F,
     sink: Arc<dyn EffectSink<F>>,
     closing: watch::Sender<bool>,
-    /// Whom it was told to ask since its start.
+    /// Join addresses set since startup.
     seeds: Mutex<Option<Vec<String>>>,
     keeper: Mutex<Option<JoinHandle<()>>>,
 }
@@ -75,7 +75,7 @@ impl<F: Fold> Clone for Member<F> {
     }
 }
 
-/// Passes on what is told from the moment at which readers see this state.
+/// Forwards notifications to the sink only once readers can see this state.
 struct Gate<F: Fold> {
     open: AtomicBool,
     sink: Arc<dyn EffectSink<F>>,
@@ -100,11 +100,11 @@ fn passes(error: &StartError) -> bool {
 }
 
 impl<F: Fold> Member<F> {
-    /// Starts, and waits for a leader, a bounded time. On a disk that cannot be written it reads what the disk holds, and
-    /// takes writes as soon as there is room.
+    /// Starts, and waits for a leader with a timeout. If the disk is not writable, serves its data read-only
+    /// and accepts writes once it recovers.
     ///
     /// # Errors
-    /// As [`Cluster::start`]; that of a disk without room only when it holds no state to read either.
+    /// As [`Cluster::start`]. A full disk is an error only if it holds no state to serve.
     pub async fn start(
         environment: Environment,
         options: Options,
@@ -123,7 +123,7 @@ impl<F: Fold> Member<F> {
                 keeper: Mutex::new(None),
             }))
         };
-        // Nobody has it yet who could end it.
+        // No handle exists yet that could shut it down.
         let (_closing, mut ends) = watch::channel(false);
         let opened = open(&environment, &options, &genesis, Arc::clone(&sink), 0, &mut ends).await;
         let member = match opened {
@@ -180,7 +180,7 @@ impl<F: Fold> Member<F> {
         }
     }
 
-    /// A cluster that ends for its disk's sake is not a node that ends.
+    /// Distinguishes closing after a disk failure from shutting the node down.
     fn ended(&self, error: ProposeError) -> ProposeError {
         match error {
             ProposeError::ShuttingDown if !*self.0.closing.borrow() => {
@@ -229,9 +229,9 @@ impl<F: Fold> Member<F> {
         self.opened()?.ingest(batch).await.map_err(|error| self.ended(error))
     }
 
-    /// As [`Cluster::read`]: also while nothing can be written.
+    /// As [`Cluster::read`], even while writes are unavailable.
     pub fn read<T>(&self, look: impl FnOnce(&F) -> T) -> T {
-        // The look is made beside the lock: it may be long, and a change of what is opened must not wait for it.
+        // Read outside the lock, so that a slow read does not delay reopening.
         let opened = match &*self.0.standing.read() {
             Standing::Open(cluster) => Ok(cluster.clone()),
             Standing::Waiting { state, .. } => Err(Arc::clone(state)),
@@ -275,7 +275,7 @@ impl<F: Fold> Member<F> {
         self.opened()?.initialize().await
     }
 
-    /// As [`Cluster::join`]; also for every later opening of the disk.
+    /// As [`Cluster::join`]; also applies after the disk is reopened.
     ///
     /// # Errors
     /// As there.
@@ -285,7 +285,7 @@ impl<F: Fold> Member<F> {
         Ok(())
     }
 
-    /// As [`Cluster::survey`]; nobody while nothing is opened.
+    /// As [`Cluster::survey`]; empty while the disk is not open.
     pub async fn survey(&self) -> Vec<Surveyed> {
         match self.opened() {
             Ok(opened) => opened.survey().await,
@@ -336,21 +336,22 @@ impl<F: Fold> Member<F> {
         self.opened().ok()?.committed_members()
     }
 
-    /// As [`Cluster::is_alone`]; while nothing is opened, by what was known last.
+    /// As [`Cluster::is_alone`]; uses the last known membership while the disk is not open.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         match self.opened() {
             Ok(cluster) => cluster.is_alone(),
             Err(_) => {
                 let health = self.health();
-                // Where raft never began nobody is known: only a node without a door for peers is alone for sure.
+                // If Raft never started, no members are known, and only a node without a peer listener is
+                // certainly alone.
                 let none_known = health.members.is_empty() && self.0.options.listener.is_some();
                 !none_known && !health.members.iter().any(|member| member.voter && member.node != health.node)
             }
         }
     }
 
-    /// How this node is, now.
+    /// This node's current health.
     #[must_use]
     pub fn health(&self) -> Health {
         match &*self.0.standing.read() {
@@ -359,7 +360,7 @@ impl<F: Fold> Member<F> {
         }
     }
 
-    /// Ends the member in order, as [`Cluster::shutdown`].
+    /// Shuts down gracefully, as [`Cluster::shutdown`].
     pub async fn shutdown(&self) {
         self.0.closing.send_replace(true);
         let keeper = self.0.keeper.lock().take();
@@ -378,7 +379,8 @@ impl<F: Fold> Member<F> {
     }
 }
 
-/// Opens, and waits until the node leads or follows, or is to end. An error of the disk on the way counts as one of opening.
+/// Opens the cluster and waits until the node leads, follows or is shut down. A disk error meanwhile counts
+/// as a failure to open.
 async fn open<F: Fold>(
     environment: &Environment,
     options: &Options,
@@ -392,7 +394,7 @@ async fn open<F: Fold>(
     if let Some(Err(error)) = probe {
         return Err(OpenError::io("the data folder for writing", error).into());
     }
-    // Boxed: whoever starts a node in a task of theirs holds all of this in one future.
+    // Boxed to keep the caller's future small.
     let starting = Cluster::start(environment.clone(), options.clone(), genesis.clone(), sink);
     let cluster = Box::pin(starting).await?;
     let failed = async {
@@ -405,14 +407,15 @@ async fn open<F: Fold>(
     };
     let ready = async {
         if cluster.health().cluster == 0 {
-            // In no cluster yet: whoever starts it hears what it waits for.
+            // Not in a cluster yet; the caller is told what it is waiting for.
             return;
         }
         let current = async {
             cluster.ready(PATIENCE_MS).await?;
             cluster.linearizable().await
         };
-        // One that is alone has the rest of its log to read; others have flags to serve, whoever can tell what is newest.
+        // A sole voter must finish replaying its log. Other nodes start serving flags even if no peer
+        // confirms the newest state.
         let patience_ms = if cluster.is_alone() { u64::MAX } else { PATIENCE_MS };
         match tokio::time::timeout(Duration::from_millis(patience_ms), current).await {
             Ok(Ok(_)) => {}
@@ -426,26 +429,26 @@ async fn open<F: Fold>(
         () = ready => None,
         Ok(_) = closing.wait_for(|closing| *closing) => None,
     };
-    // The barrier ends early on a disk that fails under it.
+    // The barrier returns early if the disk fails.
     why = why.or_else(|| cluster.disk_failure());
     let Some(why) = why else { return Ok(cluster) };
     cluster.shutdown().await;
     Err(why.into())
 }
 
-/// What a disk holds of a node.
+/// A node's state as read from a read-only disk.
 struct Glimpsed<F> {
     state: F,
     position: u64,
     halted: Option<Halted>,
-    /// As of the state.
+    /// The members as of that state.
     members: Vec<MemberHealth>,
-    /// Whether the node was ever one of them: else it holds states from before it came.
+    /// Whether the node was ever a member. If not, the state predates its joining.
     was_in: bool,
 }
 
-/// The state that a disk holds, read without writing: its snapshot, and every entry behind it that is known to be committed. What else a
-/// leader had written may have been replaced by others since.
+/// Reads the state without writing: the snapshot plus every later entry known to be committed. Uncommitted
+/// entries may have been overwritten by another leader.
 fn glimpse<F: Fold>(environment: &Environment, node: u64, genesis: F) -> Result<Glimpsed<F>, OpenError> {
     let held = environment.storage.glimpse(node)?;
     let lost = |error: std::io::Error| OpenError::loss("values", "snapshot", error);
@@ -465,11 +468,11 @@ fn glimpse<F: Fold>(environment: &Environment, node: u64, genesis: F) -> Result<
     let mut was_in = names_it(&members);
     let committed = held.committed.map_or(0, |committed| committed.index);
     let (mut halted, mut ends) = (None, false);
-    // The very first entry names who founded the cluster.
+    // The first entry identifies the node that bootstrapped the cluster.
     (held.replay)(next, &mut |entry| {
         let entry = record::decode(entry)?;
         let index = entry.log_id.index();
-        // Of a single voter an entry is committed once it is durable.
+        // With a single voter, an entry is committed once it is durable.
         let is_alone = members.voter_ids().all(|voter| voter == node);
         ends |= index > committed && !is_alone;
         if halted.is_some() || ends {
@@ -500,11 +503,11 @@ fn glimpse<F: Fold>(environment: &Environment, node: u64, genesis: F) -> Result<
     Ok(Glimpsed { state, position, halted, members: members.collect(), was_in })
 }
 
-/// Watches the disk of what is opened, and opens anew what failed, until the member ends.
+/// Watches for disk failures and reopens the storage, until shutdown.
 async fn keep<F: Fold>(member: Member<F>) {
     let inner = &member.0;
     let mut closing = inner.closing.subscribe();
-    // What a snapshot needed that failed last, beside what is always asked for.
+    // Extra free space to require: the size of the last snapshot that failed.
     let mut room = 0;
     loop {
         let failed = match &*inner.standing.read() {
@@ -514,7 +517,8 @@ async fn keep<F: Fold>(member: Member<F>) {
             Standing::Waiting { health, .. } => Some((None, Health::clone(health))),
         };
         if let Some((failed, mut health)) = failed {
-            // From now on, not from its end: writes in flight may wait as long for a majority, which may need this very node.
+            // Start the timer before closing: in-flight writes may wait this long for a quorum that needs
+            // this node.
             let retry = tokio::time::sleep(Duration::from_millis(RETRY_MS));
             if let Some(cluster) = failed {
                 room = cluster.room_wanted();
@@ -522,7 +526,7 @@ async fn keep<F: Fold>(member: Member<F>) {
                 health.waits = Some(Waits::Tries { attempts: 0 });
                 let state = cluster.frozen();
                 *inner.standing.write() = Standing::Waiting { state, health: Box::new(health.clone()) };
-                // Only now: a write that is refused from here on is told that the node waits, not that it ends.
+                // Close only now, so that rejected writes report a disk wait and not a shutdown.
                 cluster.shutdown().await;
             }
             if let Some(Waits::Person) = health.waits {
@@ -545,11 +549,11 @@ async fn keep<F: Fold>(member: Member<F>) {
     }
 }
 
-/// Waits until a node that was opened anew has applied what was read of it before: nothing that is read steps back. It takes part in the
-/// cluster meanwhile, which may need it to have a leader at all.
+/// Waits until the reopened node has applied everything that was served before, so that reads never go
+/// backwards. It takes part in the cluster meanwhile, because a quorum may need it.
 ///
 /// # Errors
-/// Why it never will: its disk failed again, raft has ended, or the member ends.
+/// The disk failed again, Raft stopped, or the member is shutting down.
 async fn catches_up<F: Fold>(inner: &Inner<F>, cluster: &Cluster<F>, position: u64) -> Result<(), String> {
     if let Standing::Waiting { health, .. } = &mut *inner.standing.write() {
         health.disk_error =
@@ -570,7 +574,7 @@ async fn catches_up<F: Fold>(inner: &Inner<F>, cluster: &Cluster<F>, position: u
     }
 }
 
-/// One attempt to open anew.
+/// One attempt to reopen.
 async fn again<F: Fold>(member: &Member<F>, mut health: Health, room: u64) {
     let inner = &member.0;
     let gate = Arc::new(Gate { open: AtomicBool::new(false), sink: Arc::clone(&inner.sink) });
@@ -601,7 +605,7 @@ async fn again<F: Fold>(member: &Member<F>, mut health: Health, room: u64) {
                 (Waits::Tries { attempts }, why)
             }
         },
-        // What this process still writes to the folder keeps it locked for a while.
+        // This process's own pending writes can keep the folder locked for a while.
         Err(StartError::Open(error @ OpenError::InUse { .. })) => {
             (Waits::Tries { attempts }, error.to_string())
         }

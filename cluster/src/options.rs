@@ -1,39 +1,39 @@
-//! How a node of the cluster behaves; every number has a default that suits one site.
+//! A cluster node's options. The defaults suit a single site.
 
 use openraft::SnapshotPolicy;
 
 use crate::peer::proof::PeerKeys;
 use crate::peer::{JoinToken, PeerListener, Secret};
 
-/// The round trip of one site, and of sites near each other, in milliseconds.
+/// The round-trip time within a site or between nearby sites, in milliseconds.
 pub const ROUND_TRIP_MS: u64 = 50;
-/// The longest round trip that a cluster can be told of, in milliseconds: beyond it a write would not survive an election within its
-/// time, and members would be taken for down between two heartbeats.
+/// The largest configurable round-trip time, in milliseconds. Beyond it, a write would time out during an
+/// election, and members would appear down between heartbeats.
 pub const ROUND_TRIP_MS_MAX: u64 = 500;
 
-/// How long a node waits for others: everything here follows from the round trip.
+/// A node's timeouts, all derived from the round-trip time.
 ///
-/// A heartbeat that is not answered before the next one is due counts as lost, an election takes two round trips (it is asked
-/// for first), and nobody else should stand for election meanwhile.
+/// A heartbeat counts as lost if it is not answered before the next one. An election takes two round trips
+/// because of the pre-vote, and no other node should campaign meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     /// Time between two heartbeats, in milliseconds.
     pub heartbeat_ms: u64,
-    /// A follower stands for election after this time without a leader, at the earliest and at the latest. The latter is the
-    /// leader's lease, too.
+    /// The range of the election timeout. The upper end is also the leader's lease.
     pub election_ms: (u64, u64),
-    /// Time to connect, TLS's greeting in it.
+    /// Timeout to connect, including the TLS handshake.
     pub connect_ms: u64,
-    /// Time to open a stream, a connection in it.
+    /// Timeout to open a stream, including connecting.
     pub open_ms: u64,
-    /// Time of a question that a node answers by itself.
+    /// Timeout of a query that a node answers locally.
     pub ask_ms: u64,
-    /// Who was not heard for so long does not answer.
+    /// A peer that is silent for this long counts as unreachable.
     pub silent_ms: u64,
 }
 
 impl Pace {
-    /// That of a round trip, in milliseconds. One that is shorter than a site's makes nothing faster: disks and pauses take their time.
+    /// The timeouts for a round-trip time in milliseconds. Values below the default change nothing, because
+    /// disks and pauses dominate.
     #[must_use]
     pub fn of(round_trip_ms: u64) -> Self {
         let trips = |count: u64| round_trip_ms.max(ROUND_TRIP_MS).saturating_mul(count);
@@ -56,32 +56,32 @@ pub struct Options {
     pub node: u64,
     /// Where peers reach it, a host and a port.
     pub address: String,
-    /// Whether a node with an empty folder makes a cluster of its own, with itself as the one voter.
+    /// Whether a node with an empty folder bootstraps a new cluster with itself as the only voter.
     pub initialize: bool,
-    /// Where it listens for peers; without it it has none.
+    /// The peer listener. Without it the node has no peers.
     pub listener: Option<PeerListener>,
-    /// What it hands to a member that asks over loopback or TLS.
+    /// The shared secret that it gives to members over loopback or TLS.
     pub secret: Option<Secret>,
     /// The release of this node's build, as it tells its peers.
     pub release: String,
-    /// Where it keeps the key by which members prove who they are; without it the cluster believes whoever calls.
+    /// Storage for the peer key, which authenticates members. Without it, all callers are trusted.
     pub peer_keys: Option<PeerKeys>,
-    /// Whether nobody reads along on the way between nodes, wherever they are: keys are then handed over beyond loopback, too.
+    /// Whether peer connections are secure, so that keys may be sent beyond loopback.
     pub secured: bool,
-    /// What it shows to be let in, where that is asked for.
+    /// The token that it presents when joining, if one is required.
     pub join_token: Option<JoinToken>,
-    /// Addresses of nodes that a node outside any cluster asks to let it in.
+    /// Addresses to join through, if the node is not in a cluster.
     pub join: Vec<String>,
     /// Entries after which a snapshot is taken.
     pub snapshot_after_entries: u64,
-    /// Bytes of entries after which one is taken, when the last one is not larger; then after as many as that has.
+    /// Log bytes after which a snapshot is taken, or the last snapshot's size if that is larger.
     pub snapshot_after_bytes: u64,
     /// Entries kept in the log behind a snapshot, for peers that lag a little.
     pub keep_entries: u64,
-    /// Bytes of these kept at least, and of larger ones not much more: for peers that lag a little.
+    /// Approximate log bytes kept behind a snapshot, for peers that lag a little.
     pub keep_bytes: u64,
-    /// Longest usual time of a message to another node and back, in milliseconds: heartbeats and elections follow from it. The same
-    /// on all nodes.
+    /// The longest typical round-trip time to a peer, in milliseconds. It determines heartbeat and election
+    /// timeouts, and must be the same on all nodes.
     pub round_trip_ms: u64,
     /// Entries in flight.
     pub proposals_max: usize,
@@ -91,20 +91,23 @@ pub struct Options {
     pub propose_timeout_ms: u64,
     /// Time between two ticks of the leader, in milliseconds.
     pub tick_ms: u64,
-    /// How far the wall clock may be from the time since start before the leader ticks by the latter, in milliseconds.
+    /// The largest offset of the wall clock from monotonic time before the leader's ticks switch to the
+    /// latter, in milliseconds.
     pub clock_off_ms_max: u64,
-    /// Fact batches that may wait to be coalesced.
+    /// Event batches that may wait to be coalesced.
     pub fact_batches_max: usize,
-    /// Longest wait of facts for the first tick after a start, in milliseconds; then they are refused, to be sent again.
+    /// How long events wait for the first tick after startup, in milliseconds. Then they get a retryable
+    /// error.
     pub fact_hold_ms_max: u64,
-    /// Longest wait for more facts, in milliseconds; only while other facts are being written.
+    /// Longest wait for more events while other events are being written, in milliseconds.
     pub fact_linger_ms: u64,
-    /// Events at which a fact command is proposed without waiting for more.
+    /// With this many events, a command is proposed without waiting for more.
     pub fact_events_enough: usize,
-    /// Events of one fact command, when so many wait already: the fold takes many at once faster than one by one.
+    /// Maximum events per command, if that many are already queued. The state machine is faster on large
+    /// commands.
     pub fact_events_max: usize,
-    /// Fact commands in flight: few, so that what comes meanwhile is gathered, and that, at 4 MiB each at most, most of the bytes
-    /// in flight stay for others.
+    /// Event commands in flight. A low limit lets new events coalesce and, at up to 4 MiB each, leaves most
+    /// of the in-flight bytes to other proposals.
     pub fact_commands_max: usize,
 }
 
@@ -142,7 +145,7 @@ impl Options {
         }
     }
 
-    /// How long this node waits for others.
+    /// This node's timeouts.
     #[must_use]
     pub fn pace(&self) -> Pace {
         Pace::of(self.round_trip_ms)
@@ -155,15 +158,15 @@ impl Options {
             heartbeat_interval: pace.heartbeat_ms,
             election_timeout_min: pace.election_ms.0,
             election_timeout_max: pace.election_ms.1,
-            // Not before it is known that this is no old copy of the folder (`belonging`).
+            // Disabled until the folder is known not to be an old copy (`belonging`).
             enable_elect: false,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries),
             max_in_snapshot_log_to_keep: self.keep_entries,
             purge_batch_size: (self.snapshot_after_entries / 8).clamp(1, 256),
             replication_lag_threshold: self.snapshot_after_entries.saturating_add(5_000),
             enable_pre_vote: Some(true),
-            // Entries go to the followers before this node's own disk has them. A leader that lost its unsynced ones and led on in
-            // its old term would write others under the same index and term: two logs that hold each other for equal.
+            // Entries reach followers before the leader's own disk. A leader that lost unsynced entries and
+            // resumed its term would write different ones at the same index and term, breaking log matching.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         }

@@ -1,17 +1,20 @@
-//! Proposing: one entry in, its place and its reply out, or an honest account of why not.
+//! Proposes an entry and returns its position and reply, or an error that says whether it may have been
+//! written.
 //!
-//! Everything is bounded: entries in flight, their bytes, the time one call may take. After an election openraft refuses
-//! writes until its lease stands; that is retried here, within the call's time, since nothing was written yet.
+//! Entries in flight, their bytes and each call's duration are bounded. After an election, openraft rejects
+//! writes until its lease is confirmed. Nothing has been written then, so this is retried within the call's
+//! deadline.
 //!
 //! ```text
-//!   caller --entry--> write, a task of its own: [attempt -> refused -> wait]* -> attempt -> raft's answer -> permits freed
+//!   caller --entry--> write task: [attempt -> rejected -> wait]* -> attempt -> Raft's reply -> permits freed
 //!     ^                  |
-//!     +---- outcome -----+   at the latest when the call's time is over, then Unknown
+//!     +---- outcome -----+   Unknown if the deadline passes first
 //! ```
 //!
-//! The task outlives its caller: what is in raft counts as in flight until raft answers, whoever still listens.
+//! The task outlives its caller, because an entry counts as in flight until Raft replies.
 //!
-//! A node that does not lead hands the entry to the leader ([`crate::forward`]), and answers once its own state holds it.
+//! A follower forwards the entry to the leader ([`crate::forward`]), and returns once it has applied the
+//! entry itself.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,7 +50,7 @@ pub enum ProposeError {
         /// The leader, if one is known.
         leader: Option<u64>,
     },
-    /// Nobody can say whether the entry was or will be applied. Repeating it under the same request id is safe.
+    /// The entry may or may not be applied. Retrying with the same request id is safe.
     #[error("the outcome is unknown: {why}; repeat the request under the same request id")]
     Unknown {
         /// What happened.
@@ -61,10 +64,10 @@ pub enum ProposeError {
         /// The bound.
         bound: usize,
     },
-    /// The fold stopped before this entry was proposed. Nothing was written.
+    /// The state machine halted before this entry was proposed. Nothing was written.
     #[error("{0}; run `featureops doctor`")]
     Halted(Halted),
-    /// The fold stopped at this very entry: it is in the log and was not applied.
+    /// The state machine halted at this entry: it is in the log but was not applied.
     #[error(
         "the entry is in the log at position {} and was not applied: it stopped the state machine, {}; run \
          `featureops doctor`",
@@ -74,13 +77,13 @@ pub enum ProposeError {
     /// No node leads, and no majority is there to elect one. Nothing was written.
     #[error("{why}; restart them, or fix the network between them")]
     NoQuorum {
-        /// Who is missing.
+        /// The missing voters.
         why: String,
     },
-    /// This node takes no part in its cluster any more. Nothing was written.
+    /// This node is excluded from its cluster. Nothing was written.
     #[error("{why}")]
     Excluded {
-        /// Why, and the way out.
+        /// The reason and the fix.
         why: String,
     },
     /// What the entry needs is not there yet. Nothing was written.
@@ -89,7 +92,7 @@ pub enum ProposeError {
         /// What is awaited.
         why: String,
     },
-    /// The node is ending. Nothing was written.
+    /// The node is shutting down. Nothing was written.
     #[error("this node is shutting down; try another one")]
     ShuttingDown,
     /// The node stopped writing after an error of its disk. Nothing was written.
@@ -98,13 +101,13 @@ pub enum ProposeError {
         /// The error.
         why: String,
     },
-    /// The disk takes no writes; the node opens it again by itself. Nothing was written.
+    /// The disk rejects writes, and the node is trying to reopen it. Nothing was written.
     #[error("this node rejects writes until its disk is writable: {why}; try again, or {}", way_out(why))]
     Waiting {
         /// The disk's error.
         why: String,
     },
-    /// The entry breaks a bound. Nothing was written.
+    /// The entry is too large. Nothing was written.
     #[error("entry of {bytes} bytes exceeds the limit of {bytes_max}; send less at once")]
     TooLarge {
         /// Its length.
@@ -114,7 +117,7 @@ pub enum ProposeError {
     },
 }
 
-/// Where an entry stands and what the fold said.
+/// An entry's position and the state machine's reply.
 pub(crate) type Outcome = Result<(u64, Reply), ProposeError>;
 
 pub(crate) type Raft<F> = openraft::Raft<Types, Machine<F>>;
@@ -147,7 +150,7 @@ fn overloaded(what: &'static str, bound: usize) -> ProposeError {
 
 /// What to do after a write or a read was refused.
 pub(crate) enum Refused {
-    /// Nothing was written, and soon it may be.
+    /// Nothing was written; retry shortly.
     Retry(Option<u64>),
     /// Nothing was written; that node leads.
     Elsewhere(u64),
@@ -185,7 +188,7 @@ impl<F: Fold> Proposer<F> {
         &self.0.peers
     }
 
-    /// What this node knows of its place in the cluster.
+    /// This node's membership status.
     pub(crate) fn belonging(&self) -> &Belonging {
         &self.0.belonging
     }
@@ -204,12 +207,12 @@ impl<F: Fold> Proposer<F> {
         metrics.membership_config.membership().nodes().map(|(node, peer)| (*node, peer.clone())).collect()
     }
 
-    /// A member, as it is reached.
+    /// The call target for a member.
     pub(crate) fn target(&self, node: u64) -> Option<Target> {
         self.member(node).map(|peer| target_of(node, &peer))
     }
 
-    /// The leader this node knows, as it is reached.
+    /// The call target for the known leader.
     pub(crate) fn leader(&self) -> Option<Target> {
         let leader = self.0.raft.metrics().borrow_watched().current_leader?;
         self.target(leader)
@@ -251,7 +254,7 @@ impl<F: Fold> Proposer<F> {
         Runtime::scope(seed, call).await
     }
 
-    /// Refuses what cannot be written now, whatever it is.
+    /// Fails if no entry can be written now.
     pub(crate) fn check(&self) -> Result<(), ProposeError> {
         if *self.0.closing.borrow() {
             return Err(ProposeError::ShuttingDown);
@@ -268,10 +271,12 @@ impl<F: Fold> Proposer<F> {
         }
     }
 
-    /// Why nothing should be written here, if it should not: this node is alone in a cluster that began empty, and members of another one have
-    /// called it from the beginning. So it is with a member whose folder was emptied, and that was started without asking to join. It is the
-    /// callers' word only: of a cluster that has been there for a while it is not believed, unless nothing was ever defined there,
-    /// as when such a member was only started once more.
+    /// Why writes must be rejected, if this node bootstrapped a cluster alone and members of another cluster
+    /// have called it from the start. That happens when a member's folder is wiped and it restarts without
+    /// join addresses.
+    ///
+    /// The callers' claim is unauthenticated, so it is ignored for an older cluster, unless nothing was ever
+    /// defined in it, as when such a member was merely restarted again.
     pub(crate) fn strayed(&self) -> Option<String> {
         let unused = || self.peers().estranged(false).filter(|_| self.shared().read(Fold::is_unused));
         let called = self.peers().estranged(true).or_else(unused)?;
@@ -281,7 +286,7 @@ impl<F: Fold> Proposer<F> {
         })
     }
 
-    /// Proposes, wherever the leader is.
+    /// Proposes, forwarding to the leader if needed.
     pub(crate) async fn propose(&self, entry: Bytes) -> Outcome {
         self.bounded(entry, true).await
     }
@@ -311,13 +316,14 @@ impl<F: Fold> Proposer<F> {
         self.write_holding(entry, forwards, (entries, kibibytes)).await
     }
 
-    /// As [`Proposer::take`], outside the bounds: for the tick, which is one at a time and must not starve.
+    /// As [`Proposer::take`], but exempt from the limits. For ticks, which are sent one at a time and must
+    /// not starve.
     pub(crate) async fn write(&self, entry: Bytes) -> Outcome {
         self.check()?;
         self.write_holding(entry, false, ()).await
     }
 
-    /// Writes, and lets go of `permits` only when nothing of the entry is in raft's hands any more.
+    /// Writes, holding `permits` until Raft is done with the entry.
     async fn write_holding(&self, entry: Bytes, forwards: bool, permits: impl Send + 'static) -> Outcome {
         let (answer, outcome) = oneshot::channel();
         let this = self.clone();
@@ -384,7 +390,7 @@ impl<F: Fold> Proposer<F> {
                     }
                 }
             };
-            // Between two attempts nothing of this call is in raft: it may end here, and does when nobody listens.
+            // Between attempts the entry is not in Raft, so the task can stop here if the caller is gone.
             let stop = tokio::select! {
                 biased;
                 () = answer.closed() => return,
@@ -419,7 +425,7 @@ impl<F: Fold> Proposer<F> {
         }
     }
 
-    /// As the leader: a position that everything acknowledged before the call lies at or below.
+    /// On the leader, the read index: a position that covers everything acknowledged before the call.
     pub(crate) async fn read_index(&self) -> Result<u64, ProposeError> {
         self.check()?;
         match self.read_here().await {
@@ -436,7 +442,7 @@ impl<F: Fold> Proposer<F> {
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(self.forward(&forward))
             }
-            // A read changes nothing: without a quorum there is no leader, for now.
+            // A read is safe to retry, so treat a missing quorum as a temporary lack of a leader.
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(Refused::Retry(None)),
             Err(RaftError::Fatal(fatal)) => {
                 Err(Refused::Final(ProposeError::Stopped { why: fatal.to_string() }))
@@ -444,7 +450,8 @@ impl<F: Fold> Proposer<F> {
         }
     }
 
-    /// Waits until the state holds everything acknowledged anywhere before the call; answers with its position.
+    /// Waits until this node has applied everything acknowledged anywhere before the call, and returns that
+    /// position.
     pub(crate) async fn linearizable(&self) -> Result<u64, ProposeError> {
         let bound = Duration::from_millis(self.0.options.propose_timeout_ms);
         let begun = tokio::time::Instant::now();
@@ -477,7 +484,7 @@ impl<F: Fold> Proposer<F> {
         in_time.unwrap_or(Err(ProposeError::NotLeader { leader: None }))
     }
 
-    /// Waits until this node's state holds the entry at `position`.
+    /// Waits until this node has applied the entry at `position`.
     pub(crate) async fn reached(&self, position: u64) -> Result<(), ProposeError> {
         let mut applied = self.0.shared.applied();
         let mut closing = self.closing();
@@ -485,7 +492,7 @@ impl<F: Fold> Proposer<F> {
             biased;
             _ = applied.wait_for(|applied| *applied >= position) => Ok(()),
             _ = closing.wait_for(|closing| *closing) => Err(ProposeError::ShuttingDown),
-            // A fold that stops does not reach it any more.
+            // A halted state machine never reaches it.
             error = async {
                 loop {
                     tokio::time::sleep(Duration::from_millis(RETRY_MS_MAX)).await;
@@ -498,12 +505,12 @@ impl<F: Fold> Proposer<F> {
     }
 }
 
-/// What the fold's answer to the entry at `position` means to whoever proposed it.
+/// Converts the state machine's answer for the entry at `position` into the proposer's outcome.
 fn replied(position: u64, answer: Answer) -> Outcome {
     match answer {
         Answer::Reply(reply) => Ok((position, reply)),
         Answer::Halted(halted) if halted.position == position => Err(ProposeError::Violated(halted)),
-        // In the log, behind the entry that stopped the fold: applied as soon as somebody gets it going again.
+        // The entry follows the one that halted the state machine, and will be applied if that resumes.
         Answer::Halted(halted) => Err(unknown(&format!("the entry is in the log, not applied: {halted}"))),
         Answer::Nothing => Err(unknown("the entry was treated as an internal raft entry")),
     }

@@ -1,12 +1,13 @@
-//! A data folder that begins with a state: the first snapshot of a cluster that another one's backup founds.
+//! Creates a data folder from a backup, as the first snapshot of a new cluster.
 //!
 //! ```text
-//!   folder empty? ── marker `restoring` ── marks (new cluster, alone, a vote) ── snapshot ── synced ── marker gone
-//!                        └─ found at a start: refused; found by a restore: what lies there is removed, and it begins again
+//!   folder empty? ── marker `restoring` ── marks (new cluster, sole voter, a vote) ── snapshot ── synced ── marker removed
+//!                        └─ a node refuses to start on it; another restore clears the folder and starts over
 //! ```
 //!
-//! The node finds what it would find after it had installed a peer's snapshot: an empty log behind it, itself as the one
-//! voter. The new cluster is named by the folder's incarnation, so nodes of the old one refuse it, and it them.
+//! The result looks as if the node had installed a peer's snapshot: an empty log after it, with the node as
+//! the only voter. The new cluster's id is the folder's incarnation, so the old and new clusters reject each
+//! other.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,37 +21,37 @@ use crate::raft::types::{Membership, Peer, SnapshotMeta, StoredMembership, log_i
 use crate::storage::folder::{Folder, Restoring};
 use crate::storage::{Disk, LaneFuture, Life, LogLane, LogPosition, OpenError, Storage, ValueLane, Vote};
 
-/// The term of the one entry that the snapshot stands for; whoever stands for election goes beyond it.
+/// The term of the snapshot's entry. Any election uses a higher one.
 const TERM: u64 = 1;
 
-/// What a data folder begins with.
+/// The initial contents of a data folder.
 #[derive(Clone, Debug)]
 pub struct Beginning {
     /// The node's number.
     pub node: u64,
-    /// Of the folder, and the new cluster's name; not 0.
+    /// The folder's incarnation, which is also the new cluster's id; not 0.
     pub incarnation: u64,
     /// Where its peers will reach it; the node corrects it when it starts at another address.
     pub address: String,
-    /// Of the state.
+    /// The state's log position.
     pub position: u64,
-    /// As the fold encodes it.
+    /// The encoded state.
     pub state: Bytes,
 }
 
-/// Refuses a folder that holds anything but what a restore that was cut off left.
+/// Rejects a folder that holds anything but the remains of an interrupted restore.
 ///
 /// # Errors
-/// What lies there, or the operating system's.
+/// The folder is not empty, or cannot be read.
 pub fn check_empty(folder: &Path) -> Result<(), OpenError> {
     Restoring::check(folder)
 }
 
-/// Makes a data folder that begins with a state. `beside` is done before the folder counts as whole: for what lies beside the
-/// log and the snapshot.
+/// Creates a data folder with an initial state. `beside` runs before the folder is marked complete, to write
+/// any other files.
 ///
 /// # Errors
-/// The folder is not empty, or cannot be written. What was made so far is marked as unfinished.
+/// The folder is not empty, or cannot be written. A partial result stays marked as unfinished.
 pub async fn found(
     environment: &Environment,
     folder: &Path,
@@ -60,7 +61,7 @@ pub async fn found(
     let restoring = Restoring::begin(folder)?;
     let Beginning { node, incarnation, address, position, state } = beginning;
     let storage = Folder::restoring(folder);
-    // Its starts are counted from here on, by which an old copy of the folder is told from it.
+    // Count starts from here on, so that old copies of the folder can be detected.
     let life = Life { number: 1, boot: environment.entropy.next_u64() | 1 };
     let Disk { log, values, marks, hold } = storage.open(node, incarnation)?;
     let (log_lane, log_future) = LogLane::open(log, marks);
@@ -77,7 +78,7 @@ pub async fn found(
     }
     let snapshots = Snapshots::new(values, value_lane.clone());
     let written = async {
-        // As for a peer's snapshot: it stands beside an empty log.
+        // As with a peer's snapshot, the log next to it is empty.
         log_lane.installs().await?;
         log_lane.enter(incarnation).await?;
         log_lane.lives(life, None).await?;

@@ -1,6 +1,7 @@
-//! The product's fold at the seam: `featureops-state`, with its snapshot sections laid end to end.
+//! Implements `Fold` for `featureops-state`, encoding its snapshot as a sequence of sections.
 //!
-//! The snapshot store checks sums; here lengths are checked, so that damaged bytes are an error and never a panic.
+//! The snapshot store verifies checksums. This checks lengths, so damaged bytes cause an error and never a
+//! panic.
 
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ClusterMember, Entry, NoteMembers, Refusal, Reply, reply};
@@ -64,7 +65,7 @@ impl Fold for State {
         let held = self.join_token(key_id.unwrap_or_default());
         let shown = Sha256::digest(token.as_bytes());
         let refused = match held {
-            // Only whoever has the secret is told more.
+            // Reveal details only to a caller who has the secret.
             Ok(record) | Err(JoinRefused::Role(record) | JoinRefused::Expired(record))
                 if !bool::from(record.secret_hash.as_slice().ct_eq(shown.as_slice())) =>
             {
@@ -92,7 +93,7 @@ impl Fold for State {
     }
 
     fn encode(&self) -> Vec<u8> {
-        // Room that is not used costs no memory; growing by doubling would, twice over.
+        // Unused capacity costs no physical memory, whereas growing by doubling would.
         let mut bytes = Vec::with_capacity(self.size_hint().saturating_add(LAYOUT.len()));
         bytes.extend_from_slice(LAYOUT);
         self.each_section(|section| {
@@ -151,7 +152,7 @@ impl Fold for State {
     }
 }
 
-/// Takes one part with its length off the front.
+/// Takes one length-prefixed part off the front.
 fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, after) = rest.split_first_chunk::<8>()?;
     let length = usize::try_from(u64::from_be_bytes(*length)).ok()?;
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_bytes_are_refused_at_every_length() {
+    fn truncated_bytes_are_rejected_at_every_length() {
         let bytes = Fold::encode(&state());
         for length in 0..bytes.len() {
             assert!(<State as Fold>::decode(&bytes[..length]).is_err(), "{length} of {} bytes", bytes.len());

@@ -1,21 +1,23 @@
-//! The leader's tick: the only way time enters the log.
+//! The leader's tick, which is the only way that time enters the log.
 //!
-//! A wall clock that ran ahead would push log time ahead for good, since log time never goes back; one that fell behind
-//! would hold it, and with it every guardrail. So the leader ticks by a trusted clock: the wall clock while that is within a
-//! bound of the time that passed since the node started, else that time itself. It never stops, and never goes back.
+//! Log time never goes back. A fast wall clock would therefore advance it permanently, and a slow one would
+//! stall it and every guardrail. So the leader uses a trusted clock: the wall clock while it stays close to
+//! the monotonic time since startup, and that monotonic time otherwise. It never stops or goes back.
 //!
-//! Nor may one node's clock run away with a cluster's time, or hold it: a leader stamps at most 5 s beyond the median of the
-//! voters' clocks, which it hears with every answer to its entries, and at most 5 s before it. Without the latter a leader an
-//! hour behind would stamp what is past already: log time would stand, and every fact of now be ahead of it.
+//! No single node's clock may advance or stall the cluster's time either. The leader stays within 5 s of the
+//! median of the voters' clocks, which arrive with every append response. Without the lower limit, a leader
+//! that is an hour behind would stall log time, and every current event would appear to be in the future.
 //!
-//! Of an even number of clocks the lower of the middle two counts, unless the log has long passed it: so it is with one clock behind
-//! and one node of three away. Nothing says that the upper one is right, so log time then goes on by the time that passes, up to that one.
+//! With an even number of clocks the lower median applies, unless log time is already far past it, as when
+//! one clock is behind and one of three nodes is down. The upper median may be wrong too, so log time then
+//! advances with elapsed time, up to that value.
 //!
-//! A leader's first tick catches up an outage in one step. Facts wait for it ([`LogTime`]): judged by the time
-//! before the outage, each would look far ahead of the log. So it is tried again soon.
+//! A leader's first tick catches up after an outage in one step. Events wait for it ([`LogTime`]) because
+//! they would otherwise look far ahead of the log, so it is retried quickly.
 //!
-//! A step of more than seven days may be a long outage or a wrong clock, and only an operator can tell. The leader does not take it:
-//! log time continues from where it stopped until the clock is corrected or the time is confirmed.
+//! A step of more than seven days may be a long outage or a wrong clock, and only an operator can tell. The
+//! leader does not take it: log time continues from where it stopped until the clock is corrected or the time
+//! is confirmed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -35,7 +37,7 @@ use crate::proposer::Proposer;
 
 /// Wait before the first tick is tried again, in milliseconds.
 const FIRST_RETRY_MS: u64 = 50;
-/// A peer's clock that was heard longer ago says nothing, in milliseconds.
+/// A peer's clock reading expires after this many milliseconds.
 const HEARD_MS_MAX: u64 = 10_000;
 /// The largest step that log time takes without confirmation.
 const JUMP_MS_MAX: i64 = 7 * 86_400_000;
@@ -46,14 +48,14 @@ pub const fn is_clock_jump(from_ms: i64, to_ms: i64) -> bool {
     from_ms > 0 && to_ms.saturating_sub(from_ms) > JUMP_MS_MAX
 }
 
-/// Whether facts can be judged by the log's time.
+/// Whether log time is current enough to validate events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogTime {
-    /// Nobody leads, or this node does and has written no tick yet.
+    /// There is no leader, or this node leads and has not ticked yet.
     Behind,
     /// This node leads, and wrote a tick.
     Current,
-    /// Another node leads, and sees to it.
+    /// Another node leads and is responsible for it.
     Elsewhere,
 }
 
@@ -69,7 +71,7 @@ pub(crate) struct ClockWatch {
 /// Both clocks at one moment.
 struct Look {
     wall_ms: i64,
-    /// The wall clock at the start, and what passed since.
+    /// The wall clock at startup plus the monotonic time since.
     passed_ms: i64,
     monotonic_ms: u64,
 }
@@ -102,7 +104,7 @@ impl ClockWatch {
 /// The time that ticks carry.
 struct Trusted {
     watch: ClockWatch,
-    /// The last time given, and when by the monotonic clock.
+    /// The last time returned, and the monotonic time at that moment.
     last: Option<(i64, u64)>,
     off: bool,
 }
@@ -119,7 +121,8 @@ impl Trusted {
         self.last = None;
     }
 
-    /// Now. Where the clock to follow lies behind what was given before, it is waited for at half speed: time goes on.
+    /// The current time. If the reference clock is behind the last result, time advances at half speed until
+    /// it catches up.
     fn now_ms(&mut self) -> i64 {
         let look = self.watch.look();
         let off_ms = self.watch.off(&look);
@@ -141,7 +144,7 @@ impl Trusted {
     }
 }
 
-/// Log time, carried on by the monotonic clock from when it last changed.
+/// Log time, extrapolated with the monotonic clock from its last change.
 #[derive(Default)]
 struct Carried {
     log_ms: i64,
@@ -157,20 +160,21 @@ impl Carried {
     }
 }
 
-/// The earliest and the latest time that sorted clocks allow: their lower median, less the bound and more; or the time that was carried on,
-/// where that lies far above it.
+/// The range of times that the sorted clocks allow: their lower median plus or minus `bound`, or the
+/// extrapolated log time if that is far above it.
 fn around_median(clocks: &[i64], carried_ms: i64, bound: i64) -> Option<(i64, i64)> {
     let (lower, upper) = (clocks.get(clocks.len().checked_sub(1)? / 2)?, clocks.get(clocks.len() / 2)?);
     let (carried_ms, latest_ms) = (carried_ms.min(*upper), lower.saturating_add(bound));
-    // A leader that is ahead stamps at the bound: only what lies well beyond it speaks against the median.
+    // A leader whose clock is ahead stamps at the upper limit, so only a time well beyond it contradicts the
+    // median.
     Some(match carried_ms > latest_ms.saturating_add(bound) {
         true => (carried_ms, carried_ms),
         false => (lower.saturating_sub(bound), latest_ms),
     })
 }
 
-/// The earliest and the latest time that the voters' clocks allow. `None` while fewer than a majority of them were heard, which a new
-/// leader soon has, and one that was cut off has no more.
+/// The range of times that the voters' clocks allow. `None` without recent clocks from a majority, as for a
+/// very new or partitioned leader.
 fn allowed_ms<F: Fold>(proposer: &Proposer<F>, own_ms: i64, carried_ms: i64) -> Option<(i64, i64)> {
     let (own, peers) = (proposer.options().node, proposer.peers());
     let voters: Vec<u64> = proposer.raft().voter_ids().collect();
@@ -192,7 +196,7 @@ fn allowed_ms<F: Fold>(proposer: &Proposer<F>, own_ms: i64, carried_ms: i64) -> 
     around_median(&clocks, carried_ms, bound).filter(|_| clocks.len() > voters.len() / 2)
 }
 
-/// Ticks while this node leads, until it ends.
+/// Ticks while this node leads, until shutdown.
 pub(crate) async fn tick<F: Fold>(
     proposer: Proposer<F>,
     clock: ClockWatch,
@@ -203,12 +207,12 @@ pub(crate) async fn tick<F: Fold>(
     let mut clock = Trusted::new(clock);
     let mut carried = Carried::default();
     let every_ms = proposer.options().tick_ms.max(1);
-    // The first tick that arrives after a start may step the log's time: the fold takes it whole and audits it. A node that
-    // has followed a leader since knows that there was time.
+    // The first tick after startup may jump log time, which the state machine accepts and audits. That no
+    // longer applies once this node has followed a leader.
     let mut after_restart = true;
-    // The term of which a tick was written.
+    // The last term in which a tick was written.
     let mut ticked = None;
-    // Said once, until the clock is back.
+    // Log the warning once until the clock recovers.
     let mut told = false;
     let mut was_held = false;
     let mut interval = ticks(every_ms.min(FIRST_RETRY_MS));
@@ -250,7 +254,7 @@ pub(crate) async fn tick<F: Fold>(
             continue;
         };
         let stamp_ms = now_ms.min(latest_ms).max(earliest_ms);
-        // Time that is carried on leaves no room around it, and lags a right clock a little.
+        // An extrapolated time has no tolerance around it, and lags a correct clock slightly.
         let slack_ms = if earliest_ms == latest_ms { proposer.options().clock_off_ms_max } else { 0 };
         let off = stamp_ms.abs_diff(now_ms) > slack_ms;
         if off && !std::mem::replace(&mut told, true) {
@@ -272,7 +276,8 @@ pub(crate) async fn tick<F: Fold>(
         }
         was_held = held;
         let tick = Tick { now_ms: if held { carried_ms } else { stamp_ms }, after_restart };
-        // From when it is stamped, not from when it is seen in the log: a tick's time would be lost at every tick.
+        // Extrapolate from when the tick is stamped, not applied. Otherwise each tick would lose its commit
+        // latency.
         if tick.now_ms > carried.log_ms {
             carried = Carried { log_ms: tick.now_ms, at_ms };
         }
@@ -288,7 +293,7 @@ pub(crate) async fn tick<F: Fold>(
             Ok(_) => {}
             Err(error) => {
                 tracing::debug!(error = %error, "tick not written");
-                // One that lost its lead ticks again soon when it has it again.
+                // After regaining leadership, tick again quickly.
                 if first {
                     interval = ticks(every_ms.min(FIRST_RETRY_MS));
                     interval.tick().await;
@@ -309,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_clocks_neither_holds_log_time_nor_runs_away_with_it() {
+    fn with_two_clocks_neither_can_stall_or_advance_log_time() {
         let allowed = |clocks: &[i64], carried_ms| around_median(clocks, carried_ms, 5).unwrap();
         assert_eq!(allowed(&[-3_600, 0], -1), (-1, -1), "one is behind");
         assert_eq!(allowed(&[-3_600, 0], 50), (0, 0), "no further than the other one");

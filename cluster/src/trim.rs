@@ -1,17 +1,18 @@
-//! Keeps the log short: asks for a snapshot when enough bytes were logged, and purges behind it ([`crate::raft::growth`]).
+//! Keeps the log short: requests a snapshot after enough bytes, and purges behind it
+//! ([`crate::raft::growth`]).
 //!
-//! Raft itself counts entries only, keeps a number of them, and asks for the snapshots that this adds to.
+//! Raft's own snapshots and retention count only entries. These limits apply in addition.
 
 use std::time::Duration;
 
 use crate::fold::Fold;
 use crate::proposer::Proposer;
 
-/// Longest wait until raft knows of a snapshot that was stored, in milliseconds; what is not purged then is purged behind
-/// the next one.
+/// Longest wait for Raft to learn of a stored snapshot, in milliseconds. After a timeout, purging waits for
+/// the next snapshot.
 const KNOWN_MS_MAX: u64 = 5_000;
 
-/// Trims until the node ends.
+/// Trims until shutdown.
 pub(crate) async fn trim<F: Fold>(proposer: Proposer<F>) {
     let mut closing = proposer.closing();
     loop {
@@ -20,7 +21,7 @@ pub(crate) async fn trim<F: Fold>(proposer: Proposer<F>) {
             _ = closing.wait_for(|closing| *closing) => return,
             () = proposer.shared().growth().changed() => {}
         }
-        // A stopped fold takes no snapshot, and a failed disk no write.
+        // A halted state machine takes no snapshots, and a failed disk takes no writes.
         if proposer.check().is_err() {
             continue;
         }
@@ -44,7 +45,8 @@ pub(crate) async fn trim<F: Fold>(proposer: Proposer<F>) {
         {
             tracing::debug!(error = %error, "log not purged");
         }
-        // Last: raft would not hear it while it takes the one before for unfinished, and nothing would ask again before the log has grown.
+        // Do this last. Raft ignores the request while it considers the previous snapshot unfinished, and it
+        // would not be repeated until the log grows.
         if due.snapshot
             && let Err(error) = proposer.scoped(proposer.raft().trigger().snapshot()).await
         {

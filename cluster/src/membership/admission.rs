@@ -1,7 +1,7 @@
-//! Letting a node in, or a member that says another address: it is asked first who it is, and by what it holds.
+//! Admits a new node, or a member at a new address, after querying its identity and data folder.
 //!
-//! Two nodes under one number, a folder that was emptied, one that was copied, an older release: each is refused here, before anything
-//! changes, with the way out.
+//! Duplicate node numbers, wiped or copied folders and older releases are rejected before anything changes,
+//! each with a suggested fix.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,7 @@ pub(crate) async fn admit<F: Fold>(
             ));
         }
         let level = proposer.shared().read(Fold::feature_level);
-        // One of before there were levels says none, and knows the first.
+        // A release that predates feature levels reports 0 and supports level 1.
         if found.feature_level_max.max(1) < level {
             return refused(format!(
                 "node {node} (release {}) supports feature levels up to {}, and the cluster is at {level}: \
@@ -97,7 +97,8 @@ pub(crate) async fn admit<F: Fold>(
         None => ChangeMembers::AddNodes as fn(_) -> _,
     };
     if let Some((target, found)) = &answered {
-        // Before it is a member: one that is has the key, whatever becomes of either side. And after every refusal.
+        // Send the peer key after all checks but before admission, so that every member has it even if either
+        // side crashes.
         entrust(proposer, target, found).await.map_err(|why| ChangeError::Refused { why })?;
     }
     let life =
@@ -106,7 +107,8 @@ pub(crate) async fn admit<F: Fold>(
     made(proposer, standing, change(BTreeMap::from([(node, peer)])), true).await
 }
 
-/// Refuses a member that says another address while its folder is in use at the one before, or was in use later than there: it is a copy.
+/// Rejects an address change if the folder is still in use at the old address, or was started there more
+/// recently. The new one is then a copy.
 async fn check_moved<F: Fold>(
     proposer: &Proposer<F>,
     node: u64,

@@ -1,17 +1,18 @@
-//! Whether this node still belongs to its cluster, as the start of its data folder that the others know; and who is missing when nobody leads.
+//! Detects whether this node was removed or runs on a copied data folder, and which voters are missing when
+//! there is no leader.
 //!
 //! ```text
-//!   start of a folder ── number and chance, written beside the vote ── said with every call and every answer
-//!   leader ── commits the newest start that it heard of each member (`upkeep`)
-//!   every call ── refused from and to a start that is older than the committed one, or another of the same number
-//!   after a start, and while no leader is heard ── all members are asked what they know of this node
+//!   each start ── a counter and a random boot id, stored with the vote ── sent with every call and response
+//!   leader ── commits each member's newest start (`upkeep`)
+//!   every call ── rejected if either side's start is older than the committed one, or a different one with the same counter
+//!   after a start, and while there is no leader ── ask all members what they know about this node
 //! ```
 //!
-//! A folder that was copied, and an old copy that was put back, forgot votes and acknowledged entries. Whoever finds itself to be
-//! one takes no part: it is asked for no vote, acknowledges nothing, stands for no election, and reads on. Nor does a node vote
-//! before it has asked the others after its start. A member that was removed hears no more of the log; it finds out here.
+//! A copied or restored folder has lost votes and acknowledged entries. A node that detects this stops
+//! voting, acknowledging and campaigning, but still serves reads. No node votes before it has asked the
+//! others after startup. A removed member receives no more entries, and learns of its removal here.
 //!
-//! What is found is final for the life of the process, but for a removal: a leader that still calls says that it was none.
+//! A finding holds until the process exits, except for removal, which a later call from a leader disproves.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,23 +34,23 @@ use crate::raft::Identity;
 use crate::raft::types::{StoredMembership, position};
 use crate::storage::{Life, LogPosition};
 
-/// How often it is looked whether a leader is heard, in milliseconds.
+/// How often to check for a leader, in milliseconds.
 const LOOK_MS: u64 = 250;
-/// So long without a leader is no election any more, in milliseconds: one takes less, within a site.
+/// This long without a leader is an outage, in milliseconds. An election within one site takes less.
 pub(crate) const PATIENCE_MS: u64 = 2_500;
 
-/// Whether a start of a folder counts no more beside another that is known of the same folder.
+/// Whether `known`, another start of the same folder, supersedes `life`.
 #[must_use]
 pub(crate) const fn is_outlived(life: Life, known: Life) -> bool {
-    // A release that does not count them says nothing.
+    // A release that does not count starts reports 0.
     let both = life.number != 0 && known.number != 0;
     both && (known.number > life.number || (known.number == life.number && known.boot != life.boot))
 }
 
-/// The start that outlives all others: that of a folder of which a leader found that it forgot what it had acknowledged.
+/// A start that supersedes all others. A leader assigns it to a folder that lost acknowledged entries.
 pub(crate) const FORGOTTEN: Life = Life { number: u64::MAX, boot: 0 };
 
-/// The way out for a folder that must not go on.
+/// The fix to suggest for a folder that must not be used.
 pub(crate) fn way_back(node: u64) -> String {
     format!(
         "stop that process. If another process runs on the original folder, nothing more is needed. \
@@ -58,41 +59,41 @@ pub(crate) fn way_back(node: u64) -> String {
     )
 }
 
-/// Why a node takes no part.
+/// Why a node is excluded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    /// Its folder is a copy, or an old one.
+    /// Its folder is a copy or an old backup.
     Copy,
-    /// Its cluster goes on without it.
+    /// It was removed from its cluster.
     Removed,
 }
 
 #[derive(Default)]
 struct Inner {
-    /// Held while it is settled whether this node may stand for election: of two who settle it, the later one sees what both know.
+    /// Held while deciding whether this node may campaign, so that concurrent updates see each other.
     standing: Mutex<()>,
     /// The others were asked after the start.
     asked: AtomicBool,
     excluded: Mutex<Option<(Cause, String)>>,
-    /// Who does not answer, while no majority does.
+    /// The unreachable voters, while there is no quorum.
     missing: Mutex<Option<String>>,
-    /// Raft is gone, and this node did not end it.
+    /// Raft stopped without a shutdown request.
     ended: AtomicBool,
-    /// When a leader was heard last, by the monotonic clock, in milliseconds.
+    /// When a leader was last heard from, in monotonic milliseconds.
     led_at_ms: AtomicU64,
 }
 
-/// What a node knows of its place in the cluster; clones are the same.
+/// A node's knowledge of its membership status. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Belonging(Arc<Inner>);
 
 impl Belonging {
-    /// A leader was heard.
+    /// Records contact with a leader.
     pub(crate) fn led(&self, now_ms: u64) {
         self.0.led_at_ms.fetch_max(now_ms, Ordering::AcqRel);
     }
 
-    /// Why this node takes no part in its cluster, with the way out.
+    /// Why this node is excluded from its cluster, and the fix.
     pub(crate) fn excluded(&self) -> Option<String> {
         self.0.excluded.lock().as_ref().map(|(_, why)| why.clone())
     }
@@ -102,17 +103,17 @@ impl Belonging {
         self.0.missing.lock().clone()
     }
 
-    /// Raft ended by itself: it panicked, and says nothing any more, of itself neither.
+    /// Records that Raft panicked, after which it reports nothing, not even its own failure.
     pub(crate) fn end(&self) {
         self.0.ended.store(true, Ordering::Release);
     }
 
-    /// Whether it did.
+    /// Whether Raft stopped unexpectedly.
     pub(crate) fn has_ended(&self) -> bool {
         self.0.ended.load(Ordering::Acquire)
     }
 
-    /// Held by whoever settles something about elections.
+    /// Locks updates to election eligibility.
     pub(crate) fn settling(&self) -> MutexGuard<'_, ()> {
         self.0.standing.lock()
     }
@@ -122,7 +123,7 @@ impl Belonging {
         self.0.asked.load(Ordering::Acquire) && self.0.excluded.lock().is_none()
     }
 
-    /// Refuses raft's calls of a folder that is a copy, and those of one that has not asked yet.
+    /// Rejects Raft calls if this folder is a copy, or the startup check has not finished.
     pub(crate) fn check_votes(&self) -> Result<(), Refusal> {
         if let Some((Cause::Copy, why)) = &*self.0.excluded.lock() {
             return Err(Refusal::Copy(why.clone()));
@@ -146,17 +147,17 @@ impl Belonging {
     }
 }
 
-/// Why a call of raft's is not taken.
+/// Why a Raft call is rejected.
 #[derive(Debug)]
 pub(crate) enum Refusal {
-    /// For good.
+    /// Permanently.
     Copy(String),
-    /// For a moment.
+    /// Until the startup check has finished.
     Early,
 }
 
 impl<F: Fold> Proposer<F> {
-    /// Milliseconds since this node heard a leader; as the leader, since a majority answered.
+    /// Milliseconds since contact with a leader; on the leader, since a majority answered.
     pub(crate) fn unled_ms(&self) -> u64 {
         let unled_ms =
             self.peers().monotonic_ms().saturating_sub(self.belonging().0.led_at_ms.load(Ordering::Acquire));
@@ -173,17 +174,18 @@ impl<F: Fold> Proposer<F> {
         acked.map_or(unled_ms, |ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX).min(unled_ms))
     }
 
-    /// Whether the leader that this node knows was heard lately: within two leases.
+    /// Whether the known leader was heard from within two leases.
     pub(crate) fn is_led(&self) -> bool {
         self.unled_ms() <= self.peers().pace().election_ms.1.saturating_mul(2)
     }
 
-    /// Whether nobody can tell yet that the leader of last is gone for good.
+    /// Whether it is too early to conclude that the last leader is gone.
     pub(crate) fn is_led_lately(&self) -> bool {
         self.unled_ms() < PATIENCE_MS || self.is_led()
     }
 
-    /// Refuses when no majority is there that could elect a leader soon, once either the call or this node has waited long enough.
+    /// Fails if there is no quorum to elect a leader, once either the call or this node has waited long
+    /// enough.
     pub(crate) fn check_quorum(&self, since: tokio::time::Instant) -> Result<(), ProposeError> {
         if self.peers().identity().cluster == 0 {
             let why = "this node is not in a cluster yet; see `featureops cluster status` for how to create or \
@@ -197,7 +199,7 @@ impl<F: Fold> Proposer<F> {
         self.belonging().missing().map_or(Ok(()), |why| Err(ProposeError::NoQuorum { why }))
     }
 
-    /// This node finds that its folder is a copy.
+    /// Records that this node's folder is a copy.
     pub(crate) fn outlived(&self, known: Life, by: &str) {
         let own = self.peers().identity();
         self.take_no_part(Cause::Copy, outlived_text(&own, known, by));
@@ -209,7 +211,7 @@ impl<F: Fold> Proposer<F> {
         }
     }
 
-    /// A leader calls this node as its member: so it is one.
+    /// A leader called this node as a member, which disproves a removal.
     pub(crate) fn called_as_member(&self) {
         let belonging = self.belonging();
         if belonging.is_removed() {
@@ -234,35 +236,36 @@ fn outlived_text(own: &Identity, known: Life, by: &str) -> String {
     )
 }
 
-/// What a member said of this node.
+/// A member's answer about this node.
 struct Said {
     from: u64,
     answer: HelloResponse,
 }
 
-/// What follows from what was said.
+/// The conclusion from all answers.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Finding {
-    /// A start that outlives this one, and who knows of it.
+    /// A start that supersedes this one, and the node that reported it.
     newer: Option<(Life, u64)>,
-    /// Who says that this node is no member, and the entry since which it is none.
+    /// The node that reported this node's removal, and the entry that removed it.
     removed: Option<(u64, LogPosition)>,
-    /// Who is missing, when those who answer could elect nobody.
+    /// The missing voters, if those that answer are no quorum.
     missing: Option<Missing>,
 }
 
-/// Voters of whom no majority answers.
+/// Voters without a reachable majority.
 #[derive(Debug, PartialEq, Eq)]
 struct Missing {
     voters: BTreeSet<u64>,
     silent: BTreeSet<u64>,
-    /// Those before and after a change of the voters that is half done: a majority of each is needed.
+    /// The old and new voters of a joint configuration, which needs a majority of each.
     changing: Option<[BTreeSet<u64>; 2]>,
 }
 
-/// Judges the answers. `known` is the membership that this node holds.
+/// Evaluates the answers. `known` is this node's membership.
 fn judge(own: &Identity, known: &StoredMembership, said: &[Said]) -> Finding {
-    // By term first: a node whose admission was lost with its leader holds an entry that may stand behind the members of now.
+    // Compare terms first: an admission that was lost with its leader may have a higher index than the
+    // current membership.
     let since = known.log_id().as_ref().map_or_else(LogPosition::default, position);
     let membership = known.membership();
     let is_member = names(own, known);
@@ -277,7 +280,7 @@ fn judge(own: &Identity, known: &StoredMembership, said: &[Said]) -> Finding {
         }
         let at =
             belonging.members.map_or_else(LogPosition::default, |at| LogPosition::new(at.term, at.index));
-        // Whoever holds older members than this node says nothing of now.
+        // Ignore nodes whose membership is older than ours.
         if !belonging.member && (at > since || (at == since && !is_member)) {
             finding.removed = Some((*from, at));
         }
@@ -324,7 +327,7 @@ fn listed(nodes: &BTreeSet<u64>, separator: &str) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(separator)
 }
 
-/// The membership that raft works by: its metrics are not filled yet when a node has just started.
+/// Raft's effective membership. Its metrics are still empty right after startup.
 async fn membership<F: Fold>(proposer: &Proposer<F>) -> Option<StoredMembership> {
     let look =
         proposer.raft().with_raft_state(|state| StoredMembership::clone(state.membership_state.effective()));
@@ -346,7 +349,8 @@ async fn ask_all(peers: &Peers, known: &StoredMembership) -> Vec<Said> {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Whether another process answers in this node's name, where others reach it: then its folder was copied.
+/// Detects another process answering as this node at its advertised address, which means that its folder was
+/// copied.
 async fn twin_at(peers: &Peers, address: &str) -> Option<Life> {
     let own = peers.identity();
     let target = Target {
@@ -355,14 +359,14 @@ async fn twin_at(peers: &Peers, address: &str) -> Option<Life> {
         life: Life::default(),
         address: address.to_owned(),
     };
-    // Not every network lets a node reach itself by its name: then nobody knows.
+    // Some networks do not let a node reach its own address; the result is then unknown.
     let answer = peers.hello_stranger(&target, Duration::from_millis(peers.pace().ask_ms)).await?.ok()?;
     let life = wire::stored_life(answer.life);
     let is_twin = answer.incarnation == own.incarnation && life.boot != 0 && life.boot != own.life.boot;
     is_twin.then_some(life)
 }
 
-/// Asks the others after the start, and whenever no leader is heard, until the node ends.
+/// Queries the other members after startup and whenever there is no leader, until shutdown.
 pub(crate) async fn watch<F: Fold>(proposer: Proposer<F>) {
     let mut closing = proposer.closing();
     let watching = async {
@@ -379,7 +383,7 @@ pub(crate) async fn watch<F: Fold>(proposer: Proposer<F>) {
     }
 }
 
-/// The first look: this node votes only after it.
+/// The startup check. This node votes only after it.
 async fn begin<F: Fold>(proposer: &Proposer<F>) {
     let peers = proposer.peers();
     proposer.belonging().led(peers.monotonic_ms());
@@ -411,7 +415,7 @@ async fn begin<F: Fold>(proposer: &Proposer<F>) {
     settle_standing(proposer);
 }
 
-/// Each further one.
+/// Each later check.
 async fn look<F: Fold>(proposer: &Proposer<F>) {
     let belonging = proposer.belonging();
     if proposer.peers().identity().cluster == 0 || proposer.is_led() {
@@ -420,7 +424,7 @@ async fn look<F: Fold>(proposer: &Proposer<F>) {
     }
     let Some(known) = membership(proposer).await else { return };
     let said = ask_all(proposer.peers(), &known).await;
-    // Somebody may lead meanwhile.
+    // A leader may have been elected meanwhile.
     let is_led = proposer.is_led();
     heed(proposer, &proposer.peers().identity(), &known, &said, !is_led);
 }
@@ -479,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_is_outlived_by_a_later_one_and_by_another_of_its_number() {
+    fn a_start_is_superseded_by_a_later_one_or_another_with_the_same_number() {
         let life = |number, boot| Life { number, boot };
         assert!(
             is_outlived(LIFE, life(5, 1)) && is_outlived(LIFE, life(4, 41)) && is_outlived(LIFE, FORGOTTEN)
@@ -491,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_that_know_more_than_this_node_say_that_it_was_removed() {
+    fn only_members_with_a_newer_membership_can_report_a_removal() {
         let at = |index| LogPosition::new(1, index);
         let removed = |at, said| judge(&OWN, &known(at, 30), &[said]).removed;
         assert_eq!(removed(10, said(1, 12, false, LIFE)), Some((1, at(12))));
@@ -499,7 +503,8 @@ mod tests {
         assert_eq!(removed(10, said(1, 8, false, LIFE)), None, "it has not heard yet that this node joined");
         // The entry by which it was removed reached it.
         assert_eq!(judge(&OWN, &known(10, 31), &[said(1, 10, false, LIFE)]).removed, Some((1, at(10))));
-        // Whoever let this node in, by an entry that nobody else has, lost the lead: the next one's members stand before it, and count.
+        // The admitting leader lost leadership before replicating the entry. The next leader's membership has
+        // a lower index but wins.
         let mut next = said(1, 8, false, LIFE);
         next.answer.belonging.as_mut().unwrap().members =
             Some(wire::position(&log_id(LogPosition::new(2, 8))));
@@ -513,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_missing_is_told_while_no_majority_answers() {
+    fn missing_voters_are_reported_while_there_is_no_quorum() {
         let missing = |said: &[Said]| judge(&OWN, &known(10, 30), said).missing;
         assert_eq!(missing(&[said(2, 10, true, LIFE)]), None);
         let text = missing(&[]).unwrap().to_string();
@@ -523,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn while_the_voters_change_those_before_are_needed_as_well() {
+    fn a_joint_configuration_also_needs_the_old_voters() {
         let known = known(10, 30);
         let sets = vec![BTreeSet::from([1, 2]), BTreeSet::from([1, 2, 3])];
         let nodes = known.membership().nodes().map(|(node, peer)| (*node, peer.clone()));

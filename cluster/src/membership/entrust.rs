@@ -1,15 +1,16 @@
-//! Who gets the cluster's peer key: whoever is let in, before it is a member; and the members of a cluster of before there were keys.
+//! Distributes the cluster's peer key to joining nodes, and to the members of a cluster that predates peer
+//! keys.
 //!
 //! ```text
-//!   found ── makes it                 admit ── entrusts the newcomer with it ── only then the change
-//!   a leader without one: once every other member answers and has none ── makes it, entrusts all, keeps it itself last
-//!   a leader with one: members without it are entrusted where joining is open; where tokens are asked for, a person copies it
+//!   bootstrap ── creates it           admit ── sends it to the new node ── then changes the membership
+//!   a leader without a key: once all other members answer and have none ── creates it, sends it to all, stores it last
+//!   a leader with a key: sends it to members without one if joining is open; if tokens are required, an operator copies it
 //! ```
 //!
-//! A key that was handed out in part (a leader that ended in between) is completed by whoever leads next and has it, unless there
-//! are tokens: then the log says which member lacks the file, and a person copies it. So does a person where those that are left cannot elect
-//! a leader, for some of them have the key and ask for proofs, and others have none. What is found of another key is said, and never
-//! overwritten.
+//! If a leader fails midway, the next leader that has the key finishes the distribution. With join tokens,
+//! the log instead names the member that lacks the file, and an operator copies it. An operator must also
+//! copy it if no leader can be elected because only some nodes have the key. A different key is reported,
+//! never overwritten.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,28 +25,28 @@ use crate::peer::{LEVEL_OF_PROOFS, Target, Use, is_loopback};
 use crate::proposer::Proposer;
 use crate::raft::types::Peer;
 
-/// How often it is looked whether every member has the key, in milliseconds.
+/// How often to check that every member has the key, in milliseconds.
 const LOOK_MS: u64 = 1_000;
-/// Time of one member to keep it, in milliseconds: its disk is in it.
+/// Timeout for a member to store the key, including its disk sync, in milliseconds.
 const KEEP_MS_MAX: u64 = 3_000;
 
 /// After so many rounds every member is asked again: a file may have been lost.
 const AGAIN_ROUNDS: u64 = 30;
 
-/// What one round leaves to the next.
+/// State carried between rounds.
 #[derive(Default)]
 struct Round {
     number: u64,
-    /// Made here and not yet everywhere.
+    /// A key created here that not all members have yet.
     made: Option<PeerKey>,
-    /// Members, with their incarnations, that said that they have this node's key.
+    /// Members, with their incarnations, that confirmed having this node's key.
     having: BTreeSet<(u64, u64)>,
 }
 
-/// Hands this node's key to a node that has none, or one of its own and no cluster yet.
+/// Sends this node's key to a node that has none, or that has its own but no cluster yet.
 ///
 /// # Errors
-/// Why it does not have it then, in words.
+/// Why the node did not get the key.
 pub(crate) async fn entrust<F: Fold>(
     proposer: &Proposer<F>,
     target: &Target,
@@ -90,7 +91,7 @@ async fn hand<F: Fold>(
     })
 }
 
-/// Sees that every member has the key, until the node ends.
+/// Ensures that every member has the key, until shutdown.
 pub(crate) async fn settle<F: Fold>(proposer: Proposer<F>) {
     if !proposer.peers().keyring().has_store() {
         return;
@@ -142,7 +143,7 @@ async fn look<F: Fold>(proposer: &Proposer<F>, round: &mut Round) -> Result<(), 
                 round.having.insert(name);
             }
             Ok(found) => lacking.push((target, found)),
-            // One that is away is asked when it is back.
+            // An unreachable member is asked again later.
             Err(_) if held.is_some() => {}
             Err(why) => return Err(format!("it is created once all members respond: {why}")),
         }
@@ -183,7 +184,7 @@ async fn look<F: Fold>(proposer: &Proposer<F>, round: &mut Round) -> Result<(), 
     for (target, found) in lacking.iter().filter(|(_, found)| found.peer_key_id == 0) {
         hand(proposer, target, found, &key).await?;
     }
-    // Last: from here on this node refuses whoever has none.
+    // Store it last, because this node then rejects peers without it.
     let kept = keyring.keep(proposer.peers().environment(), key).await;
     kept.map_err(|error| format!("could not store it on this node: {error}"))?;
     round.made = None;

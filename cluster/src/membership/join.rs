@@ -1,7 +1,8 @@
-//! How a node comes into a cluster: it asks the nodes it was told of, until it is a member at its present address.
+//! Joins a cluster: asks the configured nodes until this node is a member at its current address.
 //!
-//! A node that is one already asks nobody to let it in, unless it has moved: the addresses may stand in its settings for good. It
-//! looks whether they are of its cluster, and says so when they are not: whoever set them expects another one.
+//! An existing member asks only if its address changed, so join addresses can stay in its settings. It checks
+//! that they belong to its cluster and warns if they do not, since the operator evidently expects another
+//! one.
 
 use std::time::Duration;
 
@@ -16,22 +17,22 @@ use crate::proposer::{ProposeError, Proposer};
 
 /// Waits between two rounds, in milliseconds; doubles from the first to the last.
 const RETRY_MS: (u64, u64) = (100, 3_000);
-/// Nodes that are asked.
+/// Maximum join addresses.
 pub const SEEDS_MAX: usize = featureops_state::MAX_MEMBERS;
 
-/// Waits between two looks at nodes that this one does not join, in milliseconds.
+/// Waits between checks of join addresses that belong to another cluster, in milliseconds.
 const STRAY_MS: (u64, u64) = (1_000, 30_000);
 
-/// What becomes of the addresses that a node was told to join.
+/// The status of joining.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Joining {
     /// What it waits for; absent once it is a member.
     pub waits: Option<String>,
-    /// They are of another cluster than the one that it is in.
+    /// Set if the join addresses belong to another cluster.
     pub ignored: Option<String>,
 }
 
-/// Whether the membership holds this node as it is: its address and its incarnation.
+/// Whether the membership has this node with its current address and incarnation.
 pub(crate) fn is_member<F: Fold>(proposer: &Proposer<F>) -> bool {
     let identity = proposer.peers().identity();
     let receiver = proposer.raft().metrics();
@@ -42,7 +43,7 @@ pub(crate) fn is_member<F: Fold>(proposer: &Proposer<F>) -> bool {
     })
 }
 
-/// Asks until this node is a member, or ends.
+/// Retries until this node is a member or shuts down.
 pub(crate) async fn join<F: Fold>(
     proposer: Proposer<F>,
     mut seeds: watch::Receiver<Vec<String>>,
@@ -55,7 +56,7 @@ pub(crate) async fn join<F: Fold>(
         let round = async {
             let addresses = seeds.borrow_and_update().clone();
             let why = ask_around(&proposer, &addresses).await.err();
-            // A founder is its own first member, a moment after its start.
+            // A bootstrapping node becomes its own first member shortly after startup.
             if let Some(why) = &why
                 && *why != said
                 && wait_ms > RETRY_MS.0
@@ -102,15 +103,15 @@ pub(crate) async fn join<F: Fold>(
     }
 }
 
-/// Whether a cluster answers at one of the addresses that this node was told to join, in words: whoever founds another one beside it loses
-/// what is written there.
+/// Describes a cluster that answers at one of the join addresses. Bootstrapping a second one would split the
+/// writes.
 pub(crate) async fn found_at<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) -> Option<String> {
     let peers = proposer.peers();
     for seed in seeds.iter().take(SEEDS_MAX).filter(|seed| **seed != proposer.options().address) {
         let within = Duration::from_millis(peers.pace().silent_ms);
         let is_one = match peers.hello_stranger(&Target::anybody(seed), within).await {
             Some(Ok(found)) => found.cluster != 0,
-            // It knows this node's number, and another folder under it.
+            // It knows this node's number with a different folder.
             Some(Err(status)) => status.code() == Code::FailedPrecondition,
             None => false,
         };
@@ -125,7 +126,7 @@ pub(crate) async fn found_at<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) 
     None
 }
 
-/// Whether nodes that this one was told to join are of another cluster, in words; and whether each of them was heard.
+/// Describes join addresses that belong to another cluster, and returns whether all of them answered.
 async fn look_at<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) -> (Option<String>, bool) {
     let peers = proposer.peers();
     let (mut ignored, mut is_known) = (None, true);

@@ -1,13 +1,13 @@
-//! Who belongs to the cluster, and its changes: one at a time, by the leader, never to a cluster that could not decide.
+//! Membership changes: one at a time, made by the leader, and never into a cluster without a quorum.
 //!
 //! ```text
-//!   node with an empty folder ── admit ──> learner ── caught up, promote ──> voter ── remove ──> gone
-//!                                                          └── replace: one comes, one goes, in one change
+//!   node with an empty folder ── admit ──> non-voting ── caught up, promote ──> voter ── remove ──> gone
+//!                                                             └── replace: add one and remove one in one change
 //! ```
 //!
-//! A change is refused when the voters that answer now would be no majority of those after it: such a cluster could not
-//! even be repaired. The refusal names them, and the way out. The membership itself lies in the log as raft's own
-//! entries; a change under way (two sets of voters) is finished by whoever leads next (`upkeep.rs`).
+//! A change is rejected if the reachable voters would not be a majority afterwards, because such a cluster
+//! could not even be repaired. The error names the voters and a fix. The membership is stored in Raft's own
+//! log entries. The next leader completes an interrupted joint configuration (`upkeep.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,19 +28,19 @@ use crate::peer::{Target, Use, is_loopback, was_not_sent};
 use crate::proposer::{ProposeError, Proposer, unknown};
 use crate::raft::types::{LogId, Membership, Peer, Types, is_half_done};
 
-/// Members of a cluster, learners among them.
+/// Maximum members, including non-voting nodes.
 pub const MEMBERS_MAX: usize = featureops_state::MAX_MEMBERS;
-/// Voters: each more makes every write wait for more of them.
+/// Maximum voters. More voters make every write wait for a larger quorum.
 pub const VOTERS_MAX: usize = 9;
-/// A learner that lacks fewer entries has caught up.
+/// A non-voting node that lags by fewer entries has caught up.
 pub const LAG_ENTRIES_MAX: u64 = 1_000;
-/// Time of one change, in milliseconds.
+/// Timeout of one change, in milliseconds.
 const CHANGE_MS_MAX: u64 = 10_000;
-/// Time of one leader to hand over, in milliseconds.
+/// Timeout of a leadership transfer, in milliseconds.
 const TRANSFER_MS_MAX: u64 = 3_000;
 /// Time that a change waits for another one that is under way, in milliseconds.
 const TURN_MS_MAX: u64 = 2_000;
-/// How often it looks meanwhile, in milliseconds.
+/// The polling interval during that wait, in milliseconds.
 const TURN_MS: u64 = 20;
 /// Time that a promotion waits for a node that is just joining, in milliseconds.
 const ARRIVAL_MS_MAX: u64 = 2_000;
@@ -49,20 +49,20 @@ const UNDER_WAY: &str = "another membership change is in progress; try again in 
 /// A change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A node becomes a learner; a member that says another address has moved.
+    /// Adds a non-voting node, or updates a member's address.
     Admit(Newcomer),
-    /// A learner that has caught up votes.
+    /// Promotes a caught-up non-voting node to voter.
     Promote(u64),
-    /// A member leaves.
+    /// Removes a member.
     Remove(u64),
-    /// A learner that has caught up votes instead of a voter, who leaves.
+    /// Replaces a voter with a caught-up non-voting node.
     Replace {
-        /// The voter.
+        /// The voter to remove.
         old: u64,
-        /// The learner.
+        /// The node to promote.
         new: u64,
     },
-    /// Another voter leads.
+    /// Transfers leadership to another voter.
     Transfer(u64),
 }
 
@@ -71,7 +71,7 @@ pub enum Change {
 pub struct Newcomer {
     /// Its number.
     pub node: u64,
-    /// Its incarnation; 0: it is asked for it.
+    /// Its incarnation; if 0, the node is asked for it.
     pub incarnation: u64,
     /// Where its peers reach it.
     pub address: String,
@@ -80,13 +80,13 @@ pub struct Newcomer {
 /// Why a change was not made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// It must not be made now; nothing was changed.
+    /// The change was rejected, and nothing changed.
     #[error("{why}")]
     Refused {
-        /// What stands against it, and the way out.
+        /// The reason and the fix.
         why: String,
     },
-    /// It has no answer.
+    /// The proposal failed or got no response.
     #[error(transparent)]
     Failed(#[from] ProposeError),
 }
@@ -95,26 +95,26 @@ pub(crate) fn refused<T>(why: impl Into<String>) -> Result<T, ChangeError> {
     Err(ChangeError::Refused { why: why.into() })
 }
 
-/// How a member is, as this node knows it.
+/// A member's health, as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberHealth {
     /// Its number.
     pub node: u64,
     /// Where its peers reach it.
     pub address: String,
-    /// That of its data folder; 0: of before there were peers.
+    /// Its data folder's incarnation; 0 if that predates multi-node support.
     pub incarnation: u64,
-    /// Whether it votes; else it is a learner.
+    /// Whether it is a voter.
     pub voter: bool,
-    /// Index up to which its log is known to be the leader's: only the leader knows, and each node of itself.
+    /// The index up to which its log matches the leader's. Known only to the leader and the member itself.
     pub matched: Option<u64>,
     /// Milliseconds since it was last heard: only the leader knows.
     pub heard_ms_ago: Option<u64>,
     /// The same as a time of this node's monotonic clock, in milliseconds.
     pub heard_at_ms: Option<u64>,
-    /// Of its present life, as it said when it was heard last; 0: it said none.
+    /// Its last reported boot id; 0 if it reported none.
     pub boot: u64,
-    /// Starts of its data folder that the cluster has committed; 0: none yet.
+    /// The committed start count of its data folder; 0 if none yet.
     pub starts: u64,
     /// How far its wall clock is ahead of this node's (behind it, when negative), in milliseconds.
     pub clock_ahead_ms: Option<i64>,
@@ -123,7 +123,7 @@ pub struct MemberHealth {
 }
 
 impl Change {
-    /// The change of a message; `None` when it is none that this release knows.
+    /// Decodes a change request; `None` if this release does not know its kind.
     #[must_use]
     pub fn read(request: &ChangeRequest) -> Option<Self> {
         Some(match request.change.as_ref()? {
@@ -195,7 +195,7 @@ pub(crate) fn members<F: Fold>(proposer: &Proposer<F>) -> Vec<MemberHealth> {
     membership.nodes().map(member).take(MEMBERS_MAX).collect()
 }
 
-/// The committed membership and where it stands; `None` while there are two sets of voters.
+/// The committed membership and its index; `None` during a joint configuration.
 pub(crate) fn committed<F: Fold>(proposer: &Proposer<F>) -> Option<(u64, Vec<ClusterMember>)> {
     let receiver = proposer.raft().metrics();
     let metrics = receiver.borrow_watched();
@@ -216,7 +216,7 @@ pub(crate) fn committed<F: Fold>(proposer: &Proposer<F>) -> Option<(u64, Vec<Clu
     Some((stored.log_id().as_ref()?.index(), members))
 }
 
-/// Makes a change, wherever the leader is.
+/// Makes a change, forwarding it to the leader if needed.
 pub(crate) async fn change<F: Fold>(proposer: &Proposer<F>, change: &Change) -> Result<u64, ChangeError> {
     let begun = Instant::now();
     let until = begun + Duration::from_millis(CHANGE_MS_MAX);
@@ -269,7 +269,7 @@ pub(crate) async fn ask<F: Fold>(
     }
 }
 
-/// What this node shows to be let in; nothing for any other change, and nothing to where others could read along.
+/// The join token to send. Empty for other changes and over insecure connections.
 fn token_for<F: Fold>(
     proposer: &Proposer<F>,
     leader: &Target,
@@ -285,16 +285,16 @@ fn token_for<F: Fold>(
     }
 }
 
-/// Who is at an address.
+/// Asks the node at an address for its identity.
 ///
 /// # Errors
-/// Nobody, or somebody who does not speak with this node; in words.
+/// A message that nothing answers there, or that it rejects this node.
 pub(crate) async fn hello<F: Fold>(proposer: &Proposer<F>, target: &Target) -> Result<HelloResponse, String> {
     let peers = proposer.peers();
     let said = peers.hello(target, Duration::from_millis(peers.pace().silent_ms)).await;
     said.map_err(|status| match status.code() {
         Code::FailedPrecondition => status.message().to_owned(),
-        // What the port for clients says to a name that it does not know.
+        // The client port answers an unknown method with one of these.
         Code::Unimplemented | Code::Unauthenticated | Code::PermissionDenied => format!(
             "{} is not a peer address and may be a client port; use the node's --peer-listen address",
             target.address
@@ -303,7 +303,7 @@ pub(crate) async fn hello<F: Fold>(proposer: &Proposer<F>, target: &Target) -> R
     })
 }
 
-/// The membership in force, and where in the log it stands.
+/// The current membership and its log position.
 pub(crate) struct Standing {
     pub(crate) membership: Membership,
     pub(crate) position: u64,
@@ -327,7 +327,7 @@ impl Standing {
         }
     }
 
-    /// The same once no change of the voters is half done: what is to be changed next rests on its end.
+    /// The membership once any joint configuration has completed, which the next change must build on.
     async fn settled<F: Fold>(proposer: &Proposer<F>) -> Result<Self, ChangeError> {
         let turn = Instant::now() + Duration::from_millis(TURN_MS_MAX);
         loop {
@@ -355,7 +355,7 @@ fn listed(nodes: &BTreeSet<u64>) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// The members that answer now, this one among them.
+/// The reachable members, including this node.
 fn alive<F: Fold>(proposer: &Proposer<F>, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
     let (own, now) = (proposer.options().node, proposer.peers().monotonic_ms());
     let answers = |node: &u64| {
@@ -367,7 +367,7 @@ fn alive<F: Fold>(proposer: &Proposer<F>, nodes: &BTreeSet<u64>) -> BTreeSet<u64
     nodes.iter().copied().filter(answers).collect()
 }
 
-/// Refuses voters of whom no majority answers.
+/// Rejects a set of voters without a reachable majority.
 fn check_quorum<F: Fold>(
     proposer: &Proposer<F>,
     doing: &str,
@@ -421,8 +421,8 @@ fn check_learner<F: Fold>(proposer: &Proposer<F>, standing: &Standing, node: u64
     check_caught_up(standing, node)
 }
 
-/// The membership once a node that is to vote is in it and has something of the log. People start a node and promote it at once;
-/// one that does not come in time is judged as it stands.
+/// The membership once the node to promote has joined and started replicating. Operators often promote a node
+/// right after starting it. After a timeout, the current membership is used.
 async fn arrival<F: Fold>(proposer: &Proposer<F>, node: u64) -> Result<Standing, ChangeError> {
     let until = Instant::now() + Duration::from_millis(ARRIVAL_MS_MAX);
     loop {
@@ -449,7 +449,7 @@ pub(crate) async fn change_here<F: Fold>(
         Change::Promote(node) | Change::Replace { new: node, .. } => arrival(proposer, *node).await?,
         _ => Standing::settled(proposer).await?,
     };
-    // Another one may lead by now; this node knows nothing of the others' logs then.
+    // Leadership may have changed, and only the leader knows the others' log positions.
     if !proposer.raft().is_leader() {
         return Err(ProposeError::NotLeader { leader: proposer.leader_elsewhere() }.into());
     }
@@ -458,7 +458,7 @@ pub(crate) async fn change_here<F: Fold>(
         Change::Promote(node) => {
             let mut voters = standing.voters();
             if voters.contains(node) {
-                // It votes by the membership; whether it answers as who it is there is another matter.
+                // It is already a voter, but may not be reachable under that identity.
                 return match proposer.peers().fault_of(*node) {
                     Some(fault) if *node != proposer.options().node => {
                         refused(format!("node {node} is already a voter but is unhealthy: {fault}"))
@@ -537,7 +537,7 @@ async fn replace<F: Fold>(
     made(proposer, standing, change, false).await
 }
 
-/// Lets the voter that has most of the log lead; the change is then asked of it.
+/// Transfers leadership to the voter with the longest log, which then makes the change.
 async fn hand_over<F: Fold>(proposer: &Proposer<F>, voters: &BTreeSet<u64>) -> Result<u64, ChangeError> {
     let standing = Standing::of(proposer);
     let next = alive(proposer, voters).into_iter().max_by_key(|node| standing.matched.get(node).copied());
@@ -548,7 +548,7 @@ async fn hand_over<F: Fold>(proposer: &Proposer<F>, voters: &BTreeSet<u64>) -> R
     Err(ProposeError::NotLeader { leader: Some(next) }.into())
 }
 
-/// Lets another voter lead.
+/// Transfers leadership to another voter.
 async fn transfer<F: Fold>(proposer: &Proposer<F>, to: u64) -> Result<u64, ChangeError> {
     let standing = Standing::of(proposer);
     if to == proposer.options().node {
@@ -576,7 +576,7 @@ async fn transfer<F: Fold>(proposer: &Proposer<F>, to: u64) -> Result<u64, Chang
     }
 }
 
-/// Before a leader ends: lets another voter lead, if one answers. A bounded time, and best effort.
+/// Transfers leadership before shutdown if another voter is reachable. Best effort, with a timeout.
 pub(crate) async fn leave<F: Fold>(proposer: &Proposer<F>) {
     if !proposer.raft().is_leader() || proposer.check().is_err() {
         return;
@@ -591,7 +591,7 @@ pub(crate) async fn leave<F: Fold>(proposer: &Proposer<F>) {
     }
 }
 
-/// Makes a change that was found good for the membership in `standing`, and for no other: asking about took its time.
+/// Applies a change only if the membership is still `standing`, against which it was validated.
 pub(crate) async fn made<F: Fold>(
     proposer: &Proposer<F>,
     standing: &Standing,
@@ -605,7 +605,7 @@ pub(crate) async fn made<F: Fold>(
         loop {
             let making = proposer.raft().change_membership_if(change.clone(), retain, [unless.clone()]);
             let made = proposer.scoped(making).await;
-            // The leader makes changes of its own: they take a moment.
+            // The leader's own automatic changes finish quickly, so retry.
             if !made.as_ref().is_err_and(is_under_way) || Instant::now() >= turn {
                 return made;
             }
@@ -615,7 +615,7 @@ pub(crate) async fn made<F: Fold>(
     let made = tokio::time::timeout(Duration::from_millis(CHANGE_MS_MAX), making).await;
     match made {
         Ok(Ok(response)) => Ok(response.log_id.index()),
-        // Looked at anew, by whoever leads now.
+        // The membership changed; the current leader validates the request again.
         Ok(Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_)))) => {
             Err(ProposeError::NotLeader { leader: Some(proposer.options().node) }.into())
         }

@@ -1,14 +1,15 @@
-//! Whether this node may stand for election by the membership that its log ends with.
+//! Decides from the log's latest membership whether this node may campaign for leadership.
 //!
 //! ```text
-//!   log of a node whose folder was emptied, while it catches up:
-//!     {1: old life} ── {1: old life, 2, 3} ── {2, 3} ── {2, 3, learner 1: this life}
-//!     sole voter, it says                                from here on it is named as it is
+//!   log of a node whose folder was wiped, while it catches up:
+//!     {1: old folder} ── {1: old folder, 2, 3} ── {2, 3} ── {2, 3, non-voting 1: this folder}
+//!     sole voter here                                        current incarnation from here on
 //! ```
 //!
-//! A node that joins again under its number meets memberships from before, which name it under the incarnation of the folder that is
-//! gone. By those it may vote, and the founder of the cluster even alone: raft would let it lead a cluster of its own, in a term in which
-//! it may have voted before. So it stands for no election until its log names it as it is.
+//! A node that rejoins under its old number replays memberships that name its previous incarnation. These
+//! make it a voter, or even the sole voter if it bootstrapped the cluster. Raft would then let it lead its
+//! own cluster, in a term in which it may have voted already. So it does not campaign until its log names its
+//! current incarnation.
 
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -23,25 +24,26 @@ pub(crate) fn names(own: &Identity, membership: &StoredMembership) -> bool {
     membership.membership().get_node(&own.node).is_some_and(|known| known.is_folder(own.incarnation))
 }
 
-/// Whether the log ends with a membership that names this node as it is.
+/// Whether the log's latest membership names this node's current incarnation.
 pub(crate) fn is_named<F: Fold>(proposer: &Proposer<F>) -> bool {
     let metrics = proposer.raft().server_metrics();
     names(&proposer.peers().identity(), &metrics.borrow_watched().membership_config)
 }
 
-/// Lets raft stand for election if it may now: named as it is, and neither a copy, nor removed, nor before it has asked the others.
+/// Enables elections if the membership names this incarnation, the startup check has finished, and the node
+/// is neither a copy nor removed.
 pub(crate) fn settle_standing<F: Fold>(proposer: &Proposer<F>) {
     let belonging = proposer.belonging();
     let _one = belonging.settling();
     proposer.raft().runtime_config().elect(is_named(proposer) && belonging.may_stand());
 }
 
-/// Keeps that so while the membership changes, until the node ends. It begins without.
+/// Keeps election eligibility up to date until shutdown. Elections start out disabled.
 pub(crate) async fn stand<F: Fold>(proposer: Proposer<F>) {
     let mut closing = proposer.closing();
     let mut metrics = proposer.raft().server_metrics();
     loop {
-        // Raft keeps its ways to the members over a change of their addresses.
+        // Raft keeps its connections when a member's address changes, so update the addresses here.
         let members: Vec<_> = {
             let metrics = metrics.borrow_watched();
             let nodes = metrics.membership_config.membership().nodes();
@@ -70,7 +72,7 @@ mod tests {
     use crate::storage::Life;
 
     #[test]
-    fn a_node_whose_folder_was_emptied_is_not_who_founded_the_cluster() {
+    fn a_node_with_a_wiped_folder_is_not_the_original_founder() {
         let own = Identity { cluster: 7, node: 1, incarnation: 9, life: Life::default() };
         let founded_by = |node: u64, incarnation| {
             let peer = Peer { address: "a:1".to_owned(), incarnation, life: Life::default() };

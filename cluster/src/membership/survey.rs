@@ -1,4 +1,4 @@
-//! A look around: what each member says when it is asked now, over the way by which raft reaches it.
+//! Queries every member for its status, over the connections that Raft uses.
 
 use std::time::Duration;
 
@@ -9,36 +9,36 @@ use crate::membership::members::members;
 use crate::peer::Target;
 use crate::proposer::Proposer;
 
-/// Time of one question, in milliseconds.
+/// Timeout of one query, in milliseconds.
 const ASK_MS_MAX: u64 = 2_000;
 
-/// One member, as it answered.
+/// One member's response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Surveyed {
     /// Its number.
     pub node: u64,
     /// Where its peers reach it.
     pub address: String,
-    /// Whether it votes; else it is a learner.
+    /// Whether it is a voter.
     pub voter: bool,
     /// Whether the asking node takes it for the leader.
     pub leads: bool,
-    /// The release of its build; empty: it did not say.
+    /// Its release; empty if not reported.
     pub release: String,
-    /// The highest feature level that it knows; 0: it was not heard.
+    /// The highest feature level that it supports; 0 if it did not answer.
     pub feature_level_max: u32,
-    /// Time to its answer, in milliseconds.
+    /// Response time, in milliseconds.
     pub answer_ms: u64,
-    /// How far its wall clock is ahead of this node's (behind it, when negative), in milliseconds, give or take half the time to
-    /// its answer.
+    /// Its wall clock's offset from this node's in milliseconds (positive is ahead), accurate to half the
+    /// response time.
     pub clock_ahead_ms: i64,
-    /// Time between two heartbeats when it leads, in milliseconds; 0: it did not say.
+    /// Its heartbeat interval as leader, in milliseconds; 0 if not reported.
     pub heartbeat_ms: u64,
-    /// Why it was not heard.
+    /// Why it did not answer.
     pub fault: Option<String>,
 }
 
-/// Asks every member at once, this one by itself.
+/// Queries all members concurrently. This node answers locally.
 pub(crate) async fn survey<F: Fold>(proposer: &Proposer<F>) -> Vec<Surveyed> {
     let own = proposer.options().node;
     let leader = proposer.leader().map(|leader| leader.node);
@@ -77,7 +77,7 @@ async fn ask<F: Fold>(proposer: &Proposer<F>, target: &Target, surveyed: Surveye
     let answer_ms = peers.monotonic_ms().saturating_sub(from_ms);
     let own_key_id = peers.keyring().key().map(|key| key.id());
     match said {
-        // This question takes no proof; all of raft's do.
+        // This query needs no authentication, but Raft's calls do.
         Ok(said) if said.peer_key_id != 0 && own_key_id.is_some_and(|own| own != said.peer_key_id) => {
             let fault = "its peer key differs from this node's; stop the node that differs from the majority, and \
              copy peer.key from another member's data folder";

@@ -1,12 +1,12 @@
-//! What a leader changes of the membership by itself.
+//! The membership changes that a leader makes automatically.
 //!
-//! It finishes a change of the voters whose leader failed between its two steps: until then a majority of the old voters is needed
-//! beside one of the new, and the loss of one node could be too much for a cluster that seems to have room for it.
+//! It completes a joint configuration whose leader failed between the two steps. Until then, majorities of
+//! both the old and the new voters are needed, so the cluster tolerates fewer failures than it appears to.
 //!
-//! And it commits the newest start that it heard of each member's data folder: what that outlives takes no part any more.
+//! It also commits the newest start of each member's data folder, which excludes older copies of that folder.
 //!
-//! Heard counts what a follower says when it answers this leader's entries, at the address that the members know. What somebody says of
-//! itself when it asks for a vote, or says hello, does not: a copy on another machine would outlive the original by it.
+//! Only a start reported in a follower's append response, from its registered address, counts. Vote requests
+//! and greetings do not, because a copy on another machine could use them to supersede the original.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,10 +21,10 @@ use crate::proposer::Proposer;
 use crate::raft::types::{Membership, Peer, Types, is_half_done};
 use crate::storage::Life;
 
-/// How often the members are looked at, in milliseconds.
+/// How often to check the members, in milliseconds.
 const LOOK_MS: u64 = 250;
 
-/// What is to be committed instead of `known`, of a member whose folder says `heard`.
+/// The start to commit in place of `known`, for a member that reports `heard`.
 fn newer(known: Life, heard: Life, has_lost: bool) -> Option<Life> {
     if has_lost {
         return (known != FORGOTTEN).then_some(FORGOTTEN);
@@ -33,13 +33,13 @@ fn newer(known: Life, heard: Life, has_lost: bool) -> Option<Life> {
         return None;
     }
     if heard.number == 0 {
-        // A release that does not count them runs on the folder, or ran before this start: what comes next counts from one again.
+        // A release that does not count starts has run on the folder, so counting restarts from one.
         return (known != Life::default()).then(Life::default);
     }
     (!is_outlived(heard, known)).then_some(heard)
 }
 
-/// Makes what changes are due while this node leads, until it ends.
+/// Makes due changes while this node leads, until shutdown.
 pub(crate) async fn follow<F: Fold>(proposer: Proposer<F>) {
     let mut closing = proposer.closing();
     loop {
@@ -58,17 +58,17 @@ pub(crate) async fn follow<F: Fold>(proposer: Proposer<F>) {
             biased;
             _ = closing.wait_for(|closing| *closing) => return,
             made = making => if let Err(error) = made {
-                // Another change is under way, or another node leads: the next look tells.
+                // Another change is in progress or leadership changed; the next check retries.
                 tracing::debug!(error = %error, "the membership change is not complete yet");
             }
         }
     }
 }
 
-/// A change, and the membership that it rests on.
+/// A change, and the membership that it is based on.
 struct Due {
     change: ChangeMembers<u64, Peer>,
-    /// Whether who votes no more stays as a learner.
+    /// Whether removed voters stay as non-voting nodes.
     retain: bool,
     unless: Precondition<Types>,
 }
@@ -85,7 +85,8 @@ fn due<F: Fold>(proposer: &Proposer<F>) -> Option<Due> {
     }
     let unless = Precondition::LastMembershipLogId { last_membership_log_id: *stored.log_id() };
     if is_half_done(members) {
-        // Nothing more to change is the second step of whatever was begun. A voter is only ever taken out to leave.
+        // An empty change completes the joint configuration. A voter is only ever removed in order to leave
+        // the cluster.
         let change = ChangeMembers::AddVoterIds(BTreeSet::new());
         return Some(Due { change, retain: false, unless });
     }
@@ -95,7 +96,7 @@ fn due<F: Fold>(proposer: &Proposer<F>) -> Option<Due> {
 
 /// Members whose start is to be committed.
 fn started<F: Fold>(proposer: &Proposer<F>, members: &Membership) -> BTreeMap<u64, Peer> {
-    // A node that is alone has nobody who could tell a copy from it.
+    // A lone node has no peer that could detect a copy.
     if members.nodes().count() < 2 {
         return BTreeMap::new();
     }
@@ -104,7 +105,8 @@ fn started<F: Fold>(proposer: &Proposer<F>, members: &Membership) -> BTreeMap<u6
         let (heard, has_lost) = if *node == own {
             (peers.life(), false)
         } else {
-            // What this node heard when it led before may be older than what another leader committed since.
+            // Data from this node's earlier leadership may be older than what another leader has committed
+            // since.
             let is_recent = |at_ms| peers.monotonic_ms().saturating_sub(at_ms) <= peers.pace().silent_ms;
             let heard = peers.heard_of(*node);
             let heard =
@@ -122,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_newer_start_is_noted_an_older_or_another_of_the_same_number_is_not() {
+    fn only_a_strictly_newer_start_is_committed() {
         let life = |number, boot| Life { number, boot };
         let none = Life::default();
         for (known, heard, has_lost, noted) in [
@@ -131,10 +133,10 @@ mod tests {
             (life(1, 7), life(2, 8), false, Some(life(2, 8))),
             (life(2, 8), life(1, 7), false, None),
             (life(2, 8), life(2, 9), false, None),
-            // An older release ran on the folder: what comes after it begins anew.
+            // An older release ran on the folder, so counting restarts.
             (life(2, 8), life(0, 5), false, Some(none)),
             (none, life(0, 5), false, None),
-            // It forgot what it acknowledged.
+            // It lost acknowledged entries.
             (life(2, 8), life(3, 1), true, Some(FORGOTTEN)),
             (life(3, 1), life(3, 1), true, Some(FORGOTTEN)),
             (FORGOTTEN, life(4, 1), true, None),

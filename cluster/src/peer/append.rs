@@ -1,8 +1,8 @@
-//! The leader's side of one follower's stream: requests are sent ahead, answers come in their order.
+//! The leader's side of a follower's append stream. Requests are pipelined and responses arrive in order.
 //!
-//! raft hands over a stream that may wait for the next entry for hours, and holds a lock meanwhile. So a task of this room's
-//! pumps it into a bounded queue, and ends with the answers' stream: what HTTP/2 does with a body nobody wants any
-//! more is too late for the stream that comes after it.
+//! Raft's request stream may wait hours for the next entry while holding a lock. A separate task therefore
+//! pumps it into a bounded queue and ends with the response stream. HTTP/2 would drop an abandoned request
+//! body too late for the next stream.
 
 use std::io;
 use std::sync::Arc;
@@ -28,10 +28,10 @@ use crate::storage::Life;
 
 /// Requests taken from raft and not sent yet.
 const AHEAD_MAX: usize = 8;
-/// Longest wait for the answer to what was sent, in milliseconds: a follower's sync is in it.
+/// Timeout for a response, including the follower's sync, in milliseconds.
 const ANSWER_MS_MAX: u64 = 5_000;
-/// Pause after a stream that was not opened, in milliseconds. Raft's own pause lies in the requests that it hands over, which nobody
-/// waits for when there is no connection: without this one it would try again at once, and do nothing else.
+/// Pause after failing to open a stream, in milliseconds. Raft's own backoff is inside its request stream,
+/// which is not polled without a connection, so it would otherwise retry in a busy loop.
 const FAILED_MS: u64 = 50;
 
 type Answered = Result<StreamAppendResult<Types>, RPCError<Types>>;
@@ -78,7 +78,7 @@ impl Answers {
                 }
                 Ok(Ok(None)) => return None,
                 Ok(Err(status)) => break status,
-                // Nothing was waited for, or it was sent only meanwhile.
+                // No request was outstanding when the wait began.
                 Err(_) if sent <= self.answered => {}
                 Err(_) => break Status::deadline_exceeded(format!("no answer within {ANSWER_MS_MAX} ms")),
             }
@@ -87,8 +87,8 @@ impl Answers {
         Some(Err(unreachable(&status).into()))
     }
 
-    /// What is wrong with a follower that does not have any more what it acknowledged. Raft must not hear of it: it takes an entry that
-    /// was acknowledged for one that is there.
+    /// The error for a follower that lost acknowledged entries. Raft must not see the response, because it
+    /// assumes that acknowledged entries persist.
     fn forgotten(&self, result: &StreamAppendResult<Types>) -> Option<Status> {
         let term = self.term.load(Ordering::Acquire);
         match result {
@@ -110,10 +110,10 @@ impl Answers {
     }
 }
 
-/// Opens the stream to `target`. `what` says on which link: heartbeats do not wait behind entries.
+/// Opens a stream to `target`. `what` selects the link, so that heartbeats do not queue behind entries.
 ///
 /// # Errors
-/// It was not opened in time.
+/// The stream was not opened in time.
 pub(super) async fn open<'s, S>(
     peers: Peers,
     target: Target,
@@ -136,7 +136,8 @@ where
         }
     });
     let pump = Pump(pump.abort_handle());
-    // Who lost what it had acknowledged is told so by the next stream: one that is called takes itself for a member and asks nobody.
+    // Tell a follower that it lost acknowledged entries. While a leader calls it, it assumes that it is a
+    // member and does not ask.
     let has_lost = peers.has_lost(target.node, target.incarnation);
     let target = Target { life: if has_lost { FORGOTTEN } else { target.life }, ..target };
     let mut client = peers.client(&target.address, what);
@@ -154,14 +155,15 @@ where
     let stream = unfold(Some(answers), |answers| async move {
         let mut answers = answers?;
         let answered = answers.next().await?;
-        // After an error, or a refusal, nothing of this stream counts any more.
+        // An error or a rejection ends the stream.
         let on = matches!(answered, Ok(Ok(_)));
         Some((answered, on.then_some(answers)))
     });
     Ok(Box::pin(stream))
 }
 
-/// The follower's side: requests as raft takes them, until the stream ends or one is damaged. `led` is told of each.
+/// The follower's side: decodes requests for Raft until the stream ends or one is malformed. `led` is
+/// notified of each.
 pub(super) fn requests(
     stream: Streaming<featureops_proto::peer::AppendRequest>,
     led: impl Fn() + Send + 'static,

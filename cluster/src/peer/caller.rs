@@ -1,4 +1,4 @@
-//! Who asks, and whom they mean: checked before any call is looked at.
+//! The identities of a peer call's sender and target, which are checked before the call is processed.
 
 use featureops_proto::peer::Caller;
 use prost::Message;
@@ -15,15 +15,15 @@ pub const METADATA: &str = "featureops-peer-bin";
 /// Writes the caller into a call's metadata.
 pub fn write(caller: &Caller, metadata: &mut MetadataMap) {
     let mut value = MetadataValue::from_bytes(&caller.encode_to_vec());
-    // A proof is for the one who is meant, not for whoever reads a log.
+    // Keep the proof out of logs.
     value.set_sensitive(true);
     metadata.insert_bin(METADATA, value);
 }
 
-/// Who calls, by their word.
+/// The caller's claimed identity.
 ///
 /// # Errors
-/// The call does not say it, or not in its form.
+/// The metadata is missing or malformed.
 pub fn read(metadata: &MetadataMap) -> Result<Caller, Status> {
     let value = metadata.get_bin(METADATA).and_then(|value| value.to_bytes().ok());
     let caller = value.and_then(|bytes| Caller::decode(bytes).ok());
@@ -37,19 +37,19 @@ pub fn read(metadata: &MetadataMap) -> Result<Caller, Status> {
 /// What the call is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Raft's own: only between nodes of one cluster that know each other.
+    /// Raft calls: only between known members of one cluster.
     Raft,
-    /// For the leader: only between nodes of one cluster.
+    /// Calls forwarded to the leader: only within one cluster.
     Write,
-    /// Also before a node is in a cluster.
+    /// Also allowed before a node has joined a cluster.
     Join,
 }
 
-/// The caller of a call to `own`, who holds `key`.
+/// Checks the caller of a call to `own`, which holds `key`.
 ///
 /// # Errors
-/// It is refused: another cluster, an older protocol, somebody else is meant, or nothing proves who asks. The text says which,
-/// and the way out.
+/// The caller has another cluster, an older protocol, another target or no valid proof. The message gives the
+/// cause and the fix.
 pub fn check(
     metadata: &MetadataMap,
     own: &Identity,
@@ -93,7 +93,7 @@ pub fn check(
         ));
     }
     let strangers = match purpose {
-        // One that is in no cluster may be told of it, by somebody who means it and nobody else.
+        // A node without a cluster accepts only calls addressed to its exact incarnation.
         Purpose::Raft => caller.cluster == 0 || (own.cluster == 0 && caller.to_incarnation == 0),
         Purpose::Write => caller.cluster == 0 || own.cluster == 0,
         Purpose::Join => false,
@@ -113,7 +113,7 @@ pub fn check(
     Ok(caller)
 }
 
-/// Why a call without a good proof is refused.
+/// The error message for a call without a valid proof.
 fn unproven(caller: &Caller, own: &Identity) -> String {
     let what = match (caller.proof.is_empty(), caller.level < LEVEL_OF_PROOFS) {
         (true, true) => {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_of_another_cluster_or_level_or_means_somebody_else_is_refused_with_the_way_out() {
+    fn a_wrong_cluster_level_or_target_is_rejected_with_a_fix() {
         assert_eq!(checked(&caller(), &OWN, Purpose::Raft), Ok(caller()));
         for (refused, part) in [
             (Caller { level: 0, ..caller() }, "upgrade node 1"),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_in_no_cluster_is_asked_by_those_who_mean_it_and_asks_only_to_join() {
+    fn a_node_without_a_cluster_accepts_only_calls_for_it_and_only_asks_to_join() {
         let none = Identity { cluster: 0, ..OWN };
         assert!(checked(&caller(), &none, Purpose::Raft).is_ok());
         assert!(checked(&Caller { to_incarnation: 0, ..caller() }, &none, Purpose::Raft).is_err());
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_holds_a_key_asks_for_a_proof_of_all_but_those_who_join() {
+    fn a_node_with_a_key_requires_a_proof_except_for_joining() {
         let (key, other) = (PeerKey::new([1; 32]), PeerKey::new([2; 32]));
         let with = |key: &PeerKey, caller: Caller| Caller { proof: key.proof(&caller), ..caller };
         let checked = |caller: &Caller, own: &Identity, purpose| {
@@ -219,7 +219,7 @@ mod tests {
             }
         }
         assert!(checked(&caller, &OWN, Purpose::Join).is_ok());
-        // One that was entrusted with the key and is in no cluster yet lets nobody else bring it into one.
+        // A node that has the key but no cluster yet does not let an unauthenticated caller add it to one.
         let none = Identity { cluster: 0, ..OWN };
         assert!(checked(&caller, &none, Purpose::Raft).is_err());
         assert!(checked(&good, &none, Purpose::Raft).is_ok());

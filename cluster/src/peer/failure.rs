@@ -1,4 +1,4 @@
-//! Why something has no answer, between nodes.
+//! Encodes proposal failures for transmission between nodes.
 
 use featureops_proto::peer::{Failure, failure::Kind};
 
@@ -8,16 +8,16 @@ use crate::proposer::ProposeError;
 /// What a failure of the leader means to the node that asked it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Meaning {
-    /// Nothing was written, and another node may take it soon.
+    /// Nothing was written, and a retry may succeed at another node.
     Again {
         /// The leader it names.
         leader: Option<u64>,
     },
-    /// That is the answer.
+    /// The error is final.
     Final(ProposeError),
 }
 
-/// As it is sent.
+/// Encodes an error.
 #[must_use]
 pub fn write(error: &ProposeError) -> Failure {
     let failure = |kind: Kind| Failure { kind: kind.into(), why: error.to_string(), ..Failure::default() };
@@ -47,7 +47,7 @@ pub fn write(error: &ProposeError) -> Failure {
     }
 }
 
-/// What it means here.
+/// Decodes and classifies a failure.
 pub(crate) fn read(failure: Failure) -> Meaning {
     let number = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
     let kind = failure.kind();
@@ -66,7 +66,7 @@ pub(crate) fn read(failure: Failure) -> Meaning {
         Kind::TooLarge => {
             ProposeError::TooLarge { bytes: number(failure.bytes), bytes_max: number(failure.bound) }
         }
-        // Of a kind that a later release knows, only that there is one.
+        // A kind added by a later release is treated as an unknown outcome.
         Kind::Unknown | Kind::Unspecified => ProposeError::Unknown { why: failure.why },
     })
 }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_leader_says_is_what_its_follower_says() {
+    fn a_follower_reports_the_same_error_as_the_leader() {
         let halted =
             Halted { position: 7, violation: Violation { invariant: "A1".into(), detail: "sum".into() } };
         for error in [

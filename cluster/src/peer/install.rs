@@ -1,16 +1,16 @@
-//! A snapshot on its way to a follower, in pieces.
+//! Streams a snapshot to a follower in pieces.
 //!
 //! ```text
-//!   leader                                follower
-//!   begin {vote, place, length, sum} ──>
-//!                                    <──  received 0, or where the last attempt at the same snapshot broke off
-//!   piece, piece, piece              ──>
-//!                                    <──  received n, after each
-//!                                    <──  vote: installed
+//!   leader                                        follower
+//!   begin {vote, position, length, checksum} ──>
+//!                                            <──  received 0, or the offset to resume the same snapshot from
+//!   piece, piece, piece                      ──>
+//!                                            <──  received n, after each
+//!                                            <──  vote: installed
 //! ```
 //!
-//! A few pieces are on their way at once. What was received of a snapshot is kept in memory when the stream breaks, one
-//! snapshot at most; each piece has a checksum, and so has the whole before it is handed to raft.
+//! Several pieces are in flight at once. If the stream breaks, the follower keeps one partial snapshot in
+//! memory. Each piece has a checksum, and the whole snapshot is verified before Raft gets it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,17 +32,17 @@ use crate::raft::types::{RaftVote, Snapshot, SnapshotMeta};
 
 /// Length of a piece, in bytes.
 pub(crate) const PIECE_BYTES: usize = 512 << 10;
-/// Pieces on their way.
+/// Pieces in flight.
 const PIECES_MAX: u64 = 8;
 /// Longest wait for an answer, in milliseconds. While a snapshot is installed, the follower answers every
 /// [`ALIVE_MS`].
 const ANSWER_MS_MAX: u64 = 10_000;
 const ALIVE_MS: u64 = 1_000;
 
-/// Sends a snapshot; answers with the follower's vote once it is installed there.
+/// Sends a snapshot, and returns the follower's vote once it is installed.
 ///
 /// # Errors
-/// The stream broke: the next attempt goes on from there.
+/// The stream broke. The next attempt resumes from there.
 pub(super) async fn send(
     peers: &Peers,
     target: &Target,
@@ -52,7 +52,7 @@ pub(super) async fn send(
     let Snapshot { meta, snapshot } = snapshot;
     let length = snapshot.len() as u64;
     let state = snapshot.clone();
-    // A checksum over gigabytes takes its time.
+    // Checksumming gigabytes is slow, so run it off the event loop.
     let sum = peers.0.environment.run(move || crc32fast::hash(&state)).await;
     let begin = InstallBegin {
         vote: Some(wire::ballot(vote)),
@@ -104,7 +104,7 @@ struct Partial {
 }
 
 impl Partial {
-    /// Whether it is of the same snapshot, whoever sends it now.
+    /// Whether `begin` is for the same snapshot, from any sender.
     fn is_of(&self, begin: &InstallBegin) -> bool {
         let of = |begin: &InstallBegin| (begin.last, begin.length, begin.crc32);
         of(&self.begin) == of(begin)
@@ -200,7 +200,7 @@ impl Receiver {
     }
 }
 
-/// Hands the snapshot to raft, and says meanwhile that it does.
+/// Hands the snapshot to Raft, sending keepalives meanwhile.
 async fn install<F: Fold>(
     proposer: &Proposer<F>,
     vote: RaftVote,
@@ -219,14 +219,14 @@ async fn install<F: Fold>(
                 return Ok(response.vote);
             }
             () = wait => {
-                // Whoever sent it may be gone; it is installed all the same.
+                // Finish installing even if the sender is gone.
                 let _ = answers.try_send(Ok(InstallResponse { received, vote: None }));
             }
         }
     }
 }
 
-/// Puts back what was received, however the stream ends.
+/// Saves the partial snapshot however the stream ends.
 struct Keeper<'a> {
     receiver: &'a Receiver,
     partial: Option<Partial>,

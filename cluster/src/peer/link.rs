@@ -1,4 +1,4 @@
-//! Links: long-lived HTTP/2 channels over the environment's transport, made again when they break, with a backoff.
+//! Long-lived HTTP/2 channels over the environment's transport, which reconnect with backoff.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,11 +15,11 @@ use tower::Service;
 
 use crate::environment::{BoxFuture, BoxStream, Clock, Transport};
 
-/// After a failure to connect none is tried for so long, in milliseconds; doubles up to the second.
+/// The initial and maximum backoff after a failed connection attempt, in milliseconds.
 const BACKOFF_MS: (u64, u64) = (25, 400);
-/// A link without traffic is pinged so often, and is broken when the answer takes as long, in milliseconds.
+/// The keepalive interval and timeout of an idle link, in milliseconds.
 const PING_MS: u64 = 1_000;
-/// Links held; more addresses than a cluster has nodes only come from wrong ones.
+/// Maximum cached links. Only wrong addresses can exceed the cluster's size.
 const LINKS_MAX: usize = 512;
 /// Bytes in flight on one stream and on one link.
 const WINDOW_BYTES: (u32, u32) = (4 << 20, 16 << 20);
@@ -27,7 +27,7 @@ const WINDOW_BYTES: (u32, u32) = (4 << 20, 16 << 20);
 /// What a link is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Use {
-    /// Votes, heartbeats, barriers: what must not wait behind anything long.
+    /// Votes, heartbeats and barriers, which must not queue behind large messages.
     Prompt,
     /// Entries, snapshots, proposals.
     Bulk,
@@ -74,7 +74,7 @@ impl Links {
         self.channels.lock().clear();
     }
 
-    /// A channel that nobody else uses, and that ends with its last client.
+    /// A dedicated channel, which closes with its last client.
     pub(super) fn open(&self, address: &str) -> Channel {
         let connector = Connector {
             transport: Arc::clone(&self.transport),
@@ -83,7 +83,7 @@ impl Links {
             address: address.to_owned(),
             backoff: Arc::default(),
         };
-        // The name only says that it is HTTP; where it goes the connector knows.
+        // The URI only selects HTTP; the connector knows the address.
         Endpoint::from_static("http://peer")
             .http2_keep_alive_interval(Duration::from_millis(PING_MS))
             .keep_alive_timeout(Duration::from_millis(PING_MS))
@@ -140,7 +140,7 @@ impl Service<Uri> for Connector {
         let (clock, transport, within) = (Arc::clone(&self.clock), Arc::clone(&self.transport), self.connect);
         Box::pin(async move {
             {
-                // The same reason again: two that alternate would be told apart by everybody who hears them.
+                // Repeat the same error, because alternating errors would each be logged as new.
                 let backoff = backoff.lock();
                 if clock.monotonic_ms() < backoff.not_before_ms {
                     return Err(NotConnected(backoff.why.clone()));
@@ -151,8 +151,8 @@ impl Service<Uri> for Connector {
                 let connect = transport.connect(address.clone());
                 let connected = tokio::time::timeout(within, connect).await;
                 let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-                // Whoever gives its call up leaves this attempt to the next caller, who may come much later: a failure of then says
-                // nothing of now.
+                // A cancelled call leaves its attempt to the next caller, possibly much later. Such an old
+                // failure is ignored.
                 let took = Duration::from_millis(clock.monotonic_ms().saturating_sub(began_ms));
                 if connected.is_ok() || took <= 2 * within {
                     break connected;
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use crate::environment::Listener;
 
-    /// A clock that is turned by hand, and a wire that refuses whoever tries it first.
+    /// A manual clock, and a transport that refuses the first connection.
     #[derive(Default)]
     struct Lab {
         now_ms: AtomicU64,
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_that_nobody_waited_for_is_not_told_to_the_next_caller() {
+    async fn an_abandoned_connection_failure_is_not_reported_to_the_next_caller() {
         for (later_ms, connects) in [(10, false), (12_000, true)] {
             let lab = Arc::new(Lab::default());
             let mut connector = Connector {

@@ -1,4 +1,4 @@
-//! The other nodes: how they are reached, and how they reach this one.
+//! Communication between nodes: the client and server sides of the peer protocol.
 //!
 //! ```text
 //!   raft ──> network ── append, install ──┐                      ┌── caller checked ── service ──> raft, proposer, facts
@@ -7,12 +7,14 @@
 //!   members, join ── change, hello ───────┘
 //! ```
 //!
-//! A link is one long-lived channel for what must not wait (votes, heartbeats, barriers), and one for what is long
-//! (entries, snapshots, forwarded proposals). Every call has a deadline, every queue a bound. Every call says who
-//! asks and whom it means ([`caller`]): a node whose folder was emptied is another incarnation, and what is meant for the
-//! one before never reaches it, so that it cannot vote or acknowledge in its name. Members prove that they are such ([`proof`]).
+//! Each peer has one long-lived channel for urgent messages (votes, heartbeats, barriers) and one for large
+//! ones (entries, snapshots, forwarded proposals). Every call has a deadline and every queue a limit.
 //!
-//! What this room must not do: decide. Raft decides who leads, the fold what an entry does.
+//! Every call identifies its sender and its target ([`caller`]). A node with a wiped folder is a new
+//! incarnation and rejects calls for the old one, so it cannot vote or acknowledge in its name. Members
+//! authenticate each other ([`proof`]).
+//!
+//! This module makes no decisions: Raft elects the leader, and the state machine interprets entries.
 
 mod append;
 pub mod caller;
@@ -50,7 +52,7 @@ pub(crate) use link::was_not_sent;
 pub(crate) use proof::Keyring;
 use said::{SAY_AGAIN_MS, Said};
 
-/// The stubs.
+/// The generated gRPC stubs.
 #[allow(clippy::all, clippy::pedantic, missing_docs, unreachable_pub)]
 pub mod rpc {
     tonic::include_proto!("featureops.peer.v1");
@@ -60,25 +62,26 @@ pub(crate) type Client = rpc::peer_service_client::PeerServiceClient<Channel>;
 
 /// Level of the peer protocol that this release speaks.
 pub const LEVEL: u32 = 3;
-/// The level from which on calls are proven.
+/// The first level with authenticated calls.
 pub const LEVEL_OF_PROOFS: u32 = 2;
-/// The level from which on a caller says which start of its folder it is.
+/// The first level at which callers send their folder's start.
 pub const LEVEL_OF_LIVES: u32 = 3;
 /// Oldest level it still understands.
 pub const LEVEL_MIN: u32 = 1;
-/// Longest message, in bytes: an entry of 8 MiB, or several of 4 MiB together, and what is around them.
+/// Maximum message size in bytes: one entry of 8 MiB or several totaling 4 MiB, plus overhead.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Longest message of a call that nothing proves, in bytes: an address and a token.
+/// Maximum size of an unauthenticated message in bytes, which holds only an address and a token.
 pub const UNPROVEN_BYTES_MAX: usize = 64 << 10;
-/// A fault that was met longer ago says nothing of now, in milliseconds: well above the time between two calls of a leader or a candidate.
+/// A peer error expires after this many milliseconds, well above the interval between a leader's or
+/// candidate's calls.
 const FAULT_MS_MAX: u64 = 10_000;
-/// Members call each other several times a second: whoever is called for another node only after this time was not in its place from the
-/// beginning, in milliseconds.
+/// Members call each other several times a second. If calls for another node begin later than this after
+/// startup, this node did not replace it. In milliseconds.
 const AT_ONCE_MS: u64 = 60_000;
-/// Nodes of which something is noted: more than a cluster has members.
+/// Maximum nodes tracked, which is more than a cluster has members.
 const NOTED_MAX: usize = 256;
 
-/// Where a node listens for its peers: bound once, however often what stands behind it is opened anew.
+/// The peer listener. It stays bound when the storage is reopened.
 #[derive(Clone)]
 pub struct PeerListener(pub Arc<dyn Listener>);
 
@@ -88,7 +91,7 @@ impl fmt::Debug for PeerListener {
     }
 }
 
-/// What the members share and the log does not hold, as this node holds it now.
+/// Returns this node's current copy of the shared secret, which is not in the log.
 #[derive(Clone)]
 pub struct Secret(pub Arc<dyn Fn() -> Option<Vec<u8>> + Send + Sync>);
 
@@ -98,7 +101,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What a node shows that asks to be let in, read anew at each attempt, so that a file may be replaced meanwhile.
+/// Returns the join token. It is read for each attempt, so that its file can be replaced.
 #[derive(Clone)]
 pub struct JoinToken(pub Arc<dyn Fn() -> Result<String, String> + Send + Sync>);
 
@@ -108,7 +111,7 @@ impl fmt::Debug for JoinToken {
     }
 }
 
-/// Whether an address is this machine's own, by its form: what goes there nobody else's network carries.
+/// Whether an address is syntactically a loopback address, whose traffic stays on this machine.
 #[must_use]
 pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
@@ -116,10 +119,10 @@ pub fn is_loopback(address: &str) -> bool {
     host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Whom a call means.
+/// The target of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Its number; 0: whoever is at the address.
+    /// Its number; 0 for any node at the address.
     pub node: u64,
     /// Its incarnation; 0: any.
     pub incarnation: u64,
@@ -130,34 +133,34 @@ pub struct Target {
 }
 
 impl Target {
-    /// Whoever is there.
+    /// Any node at the address.
     #[must_use]
     pub fn anybody(address: &str) -> Self {
         Self { node: 0, incarnation: 0, life: Life::default(), address: address.to_owned() }
     }
 }
 
-/// What was heard of a peer.
+/// A peer's last reported status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Heard {
     /// Its wall clock, in unix milliseconds.
     pub clock_ms: i64,
-    /// Of the folder that was meant.
+    /// The incarnation that was called.
     pub incarnation: u64,
-    /// Its present life.
+    /// Its current start.
     pub life: Life,
     /// When, by this node's monotonic clock, in milliseconds.
     pub at_ms: u64,
 }
 
-/// What a follower acknowledged of this leader's log: a disk that keeps its word has it for good.
+/// How much of this leader's log a follower has acknowledged as durable.
 #[derive(Clone, Copy)]
 struct Acknowledged {
     incarnation: u64,
-    /// The leader's: another leader may have cut the end off.
+    /// The leader's term. Another leader may truncate the log.
     term: u64,
     index: u64,
-    /// It did not have it any more.
+    /// The follower has lost those entries.
     lost: bool,
 }
 
@@ -175,7 +178,7 @@ struct Inner {
     pace: Pace,
     cluster: AtomicU64,
     relay: Mutex<Option<relay::RelayHandler>>,
-    /// Let go of at the end, so that the lane ends.
+    /// Dropped at shutdown, so that the lane ends.
     lane: Mutex<Option<LogLane>>,
     links: Links,
     keyring: Keyring,
@@ -183,11 +186,11 @@ struct Inner {
     acknowledged: Mutex<BTreeMap<u64, Acknowledged>>,
     /// The members as the newest membership has them.
     places: Mutex<BTreeMap<u64, Target>>,
-    /// Why a peer refuses this node, or cannot be reached, in words, and when it was so last; absent while it answers.
+    /// Each failing peer's last error and its time. Cleared when the peer answers.
     faults: Mutex<BTreeMap<u64, (String, u64)>>,
-    /// When a reason was said last of a peer, in milliseconds of this process.
+    /// When each peer error was last logged, in monotonic milliseconds.
     said: Mutex<Said>,
-    /// Who calls this node under an incarnation that it is not, as a member of another cluster.
+    /// Calls from another cluster's members for a different incarnation of this node.
     strangers: Mutex<Option<Strangers>>,
     /// When this start began, by the monotonic clock, in milliseconds.
     began_ms: u64,
@@ -195,20 +198,20 @@ struct Inner {
 
 /// Calls for the node that was at this address before.
 struct Strangers {
-    /// Who called last, in words.
+    /// A description of the last caller.
     text: String,
     /// When, by the monotonic clock, in milliseconds.
     at_ms: u64,
-    /// The first of them came right after the very first start of the folder, as they do where a member's folder was emptied.
+    /// The calls began right after the folder's first start, as happens when a member's folder was wiped.
     is_at_once: bool,
 }
 
-/// The other nodes as this one reaches them; clones share the links.
+/// The client side of all peer connections. Clones share the links.
 #[derive(Clone)]
 pub struct Peers(Arc<Inner>);
 
 impl Peers {
-    /// No link yet; each is made when it is needed.
+    /// Links are created on first use.
     #[must_use]
     pub(crate) fn new(
         environment: Environment,
@@ -239,7 +242,7 @@ impl Peers {
         }))
     }
 
-    /// Who this node is, now.
+    /// This node's current identity.
     pub(crate) fn identity(&self) -> Identity {
         let cluster = self.0.cluster.load(Ordering::Acquire);
         Identity { cluster, node: self.0.node, incarnation: self.0.incarnation, life: self.0.life }
@@ -250,7 +253,7 @@ impl Peers {
         self.0.life
     }
 
-    /// How long this node waits for others.
+    /// This node's timeouts.
     pub(crate) fn pace(&self) -> Pace {
         self.0.pace
     }
@@ -264,7 +267,7 @@ impl Peers {
         Ok(())
     }
 
-    /// The key by which members know each other.
+    /// The peer key.
     pub(crate) fn keyring(&self) -> &Keyring {
         &self.0.keyring
     }
@@ -273,7 +276,8 @@ impl Peers {
         &self.0.environment
     }
 
-    /// Forgets a cluster that never began; the mark follows with the next one that is entered.
+    /// Forgets a cluster whose bootstrap was interrupted. The mark is updated when the next cluster is
+    /// entered.
     pub(crate) fn leave(&self) {
         self.0.cluster.store(0, Ordering::Release);
     }
@@ -286,7 +290,7 @@ impl Peers {
         self.0.environment.clock.monotonic_ms()
     }
 
-    /// A client over the link to an address. `what` is kept apart from the other use.
+    /// A client on the link that `what` selects for this address.
     pub(crate) fn client(&self, address: &str, what: Use) -> Client {
         Client::new(self.0.links.channel(address, what))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -300,7 +304,8 @@ impl Peers {
         self.call(target, within, client.hello(request)).await
     }
 
-    /// The same of an address that may be no peer's: over a link that ends with the question, and nothing is noted. `None`: no answer in time.
+    /// The same for an address that may not be a peer's, over a temporary link and without recording errors.
+    /// `None` on timeout.
     pub(crate) async fn hello_stranger(
         &self,
         target: &Target,
@@ -312,7 +317,7 @@ impl Peers {
         Some(answered.map(tonic::Response::into_inner))
     }
 
-    /// A request that says who asks, and whom it means.
+    /// A request that identifies its sender and target.
     pub(crate) fn request<T>(&self, target: &Target, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         let Identity { cluster, node, incarnation, life } = self.identity();
@@ -335,10 +340,10 @@ impl Peers {
         request
     }
 
-    /// Makes a call, at most `within` long.
+    /// Makes a call with the timeout `within`.
     ///
     /// # Errors
-    /// The peer's status, or one of this node's for a deadline or a link that broke.
+    /// The peer's status, or a local one for a timeout or a broken link.
     pub(crate) async fn call<T>(
         &self,
         target: &Target,
@@ -365,7 +370,7 @@ impl Peers {
         self.0.faults.lock().remove(&node);
     }
 
-    /// Notes why a peer does not answer; each reason is said once in [`SAY_AGAIN_MS`].
+    /// Records a peer's error. Each distinct error is logged once per [`SAY_AGAIN_MS`].
     pub(crate) fn fault(&self, target: &Target, status: &Status) {
         if target.node == 0 {
             return;
@@ -381,14 +386,13 @@ impl Peers {
         self.keep(&mut self.0.faults.lock(), target.node, fault);
     }
 
-    /// Whether a reason was not said lately of a peer.
+    /// Whether this error has not been logged recently for this peer.
     fn is_news(&self, node: u64, text: &str) -> bool {
         let now_ms = self.monotonic_ms();
         self.0.said.lock().is_news(node, text, now_ms)
     }
 
-    /// Why a peer does not answer, if it was lately found not to: a follower hardly ever calls, so what it found once may be long
-    /// mended.
+    /// A peer's recent error, if any. Followers rarely call, so an older error may be long resolved.
     pub(crate) fn fault_of(&self, node: u64) -> Option<String> {
         let now_ms = self.monotonic_ms();
         let faults = self.0.faults.lock();
@@ -396,8 +400,9 @@ impl Peers {
         lately.map(|(text, _)| text.clone())
     }
 
-    /// Notes a call for the node that was at this address before: this one founded another cluster then. It is the caller's word, and
-    /// nothing proves it: who looks at it knows what else there is to this cluster.
+    /// Records a call for the node previously at this address, which suggests that this node wrongly
+    /// bootstrapped a new cluster. The claim is unauthenticated, so readers must weigh it against this
+    /// cluster's state.
     pub(crate) fn called_as_before(&self, caller: &peer::Caller) {
         let own = self.identity();
         let meant = caller.to_node == own.node && caller.to_incarnation != 0;
@@ -420,13 +425,15 @@ impl Peers {
         let at_ms = self.monotonic_ms();
         let mut strangers = self.0.strangers.lock();
         let begins = own.life.number <= 1 && at_ms.saturating_sub(self.0.began_ms) <= AT_ONCE_MS;
-        // After a pause it is anybody's word again: it must not halt a cluster that has been in use since.
+        // After a gap, the calls lose that status, so that they cannot block a cluster that has been in use
+        // since.
         let unbroken = strangers.as_ref().filter(|before| at_ms.saturating_sub(before.at_ms) < SAY_AGAIN_MS);
         let is_at_once = unbroken.map_or(begins, |before| before.is_at_once);
         *strangers = Some(Strangers { text, at_ms, is_at_once });
     }
 
-    /// Who called lately for the node of before; with `at_once` only if that began with this folder.
+    /// The latest recent caller for the previous node. With `at_once`, only if such calls began at this
+    /// folder's first start.
     pub(crate) fn estranged(&self, at_once: bool) -> Option<String> {
         let strangers = self.0.strangers.lock();
         let Strangers { text, at_ms, is_at_once } = strangers.as_ref()?;
@@ -434,13 +441,13 @@ impl Peers {
         (is_now && (*is_at_once || !at_once)).then(|| text.clone())
     }
 
-    /// Notes a follower's clock, and in which life it is.
+    /// Records a follower's clock and start.
     pub(crate) fn heard(&self, target: &Target, clock_ms: i64, life: Life) {
         let heard = Heard { clock_ms, incarnation: target.incarnation, life, at_ms: self.monotonic_ms() };
         self.keep(&mut self.0.heard.lock(), target.node, heard);
     }
 
-    /// Notes something of a node. Where there is no room for another one, those leave that are no members.
+    /// Records a value for a node, evicting non-members if the map is full.
     fn keep<T>(&self, all: &mut BTreeMap<u64, T>, node: u64, noted: T) {
         if all.len() >= NOTED_MAX && !all.contains_key(&node) {
             let places = self.0.places.lock();
@@ -461,8 +468,8 @@ impl Peers {
         self.keep(&mut all, target.node, acknowledged);
     }
 
-    /// Whether a follower that lacks an entry had acknowledged it in this very term: then its folder is an old one put back. It is
-    /// noted as such.
+    /// Whether a follower lacks an entry that it acknowledged in this term, which means that its folder was
+    /// restored from an old copy. Records that finding.
     pub(crate) fn lacks(&self, target: &Target, term: u64, index: u64) -> bool {
         let mut all = self.0.acknowledged.lock();
         let held = all.get_mut(&target.node).filter(|held| held.is_of(target, term) && held.index >= index);
@@ -472,7 +479,7 @@ impl Peers {
         })
     }
 
-    /// Whether a member forgot what it had acknowledged.
+    /// Whether a member lost acknowledged entries.
     pub(crate) fn has_lost(&self, node: u64, incarnation: u64) -> bool {
         let all = self.0.acknowledged.lock();
         all.get(&node).is_some_and(|held| held.lost && held.incarnation == incarnation)
@@ -483,26 +490,26 @@ impl Peers {
         *self.0.places.lock() = members.into_iter().map(|target| (target.node, target)).collect();
     }
 
-    /// A peer as it is reached now: the same folder may have moved since `target` was made.
+    /// The target with its current address, which may have changed since `target` was made.
     pub(crate) fn current(&self, target: &Target) -> Target {
         let places = self.0.places.lock();
         let now = places.get(&target.node).filter(|now| now.incarnation == target.incarnation);
         now.unwrap_or(target).clone()
     }
 
-    /// What was last heard of a peer.
+    /// A peer's last reported status.
     pub(crate) fn heard_of(&self, node: u64) -> Option<Heard> {
         self.0.heard.lock().get(&node).copied()
     }
 
-    /// Lets go of every link, and of the lane.
+    /// Drops all links and the lane.
     pub(crate) fn close(&self) {
         self.0.lane.lock().take();
         self.0.links.close();
     }
 }
 
-/// The innermost reason of a status: the transport's own message says only that there was one.
+/// The root cause of a status. The transport's own message is generic.
 fn cause(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = std::error::Error::source(status);

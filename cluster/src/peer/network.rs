@@ -1,4 +1,4 @@
-//! raft's network over the links.
+//! Raft's network, implemented over the peer links.
 
 use std::error::Error;
 use std::future::Future;
@@ -21,12 +21,12 @@ use openraft::raft::{
 use super::{Peers, Target, Use, append, install, wire};
 use crate::raft::types::{Peer, RaftVote, Snapshot, Types};
 
-/// Waits between two attempts at a peer that is not there, in milliseconds; the last one goes on.
+/// Backoff between attempts to reach a peer, in milliseconds. The last value repeats.
 const BACKOFF_MS: [u64; 4] = [25, 50, 100, 200];
-/// Longest wait for a vote, in milliseconds, whatever raft would grant: its disk is in it.
+/// Minimum timeout for a vote in milliseconds, whatever Raft asks for, because it includes a disk sync.
 const VOTE_MS_MIN: u64 = 250;
 
-/// Makes the way to each peer.
+/// Creates Raft's connection to each peer.
 pub struct Network(pub(crate) Peers);
 
 impl RaftNetworkFactory<Types> for Network {
@@ -41,13 +41,13 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// A member as it is reached.
+/// The call target for a member.
 #[must_use]
 pub fn target_of(node: u64, peer: &Peer) -> Target {
     Target { node, incarnation: peer.incarnation, life: peer.life, address: peer.address.clone() }
 }
 
-/// The way to one peer.
+/// Raft's connection to one peer.
 pub struct Way {
     peers: Peers,
     target: Target,

@@ -1,18 +1,19 @@
-//! Proof that a call comes from a member: a message authentication code under a key that only members have.
+//! Authenticates peer calls with a message authentication code under a key that only members have.
 //!
 //! ```text
-//!   founded ──> key (32 bytes, kept beside the unit key) ──entrusted──> whoever is let in
-//!   every call but Hello and asking to join: Caller { cluster, node, incarnation, level, whom it means, proof }
+//!   bootstrap ──> key (32 bytes, stored next to the unit key) ──sent to──> each admitted node
+//!   every call except Hello and join requests: Caller { cluster, node, incarnation, level, target, proof }
 //! ```
 //!
-//! Which starts of the two folders are meant ([`crate::membership::belonging`]) is proven by a second code: a release that does not know them checks
-//! the first one.
+//! A second code covers the starts of both folders ([`crate::membership::belonging`]). Releases that do not
+//! know about starts check only the first.
 //!
-//! The code is HMAC-SHA-256 (RFC 2104) over the caller's other fields, so a proof is good for the one node that is meant by
-//! it and in no other's name. It is no nonce: who reads along may show it again to the same node, and only TLS keeps
-//! them from reading along. It never enters the log.
+//! The code is HMAC-SHA-256 (RFC 2104) over the caller's other fields, so a proof is valid for only one
+//! sender and one target. It has no nonce: an eavesdropper can replay it to the same node, which only TLS
+//! prevents. It never enters the log.
 //!
-//! A node without a key asks nobody for a proof: so it was before there were keys, and so it is until it is let in.
+//! A node without a key requires no proofs. That covers clusters that predate keys, and nodes that have not
+//! been admitted yet.
 
 use std::fmt;
 use std::io;
@@ -27,12 +28,12 @@ use crate::environment::{Entropy, Environment};
 
 /// Bytes of a peer key.
 pub const PEER_KEY_BYTES: usize = 32;
-/// What the code is for: a key that is used elsewhere by mistake proves nothing here.
+/// Domain separation, in case the key is used elsewhere by mistake.
 const PROOF_OF: &[u8] = b"featureops peer proof 1";
 const LIVES_OF: &[u8] = b"featureops peer lives 1";
 const ID_OF: &[u8] = b"featureops peer key id 1";
 
-/// The key by which members know each other. It has no `Debug` that tells it.
+/// The key that authenticates members. Its `Debug` output does not reveal it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PeerKey([u8; PEER_KEY_BYTES]);
 
@@ -49,17 +50,17 @@ impl PeerKey {
         Self(bytes)
     }
 
-    /// Draws one.
+    /// Generates a key.
     ///
     /// # Errors
-    /// There is no chance that nobody can guess.
+    /// No secure randomness is available.
     pub fn draw(entropy: &dyn Entropy) -> io::Result<Self> {
         let mut bytes = [0; PEER_KEY_BYTES];
         entropy.fill_secret(&mut bytes)?;
         Ok(Self(bytes))
     }
 
-    /// Its bytes, for whoever keeps it.
+    /// Its bytes, for storage.
     #[must_use]
     pub const fn bytes(&self) -> &[u8; PEER_KEY_BYTES] {
         &self.0
@@ -69,7 +70,7 @@ impl PeerKey {
         hmac::Key::new(hmac::HMAC_SHA256, &self.0)
     }
 
-    /// Its name: says nothing of it, and is never 0.
+    /// A nonzero id that reveals nothing about the key.
     #[must_use]
     pub fn id(&self) -> u64 {
         let tag = hmac::sign(&self.hmac(), ID_OF);
@@ -89,8 +90,8 @@ impl PeerKey {
         caller.life_proof = hmac::sign(&self.hmac(), &lives(caller)).as_ref().to_vec();
     }
 
-    /// Whether a caller's proof is of this key, in a time that does not tell how much of it is. One whose level knows the starts of folders
-    /// proves them, too.
+    /// Verifies a caller's proof in constant time. If the caller's level has folder starts, their proof is
+    /// verified too.
     #[must_use]
     pub fn proves(&self, caller: &Caller) -> bool {
         let key = self.hmac();
@@ -100,7 +101,7 @@ impl PeerKey {
     }
 }
 
-/// What the second code proves: the starts of both folders, of this caller.
+/// The input of the second code: the caller and the starts of both folders.
 fn lives(caller: &Caller) -> Vec<u8> {
     let mut bytes = LIVES_OF.to_vec();
     bytes.extend(proven(caller));
@@ -112,7 +113,7 @@ fn lives(caller: &Caller) -> Vec<u8> {
     bytes
 }
 
-/// What the first code proves: every field before it, each at its place.
+/// The input of the first code: every preceding field, at a fixed offset.
 fn proven(caller: &Caller) -> Vec<u8> {
     let Caller { cluster, node, incarnation, level, to_node, to_incarnation, .. } = caller;
     let mut bytes = PROOF_OF.to_vec();
@@ -122,18 +123,18 @@ fn proven(caller: &Caller) -> Vec<u8> {
     bytes
 }
 
-/// Where a node keeps its peer key. Production keeps it in a file; tests keep it as a disk would.
+/// Storage for the peer key: a file in production, a simulated disk in tests.
 pub trait PeerKeyStore: Send + Sync + 'static {
-    /// The key, if one was kept.
+    /// The stored key, if any.
     ///
     /// # Errors
-    /// It cannot be read, is no key, or is open to other people of the machine.
+    /// It is unreadable, malformed, or accessible to other users of the machine.
     fn read_peer_key(&self) -> io::Result<Option<PeerKey>>;
 
-    /// Keeps a key, durably, in the place of one that is there.
+    /// Stores a key durably, replacing any existing one.
     ///
     /// # Errors
-    /// It cannot be written; then what was there is there still.
+    /// The write failed, and the previous key is intact.
     fn keep_peer_key(&self, key: &PeerKey) -> io::Result<()>;
 }
 
@@ -147,7 +148,7 @@ impl fmt::Debug for PeerKeys {
     }
 }
 
-/// The key as it is held now; clones hold the same.
+/// The key currently in use. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct Keyring {
     store: Option<PeerKeys>,
@@ -155,7 +156,7 @@ pub(crate) struct Keyring {
 }
 
 impl Keyring {
-    /// With what the store has.
+    /// Loads the key from the store.
     pub(crate) fn open(store: Option<PeerKeys>) -> io::Result<Self> {
         let held = store.as_ref().map(|store| store.0.read_peer_key()).transpose()?.flatten();
         Ok(Self { store, held: Arc::new(RwLock::new(held)) })
@@ -170,7 +171,7 @@ impl Keyring {
         self.held.read().clone()
     }
 
-    /// Keeps a key, and proves by it from now on.
+    /// Stores a key and starts using it.
     pub(crate) async fn keep(&self, environment: &Environment, key: PeerKey) -> io::Result<()> {
         let Some(PeerKeys(store)) = self.store.clone() else {
             return Err(io::Error::other("this node has no peer key store"));
@@ -184,7 +185,7 @@ impl Keyring {
         kept.await.unwrap_or_else(|| Err(io::Error::other("the peer key store stopped")))
     }
 
-    /// Makes one where there is none: for whoever founds a cluster.
+    /// Creates a key if there is none, when bootstrapping a cluster.
     pub(crate) async fn make(&self, environment: &Environment) -> io::Result<()> {
         if !self.has_store() || self.key().is_some() {
             return Ok(());
@@ -193,7 +194,7 @@ impl Keyring {
         self.keep(environment, key).await
     }
 
-    /// Takes one that a person put into the store meanwhile.
+    /// Loads a key that an operator has added to the store.
     pub(crate) async fn look(&self, environment: &Environment) {
         let Some(PeerKeys(store)) = self.store.clone() else { return };
         match environment.run(move || store.read_peer_key()).await {
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_of_one_caller_one_target_and_one_key() {
+    fn a_proof_is_bound_to_one_caller_target_and_key() {
         let key = PeerKey::new([3; PEER_KEY_BYTES]);
         let mut good = caller();
         good.proof = key.proof(&good);
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_starts_of_folders_are_proven_by_whoever_knows_of_them() {
+    fn folder_starts_are_authenticated_at_levels_that_have_them() {
         use featureops_proto::peer::Life;
         let key = PeerKey::new([3; PEER_KEY_BYTES]);
         let life = |number| Some(Life { number, boot: 9 });
@@ -266,13 +267,13 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_told_by_its_name_only() {
+    fn a_key_is_printed_only_as_its_id() {
         let key = PeerKey::new([3; PEER_KEY_BYTES]);
         assert_eq!(format!("{key:?}"), format!("PeerKey({:016x})", key.id()));
         assert_ne!(key.id(), PeerKey::new([4; PEER_KEY_BYTES]).id());
     }
 
-    /// RFC 4231, test case 1: what signs here is HMAC-SHA-256.
+    /// RFC 4231, test case 1.
     #[test]
     fn the_code_is_hmac_sha_256() {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &[0x0b; 20]), b"Hi There");

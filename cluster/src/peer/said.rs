@@ -1,20 +1,21 @@
-//! What was said lately of a peer that is not reached: reasons that take turns, at every heartbeat, would fill the log.
+//! Rate-limits logging of peer errors. Errors that alternate at every heartbeat would otherwise flood the
+//! log.
 
 use std::collections::BTreeMap;
 
-/// A reason is said once in this time of a peer, in milliseconds.
+/// Each error is logged once per peer in this many milliseconds.
 pub(super) const SAY_AGAIN_MS: u64 = 30_000;
-/// Reasons of one peer in this time: more than these say that it is another one each time.
+/// Maximum distinct errors per peer in that time. More suggest that the text differs every time.
 const REASONS_MAX: usize = 8;
 /// Peers that are remembered.
 const PEERS_MAX: usize = 256;
 
-/// By peer: each reason and when it was said, in milliseconds of this process.
+/// By peer: each error and when it was logged, in monotonic milliseconds.
 #[derive(Default)]
 pub(super) struct Said(BTreeMap<u64, Vec<(String, u64)>>);
 
 impl Said {
-    /// Whether a reason is to be said now; it counts as said then.
+    /// Whether to log an error now. If so, records it as logged.
     pub(super) fn is_news(&mut self, node: u64, text: &str, now_ms: u64) -> bool {
         if self.0.len() >= PEERS_MAX && !self.0.contains_key(&node) {
             return false;
@@ -34,11 +35,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reasons_that_take_turns_are_said_once_in_their_time_each_and_few_of_many() {
+    fn alternating_errors_are_each_logged_once_per_interval_up_to_a_limit() {
         let mut said = Said::default();
         let lines =
             (0..3_000).filter(|turn| said.is_news(1, ["refused", "timed out"][turn % 2], *turn as u64 * 20));
-        // A minute of it: each of the two at its begin and after half.
+        // Over a minute, each of the two errors is logged at the start and halfway through.
         assert_eq!(lines.count(), 4);
         assert!(said.is_news(2, "refused", 0), "another peer is another matter");
         let many = (0..100).filter(|turn| said.is_news(3, &format!("reason {turn}"), 0));

@@ -1,4 +1,5 @@
-//! The peer port: streams are taken one by one, bounded in number, and served until they or the node end.
+//! The peer port: accepts a bounded number of connections and serves them until they close or the node shuts
+//! down.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,18 +20,18 @@ use super::{MESSAGE_BYTES_MAX, PeerListener, UNPROVEN_BYTES_MAX};
 use crate::environment::{BoxFuture, BoxStream};
 use crate::fold::Fold;
 
-/// Streams taken at once: four of each of 64 members.
+/// Maximum connections: four for each of 64 members.
 const CONNECTIONS_MAX: usize = 256;
 /// Calls in flight on one of them.
 const CALLS_MAX: u32 = 4_096;
-/// A connection without traffic is pinged so often, and closed when the answer takes as long, in milliseconds.
+/// The keepalive interval and timeout of an idle connection, in milliseconds.
 const PING_MS: u64 = 2_000;
-/// Pause after a stream could not be taken, in milliseconds.
+/// Pause after a failed accept, in milliseconds.
 const PAUSE_MS: u64 = 50;
 /// Bytes in flight on one stream and on one connection.
 const WINDOW_BYTES: (u32, u32) = (4 << 20, 16 << 20);
 
-/// Serves until the node closes; then every stream is let go of.
+/// Serves until the node shuts down, then drops every connection.
 pub(crate) async fn serve<F: Fold>(
     listener: PeerListener,
     service: Service<F>,
@@ -71,13 +72,13 @@ pub(crate) async fn serve<F: Fold>(
     connections.shutdown().await;
 }
 
-/// Asks who calls before anything of the call is decoded: a list of millions costs its reader memory, and whoever proves
-/// nothing shall cost none.
+/// Middleware that authenticates a call before decoding it, so that an unauthenticated caller cannot make the
+/// node allocate much memory.
 #[derive(Clone)]
 struct Door<F: Fold> {
     service: Service<F>,
     inner: PeerServiceServer<Service<F>>,
-    /// The same for calls that anybody may make.
+    /// The service for unauthenticated calls.
     open: PeerServiceServer<Service<F>>,
 }
 

@@ -1,4 +1,4 @@
-//! What this node does for its peers. Each call is checked for who asks before anything else, and runs inside raft's scope.
+//! The peer RPC handlers. Each checks its caller first and runs inside Raft's scope.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ use crate::raft::Identity;
 
 /// Answers of a follower that wait to be sent.
 const ANSWERS_MAX: usize = 64;
-/// How often, and how long, it is looked whether a change is known as committed.
+/// The polling interval and timeout while waiting for a change to be committed.
 const COMMIT_LOOK: Duration = Duration::from_millis(5);
 const COMMIT_PATIENCE: Duration = Duration::from_secs(1);
 /// Batches of one call.
@@ -48,16 +48,16 @@ pub struct Service<F: Fold> {
     proposer: Proposer<F>,
     facts: Facts,
     receiver: Receiver,
-    /// Whether whoever calls is on this machine, or nobody reads along.
+    /// Whether the connection is loopback or otherwise secure.
     near: bool,
 }
 
 /// Who may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Passed {
-    /// A member, by its proof.
+    /// An authenticated member.
     Proven,
-    /// Anybody: the method itself looks who asks.
+    /// Any caller; the handler does its own check.
     Anybody,
 }
 
@@ -70,7 +70,7 @@ impl<F: Fold> Service<F> {
         self.proposer.peers()
     }
 
-    /// Whether nobody reads along on the way to it, wherever a caller is.
+    /// Whether all connections to this node are secure.
     pub(super) fn is_secured(&self) -> bool {
         self.proposer.options().secured
     }
@@ -80,7 +80,8 @@ impl<F: Fold> Service<F> {
         Self { near, ..self.clone() }
     }
 
-    /// The caller of a call of raft's. One that means this very node brings it into its cluster.
+    /// Checks the caller of a Raft call. A call addressed to this exact node makes it enter the caller's
+    /// cluster.
     async fn raft_caller(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
         let caller = self.checked(metadata, Purpose::Raft)?;
         self.proposer.belonging().check_votes().map_err(|refusal| match refusal {
@@ -101,17 +102,18 @@ impl<F: Fold> Service<F> {
         Ok(caller)
     }
 
-    /// The caller, if it means this very start of the folder, is the newest of its own, and may do what it asks for.
+    /// Checks that the call targets this start of the folder, comes from the caller's newest start, and is
+    /// allowed.
     fn checked(&self, metadata: &MetadataMap, purpose: Purpose) -> Result<Caller, Status> {
         let peers = self.proposer.peers();
         let own = peers.identity();
         let caller = check(metadata, &own, purpose, peers.keyring().key().as_ref())
             .inspect_err(|_| self.note_call(metadata))?;
-        // Whoever is a copy asks others what it is.
+        // A copied node must be able to ask others about its status.
         if purpose == Purpose::Join {
             return Ok(caller);
         }
-        // Below that level nothing proves what is said of starts.
+        // Below that level, the starts are unauthenticated.
         let said = |life| if caller.level < LEVEL_OF_LIVES { None } else { life };
         let meant = wire::stored_life(said(caller.to_life));
         if is_outlived(own.life, meant) {
@@ -131,7 +133,7 @@ impl<F: Fold> Service<F> {
                 way_back(caller.node)
             )));
         }
-        // One that was removed has the key still.
+        // A removed node still has the key.
         if purpose == Purpose::Write && !known.is_some_and(|known| known.is_folder(caller.incarnation)) {
             return Err(Status::permission_denied(format!(
                 "node {}, incarnation {:016x}, is not a member: let it join with an empty data folder",
@@ -145,28 +147,29 @@ impl<F: Fold> Service<F> {
     pub(super) fn let_pass(&self, path: &str, headers: &HeaderMap) -> Result<Passed, Status> {
         let purpose = match path.rsplit('/').next() {
             Some("Vote" | "Append" | "Install" | "Transfer") => Purpose::Raft,
-            // Asked by those who are in no cluster yet; none of them holds a list.
+            // Called by nodes that have not joined yet. None of these messages contains a list.
             Some("Hello" | "Change" | "Entrust") => return Ok(Passed::Anybody),
             _ => Purpose::Write,
         };
         self.checked(&MetadataMap::from_headers(headers.clone()), purpose).map(|_| Passed::Proven)
     }
 
-    /// What a refused call says of this node.
+    /// Records what a rejected call reveals about this node.
     fn note_call(&self, metadata: &MetadataMap) {
         if let Ok(caller) = read(metadata) {
             self.proposer.peers().called_as_before(&caller);
         }
     }
 
-    /// Whether a caller is of this cluster, by its proof; by its word where there is no key.
+    /// Whether a caller belongs to this cluster: by its proof, or by its claim if there is no key.
     fn is_of_cluster(&self, caller: &Caller) -> bool {
         let peers = self.proposer.peers();
         let own = peers.identity().cluster;
         own != 0 && caller.cluster == own && peers.keyring().key().is_none_or(|key| key.proves(caller))
     }
 
-    /// Lets a node in that asks for itself, by the token that it shows: its name; empty where nobody asks for one.
+    /// Authorizes a node's own join request by its token. Returns the token's name, or an empty name if none
+    /// is required.
     async fn let_in(&self, caller: &Caller, newcomer: &Newcomer, token: &str) -> Result<String, ChangeError> {
         let refused = |why: String| Err(ChangeError::Refused { why });
         if caller.node != newcomer.node || caller.incarnation != newcomer.incarnation {
@@ -181,7 +184,8 @@ impl<F: Fold> Service<F> {
         if let Some(why) = self.proposer.strayed() {
             return refused(why);
         }
-        // Only one that was let in already and did not hear of it asks again; who moved has the key, and proves it.
+        // Only an admitted node that missed the response asks again. A node that moved has the key and
+        // authenticates.
         let known = self.proposer.member(newcomer.node);
         if known.is_some_and(|known| {
             known.incarnation != newcomer.incarnation || known.address != newcomer.address
@@ -192,11 +196,11 @@ impl<F: Fold> Service<F> {
                 newcomer.node, newcomer.node
             ));
         }
-        // Whoever shows nothing of worth costs the others nothing.
+        // Reject an invalid token locally, before involving other nodes.
         if let Err(why) = self.proposer.shared().read(|state| state.admits(token)) {
             return refused(why);
         }
-        // Whatever was revoked before this is known here then.
+        // The barrier makes earlier revocations visible.
         self.proposer.linearizable().await?;
         let log_ms = self.proposer.shared().read(Fold::log_time_ms);
         let jumped = crate::is_clock_jump(log_ms, self.proposer.peers().clock_ms());
@@ -212,8 +216,8 @@ impl<F: Fold> Service<F> {
         }
     }
 
-    /// Notes in the log which token let a node in, before anybody else notes that it is there. Should it fail, the leader notes the
-    /// members a moment later, under its own name.
+    /// Logs which token admitted a node, before any other entry records the new member. If this fails, the
+    /// leader records the members shortly afterwards under its own name.
     async fn note_admission(&self, token: &str, position: u64) {
         let committed = async {
             loop {
@@ -230,8 +234,8 @@ impl<F: Fold> Service<F> {
         }
     }
 
-    /// What this node knows of a caller, by its word who it is: whether it is a member as far as that is committed, and its newest start.
-    /// Nothing while this node knows no members.
+    /// The committed membership status and newest start of the caller's claimed identity. `None` while this
+    /// node knows no members.
     fn belonging_of(&self, caller: &Caller) -> Option<Belonging> {
         let life = self.proposer.member(caller.node).filter(|known| known.incarnation == caller.incarnation);
         let receiver = self.proposer.raft().metrics();
@@ -239,8 +243,8 @@ impl<F: Fold> Service<F> {
         let committed = &metrics.committed_membership_config;
         let known = committed.membership().get_node(&caller.node);
         let member = known.is_some_and(|known| known.is_folder(caller.incarnation));
-        // That somebody is no member all that is applied says, not the last change of the members alone: an entry that let it in before that
-        // place is not in the log.
+        // Non-membership holds as of the whole applied log, not just the last membership change: no earlier
+        // entry admitted the caller.
         let changed = committed.log_id().as_ref()?;
         let applied = metrics.last_applied.as_ref().filter(|_| !member);
         Some(Belonging {
@@ -250,7 +254,7 @@ impl<F: Fold> Service<F> {
         })
     }
 
-    /// Refuses what is secret where others could read along.
+    /// Refuses to handle secrets over an insecure connection.
     fn check_near(&self) -> Result<(), Status> {
         if self.near {
             return Ok(());
@@ -267,7 +271,7 @@ fn invalid(error: impl ToString) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// What a node shows that asks to be let in.
+/// The join token of a request.
 fn join_token(request: &ChangeRequest) -> &str {
     match &request.change {
         Some(change_request::Change::Admit(admit)) => &admit.join_token,
@@ -372,7 +376,7 @@ impl<F: Fold> PeerService for Service<F> {
     async fn forward(&self, request: Request<ForwardRequest>) -> Result<Response<ForwardResponse>, Status> {
         self.checked(request.metadata(), Purpose::Write)?;
         let entry = request.into_inner().entry;
-        // At the door, as one of this node's own: in the log it would stop the fold everywhere.
+        // Validate it like a local entry, because an invalid one would halt every state machine.
         F::inspect(&entry).map_err(|why| invalid(format!("the entry was rejected: {why}")))?;
         let outcome = match self.proposer.take(entry).await {
             Ok((position, reply)) => {
@@ -392,7 +396,7 @@ impl<F: Fold> PeerService for Service<F> {
         let batches =
             batches.into_iter().map(Batch::decode).collect::<Result<Vec<_>, _>>().map_err(invalid)?;
         batches.iter().try_for_each(State::check_batch).map_err(invalid)?;
-        // In order: each takes its place in the queue at its first poll.
+        // Order is preserved, because each batch is queued at its first poll.
         let answers = join_all(batches.into_iter().map(|batch| self.facts.ingest_here(batch))).await;
         let answer = |answer: Result<featureops_proto::log::BatchReply, _>| {
             let outcome = match answer {
@@ -493,7 +497,7 @@ impl<F: Fold> PeerService for Service<F> {
                     key.id()
                 ));
             }
-            // Before there was a key, a member is one by its word.
+            // In a cluster without a key yet, the caller's claim is trusted.
             None if own.cluster != 0
                 && self
                     .proposer

@@ -1,4 +1,4 @@
-//! raft's messages as they are sent, and back. What a peer sends is looked at field by field: damage is an error.
+//! Converts Raft messages to and from protobuf. Every field from a peer is validated.
 
 use std::io;
 
@@ -35,23 +35,23 @@ pub fn ballot(vote: &RaftVote) -> Ballot {
     Ballot { term, node, committed }
 }
 
-/// A vote that a message must hold.
+/// Decodes a required vote.
 ///
 /// # Errors
-/// It has none.
+/// It is missing.
 pub fn vote(ballot: Option<Ballot>) -> io::Result<RaftVote> {
     let Ballot { term, node, committed } = ballot.ok_or_else(|| invalid("the message has no vote"))?;
     Ok(raft_vote(Vote { term, node, committed }))
 }
 
-/// A place in the log.
+/// Encodes a log position.
 #[must_use]
 pub fn position(id: &LogId) -> Position {
     let LogPosition { term, index } = types::position(id);
     Position { term, index }
 }
 
-/// A place in the log, as raft has it.
+/// Decodes a log position.
 #[must_use]
 pub fn log_id(position: Position) -> LogId {
     types::log_id(LogPosition::new(position.term, position.index))
@@ -112,14 +112,14 @@ pub fn append_request(request: AppendEntriesRequest<Types>) -> AppendRequest {
     }
 }
 
-/// Entries from the leader, as raft has them: each behind the one before.
+/// Decodes an append request, checking that its entries are consecutive.
 ///
 /// # Errors
-/// There is no vote, an entry is of no known kind, or they do not follow one another.
+/// The vote is missing, an entry's kind is unknown, or the entries are not consecutive.
 pub fn raft_append_request(request: AppendRequest) -> io::Result<AppendEntriesRequest<Types>> {
     let mut next = request.previous.as_ref().map_or(0, |previous| previous.index.saturating_add(1));
     let entries = request.entries.into_iter().map(|entry| {
-        // raft takes it for granted, and panics otherwise.
+        // Raft assumes this, and panics otherwise.
         if entry.index != next {
             return Err(invalid("the entries are not consecutive"));
         }
@@ -149,10 +149,10 @@ pub fn append_response(result: &StreamAppendResult<Types>, clock_ms: i64, life: 
     AppendResponse { result: Some(result), clock_ms, boot: life.boot, life: life.number }
 }
 
-/// An answer to entries, as raft has it.
+/// Decodes an append response.
 ///
 /// # Errors
-/// It is none that this release knows.
+/// This release does not know its kind.
 pub fn raft_append_response(response: AppendResponse) -> io::Result<StreamAppendResult<Types>> {
     match response.result {
         Some(append_response::Result::Matching(matching)) => Ok(Ok(matching.position.map(log_id))),

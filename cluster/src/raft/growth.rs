@@ -1,40 +1,42 @@
-//! How much the log has grown since the last snapshot, in bytes.
+//! Tracks the log's growth since the last snapshot, in bytes.
 //!
-//! Entries alone bound nothing that a disk knows: one may have 100 bytes, and one 8 MiB. So a snapshot is also due when the
-//! bytes applied since the last one pass a bound, and what lies far enough behind a snapshot is purged.
+//! An entry count does not bound disk usage, because an entry may have 100 bytes or 8 MiB. So a snapshot is
+//! also due when the bytes applied since the last one exceed a limit, and entries far enough behind a
+//! snapshot are purged.
 //!
 //! ```text
 //!   log:  ....purged|<- keep ->| snapshot |<--------- grown --------->| last
-//!                                          due at max(bound, the snapshot's own bytes)
+//!                                          due at max(limit, the snapshot's size)
 //! ```
 //!
-//! The snapshot's own bytes count, so that a large state is not written again for a little log: of those that are
-//! due by bytes at most one byte is written for a byte of log, and raft's own, by entries, come beside them. Counted where entries are applied, which after a restart is done again for
-//! every entry behind the snapshot: so the count needs no place on the disk, and is the same in a simulated world each time.
+//! Including the snapshot's size avoids rewriting a large state for little log: these snapshots write at most
+//! one byte per log byte, in addition to Raft's own count-based ones. Bytes are counted as entries are
+//! applied, which a restart repeats for all entries after the snapshot. The count therefore needs no storage
+//! and is deterministic in simulation.
 
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// What the log's engine adds to an entry, about, in bytes.
+/// The log engine's approximate overhead per entry, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
-/// Bytes between two marks: how closely a place to purge up to is known.
+/// Bytes between marks, which is the granularity of purging.
 const MARK_BYTES: u64 = 64 << 10;
-/// Marks held; the oldest leave.
+/// Maximum marks; the oldest are dropped.
 const MARKS_MAX: usize = 4_096;
 
 struct Counts {
-    /// Bytes at which a snapshot is due, at least.
+    /// Minimum bytes between snapshots.
     bound: u64,
     /// Applied since the start.
     applied: u64,
-    /// Of these, what the last snapshot holds.
+    /// The part of `applied` that the last snapshot covers.
     held: u64,
     snapshot_bytes: u64,
     /// Where a snapshot was last asked for, in bytes applied.
     asked: Option<u64>,
-    /// Bytes of one that could not be stored.
+    /// The size of a snapshot that could not be stored.
     not_stored: u64,
     /// Index of the last snapshot stored since the start, to be purged behind.
     stored: Option<u64>,
@@ -45,7 +47,8 @@ struct Counts {
 /// What is due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Due {
-    /// A snapshot was stored, of this index. Raft hears of it a moment later, and until then purges nothing behind it and takes no other.
+    /// The index of a newly stored snapshot. Until Raft learns of it shortly afterwards, it neither purges
+    /// nor takes another.
     pub stored: Option<u64>,
     /// A purge, up to this index.
     pub purge: Option<u64>,
@@ -82,14 +85,15 @@ impl Counts {
 
     fn is_due(&self) -> bool {
         let due_at = self.due_at();
-        // Asked for and not stored: it is being taken, or the asking met one that was. Only growth asks again.
+        // A requested snapshot is in progress, or the request hit one that was. Ask again only after more
+        // growth.
         let waited = self.asked.is_none_or(|asked| self.applied.saturating_sub(asked) >= due_at / 8);
         waited && self.applied.saturating_sub(self.held) >= due_at
     }
 }
 
 impl Growth {
-    /// A snapshot is due after `bytes`, at least.
+    /// Sets the minimum bytes between snapshots.
     pub(crate) fn bound(&self, bytes: u64) {
         self.counts.lock().bound = bytes.max(1);
     }
@@ -115,7 +119,8 @@ impl Growth {
         self.counts.lock().applied
     }
 
-    /// A snapshot was stored: of `snapshot_bytes`, holding the first `bytes` applied, up to `index`.
+    /// Records a stored snapshot of size `snapshot_bytes`, which covers the first `bytes` applied, up to
+    /// `index`.
     pub(crate) fn stored(&self, index: u64, bytes: u64, snapshot_bytes: u64) {
         let mut counts = self.counts.lock();
         counts.held = counts.held.max(bytes);
@@ -130,12 +135,12 @@ impl Growth {
         self.counts.lock().not_stored = snapshot_bytes;
     }
 
-    /// Room without which the next snapshot fails again, in bytes.
+    /// The free space that the next snapshot needs, in bytes.
     pub(crate) fn wanted(&self) -> u64 {
         self.counts.lock().not_stored
     }
 
-    /// The state was replaced by a snapshot: what was applied before says nothing about the log any more.
+    /// Resets the counts after a snapshot replaced the state.
     pub(crate) fn installed(&self, snapshot_bytes: u64) {
         let mut counts = self.counts.lock();
         counts.held = counts.applied;
@@ -150,7 +155,7 @@ impl Growth {
         self.changed.notified().await;
     }
 
-    /// What is due, each said once. `keep_bytes` of the log stay behind a snapshot.
+    /// Takes the actions that are due. `keep_bytes` of the log stay behind a snapshot.
     pub(crate) fn due(&self, keep_bytes: u64) -> Due {
         let mut counts = self.counts.lock();
         let snapshot = counts.is_due();
@@ -176,7 +181,7 @@ mod tests {
     const ENTRY: usize = (1 << 20) - ENTRY_OVERHEAD_BYTES as usize;
 
     #[test]
-    fn a_snapshot_is_due_after_the_bound_or_its_own_size_and_is_asked_for_again_only_by_growth() {
+    fn a_snapshot_is_due_after_the_limit_or_its_own_size_and_retried_only_after_growth() {
         let growth = Growth::default();
         growth.bound(8 << 20);
         (1..8).for_each(|index| growth.applied(index, ENTRY));

@@ -1,4 +1,4 @@
-//! openraft's log store over the log port and its group commit.
+//! openraft's log store, built on the `Log` trait and group commit.
 
 use std::fmt::Debug;
 use std::io;
@@ -30,7 +30,7 @@ impl LogStore {
         Self { log, marks, lane }
     }
 
-    /// Notes a start of the folder, durably, and with it what the log holds.
+    /// Durably records a start of the folder, and syncs the log's contents.
     ///
     /// # Errors
     /// As [`LogLane::lives`].
@@ -42,7 +42,8 @@ impl LogStore {
         self.lane.clone()
     }
 
-    /// A write that fails here ends raft: health then names the disk, whichever thread met it first.
+    /// A failed write stops Raft. Record it so that health blames the disk, whichever thread saw the error
+    /// first.
     fn noted(&self, written: io::Result<()>) -> io::Result<()> {
         written.inspect_err(|error| self.lane.fault().set(error))
     }
@@ -130,7 +131,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto = position(&upto);
         if self.log.extent().last.is_none_or(|last| last.index < upto.index) {
-            // Behind an installed snapshot, which from here on is what was acknowledged.
+            // This follows an installed snapshot, which now represents the acknowledged data.
             return self.lane.installed(upto).await;
         }
         // Needs no sync of its own: a purge that a crash forgets is only repeated.

@@ -1,7 +1,8 @@
-//! openraft's state machine over the pure fold.
+//! Adapts the deterministic state machine to openraft.
 //!
-//! A violation stops the fold, never the process: the state stays at the entry before, later entries are answered with
-//! [`Answer::Halted`], reads go on, and no snapshot is taken beyond the stop, so that a restart meets the same entry again.
+//! A violation halts the state machine, never the process. The state stays at the previous entry, later
+//! entries get [`Answer::Halted`], and reads continue. No snapshot is taken past the halt, so a restart
+//! reaches the same entry again.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -25,10 +26,10 @@ use crate::fold::{EffectSink, Fold, Halted, Violation};
 use crate::membership::standing::names;
 use crate::storage::{LogLane, LogPosition, Marks};
 
-/// How long this node's own log may come to hold nothing more before committed entries are applied without it.
+/// How long the local log may make no progress before committed entries are applied without it.
 const OWN_LOG_PATIENCE: Duration = Duration::from_millis(100);
 
-/// The state and what is known of it, shared between the path that applies and everyone who reads.
+/// The state and its metadata, shared between the apply path and readers.
 pub struct Shared<F> {
     state: RwLock<Arc<F>>,
     applied: watch::Sender<u64>,
@@ -36,7 +37,7 @@ pub struct Shared<F> {
     /// The members as of the state.
     members: Mutex<StoredMembership>,
     own: Identity,
-    /// Whether this node was ever one of them.
+    /// Whether this node was ever a member.
     was_in: AtomicBool,
     growth: Growth,
 }
@@ -56,7 +57,7 @@ impl<F: Fold> Shared<F> {
         }
     }
 
-    /// Looks at the state; applying waits meanwhile, so be short.
+    /// Reads the state. This blocks applying entries, so keep it short.
     pub fn read<T>(&self, look: impl FnOnce(&F) -> T) -> T {
         look(&self.state.read())
     }
@@ -78,13 +79,13 @@ impl<F: Fold> Shared<F> {
         self.applied.subscribe()
     }
 
-    /// The members as of the state, which raft itself may be ahead of.
+    /// The membership as of the state. Raft's own may be newer.
     pub(crate) fn members(&self) -> StoredMembership {
         self.members.lock().clone()
     }
 
-    /// Whether the state ever held a membership that names this node: before that it is a state of long ago, which the node is only
-    /// passing. A removed one goes on with what it holds.
+    /// Whether the state ever had this node as a member. Until then the node is replaying old history. A
+    /// removed node keeps serving what it has.
     pub(crate) fn was_in(&self) -> bool {
         self.was_in.load(Ordering::Acquire)
     }
@@ -98,7 +99,7 @@ impl<F: Fold> Shared<F> {
         &self.growth
     }
 
-    /// Where the fold stopped, if it did.
+    /// Where the state machine halted, if it did.
     pub fn halted(&self) -> Option<Halted> {
         self.halted.lock().clone()
     }
@@ -112,17 +113,18 @@ pub struct Machine<F: Fold> {
     marks: Arc<dyn Marks>,
     lane: LogLane,
     environment: Environment,
-    /// What openraft has handed over, folded or not.
+    /// The last entry received from openraft, applied or not.
     seen: Option<LogId>,
-    /// What the state holds.
+    /// The last applied entry.
     folded: Option<LogId>,
     membership: StoredMembership,
-    /// Where the own log stood when it was waited for in vain.
+    /// The local log's position when waiting for it last timed out.
     stood_at: Option<Option<LogPosition>>,
 }
 
 impl<F: Fold> Machine<F> {
-    /// A machine that applies into `shared`. Through `lane` the marks learn of snapshots that come from peers.
+    /// A state machine that applies into `shared`. It records peers' snapshots in the mark file through
+    /// `lane`.
     #[must_use]
     pub fn new(
         shared: Arc<Shared<F>>,
@@ -145,8 +147,8 @@ impl<F: Fold> Machine<F> {
         }
     }
 
-    /// Waits until this node's own log holds a committed entry, which at first may be in others' only: what is served must outlive a kill of
-    /// this node. While its disk stands still, flags go on changing.
+    /// Waits until the local log holds a committed entry, so that whatever is served survives a kill of this
+    /// node. If the local disk stalls, it gives up so that flags keep updating.
     async fn held(&mut self, id: &LogId) {
         if self.stood_at == Some(self.lane.durable()) {
             return;
@@ -158,13 +160,13 @@ impl<F: Fold> Machine<F> {
     fn fold(&self, position: u64, entry: &[u8]) -> Answer {
         let mut effects = Vec::new();
         let mut state = self.shared.state.write();
-        // A snapshot being written holds the old state; then, and only then, the state is cloned here.
+        // This clones the state only if a snapshot or reader still holds it.
         let next = Arc::make_mut(&mut state);
         let applied =
             std::panic::catch_unwind(AssertUnwindSafe(|| next.apply(position, entry, &mut effects)));
         let violation = match applied {
             Ok(Ok(reply)) => {
-                // Still under the state's lock: whoever reads this state finds the sink told of it.
+                // Still under the state's lock, so that no reader sees this state before the sink does.
                 self.sink.applied(next, position, &effects);
                 return Answer::Reply(reply);
             }
@@ -259,7 +261,7 @@ impl<F: Fold> RaftStateMachine<Types> for Machine<F> {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<F>> {
-        // A stopped fold has nothing new to say, and its log must stay to be looked at.
+        // A halted state machine has nothing new to save, and its log must be kept for inspection.
         if self.shared.halted().is_some() && !force {
             return None;
         }
@@ -285,7 +287,7 @@ impl<F: Fold> RaftStateMachine<Types> for Machine<F> {
             |why| io::Error::new(io::ErrorKind::InvalidData, format!("snapshot of the state: {why}"));
         let mut state = decoded.unwrap_or_else(|| Err("decoding it panicked".to_owned())).map_err(invalid)?;
         self.shared.read(|before| state.adopt(before)).map_err(invalid)?;
-        // Before it is stored: one that stands beside an empty log is else taken for what is left of a lost one.
+        // Record this first. Otherwise a snapshot next to an empty log would look like a lost log.
         if self.snapshots.is_new(meta)? && !self.marks.current().installs {
             self.lane.installs().await?;
         }

@@ -1,6 +1,7 @@
-//! openraft's ports over this room's: types, log store, state machine, snapshots. Its network is [`crate::peer`].
+//! Implements openraft's traits on this crate's storage: types, log store, state machine and snapshots. The
+//! network is in [`crate::peer`].
 //!
-//! No type of openraft's leaves this crate, so that one of its alphas is this crate's work and nobody else's.
+//! No openraft type leaves this crate, so upgrading its alpha releases affects nothing else.
 
 pub(crate) mod growth;
 pub mod log_store;
@@ -20,16 +21,16 @@ use machine::{Machine, Shared};
 use snapshots::Snapshots;
 use tokio::sync::watch;
 
-/// Who a node is, as its folder says.
+/// A node's identity, from its data folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Its cluster; 0: in none yet.
     pub cluster: u64,
     /// Its number.
     pub node: u64,
-    /// Drawn when the folder was made.
+    /// A random id chosen when the folder was created.
     pub incarnation: u64,
-    /// This start of the folder; before it is noted there, the one before.
+    /// This start of the folder, or the previous one until this one is recorded.
     pub life: Life,
 }
 
@@ -37,26 +38,26 @@ pub struct Identity {
 pub struct Stores<F: Fold> {
     /// Log and votes.
     pub log: LogStore,
-    /// The fold.
+    /// The state machine.
     pub machine: Machine<F>,
-    /// The fold's state, for readers.
+    /// Its state, for readers.
     pub shared: Arc<Shared<F>>,
     /// First error of the log's and of the values' lane.
     pub faults: [Fault; 2],
-    /// True once a lane has ended and let go of the disk.
+    /// True once a lane has ended and released the disk.
     pub lanes: [watch::Receiver<bool>; 2],
     /// How long the log takes to be durable.
     pub syncs: SyncTimes,
     /// Who this node is.
     pub identity: Identity,
-    /// Keeps the data folder locked.
+    /// This node's identity.
     pub hold: Box<dyn Any + Send + Sync>,
 }
 
-/// Opens the disk of `node` and puts openraft's ports over it.
+/// Opens the disk of `node` and builds openraft's stores on it.
 ///
 /// # Errors
-/// See [`OpenError`]; also when the log was purged further than the stored snapshot reaches, or a snapshot is stored and
+/// See [`OpenError`]; also when the log was purged beyond the stored snapshot, or a snapshot exists although
 /// nothing was ever marked as acknowledged.
 pub fn open_stores<F: Fold>(
     environment: &Environment,
@@ -84,7 +85,8 @@ pub fn open_stores<F: Fold>(
         );
         return Err(OpenError::loss("values", "snapshot", why));
     }
-    // A snapshot is of acknowledged entries, and whatever was acknowledged is marked; that of a peer is announced first.
+    // A local snapshot covers acknowledged entries, which are always marked. A peer's snapshot is marked
+    // before it is stored.
     let mark = marks.current();
     if let Some(reached) = reached
         && mark.durable.is_none()

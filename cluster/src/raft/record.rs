@@ -38,10 +38,10 @@ struct MembershipRecord {
     voters: Vec<Voters>,
     #[prost(btree_map = "uint64, string", tag = "2")]
     addresses: BTreeMap<u64, String>,
-    /// Of the nodes whose incarnation is known.
+    /// Only for nodes whose incarnation is known.
     #[prost(btree_map = "uint64, uint64", tag = "3")]
     incarnations: BTreeMap<u64, u64>,
-    /// Of the nodes whose last start is known. A release that does not count starts leaves it out when it writes a membership.
+    /// Only for nodes whose last start is known. Releases that do not count starts omit it.
     #[prost(btree_map = "uint64, message", tag = "4")]
     lives: BTreeMap<u64, LifeRecord>,
 }
@@ -68,7 +68,7 @@ pub(super) struct PositionRecord {
     index: u64,
 }
 
-/// A membership and where in the log it stands.
+/// A membership and its log position.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct StoredMembershipRecord {
     #[prost(message, optional, tag = "1")]
@@ -145,7 +145,7 @@ pub fn encode_membership(stored: &StoredMembership) -> Vec<u8> {
 /// Decodes what [`encode_membership`] wrote.
 ///
 /// # Errors
-/// `InvalidData`: it is none.
+/// `InvalidData`: the bytes are not a membership.
 pub fn decode_membership(bytes: &[u8]) -> io::Result<StoredMembership> {
     StoredMembershipRecord::decode(bytes).map_err(invalid)?.read()
 }
@@ -183,7 +183,7 @@ pub fn decode(entry: LogEntry) -> io::Result<Entry> {
 mod tests {
     use super::*;
 
-    /// The membership of two nodes as the release before starts were counted wrote it.
+    /// A two-node membership as written by the release before starts were counted.
     const BEFORE: &[u8] = &[
         0x12, 0x22, 0x0a, 0x04, 0x0a, 0x02, 0x01, 0x02, 0x12, 0x07, 0x08, 0x01, 0x12, 0x03, b'a', b':', b'1',
         0x12, 0x07, 0x08, 0x02, 0x12, 0x03, b'b', b':', b'2', 0x1a, 0x04, 0x08, 0x01, 0x10, 0x0b, 0x1a, 0x02,
@@ -191,7 +191,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_membership_of_before_starts_were_counted_is_read_and_one_without_them_is_written_so() {
+    fn a_membership_without_starts_keeps_the_old_encoding() {
         let stored = decode_membership(BEFORE).unwrap();
         let life = |id| stored.membership().get_node(&id).unwrap().life;
         assert_eq!((life(1), life(2)), (Life::default(), Life::default()));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn starts_come_back_as_they_were_written() {
+    fn starts_round_trip() {
         let life = Life { number: 7, boot: u64::MAX };
         let peer = Peer { address: "a:1".into(), incarnation: 3, life };
         let membership = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, peer)])).unwrap();

@@ -1,8 +1,8 @@
-//! State snapshots among the values: cut into chunks, sealed by a manifest with length and checksum, the old one removed
-//! in the same atomic batch that names the new one.
+//! Stores state snapshots in the value store as chunks, plus a manifest with their length and checksum. One
+//! atomic batch writes the new manifest and removes the old snapshot.
 //!
 //! ```text
-//!   snapshot/manifest                       which generation is current, its place in the log, length, crc32
+//!   snapshot/manifest                       current generation, log position, length, crc32
 //!   snapshot/chunk/<generation>/<number>    the state's bytes
 //! ```
 
@@ -20,7 +20,7 @@ use crate::storage::{Change, VALUE_BYTES_MAX, ValueLane, Values};
 
 /// Longest encoded state, in bytes.
 pub const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
-/// Chunks of one write: what the group commit holds in memory.
+/// Chunks per write, which bounds the group commit's memory.
 const BATCH_CHUNKS: usize = 512;
 
 const MANIFEST: &[u8] = b"snapshot/manifest";
@@ -70,10 +70,10 @@ impl Snapshots {
         Self { values, lane, writing: Arc::default() }
     }
 
-    /// Whether a snapshot reaches further than the stored one.
+    /// Whether a snapshot is newer than the stored one.
     ///
     /// # Errors
-    /// The values'.
+    /// The value store's error.
     pub fn is_new(&self, meta: &SnapshotMeta) -> io::Result<bool> {
         let stored = self.manifest()?.and_then(|manifest| manifest.position);
         Ok(stored.is_none_or(|stored| Some(stored.read()) < meta.last_log_id))
@@ -83,11 +83,12 @@ impl Snapshots {
         manifest(self.values.as_ref())
     }
 
-    /// Stores a snapshot durably and removes the one before. One that does not reach further than the stored one is left
-    /// out: at each start openraft installs the stored snapshot, and a full disk must not stand in a restart's way.
+    /// Stores a snapshot durably and removes the previous one. A snapshot that is not newer is skipped,
+    /// because openraft reinstalls the stored snapshot at each start and a full disk must not block a
+    /// restart.
     ///
     /// # Errors
-    /// The values', or a state over [`SNAPSHOT_BYTES_MAX`].
+    /// The value store's error, or a state over [`SNAPSHOT_BYTES_MAX`].
     pub async fn save(&self, meta: &SnapshotMeta, state: Bytes) -> io::Result<()> {
         let _writing = self.writing.lock().await;
         let length = state.len() as u64;
@@ -130,8 +131,8 @@ impl Snapshots {
         self.lane.write(batch).await
     }
 
-    /// The current snapshot, read beside everything else, and while none is stored: that would remove, piece by piece, what is
-    /// being read.
+    /// Reads the current snapshot off the event loop. Excludes concurrent saves, which would delete the
+    /// chunks being read.
     ///
     /// # Errors
     /// As [`load`].
@@ -142,7 +143,7 @@ impl Snapshots {
         read.unwrap_or_else(|| Err(io::Error::other("reading the snapshot panicked")))
     }
 
-    /// The current snapshot, checked against its length and checksum; for whoever knows that none is being stored.
+    /// Reads and verifies the current snapshot. The caller must ensure that no save is in progress.
     ///
     /// # Errors
     /// As [`load`].
@@ -158,10 +159,10 @@ fn manifest(values: &dyn Values) -> io::Result<Option<Manifest>> {
         .map_err(|error| invalid(format!("snapshot manifest: {error}")))
 }
 
-/// The current snapshot among `values`, checked against its length and checksum.
+/// Reads the current snapshot from `values`, and verifies its length and checksum.
 ///
 /// # Errors
-/// The values', or `InvalidData` when the snapshot is damaged or incomplete.
+/// The value store's error, or `InvalidData` when the snapshot is damaged or incomplete.
 pub fn load(values: &dyn Values) -> io::Result<Option<Snapshot>> {
     let Some(manifest) = manifest(values)? else { return Ok(None) };
     if manifest.length > SNAPSHOT_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! What openraft's type parameters are here.
+//! The type parameters for openraft.
 
 use std::fmt;
 
@@ -27,16 +27,16 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying one entry gave.
+/// The result of applying one entry.
 #[derive(Clone, Debug)]
 #[allow(
     clippy::large_enum_variant,
     reason = "nearly all are replies, and each lives from apply to its caller: a box would be an allocation a fact batch"
 )]
 pub enum Answer {
-    /// The fold's reply.
+    /// The state machine's reply.
     Reply(Reply),
-    /// The fold stopped, at this entry or before it: the entry is in the log and was not applied.
+    /// The state machine halted at or before this entry, which is in the log but was not applied.
     Halted(Halted),
     /// The entry was raft's own.
     Nothing,
@@ -47,21 +47,21 @@ pub enum Answer {
 pub struct Peer {
     /// Where its peers reach it, a host and a port.
     pub address: String,
-    /// That of its data folder. 0 in a log of before there were peers: any.
+    /// Its data folder's incarnation. 0, in logs that predate multi-node support, matches any.
     pub incarnation: u64,
-    /// The newest start of that folder that a leader heard of: an older one is a copy, and does not count.
+    /// The folder's newest start known to a leader. An older one is a copy and is rejected.
     pub life: Life,
 }
 
 impl Peer {
-    /// Whether it stands for a data folder. Memberships of before there were peers name none.
+    /// Whether it matches this incarnation. Memberships that predate multi-node support match any.
     #[must_use]
     pub const fn is_folder(&self, incarnation: u64) -> bool {
         self.incarnation == incarnation || self.incarnation == 0
     }
 }
 
-/// The runtime: tokio, with chance that a seed decides in simulation and entropy in production.
+/// The runtime: tokio, with an RNG that is seeded by the simulator or, in production, from entropy.
 pub type Runtime = DeterministicRng<TokioRuntime>;
 
 openraft::declare_raft_types!(
@@ -82,8 +82,7 @@ pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 pub type Snapshot = openraft::type_config::alias::SnapshotOf<Types, Bytes>;
 pub type Membership = openraft::Membership<u64, Peer>;
 
-/// Whether a change of the voters has made its first step only: until the second one a majority is needed of those before it and of
-/// those after it.
+/// Whether this is a joint configuration, which needs majorities of both the old and the new voters.
 pub(crate) fn is_half_done(membership: &Membership) -> bool {
     membership.get_joint_config().len() > 1
 }

@@ -1,8 +1,8 @@
-//! The raft log on disk: `raft-log`, a write-ahead log in chunk files, behind the log port.
+//! The on-disk Raft log: implements `Log` with `raft-log`, a write-ahead log in chunk files.
 //!
-//! The engine cuts a torn tail off when it opens, and takes a flipped length in the middle of the last file for a torn
-//! tail too, throwing away what lies behind it. So this adapter reads all files first, changing nothing
-//! ([`inspect`]); only a log that is whole up to the durable mark is then opened.
+//! On open, the engine truncates a torn tail. It also mistakes a corrupted length in the middle of the last
+//! file for a torn tail, and discards everything after it. So this adapter first reads all files without
+//! changing them ([`inspect`]), and opens the log only if it is intact up to the durable mark.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -22,8 +22,8 @@ use raft_log::{Dump, DumpApi, RaftLog, RaftLogAction, WALRecord};
 use super::commits::{CommitFile, within};
 use super::log::{ENTRY_BYTES_MAX, Log, LogEntry, LogExtent, LogPosition, SyncFuture};
 
-/// Length at which a chunk file is closed, in bytes. Payloads of the open chunk stay in memory, so this bounds that too. A purge
-/// frees whole closed files only: what stays of a purged log is at most this and the entry that closed the file.
+/// The size at which a chunk file is closed, in bytes. This also bounds the open chunk's in-memory payloads.
+/// A purge frees only whole closed files, so it leaves at most this much plus one entry.
 const CHUNK_BYTES_MAX: usize = 2 << 20;
 const CHUNK_RECORDS_MAX: usize = 1 << 16;
 /// Payloads kept in memory beside the open chunk's, in bytes.
@@ -115,7 +115,7 @@ fn config(folder: &Path) -> Arc<raft_log::Config> {
     Arc::new(config)
 }
 
-/// What a look at the files found, before anything was opened for writing.
+/// The result of inspecting the files read-only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inspection {
     /// What the readable part holds.
@@ -214,8 +214,8 @@ pub fn replay(
     each: &mut dyn FnMut(LogEntry) -> io::Result<()>,
 ) -> io::Result<()> {
     guarded(|| {
-        // An index that was cut off and written again counts as it was written last. One pass finds where that is, for
-        // the payloads of a whole log need not fit into memory.
+        // If an index was truncated and rewritten, the last write wins. A first pass finds it, because all
+        // payloads may not fit in memory.
         let mut last_written: BTreeMap<u64, u64> = BTreeMap::new();
         let mut number = 0_u64;
         read_records(folder, &mut |record| {
@@ -285,10 +285,10 @@ impl ChunkLog {
         Ok(Self { log: Mutex::new(log), commits })
     }
 
-    /// Takes the position in the file of commits for its own, where it is further and the log bears it out.
+    /// Adopts the commit file's position if it is newer and consistent with the log.
     ///
     /// # Errors
-    /// The engine's.
+    /// The engine's error.
     pub fn take_note(&self) -> io::Result<()> {
         let extent = self.extent();
         let noted = self.commits.noted().map(|noted| within(noted, extent.last));
@@ -324,7 +324,7 @@ impl Log for ChunkLog {
     }
 
     fn note_committed(&self, committed: LogPosition) -> io::Result<()> {
-        // The engine's own note goes to the disk with the next sync.
+        // The engine's own commit record becomes durable with the next sync.
         self.log.lock().commit(Position(committed))?;
         self.commits.write(committed)
     }

@@ -1,8 +1,9 @@
-//! How far the log is known to be committed, in a file of its own, overwritten in place before an entry is applied.
+//! The commit position, in its own file that is overwritten in place before each entry is applied.
 //!
-//! Whoever is killed and starts without a majority serves the state up to there, and so none that is older than what it served. It is
-//! handed to the system and never synced: that costs no time, and no room on a full disk. After a loss of power it may be old or torn. Then
-//! the log's own note counts, which its syncs carry: so a position is believed only where the log holds that very entry, or ends before it.
+//! A node that is killed and restarts without a quorum serves the state up to this position, so it never goes
+//! backwards. The file is never synced and never grows, so it is fast and works on a full disk. After a power
+//! loss it may be old or torn, and the log's own synced commit record applies instead. A position is trusted
+//! only if the log holds that exact entry or ends before it.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -26,20 +27,20 @@ impl CommitFile {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
         if file.metadata()?.len() < BYTES as u64 {
-            // Its room is taken now: later there may be none.
+            // Allocate the space now, because the disk may be full later.
             file.write_all_at(&[0; BYTES], 0)?;
             file.sync_all()?;
         }
         Ok(Self(file))
     }
 
-    /// What the file at `path` says, without a write; `None` without a whole note.
+    /// Reads the file at `path` without writing; `None` if it has no valid record.
     #[must_use]
     pub fn read(path: &Path) -> Option<LogPosition> {
         Self(File::open(path).ok()?).noted()
     }
 
-    /// The position last written; `None` without a whole note.
+    /// The position last written; `None` if there is no valid record.
     #[must_use]
     pub fn noted(&self) -> Option<LogPosition> {
         let mut bytes = [0; BYTES];
@@ -48,7 +49,7 @@ impl CommitFile {
         let (term, index) = body.split_at_checked(8)?;
         let word = |bytes: &[u8]| <[u8; 8]>::try_from(bytes).ok().map(u64::from_be_bytes);
         let position = LogPosition::new(word(term)?, word(index)?);
-        // Of zeros the checksum is not zero.
+        // The checksum of zeros is not zero, so a new file has no valid record.
         (crc32fast::hash(body).to_be_bytes() == checksum).then_some(position)
     }
 
@@ -66,8 +67,8 @@ impl CommitFile {
     }
 }
 
-/// What a note says of a log that ends at `last`. It was written while the log held the noted entry, so what is left of that log is committed
-/// to its end.
+/// Clamps a recorded position to a log that ends at `last`. The log held that entry when it was recorded, so
+/// whatever remains is committed.
 #[must_use]
 pub fn within(noted: LogPosition, last: Option<LogPosition>) -> LogPosition {
     last.filter(|last| last.index < noted.index && last.term <= noted.term).unwrap_or(noted)
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_that_ends_before_its_note_is_committed_to_its_end() {
+    fn a_log_that_ends_before_the_recorded_position_is_fully_committed() {
         let at = LogPosition::new;
         for (noted, last, expected) in [
             (at(3, 9), Some(at(3, 7)), at(3, 7)),
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_note_is_read_back_and_a_torn_one_is_none() {
+    fn the_last_position_is_read_back_and_a_torn_one_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("committed");
         assert_eq!(CommitFile::read(&path), None);

@@ -1,16 +1,16 @@
 //! The data folder of a production node.
 //!
 //! ```text
-//!   <data>/lock     held by the one process that uses the folder
-//!   <data>/marks    identity, vote, high-water mark (storage::marks), mode 0600
-//!   <data>/log/     the raft log (storage::chunks)
-//!   <data>/committed  how far it is known to be committed (storage::commits)
-//!   <data>/values/  state snapshots and metadata (storage::sled)
-//!   <data>/restoring  a restore into it has not ended: it is not opened
+//!   <data>/lock       held by the one process that uses the folder
+//!   <data>/marks      identity, vote, high-water mark (storage::marks), mode 0600
+//!   <data>/log/       the Raft log (storage::chunks)
+//!   <data>/committed  the commit position (storage::commits)
+//!   <data>/values/    state snapshots and metadata (storage::sled)
+//!   <data>/restoring  marks an unfinished restore, which prevents opening
 //! ```
 //!
-//! Order of opening: lock, read the marks, inspect the log, judge, and only then open anything for writing; the values
-//! first, because a log and marks that are gone are noticed by what lies beside them.
+//! Opening takes the lock, reads the marks, inspects the log and verifies them before it opens anything for
+//! writing. The values are opened first, because their presence reveals a missing log and mark file.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -34,24 +34,25 @@ const MARK_FILE_BYTES_MAX: u64 = 1 << 16;
 /// Payload bytes that are read at once when the log is looked through.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// Bytes that a disk must take to be worth an open: more than an open writes before it has anything to show for it.
+/// Bytes that the disk must accept before an open is attempted, which is more than an open writes.
 const PROBE_BYTES: usize = 1 << 20;
 
 /// A data folder.
 #[derive(Clone, Debug)]
 pub struct Folder {
     path: PathBuf,
-    /// It was opened before in this process: the disk failed since, and what its cache shows may not be on it.
+    /// This process opened it before and the disk then failed, so the page cache may hold data that is not on
+    /// disk.
     doubtful: Arc<AtomicBool>,
-    /// Node and incarnation of what was opened then: what lies there later must be the same.
+    /// The node and incarnation of the first open, which must match when it is reopened.
     opened: Arc<OnceLock<(u64, u64)>>,
-    /// A restore opens it, which others must not.
+    /// Opened by a restore, so the restore marker is allowed.
     restores: bool,
 }
 
-/// Name of the file that says that a restore has not ended.
+/// Name of the file that marks an unfinished restore.
 const RESTORING: &str = "restoring";
-/// What a node or a restore makes in a folder; a restore that begins again removes it.
+/// The files that a node or restore creates. A repeated restore removes them.
 const MADE: [&str; 12] = [
     "log",
     "committed",
@@ -67,17 +68,17 @@ const MADE: [&str; 12] = [
     "lock",
 ];
 
-/// A restore under way in a folder, which nobody opens meanwhile.
+/// A restore in progress, which keeps nodes from opening the folder.
 pub struct Restoring {
     folder: PathBuf,
     marker: File,
 }
 
 impl Restoring {
-    /// Refuses a folder that holds anything but an unfinished restore.
+    /// Rejects a folder that holds anything but an unfinished restore.
     ///
     /// # Errors
-    /// What lies there, or the operating system's.
+    /// The folder is not empty, or cannot be read.
     pub fn check(folder: &Path) -> Result<(), OpenError> {
         let entries = match std::fs::read_dir(folder) {
             Ok(entries) => entries,
@@ -89,7 +90,7 @@ impl Restoring {
         }
         for entry in entries {
             let name = entry.map_err(|error| OpenError::io(folder.display(), error))?.file_name();
-            // A file system's own.
+            // The file system creates this one.
             if name != "lost+found" {
                 return Err(OpenError::NotEmpty {
                     folder: folder.display().to_string(),
@@ -100,10 +101,10 @@ impl Restoring {
         Ok(())
     }
 
-    /// Marks a folder, which is empty or holds an unfinished restore, as being restored. What an earlier attempt left goes.
+    /// Marks a folder as being restored, removing the remains of an earlier attempt.
     ///
     /// # Errors
-    /// The folder is not empty, another process restores into it, or the operating system's.
+    /// The folder is not empty, another process is restoring into it, or an I/O error.
     pub fn begin(folder: &Path) -> Result<Self, OpenError> {
         Self::check(folder)?;
         make_folder(folder)?;
@@ -139,10 +140,10 @@ impl Restoring {
         Ok(Self { folder: folder.to_owned(), marker })
     }
 
-    /// The folder is whole: from here on a node may start on it.
+    /// Marks the restore as complete, so that a node can start on the folder.
     ///
     /// # Errors
-    /// The operating system's.
+    /// An I/O error.
     pub fn finish(self) -> Result<(), OpenError> {
         sync_folder(&self.folder)?;
         let path = self.folder.join(RESTORING);
@@ -178,7 +179,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Refuses to open anew, for the same node, what is not there or another folder: a disk may be mounted again, or its files be moved.
+    /// Refuses to reopen a folder that is missing or was replaced, as after a remount or a move.
     fn check_same(&self) -> Result<(), OpenError> {
         let Some(&(node, incarnation)) = self.opened.get() else { return Ok(()) };
         match self.marks_of(node) {
@@ -208,7 +209,7 @@ impl Folder {
         }
     }
 
-    /// The marks, if there are any: this node's.
+    /// The marks, if any. They must belong to this node.
     fn marks_of(&self, node: u64) -> Result<Option<Reading>, OpenError> {
         let path = &self.path.join("marks");
         match std::fs::metadata(path) {
@@ -226,7 +227,7 @@ impl Folder {
     }
 }
 
-/// Makes a folder and its missing parents, durably: a folder that vanishes with the power looks like a new node's.
+/// Durably creates a folder and its parents. A folder lost in a power failure would look like a new node's.
 fn make_folder(path: &Path) -> Result<(), OpenError> {
     let missing = path.ancestors().take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists());
     let missing: Vec<PathBuf> = missing.map(Path::to_path_buf).collect();
@@ -241,7 +242,8 @@ fn make_folder(path: &Path) -> Result<(), OpenError> {
     make().map_err(|error| OpenError::io(path.display(), error))
 }
 
-/// A disk that is full or closed to us has lost nothing: who is told to restore a backup then may throw a good log away.
+/// A full or inaccessible disk has lost no data. Reporting disk loss could make the operator discard a good
+/// log.
 fn fault(place: &Path, position: &str, error: io::Error) -> OpenError {
     if error.kind() == io::ErrorKind::PermissionDenied || outlook(&error) == Outlook::Passes {
         OpenError::io(place.display(), error)
@@ -250,7 +252,7 @@ fn fault(place: &Path, position: &str, error: io::Error) -> OpenError {
     }
 }
 
-/// The position in the file of commits, as far as the log, which ends at `last`, bears it out.
+/// The commit file's position, if it is consistent with a log that ends at `last`.
 fn noted_in(folder: &Path, log: &Path, last: Option<LogPosition>) -> Option<LogPosition> {
     let noted = within(CommitFile::read(&folder.join("committed"))?, last);
     let mut held = false;
@@ -334,7 +336,7 @@ impl Storage for Folder {
             Some(reading) => {
                 let damaged = reading.damaged_slot;
                 MarkFile::open(&marks_path, reading).and_then(|marks| {
-                    // Heals the lost slot, so that the next fault again is the only one.
+                    // Repair the damaged slot, so that another single fault is survivable.
                     if damaged || doubtful { marks.rewrite().map(|()| marks) } else { Ok(marks) }
                 })
             }
@@ -355,7 +357,7 @@ impl Storage for Folder {
         }
         let found = inspect(&log_path).map_err(|error| fault(&log_path, "open", error))?;
         verify(reading.as_ref(), &found)?;
-        // sled writes when it opens: so a copy is opened, on another disk.
+        // sled writes when it opens, so open a copy on another disk.
         let values_path = self.path.join("values");
         let copy =
             Copy::of(&values_path).map_err(|error| OpenError::io("a copy of `values` in memory", error))?;
@@ -363,7 +365,7 @@ impl Storage for Folder {
         let incarnation = reading.as_ref().map_or(0, |reading| reading.mark.incarnation);
         let durable = reading.and_then(|reading| reading.mark.durable);
         let committed = found.extent.committed_here().max(noted_in(&self.path, &log_path, found.extent.last));
-        // What is committed counts, whether this disk has synced it or not.
+        // Committed entries count whether or not this disk has synced them.
         let upto = durable.max(committed);
         Ok(Glimpse {
             incarnation,
@@ -378,7 +380,7 @@ impl Storage for Folder {
     }
 
     fn probe(&self, room: u64) -> io::Result<()> {
-        // A bare mount point, or another's folder, is not ours to write into: opening says what is wrong.
+        // Do not write into a bare mount point or another node's folder. Opening reports the problem.
         if matches!(self.check_same(), Err(OpenError::Gone { .. })) {
             return Ok(());
         }

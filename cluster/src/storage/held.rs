@@ -1,7 +1,8 @@
-//! What a disk in memory holds of a log and of values, and what each operation does to it.
+//! The contents of an in-memory log and value store, and the operations on them.
 //!
-//! Plain values: no lock, no clock, no chance. Whoever keeps them says what is durable and when; [`super::memory`] and the
-//! simulation's disk each keep one set for what reads see and another for what a crash leaves.
+//! These are plain values without locks, clocks or randomness, and their owner decides what is durable.
+//! [`super::memory`] and the simulator's disk each keep one copy for reads and another for what survives a
+//! crash.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +11,7 @@ use std::ops::Range;
 use super::log::{LogEntry, LogExtent, LogPosition};
 use super::values::{Change, Named};
 
-/// A log's entries and the two positions noted beside them.
+/// A log's entries, with its purged and committed positions.
 #[derive(Clone, Default)]
 pub struct Entries {
     entries: BTreeMap<u64, LogEntry>,
@@ -23,16 +24,16 @@ pub struct Entries {
 pub enum EntryOperation {
     /// Entries after the last one.
     Append(Vec<LogEntry>),
-    /// Everything after a position goes; all of it, without one.
+    /// Removes everything after a position, or everything if `None`.
     TruncateAfter(Option<LogPosition>),
-    /// Everything up to a position goes.
+    /// Removes everything up to a position.
     Purge(LogPosition),
-    /// What is known to be committed.
+    /// Records the commit position.
     Commit(LogPosition),
 }
 
 impl Entries {
-    /// Does what the operation says.
+    /// Applies the operation.
     pub fn apply(&mut self, operation: EntryOperation) {
         match operation {
             EntryOperation::Append(entries) => {
@@ -49,14 +50,14 @@ impl Entries {
         }
     }
 
-    /// From where to where it reaches.
+    /// The log's extent.
     #[must_use]
     pub fn extent(&self) -> LogExtent {
         let last = self.entries.values().next_back().map(|entry| entry.position);
         LogExtent { purged: self.purged, last: last.max(self.purged), committed: self.committed }
     }
 
-    /// Whether the entries stand one behind the other, and behind what is there.
+    /// Checks that the entries are consecutive and follow the existing ones.
     ///
     /// # Errors
     /// Names the first that does not.
@@ -74,11 +75,11 @@ impl Entries {
         Ok(())
     }
 
-    /// Entries of a range, the first in any case, the others as long as all payloads are within the bound.
+    /// The entries of a range, up to `bytes_max` of payload but at least one.
     #[must_use]
     pub fn read(&self, indexes: Range<u64>, bytes_max: usize) -> Vec<LogEntry> {
         let mut found = Vec::new();
-        // A range that ends before it starts is empty here, and a panic of the map's.
+        // A reversed range is empty here; the map would panic on it.
         if indexes.start >= indexes.end {
             return found;
         }
@@ -93,7 +94,7 @@ impl Entries {
         found
     }
 
-    /// Forgets the last entry, as a disk does that lies.
+    /// Drops the last entry, like a disk that ignores syncs.
     pub fn lose_last(&mut self) {
         drop(self.entries.pop_last());
     }
@@ -104,7 +105,7 @@ impl Entries {
 pub struct Pairs(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Pairs {
-    /// Does what the changes say, in their order.
+    /// Applies the changes in order.
     pub fn apply_changes(&mut self, changes: Vec<Change>) {
         for change in changes {
             match change {
@@ -142,7 +143,7 @@ impl Pairs {
     }
 
     fn within(&self, names: Range<Vec<u8>>) -> impl DoubleEndedIterator<Item = Named> {
-        // A range that ends before it starts is empty here, and a panic of the map's.
+        // A reversed range is empty here; the map would panic on it.
         let found = (names.start < names.end).then(|| self.0.range(names));
         found.into_iter().flatten().map(|(name, value)| (name.clone(), value.clone()))
     }
@@ -153,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_that_ends_before_it_starts_holds_nothing() {
+    fn a_reversed_range_is_empty() {
         let mut entries = Entries::default();
         entries.apply(EntryOperation::Append(
             (1..=3)

@@ -1,12 +1,14 @@
-//! Group commit: one sync serves every write that waits, and callbacks fire in issue order, never before the disk has it.
+//! Group commit: one sync serves all waiting writes. Callbacks fire in submission order, once the write is
+//! durable.
 //!
 //! ```text
 //!   writers --submit(write, done)--> [bounded queue] --> lane: take all that wait -> commit -> done, done, done ...
 //! ```
 //!
-//! The lane is a plain future. Production runs it on one I/O thread per node, where a sync blocks nobody else;
-//! simulation spawns it as a task, where a sync takes simulated time. After the first failed sync the lane stops for
-//! good and says so to every later writer: what the kernel dropped on a failed sync cannot be synced by asking again.
+//! A lane is a plain future. Production runs it on one I/O thread per node, so that a sync blocks nothing
+//! else. Simulation spawns it as a task, where a sync takes simulated time. After a failed sync the lane
+//! stops permanently and fails every later write, because retrying cannot recover the pages that the kernel
+//! dropped.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -30,7 +32,7 @@ pub const QUEUE_LENGTH_MAX: usize = 4096;
 /// Writes that one commit serves at most.
 pub const GROUP_LENGTH_MAX: usize = 1024;
 
-/// Told once, when the write is durable or never will be.
+/// Called once, when the write is durable or has failed.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// A lane, to be run to its end.
 pub type LaneFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -60,7 +62,8 @@ impl Fault {
         self.0.lock().as_ref().map(|stopped| stopped.text.clone())
     }
 
-    /// Whether it may pass with the disk's trouble. One that says nothing may: whoever opens anew looks at the data.
+    /// Whether the error may be transient. An unclear one counts as transient, because reopening verifies the
+    /// data.
     #[must_use]
     pub fn passes(&self) -> bool {
         self.0.lock().as_ref().is_some_and(|stopped| stopped.outlook != Outlook::Stays)
@@ -191,7 +194,7 @@ enum LogWrite {
     /// Removes entries; done in the lane, so that it stays in order with the mark.
     TruncateAfter(Option<LogPosition>),
     Vote(Vote),
-    /// A stored snapshot stands for everything up to here, which lies beyond the log's end.
+    /// A stored snapshot covers everything up to here, which is beyond the log's end.
     Installed(LogPosition),
     /// A snapshot of a peer is about to be stored.
     Installs,
@@ -199,14 +202,15 @@ enum LogWrite {
     Cluster(u64),
     /// This start of the folder, and the last entry that was found in it.
     Life(Life, Option<LogPosition>),
-    /// Everything before.
+    /// A barrier for all earlier writes.
     Settle,
 }
 
-/// Group commit over the raft log and the mark file.
+/// Group commit over the Raft log and the mark file.
 ///
-/// The order inside one commit is the promise of the whole room: log sync, then mark written and synced, then acknowledged.
-/// So an acknowledged entry always lies at or below the mark, and a log that ends below it has lost acknowledged entries.
+/// Durability depends on the order within a commit: sync the log, write and sync the mark, then acknowledge.
+/// An acknowledged entry is thus always at or below the mark, and a log that ends below it has lost
+/// acknowledged entries.
 #[derive(Clone)]
 pub struct LogLane {
     queue: Queue<LogWrite>,
@@ -217,11 +221,11 @@ struct LogDevice {
     log: Arc<dyn Log>,
     marks: Arc<dyn Marks>,
     timed: Option<(Arc<dyn Clock>, SyncTimes)>,
-    /// The mark's, told to who waits for it.
+    /// Publishes the mark's durable position to waiters.
     durable: watch::Sender<Option<LogPosition>>,
 }
 
-/// Commits of which the times are held.
+/// How many commit durations are kept.
 const TIMES_MAX: usize = 256;
 
 /// How long the last commits took to be durable, in milliseconds; clones share them.
@@ -249,8 +253,8 @@ impl SyncTimes {
 impl LogDevice {
     async fn truncate_after(&self, mark: &mut Mark, last: Option<LogPosition>) -> io::Result<()> {
         self.log.sync().await?;
-        // The mark goes down before the log does: the other way round a crash between the two would look like
-        // lost entries. What is forgotten here was refused by the leader, never acknowledged as its log.
+        // Lower the mark before truncating; otherwise a crash in between would look like lost entries. The
+        // truncated entries conflict with the leader's log and were never acknowledged as part of it.
         mark.durable = mark.durable.min(last);
         self.marks.write(mark.clone(), true).await?;
         self.log.truncate_after(last)?;
@@ -290,7 +294,7 @@ impl LogDevice {
                 }
                 LogWrite::Vote(vote) => mark.vote = Some(vote),
                 LogWrite::Installs => mark.installs = true,
-                // For good: who comes second finds another's there.
+                // Permanent: the first cluster wins.
                 LogWrite::Cluster(cluster) if mark.cluster == 0 || mark.is_unfounded() => {
                     mark.cluster = cluster
                 }
@@ -358,7 +362,8 @@ impl LogLane {
         *self.durable.borrow()
     }
 
-    /// Waits until the log holds all entries up to `position`, durably. False: for as long as `patience` it came to hold nothing more.
+    /// Waits until all entries up to `position` are durable. Returns false if the log makes no progress for
+    /// `patience`.
     pub async fn holds(&self, position: LogPosition, patience: Duration) -> bool {
         let mut durable = self.durable.clone();
         while *durable.borrow_and_update() < Some(position) {
@@ -401,7 +406,7 @@ impl LogLane {
         self.queue.wait(LogWrite::Installs).await
     }
 
-    /// Enters a cluster, durably and for good.
+    /// Durably and permanently enters a cluster.
     ///
     /// # Errors
     /// As [`LogLane::vote`].
@@ -409,8 +414,8 @@ impl LogLane {
         self.queue.wait(LogWrite::Cluster(cluster)).await
     }
 
-    /// Notes, durably, that the folder was started, and syncs what was found in its log up to `last`: what a process that was killed left to
-    /// the system counts as stored from here on, and is acknowledged.
+    /// Durably records a start of the folder and syncs its log up to `last`. Entries that a killed process
+    /// left in the page cache then count as durable and acknowledged.
     ///
     /// # Errors
     /// As [`LogLane::vote`].
@@ -418,7 +423,7 @@ impl LogLane {
         self.queue.wait(LogWrite::Life(life, last)).await
     }
 
-    /// Lets the log begin behind `upto`, which a stored snapshot stands for, and marks that as acknowledged.
+    /// Makes the log start after `upto`, which a stored snapshot covers, and marks that as acknowledged.
     ///
     /// # Errors
     /// As [`LogLane::truncate_after`].

@@ -1,7 +1,8 @@
-//! The raft log's port: an ordered run of entries that grows at its end and shrinks at both.
+//! The Raft log's storage trait: an ordered sequence of entries that grows at its end and shrinks at both
+//! ends.
 //!
-//! Every write is readable at once and durable only after [`Log::sync`]. Nobody outside the group commit
-//! ([`super::lane`]) calls `sync`, so that one sync serves every write that waits. The production engine lives in
+//! Every write is readable at once, and durable only after [`Log::sync`]. Only the group commit
+//! ([`super::lane`]) calls `sync`, so that one sync serves all waiting writes. The production engine is in
 //! [`super::chunks`], the in-memory one in [`super::memory`].
 
 use std::fmt;
@@ -18,7 +19,7 @@ pub const ENTRY_BYTES_MAX: usize = 8 << 20;
 /// A sync in progress. In production the future blocks its thread inside one poll; in simulation it takes simulated time.
 pub type SyncFuture<'a> = Pin<Box<dyn Future<Output = io::Result<()>> + Send + 'a>>;
 
-/// A place in the log: which leader wrote it, and which entry it is. Ordered as raft orders logs, term first.
+/// A log position. Ordered by term and then index, as in Raft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogPosition {
     /// Term of the leader that wrote the entry.
@@ -44,26 +45,26 @@ impl fmt::Display for LogPosition {
 /// One entry; the payload is opaque to storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Where it stands.
+    /// Its position.
     pub position: LogPosition,
-    /// What it says.
+    /// Its payload.
     pub payload: Bytes,
 }
 
-/// What the log holds: the entries after `purged`, up to and with `last`.
+/// The log's extent: the entries after `purged`, up to and including `last`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogExtent {
     /// Last entry that was removed from the front.
     pub purged: Option<LogPosition>,
     /// Last entry, or `purged` when none is left.
     pub last: Option<LogPosition>,
-    /// Last position noted as committed; may lag behind the truth.
+    /// The last recorded commit position, which may lag.
     pub committed: Option<LogPosition>,
 }
 
 impl LogExtent {
-    /// How far the entries held are known to be committed. A node that catches up hears how far the leader has committed before it has the
-    /// entries; then it knows of none.
+    /// The commit position, if the log holds it. A node that is catching up may learn of a commit before it
+    /// has the entries; this is then `None`.
     #[must_use]
     pub fn committed_here(&self) -> Option<LogPosition> {
         let last = self.last?;
@@ -85,17 +86,18 @@ pub trait Log: Send + Sync + 'static {
     /// The engine's own, or a `last` that is not in the log.
     fn truncate_after(&self, last: Option<LogPosition>) -> io::Result<()>;
 
-    /// Removes every entry up to and with `upto`, which may lie beyond the end (after a snapshot was installed).
+    /// Removes every entry up to and including `upto`, which may be beyond the end after a snapshot was
+    /// installed.
     ///
     /// # Errors
-    /// The engine's own.
+    /// The engine's error.
     fn purge(&self, upto: LogPosition) -> io::Result<()>;
 
-    /// Notes a committed position. It outlives this process, and with the next sync a loss of power: a node that starts without a majority
-    /// serves the state up to there.
+    /// Records the commit position. It survives a process crash, and after the next sync a power loss. A node
+    /// that starts without a quorum serves the state up to it.
     ///
     /// # Errors
-    /// The engine's own.
+    /// The engine's error.
     fn note_committed(&self, committed: LogPosition) -> io::Result<()>;
 
     /// The entries of `indexes` that are held, in order, until `bytes_max` payload bytes are reached (one entry at least).
@@ -104,7 +106,7 @@ pub trait Log: Send + Sync + 'static {
     /// The engine's own, among them a checksum that does not match.
     fn read(&self, indexes: Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>>;
 
-    /// What is held.
+    /// The log's extent.
     fn extent(&self) -> LogExtent;
 
     /// Makes every write before this call durable.

@@ -1,14 +1,15 @@
-//! Chunks of a long value in a file of their own, beside the values' engine.
+//! Stores snapshot chunks in their own file, outside the value store's engine.
 //!
 //! ```text
 //!   <values>/long/<generation>    slot 0, slot 1, ...: crc32, length, up to VALUE_BYTES_MAX bytes; 4,104 bytes each
 //! ```
 //!
-//! In the engine a snapshot took several times its size, much of it for good: its pages are written again at every split.
-//! Here it takes what it has, twice while one replaces the other.
+//! In the engine a snapshot takes several times its size, much of it permanently, because pages are rewritten
+//! at every split. Here it takes its own size, or twice that while being replaced.
 //!
-//! The order is the promise: a file is synced before anything that may name it reaches the engine, and removed after the
-//! engine has forgotten it durably. A file that nothing names is left over from a crash, and goes with the next snapshot.
+//! Crash safety depends on the order: a file is synced before the engine gets any reference to it, and
+//! removed only after the engine has durably dropped the reference. An unreferenced file left by a crash is
+//! removed with the next snapshot.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -20,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::values::VALUE_BYTES_MAX;
 
-/// Names of such chunks: this, the generation in 16 hexadecimal digits, `/`, the number in 8.
+/// Chunk names are this prefix, the generation in 16 hex digits, `/`, and the chunk number in 8.
 const PREFIX: &str = "snapshot/chunk/";
 const GENERATION_DIGITS: usize = 16;
 const NUMBER_DIGITS: usize = 8;
@@ -30,10 +31,10 @@ const SLOT_BYTES: u64 = (HEAD_BYTES + VALUE_BYTES_MAX) as u64;
 
 #[derive(Default)]
 struct Writing {
-    /// The file that grows.
+    /// The file being written.
     file: Option<(String, File)>,
     unsynced: bool,
-    /// To be removed when the engine has forgotten them.
+    /// Files to remove once the engine no longer references them.
     doomed: Vec<PathBuf>,
 }
 
@@ -76,10 +77,10 @@ impl LongValues {
         Ok(Self { folder, writing: Mutex::default() })
     }
 
-    /// Writes a chunk. False: the name is no chunk's.
+    /// Writes a chunk. Returns false if `name` is not a chunk name.
     ///
     /// # Errors
-    /// The file system's.
+    /// An I/O error.
     pub(super) fn put(&self, name: &[u8], value: &[u8]) -> io::Result<bool> {
         let Some((generation, number)) = place(name) else { return Ok(false) };
         let mut writing = self.writing.lock();
@@ -97,8 +98,8 @@ impl LongValues {
             None => Err(io::Error::other("no file is open")),
         };
         if let Err(error) = written {
-            // Nothing names the file yet, and nobody goes on with it: its room is the disk's again, or the next opening would
-            // find none. That the removal fails too changes nothing about the error.
+            // The file is unreferenced and abandoned, so remove it to leave space for reopening. A failed
+            // removal does not change the error.
             writing.file = None;
             let _ = std::fs::remove_file(self.folder.join(generation));
             return Err(error);
@@ -106,10 +107,10 @@ impl LongValues {
         Ok(true)
     }
 
-    /// Marks the files whose chunks all lie in a range of names.
+    /// Marks for removal the files whose chunks all lie in a range of names.
     ///
     /// # Errors
-    /// The file system's.
+    /// An I/O error.
     pub(super) fn doom(&self, names: &Range<Vec<u8>>) -> io::Result<()> {
         let mut writing = self.writing.lock();
         for entry in std::fs::read_dir(&self.folder)? {
@@ -125,10 +126,10 @@ impl LongValues {
         Ok(())
     }
 
-    /// A chunk; nothing when its file is not there, or the name is no chunk's.
+    /// Reads a chunk; `None` if its file is missing or `name` is not a chunk name.
     ///
     /// # Errors
-    /// The file system's, or `InvalidData`: it does not match its checksum.
+    /// An I/O error, or `InvalidData` for a checksum mismatch.
     pub(super) fn get(&self, name: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let Some((generation, number)) = place(name) else { return Ok(None) };
         let file = match File::open(self.folder.join(generation)) {
@@ -176,10 +177,10 @@ impl LongValues {
         Ok(())
     }
 
-    /// Removes what was doomed; called when the engine has forgotten it durably.
+    /// Removes the marked files, once the engine has durably dropped its references.
     ///
     /// # Errors
-    /// The file system's.
+    /// An I/O error.
     pub(super) fn bury(&self) -> io::Result<()> {
         let mut writing = self.writing.lock();
         let doomed = std::mem::take(&mut writing.doomed);
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_read_back_and_a_range_takes_whole_files_once_it_is_buried() {
+    fn chunks_are_read_back_and_a_deleted_range_removes_whole_files() {
         let folder = tempfile::tempdir().unwrap();
         let files = LongValues::open(folder.path()).unwrap();
         for generation in 1..4 {
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_is_seen() {
+    fn a_flipped_bit_is_detected() {
         let folder = tempfile::tempdir().unwrap();
         let files = LongValues::open(folder.path()).unwrap();
         files.put(&name(1, 0), b"held").unwrap();

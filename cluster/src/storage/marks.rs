@@ -1,25 +1,29 @@
-//! The vote and the durable high-water mark, in a small two-slot file of their own.
+//! The vote and the durable high-water mark, in a small two-slot file.
 //!
-//! The log engine alone cannot say what it lost: damage at its end looks like a short log. This file can: it holds the
-//! node's identity, its vote, and the last log position that was acknowledged. A log that ends below the mark has lost
-//! acknowledged entries, which is disk loss, and a disk that lost entries may not vote under its old name.
+//! The log engine cannot detect its own losses, because damage at its end looks like a shorter log. This file
+//! can: it holds the node's identity, its vote and the last acknowledged log position. A log that ends below
+//! the mark has lost acknowledged entries. That is disk loss, and such a node must not vote under its old
+//! identity.
 //!
 //! ```text
 //!   offset 0     slot 0  (even sequences)   512 bytes: magic, sequence, node, incarnation, vote, mark, cluster, life, crc32
 //!   offset 4096  slot 1  (odd sequences)    the same
 //! ```
 //!
-//! **When is one valid slot enough?** Sequences of the two slots differ by exactly one, and a slot is overwritten only
-//! after the other one was synced. So a crash tears at most the slot being written, which nobody was told about yet.
-//! But a damaged slot may also be the newest *acknowledged* one, rotten later. Two rules make the older one safe then:
+//! **When is one valid slot enough?** The slots' sequences differ by exactly one, and a slot is overwritten
+//! only after the other was synced. So a crash tears at most the slot being written, which was not
+//! acknowledged yet. But a damaged slot may also be the newest *acknowledged* one, corrupted later. Two rules
+//! make the older slot safe then:
 //!
-//! 1. A vote, and every lowering of the mark, is written to *both* slots before it is acknowledged. So whichever slot
-//!    survives, the vote in it is never older than an acknowledged one.
-//! 2. A raised mark is written to one slot. If that slot rots, the survivor's mark is one commit old, and entries of that
-//!    commit are guarded by the log's own checksums only. Therefore the survivor is accepted only while the log is whole:
-//!    a torn log *and* a damaged slot together are refused ([`super::verify`]). One fault at a time is always survived.
+//! 1. A vote, and every lowering of the mark, is written to *both* slots before it is acknowledged. The
+//!    surviving slot's vote is thus never older than an acknowledged one.
+//! 2. A raised mark is written to one slot. If that slot is corrupted, the other is one commit old, and only
+//!    the log's own checksums protect that commit. So the older slot is accepted only if the log is intact: a
+//!    torn log *and* a damaged slot together are rejected ([`super::verify`]). Any single fault is
+//!    survivable.
 //!
-//! Both slots damaged, or sequences that are not neighbours (the disk dropped a write): refused.
+//! The file is also rejected if both slots are damaged, or their sequences are not adjacent (a dropped
+//! write).
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -54,37 +58,38 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// One start of a data folder: what tells a folder from a copy of it, and an old copy from what it was copied from.
+/// One start of a data folder. It distinguishes a folder from its copies and old backups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Life {
-    /// The how manieth start; 0: of a release that does not count them.
+    /// The start count; 0 for releases that do not count starts.
     pub number: u64,
-    /// Drawn at the start, never 0: two copies that are started have one number, and two of these.
+    /// A random nonzero id, which distinguishes two copies with the same start count.
     pub boot: u64,
 }
 
-/// What a node must never forget.
+/// A node's durable identity, vote and high-water mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
     /// The node.
     pub node: u64,
-    /// Drawn when the folder was made: the same node on an emptied disk is another incarnation.
+    /// A random id chosen when the folder was created. The same node on a wiped disk is a new incarnation.
     pub incarnation: u64,
-    /// The cluster in which it votes: the incarnation of the node that founded it. 0: it is in none yet.
+    /// Its cluster's id, which is the incarnation of the bootstrapping node; 0 if it has none.
     pub cluster: u64,
     /// The last vote.
     pub vote: Option<Vote>,
     /// The last log position acknowledged as durable.
     pub durable: Option<LogPosition>,
-    /// A snapshot of a peer was, or was being, stored: it may stand beside a log of which nothing was acknowledged.
+    /// A peer's snapshot was or was being stored, so a snapshot may exist although nothing in the log was
+    /// acknowledged.
     pub installs: bool,
     /// The last start of the folder.
     pub life: Life,
 }
 
 impl Mark {
-    /// Whether it names a cluster of its own that never began: the start that founded it ended before raft's first entry, and
-    /// nothing was voted, acknowledged or stored in it.
+    /// Whether this node's bootstrap was interrupted before Raft's first entry, with nothing voted,
+    /// acknowledged or stored.
     #[must_use]
     pub const fn is_unfounded(&self) -> bool {
         let begun = self.vote.is_some() || self.durable.is_some() || self.installs;
@@ -156,9 +161,9 @@ pub fn decode(slot: &[u8]) -> Option<(u64, Mark)> {
     let (magic, sequence, node, incarnation, flags) = (word()?, word()?, word()?, word()?, word()?);
     let vote = Vote { term: word()?, node: word()?, committed: flags & VOTE_COMMITTED != 0 };
     let durable = LogPosition::new(word()?, word()?);
-    // 0 in a file of before there were peers.
+    // 0 in files that predate multi-node support.
     let cluster = word()?;
-    // Zeros in a file of before starts were counted.
+    // Zeros in files from before starts were counted.
     let life = Life { number: word()?, boot: word()? };
     if magic != MAGIC || flags & !(HAS_VOTE | VOTE_COMMITTED | HAS_MARK | INSTALLS) != 0 {
         return None;
@@ -175,21 +180,21 @@ pub fn decode(slot: &[u8]) -> Option<(u64, Mark)> {
     Some((sequence, mark))
 }
 
-/// What a mark file says when it is read.
+/// The result of reading a mark file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reading {
     /// The newest valid mark.
     pub mark: Mark,
     /// Its sequence.
     pub sequence: u64,
-    /// Whether the other slot is damaged: then the log must be whole.
+    /// Whether the other slot is damaged, in which case the log must be intact.
     pub damaged_slot: bool,
 }
 
-/// Reads both slots out of a file's bytes.
+/// Reads both slots from a file's bytes.
 ///
 /// # Errors
-/// Why no mark can be trusted, in words.
+/// Why no mark can be trusted.
 pub fn read(bytes: &[u8]) -> Result<Reading, String> {
     let first = bytes.get(..SLOT_BYTES).and_then(decode);
     let second = bytes.get(SLOT_STRIDE_BYTES..FILE_BYTES).and_then(decode);
@@ -222,10 +227,10 @@ pub struct MarkFile {
 }
 
 impl MarkFile {
-    /// Makes the file, complete or not at all.
+    /// Creates the file atomically.
     ///
     /// # Errors
-    /// The file system's.
+    /// An I/O error.
     pub fn create(path: &Path, mark: Mark) -> io::Result<Self> {
         let draft = draft_path(path);
         let mut bytes = vec![0; FILE_BYTES];
@@ -246,10 +251,10 @@ impl MarkFile {
         Ok(Self { file, state: Mutex::new((1, mark)) })
     }
 
-    /// Opens the file to write on where a [`Reading`] ended.
+    /// Opens the file for writing, continuing from a [`Reading`].
     ///
     /// # Errors
-    /// The file system's.
+    /// An I/O error.
     pub fn open(path: &Path, reading: Reading) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         Ok(Self { file, state: Mutex::new((reading.sequence, reading.mark)) })
@@ -325,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_seen_and_never_yields_a_mark_that_was_not_written() {
+    fn every_flipped_bit_is_detected_and_never_yields_an_unwritten_mark() {
         let whole = file_after(6, false);
         for position in (0..SLOT_BYTES).chain(SLOT_STRIDE_BYTES..FILE_BYTES) {
             for bit in 0..8 {
@@ -384,7 +389,7 @@ mod tests {
 
     /// The slot as the release before starts were counted wrote it.
     #[test]
-    fn a_slot_of_before_starts_were_counted_is_read_and_says_none() {
+    fn a_slot_from_before_starts_were_counted_reads_as_no_start() {
         let words = [MAGIC, 4, 3, 77, HAS_VOTE | HAS_MARK, 5, 1, 5, 900, 66];
         let mut slot: Vec<u8> = words.iter().flat_map(|word| word.to_be_bytes()).collect();
         slot.resize(SLOT_BYTES - 4, 0);

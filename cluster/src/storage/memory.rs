@@ -1,8 +1,8 @@
-//! A disk in memory that behaves like one: reads see every write, a crash forgets what was not synced.
+//! An in-memory disk: reads see every write, and a crash loses what was not synced.
 //!
-//! The room's tests open it instead of a folder; the simulation brings a disk of its own. A sync takes as long as the disk
-//! was told; a crash drops the operations since the last completed sync and cuts off every handle opened before it. No
-//! threads: lanes are tasks.
+//! This crate's tests use it in place of a folder; the simulator has its own disk. Syncs take a configurable
+//! time. A crash drops all operations since the last completed sync and invalidates open handles. Lanes run
+//! as tasks, not threads.
 
 use std::collections::VecDeque;
 use std::io;
@@ -33,7 +33,8 @@ enum Operation {
     Mark(Mark),
 }
 
-/// A sync covers one file, as on a real disk: only so can a test see a mark that became durable before its entries.
+/// A sync covers one file, as on a real disk, so that tests can detect a mark that became durable before its
+/// entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Log,
@@ -60,7 +61,7 @@ impl Contents {
         }
     }
 
-    /// This node's mark, if there is one, beside what it says is there.
+    /// This node's mark, if any, checked against the disk's contents.
     fn mark_of(&self, node: u64) -> Result<Option<Mark>, OpenError> {
         let found = Inspection { extent: self.entries.extent(), fault: None };
         mark_of(node, self.mark.clone(), &found, !self.values.is_empty())
@@ -76,7 +77,7 @@ struct Platter {
     /// Operations in `live` and not in `durable`, oldest first, each with its number.
     pending: VecDeque<(u64, Operation)>,
     operations: u64,
-    /// Counts crashes: a handle of an earlier life is dead.
+    /// Counts crashes. Handles from before a crash are invalid.
     life: u64,
     full: bool,
     syncs: u64,
@@ -128,7 +129,7 @@ impl MemoryDisk {
         self.platter.lock().full = full;
     }
 
-    /// Loses the last `entries` of the log, synced or not: a disk that lies.
+    /// Drops the log's last `entries`, synced or not, like a disk that ignores syncs.
     pub fn lose_tail(&self, entries: usize) {
         let mut platter = self.platter.lock();
         for _ in 0..entries {

@@ -1,4 +1,4 @@
-//! Storage: what a node must not lose, and how it notices when it did.
+//! Durable storage for a node, and detection of data loss.
 //!
 //! ```text
 //!   raft log store --append--> Log -----+                      snapshots --changes--> Values
@@ -6,11 +6,11 @@
 //!        +--appended, vote, truncate--> LogLane -> Marks       ValueLane     (group commit, storage::lane)
 //! ```
 //!
-//! Two ports ([`Log`], [`Values`]) and the mark file ([`Marks`]) stand between the node and the disk. Production opens a
-//! [`folder::Folder`]; the room's tests open a [`memory::MemoryDisk`] that forgets what was not synced. The simulation brings
-//! a disk of its own; what either holds is [`held`].
+//! The node reaches the disk through two traits ([`Log`], [`Values`]) and the mark file ([`Marks`]).
+//! Production opens a [`folder::Folder`], and this crate's tests open a [`memory::MemoryDisk`] that loses
+//! unsynced writes. The simulator has its own disk; both in-memory disks are built on [`held`].
 //!
-//! Opening never repairs what was acknowledged: a missing, damaged or shortened log is [`OpenError::DiskLoss`].
+//! Opening never repairs acknowledged data: a missing, damaged or truncated log is [`OpenError::DiskLoss`].
 
 pub mod chunks;
 mod commits;
@@ -35,7 +35,7 @@ pub use log::{ENTRY_BYTES_MAX, Log, LogEntry, LogExtent, LogPosition, SyncFuture
 pub use marks::{Life, Mark, Marks, Reading, Vote};
 pub use values::{Change, Named, VALUE_BYTES_MAX, Values};
 
-/// What is said of a folder that was changed for another.
+/// The error text for a folder that was replaced.
 const NOT_THE_SAME: &str = "is not the one that was open before";
 
 /// Why a data folder was not opened. Nothing was changed in it.
@@ -64,7 +64,7 @@ pub enum OpenError {
         /// What was found.
         why: String,
     },
-    /// What this process had opened there is not there now.
+    /// The folder that this process had opened is missing or was replaced.
     #[error(
         "data folder `{folder}` {}: it is missing or was replaced; mount or move it back, or stop this \
          node before changing its folder",
@@ -74,7 +74,7 @@ pub enum OpenError {
         /// The folder.
         folder: String,
     },
-    /// A restore was cut off.
+    /// A restore was interrupted.
     #[error(
         "data folder `{folder}` is half restored: the restore was interrupted; run the same `featureops \
          restore` again, or choose another folder"
@@ -83,7 +83,7 @@ pub enum OpenError {
         /// The folder.
         folder: String,
     },
-    /// A restore asks for an empty folder.
+    /// A restore needs an empty folder.
     #[error("folder `{folder}` is not empty (it contains `{holds}`); restore into an empty folder")]
     NotEmpty {
         /// The folder.
@@ -98,23 +98,23 @@ pub enum OpenError {
     OtherNode {
         /// The node that made it.
         found: u64,
-        /// The node that asked.
+        /// The node that tried to open it.
         asked: u64,
     },
-    /// It failed again while it was opened.
+    /// The disk failed again during opening.
     #[error("cannot open the data folder for writing: {why}")]
     Failed {
         /// The error of the lane that stopped.
         why: String,
-        /// Whether every lane that stopped may run again when it is opened anew.
+        /// Whether every stopped lane may recover when reopened.
         passes: bool,
     },
-    /// The operating system refused.
+    /// An operating system error.
     #[error("cannot open `{place}`: {error}")]
     Io {
         /// The file or folder.
         place: String,
-        /// Its answer.
+        /// The error.
         error: io::Error,
     },
 }
@@ -134,7 +134,7 @@ impl OpenError {
         Self::io(place, io::Error::new(io::ErrorKind::NotFound, "nothing was stored here yet"))
     }
 
-    /// The error of lanes that stopped, if one did: that of one that stays so before that of one that may pass.
+    /// The error of the stopped lanes, if any. A permanent error takes precedence over a transient one.
     pub(crate) fn of_faults(faults: &[Fault]) -> Option<Self> {
         let mut failed = faults.iter().filter_map(|fault| Some((fault.get()?, fault.passes())));
         let first = failed.next()?;
@@ -142,7 +142,7 @@ impl OpenError {
         Some(Self::Failed { why, passes })
     }
 
-    /// Whether it may pass without anybody touching the data: room that is made, a device that answers again.
+    /// Whether it may be transient, like a full disk or a device that recovers.
     #[must_use]
     pub fn passes(&self) -> bool {
         match self {
@@ -154,25 +154,25 @@ impl OpenError {
     }
 }
 
-/// What an error of the disk says about what the disk holds.
+/// What a disk error implies about the stored data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outlook {
-    /// Nothing against it: room is made, a device answers again.
+    /// Transient: the data is intact, and the disk may recover.
     Passes,
-    /// Nothing at all. An open is refused for it; who was writing may open anew, for that judges the data.
+    /// Unknown. It fails an open, but a writer may reopen, because opening verifies the data.
     Unclear,
-    /// It was written wrongly, or cannot be read: that stays so.
+    /// Permanent: the data is corrupt or unreadable.
     Stays,
 }
 
-/// What an error of the disk says: the one place that tells.
+/// Classifies a disk error. All classification happens here.
 #[must_use]
 pub fn outlook(error: &io::Error) -> Outlook {
     use io::ErrorKind::{
         FileTooLarge, InvalidData, InvalidInput, QuotaExceeded, ReadOnlyFilesystem, StorageFull,
     };
     match error.kind() {
-        // A file that may not grow further is a disk without room to the process: a limit (`ulimit -f`) that others set.
+        // A file size limit (`ulimit -f`) is equivalent to a full disk for this process.
         StorageFull | QuotaExceeded | ReadOnlyFilesystem | FileTooLarge => Outlook::Passes,
         InvalidData | InvalidInput => Outlook::Stays,
         // EIO has no kind of its own.
@@ -181,13 +181,13 @@ pub fn outlook(error: &io::Error) -> Outlook {
     }
 }
 
-/// Whether an error of the disk says that a file may not grow further, though there may be room.
+/// Whether a disk error is a file size limit, as opposed to a full disk.
 #[must_use]
 pub fn is_file_bound(why: &str) -> bool {
     why.contains("File too large")
 }
 
-/// The way out of a disk that takes no writes, by what its error says.
+/// The fix to suggest for a disk write error.
 #[must_use]
 pub fn way_out(why: &str) -> &'static str {
     if is_file_bound(why) {
@@ -215,18 +215,18 @@ pub struct Disk {
     pub hold: Box<dyn Any + Send + Sync>,
 }
 
-/// Gives what was acknowledged from an index on, oldest first, to whoever wants to fold it.
+/// Replays the acknowledged entries from an index on, oldest first.
 pub type Replay = Box<dyn FnOnce(u64, &mut dyn FnMut(LogEntry) -> io::Result<()>) -> io::Result<()> + Send>;
 
-/// What a disk holds, read without a write: for a node that cannot write now.
+/// A read-only view of a disk, for a node that cannot write.
 pub struct Glimpse {
-    /// That of the disk.
+    /// The disk's incarnation.
     pub incarnation: u64,
     /// The values.
     pub values: Arc<dyn Values>,
     /// The last acknowledged entry.
     pub durable: Option<LogPosition>,
-    /// The last entry that was noted as committed: what lies behind it may never have been, but in a cluster of one voter.
+    /// The last recorded commit position. Later entries may be uncommitted, except with a single voter.
     pub committed: Option<LogPosition>,
     /// The entries up to the later of `durable` and `committed`.
     pub replay: Replay,
@@ -235,7 +235,7 @@ pub struct Glimpse {
 }
 
 impl Glimpse {
-    /// Of a disk that can be read as it is, under its mark.
+    /// A view of a disk that can be read in place, up to its mark.
     #[must_use]
     pub fn of<D: Log + Values + 'static>(disk: &Arc<D>, mark: &Mark) -> Self {
         /// Payload bytes of one read.
@@ -256,10 +256,10 @@ impl Glimpse {
     }
 }
 
-/// The mark of `node`, if there is one, beside what is found on its disk.
+/// The mark of `node`, if any, checked against the disk's contents.
 ///
 /// # Errors
-/// `OtherNode`, and what [`verify`] finds.
+/// `OtherNode`, or an error from [`verify`].
 pub fn mark_of(
     node: u64,
     mark: Option<Mark>,
@@ -278,9 +278,9 @@ pub fn mark_of(
     }
 }
 
-/// Where a node keeps its data, and on what its lanes run.
+/// A node's storage, and the executor of its lanes.
 pub trait Storage: Send + Sync + 'static {
-    /// Opens the disk of `node`. An empty one is made, under `incarnation`, a number drawn by chance.
+    /// Opens the disk of `node`. A new disk is initialized with the random id `incarnation`.
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -292,11 +292,11 @@ pub trait Storage: Send + Sync + 'static {
     /// As [`Storage::open`].
     fn glimpse(&self, node: u64) -> Result<Glimpse, OpenError>;
 
-    /// Whether the disk takes a write now, and has room for so many bytes more; leaves nothing behind. Asked before an open,
-    /// which on a full disk would leave half-made files.
+    /// Checks that the disk is writable and has `room` more bytes free, leaving nothing behind. Called before
+    /// an open, which would leave partial files on a full disk.
     ///
     /// # Errors
-    /// The disk's, or the operating system's.
+    /// An I/O error.
     fn probe(&self, room: u64) -> io::Result<()>;
 
     /// Runs a lane to its end: production on a thread of its own, simulation as a task.
@@ -331,14 +331,14 @@ pub(crate) fn each_entry(
 pub enum Verdict {
     /// Nothing was ever stored here.
     Empty,
-    /// Everything acknowledged is there; an unacknowledged tail may be cut.
+    /// All acknowledged data is there; an unacknowledged tail may be truncated.
     Whole,
 }
 
-/// Judges the files of a folder before anything is opened for writing. Pure.
+/// Verifies a folder's files before anything is opened for writing. Pure.
 ///
 /// # Errors
-/// [`OpenError::DiskLoss`] when acknowledged data is missing, or when nobody can say.
+/// [`OpenError::DiskLoss`] when acknowledged data is or may be missing.
 pub fn verify(mark: Option<&Reading>, found: &Inspection) -> Result<Verdict, OpenError> {
     let at_fault = |otherwise: &str| match &found.fault {
         Some((file, record, why)) => (format!("log/{file}"), format!("record {record}"), format!("; {why}")),
@@ -381,10 +381,11 @@ pub fn verify(mark: Option<&Reading>, found: &Inspection) -> Result<Verdict, Ope
     Ok(Verdict::Whole)
 }
 
-/// Judges a folder that looks new by its log and its marks: these two are made before the first value, and outlive it.
+/// Verifies that a folder without a log and marks is really new. Both are created before the first value, and
+/// are never removed.
 ///
 /// # Errors
-/// [`OpenError::DiskLoss`]: values lie beside a log and marks that are gone.
+/// [`OpenError::DiskLoss`]: values exist, but the log and marks are gone.
 pub(crate) fn verify_new(verdict: Verdict, values: &dyn Values) -> Result<(), OpenError> {
     if verdict == Verdict::Whole {
         return Ok(());
@@ -396,7 +397,7 @@ pub(crate) fn verify_new(verdict: Verdict, values: &dyn Values) -> Result<(), Op
     Err(values_alone())
 }
 
-/// The refusal of a disk that has values, and neither a log nor marks.
+/// The error for a disk that has values but neither a log nor marks.
 fn values_alone() -> OpenError {
     OpenError::loss("log", "start", "`log` and `marks` are missing although `values` exists")
 }
@@ -414,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_at_its_bound_is_told_from_a_disk_without_room() {
+    fn a_file_size_limit_is_distinguished_from_a_full_disk() {
         // `EFBIG` and `ENOSPC`, as the system words them.
         let said = |code| io::Error::from_raw_os_error(code).to_string();
         assert!(way_out(&format!("raft log: {}", said(27))).contains("ulimit -f"), "{}", said(27));
@@ -422,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_says_the_same_of_a_lane_and_of_an_open_but_where_it_says_nothing() {
+    fn lanes_and_opening_classify_errors_alike_except_unclear_ones() {
         use io::ErrorKind as Kind;
         let eio = || io::Error::from_raw_os_error(EIO);
         let cases = [
@@ -453,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_lanes_the_one_that_stays_stopped_is_told() {
+    fn a_permanent_lane_error_takes_precedence() {
         let full = || Some(io::Error::new(io::ErrorKind::StorageFull, "full"));
         let wrong = || Some(io::Error::new(io::ErrorKind::InvalidData, "wrong"));
         for errors in [[full(), wrong()], [wrong(), full()], [None, wrong()]] {

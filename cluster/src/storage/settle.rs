@@ -1,9 +1,9 @@
-//! After a failed write: what the cache shows is made sure of, or looked at without touching the disk.
+//! Recovery after a failed write: makes cached data durable, or reads it without writing to the disk.
 //!
-//! A sync that failed leaves pages in the cache that are marked clean and are not on the disk. A read finds them, and no
-//! later sync writes them. So before a folder is opened again in the same process, every file is written over with what
-//! a read of it gives, and synced: either all of it is on the disk then, or the disk fails again and nothing is opened.
-//! Equal bytes over equal bytes: a crash in between changes nothing.
+//! A failed sync leaves pages in the cache that are marked clean but are not on disk. Reads see them, and no
+//! later sync writes them. So before the same process reopens a folder, every file is rewritten with its own
+//! contents and synced. Either all of it is then durable, or the disk fails again and nothing is opened. The
+//! bytes do not change, so a crash midway is harmless.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -13,23 +13,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes read and written at once.
 const BLOCK_BYTES: usize = 1 << 18;
-/// Folders below a folder: the engines make one.
+/// Maximum folder depth. The engines use one level.
 const DEPTH_MAX: usize = 4;
-/// Longest folder that is copied into memory, in bytes.
+/// Maximum size of a folder that is copied into memory, in bytes.
 const COPY_BYTES_MAX: u64 = 2 << 30;
-/// Copies made by this process, so that two have two names.
+/// Counts this process's copies, to give each a unique name.
 static COPIES: AtomicU64 = AtomicU64::new(0);
-/// Name of a copy, before the process and the number.
+/// The prefix of a copy's name, followed by the process id and the count.
 const COPY_NAME: &str = "featureops-values-";
-/// Names that are tried: in a container every process has the same id.
+/// Maximum names to try. Processes in different containers can have the same id.
 const NAMES_MAX: usize = 1_000;
-/// Entries of a place that are looked at for copies that nobody holds.
+/// Maximum directory entries scanned for abandoned copies.
 const LOOKED_AT_MAX: usize = 100_000;
 
-/// Writes every file below `folder` over with its own content, and syncs it. A folder that is not there is settled.
+/// Rewrites every file below `folder` with its own contents and syncs it. A missing folder is not an error.
 ///
 /// # Errors
-/// The file system's: nothing is sure then.
+/// An I/O error, after which nothing is known to be durable.
 pub(super) fn settle(folder: &Path) -> io::Result<()> {
     if !folder.is_dir() {
         return Ok(());
@@ -62,19 +62,19 @@ fn each_file(folder: &Path, depth: usize, act: &mut dyn FnMut(&Path) -> io::Resu
     Ok(())
 }
 
-/// A copy of a folder outside the data folder, in memory where the system has such a place; gone when it is dropped, or,
-/// where the process was killed, when the next copy is made.
+/// A temporary copy of a folder, on a memory file system if there is one. It is removed when dropped or, if
+/// the process was killed, when the next copy is made.
 pub(super) struct Copy {
     path: PathBuf,
-    /// Its lock says that somebody uses it.
+    /// Its lock marks the copy as in use.
     _held: File,
 }
 
 impl Copy {
-    /// Copies `folder`. One that is not there gives an empty copy.
+    /// Copies `folder`. A missing folder gives an empty copy.
     ///
     /// # Errors
-    /// It is too long, or no place takes it; the text says which.
+    /// It is too large, or no location can hold it; the message says which.
     pub(super) fn of(folder: &Path) -> io::Result<Self> {
         let mut bytes = 0_u64;
         if folder.is_dir() {
@@ -131,13 +131,13 @@ impl Copy {
         for _ in 0..NAMES_MAX {
             let number = COPIES.fetch_add(1, Ordering::Relaxed);
             let path = place.join(format!("{COPY_NAME}{}-{number}", std::process::id()));
-            // Not recursive: a name that is taken is somebody else's. Whoever may not read the data may not read the copy.
+            // Not recursive, so that an existing name fails. The mode keeps the copy as private as the data.
             match DirBuilder::new().mode(0o700).create(&path) {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
                 Err(error) => return Err(error),
             }
-            // A sweep in between has it locked, or has removed it: then another name.
+            // A concurrent sweep may have locked or removed it; then try another name.
             if let Ok(held) = File::open(&path)
                 && held.try_lock().is_ok()
                 && is_at(&held, &path)
@@ -150,14 +150,14 @@ impl Copy {
     }
 }
 
-/// Whether what was opened still stands there.
+/// Whether `path` still refers to the open file.
 fn is_at(file: &File, path: &Path) -> bool {
     let (Ok(opened), Ok(found)) = (file.metadata(), std::fs::symlink_metadata(path)) else { return false };
     (opened.dev(), opened.ino()) == (found.dev(), found.ino())
 }
 
-/// Removes the copies in a place that nobody holds: their process was killed, and they take memory. What cannot be removed
-/// stays; it is only in the way of its own name.
+/// Removes the unlocked copies that killed processes left in `place`, since they use memory. A copy that
+/// cannot be removed only blocks its own name.
 fn sweep(place: &Path) {
     let Ok(entries) = std::fs::read_dir(place) else { return };
     for entry in entries.take(LOOKED_AT_MAX).flatten() {
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_settled_folder_holds_what_it_held_and_a_copy_is_gone_with_its_value() {
+    fn settling_preserves_contents_and_a_copy_is_removed_on_drop() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::create_dir(folder.path().join("blobs")).unwrap();
         let long: Vec<u8> = (0..BLOCK_BYTES * 2 + 7).map(|at| at as u8).collect();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_taken_is_passed_over_and_what_a_killed_process_left_is_removed() {
+    fn taken_names_are_skipped_and_abandoned_copies_are_removed() {
         let (folder, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::fs::write(folder.path().join("db"), b"values").unwrap();
         // As an earlier process with the same id left them; every other one is another container's and in use.

@@ -1,8 +1,9 @@
-//! The values on disk: sled behind the value port, with the real sync it lacks and a checksum per value.
+//! The on-disk value store: sled, plus a real sync and a checksum per value.
 //!
-//! sled's flush writes with `sync_file_range`, which orders no metadata and flushes no device cache; the adapter adds
-//! `fdatasync` on the same inode. sled checks its own pages when it opens, not every value, so each value carries a CRC.
-//! The chunks of snapshots lie beside it ([`super::long`]); those of an earlier release are read where they are.
+//! sled's flush uses `sync_file_range`, which neither orders metadata nor flushes the device cache, so this
+//! adds `fdatasync` on the same inode. sled verifies its pages on open but not every value, so each value
+//! carries a CRC. Snapshot chunks are stored outside sled ([`super::long`]), but those of an earlier release
+//! are still read from it.
 
 use std::fs::File;
 use std::io;
@@ -48,8 +49,8 @@ fn unseal(name: &[u8], sealed: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Opens sled, once its lock is free. What was closed in this process lets go of it with its next flush; other processes are kept
-/// out by the folder's own lock, which is taken before.
+/// Opens sled once its lock is free. An instance closed by this process releases it at its next flush. Other
+/// processes are excluded by the folder's lock, which is taken first.
 fn unlocked(config: &sled::Config) -> sled::Result<sled::Db> {
     for _ in 0..LOCK_TRIES {
         match config.open() {
@@ -112,7 +113,7 @@ impl Values for SledValues {
         if chunks_alone {
             return Ok(());
         }
-        // What this names must be there when it is: the engine may write it to the disk at any time from here on.
+        // Sync the chunks first, because sled may persist references to them at any time from here on.
         self.long.sync()?;
         Ok(self.tree.apply_batch(batch)?)
     }

@@ -1,16 +1,17 @@
-//! The value port: named values for state snapshots and metadata.
+//! The key-value storage trait, for state snapshots and metadata.
 //!
-//! A batch is atomic; it is readable when `write` returns and durable after `sync`. Whoever needs durability uses
-//! [`super::lane::ValueLane`], where one sync serves every waiting write, in issue order.
+//! A batch is atomic. It is readable when `write` returns, and durable after `sync`. For durable writes use
+//! [`super::lane::ValueLane`], where one sync serves all waiting writes in order.
 
 use std::io;
 use std::ops::Range;
 
 use super::log::SyncFuture;
 
-/// Longest value, in bytes. sled writes a page that is longer than a quarter of its segment (128 KiB) to a file of its
-/// own under `blobs/`, and never syncs that: a power loss then keeps the manifest and takes the snapshot. A page holds up
-/// to 17 values before it splits, so a value may have a seventeenth of that at most; this leaves room for names.
+/// Maximum value size, in bytes. sled writes a page larger than a quarter of its segment (128 KiB) to a
+/// separate file under `blobs/` and never syncs it, so a power loss could keep the manifest but lose the
+/// snapshot. A page holds up to 17 values before it splits, so a value may have at most a seventeenth of
+/// that. This limit leaves room for names.
 pub const VALUE_BYTES_MAX: usize = 4 << 10;
 
 /// One change.
