@@ -20,7 +20,7 @@ use crate::workload::steward::{KEPT_OUT, RAISED};
 /// A power loss within this many entries of a compaction counts as coinciding with it.
 pub const NEAR: u64 = 20;
 
-/// The key of a snapshot's manifest, and the key prefix of its parts.
+/// The key of a snapshot's manifest, and the prefix of all snapshot keys.
 const MANIFEST: &[u8] = b"snapshot/manifest";
 const SNAPSHOT: &[u8] = b"snapshot/";
 

@@ -13,8 +13,7 @@ use crate::caller::Caller;
 use crate::dice::Dice;
 use crate::late::until_answered;
 
-/// Invalid weights for two arms: the wrong number of arms, a NaN or infinite share, and a sum that is too
-/// small.
+/// Invalid weights for two arms: none, one or three weights, all zeros, an overflowing sum, and a short sum.
 const NONSENSE: &[&[u32]] =
     &[&[], &[10_000], &[3_000, 3_000, 4_000], &[0, 0], &[u32::MAX, 10_001], &[5_000, 4_999]];
 

@@ -85,7 +85,7 @@ impl Crowd {
         until_answered(None, &mut self.caller, "set budgets", &request, act).await;
     }
 
-    /// Lowers the budget by a tenth, as a user would. If the request allows it, units are thinned out.
+    /// Lowers the budgets by a tenth, as a user would, usually with permission to thin out units.
     async fn tighten(&mut self) {
         let less = |budget: u64, least: u64| if budget == 0 { 0 } else { (budget / 10 * 9).max(least) };
         self.brim.experiment_sums = less(self.brim.experiment_sums, 20);
