@@ -396,10 +396,10 @@ impl<F: Fold> Cluster<F> {
         self.facts.ingest(batch).await
     }
 
-    /// Checks whether any proposal would be rejected now.
+    /// Checks that this node can accept proposals now.
     ///
     /// # Errors
-    /// The error that a proposal would get.
+    /// The error that any proposal would get.
     pub fn check(&self) -> Result<(), ProposeError> {
         self.proposer.check()
     }

@@ -106,7 +106,8 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        // A start that looked for entries that are not here would fail, and each one after it.
+        // Report only entries that are here; otherwise this and every later start would fail looking for
+        // them.
         Ok(self.log.extent().committed_here().map(log_id))
     }
 
