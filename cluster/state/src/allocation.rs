@@ -1,8 +1,9 @@
-//! The bucket map: 10,000 buckets, each an arm's, run-length encoded.
+//! The bucket map: assigns each of 10,000 buckets to an arm, run-length encoded.
 //!
-//! A reallocation moves the fewest buckets, taken from the donor's tail, so that most units keep their arm. A map of
-//! more than 128 runs would bloat what clients download; a move that would pass that is made only of boundaries between
-//! a donor and a receiver and of whole runs, to the nearest weights reachable so. It never adds a run.
+//! A reallocation moves as few buckets as possible, taken from each donor's tail, so that most units keep
+//! their arm. More than 128 runs would bloat client downloads. A move that would exceed that limit only
+//! shifts boundaries between donors and receivers and reassigns whole runs. That never adds a run, and gets
+//! as close to the target weights as it can.
 
 use featureops_proto::v1::Run;
 
@@ -23,7 +24,7 @@ pub fn weights_of(runs: &[Run], arms: usize) -> Vec<u32> {
     weights
 }
 
-/// One run an arm, in the order of the arms.
+/// One run per arm, in arm order.
 #[must_use]
 pub fn runs_of(weights: &[u32]) -> Vec<Run> {
     weights
@@ -46,14 +47,15 @@ pub fn move_buckets(runs: &[Run], targets: &[u32]) -> Vec<Run> {
     if free.len() <= MAX_RUNS { free } else { move_within_runs(runs, targets) }
 }
 
-/// The map after moving to the targets exactly. Where that would take more than [`MAX_RUNS`] runs, the shortest runs go to
-/// their neighbours first, those of arms that do not grow before others: a few units more move, and the weights are met.
+/// The map after moving to the targets exactly. If that needs more than [`MAX_RUNS`] runs, the shortest runs
+/// are first merged into their neighbors, preferring arms that do not grow. This moves a few more units but
+/// meets the weights.
 #[must_use]
 pub fn move_exactly(runs: &[Run], targets: &[u32]) -> Vec<Run> {
     let mut from = merged(runs);
     loop {
         let to = move_freely(&from, targets);
-        // Fewer runs each time round, and one run needs no more than an arm each.
+        // Each iteration has fewer runs, and a single run splits into at most one per arm.
         if to.len() <= MAX_RUNS || from.len() <= 1 {
             return to;
         }
@@ -82,7 +84,7 @@ fn surplus(runs: &[Run], targets: &[u32]) -> Vec<i64> {
 
 fn move_freely(runs: &[Run], targets: &[u32]) -> Vec<Run> {
     let mut surplus = surplus(runs, targets);
-    // Built from the last bucket to the first, then turned round: donors give from their tail.
+    // Build in reverse, so that donors give from their tail.
     let mut reversed: Vec<Run> = Vec::with_capacity(runs.len() + targets.len());
     for run in runs.iter().rev() {
         let mut left = run.length;
@@ -91,7 +93,7 @@ fn move_freely(runs: &[Run], targets: &[u32]) -> Vec<Run> {
             if gives == 0 {
                 break;
             }
-            // The neighbour behind, if it still wants some: then no run is added.
+            // Prefer the following neighbor if it still needs buckets, which adds no run.
             let neighbour = reversed
                 .last()
                 .map(|next| next.arm)
@@ -114,7 +116,7 @@ fn move_freely(runs: &[Run], targets: &[u32]) -> Vec<Run> {
     reversed
 }
 
-/// The arm that wants most; the lowest of equals.
+/// The arm that needs the most buckets; the lowest index on a tie.
 fn neediest(surplus: &[i64]) -> Option<u32> {
     let (arm, least) = surplus.iter().enumerate().min_by_key(|(arm, s)| (**s, *arm))?;
     (*least < 0).then_some(arm as u32)

@@ -1,5 +1,5 @@
-//! The audit chain: every command but ticks and facts, refused ones among them (but for one whose request id is too long
-//! to be written down), gap-free, each record linked to the one before by SHA-256.
+//! The audit log: a gap-free chain of records linked by SHA-256. It covers every command except ticks and
+//! events, including rejected ones unless their request id is too long to record.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use featureops_proto::v1::{AuditRecord, VerifyAuditResponse};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-/// Records kept; the chain's head goes on.
+/// Maximum records kept. The chain continues past evicted ones.
 pub const MAX_RECORDS: usize = 100_000;
 
 /// The kept records and the head.
@@ -89,7 +89,7 @@ impl Audit {
         self.kept.iter().map(AsRef::as_ref)
     }
 
-    /// Restores the chain; `verify` says whether it holds.
+    /// Restores the chain without checking it; see `verify`.
     pub fn restore(records: Vec<AuditRecord>, last: u64, head: Vec<u8>) -> Self {
         Self { kept: records.into_iter().map(Arc::new).collect(), last, head }
     }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_a_missing_and_a_cut_record_are_found() {
+    fn changed_missing_and_truncated_records_are_detected() {
         let mut audit = Audit::default();
         for n in 0..10 {
             audit.append(AuditRecord { action: format!("act {n}"), ..AuditRecord::default() });

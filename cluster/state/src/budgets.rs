@@ -1,11 +1,11 @@
-//! How much the ledgers may hold: budgets that people set, on every node alike, with starting values where they did not.
+//! Ledger size budgets: user-set, replicated, with defaults.
 
 use featureops_proto::v1::{Budgets, BudgetsStatus};
 use prost::Message as _;
 
 use crate::State;
 
-/// In force until somebody sets others.
+/// The defaults.
 pub const STARTING: Budgets = Budgets {
     experiment_units: 16 << 20,
     units: 64 << 20,
@@ -15,7 +15,7 @@ pub const STARTING: Budgets = Budgets {
     experiment_capped: 1 << 20,
     store_bytes: 1 << 30,
 };
-/// The most that can be set: clusters count units in 32 bits, and memory is finite.
+/// The maximum budgets. Clusters count units in 32 bits, and memory is finite.
 pub const MOST: Budgets = Budgets {
     experiment_units: 256 << 20,
     units: 1 << 30,
@@ -27,7 +27,7 @@ pub const MOST: Budgets = Budgets {
 };
 
 impl State {
-    /// In force: no zeros.
+    /// The effective budgets, with defaults in place of zeros.
     pub(crate) fn budgets(&self) -> Budgets {
         let set = self.budgets.unwrap_or_default();
         let or = |set: u64, starting: u64| if set == 0 { starting } else { set };
@@ -42,7 +42,7 @@ impl State {
         }
     }
 
-    /// What is in force, and what is held.
+    /// The effective budgets and current usage.
     #[must_use]
     pub fn budgets_status(&self) -> BudgetsStatus {
         BudgetsStatus {
@@ -57,7 +57,7 @@ impl State {
     }
 }
 
-/// Of what was set: equal budgets have equal etags.
+/// A content hash, so equal budgets have equal etags.
 pub fn etag(budgets: &Budgets) -> String {
     format!("b{:016x}", xxhash_rust::xxh3::xxh3_64(&budgets.encode_to_vec()))
 }

@@ -88,7 +88,7 @@ impl Catalog {
     }
 
     fn sample(&mut self, log: &EventLog, verdicts: &[Verdict], now_ms: i64) {
-        // A large batch is a sign of more traffic than anyone can follow.
+        // A large batch suggests more traffic than a user can follow, so sample less.
         let wanted = if verdicts.len() > RECENT_EVENTS { RECENT_EVENTS / 10 } else { RECENT_EVENTS };
         let first = verdicts.len().saturating_sub(wanted);
         let mut offset: usize = log.property_bytes.iter().take(first).map(|bytes| *bytes as usize).sum();

@@ -1,4 +1,4 @@
-//! Log time: the only clock of the fold. Stamped by the leader, it never goes back.
+//! Log time, the state machine's only clock. The leader stamps it, and it never goes back.
 
 /// Log time in unix milliseconds; 0 before the first tick.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

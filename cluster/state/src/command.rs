@@ -1,4 +1,4 @@
-//! The door of the fold: bytes become one command, or the reason why they cannot.
+//! Decodes a log entry into a command.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use featureops_proto::log::{CompiledAgainst, Entry, OwnerStamp, entry};
 use featureops_proto::v1::Principal;
 use prost::Message as _;
 
-/// Largest entry: a snapshot of facts from one coalescing window, or one flag definition, with room to spare.
+/// Maximum entry size, with ample room for one coalesced batch of events or one flag definition.
 pub const MAX_ENTRY_BYTES: usize = 8 << 20;
 /// Longest request id, in bytes.
 pub const MAX_REQUEST_ID_BYTES: usize = 128;
@@ -16,19 +16,19 @@ pub const MAX_REQUEST_ID_BYTES: usize = 128;
 pub struct Command {
     /// Who proposed it.
     pub principal: Principal,
-    /// Empty: none.
+    /// Empty if there is none.
     pub request_id: String,
     /// Present on an owner's commands.
     pub owner: Option<OwnerStamp>,
-    /// Present where the door compiled flags.
+    /// Present if the API layer compiled flags for this command.
     pub compiled_against: Option<CompiledAgainst>,
-    /// Of what the client meant, if it is to be compared.
+    /// A hash of the client's original request, to detect a reused request id.
     pub sent_hash: Option<u64>,
     /// What to do.
     pub kind: entry::Command,
 }
 
-/// Why an entry could not be decoded. Replicas must agree on every entry, so this stops the fold.
+/// Why an entry could not be decoded. Replicas must agree on every entry, so this halts the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DecodeError {
     /// Larger than [`MAX_ENTRY_BYTES`].

@@ -1,7 +1,7 @@
-//! Covariates of an experiment: what may be declared, and what decisions and readers see of them.
+//! An experiment's covariates: validation, and their views for decisions and the API.
 //!
-//! CUPED (Deng, Xu, Kohavi & Walker 2013): an outcome is less spread once what was known of the unit before its exposure is
-//! taken from it. Their slots in the ledger stand behind those of all metrics; no outcome ever finds one.
+//! CUPED (Deng, Xu, Kohavi & Walker 2013) reduces an outcome's variance by subtracting what pre-exposure data
+//! predicts. Covariate slots follow all metric slots in the ledger, so no outcome maps to one.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
@@ -12,7 +12,7 @@ use crate::metrics::DEFAULT_SCALE;
 
 const MAX_SCALE: u32 = 9;
 
-/// At most so many, each named once.
+/// Checks the number of covariates, and that their names are unique.
 pub fn check(given: &Experiment) -> Result<(), Refusal> {
     let bad = |field: &str, value: String, message: String| {
         Err(Refusal::new(ErrorCode::InvalidArgument, field, value, message))
@@ -51,7 +51,7 @@ fn declared(record: &ExperimentRecord) -> &[Covariate] {
     record.definition.as_ref().map_or(&[], |definition| &definition.covariates)
 }
 
-/// With their slots, for decisions.
+/// The covariates and their slots, for decisions.
 pub fn inputs(record: &ExperimentRecord) -> Vec<CovariateInput> {
     let slots = record.slots.len() as u32..;
     let input = |(slot, covariate): (u32, &Covariate)| CovariateInput {
@@ -62,13 +62,13 @@ pub fn inputs(record: &ExperimentRecord) -> Vec<CovariateInput> {
     slots.zip(declared(record)).map(input).collect()
 }
 
-/// Which products the moments hold; none without covariates: a ratio says its own.
+/// The products that the moments hold. Empty without covariates, because a ratio declares its own.
 pub fn pair_inputs(record: &ExperimentRecord) -> Vec<PairInput> {
     let pairs = record.pairs.iter().filter(|_| !declared(record).is_empty());
     pairs.map(|pair| PairInput { first: pair.numerator, second: pair.denominator }).collect()
 }
 
-/// For readers.
+/// The covariates' status, for the API.
 pub fn status(record: &ExperimentRecord, ledger: &Ledger) -> Vec<CovariateStatus> {
     let missing = ledger.missing.iter().copied().chain(std::iter::repeat(0));
     let status = |(covariate, missing_units): (&Covariate, u64)| CovariateStatus {

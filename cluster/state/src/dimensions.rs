@@ -1,4 +1,4 @@
-//! Dimensions of an experiment's sample: what may be declared, and how many samples there may be.
+//! Validates the dimensions of an experiment's unit sample, and limits the number of samples.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
@@ -8,10 +8,10 @@ use crate::State;
 use crate::ledger::{Ledger, MAX_DIMENSION_BYTES, MAX_DIMENSIONS, Sample, Series};
 use crate::policies::is_contextual;
 
-/// Experiments that keep a sample at once: a sample may take some 6 MB.
+/// Maximum experiments with a sample, each of which may take about 6 MB.
 pub const MAX_SAMPLES: usize = 64;
 
-/// At most so many, each named once.
+/// Checks the number of dimensions, and that their names are unique.
 pub fn check(given: &Experiment) -> Result<(), Refusal> {
     let bad = |field: &str, value: String, message: String| {
         Err(Refusal::new(ErrorCode::InvalidArgument, field, value, message))
@@ -39,7 +39,7 @@ pub fn check(given: &Experiment) -> Result<(), Refusal> {
 }
 
 impl State {
-    /// There is room for one sample more, if the experiment declares dimensions.
+    /// Checks that another sample fits, if the experiment declares dimensions.
     pub(crate) fn check_room_for_sample(&self, definition: &Experiment) -> Result<(), Refusal> {
         let samples = |own: &Experiment| !own.dimensions.is_empty() || is_contextual(own);
         let keeps = |number: &u32, ledger: &Ledger| {
@@ -57,7 +57,7 @@ impl State {
         Err(Refusal::new(ErrorCode::LimitReached, "experiment.dimensions", count, message))
     }
 
-    /// The series and the sample of an experiment that begins, or is restored, now.
+    /// Initializes the series and sample of an experiment that starts or is restored.
     pub(crate) fn begin_parts(&self, record: &ExperimentRecord, ledger: &mut Ledger) {
         ledger.series = Series::begin(record, self.clock.minute());
         if crate::optimizer::applies(record) {

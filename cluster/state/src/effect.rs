@@ -1,5 +1,5 @@
-//! What an applied entry changed, for this node's publisher, owners and watchers. Effects are hints to look at the
-//! state again: losing one to a restart loses nothing.
+//! Notifications of what an applied entry changed, for this node's publisher, owners and watchers. Effects
+//! are only hints to reread the state, so losing one in a restart is harmless.
 
 /// One thing that changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,12 +18,12 @@ pub enum Effect {
         /// Flag.
         flag: String,
     },
-    /// What the flags of an environment share changed: every one of them may answer otherwise.
+    /// An environment's shared settings changed, which may affect any of its flags.
     EnvironmentChanged {
         /// Environment.
         environment: String,
     },
-    /// A segment's definition or list changed, or it is gone: flags that ask about it may answer otherwise.
+    /// A segment was changed or deleted, which may affect the flags that reference it.
     SegmentChanged {
         /// Environment.
         environment: String,
@@ -42,7 +42,7 @@ pub enum Effect {
         /// Number.
         number: u32,
     },
-    /// The moments of an experiment were frozen: its owner may look.
+    /// An experiment's moments were frozen, so its owner should run.
     Frozen {
         /// Number.
         number: u32,
@@ -53,10 +53,10 @@ pub enum Effect {
         number: u32,
         /// The node.
         node: u64,
-        /// Rising.
+        /// The new epoch.
         epoch: u64,
     },
-    /// A mark of a member changed, or its weight, or it drains.
+    /// A member's liveness, weight or draining status changed.
     LivenessChanged,
     /// A decision was made or resolved.
     DecisionChanged {
@@ -68,7 +68,7 @@ pub enum Effect {
         /// Number.
         number: u64,
     },
-    /// A unit was erased: what this node remembers of it by its hash goes too.
+    /// A unit was erased, so this node must drop anything cached under its hash.
     UnitErased {
         /// Its keyed hash.
         unit: u64,

@@ -1,6 +1,6 @@
-//! Environments: what all flags of one place share, and the message a reader gets.
+//! Environments: the settings that their flags share, and their API view.
 //!
-//! An environment needs no creation: it is there as soon as anything names it, with the defaults, until it is set.
+//! An environment need not be created. It exists with default settings as soon as anything names it.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::state::Key;
 pub const MAX_ENVIRONMENTS: usize = 1_000;
 /// Shared rules of an environment.
 pub const MAX_EVALUATORS: usize = 1_000;
-/// Bytes of an environment's shared rules, their names among them.
+/// Maximum size of an environment's shared rules, including their names.
 pub const MAX_EVALUATOR_BYTES: usize = 1 << 20;
 /// Bytes of an environment's encoded metadata.
 pub const MAX_METADATA_BYTES: usize = 64 << 10;
@@ -25,7 +25,7 @@ pub const MAX_METADATA_BYTES: usize = 64 << 10;
 pub const MAX_SOURCE_BYTES: usize = 256;
 /// Bytes of one import's encoded command.
 pub const MAX_IMPORT_BYTES: usize = 4 << 20;
-/// Ids of flags that a repeated import is told again.
+/// Flag ids kept in the stored reply for a retried import.
 pub const MAX_REPEATED_IDS: usize = 64;
 
 impl State {
@@ -55,7 +55,7 @@ impl State {
         let mut all = Vec::new();
         let mut last = after.to_owned();
         while all.len() < limit {
-            // The least text above `last`.
+            // The smallest string greater than `last`.
             last.push('\0');
             let named = [
                 first_from(&self.flags, &last),
@@ -76,7 +76,7 @@ impl State {
         all
     }
 
-    /// Grows with every change of a definition in the environment, and with nothing else.
+    /// A counter that increases exactly when a definition in the environment changes.
     #[must_use]
     pub fn definitions(&self, environment: &str) -> u64 {
         let flags = above(&self.flags, environment, "");
@@ -84,8 +84,7 @@ impl State {
         flags.fold(0, |sum, flag| sum.wrapping_add(flag.definition_version))
     }
 
-    /// Refuses a command that was compiled against something else than what is there now: nobody knows whether it still
-    /// compiles.
+    /// Rejects a command that was compiled against outdated definitions, since it may no longer compile.
     pub(crate) fn check_compiled(&self, against: &CompiledAgainst) -> Result<(), Refusal> {
         let environment = environment_of(&against.environment).map_err(|error| {
             Refusal::new(ErrorCode::InvalidArgument, "compiled_against.environment", "", error)
@@ -110,7 +109,7 @@ impl State {
     }
 }
 
-/// A door's fence: flags, or what they share, changed between its look and the log's turn.
+/// The error for flags or shared settings that changed between the API layer's read and this entry.
 fn moved(what: &str, seen: u64, present: u64) -> Refusal {
     let message = format!("flags were compiled against {seen}, and by now it is {present}; send it again");
     Refusal::new(ErrorCode::Fenced, &format!("compiled_against.{what}"), seen, message)
@@ -125,7 +124,7 @@ pub fn etag(record: Option<&EnvironmentRecord>) -> String {
     format!("n{}", record.map_or(0, |record| record.version))
 }
 
-/// The generation in force: unless it is said, the second.
+/// The effective `fractional` version; the second by default.
 pub fn generation(environment: &Environment) -> FractionalVersion {
     match environment.fractional() {
         FractionalVersion::Unspecified => FractionalVersion::FractionalVersion2,

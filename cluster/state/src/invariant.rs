@@ -1,5 +1,6 @@
-//! What must always hold, numbered. Each stands in a file of its own. `apply` asks A1 to A4 of what a command touched; the
-//! simulation and tests ask all of them of the whole state; `fold_halted` is the metric of a fold that one of them stopped.
+//! The state machine's numbered invariants, one per file. `apply` checks A1 to A4 on whatever a command
+//! touched; the simulator and tests check all of them on the whole state. The `fold_halted` metric reports a
+//! halt caused by a violation.
 
 use std::fmt;
 
@@ -15,7 +16,7 @@ mod n1_segments;
 mod o1_epoch;
 mod q1_bounds;
 
-/// The fold's invariants.
+/// The state machine's invariants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
     /// A1: weights sum to 10,000.
@@ -28,7 +29,7 @@ pub enum Invariant {
     A4Layers,
     /// O1: an owner's epoch and sequence rise.
     O1Epoch,
-    /// E1: what the moments count is what the rows hold.
+    /// E1: the moments' unit counts match the rows.
     E1Counted,
     /// L1: the audit chain is gap-free and linked.
     L1Audit,
@@ -36,7 +37,7 @@ pub enum Invariant {
     L2Entry,
     /// Q1: every bound is kept.
     Q1Bounds,
-    /// N1: segments that are asked about exist, in no circle.
+    /// N1: referenced segments exist and form no cycle.
     N1Segments,
 }
 
@@ -65,10 +66,11 @@ impl fmt::Display for Invariant {
     }
 }
 
-/// An invariant broke: the fold stops at this position. The process goes on serving what was good.
+/// A broken invariant. The state machine halts at this position, and the process keeps serving the last good
+/// state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The invariant.
     pub invariant: Invariant,
     /// The entry that was not applied.
     pub position: u64,

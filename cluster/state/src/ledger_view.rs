@@ -1,4 +1,4 @@
-//! What readers see of ledgers beside their moments: the series, the sample, and how full the budgets are.
+//! Read-only views of ledgers other than their moments: the time series, the unit sample and budget usage.
 
 use featureops_proto::Name;
 use featureops_proto::log::{ErasuresRecord, ExperimentRecord};
@@ -14,7 +14,7 @@ pub struct SeriesView {
     pub variants: Vec<String>,
     /// The experiment's metrics with their slots.
     pub metrics: Vec<MetricInput>,
-    /// Oldest first; those in which nothing arrived are left out.
+    /// Oldest first, omitting empty periods.
     pub periods: Vec<PeriodView>,
 }
 
@@ -47,11 +47,11 @@ pub struct SampleView {
 /// How full the ledgers are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LedgerUsage {
-    /// Units over all experiments, and how many there may be.
+    /// Total units, and their limit.
     pub rows: (u64, u64),
     /// Bytes of all ledgers.
     pub bytes: u64,
-    /// Experiments near a bound of their own: name, how many of what, bound; at most 16.
+    /// At most 16 experiments near one of their limits: name, count, what is counted, limit.
     pub near: Vec<(String, u64, &'static str, u64)>,
 }
 
@@ -70,7 +70,7 @@ impl State {
         Some(SeriesView { variants: variants(record), metrics: record.metrics.clone(), periods })
     }
 
-    /// The sample of an experiment, with so many of its groups at most.
+    /// An experiment's sample, with at most `groups` groups.
     #[must_use]
     pub fn sample(&self, environment: &str, experiment: &str, groups: usize) -> Option<SampleView> {
         let record = self.experiment_record(environment, experiment)?;
@@ -90,8 +90,8 @@ impl State {
         })
     }
 
-    /// The sampled units of an experiment, those that never crossed and whose values are known: each with its keyed hash, its
-    /// values of the declared dimensions and its sums. None of an experiment that is not there.
+    /// An experiment's sampled units that never crossed and have known values, each with its keyed hash,
+    /// dimension values and sums. There are none for an unknown experiment.
     pub fn sampled_units(
         &self,
         environment: &str,
@@ -118,7 +118,7 @@ impl State {
             || self.segment_units.values().any(|list| list.changed(&[], &[unit]).removed > 0)
     }
 
-    /// Names of flags that force the unit, and so hold its key in clear; at most so many.
+    /// Up to `most` flags that have an override for the unit, and so store its key in plain text.
     #[must_use]
     pub fn flags_that_force(&self, unit: &str, most: usize) -> Vec<String> {
         let forces = |record: &&std::sync::Arc<featureops_proto::log::FlagRecord>| {
@@ -130,7 +130,7 @@ impl State {
         self.flags.values().filter(forces).take(most).map(name).collect()
     }
 
-    /// How many units were erased, and where in the log the last one was.
+    /// The number of erased units, and the log position of the last erasure.
     #[must_use]
     pub fn erasures(&self) -> &ErasuresRecord {
         &self.erasures
@@ -166,13 +166,13 @@ impl State {
     }
 }
 
-/// Four fifths of a bound.
+/// Whether a value has reached four fifths of its limit.
 fn is_near(value: u64, bound: u64) -> bool {
     value.saturating_mul(5) >= bound.saturating_mul(4)
 }
 
 impl LedgerUsage {
-    /// Four fifths of what there may be over all.
+    /// Whether the total has reached four fifths of its limit.
     #[must_use]
     pub fn is_near(&self) -> bool {
         is_near(self.rows.0, self.rows.1)

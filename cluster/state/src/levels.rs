@@ -1,12 +1,12 @@
-//! Who names whom, and how far a chain of names may go.
+//! Dependency graphs: a reverse index, and checks for cycles and chain length.
 //!
 //! ```text
-//!   above:  whoever names it, and whoever names those      first      below:  what it names, and what those name
-//!                       at most MAX_LEVELS links from the farthest above to the farthest below
+//!   above:  its dependents, transitively      first      below:  its dependencies, transitively
+//!            at most MAX_LEVELS links from the farthest above to the farthest below
 //! ```
 //!
-//! Wanted, after every write: nothing rests on itself, however far round; no chain has more than [`MAX_LEVELS`] links. What
-//! names what is for the callers to say.
+//! After every write there is no cycle, and no chain has more than [`MAX_LEVELS`] links. Callers supply the
+//! edges.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,27 +15,27 @@ use featureops_proto::log::Refusal;
 
 use crate::apply::refuse;
 
-/// Links from one thing to the farthest that it rests on.
+/// Maximum links in a dependency chain.
 pub const MAX_LEVELS: usize = 16;
 
-/// Users by what they name: (environment, named, user). The default user is the least.
+/// The reverse index, as (environment, dependency, dependent). `U::default()` must be the smallest value.
 #[derive(Debug, Clone, Default)]
 pub struct Links<U: Ord + Default>(BTreeSet<(String, String, U)>);
 
 impl<U: Ord + Default> Links<U> {
-    /// Takes in what a user names.
+    /// Adds a dependent's links.
     pub fn insert(&mut self, links: impl Iterator<Item = (String, String, U)>) {
         self.0.extend(links);
     }
 
-    /// Takes it out, as it was taken in.
+    /// Removes the links that `insert` added.
     pub fn remove(&mut self, links: impl Iterator<Item = (String, String, U)>) {
         for link in links {
             self.0.remove(&link);
         }
     }
 
-    /// Those that name this one, in their order.
+    /// The dependents of `named`, in order.
     pub fn of<'a>(&'a self, environment: &'a str, named: &'a str) -> impl Iterator<Item = &'a U> {
         let first = (environment.to_owned(), named.to_owned(), U::default());
         let links = self.0.range(first..);
@@ -43,8 +43,8 @@ impl<U: Ord + Default> Links<U> {
     }
 }
 
-/// Refuses what rests on itself, and a chain through `first` that is too long. `below` says what one names, nothing of what
-/// is not there; `above` says who names it. The refusal tells them as `noun`, in `field`.
+/// Rejects a cycle or an overlong chain through `first`. `below` gives a node's dependencies (none if it does
+/// not exist), and `above` its dependents. The error calls the nodes `noun` and names `field`.
 pub fn check_levels<'a, B, A>(
     first: &'a str,
     below: impl Fn(&'a str) -> Option<B>,
@@ -64,7 +64,7 @@ where
 
 struct Descent<'a, 'w, F> {
     below: F,
-    /// From the first to the one that is looked at; bounds the descent.
+    /// The path from `first` to the current node, which bounds the recursion.
     path: Vec<&'a str>,
     known: BTreeMap<&'a str, usize>,
     noun: &'w str,
@@ -76,7 +76,7 @@ where
     B: IntoIterator<Item = &'a str>,
     F: Fn(&'a str) -> Option<B>,
 {
-    /// Links to the farthest below.
+    /// Length of the longest chain of dependencies.
     fn links(&mut self, from: &'a str) -> Result<usize, Refusal> {
         if let Some(links) = self.known.get(from) {
             return Ok(*links);
@@ -108,7 +108,7 @@ where
     }
 }
 
-/// Links from the farthest above, as far as they count.
+/// Length of the longest chain of dependents, up to the limit.
 fn climb<'a, A>(
     from: &'a str,
     climbed: usize,

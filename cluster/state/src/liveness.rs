@@ -1,16 +1,18 @@
-//! Which members may own experiments: marks that the leader notes of what it hears, and what people say of members.
+//! Failure detection, which determines the members that may own experiments. It combines the leader's
+//! observations with operator settings.
 //!
 //! ```text
-//!             heard, a boot of its own              silent for DOWN_AFTER_MS
+//!             heard, with a boot id                 silent for DOWN_AFTER_MS
 //!   (none) ───────────────────────────> UP ────────────────────────────────> DOWN
 //!                                       │ ^                                    │
-//!                     its own last word │ └──── heard steadily UP_AFTER_MS ────┤
-//!                                       v              (LEFT: another boot)    │
+//!                     graceful shutdown │ └──── heard steadily UP_AFTER_MS ────┤
+//!                                       v              (LEFT: a new boot)      │
 //!                                      LEFT ───────────────────────────────────┘
 //! ```
 //!
-//! Down is quick and up is slow, so that a member that comes and goes is down: its owners move once and stay. Time is what the leader was
-//! awake to hear: one that was itself held still for a minute has heard nobody, and accuses nobody.
+//! Marking down is fast and marking up is slow, so a flapping member stays down and its owners move only
+//! once. Only time during which the leader was running counts, so a leader that was paused for a minute marks
+//! no member down.
 
 use std::collections::BTreeMap;
 
@@ -21,46 +23,46 @@ use crate::State;
 
 /// Silence after which a member is down, in milliseconds.
 pub const DOWN_AFTER_MS: u64 = 2_000;
-/// Steady hearing after which one that was down is up, in milliseconds.
+/// Uninterrupted contact after which a down member is up, in milliseconds.
 pub const UP_AFTER_MS: u64 = 5_000;
-/// Silence that ends steady hearing, in milliseconds: followers answer ten times a second.
+/// Silence that interrupts contact, in milliseconds. Followers answer ten times a second.
 pub const STEADY_GAP_MS: u64 = 1_000;
-/// How often the leader looks, in milliseconds.
+/// The leader's polling interval, in milliseconds.
 pub const LOOK_MS: u64 = 250;
-/// Longest time that passes between two looks, in milliseconds: what is beyond it the leader itself slept through.
+/// The most time counted between two polls, in milliseconds. A longer gap means that the leader was paused.
 const STEP_MS_MAX: u64 = 2 * LOOK_MS;
-/// Weight of a member of which nobody said otherwise.
+/// A member's default weight.
 pub const OWNER_WEIGHT: u32 = 100;
 /// Greatest weight.
 pub const OWNER_WEIGHT_MAX: u32 = 10_000;
 
-/// What the leader knows of a member, itself among them.
+/// The leader's latest contact with a member, including itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heard {
     /// Its number.
     pub node: u64,
-    /// Of its present life, as it said last; 0: it said none, as nodes did before there were marks.
+    /// Its last reported boot id; 0 for releases that predate liveness marks.
     pub boot: u64,
-    /// When it was heard last, by the clock of [`Watch::look`], in milliseconds. A time and no age: an age is older by the time
-    /// that it is looked at, and would look like news.
+    /// When it was last heard from, in milliseconds on the clock of [`Watch::look`]. A timestamp and not an
+    /// age, because a delay in reading an age would make it look like new contact.
     pub at_ms: u64,
 }
 
-/// What was heard of one member over the last looks.
+/// One member's contact history over recent polls.
 #[derive(Debug, Clone, Copy, Default)]
 struct Seen {
     boot: u64,
-    /// When it was heard last; absent before the first look.
+    /// When it was last heard from; `None` before the first poll.
     at_ms: Option<u64>,
     /// How long it has been silent, and how long it was heard without a gap.
     silent_ms: u64,
     steady_ms: u64,
-    /// Since the watch began: what was heard before may be of a life that has ended.
+    /// Whether it was heard from since the watch began. Earlier contact may be from an earlier boot.
     heard: bool,
 }
 
-/// What a leader remembers from look to look; nothing of it is replicated, so a new leader begins anew and gives everybody
-/// the whole of [`DOWN_AFTER_MS`].
+/// The leader's state between polls. It is not replicated, so a new leader gives every member the full
+/// [`DOWN_AFTER_MS`].
 #[derive(Debug, Clone, Default)]
 pub struct Watch {
     last_ms: Option<u64>,
@@ -68,10 +70,10 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// One look: the marks to be noted now, by rising numbers; none when nothing is to be changed.
+    /// Polls once, and returns the changed marks in node order.
     ///
-    /// `now_ms` is a monotonic clock in milliseconds; `members` are the noted ones, as (node, incarnation), by rising numbers;
-    /// `marks` what stands of them.
+    /// `now_ms` is monotonic time in milliseconds. `members` are the recorded members as (node, incarnation)
+    /// in node order, and `marks` their current records.
     #[must_use]
     pub fn look(
         &mut self,
@@ -88,7 +90,7 @@ impl Watch {
             let told = heard.iter().find(|heard| heard.node == *node);
             seen.hear(step_ms, told);
         }
-        // One that says no boot is of a release that cannot read the entry.
+        // A member without a boot id runs a release that cannot decode the entry.
         let old = |seen: &Seen| seen.heard && seen.boot == 0 && seen.silent_ms < DOWN_AFTER_MS;
         if self.seen.values().any(old) {
             return Vec::new();
@@ -125,7 +127,7 @@ impl Seen {
         }
     }
 
-    /// The mark that is to stand instead; `None`: it stays.
+    /// The new mark; `None` if it is unchanged.
     fn judge(&self, stands: Option<&LivenessRecord>) -> Option<Mark> {
         let silent = self.silent_ms >= DOWN_AFTER_MS;
         let here = self.heard && self.boot != 0 && self.silent_ms <= STEADY_GAP_MS;
@@ -133,7 +135,7 @@ impl Seen {
         let steady = here && self.steady_ms >= UP_AFTER_MS;
         match stands.map_or(Mark::Unspecified, LivenessRecord::mark) {
             Mark::Unspecified if here => Some(Mark::Up),
-            // A new life is up at once: it was never missed.
+            // A new boot is up at once, because it was never missing.
             Mark::Up if here && other => Some(Mark::Up),
             Mark::Unspecified | Mark::Up if silent => Some(Mark::Down),
             Mark::Down if steady => Some(Mark::Up),
@@ -144,20 +146,20 @@ impl Seen {
 }
 
 impl State {
-    /// What is noted of the members, by number; empty in a cluster that never had more than one.
+    /// The members' liveness records by number; empty if the cluster never had more than one member.
     #[must_use]
     pub fn liveness(&self) -> &BTreeMap<u64, LivenessRecord> {
         &self.liveness
     }
 
-    /// What is noted of one.
+    /// One member's liveness record.
     #[must_use]
     pub fn liveness_of(&self, node: u64) -> Option<&LivenessRecord> {
         self.liveness.get(&node)
     }
 }
 
-/// Its weight, whether it was ever set or not.
+/// Its weight, or the default.
 #[must_use]
 pub fn weight_of(record: &LivenessRecord) -> u32 {
     if record.owner_weight == 0 { OWNER_WEIGHT } else { record.owner_weight }
@@ -169,7 +171,7 @@ mod tests {
 
     const MEMBERS: [(u64, u64); 2] = [(1, 11), (2, 12)];
 
-    /// A leader, node 1, and what stands of both; node 2 is heard as the test says.
+    /// A test cluster: leader node 1, and node 2, whose contact the test controls.
     struct Story {
         watch: Watch,
         marks: BTreeMap<u64, LivenessRecord>,
@@ -200,7 +202,7 @@ mod tests {
             }
         }
 
-        /// Looks for so long; node 2 is heard or not.
+        /// Polls for `ms` milliseconds, with or without contact from node 2.
         fn pass(&mut self, ms: u64, heard: bool) {
             for _ in 0..ms / LOOK_MS {
                 self.now_ms += LOOK_MS;
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_brings_down_within_its_time_and_steady_hearing_up_again() {
+    fn silence_marks_a_member_down_and_steady_contact_marks_it_up() {
         let mut story = Story::new();
         story.pass(10_000, true);
         assert_eq!(story.of(2).len(), 1, "up, once");
@@ -241,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_comes_and_goes_is_down_once_and_stays_so() {
+    fn a_flapping_member_is_marked_down_once_and_stays_down() {
         let mut story = Story::new();
         story.pass(10_000, true);
         for _ in 0..50 {
@@ -249,7 +251,7 @@ mod tests {
             story.pass(4_000, true);
         }
         assert_eq!(story.of(2).len(), 2, "{:?}", story.of(2));
-        // Shorter silences than that are none.
+        // Shorter silences are ignored.
         let mut story = Story::new();
         for _ in 0..50 {
             story.pass(1_500, false);
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_was_held_still_accuses_nobody() {
+    fn a_paused_leader_marks_no_member_down() {
         let mut story = Story::new();
         story.pass(10_000, true);
         story.now_ms += 3_600_000;
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_is_told_at_once_and_one_that_left_is_up_only_in_another() {
+    fn a_new_boot_is_recorded_at_once_and_a_departed_member_needs_one() {
         let mut story = Story::new();
         story.pass(1_000, true);
         story.boot = 8;
@@ -289,10 +291,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_heard_before_the_watch_began_is_of_another_life() {
+    fn contact_from_before_the_watch_began_is_ignored() {
         let mut story = Story::new();
         story.pass(1_000, true);
-        // Another led since, and noted a life that this one has not heard of; it leads again.
+        // Another leader recorded a boot that this node has not seen, and now this node leads again.
         story.marks.get_mut(&2).unwrap().boot = 8;
         story.watch = Watch::default();
         let said = story.of(2).len();
@@ -305,7 +307,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn whatever_is_heard_a_mark_stands_for_its_time(
+        fn a_mark_lasts_its_minimum_time_for_any_contact_pattern(
             heard in proptest::collection::vec((proptest::bool::ANY, 1_u64..20), 1..60),
         ) {
             let mut story = Story::new();
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn while_a_member_of_before_answers_nothing_is_noted() {
+    fn nothing_is_recorded_while_an_older_release_answers() {
         let mut story = Story::new();
         story.boot = 0;
         story.pass(30_000, true);
@@ -332,7 +334,7 @@ mod tests {
         story.boot = 3;
         story.pass(500, true);
         assert_eq!(story.changes.len(), 2);
-        // Another incarnation under the number has no mark.
+        // A new incarnation with the same number has no mark.
         story.marks.get_mut(&2).unwrap().incarnation = 99;
         story.pass(250, true);
         assert_eq!(story.changes.len(), 3);

@@ -1,7 +1,7 @@
-//! The members of the cluster as people see them: who belongs to it, since when, and by whose word.
+//! The user-facing record of cluster members: who they are, when they joined and who admitted them.
 //!
-//! Raft's own entries decide who votes; these never reach the fold. A node notes here what they came to, so that it is in the
-//! audit and in every snapshot.
+//! Raft's own entries determine the voters, but never reach the state machine. A node records their result
+//! here, so that it appears in the audit log and in snapshots.
 
 use featureops_proto::log::{MemberRecord, MembersRecord};
 
@@ -13,19 +13,19 @@ pub const MAX_MEMBERS: usize = 64;
 pub const MAX_ADDRESS_BYTES: usize = 255;
 
 impl State {
-    /// The members noted last, by rising numbers.
+    /// The last recorded members, in node order.
     #[must_use]
     pub fn members(&self) -> &[MemberRecord] {
         &self.members.members
     }
 
-    /// Index of the entry by which they came into force; 0: none were noted.
+    /// The index of the Raft entry that established them; 0 if none were recorded.
     #[must_use]
     pub fn members_index(&self) -> u64 {
         self.members.index
     }
 
-    /// What a snapshot holds of them; nothing while none were noted.
+    /// Their snapshot record, if any were recorded.
     pub(crate) fn members_record(&self) -> Option<&MembersRecord> {
         (self.members.index > 0).then_some(&self.members)
     }

@@ -1,4 +1,4 @@
-//! Metrics: what a reader gets.
+//! Metric definitions: their defaults and API view.
 
 use featureops_proto::log::MetricRecord;
 use featureops_proto::v1::Metric;
@@ -12,9 +12,9 @@ use crate::state::key;
 pub const DEFAULT_WINDOW_SECONDS: i64 = 7 * 86_400;
 /// Decimal places when none are stated.
 pub const DEFAULT_SCALE: u32 = 6;
-/// 2^53: beyond it doubles are not whole numbers one by one.
+/// 2^53, beyond which doubles cannot represent every integer.
 const MAX_CAP: f64 = 9_007_199_254_740_992.0;
-/// Late limit when none is stated, and the longest.
+/// The default and maximum late limit.
 pub const MAX_LATE_SECONDS: i64 = 72 * 3_600;
 
 impl State {
@@ -63,9 +63,9 @@ pub fn late_limit_ms(metric: &Metric) -> i64 {
     seconds.saturating_mul(1_000)
 }
 
-/// The most that a unit's value may be, at the metric's scale; `None`: no cap, or one that cannot be kept. The only floats of the
-/// fold: powers of ten below 2^53, one product and one rounding are exact or correctly rounded by IEEE 754, so their bits are
-/// equal on every processor.
+/// The cap on a unit's value at the metric's scale; `None` if there is none or it is not representable.
+/// Floating point is deterministic here: powers of ten below 2^53, one product and one rounding are exact or
+/// correctly rounded under IEEE 754.
 pub fn cap(metric: &Metric) -> Option<i64> {
     let places = (0..scale(metric)).fold(1.0, |one, _| one * 10.0);
     let scaled = (metric.cap? * places).round_ties_even();

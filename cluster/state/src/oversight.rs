@@ -1,4 +1,5 @@
-//! Who may act without a person: the minimum over environment, action class and flag; and freeze windows.
+//! Autonomy levels and freeze windows. The effective level is the minimum over environment, action class and
+//! flag.
 
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Oversight};
@@ -35,7 +36,7 @@ impl ActionClass {
     }
 }
 
-/// A flag's levels until somebody sets them: a person approves growth, protection acts.
+/// A flag's default levels: growth needs approval, and protection is automatic.
 pub fn default_levels() -> AutonomyLevels {
     AutonomyLevels { growth: AutonomyLevel::A2Recommend as i32, protection: AutonomyLevel::A3Guarded as i32 }
 }
@@ -69,7 +70,7 @@ impl State {
             .max()
     }
 
-    /// An environment's limits; empty ones when nobody set any.
+    /// An environment's limits; empty if none were set.
     #[must_use]
     pub fn oversight(&self, environment: &str) -> Oversight {
         let record = self.oversight.get(environment);

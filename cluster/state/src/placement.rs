@@ -1,16 +1,17 @@
-//! Placement: which member owns which experiment, as a function of who may own and of nothing else.
+//! Assigns experiments to owner nodes, as a pure function of the eligible members.
 //!
-//! Wanted of it: every owner is on a member that is up; the shares follow the weights; a member that goes moves its own owners and
-//! no other, one that comes takes its share and moves nothing else; every node computes the same, in any order.
+//! Every owner is on a live member, and shares follow the weights. A leaving member moves only its own
+//! owners, and a joining one takes only its share. Every node computes the same result, in any order.
 //!
-//! Weighted rendezvous hashing gives all of that without a table: each pair of experiment and member has a hash, and the member with the
-//! best score owns (Thaler and Ravishankar, "Using name-based mappings to increase hit rates", IEEE/ACM Transactions on
-//! Networking 6(1), 1998). With weights w and hashes h uniform in (0, 1) the best has the least -ln(h)/w: then it is member i with
-//! probability w_i over their sum (Schindelhauer and Schomaker, "Weighted distributed hash tables", SPAA 2005, the logarithmic
-//! method). The logarithm is made of integers, so that it is the same everywhere.
+//! Weighted rendezvous hashing provides this without a table: each (experiment, member) pair has a hash, and
+//! the best score wins (Thaler and Ravishankar, "Using name-based mappings to increase hit rates", IEEE/ACM
+//! Transactions on Networking 6(1), 1998). With weights w and hashes h uniform in (0, 1), the lowest -ln(h)/w
+//! wins, which selects member i with probability w_i over their sum (Schindelhauer and Schomaker, "Weighted
+//! distributed hash tables", SPAA 2005, the logarithmic method). The logarithm uses integer arithmetic, so it
+//! is identical everywhere.
 //!
-//! Candidates are voters. A learner may be far away, or still behind: its owners would decide on an old view, and every decision would
-//! cross to the leader. Who wants owners on it promotes it.
+//! Only voters are candidates. A non-voting node may be distant or lagging, so its owners would decide on old
+//! views and send every decision to the leader. To run owners on it, promote it.
 
 use featureops_proto::v1::member::Mark;
 
@@ -19,17 +20,17 @@ use crate::liveness::weight_of;
 
 /// Assignments of one command.
 pub const MAX_ASSIGNMENTS: usize = 4_096;
-/// Owners a second that are moved for a better spread alone: each begins a new epoch, and reads its view again.
+/// Owners moved per second just for balance. Each move starts a new epoch and rereads the view.
 pub const SPREAD_MOVES_A_SECOND: usize = 64;
 /// Fractional bits of a logarithm.
 const FRACTION: u32 = 48;
 
-/// A member that may own.
+/// A member that may own experiments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate {
     /// Its number.
     pub node: u64,
-    /// Its share beside the others': 1 to 10,000.
+    /// Its relative weight, 1 to 10,000.
     pub weight: u32,
 }
 
@@ -38,27 +39,27 @@ pub struct Candidate {
 pub struct Owned {
     /// Number of the experiment.
     pub experiment: u32,
-    /// Who owns it; 0: nobody.
+    /// The owning node; 0 if none.
     pub node: u64,
-    /// Of that ownership.
+    /// The ownership's epoch.
     pub epoch: u64,
 }
 
-/// An owner that is to be elsewhere.
+/// An owner that should move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Move {
-    /// As it is.
+    /// The current assignment.
     pub owned: Owned,
-    /// Where it is to be.
+    /// The target node.
     pub to: u64,
-    /// Whether it is where it may stay meanwhile: it moves only for a better spread.
+    /// Whether the move is only for balance, and can wait.
     pub may_wait: bool,
 }
 
 /// -log2((hash + 1/2) / 2^64), with [`FRACTION`] fractional bits: 0 to 65 of them. Bit by bit, by squaring (Turner, "A fast binary
 /// logarithm algorithm", IEEE Signal Processing Magazine 27(5), 2010).
 fn minus_log2(hash: u64) -> u64 {
-    // Twice the hash and one: the half, without a fraction.
+    // Compute 2 * hash + 1, which adds the half without a fraction.
     let x = (u128::from(hash) << 1) | 1;
     let whole = 127 - x.leading_zeros();
     // In [1, 2), with 63 fractional bits.
@@ -85,7 +86,7 @@ fn cost(experiment: u32, node: u64) -> u64 {
     minus_log2(xxhash_rust::xxh3::xxh3_64(&pair))
 }
 
-/// Who is to own an experiment; `None` when there is no candidate. Of equal ones the least number.
+/// An experiment's owner; the lowest node number on a tie, or `None` without candidates.
 #[must_use]
 pub fn owner_of(experiment: u32, candidates: &[Candidate]) -> Option<u64> {
     let scored = candidates.iter().filter(|candidate| candidate.weight > 0);
@@ -99,7 +100,7 @@ pub fn owner_of(experiment: u32, candidates: &[Candidate]) -> Option<u64> {
     best.map(|(_, candidate)| candidate.node)
 }
 
-/// What is to move, by experiment's number. Whose owner is no candidate moves now; the others may wait.
+/// The needed moves, by experiment number. Owners on ineligible nodes move now; the others can wait.
 #[must_use]
 pub fn moves(owned: &[Owned], candidates: &[Candidate]) -> Vec<Move> {
     let is_candidate = |node: u64| candidates.iter().any(|candidate| candidate.node == node);
@@ -111,8 +112,8 @@ pub fn moves(owned: &[Owned], candidates: &[Candidate]) -> Vec<Move> {
 }
 
 impl State {
-    /// Who may own: voters that are up and not draining; if there are none, those that drain, for a decision that nobody makes
-    /// protects nobody.
+    /// The voters that are up and not draining. If there are none, the draining ones, so that guardrails keep
+    /// running.
     #[must_use]
     pub fn candidates(&self) -> Vec<Candidate> {
         let voters = self.members().iter().filter_map(|record| record.member.as_ref());
@@ -152,13 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn the_logarithm_is_that_of_floating_point() {
+    fn the_logarithm_matches_floating_point() {
         for hash in [0, 1, 2, 3, 1 << 31, 1 << 63, u64::MAX / 3, u64::MAX - 1, u64::MAX] {
             let exact = -((hash as f64 + 0.5) / 2f64.powi(64)).log2();
             let made = minus_log2(hash) as f64 / 2f64.powi(48);
             assert!((made - exact).abs() < 1e-9 * exact.max(1.0), "{hash}: {made} for {exact}");
         }
-        // Frozen: another release must place alike.
+        // Pinned, because all releases must place identically.
         assert_eq!((minus_log2(0), minus_log2(u64::MAX)), (65 << 48, 1));
         let first: Vec<u64> = (1..=8).map(|number| owner_of(number, &equal(&[1, 2, 3])).unwrap()).collect();
         assert_eq!(first, FIRST);
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_not_stay_moves_now_and_the_rest_may_wait() {
+    fn owners_on_ineligible_nodes_move_now_and_the_rest_can_wait() {
         let candidates = equal(&[1, 2]);
         let right = owner_of(1, &candidates).unwrap();
         let other = 3 - right;
@@ -200,7 +201,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn who_goes_moves_its_own_alone_and_who_comes_takes_its_share(
+        fn a_leaving_member_moves_only_its_owners_and_a_joining_one_takes_only_its_share(
             nodes in proptest::collection::btree_set(1_u64..65_536, 2..9),
             pick in any::<prop::sample::Index>(),
             weights in proptest::collection::vec(1_u32..10_001, 9),
@@ -211,7 +212,7 @@ mod tests {
             let rest: Vec<Candidate> = all.iter().copied().filter(|one| one.node != gone.node).collect();
             let (with, without) = (placed(&all, 500), placed(&rest, 500));
             for (number, node) in &with {
-                // Read backwards: what changes when it comes goes to it, and to nobody else.
+                // Equivalently, when it joins, every moved owner goes to it.
                 prop_assert!(*node == gone.node || without[number] == *node);
             }
             let mut turned = all.clone();

@@ -1,13 +1,13 @@
-//! Which flags rest on which: what a write may not break, and who is to be looked at again when a flag changes.
+//! Flag prerequisites: validates writes, and finds the dependents to reevaluate when a flag changes.
 //!
 //! ```text
-//!   checkout ── names ──> new-cart, served "on" ── names ──> payments, served "v2"
+//!   checkout ── requires ──> new-cart serves "on" ── requires ──> payments serves "v2"
 //!   Links: (environment, payments, new-cart), (environment, new-cart, checkout)
 //! ```
 //!
-//! Wanted, after every write: no flag rests on itself, however far round; no chain has more than [`MAX_LEVELS`](crate::levels::MAX_LEVELS) links; what
-//! a flag written by hand names is there, the variant too. Archived flags rest on nothing. The index is derived from the
-//! definitions: it stands in no snapshot.
+//! After every write there is no cycle, no chain has more than [`MAX_LEVELS`](crate::levels::MAX_LEVELS)
+//! links, and the flags and variants that a non-imported flag requires exist. Archived flags have no
+//! prerequisites. The index is derived from the definitions and is not in snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,19 +24,19 @@ use crate::state::{Key, key};
 
 /// Prerequisites of a flag.
 pub const MAX_PREREQUISITES: usize = 16;
-/// Flags that are looked up for one, as many as its evaluation looks at.
+/// Maximum prerequisites followed for one flag, the same limit as in evaluation.
 const MAX_FOLLOWED: usize = 256;
 
-/// What a write of a definition is to those whom the flag serves.
+/// Whether a write can change what the flag serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Serves {
-    /// Its words, owner or tags may have changed.
+    /// Only its description, owner or tags may have changed.
     AsBefore,
-    /// Somebody may be served something else.
+    /// Some users may be served something else.
     Otherwise,
 }
 
-/// What a live flag names.
+/// A live flag's prerequisite links.
 pub fn links(record: &FlagRecord) -> impl Iterator<Item = (String, String, String)> + '_ {
     let live = record.definition.iter().filter(|_| !record.archived);
     live.flat_map(|definition| &definition.prerequisites)
@@ -47,9 +47,9 @@ pub fn links(record: &FlagRecord) -> impl Iterator<Item = (String, String, Strin
 pub(crate) struct Written<'a> {
     state: &'a State,
     environment: &'a str,
-    /// What is written; absent: archived.
+    /// The written definitions; `None` means archived.
     changed: BTreeMap<&'a str, Option<&'a Flag>>,
-    /// What is named among it, and by which flag.
+    /// Their prerequisites, each with its dependent.
     named: BTreeSet<(&'a str, &'a str)>,
 }
 
@@ -76,7 +76,7 @@ impl<'a> Written<'a> {
         record.definition.as_ref()
     }
 
-    /// The flags that will name this one.
+    /// The flags that will depend on this one.
     pub(crate) fn dependents(&self, flag: &'a str) -> impl Iterator<Item = &'a str> {
         let held = self.state.dependents.of(self.environment, flag);
         let held = held.map(String::as_str).filter(|dependent| !self.changed.contains_key(dependent));
@@ -84,8 +84,8 @@ impl<'a> Written<'a> {
         held.chain(named.map(|(_, dependent)| *dependent))
     }
 
-    /// Refuses a definition that rests on itself, on too much, or on what is not there; and one that takes away what
-    /// another names.
+    /// Rejects a definition with a cycle, too many or missing prerequisites, or that removes something
+    /// another flag requires.
     pub(crate) fn check(&self, flag: &'a str, definition: &'a Flag) -> Result<(), Refusal> {
         if !definition.prerequisites.is_empty() {
             self.check_named(definition)?;
@@ -113,7 +113,7 @@ impl<'a> Written<'a> {
             let message = format!("at most {MAX_PREREQUISITES} prerequisites");
             return refuse(ErrorCode::InvalidArgument, "flag.prerequisites", count, message);
         }
-        // What came as a set is kept as it came: it holds for nobody.
+        // An imported flag is stored as is. A missing prerequisite is then never satisfied.
         if definition.imported {
             return Ok(());
         }
@@ -137,7 +137,7 @@ impl<'a> Written<'a> {
 }
 
 impl State {
-    /// Writes a definition, or archives the flag with the one it has, and says what that is to its clients.
+    /// Writes a definition, or archives the flag, and returns whether that affects what it serves.
     pub(crate) fn define(&mut self, key: &Key, definition: Option<Flag>) -> Serves {
         let live = self.flags.get(key).filter(|record| !record.archived);
         let before = live.and_then(|record| record.definition.as_ref());
@@ -162,13 +162,13 @@ impl State {
         serves
     }
 
-    /// Refuses what [`Written::check`] refuses, of one flag that is written, and segments that are not there.
+    /// Runs [`Written::check`] for a single written flag, and rejects references to missing segments.
     pub(crate) fn check_named(&self, key: &Key, definition: &Flag) -> Result<(), Refusal> {
         self.check_segments_of_flag(&key.0, definition)?;
         Written::new(self, &key.0, [(key.1.as_str(), Some(definition))]).check(&key.1, definition)
     }
 
-    /// Refuses to let go of a flag that another rests on.
+    /// Refuses to remove a flag that another depends on.
     pub(crate) fn check_unnamed(&self, key: &Key, name: &str) -> Result<(), Refusal> {
         match self.dependents.of(&key.0, &key.1).next() {
             None => Ok(()),
@@ -180,7 +180,7 @@ impl State {
         }
     }
 
-    /// The live flags that rest on this one, however far up, by id.
+    /// The ids of the live flags that transitively depend on this one.
     #[must_use]
     pub fn resting_on(&self, environment: &str, flag: &str) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
@@ -195,7 +195,7 @@ impl State {
         found
     }
 
-    /// The flags that these rest on, however far down, by id: as many as one evaluation looks at for each.
+    /// The transitive prerequisites of these flags by id, each up to the evaluation limit.
     #[must_use]
     pub fn rested_on(&self, environment: &str, flags: &[Flag]) -> BTreeMap<String, Flag> {
         let mut found = BTreeMap::new();

@@ -1,8 +1,9 @@
-//! Exactly once: which batches of which producer were answered.
+//! Exactly-once ingestion: tracks which batches of each producer were answered.
 //!
-//! Per producer a high mark, a bitmap of the 4,096 sequences up to it, and the last 16 replies with the hash of what was
-//! sent. Inside the window a batch counts once; outside it the answer is a refusal, never a second count. What was said of
-//! each event is kept up to a bound over all producers: beyond it the oldest lists leave, and a repeat is told that it is one.
+//! Each producer has a high-water mark, a bitmap of the 4,096 sequences up to it, and its last 16 replies
+//! with their content hashes. Inside the window a batch counts once; outside it the batch is rejected, never
+//! counted again. Per-event verdicts are kept up to a global limit. Beyond it the oldest are dropped, and a
+//! retry only learns that it is a duplicate.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,20 +15,20 @@ use crate::batch_ids::{BatchIds, is_batch_id};
 
 /// Sequences remembered below the high mark.
 pub const WINDOW: u64 = 4_096;
-/// Replies kept to be given again.
+/// Replies kept for retries.
 pub const REPLIES: usize = 16;
 /// Bytes of verdicts kept in all replies of all producers.
 pub const MAX_VERDICT_BYTES: u64 = 64 << 20;
 /// Producers at once.
 pub const MAX_PRODUCERS: usize = 65_536;
-/// Places beyond that for the nodes' own exposures, each start of a node under a name of its own: however many producers
-/// clients make up, evaluations are counted.
+/// Extra slots for the nodes' own exposures, with one producer per node start. Evaluations are thus counted
+/// however many producers clients create.
 pub const NODE_PRODUCERS: usize = 1_024;
 /// An entry lives this long after its last use, in log time.
 pub const IDLE_MS: i64 = 96 * 3_600_000;
 /// Longest producer id, in bytes.
 pub const MAX_PRODUCER_BYTES: usize = 128;
-/// A producer that is not known may begin anywhere below this.
+/// A new producer may start at any sequence below this.
 const MAX_FIRST_SEQUENCE: u64 = 1 << 62;
 const WORDS: usize = (WINDOW / 64) as usize;
 
@@ -39,7 +40,7 @@ struct Producer {
     last_used_ms: i64,
 }
 
-/// The name a node reports its own exposures by, drawn anew at each start; no client may take one of this form.
+/// The producer name for a node's own exposures, new at each start. Clients may not use names of this form.
 #[must_use]
 pub fn node_producer(node: u64, start: u64) -> String {
     format!("node-{node}-{start:016x}")
@@ -63,9 +64,9 @@ pub fn is_node_producer(name: &str) -> bool {
 pub enum Admission {
     /// It is new: count it, then [`Producers::remember`] the reply.
     New,
-    /// It was answered; this is the answer.
+    /// It is a duplicate, with this reply.
     Answered(BatchReply),
-    /// It is not counted, and why.
+    /// It is rejected.
     Refused(Refusal),
 }
 
@@ -75,9 +76,9 @@ pub struct Producers {
     by_id: BTreeMap<Arc<str>, Arc<Producer>>,
     /// Where the next sweep for idle ones begins.
     swept: Option<Arc<str>>,
-    /// Those that keep verdicts, by the position of their oldest.
+    /// The producers that keep verdicts, by the position of their oldest.
     oldest: BTreeSet<(u64, Arc<str>)>,
-    /// What all verdicts take.
+    /// Total bytes of verdicts.
     verdict_bytes: u64,
     batch_ids: Arc<BatchIds>,
 }
@@ -93,7 +94,7 @@ impl Producers {
         self.by_id.contains_key(producer)
     }
 
-    /// Says what to do with (producer, sequence, hash of content).
+    /// Classifies a batch as new, duplicate or rejected.
     pub fn admit(&self, producer: &str, sequence: u64, content_hash: u64) -> Admission {
         let refuse =
             |code, message: String| Admission::Refused(Refusal::new(code, "sequence", sequence, message));
@@ -199,12 +200,12 @@ impl Producers {
         self.bound(MAX_VERDICT_BYTES);
     }
 
-    /// What the verdicts that are kept take, in bytes.
+    /// Total bytes of stored verdicts.
     pub const fn verdict_bytes(&self) -> u64 {
         self.verdict_bytes
     }
 
-    /// Changes a producer, and what is known of its verdicts.
+    /// Changes a producer, and updates the accounting of its verdicts.
     fn change(&mut self, producer: &str, change: impl FnOnce(&mut Producer)) {
         let Some((id, _)) = self.by_id.get_key_value(producer) else { return };
         let id = Arc::clone(id);
@@ -224,7 +225,7 @@ impl Producers {
         }
     }
 
-    /// Lets verdicts go, the oldest first, until what is kept is within the bound. That they were given stays known.
+    /// Drops the oldest verdicts until they fit the limit. Their batches are still recognized as duplicates.
     fn bound(&mut self, bytes_max: u64) {
         while self.verdict_bytes > bytes_max {
             let Some((position, id)) = self.oldest.first().cloned() else { break };
@@ -282,17 +283,17 @@ impl Producers {
         named.chain((!ids.seen.is_empty()).then_some(ids))
     }
 
-    /// The sweep's place, for the snapshot's header.
+    /// The sweep's cursor, for the snapshot's header.
     pub fn swept(&self) -> &str {
         self.swept.as_deref().unwrap_or("")
     }
 
-    /// Restores the sweep's place.
+    /// Restores the sweep's cursor.
     pub fn set_swept(&mut self, id: &str) {
         self.swept = (!id.is_empty()).then(|| Arc::from(id));
     }
 
-    /// Restores one; false when it cannot be right.
+    /// Restores a producer. Returns false if the record is invalid.
     pub fn restore(&mut self, record: ProducerRecord) -> bool {
         if record.producer.is_empty() {
             let Some(ids) = BatchIds::from_bytes(&record.seen) else { return false };
@@ -340,7 +341,7 @@ impl Producer {
     }
 
     fn mark(&mut self, sequence: u64) {
-        // What leaves the window makes room for what enters it.
+        // Clear the bits of sequences that leave the window, for reuse.
         if sequence > self.high {
             for entering in self.high + 1..=sequence {
                 let (word, bit) = place(entering);
@@ -406,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_gets_its_answer_and_other_bytes_are_refused() {
+    fn a_retry_gets_its_reply_and_different_content_is_rejected() {
         let mut p = Producers::default();
         take(&mut p, 5);
         let Admission::Answered(reply) = take(&mut p, 5) else { panic!() };
@@ -435,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_verdicts_leave_first_and_their_repeats_stay_repeats() {
+    fn the_oldest_verdicts_are_dropped_first_and_stay_duplicates() {
         // 32 KiB a batch: 2,048 of them are the bound.
         let (mut p, mut twin) = (Producers::default(), Producers::default());
         for position in 1..=2_100 {
@@ -460,7 +461,7 @@ mod tests {
         }
         let other = p.admit(&format!("p{}", 7_919 % 150), 1, 99);
         assert_eq!(code(&other), "CONTENT_MISMATCH", "what was sent is still known");
-        // Whoever leaves takes his with him.
+        // An expired producer's verdicts are freed too.
         for _ in 0..10 {
             p.sweep(IDLE_MS + 1);
         }
@@ -468,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_finds_a_place_when_clients_have_taken_all() {
+    fn a_node_gets_a_slot_when_clients_have_taken_all() {
         let mut p = Producers::default();
         let reply = BatchReply::default();
         for id in 0..MAX_PRODUCERS {

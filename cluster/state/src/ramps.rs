@@ -1,8 +1,8 @@
-//! Stepped ramps: what `apply` asks of them, whoever proposes. A ramp climbs one step at a time, none before its time, and one
-//! that takes an approval never without.
+//! The rules that `apply` enforces on stepped ramps, for any proposer: one step at a time, never early, and
+//! never without a required approval.
 //!
-//! The step in force follows from the weights, so a person who sets them needs to say nothing else: the highest step that the
-//! treatment's weight reaches. Its hold begins with every change of the weights.
+//! The current step is the highest that the treatment's weight reaches, so setting weights by hand needs no
+//! other change. Its hold time restarts with every change of the weights.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
@@ -20,7 +20,7 @@ pub const MAX_STEPS: usize = 32;
 /// Longest hold of a step: 366 days.
 const MAX_HOLD_SECONDS: i64 = 366 * 24 * 60 * 60;
 
-/// Whether the steps are a ramp's, and nothing but a ramp has any.
+/// Validates a ramp's steps, and checks that only ramps have steps.
 pub fn check(given: &Experiment) -> Result<(), Refusal> {
     let bad = |field: &str, value: String, message: &str| {
         refuse(ErrorCode::InvalidArgument, &format!("experiment.{field}"), value, message)
@@ -62,7 +62,7 @@ pub fn check(given: &Experiment) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Starting is what brings the first step about, so who starts must be who may approve it.
+/// Starting takes the first step, so the caller must be allowed to approve it.
 pub fn check_start(ctx: &Context, definition: &Experiment) -> Result<(), Refusal> {
     match definition.ramp_steps.first() {
         Some(first) if first.approval => {
@@ -72,7 +72,7 @@ pub fn check_start(ctx: &Context, definition: &Experiment) -> Result<(), Refusal
     }
 }
 
-/// A ramp that may give a new arm more than a cap that nobody stated would.
+/// Whether a ramp may give a new arm more than the default cap.
 pub fn is_loose(given: &Experiment) -> bool {
     let new = given.arms.get(1).is_some_and(|arm| !arm.established);
     new && given.new_arm_cap_basis_points.is_none()
@@ -90,14 +90,14 @@ pub fn highest(definition: &Experiment) -> Option<u32> {
     steps(definition)?.last().map(|step| step.basis_points)
 }
 
-/// Whether the hold of the step in force ends after one moment and by another: its owner looks then, also when no fact comes.
+/// Whether the current step's hold ends in this period, which wakes its owner even without new events.
 pub fn hold_ends_within(record: &ExperimentRecord, after_ms: i64, by_ms: i64) -> bool {
     let Some(definition) = record.definition.as_ref().filter(|d| steps(d).is_some()) else { return false };
     let until_ms = held_until_ms(record, definition);
     after_ms < until_ms && until_ms <= by_ms
 }
 
-/// What becomes of a step that takes an approval.
+/// Downgrades a step that needs approval to a proposal.
 pub fn at_most(status: Status, approval: bool) -> Status {
     if approval && status == Status::Applied { Status::Proposed } else { status }
 }
@@ -122,8 +122,8 @@ fn held_until_ms(record: &ExperimentRecord, definition: &Experiment) -> i64 {
 }
 
 impl State {
-    /// A ramp's decision goes to exactly the next step, or promotes after the last, and not before the step in force was held.
-    /// Says whether a person must approve it.
+    /// Checks that a decision goes to exactly the next step, or promotes after the last, and that the hold
+    /// time has elapsed. Returns whether a person must approve it.
     pub(crate) fn check_ramp(&self, record: &ExperimentRecord, decision: &Decision) -> Result<bool, Refusal> {
         let Some(definition) = record.definition.as_ref() else { return Ok(false) };
         let Some(steps) = steps(definition).filter(|_| decision.action() != Action::Trip) else {
@@ -161,7 +161,7 @@ impl State {
         Ok(approval)
     }
 
-    /// The weights of a ramp changed: its step is held from now on.
+    /// Restarts the hold time after a ramp's weights changed.
     pub(crate) fn ramp_allocated(&mut self, number: u32) {
         let now_ms = self.log_time_ms();
         if self.ramp(number).is_some()
@@ -171,7 +171,7 @@ impl State {
         }
     }
 
-    /// A new generation begins with the first step; with less, if less was served.
+    /// A new generation starts at the first step, or at the current weight if that is lower.
     pub(crate) fn ramp_begins_again(&mut self, number: u32) {
         let Some((record, definition)) = self.ramp(number) else { return };
         let first = first_weights(definition)

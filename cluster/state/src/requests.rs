@@ -1,8 +1,10 @@
-//! Request ids: a command repeated within the window gets its first reply again. An id stands for who does what to which
-//! resource, with which content: anything else under it is refused, so that nobody takes the reply of something else for his
-//! own, or a write for done that was not. The content is compared as the client sent it, by a hash that the door makes: the door
-//! completes a command (it merges a mask, draws a seed), and an honest repeat may come completed otherwise. Where either of
-//! the two has no such hash, of a release before it, caller, verb and resource decide alone.
+//! Idempotency by request id: a command retried within the window gets its original reply.
+//!
+//! An id is bound to its caller, verb, resource and content. Reusing it for anything else is rejected, so
+//! that a caller never gets another request's reply or believes that an unapplied write succeeded. Content is
+//! compared by a hash of the client's original request, because the API layer completes commands (merging
+//! masks, drawing seeds) and may do so differently on a retry. If either command lacks that hash, as from
+//! older releases, only caller, verb and resource are compared.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,7 +30,7 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// The reply given before, or the refusal of another command.
+    /// The earlier reply, or an error if the id was used for another command.
     pub fn find(&self, request_id: &str, content_hash: u64, sent_hash: Option<u64>) -> Option<Reply> {
         let answered = self.replies.get(request_id)?;
         let message = if answered.content_hash != content_hash {
@@ -43,7 +45,7 @@ impl Requests {
         Some(Reply { result: Some(reply::Result::Refusal(refusal)) })
     }
 
-    /// Remembers a reply; the oldest leaves.
+    /// Stores a reply, evicting the oldest.
     pub fn remember(&mut self, request_id: &str, content_hash: u64, sent_hash: Option<u64>, reply: &Reply) {
         if request_id.is_empty() || self.replies.contains_key(request_id) {
             return;

@@ -1,13 +1,13 @@
-//! A state that founds another cluster: what of the one before stays, and what must end.
+//! Turns a backed-up state into the first state of a new cluster.
 //!
 //! ```text
-//!   stays    flags, experiments, ledgers, producers' windows, requests, tokens, audit chain, log time, the feature level (2 at least)
-//!   ends     membership (the new node is alone), owners (every epoch rises, nobody owns), the key that seals receipts
-//!   bounded  receipts of the cluster before: those given from a state up to the one taken over count, later ones do not
+//!   kept     flags, experiments, ledgers, producers' windows, requests, tokens, audit chain, log time, feature level (at least 2)
+//!   reset    membership (the new node is alone), owners (all epochs rise, none assigned), the receipt signing key
+//!   limited  the old cluster's receipts count only if issued at or before the backup's position
 //! ```
 //!
-//! The cluster before may go on: what it gives out after that position speaks of numbers that this one may give to others.
-//! This is no command of the log: no running cluster can be told that it was restored.
+//! The old cluster may keep running, and its later receipts may name numbers that the new one assigns
+//! differently. This is not a log command, so a running cluster cannot be marked as restored.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{MembersRecord, ReceiptKey, Refusal, RestoredRecord};
@@ -17,30 +17,30 @@ use crate::State;
 use crate::apply::{Context, checked_key};
 use crate::feature_levels::RESTORED_LEVEL;
 
-/// Receipt keys that verify at once: the new one, and that of the cluster before.
+/// Receipt keys that are valid at once: the new one and the old cluster's.
 const LIVE_KEYS: usize = 2;
 
-/// What a cluster is restored with.
+/// The parameters of a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restoration {
     /// The new cluster's id.
     pub cluster: String,
-    /// By which it seals receipts: with an id of no live key ([`State::free_receipt_key_id`]).
+    /// The new receipt key, whose id must be unused ([`State::free_receipt_key_id`]).
     pub receipt_key: ReceiptKey,
     /// The release that made the backup.
     pub release: String,
-    /// The position of its record in the audit: behind the state's.
+    /// The log position of the restore's audit record, after the state's own.
     pub position: u64,
 }
 
 impl State {
-    /// Whence this cluster came, if it was restored.
+    /// The cluster's origin, if it was restored.
     #[must_use]
     pub fn restored(&self) -> Option<&RestoredRecord> {
         self.restored.as_ref()
     }
 
-    /// Id of the cluster, as it was given when it was founded.
+    /// The id that the cluster got at bootstrap.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
@@ -56,17 +56,18 @@ impl State {
             .unwrap_or_default()
     }
 
-    /// The position up to which receipts under a key are this cluster's; `None`: all of them.
+    /// The last position at which receipts under a key are valid here; `None` if all are.
     #[must_use]
     pub fn receipts_until(&self, key_id: u32) -> Option<u64> {
         let restored = self.restored.as_ref()?;
         (restored.receipt_key_id == Some(key_id)).then_some(restored.position)
     }
 
-    /// Makes this the first state of another cluster.
+    /// Makes this the first state of a new cluster.
     ///
     /// # Errors
-    /// The state has no identity, the new one is the same, or the key's form or id is wrong; nothing was changed.
+    /// The state has no identity, the new identity is the same, or the key or its id is invalid. Nothing was
+    /// changed.
     pub fn restore_as(&mut self, new: &Restoration) -> Result<(), Refusal> {
         let refuse = |field: &str, value: &str, message: &str| {
             Err(Refusal::new(ErrorCode::InvalidArgument, field, value, message))
@@ -98,7 +99,7 @@ impl State {
         self.receipt_keys.truncate(LIVE_KEYS);
         self.members = MembersRecord::default();
         self.liveness.clear();
-        // No higher than it must be: a backup of before an upgrade is the way back from it.
+        // Raise it only as far as needed, so that an older backup can roll back an upgrade.
         self.feature_level = self.feature_level().max(RESTORED_LEVEL);
         let owned: Vec<u32> =
             self.experiments.values().filter(|held| held.owner.is_some()).map(|held| held.number).collect();
@@ -106,7 +107,7 @@ impl State {
             let Some(owner) = self.experiment_mut(number).and_then(|record| record.owner.as_mut()) else {
                 continue;
             };
-            // Nobody's, and above whatever the owners of the cluster before still have under way.
+            // Unassign it, and fence off the old cluster's in-flight decisions.
             owner.epoch += 1;
             owner.node = 0;
             owner.last_sequence = 0;

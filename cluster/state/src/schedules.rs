@@ -1,4 +1,4 @@
-//! Schedules: which changes are still to come, in the order of their times, and the last of those that are over.
+//! Stores scheduled changes: the pending ones in time order, and the most recent finished ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,26 +13,26 @@ use crate::State;
 use crate::flags::above;
 use crate::state::{Key, key};
 
-/// Schedules that are still to come, over all environments.
+/// Maximum pending schedules over all environments.
 pub const MAX_PENDING: usize = 10_000;
-/// Schedules of one flag that are still to come.
+/// Maximum pending schedules per flag.
 pub const MAX_PENDING_OF_FLAG: usize = 100;
-/// Schedules that are over, over all environments.
+/// Maximum finished schedules over all environments.
 pub const MAX_FINISHED: usize = 1_000;
 /// Encoded bytes of one schedule.
 pub const MAX_SCHEDULE_BYTES: usize = 512 << 10;
 /// Encoded bytes of all schedules.
 pub const MAX_SCHEDULES_BYTES: usize = 64 << 20;
 
-/// All schedules. What it holds beside the records follows from them.
+/// All schedules. The indexes are derived from the records.
 #[derive(Debug, Clone, Default)]
 pub struct Schedules {
     records: BTreeMap<Key, Arc<ScheduleRecord>>,
-    /// Those to come, by time.
+    /// Pending schedules by time.
     due: BTreeSet<(i64, Key)>,
-    /// Those to come, counted by flag.
+    /// The number of pending schedules by flag.
     of_flag: BTreeMap<Key, usize>,
-    /// Those that are over, in the order in which they ended.
+    /// Finished schedules, in order of completion.
     finished: BTreeSet<(u64, Key)>,
     bytes: usize,
 }
@@ -51,12 +51,12 @@ impl Schedules {
         self.records.get(key)
     }
 
-    /// Those to come, over all environments.
+    /// The number of pending schedules over all environments.
     pub fn pending(&self) -> usize {
         self.due.len()
     }
 
-    /// Those to come of one flag.
+    /// The number of a flag's pending schedules.
     pub fn pending_of(&self, flag: &Key) -> usize {
         self.of_flag.get(flag).copied().unwrap_or(0)
     }
@@ -66,7 +66,7 @@ impl Schedules {
         self.bytes
     }
 
-    /// Stores a record in the place of the one of its name.
+    /// Inserts or replaces a record.
     pub fn put(&mut self, record: Arc<ScheduleRecord>) {
         let key = key(&record.environment, &record.schedule);
         self.take(&key);
@@ -99,7 +99,7 @@ impl Schedules {
         Some(record)
     }
 
-    /// Lets the oldest of those that are over go, until the rest may stay. Returns what is gone.
+    /// Evicts and returns the oldest finished schedules that exceed the limits.
     pub fn forget_oldest(&mut self) -> Vec<Arc<ScheduleRecord>> {
         let mut gone = Vec::new();
         while self.finished.len() > MAX_FINISHED {
@@ -109,12 +109,12 @@ impl Schedules {
         gone
     }
 
-    /// Those that are over, newest first.
+    /// Finished schedules, newest first.
     pub fn finished(&self) -> impl Iterator<Item = &ScheduleRecord> {
         self.finished.iter().rev().filter_map(|(_, key)| self.records.get(key)).map(AsRef::as_ref)
     }
 
-    /// Those whose time has come, in the order of their times.
+    /// Due schedules, in time order.
     fn due(&self, now_ms: i64) -> impl Iterator<Item = &ScheduleRecord> {
         let come = self.due.iter().take_while(move |(time_ms, _)| *time_ms <= now_ms);
         come.filter_map(|(_, key)| self.records.get(key)).map(AsRef::as_ref)
@@ -127,13 +127,13 @@ impl Schedules {
         };
         most("schedules to come", self.due.len(), MAX_PENDING)?;
         most("schedules that are over", self.finished.len(), MAX_FINISHED)?;
-        // One that ends gets its reason, so a full table may exceed the bound by the reasons of those that are over.
+        // Finishing adds a reason, so a full table may exceed the limit by the finished schedules' reasons.
         most("bytes of schedules", self.bytes, MAX_SCHEDULES_BYTES + (MAX_FINISHED + 1) * 4_096)?;
         most("schedules of a flag", self.of_flag.values().copied().max().unwrap_or(0), MAX_PENDING_OF_FLAG)
     }
 }
 
-/// Log time from which on it may happen.
+/// The log time at which it is due.
 pub fn time_ms(record: &ScheduleRecord) -> i64 {
     record.definition.as_ref().and_then(|d| d.time.as_ref()).map_or(0, unix_ms)
 }
@@ -188,7 +188,7 @@ impl State {
             .collect()
     }
 
-    /// Whether the time of any schedule has come.
+    /// Whether any schedule is due.
     #[must_use]
     pub fn is_schedule_due(&self) -> bool {
         self.schedules.due(self.clock.now_ms()).next().is_some()

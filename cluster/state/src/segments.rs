@@ -1,13 +1,13 @@
-//! Segments: who names which, what a write may not break, and the message a reader gets.
+//! Segments: their references, the validation of writes, and their API view.
 //!
 //! ```text
-//!   checkout ── asks about ──> beta ── asks about ──> staff
+//!   checkout ── references ──> beta ── references ──> staff
 //!   Links: (environment, beta, flag checkout), (environment, staff, segment beta)
 //! ```
 //!
-//! Wanted, after every write: what a live flag or a segment asks about is there; no segment asks about itself, however far
-//! round; no chain has more than [`MAX_LEVELS`](crate::levels::MAX_LEVELS) links. So a segment that is asked about is not deleted, not even by an import.
-//! The index is derived from the definitions: it stands in no snapshot.
+//! After every write, every segment referenced by a live flag or segment exists, there is no cycle, and no
+//! chain has more than [`MAX_LEVELS`](crate::levels::MAX_LEVELS) links. A referenced segment thus cannot be
+//! deleted, even by an import. The index is derived from the definitions and is not in snapshots.
 
 mod units;
 
@@ -33,7 +33,7 @@ pub const MAX_SEGMENTS: usize = 1_000;
 pub const MAX_SEGMENTS_OVER_ALL: usize = 100_000;
 /// Clauses of a segment.
 pub const MAX_CLAUSES: usize = 64;
-/// Other segments that one asks about.
+/// Maximum other segments that one segment references.
 pub const MAX_NAMED: usize = 64;
 /// Bytes of one encoded definition.
 pub const MAX_SEGMENT_BYTES: usize = 64 << 10;
@@ -43,10 +43,10 @@ pub const MAX_UNITS: u64 = 4 << 20;
 pub const MAX_UNITS_OVER_ALL: u64 = 16 << 20;
 /// Units of one change of a list.
 pub const MAX_CHANGED: usize = 10_000;
-/// Users of a segment that a reader is told.
+/// Maximum referrers of a segment listed in the API.
 const MAX_USERS_TOLD: usize = 100;
 
-/// Who asks about a segment.
+/// A referrer of a segment.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum User {
     /// A live flag, by id.
@@ -56,20 +56,20 @@ pub enum User {
 }
 
 impl Default for User {
-    /// Before every other.
+    /// Sorts before every other value.
     fn default() -> Self {
         Self::Flag(String::new())
     }
 }
 
-/// What a live flag asks about.
+/// A live flag's segment references.
 pub fn links_of_flag(record: &FlagRecord) -> impl Iterator<Item = (String, String, User)> + '_ {
     let live = record.definition.iter().filter(|_| !record.archived);
     live.flat_map(named_by_flag)
         .map(|named| (record.environment.clone(), named.to_owned(), User::Flag(record.flag.clone())))
 }
 
-/// What a segment asks about.
+/// A segment's segment references.
 pub fn links_of_segment(record: &SegmentRecord) -> impl Iterator<Item = (String, String, User)> + '_ {
     record
         .definition
@@ -78,7 +78,7 @@ pub fn links_of_segment(record: &SegmentRecord) -> impl Iterator<Item = (String,
         .map(|named| (record.environment.clone(), named.to_owned(), User::Segment(record.segment.clone())))
 }
 
-/// Whether a condition asks about segments.
+/// Whether a condition references segments.
 fn asks(condition: &Condition) -> bool {
     matches!(condition.operator(), Operator::InSegment | Operator::NotInSegment)
 }
@@ -95,12 +95,12 @@ fn named_by_flag(flag: &Flag) -> impl Iterator<Item = &str> {
     flag.rules.iter().flat_map(|rule| &rule.conditions).flat_map(named_by)
 }
 
-/// The segments that a segment asks about.
+/// The segments that a segment references.
 pub fn named_by_segment(segment: &Segment) -> impl Iterator<Item = &str> {
     segment.clauses.iter().flat_map(|clause| &clause.conditions).flat_map(named_by)
 }
 
-/// Refuses what names no segment that is there.
+/// Rejects a condition that references a missing segment.
 fn check_condition(
     state: &State,
     environment: &str,
@@ -125,14 +125,14 @@ fn check_condition(
 }
 
 impl State {
-    /// When any segment that a flag asks about, however indirectly, last changed. 0 without segments.
+    /// When any segment that a flag references, however indirectly, last changed. 0 without segments.
     pub(crate) fn segments_update_ms(&self, environment: &str, definition: &Flag) -> i64 {
         let names = self.segments_asked(environment, [definition]);
         let records = names.iter().filter_map(|name| self.segments.get(&key(environment, name)));
         records.map(|record| record.update_ms).max().unwrap_or(0)
     }
 
-    /// Refuses a flag that asks about a segment that is not there.
+    /// Rejects a flag that references a missing segment.
     pub(crate) fn check_segments_of_flag(&self, environment: &str, definition: &Flag) -> Result<(), Refusal> {
         for (at, rule) in definition.rules.iter().enumerate() {
             for (nth, condition) in rule.conditions.iter().enumerate() {
@@ -143,13 +143,13 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a segment that rests on itself, on too much, or on what is not there.
+    /// Rejects a segment with a cycle, or with too many or missing references.
     pub(crate) fn check_segments_of_segment(&self, id: &Key, definition: &Segment) -> Result<(), Refusal> {
         let (environment, segment) = (id.0.as_str(), id.1.as_str());
         for (at, clause) in definition.clauses.iter().enumerate() {
             for (nth, condition) in clause.conditions.iter().enumerate() {
                 let path = |value| format!("segment.clauses[{at}].conditions[{nth}].values[{value}]");
-                // That it may not name itself is said by the circle.
+                // The cycle check reports a self-reference.
                 check_condition(self, environment, condition, Some(segment), path)?;
             }
         }
@@ -174,7 +174,7 @@ impl State {
         check_levels(segment, below, above, "segments", "segment.clauses")
     }
 
-    /// Refuses to let go of a segment that is asked about.
+    /// Refuses to delete a referenced segment.
     pub(crate) fn check_segment_unnamed(&self, id: &Key, name: &str) -> Result<(), Refusal> {
         let message = match self.segment_users.of(&id.0, &id.1).next() {
             None => return Ok(()),
@@ -188,7 +188,7 @@ impl State {
         refuse(ErrorCode::WrongState, "name", name, message)
     }
 
-    /// The live flags that ask about a segment, or about one that rests on it, by id.
+    /// The ids of the live flags that reference a segment, directly or indirectly.
     #[must_use]
     pub fn flags_asking(&self, environment: &str, segment: &str) -> BTreeSet<String> {
         let (mut flags, mut seen) = (BTreeSet::new(), BTreeSet::new());
@@ -207,7 +207,7 @@ impl State {
         flags
     }
 
-    /// The segments that flags ask about, and those that these rest on, by id.
+    /// The segments that these flags reference, directly or indirectly, by id.
     #[must_use]
     pub fn segments_asked<'f>(
         &self,
@@ -249,7 +249,7 @@ impl State {
         above(&self.segments, environment, "").map(AsRef::as_ref)
     }
 
-    /// The list of a segment, shared, and the version at which it last changed; `None` when nobody is on it.
+    /// A segment's shared list and the version at which it last changed; `None` if it is empty.
     #[must_use]
     pub fn segment_units(&self, environment: &str, segment: &str) -> Option<(Shards, u64)> {
         let key = key(environment, segment);

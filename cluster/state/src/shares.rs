@@ -1,18 +1,21 @@
-//! Units against the weights they came under: what a test of the sample ratio needs once weights have changed.
+//! Counts units against the weights they enrolled under, for the sample ratio test after weights have
+//! changed.
 //!
-//! A unit is counted at its first exposure, under the weights in force then. While weights never change the strata say that;
-//! afterwards they do not: an hour has many weights, and a unit whose bucket moved comes once more, in the arm that grew. So
-//! from the first change on each allocation is a stratum of its own here: N units, of which the weights w expect N w, with
-//! covariance N (diag(w) - w w'). Closed ones are kept as these sums, whole numbers all: units, N w, and N w w'.
+//! A unit is counted at its first exposure, under the weights at that time. With constant weights the strata
+//! suffice. After a change they do not: an hour can have many weights, and a unit whose bucket moved appears
+//! again in the arm that grew. So from the first change on, each allocation is its own stratum here: N units,
+//! with expectation N w and covariance N (diag(w) - w w') under weights w. Closed allocations are kept as
+//! integer sums of units, N w and N w w'.
 //!
 //! ```text
 //!   reallocated        + 60 s at least            next reallocation
 //!        |--- settling ----|------- counted -----------|--- settling ...
 //! ```
 //!
-//! Only what was surely assigned under the weights is counted: not what was evaluated up to two minutes after a change (a
-//! client that evaluates by itself may not have heard of it), nor a unit in its second arm, nor one that a receipt alone
-//! proves. An experiment that is reallocated at least every two minutes adds nothing: its test stands as it was.
+//! Only units certainly assigned under those weights count. That excludes evaluations up to two minutes after
+//! a change (a locally evaluating client may not have it yet), units in their second arm, and units known
+//! only from a receipt. If an experiment is reallocated at least every two minutes, its test does not
+//! advance.
 
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::v1::SampleRatio;
@@ -21,11 +24,11 @@ use crate::State;
 use crate::allocation::weights_of;
 use crate::optimizer::has_phases;
 
-/// Whole minutes after that of a change in which its weights may not have reached everybody.
+/// Whole minutes after a change's own minute in which clients may still use the old weights.
 const SETTLING_MINUTES: u32 = 1;
 const MINUTE_MS: i64 = 60_000;
 
-/// Adds `units` that came under `weights` (basis points) to the sums.
+/// Adds `units` that enrolled under `weights` (basis points) to the sums.
 fn close(into: &mut SampleRatio, units: &[u64], weights: &[u32]) {
     let arms = weights.len();
     into.units.resize(arms, 0);
@@ -51,7 +54,7 @@ fn weights(record: &ExperimentRecord) -> Vec<u32> {
     weights_of(&record.runs, record.definition.as_ref().map_or(0, |definition| definition.arms.len()))
 }
 
-/// The sums up to now, those of the present weights among them; nothing while the strata say it.
+/// The sums so far, including the current allocation; `None` while the strata suffice.
 pub fn sample_ratio(record: &ExperimentRecord) -> Option<SampleRatio> {
     let mut sums = record.sample_ratio.clone()?;
     close(&mut sums, &record.units_since_allocation, &weights(record));
@@ -59,13 +62,13 @@ pub fn sample_ratio(record: &ExperimentRecord) -> Option<SampleRatio> {
 }
 
 impl State {
-    /// The experiment's weights are about to change inside its generation.
+    /// Closes the current allocation before the weights change within a generation.
     pub(crate) fn close_shares(&mut self, number: u32) {
         let Some(record) = self.experiments.get(&number) else { return };
         let weights = weights(record);
         let first = record.sample_ratio.is_none();
-        // Until the first change every unit of the first generation came under the same weights, and none in a second arm.
-        // What changed before this was counted has no sums to begin with: it begins now.
+        // Until the first change, all units of the first generation enrolled under the same weights, and none
+        // in a second arm. If weights changed before these sums existed, counting starts now.
         let generation = record.generations.len() as u8;
         let units = if first && record.allocation_version <= 1 && (generation <= 1 || has_phases(record)) {
             let ledger = self.ledgers.get(&number);
@@ -80,7 +83,8 @@ impl State {
         record.shares_since_ms = now_ms;
     }
 
-    /// A generation after the first has begun: units of those before come again, so the strata say nothing from its beginning.
+    /// Starts the sums for a later generation. Earlier units enroll again, so the strata do not suffice even
+    /// at its start.
     pub(crate) fn open_shares(&mut self, number: u32) {
         let now_ms = self.clock.now_ms();
         let Some(record) = self.experiment_mut(number) else { return };
@@ -92,7 +96,7 @@ impl State {
         }
     }
 
-    /// A unit's first exposure, in that minute.
+    /// Counts a unit's first exposure in that minute.
     pub(crate) fn count_share(&mut self, number: u32, arm: u8, unix_minute: u32) {
         let Some(record) = self.experiments.get_mut(&number) else { return };
         if record.sample_ratio.is_none() {

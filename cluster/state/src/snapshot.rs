@@ -1,5 +1,5 @@
-//! The state at rest: named sections, each the same bytes on every replica, so that a digest over them compares states
-//! and a chunk that did not change need not be sent again.
+//! The state's snapshot format: named sections with identical bytes on every replica. A digest over them
+//! compares states, and unchanged chunks need not be resent.
 
 mod intake;
 mod ledger;
@@ -76,7 +76,7 @@ impl State {
         }
     }
 
-    /// About as many bytes as all sections have, for whoever lays them end to end.
+    /// The approximate total size of all sections, for preallocation.
     #[must_use]
     pub fn size_hint(&self) -> usize {
         usize::try_from(self.rows.saturating_mul(8).saturating_add(self.entries * 8)).unwrap_or(0)
@@ -96,7 +96,7 @@ impl State {
             section("audit", self.audit.records()),
             section("decisions", self.decisions.all().map(|(_, _, decision)| decision)),
         ];
-        // Left out while there is none, as in the snapshots of releases that knew none.
+        // Omitted when empty, to match the snapshots of older releases.
         if !self.environments.is_empty() {
             sections.push(section("environments", self.environments.values().map(AsRef::as_ref)));
         }
@@ -169,7 +169,7 @@ impl State {
             audit_head: self.audit.head().to_vec(),
             producers_swept: self.producers.swept().to_owned(),
             budgets: self.budgets,
-            // As in the snapshots of releases that knew no levels.
+            // Encoded as 0, to match releases that predate feature levels.
             feature_level: if self.feature_level() == FIRST_FEATURE_LEVEL { 0 } else { self.feature_level },
             restored: self.restored.clone(),
         }
@@ -184,7 +184,7 @@ impl State {
             |name: &str| sections.iter().find(|s| s.name == name).ok_or_else(|| error(name, "missing"));
         let mut state = Self::new();
         let header: HeaderRecord = records(find("header")?)?.pop().ok_or_else(|| error("header", "empty"))?;
-        // Before anything that only a newer build can read.
+        // Check this before decoding anything that only a newer build can read.
         check_known(header.feature_level, FEATURE_LEVEL).map_err(|why| error("header", &why))?;
         state.feature_level = header.feature_level;
         state.restored = header.restored;
@@ -293,7 +293,7 @@ impl State {
         Ok(state)
     }
 
-    /// Absent: there is none.
+    /// A missing section means no segments.
     fn restore_segments(&mut self, sections: &[Section]) -> Result<(), SnapshotError> {
         let mut lists = BTreeMap::<Key, Vec<u64>>::new();
         for section in sections.iter().filter(|section| section.name.starts_with("segments/")) {
@@ -320,7 +320,7 @@ impl State {
         }
     }
 
-    /// What follows from the records: layers' occupants, routes, and when those of ended experiments close.
+    /// Rebuilds the derived data: layer occupancy, routes, and when ended experiments' routes close.
     fn derive(&mut self) {
         self.index_unarchived();
         let all: Vec<Arc<ExperimentRecord>> =
@@ -360,7 +360,7 @@ fn records<M: Message + Default>(section: &Section) -> Result<Vec<M>, SnapshotEr
     Ok(all)
 }
 
-/// The records of a section that is left out while there is none.
+/// The records of a section that is omitted when empty.
 fn optional<M: Message + Default>(sections: &[Section], name: &str) -> Result<Vec<M>, SnapshotError> {
     sections.iter().find(|section| section.name == name).map_or(Ok(Vec::new()), records)
 }

@@ -1,8 +1,9 @@
-//! Sticky splits: a split that keeps its map of buckets over the writes of its rule.
+//! Sticky splits, which keep their bucket map when their rule is rewritten.
 //!
-//! A plain split is cut anew at every write: when its first variant grows, every boundary behind it moves, and units change
-//! between variants whose weights stayed. A sticky one is written as what must move: of each variant that shrinks its last
-//! buckets, to those that grow. The map stands in the definition, so that history and a revert have it too.
+//! A plain split is recomputed on every write. When its first variant grows, all later boundaries move, and
+//! units switch between variants whose weights did not change. A sticky split moves only the last buckets of
+//! shrinking variants to growing ones. The map is stored in the definition, so history and reverts include
+//! it.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::Refusal;
@@ -11,8 +12,8 @@ use featureops_proto::v1::{Flag, Rule, Run, Split, rule};
 use crate::allocation::{BUCKETS, MAX_RUNS, move_exactly, runs_of, weights_of};
 use crate::apply::refuse;
 
-/// Gives every sticky split of a definition its map: from the one that its rule has at present, if it has one. A map that comes
-/// with the definition, as from another environment, counts only where there is none yet, and when it is of these weights.
+/// Computes the map of every sticky split from its rule's current map, if any. A map supplied with the
+/// definition, as from another environment, is used only if there is none yet and it matches the weights.
 pub fn settle(definition: &mut Flag, present: Option<&Flag>) -> Result<(), Refusal> {
     for (at, rule) in definition.rules.iter_mut().enumerate() {
         let held = present.and_then(|flag| flag.rules.iter().find(|held| held.id == rule.id));
@@ -75,7 +76,8 @@ fn map(split: &Split, held: Option<&Split>) -> Vec<Run> {
     }
 }
 
-/// The held map with the fewest buckets moved to the new weights. A variant that is no longer named gives all it has.
+/// The current map with the fewest buckets moved to reach the new weights. A removed variant gives up all its
+/// buckets.
 fn moved(split: &Split, held: &Split, mut targets: Vec<u32>) -> Option<Vec<Run>> {
     let mut names: Vec<&str> = split.variants.iter().map(|entry| entry.variant.as_str()).collect();
     let stretches: Vec<(u32, u32)> = if held.runs.is_empty() {

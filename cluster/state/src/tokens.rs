@@ -1,4 +1,4 @@
-//! Tokens: under which name somebody acts, and what that name may do. The secret is nowhere here, only its hash.
+//! Access tokens: each principal's name and permissions. Only a hash of the secret is stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::state::Key;
 
 /// How long what a person scheduled or requested stays valid after their last session has ended.
 const SESSION_RIGHTS_MS: i64 = 90 * 86_400_000;
-/// Tokens there can be, expired ones among them.
+/// Maximum tokens, including expired ones.
 pub const MAX_TOKENS: usize = 4_096;
 /// Environments that one token names.
 pub const MAX_TOKEN_ENVIRONMENTS: usize = 16;
@@ -33,13 +33,13 @@ pub fn token_name(id: &str) -> String {
     format!("tokens/{id}")
 }
 
-/// Log time from which on it is refused; `None`: never.
+/// The log time at which it expires; `None` if it never does.
 #[must_use]
 pub fn expire_ms(definition: &Token) -> Option<i64> {
     definition.expire_time.as_ref().map(unix_ms)
 }
 
-/// An admin of everything, for ever: whoever has it can make every other token.
+/// Whether it is an unscoped admin token without expiry, which can create any other token.
 pub fn is_whole_admin(record: &TokenRecord) -> bool {
     let Some(definition) = &record.definition else { return false };
     definition.roles.contains(&(Role::Admin as i32))
@@ -48,22 +48,22 @@ pub fn is_whole_admin(record: &TokenRecord) -> bool {
         && definition.expire_time.is_none()
 }
 
-/// Why a token lets no node into the cluster.
+/// Why a token does not admit a node to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum JoinRefused<'a> {
-    /// There is none of this key.
+    /// No token has this key id.
     Unknown,
-    /// It is for something else.
+    /// It has another role.
     Role(&'a TokenRecord),
-    /// Its time is over.
+    /// It has expired.
     Expired(&'a TokenRecord),
 }
 
 impl State {
-    /// The token of a key, if it lets a node into the cluster now. Its secret's hash is for the caller to compare.
+    /// The token with this key id, if it currently allows joining. The caller must compare the secret's hash.
     ///
     /// # Errors
-    /// It does not.
+    /// It does not allow joining.
     pub fn join_token(&self, key_id: &str) -> Result<&TokenRecord, JoinRefused<'_>> {
         let found = self.tokens.values().find(|record| record.key_id == key_id);
         let (record, definition) = found
@@ -78,8 +78,8 @@ impl State {
         Ok(record)
     }
 
-    /// Whether the token that somebody acts under may do now what takes a role on a flag, by the same rules as a node lets callers in; always
-    /// while there are no tokens.
+    /// Whether the principal's token currently has a role on a flag, by the same rules as the API. Always
+    /// true while no tokens exist.
     pub(crate) fn may(&self, who: &Principal, role: Role, flag: &Key) -> bool {
         if self.tokens.is_empty() || who.kind() == Kind::System {
             return true;
@@ -97,18 +97,18 @@ impl State {
         has_role && is_in && flag.1.starts_with(&token.flag_prefix)
     }
 
-    /// Every token as it is kept, by name.
+    /// All stored tokens, by name.
     pub fn token_records(&self) -> impl Iterator<Item = &Arc<TokenRecord>> {
         self.tokens.values()
     }
 
-    /// Whether there are any: then whoever acts needs one.
+    /// Whether any token exists, in which case every caller needs one.
     #[must_use]
     pub fn has_tokens(&self) -> bool {
         !self.tokens.is_empty()
     }
 
-    /// A token with its output fields; when it was last used is the node's to say.
+    /// A token with its output fields, except the last use, which each node tracks.
     #[must_use]
     pub fn token(&self, id: &str) -> Option<Token> {
         self.tokens.get(id).map(|record| self.token_message(record))

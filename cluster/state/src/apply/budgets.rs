@@ -1,11 +1,11 @@
-//! Budgets of the ledgers: set by people, kept by the fold itself.
+//! Ledger budgets, which users set and the state machine enforces.
 //!
 //! ```text
-//!   units or capped sums full
-//!               ──> the experiment's counted part of the hash space halves    at once: no unit is refused, none evicted
-//!   sums full   ──> the experiment's sums fold into clusters                  one experiment an entry: each costs milliseconds at the
-//!                                                                             starting budget
+//!   units or capped sums full ──> thinning: halve the experiment's counted hash space      immediate, so no unit is rejected
+//!   sums full                 ──> compaction: merge the experiment's sums into clusters    one experiment per entry
 //! ```
+//!
+//! A compaction takes milliseconds at the default budget, hence the limit of one per entry.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,11 @@ use crate::effect::Effect;
 use crate::flags::check_etag;
 use crate::ledger::{Ledger, SHARDS};
 
-/// Experiments that an answer or a refusal names.
+/// Maximum experiments named in a reply or an error.
 const NAMED: usize = 16;
 const MIN_STORE_BYTES: u64 = 1 << 20;
 
-/// A thing the ledger did by itself, for the audit.
+/// An automatic ledger action, for the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Happened {
     experiment: u32,
@@ -91,7 +91,7 @@ impl State {
         Ok(Outcome { detail, done: self.thinned_since(&before), ..Outcome::default() })
     }
 
-    /// Whom units left since then.
+    /// The experiments that were thinned since `before`.
     fn thinned_since(&self, before: &BTreeMap<u32, u64>) -> Done {
         let gone = |number: &u32, ledger: &Ledger| {
             ledger.thinned.saturating_sub(before.get(number).copied().unwrap_or(0))
@@ -105,7 +105,7 @@ impl State {
         Done { thinned: thinned.collect(), thinned_count: all.count() as u32, ..Done::default() }
     }
 
-    /// Those that hold more than a budget lets them, or the one with most units where all together do.
+    /// The experiments over a budget, or the largest one if only the total is over.
     fn over_by_name(&self) -> String {
         let budgets = self.budgets();
         let live = || self.ledgers.iter().filter(|(_, ledger)| !ledger.released && ledger.may_thin());
@@ -131,8 +131,8 @@ impl State {
         })
     }
 
-    /// Which budget of units is below what is held, where anybody can leave: field, budget, held. Who is down to the smallest part
-    /// that is counted stays, whatever the budgets are.
+    /// An exceeded unit budget that thinning can fix, as (field, budget, held). An experiment that is already
+    /// thinned to the minimum is exempt.
     fn over_budget(&self) -> Option<(&'static str, u64, u64)> {
         let budgets = self.budgets();
         let mut live = self.ledgers.values().filter(|ledger| !ledger.released && ledger.may_thin());
@@ -142,7 +142,7 @@ impl State {
         live.find_map(|ledger| over(ledger, &budgets))
     }
 
-    /// Makes room for what recording the exposure takes. Returns whether there is.
+    /// Makes room for an exposure, and returns whether there is enough.
     pub(super) fn make_room(&mut self, number: u32, unit: u64, arm: u8) -> bool {
         let budgets = self.budgets();
         loop {
@@ -181,7 +181,7 @@ impl State {
         true
     }
 
-    /// Units left an experiment, as often as this: how many, and the parts that were kept then.
+    /// Records thinning steps, each with the units removed and the shards kept.
     pub(super) fn left(&mut self, number: u32, left: &[(u64, usize)]) {
         for (gone, kept) in left {
             self.rows -= gone;
@@ -190,7 +190,7 @@ impl State {
         }
     }
 
-    /// The experiment with most rows, the first of equals, as long as a part of it can leave.
+    /// Thins the experiment with the most rows that can still be thinned; the first on a tie.
     fn thin_largest(&mut self) -> bool {
         let mut live: Vec<(u64, u32)> =
             self.ledgers.iter().filter(|(_, l)| !l.released).map(|(n, l)| (u64::MAX - l.rows, *n)).collect();
@@ -198,8 +198,8 @@ impl State {
         live.into_iter().any(|(_, number)| self.thin(number))
     }
 
-    /// Folds the sums of one experiment that holds too many, or of the one with most when all together are too many: one an
-    /// entry, because each takes milliseconds at the starting budget, and more at larger ones.
+    /// Compacts one experiment that has too many sums, or the largest if the total is too high. Only one per
+    /// entry, because each takes milliseconds at the default budget and more at larger ones.
     pub(super) fn fold_heaviest(&mut self) {
         let budgets = self.budgets();
         let entries = |number: &u32| self.ledgers.get(number).map_or(0, |ledger| ledger.entries);
@@ -220,7 +220,7 @@ impl State {
         }
     }
 
-    /// Audits what the ledgers did by themselves.
+    /// Writes the automatic ledger actions to the audit log.
     pub(super) fn record_happened(&mut self, effects: &mut Vec<Effect>) {
         for Happened { experiment, action, detail } in std::mem::take(&mut self.happened) {
             let principal =

@@ -257,7 +257,8 @@ impl State {
         Ok(campaign)
     }
 
-    /// The flag, if a campaign may start or resume on it. Raising its autonomy must not affect somebody else's experiment.
+    /// The flag, if a campaign may start or resume on it. Raising its autonomy must not affect an unrelated
+    /// experiment.
     fn optimizable_flag(
         &self,
         environment: &str,

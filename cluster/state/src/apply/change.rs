@@ -355,7 +355,7 @@ impl State {
             .filter(move |change| change.state() == phase)
     }
 
-    /// Forgets the oldest change that is over.
+    /// Drops the oldest finished change.
     fn make_room_for_change(&mut self, ctx: &Context) -> Result<(), Refusal> {
         if self.stored_count::<ChangeRecord>() < ChangeRecord::MAX_RECORDS {
             return Ok(());
@@ -378,7 +378,7 @@ impl State {
         if request.state() != Phase::Pending {
             (record.steps, record.flag_etags, record.pins) = Default::default();
         }
-        // The review says what was done, and the flag's history holds its definitions.
+        // The review records what was done, and the flag's history holds its definitions.
         if !matches!(request.state(), Phase::Pending | Phase::Scheduled) {
             request.operations.clear();
         }

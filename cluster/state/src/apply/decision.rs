@@ -1,9 +1,9 @@
-//! Decisions: an owner submits, `apply` fences and bounds.
+//! Applies an owner's decisions, with fencing and bounds.
 //!
 //! ```text
-//!   submit ─ fence ─ same flag version ─ same frozen moments ─ level ─┬─ APPLIED   bounds hold, growth not held off
-//!                                                                     ├─ PROPOSED  a person decides
-//!                                                                     └─ SHADOW    recorded, never applied
+//!   submit ─ fence ─ same flag version ─ same frozen moments ─ autonomy ─┬─ APPLIED   within bounds, growth not on hold
+//!                                                                        ├─ PROPOSED  a person decides
+//!                                                                        └─ SHADOW    recorded, never applied
 //! ```
 
 use featureops_proto::log::{Done, ExperimentRecord, OwnerRecord, Refusal, SubmitDecision, reply};
@@ -23,10 +23,10 @@ use crate::oversight::ActionClass;
 use crate::ramps;
 use crate::state::{Key, key};
 
-/// Between two autonomous decisions on one flag, in log time.
+/// Minimum log time between automatic decisions on one flag.
 const DECISION_INTERVAL_MS: i64 = 1_000;
 
-/// Bytes of one decision record.
+/// Maximum size of a decision record.
 const MAX_DECISION_BYTES: usize = 1 << 20;
 
 impl State {
@@ -72,12 +72,12 @@ impl State {
             return refuse(ErrorCode::Fenced, "owner.sequence", stamp.sequence, message);
         }
         let result = self.decide(ctx, &record, decision, stamp.expected_flag_version, effects);
-        // Whatever came of it, the owner looks once more when its pace allows, also when no fact comes: a promotion that
-        // waits for a person must not keep the traffic where it is.
+        // Whatever the outcome, wake the owner again even without new events, so that a pending promotion
+        // does not freeze the allocation.
         if let Some(ledger) = self.ledgers.get_mut(&number) {
             ledger.dirty = true;
         }
-        // Answered either way: the same sequence gets the same answer.
+        // Remember the reply either way, so that a retry of this sequence gets the same one.
         let answer = match &result {
             Ok(outcome) => reply::Result::Done(outcome.done.clone()),
             Err(refusal) => reply::Result::Refusal(refusal.clone()),
@@ -249,13 +249,14 @@ impl State {
         if status == Status::Applied {
             self.carry_out(ctx, &flag, record.number, number, runs, effects);
         } else if status == Status::Proposed {
-            // One proposal of a kind waits for a person; the newest.
+            // Only the newest proposal of each kind stays pending.
             self.supersede_older(ctx, &flag, number, decision.action(), effects);
         }
         Ok(self.decision_done(number, status == Status::Applied, vec![record.number]))
     }
 
-    /// What a decision embeds is what was frozen at the position it names, and what binds the experiment now.
+    /// Checks that a decision's inputs match the moments frozen at its position and the experiment's current
+    /// bounds.
     fn check_inputs(&self, record: &ExperimentRecord, decision: &Decision) -> Result<(), Refusal> {
         let Some(given) = &decision.inputs else {
             return refuse(ErrorCode::InvalidArgument, "decision.inputs", "", "missing");
@@ -295,7 +296,7 @@ impl State {
         }
     }
 
-    /// Numbers, dates and stores a record.
+    /// Assigns a record its number and time, and stores it.
     pub(super) fn file_decision(
         &mut self,
         ctx: &Context,
@@ -316,7 +317,7 @@ impl State {
         number
     }
 
-    /// Makes a stored decision so.
+    /// Executes a stored decision.
     pub(super) fn carry_out(
         &mut self,
         ctx: &Context,
@@ -362,7 +363,7 @@ impl State {
             decision.flag_version_after = version;
         }
         match action {
-            // A proposal to promote, and an alarm that waits for a person, outlive the learning that goes on meanwhile.
+            // A reallocation does not supersede a pending promotion or alarm.
             Action::Reallocate => self.supersede_older(ctx, flag, number, action, effects),
             Action::Trip | Action::Promote | Action::Unspecified => {
                 self.supersede_except(ctx, flag, number, effects);
@@ -379,7 +380,7 @@ impl State {
         Outcome { done, detail, touched }
     }
 
-    /// What waits for a person on this flag is overtaken.
+    /// Supersedes this flag's pending proposals.
     pub(super) fn supersede(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {
         self.supersede_except(ctx, flag, 0, effects);
     }
@@ -437,14 +438,14 @@ fn previous(owner: &OwnerRecord) -> Result<Outcome, Refusal> {
     }
 }
 
-/// What becomes of a decision at a level; `None` when even recording is off.
+/// A decision's status at an autonomy level; `None` if it is not even recorded.
 fn disposition(class: ActionClass, level: AutonomyLevel, reduces: bool) -> Option<Status> {
     use AutonomyLevel as L;
     match (level, class) {
         (L::Unspecified | L::A0Off, _) => None,
         (L::A1Observe, _) => Some(Status::Shadow),
         (L::A2Recommend, _) => Some(Status::Proposed),
-        // A winner is only proposed: promotion on its own needs a confirmatory phase.
+        // A winner is only proposed, because automatic promotion needs a confirmatory phase.
         (_, ActionClass::Promote) => Some(Status::Proposed),
         (L::A3Guarded | L::A4Bounded | L::A5Autopilot, ActionClass::Trip) => Some(Status::Applied),
         (L::A3Guarded, ActionClass::Reallocate) => {
@@ -454,7 +455,7 @@ fn disposition(class: ActionClass, level: AutonomyLevel, reduces: bool) -> Optio
     }
 }
 
-/// No arm that is not established gets more, and at least one gets less.
+/// Whether no new arm gains traffic and at least one loses some.
 fn reduces_exposure(definition: &featureops_proto::v1::Experiment, before: &[Run], after: &[Run]) -> bool {
     let arms = definition.arms.len();
     let (before, after) = (weights_of(before, arms), weights_of(after, arms));

@@ -181,7 +181,7 @@ impl State {
         }
     }
 
-    /// Serves the map from before the decision: it and what was decided after it in its generation is taken back.
+    /// Restores the bucket map from before the decision, which also undoes later decisions in its generation.
     fn revert_allocation(
         &mut self,
         ctx: &Context,
@@ -233,7 +233,7 @@ impl State {
         Ok(())
     }
 
-    /// An autonomous act that a person took back costs the flag its level.
+    /// Lowers the flag's autonomy level after a person reverted an automatic decision.
     fn demote(&mut self, ctx: &Context, flag: &Key, decision: &Decision, effects: &mut Vec<Effect>) {
         let autonomous = decision.resolved_by.is_none();
         if !autonomous || decision.action() == Action::Trip || decision.guard.is_some() {
@@ -247,7 +247,7 @@ impl State {
         let from = levels.growth().as_str_name();
         levels.growth = AutonomyLevel::A2Recommend as i32;
         record.autonomy = Some(levels);
-        // The experiment's end gives back no more than is left now.
+        // The experiment's end must not restore a higher level than this.
         let number = record.experiment;
         if let Some(experiment) = self.experiment_mut(number) {
             experiment.growth_before = experiment.growth_before.min(AutonomyLevel::A2Recommend as i32);

@@ -1,4 +1,5 @@
-//! Environments: set, and filled by imports. An import is decided as a whole before the first flag is written.
+//! Sets environments and imports flags into them. An import is fully validated before the first flag is
+//! written.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::prerequisites::Written;
 use crate::state::{Before, Key, MAX_FLAGS, key};
 use crate::sticky;
 
-/// What an import will do, once all of it was checked.
+/// A validated import.
 struct Plan {
     environment: Option<Environment>,
     changed: Vec<(Key, Flag)>,
@@ -108,7 +109,7 @@ impl State {
         Ok(Outcome { done, detail, touched: touched.into_iter().collect() })
     }
 
-    /// Everything that could refuse an import, before anything is changed.
+    /// Runs every check of an import without changing anything.
     fn plan_import(&self, ctx: &Context, environment: &str, c: &ImportFlags) -> Result<Plan, Refusal> {
         let bytes = c.encoded_len();
         if bytes > MAX_IMPORT_BYTES {
@@ -136,7 +137,7 @@ impl State {
             }
             let definition = self.checked_environment(ctx, environment, given)?;
             let present = self.environments.get(environment).and_then(|record| record.definition.as_ref());
-            // To say the defaults of what was never set is no change either.
+            // Importing the defaults into an environment that was never set is not a change.
             if present.unwrap_or(&named(environment)) != &definition {
                 plan.environment = Some(definition);
             }
@@ -209,7 +210,7 @@ impl State {
         Ok(plan)
     }
 
-    /// A flag that another rests on is not archived under it.
+    /// Keeps flags that are prerequisites of others from being archived.
     fn keep_rested_on(&self, environment: &str, plan: &mut Plan) {
         loop {
             let kept: BTreeSet<Key> = {
@@ -247,7 +248,8 @@ impl State {
         version
     }
 
-    /// The definition without output fields, if it is within the bounds and no experiment rests on what it changes.
+    /// Validates a definition and strips its output fields. It must be within limits and change nothing that
+    /// an experiment depends on.
     fn checked_environment(
         &self,
         ctx: &Context,
@@ -315,7 +317,7 @@ fn written<'a>(state: &'a State, environment: &'a str, plan: &'a Plan) -> Writte
     Written::new(state, environment, changed.chain(archived))
 }
 
-/// An environment as it is before anything is said of it.
+/// An environment with default settings.
 fn named(id: &str) -> Environment {
     Environment { name: format!("environments/{id}"), ..Environment::default() }
 }
@@ -326,8 +328,8 @@ fn environment_id<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
     })
 }
 
-/// An import with what its form cannot say taken from the flag as it stands: without its safe variant a flag could neither
-/// trip nor hold an experiment after the next import.
+/// Fills in the fields that the import format cannot express from the existing flag. Without its safe
+/// variant, a reimported flag could neither trip nor run an experiment.
 fn completed(given: &Flag, present: Option<&Flag>) -> Flag {
     let mut flag = given.clone();
     let Some(present) = present.filter(|_| given.imported) else { return flag };
@@ -353,7 +355,7 @@ fn completed(given: &Flag, present: Option<&Flag>) -> Flag {
     flag
 }
 
-/// The refusal of one flag, told by its place in the import.
+/// Qualifies a flag's error with its location in the import.
 fn of_flag(key: &Key, refusal: Refusal) -> Refusal {
     let field = match refusal.field.strip_prefix("flag.") {
         Some(field) => field,
@@ -364,7 +366,7 @@ fn of_flag(key: &Key, refusal: Refusal) -> Refusal {
     Refusal { field: format!("flags.{}{dot}{field}", key.1), ..refusal }
 }
 
-/// The reply that a repeated request will get: of a large import the counts, and the first of its flags.
+/// The reply stored for retries. For a large import it keeps only the counts and the first flags.
 pub(super) fn kept_reply(reply: &Reply) -> Reply {
     let mut kept = reply.clone();
     if let Some(reply::Result::Done(Done { imported: Some(imported), .. })) = &mut kept.result {

@@ -114,8 +114,8 @@ impl State {
         Ok(())
     }
 
-    /// The first arm is exempt from the cap on new arms, so only what is served by default anyway may be it, unless a person
-    /// says otherwise.
+    /// Control is exempt from the new-arm cap, so it must be the default variant unless a person overrides
+    /// that.
     pub(super) fn check_control(&self, ctx: &Context, flag: &Key, given: &Experiment) -> Result<(), Refusal> {
         let control = given.arms.first().map(|arm| arm.variant.as_str());
         let default = self
@@ -130,7 +130,7 @@ impl State {
     }
 }
 
-/// What in a definition loosens a bound, and so takes a person.
+/// The setting, if any, that loosens a bound and therefore needs a person.
 pub(super) fn loosened(given: &Experiment) -> Option<&'static str> {
     if given.arms.iter().skip(1).any(|arm| arm.established) {
         return Some("calling an arm established");

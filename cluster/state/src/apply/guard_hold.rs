@@ -44,7 +44,7 @@ impl State {
         effects.push(flag_changed(flag));
     }
 
-    /// Nobody would release the hold of a flag whose last guardrail was just removed.
+    /// Releases the hold of a flag whose last guardrail was removed, since no owner will.
     pub(super) fn guard_removed(&mut self, ctx: &Context, name: &str, effects: &mut Vec<Effect>) {
         let Ok((environment, flag)) = parse_record_name::<Guard>(name) else { return };
         let is_left_held = self.guard_plan(environment, flag).is_some_and(|plan| {

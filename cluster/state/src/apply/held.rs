@@ -1,13 +1,14 @@
-//! What stands while an experiment holds a flag: what that flag serves, and what it rests on, is for people to change.
+//! While an experiment holds a flag, only a person may change what that flag serves or anything it depends
+//! on.
 //!
 //! ```text
-//!   served(checkout), held ── rests on ──> served(new-cart) ── rests on ──> served(payments)
-//!        │                                      │
-//!        └── asks about ──> segments            └── asks about ──> segments        shared rules, source, metadata
+//!   checkout, held ── prerequisite ──> new-cart ── prerequisite ──> payments
+//!        │                                │
+//!        └── references ──> segments      └── references ──> segments        shared rules, source, metadata
 //! ```
 //!
-//! An experiment's caps and floors bound only what its arms divide: a rule in front of them, another value behind them, or
-//! another answer of what the flag rests on would go around every one. So every path that writes asks here.
+//! An experiment's caps and floors bound only the split between its arms. An earlier rule, a changed variant
+//! value or a changed prerequisite would bypass them, so every write path calls these checks.
 
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::principal::Kind;
@@ -20,7 +21,7 @@ use crate::guards::EVIDENCE_LEVEL;
 use crate::state::Key;
 
 impl State {
-    /// The flag, or else one that rests on it however far up, if an experiment holds it.
+    /// The flag, or one that transitively depends on it, if an experiment holds it.
     pub(super) fn held_over(&self, environment: &str, flag: &str) -> Option<String> {
         let held = |id: &str| self.flag_record(environment, id).is_some_and(|record| record.experiment != 0);
         if held(flag) {
@@ -29,7 +30,7 @@ impl State {
         self.resting_on(environment, flag).into_iter().find(|id| held(id))
     }
 
-    /// Refuses to anybody but a person a definition by which a held flag would serve something else.
+    /// Allows only a person to change what a held flag serves.
     pub(super) fn check_serves_held(
         &self,
         ctx: &Context,
@@ -53,7 +54,7 @@ impl State {
         self.check_rested_on(ctx, key, "changing what a flag serves")
     }
 
-    /// Refuses to anybody but a person what changes the answers of a flag that a held one rests on.
+    /// Allows only a person to change the results of a held flag's prerequisite.
     pub(super) fn check_rested_on(&self, ctx: &Context, key: &Key, what: &str) -> Result<(), Refusal> {
         if ctx.is_human() {
             return Ok(());
@@ -65,7 +66,7 @@ impl State {
         }
     }
 
-    /// Refuses to anybody but a person what everybody in a segment is then served, where a held flag asks about it.
+    /// Allows only a person to change a segment that a held flag references.
     pub(super) fn check_asked_by_held(&self, ctx: &Context, segment: &Key) -> Result<(), Refusal> {
         if ctx.is_human() {
             return Ok(());
@@ -91,8 +92,8 @@ impl State {
         }
     }
 
-    /// Refuses to anybody but a person what an environment's flags share, while an experiment runs on one of them: shared
-    /// rules that a held flag comes to, and who sees the set at all.
+    /// While an experiment runs in an environment, allows only a person to change the shared rules that a
+    /// held flag uses, or which clients see the flag set.
     pub(super) fn check_shared_by_held(
         &self,
         ctx: &Context,
@@ -129,7 +130,7 @@ impl State {
     }
 }
 
-/// What of a definition decides who is served what.
+/// The parts of a definition that determine evaluation.
 fn served(flag: &Flag) -> impl PartialEq + use<'_> {
     (
         (flag.r#type, &flag.variants, &flag.rules, &flag.targeting),
@@ -138,7 +139,7 @@ fn served(flag: &Flag) -> impl PartialEq + use<'_> {
     )
 }
 
-/// The same, and what decides which clients see the flag: selectors choose by its metadata.
+/// The same, plus the metadata by which selectors choose the flags that a client sees.
 pub(crate) fn shown(flag: &Flag) -> impl PartialEq + use<'_> {
     (served(flag), &flag.metadata)
 }

@@ -7,7 +7,7 @@ use super::{Context, Outcome, refuse};
 use crate::State;
 use crate::effect::Effect;
 
-/// Receipt keys that verify at once: the newest seals.
+/// Receipt keys that are valid at once. The newest one signs.
 const LIVE_KEYS: usize = 2;
 /// Bytes of a SipHash key.
 const KEY_BYTES: usize = 16;
@@ -60,7 +60,8 @@ impl State {
         let id = key.id;
         if let Some(restored) = self.restored.as_mut().filter(|restored| restored.receipt_key_id == Some(id))
         {
-            // The key of the cluster before left at an earlier rotation: its id is this one's now.
+            // The pre-restore cluster's key was retired by an earlier rotation, and this key now reuses its
+            // id.
             restored.receipt_key_id = None;
         }
         self.receipt_keys.insert(0, key);

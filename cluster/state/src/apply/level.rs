@@ -1,4 +1,4 @@
-//! The cluster's feature level, and the backup that was taken last.
+//! The cluster's feature level, and the record of the latest backup.
 
 use featureops_proto::log::{Done, NoteBackup, RaiseLevel, Refusal};
 use featureops_proto::v1::principal;

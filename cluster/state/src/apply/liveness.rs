@@ -1,4 +1,4 @@
-//! Marks of members: the system says who is up, people say who drains and how much each takes.
+//! Members' liveness records. The system marks nodes up or down; operators drain them and set their weights.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{ClusterMember, Done, LivenessMark, LivenessRecord, NoteLiveness, Refusal};
@@ -103,14 +103,14 @@ impl State {
             .find(|member| member.node == node)
     }
 
-    /// Whether a voter is up that does not drain, also once all that the command says is so.
+    /// Whether some voter is up and not draining after this command.
     fn another_may_own(&self, c: &NoteLiveness) -> bool {
         let drained = |node: u64| c.marks.iter().any(|mark| mark.node == node && mark.draining == Some(true));
         let draining = |node: u64| self.liveness.get(&node).is_some_and(|record| record.draining);
         self.candidates().iter().any(|candidate| !drained(candidate.node) && !draining(candidate.node))
     }
 
-    /// A new life of a node owns under new epochs: what the last one had under way is fenced off.
+    /// Raises the epochs of a restarted node's owners, which fences off their in-flight decisions.
     fn raise_epochs(&mut self, node: u64, effects: &mut Vec<Effect>) -> usize {
         let owns = |record: &featureops_proto::log::ExperimentRecord| {
             record.end_ms == 0 && record.owner.as_ref().is_some_and(|owner| owner.node == node)
@@ -120,7 +120,7 @@ impl State {
         owned.iter().filter(|number| self.assign_owner(**number, node, None, effects)).count()
     }
 
-    /// Marks of who is no member any more, or is another one under its number, go.
+    /// Drops the records of removed members and of earlier incarnations.
     pub(super) fn forget_liveness(&mut self) {
         let members = &self.members.members;
         self.liveness.retain(|node, record| {
@@ -153,7 +153,7 @@ fn changed(ctx: &Context, before: &LivenessRecord, mark: &LivenessMark) -> Liven
     after
 }
 
-/// A change, in words.
+/// Describes a change for the audit log.
 fn changes(before: &LivenessRecord, after: &LivenessRecord) -> Vec<String> {
     let mut words = Vec::new();
     if (before.mark, before.boot) != (after.mark, after.boot) {

@@ -1,4 +1,4 @@
-//! Members of the cluster, as they are noted for people and the audit.
+//! Records the cluster's members for users and the audit log.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{ClusterMember, Done, MemberRecord, NoteMembers, Refusal};
@@ -8,7 +8,7 @@ use super::{Context, Outcome, refuse};
 use crate::State;
 use crate::members::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 
-/// Bytes of what was asked for, in words.
+/// Maximum size of the request's description.
 const MAX_ASKED_BYTES: usize = 512;
 
 impl State {
@@ -36,7 +36,8 @@ impl State {
                 continue;
             }
             told.push(change(found(noted.node).map(member).as_ref(), noted));
-            // Who votes when nobody was noted yet founded the cluster: whoever lets the next one in did not let it in. Who founds it by hand asks.
+            // A voter in the first record bootstrapped the cluster, so do not attribute it to whoever admits
+            // the next node. A manual bootstrap has its own request.
             let founds = self.knows_founder() && before.is_empty() && noted.voter && c.asked.is_empty();
             let by = if founds { &founding } else { &ctx.principal };
             self.members.members.push(MemberRecord {
@@ -90,7 +91,7 @@ fn check(c: &NoteMembers) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A change of one member, in words.
+/// Describes a change to one member.
 fn change(before: Option<&ClusterMember>, now: &ClusterMember) -> String {
     let ClusterMember { node, address, incarnation, voter } = now;
     let role = if *voter { "voter" } else { "learner" };

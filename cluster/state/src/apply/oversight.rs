@@ -50,7 +50,7 @@ impl State {
             version: version + 1,
         };
         self.oversight.insert(environment.to_owned(), Arc::new(record));
-        // Owners whose limits changed look again, also when no fact comes.
+        // Wake the owners whose limits changed, even without new events.
         let here = self.unarchived_experiments().filter(|held| held.environment == environment);
         let numbers: Vec<u32> = here.map(|held| held.number).collect();
         for number in numbers {
@@ -64,7 +64,8 @@ impl State {
         Ok(Outcome { done, detail, touched: Vec::new() })
     }
 
-    /// A budget that running experiments already exceed would make the next of their commands a violation.
+    /// Rejects a budget that running experiments already exceed, since their next command would violate an
+    /// invariant.
     fn check_budget(&self, environment: &str, oversight: &Oversight) -> Result<(), Refusal> {
         let Some(budget) = oversight.new_arm_budget_basis_points else { return Ok(()) };
         if budget > BUCKETS {
@@ -113,7 +114,7 @@ impl State {
         let version = self.change_flag(ctx, &key, Change::Other("set autonomy"), "");
         effects.push(flag_changed(&key));
         let number = self.flags.get(&key).map_or(0, |f| f.experiment);
-        // Who says the level now means it also beyond the experiment that is running.
+        // An explicit level also applies after the running experiment ends.
         if given.growth != 0
             && let Some(record) = self.experiment_mut(number)
         {

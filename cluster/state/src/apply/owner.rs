@@ -1,5 +1,5 @@
-//! Placement: which node proposes for which experiment. Every assignment raises the epoch, and the old owner's
-//! commands are fenced from then on.
+//! Assigns experiments to owner nodes. Every assignment raises the epoch, which fences off the previous
+//! owner's commands.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{AssignOwners, OwnerRecord, Refusal};
@@ -39,8 +39,8 @@ impl State {
         Ok(Outcome { detail: format!("{assigned} experiments"), ..Outcome::default() })
     }
 
-    /// Whether it was: one that ended, or never ran, has no owner, and one that was decided on another epoch has another owner by
-    /// now.
+    /// Returns whether the owner was assigned. It is not if the experiment is not running, or the assignment
+    /// was based on an old epoch.
     pub(super) fn assign_owner(
         &mut self,
         number: u32,

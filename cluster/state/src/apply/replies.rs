@@ -3,7 +3,7 @@
 use featureops_proto::log::{Batch, BatchReply, DoorVerdict};
 use featureops_proto::v1::Verdict;
 
-/// Of a batch's events, by their index.
+/// The verdicts of a batch's events, by index.
 pub(super) type Verdicts = Vec<(u32, Verdict)>;
 
 /// The events that the client sent, without the further outcomes of those that feed several metrics.
@@ -12,7 +12,8 @@ pub(super) fn sent_events(batch: &Batch) -> u32 {
         as u32
 }
 
-/// Which of an event's verdicts its sender is told. A fault that the sender can fix comes before a success.
+/// Ranks an event's verdicts to choose which one the sender gets. An error that the sender can fix outranks a
+/// success.
 fn rank(verdict: Verdict) -> u8 {
     match verdict {
         Verdict::MissingValue | Verdict::NonFinite | Verdict::OutOfScale => 4,

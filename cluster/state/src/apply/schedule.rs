@@ -1,12 +1,13 @@
-//! Schedules: created, cancelled, and made so by the leader's node once log time has come.
+//! Creates, cancels and executes scheduled changes. The leader proposes execution once log time reaches them.
 //!
 //! ```text
-//!   create ─> PENDING ─┬─ execute: not before its time, not in a freeze window, once ─┬─> DONE    as its author
-//!                      │                                                              └─> FAILED  what its author may not,
-//!                      └─ cancel ─> CANCELLED                                                     what cannot compile
+//!   create ─> PENDING ─┬─ execute: once, not early, not in a freeze window ─┬─> DONE    with its author's permissions
+//!                      │                                                    └─> FAILED  not permitted, or does not compile
+//!                      └─ cancel ─> CANCELLED
 //! ```
 //!
-//! A flag that changed between the leader's look and the entry is no failure: the entry is refused, and the leader looks again.
+//! If the flag changed after the leader read it, the schedule does not fail: the entry is rejected and the
+//! leader retries.
 
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ const MAX_PATHS: usize = 64;
 /// Characters of a reason that are kept.
 const MAX_REASON: usize = 500;
 
-/// 9999-12-31T23:59:59Z: the last that RFC 3339, and so every client, can write.
+/// 9999-12-31T23:59:59Z, the last time that RFC 3339 can express.
 const LAST_SECOND: i64 = 253_402_300_799;
 
 impl State {
@@ -74,7 +75,7 @@ impl State {
         Ok(self.schedule_done(&id, given.name.clone(), Vec::new()))
     }
 
-    /// The definition without output fields, if it can be kept.
+    /// Validates a definition and strips its output fields.
     fn checked_schedule(&self, ctx: &Context, id: &Key, given: &Schedule) -> Result<Schedule, Refusal> {
         let bad = |field: &str, value: String, message: &str| {
             refuse(ErrorCode::InvalidArgument, &format!("schedule.{field}"), value, message)
@@ -183,7 +184,7 @@ impl State {
                 self.end_schedule(ctx, &record, Phase::Done, String::new(), outcome.done.version);
                 Ok(self.schedule_done(&id, c.name.clone(), outcome.touched))
             }
-            // The flag or what it shares is another than the leader saw: it looks again.
+            // The flag or its environment changed after the leader read it, so the leader retries.
             Err(refusal) if refusal.code == ErrorCode::EtagMismatch.as_str() => Err(refusal),
             Err(refusal) => {
                 let reason = match refusal.field.as_str() {
@@ -199,7 +200,7 @@ impl State {
         }
     }
 
-    /// Refuses what rests on another flag or environment than those of now.
+    /// Rejects an execution based on an outdated flag or environment.
     fn check_seen(&self, record: &ScheduleRecord, c: &ExecuteSchedule) -> Result<(), Refusal> {
         if !self.rechecks() {
             return Ok(());
@@ -228,7 +229,7 @@ impl State {
             };
             return refuse(ErrorCode::NotPermitted, "principal", author.caller(), message);
         }
-        // Setting an archived flag would bring it back, which nobody asked for.
+        // Setting an archived flag would unintentionally restore it.
         self.live_flag(&name)?;
         match record.definition.as_ref().and_then(|d| d.action.as_ref()) {
             Some(Action::Change(_)) => {

@@ -1,5 +1,5 @@
-//! Segments: set, deleted, and their lists changed. The door has compiled the clauses and hashed the units; what is checked
-//! here is what other commands rely on.
+//! Sets and deletes segments and changes their lists. The API layer has already compiled the clauses and
+//! hashed the units; this checks what other commands rely on.
 
 use std::sync::Arc;
 
@@ -112,7 +112,7 @@ impl State {
         let held = held.unwrap_or_default();
         let change = held.changed(&add, &remove);
         let units = change.units;
-        // What shrinks a list is never refused for its length.
+        // A change that shrinks a list is never rejected for the list's length.
         if units.len() > held.len() {
             let full = |what: &str, length: u64, bound: u64| {
                 let message = format!("{what} has at most {bound} units; remove some first, or use clauses");
@@ -159,7 +159,7 @@ impl State {
         Ok(())
     }
 
-    /// Puts a segment and its list in place of what was there; how that was is kept until the command is through.
+    /// Replaces a segment and its list, keeping the old ones for undo until the command completes.
     pub(super) fn write_segment(
         &mut self,
         key: &Key,
@@ -176,7 +176,7 @@ impl State {
     }
 }
 
-/// The definition without output fields, within its bounds.
+/// Validates a definition's limits and strips its output fields.
 fn checked(segment: &Segment) -> Result<Segment, Refusal> {
     let bytes = segment.encoded_len();
     if bytes > MAX_SEGMENT_BYTES {

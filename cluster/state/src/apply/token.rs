@@ -1,5 +1,5 @@
-//! Tokens made and revoked. Who may is checked here too, by the token that the caller acts under: a door that forgot to ask
-//! cannot give anybody more than he has.
+//! Creates and revokes tokens. The caller's permissions are checked here again, so a missing check in the API
+//! layer cannot escalate privileges.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,12 +18,13 @@ use crate::tokens::{
 };
 
 impl State {
-    /// Once there are tokens nobody acts without one: what a node of another release or another mind let in ends here.
+    /// Once tokens exist, every command needs one. This stops commands that a node with another release or
+    /// configuration let through.
     pub(super) fn check_verified(&self, ctx: &Context) -> Result<(), Refusal> {
         if self.tokens.is_empty() || ctx.principal.kind() == principal::Kind::System {
             return Ok(());
         }
-        // A node that lags may have let in a token that is gone by now.
+        // A lagging node may have accepted a token that has since been revoked.
         let token = self.tokens.get(&ctx.principal.id).and_then(|held| held.definition.as_ref());
         if ctx.principal.verified && token.is_some_and(|token| !self.is_expired(token)) {
             return Ok(());
@@ -126,7 +127,7 @@ impl State {
         refuse(ErrorCode::WrongState, "name", name, message)
     }
 
-    /// The node itself (a recovery), an admin of everything, or, while there is no token, a person.
+    /// Allows the node itself (for recovery), a global admin, or any person while no token exists.
     fn check_may_manage(&self, ctx: &Context) -> Result<(), Refusal> {
         if ctx.principal.kind() == principal::Kind::System {
             return Ok(());
@@ -150,10 +151,10 @@ impl State {
     }
 }
 
-/// The id in `tokens/{token}`: it becomes a principal's.
+/// The id in `tokens/{token}`, which becomes the principal's id.
 fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
     let id = name.strip_prefix("tokens/").unwrap_or_default();
-    // The id's rule is that of every other name.
+    // The id follows the same rules as other names.
     match environment_of(&format!("environments/{id}")) {
         Ok(_) => Ok(id),
         Err(_) => {
@@ -163,7 +164,7 @@ fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Refusal> {
     }
 }
 
-/// The definition without output fields, in one order, if it can be kept.
+/// Validates and normalizes a definition, and strips its output fields.
 fn checked(ctx: &Context, given: &Token) -> Result<Token, Refusal> {
     let bad = |field: &str, value: String, message: String| {
         refuse(ErrorCode::InvalidArgument, &format!("token.{field}"), value, message)

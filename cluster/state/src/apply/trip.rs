@@ -1,4 +1,4 @@
-//! Trips: the safe variant for everybody, until a person resumes.
+//! Trips and resumes. A tripped flag serves its safe variant to all users until a person resumes it.
 
 use featureops_proto::log::{Done, Refusal, ResumeFlag, TripFlag};
 use featureops_proto::v1::decision::{Action, Status};
@@ -84,8 +84,8 @@ impl State {
         Ok(())
     }
 
-    /// The record of the same alarm that waits for a person, or was noted within the minute: a monitor that repeats
-    /// itself must not push a flag's decisions out of its ledger.
+    /// The record of an identical alarm that is pending or less than a minute old. A repeating monitor must
+    /// not evict the flag's other decisions.
     fn same_alarm(&self, key: &Key, c: &TripFlag, now_ms: i64) -> Option<String> {
         const NOTED_MS: i64 = 60_000;
         let source = format!("{}: ", c.source);
@@ -128,7 +128,7 @@ impl State {
         }
     }
 
-    /// The safe variant from here on; the generation closes.
+    /// Switches to the safe variant and closes the generation.
     pub(super) fn trip(
         &mut self,
         ctx: &Context,
@@ -176,7 +176,8 @@ impl State {
         Ok(Outcome { done, detail: c.reason.clone(), touched })
     }
 
-    /// Targeting and allocation serve again, the experiment in a new generation with the weights it had; paused if it was.
+    /// Restores targeting and allocation. The experiment gets a new generation with its previous weights, and
+    /// stays paused if it was.
     pub(super) fn resume(
         &mut self,
         ctx: &Context,

@@ -28,7 +28,7 @@ pub fn pause(flag: &mut Flag, control: &str, now_ms: i64) -> Vec<Rule> {
     paused
 }
 
-/// The paused ramp of a rule, unless somebody has changed the rule's shares since.
+/// A rule's paused ramp, unless the rule's shares have changed since.
 fn paused_ramp<'a>(flag: &Flag, rule: &Rule, control: &str, paused: &'a [Rule]) -> Option<&'a Ramp> {
     let own = paused.iter().find(|own| own.id == rule.id)?;
     let (Some(Serve::Split(split)), Some(Serve::Ramp(ramp))) = (&rule.serve, &own.serve) else { return None };

@@ -1,4 +1,5 @@
-//! A guardrail's options: their limits, their text form, and what keeps them from changing by a side door.
+//! A guardrail's options: their limits, their text form, and the checks that prevent changing them
+//! indirectly.
 
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{FlagRecord, Refusal};
@@ -35,7 +36,7 @@ pub fn matches(pattern: &str, value: &str) -> bool {
     }
 }
 
-/// Whether an event passes all filters. `get` tells whether its attribute of some name matches a pattern.
+/// Whether an event passes all filters. `get` returns whether the named attribute matches a pattern.
 pub fn passes(filters: &[String], get: impl Fn(&str, &str) -> bool) -> bool {
     filters
         .iter()
@@ -178,7 +179,7 @@ impl State {
         refuse(ErrorCode::NotPermitted, field, ctx.caller(), message)
     }
 
-    /// Whoever may not remove a guardrail may not change the metric under it.
+    /// A caller who may not remove a guardrail may not change its metric either.
     pub(crate) fn check_guarded_metric(&self, ctx: &Context, id: &Key, new: &Metric) -> Result<(), Refusal> {
         let (environment, name) = id;
         let old = self.metric(environment, name);

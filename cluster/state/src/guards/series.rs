@@ -82,7 +82,7 @@ pub fn tail_name(rule: &GuardRule, metric: &str) -> String {
     format!("{} {side}{}", name(rule, metric), point.as_ref().unwrap_or(&rule.statistic))
 }
 
-/// The name for outcomes that anybody could have sent.
+/// The series name for outcomes from untrusted senders.
 #[must_use]
 pub fn untrusted(name: &str) -> String {
     format!("untrusted {name}")

@@ -1,5 +1,5 @@
-//! A4: the slots of a live experiment are as many as its share says, and no other live experiment of the layer has one of
-//! them; its layer and the holdouts it names are there.
+//! A4: a live experiment has as many slots as its share requires, and shares none with another live
+//! experiment in its layer. Its layer and holdouts exist.
 
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::v1::SlotRange;

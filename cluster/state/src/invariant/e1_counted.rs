@@ -1,4 +1,4 @@
-//! E1: every unit is counted once in each arm it stayed in: the moments' units are the rows plus the crossings.
+//! E1: every unit is counted once per arm it was in, so the moments' units equal the rows plus the crossings.
 
 use crate::State;
 

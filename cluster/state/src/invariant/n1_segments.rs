@@ -1,4 +1,4 @@
-//! N1: what flags and segments ask about is there, in no circle, and every list has its segment.
+//! N1: segments referenced by flags and segments exist and form no cycle, and every list has its segment.
 
 use crate::State;
 use crate::state::key;

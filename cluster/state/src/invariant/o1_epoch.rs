@@ -1,4 +1,5 @@
-//! O1: an owner that has answered a sequence has an epoch, and nobody decides on an experiment that was never assigned.
+//! O1: an owner with an answered sequence has an epoch, so no decision exists for an experiment that was
+//! never assigned.
 
 use crate::State;
 

@@ -1,4 +1,4 @@
-//! Q1: every bound of the fold, side by side.
+//! Q1: all size limits of the state.
 
 use crate::State;
 use crate::ledger::MAX_SAMPLED;
@@ -39,7 +39,8 @@ pub fn check(state: &State) -> Result<(), String> {
     if rows != state.rows {
         return Err(format!("rows over all: {rows}, counted {}", state.rows));
     }
-    // A budget may be set below what the smallest counted parts hold: nobody leaves those, and nobody new finds room.
+    // A budget may be lower than what fully thinned ledgers hold. Their units stay, and new ones are
+    // rejected.
     if state.ledgers.values().any(|ledger| ledger.may_thin() && ledger.rows > 0) {
         most("rows over all", rows, budgets.units)?;
     }
@@ -54,7 +55,7 @@ pub fn check(state: &State) -> Result<(), String> {
             most(&format!("capped sums of experiment {number}"), ledger.capped, budgets.experiment_capped)?;
         }
         most(&format!("sample of experiment {number}"), ledger.sample.len(), MAX_SAMPLED)?;
-        // One experiment folds an entry, and an entry adds a few thousand.
+        // Only one experiment is compacted per entry, and an entry can add a few thousand sums.
         most(
             &format!("sums of experiment {number}"),
             ledger.entries,

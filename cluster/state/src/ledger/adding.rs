@@ -1,4 +1,4 @@
-//! What an outcome does to its unit's shard and to the moments of its arm, one outcome or a run of them.
+//! Adds an outcome to its unit's shard and its arm's moments. Used for single outcomes and for runs.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::shape::Shape;
 use super::strata::{Cell, Strata};
 use super::table::Shard;
 
-/// The outcome's minute since the base, if it counts for the stay that the row tells.
+/// The outcome's minute since the base, if it counts for the row's current enrollment.
 pub(super) fn timely(
     base_minute: u32,
     row: Row,
@@ -37,7 +37,7 @@ pub(super) fn timely(
 }
 
 impl Shard {
-    /// The unit converts: its first event that is not zero.
+    /// Records a unit's conversion, which is its first nonzero event.
     pub(super) fn see(
         &mut self,
         shape: &Shape,
@@ -60,7 +60,8 @@ impl Shard {
         Arc::make_mut(clusters).see(at, row.arm, unit, (slot, bit), shape, cell);
     }
 
-    /// Adds to the unit's sum in its present arm. How many sums more are held then; a verdict when nothing was changed.
+    /// Adds to the unit's sum in its current arm. Returns the change in the number of stored sums, or a
+    /// verdict if nothing changed.
     pub(super) fn add(
         &mut self,
         shape: &Shape,
@@ -73,7 +74,7 @@ impl Shard {
         let (old, place) = entries.find(row.hash, row.arm);
         let within = |sum: &i64| sum.unsigned_abs() <= MAX_SUM.unsigned_abs();
         let new = old.checked_add(value).filter(within).ok_or(Verdict::SumOverflow)?;
-        // Products with the other half of every pair this slot is in, at the unit's present sums.
+        // Update the products of every pair that includes this slot, using the unit's current sums.
         let mut products = Vec::new();
         for (pair, other) in shape.pairs_of(slot) {
             let other = self.value(other, row.hash, row.arm, row.seen);

@@ -1,21 +1,22 @@
-//! Hash clusters: units by the top six bits of their hash, within each stratum and arm.
+//! Hash clusters: within each stratum and arm, units are grouped by the top six bits of their hash.
 //!
 //! ```text
 //!   (stratum, arm) ── 64 clusters ──  units n_c, converted units        from the start
-//!                                     sums S_c of every summed metric   from the fold on
+//!                                     sums S_c of every summed metric   after compaction
 //! ```
 //!
-//! The hash is keyed and has nothing to do with the assignment to arms, so clusters are random groups of units, common to
-//! all arms. From clusters' sums the variance of a mean follows as from units' sums (see `actors/decision`, `moments.rs`), at
-//! a fixed size: 64 clusters in each of 64 strata. Their units are counted before the fold too, because it must not
-//! walk ten million rows, and nor must thinning, which lets whole clusters go.
+//! The hash is keyed and independent of arm assignment, so clusters are random groups of units, the same for
+//! all arms. The variance of a mean can be estimated from cluster sums as from unit sums (see
+//! `actors/decision`, `moments.rs`), in fixed space: 64 clusters in each of 64 strata. Units are counted per
+//! cluster from the start, so that neither compaction nor thinning, which drops whole clusters, has to scan
+//! ten million rows.
 
 use super::shape::{Shape, SlotKind};
 use super::strata::{Cell, Change, Folded, Strata};
 
 /// Clusters of a stratum and arm.
 pub const CLUSTERS: usize = 64;
-/// A cluster's sum may not be driven past this.
+/// Limit on a cluster's sum.
 const MAX_CLUSTER_SUM: u64 = 1 << 62;
 
 /// The cluster of a unit.
@@ -27,9 +28,9 @@ pub const fn cluster_of(unit: u64) -> usize {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Group {
     units: Vec<u32>,
-    /// A bit's 64 counts after another's.
+    /// 64 counts for each seen bit in turn.
     seen: Vec<u32>,
-    /// A table's 64 sums after another's; empty before the fold.
+    /// 64 sums for each table in turn; empty before compaction.
     sums: Vec<i64>,
 }
 
@@ -44,24 +45,24 @@ pub struct Clusters {
 }
 
 impl Clusters {
-    /// None yet.
+    /// Empty clusters.
     pub fn new(shape: &Shape) -> Self {
         let (arms, tables) = (shape.arms, shape.tables());
         Self { strata: Vec::new(), arms, bits: shape.slots.len() - tables, tables, folded: false }
     }
 
-    /// Of as many strata, without units.
+    /// Empty clusters for this many strata.
     pub fn of_strata(shape: &Shape, strata: usize, folded: bool) -> Self {
         let empty = Self::new(shape);
         Self { strata: vec![vec![Group::default(); shape.arms]; strata], folded, ..empty }
     }
 
-    /// Sums are held here.
+    /// Whether sums are compacted into the clusters.
     pub fn folded(&self) -> bool {
         self.folded
     }
 
-    /// Does what was done to the strata.
+    /// Mirrors changes to the list of strata.
     pub fn follow(&mut self, changes: &[Change]) {
         for change in changes {
             match *change {
@@ -79,7 +80,7 @@ impl Clusters {
         }
     }
 
-    /// Counts a unit and the seen bits it comes with.
+    /// Counts a unit and its seen bits.
     pub fn recount(&mut self, at: usize, arm: u8, unit: u64, seen: u16) {
         let bits = self.bits;
         let Some(group) = self.strata.get_mut(at).and_then(|arms| arms.get_mut(usize::from(arm))) else {
@@ -91,7 +92,7 @@ impl Clusters {
         }
     }
 
-    /// Counts a new unit of the arm, and keeps the cell's moments.
+    /// Counts a new unit of the arm, and updates the cell's moments.
     pub fn unit(&mut self, at: usize, arm: u8, unit: u64, shape: &Shape, cell: &mut Cell) {
         self.recount(at, arm, unit, 0);
         let Some(folded) = &mut cell.folded else { return };
@@ -107,7 +108,7 @@ impl Clusters {
         }
     }
 
-    /// Counts a unit's first conversion; of folded sums it keeps the cell's products, too.
+    /// Counts a unit's first conversion. After compaction, also updates the cell's products.
     pub fn see(
         &mut self,
         at: usize,
@@ -127,8 +128,8 @@ impl Clusters {
         add(&mut group.seen, bits * CLUSTERS, usize::from(bit) * CLUSTERS + cluster, 1);
     }
 
-    /// Takes a unit and its seen bits out, and keeps the cell's moments. Sums that were folded stay: whose they are is not
-    /// known any more.
+    /// Removes a unit and its seen bits, and updates the cell's moments. Compacted sums stay, because they
+    /// can no longer be attributed to a unit.
     pub fn forget(
         &mut self,
         at: usize,
@@ -162,8 +163,8 @@ impl Clusters {
         }
     }
 
-    /// Adds to a capped metric's sum of a cluster, of folded sums, and keeps the cell's products; its sum and squares are those of
-    /// units. `None`, and nothing is changed, when one would overflow.
+    /// After compaction, adds to a capped metric's cluster sum and updates the cell's products. Its sum and
+    /// squares stay per unit. On overflow, returns `None` and changes nothing.
     pub fn add_capped(
         &mut self,
         at: usize,
@@ -183,7 +184,8 @@ impl Clusters {
         Some(())
     }
 
-    /// Adds to a cluster's sum and keeps the cell's moments; `None`, and nothing is changed, when one would overflow.
+    /// Adds to a cluster's sum and updates the cell's moments. On overflow, returns `None` and changes
+    /// nothing.
     pub fn add(
         &mut self,
         at: usize,
@@ -220,18 +222,18 @@ impl Clusters {
         Some(())
     }
 
-    /// Takes a unit's sum in: a step of the fold, after which [`Self::write`] makes the moments anew.
+    /// A compaction step: adds one unit's sum. [`Self::write`] then recomputes the moments.
     pub fn take(&mut self, at: usize, arm: u8, unit: u64, table: usize, value: i64) {
         let tables = self.tables;
         if let Some(group) = self.strata.get_mut(at).and_then(|arms| arms.get_mut(usize::from(arm))) {
             let cluster = cluster_of(unit);
-            // A unit's sum stays below 2^57: beyond an i64 there are only absurd ones.
+            // A unit's sum is below 2^57, so only absurd data overflows an i64.
             let sum = group.sum(table, cluster).saturating_add(value);
             put(&mut group.sums, tables, table, cluster, sum);
         }
     }
 
-    /// Makes the clusters' part of all cells' moments anew. Counts and sums over units are not touched.
+    /// Recomputes the cluster-based moments of all cells. Per-unit counts and sums are unchanged.
     pub fn write(&mut self, shape: &Shape, strata: &mut Strata) {
         self.folded = true;
         for (groups, stratum) in self.strata.iter().zip(strata.all_mut()) {
@@ -241,7 +243,8 @@ impl Clusters {
         }
     }
 
-    /// Lets the clusters from `kept` on go, with what they had in the moments; sums only once they are folded.
+    /// Drops the clusters from `kept` on and subtracts them from the moments. Sums are subtracted here only
+    /// after compaction.
     pub fn thin(&mut self, kept: usize, shape: &Shape, strata: &mut Strata) {
         for (groups, stratum) in self.strata.iter_mut().zip(strata.all_mut()) {
             for (group, cell) in groups.iter_mut().zip(&mut stratum.cells) {
@@ -262,7 +265,7 @@ impl Clusters {
         })
     }
 
-    /// Restores the sums of a stratum; `None` when they are not as many as there must be.
+    /// Restores a stratum's sums; `None` if their number is wrong.
     pub fn restore_sums(&mut self, at: usize, sums: &[i64]) -> Option<()> {
         let length = self.tables * CLUSTERS;
         let groups = self.strata.get_mut(at)?;
@@ -277,7 +280,7 @@ impl Clusters {
         Some(())
     }
 
-    /// No cluster's sum has this magnitude.
+    /// Whether every cluster's sum is below `bound` in magnitude.
     pub fn are_below(&self, bound: u64) -> bool {
         let mut sums = self.strata.iter().flatten().flat_map(|group| &group.sums);
         sums.all(|sum| sum.unsigned_abs() < bound)
@@ -297,7 +300,7 @@ impl Clusters {
 }
 
 impl Group {
-    /// Of the cluster's units: those that converted, or their sum.
+    /// The cluster's converted units or its sum, depending on the slot's kind.
     fn total(&self, kind: SlotKind, cluster: usize) -> i64 {
         match kind {
             SlotKind::Seen { bit } => {
@@ -308,8 +311,8 @@ impl Group {
         }
     }
 
-    /// Keeps the products that a slot's total is in while it changes; saturating, as [`Group::write`] is. Of a slot that stays
-    /// exact: its sum and squares are the units'.
+    /// Updates the products that include a slot when its total changes, saturating like [`Group::write`]. For
+    /// slots whose sum and squares stay per unit.
     fn shift(&self, shape: &Shape, slot: usize, cluster: usize, change: i64, cell: &mut Cell) {
         let Some((_, kind)) = shape.slots.get(slot) else { return };
         let (old, change) = (i128::from(self.total(*kind, cluster)), i128::from(change));
@@ -388,7 +391,7 @@ impl Group {
                     let converted = i128::from(gone(&mut self.seen, usize::from(bit) * CLUSTERS));
                     *sum -= converted;
                     *squares -= converted;
-                    // Before the fold it is the same; after it, it is written anew.
+                    // Before compaction these are equal; afterwards this one is recomputed.
                     if let Some(square) = shape.square_of(slot).and_then(|pair| cell.cross.get_mut(pair)) {
                         *square -= converted;
                     }
@@ -397,7 +400,7 @@ impl Group {
                     let from = usize::from(table) * CLUSTERS + kept;
                     for gone in self.sums.iter_mut().skip(from).take(CLUSTERS - kept) {
                         let gone = i128::from(std::mem::take(gone));
-                        // A capped metric's have left one by one.
+                        // A capped metric's values were already removed unit by unit.
                         *sum -= if kind.is_capped() { 0 } else { gone };
                     }
                 }

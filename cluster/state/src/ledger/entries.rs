@@ -1,11 +1,11 @@
-//! Sums: one i64 per (unit, arm) for one metric, kept only while it is not zero.
+//! Per-unit sums of one metric: one i64 per (unit, arm), stored only while nonzero.
 
 use super::ordered::{Ordered, Place, Slot};
 
-/// A unit's sum may not pass this, so that its square stays far from the edge of an i128.
+/// Limit on a unit's sum, which keeps its square far from overflowing an i128.
 pub const MAX_SUM: i64 = 1 << 57;
 
-/// A sum as it is kept.
+/// A sum's stored form.
 #[derive(Debug, Clone, Copy)]
 struct Packed {
     // hash 48 | 0000 0001 | arm; 0 = no entry
@@ -49,33 +49,33 @@ impl Entries {
         self.0.get(key(hash, arm)).map_or(0, |packed| packed.value)
     }
 
-    /// Brings the unit's sums near the processor.
+    /// Prefetches the unit's sums.
     pub fn touch(&self, hash: u64) {
         self.0.touch(key(hash, 0));
     }
 
-    /// The same of units whose hashes rise.
+    /// Prefetches for hashes in ascending order.
     pub fn touch_all(&self, hashes: impl DoubleEndedIterator<Item = u64> + ExactSizeIterator + Clone) {
         self.0.touch_all(hashes.map(|hash| key(hash, 0)));
     }
 
-    /// Brings what leads to the sums near the processor.
+    /// Prefetches the page table.
     pub fn reach(&self) {
         self.0.reach();
     }
 
-    /// The sum, and its place for a [`Self::put_at`] that follows at once.
+    /// The sum, and its slot for an immediately following [`Self::put_at`].
     pub fn find(&self, hash: u64, arm: u8) -> (i64, Place) {
         let place = self.0.find(key(hash, arm));
         (self.0.at(place).map_or(0, |packed| packed.value), place)
     }
 
-    /// Writes a sum; zero takes it out.
+    /// Writes a sum; zero removes it.
     pub fn put(&mut self, hash: u64, arm: u8, value: i64) {
         self.put_at(self.0.find(key(hash, arm)), hash, arm, value);
     }
 
-    /// As [`Self::put`], in the place just found.
+    /// As [`Self::put`], in the slot just found.
     pub fn put_at(&mut self, place: Place, hash: u64, arm: u8, value: i64) {
         let key = key(hash, arm);
         if value == 0 {
@@ -85,7 +85,7 @@ impl Entries {
         }
     }
 
-    /// Takes a sum out; zero when there is none.
+    /// Removes and returns a sum; zero if there is none.
     pub fn remove(&mut self, hash: u64, arm: u8) -> i64 {
         self.0.remove(key(hash, arm)).map_or(0, |packed| packed.value)
     }

@@ -1,21 +1,22 @@
-//! Marked units: those whose exposure the ledger knows only from a receipt.
+//! Marked units: those whose exposure is known only from a receipt.
 //!
-//! An outcome may overtake its exposure on the way to the log, so a mark is given a minute of log time: if the exposure
-//! comes, the mark goes; if not, it stays for good and stands against the experiment's decisions.
+//! An outcome can reach the log before its exposure, so a mark is provisional for one minute of log time. If
+//! the exposure arrives, the mark is cleared. Otherwise it becomes permanent and counts towards blocking
+//! automatic decisions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::waiting::HELD_MS;
 
-/// Marks that may still be lifted; an older one settles early when more come.
+/// Maximum provisional marks. Beyond it, the oldest becomes permanent early.
 const MAX_FRESH: usize = 65_536;
 
 #[derive(Debug, Clone, Default)]
 struct Fresh {
-    /// A unit is marked once an arm: its row stands from then on.
+    /// A unit is marked at most once per arm, because it has a row afterwards.
     since: BTreeMap<(u64, u8), i64>,
-    /// Oldest first; those whose mark was lifted are passed over.
+    /// Oldest first. Cleared marks are skipped.
     order: VecDeque<(u64, u8)>,
 }
 
@@ -28,7 +29,7 @@ pub struct Marks {
 }
 
 impl Marks {
-    /// None yet.
+    /// No marks.
     pub fn new(arms: usize) -> Self {
         Self { by_arm: vec![0; arms], fresh_by_arm: vec![0; arms], fresh: Arc::new(Fresh::default()) }
     }
@@ -47,7 +48,7 @@ impl Marks {
         add(&mut self.fresh_by_arm, arm, 1);
     }
 
-    /// The unit's exposure came: its mark goes, if it is young enough. Returns whether it did.
+    /// Clears a provisional mark because the exposure arrived. Returns whether there was one.
     pub fn lift(&mut self, unit: u64, arm: u8) -> bool {
         if !self.fresh.since.contains_key(&(unit, arm)) {
             return false;
@@ -58,21 +59,21 @@ impl Marks {
         true
     }
 
-    /// The unit is erased: its young marks go. Returns how many.
+    /// Removes an erased unit's provisional marks, and returns their number.
     pub fn erase(&mut self, unit: u64) -> u32 {
         let arms: Vec<u8> =
             self.fresh.since.range((unit, 0)..=(unit, u8::MAX)).map(|(key, _)| key.1).collect();
         for arm in &arms {
             self.lift(unit, *arm);
         }
-        // Nor does its place in the order tell it.
+        // Remove it from the queue too, so that no trace remains.
         if !arms.is_empty() {
             Arc::make_mut(&mut self.fresh).order.retain(|key| key.0 != unit);
         }
         arms.len() as u32
     }
 
-    /// Marks older than a minute stay for good. Returns whether any did.
+    /// Makes marks older than a minute permanent. Returns whether there were any.
     pub fn settle(&mut self, now_ms: i64) -> bool {
         let mut any = false;
         while let Some(oldest) = self.fresh.order.front() {
@@ -96,17 +97,17 @@ impl Marks {
         marked
     }
 
-    /// By arm, young ones among them.
+    /// All marks by arm, including provisional ones.
     pub fn all(&self) -> &[u64] {
         &self.by_arm
     }
 
-    /// By arm, only those that stay.
+    /// Permanent marks by arm.
     pub fn settled(&self) -> Vec<u64> {
         self.by_arm.iter().zip(&self.fresh_by_arm).map(|(all, fresh)| all.saturating_sub(*fresh)).collect()
     }
 
-    /// Young marks, oldest first: (log time, unit, arm).
+    /// Provisional marks, oldest first: (log time, unit, arm).
     pub fn fresh(&self) -> Vec<(i64, u64, u8)> {
         let alive = |key: &(u64, u8)| self.fresh.since.get(key).map(|since| (*since, key.0, key.1));
         self.fresh.order.iter().filter_map(alive).collect()
@@ -137,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_lifted_within_its_minute_and_stays_after_it() {
+    fn a_mark_can_be_cleared_only_within_its_minute() {
         let mut marks = Marks::new(2);
         marks.mark(1, 0, 0);
         marks.mark(2, 1, 10);
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_set_goes_on_alike() {
+    fn a_restored_set_behaves_the_same() {
         let mut marks = Marks::new(2);
         for unit in 0..100 {
             marks.mark(unit, (unit % 2) as u8, unit as i64 * 1_000);

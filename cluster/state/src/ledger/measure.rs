@@ -22,7 +22,7 @@ pub struct Occurrence {
 }
 
 impl Ledger {
-    /// `left` receives what had to leave to make room.
+    /// `left` receives the thinning steps that were needed to make room.
     pub fn measure(
         &mut self,
         (row, unit): (Row, u64),

@@ -1,15 +1,15 @@
-//! The unit ledger of one experiment: who was exposed to what and when, and what came of it, exactly.
+//! An experiment's unit ledger: an exact record of each unit's exposure and outcomes.
 //!
 //! ```text
 //!   exposure ──> row (12 B) ──> units of (stratum, arm)
-//!   outcome  ──> entry or seen bit of the unit ──> moments of (stratum, arm), in O(1)
+//!   outcome  ──> the unit's sum or seen bit ──> moments of (stratum, arm), in O(1)
 //!
-//!   too many entries ──> their sums fold into hash clusters: moments of clusters from then on
-//!   too many rows    ──> the upper half of the hash space leaves, with all that it had
+//!   too many sums ──> compaction: sums merge into hash clusters, and moments are per cluster from then on
+//!   too many rows ──> thinning: the upper half of the hash space is dropped with all its data
 //! ```
 //!
-//! Owners read only the moments. The analysis unit is the unit: its repeated events never inflate n. What is dropped is
-//! counted, with a verdict.
+//! Owners read only the moments. Analysis is per unit, so repeated events never inflate n. Every dropped
+//! event is counted under a verdict.
 
 mod adding;
 mod clusters;
@@ -56,7 +56,7 @@ pub use waiting::{Held, Waiting};
 use featureops_proto::v1;
 use prost::Message as _;
 
-/// XXH3-64 over the canonical encoding of strata: what a decision's inputs are compared by.
+/// XXH3-64 of the strata's canonical encoding, used to compare a decision's inputs.
 #[must_use]
 pub fn strata_digest(strata: &[v1::Stratum]) -> u64 {
     let mut bytes = Vec::new();

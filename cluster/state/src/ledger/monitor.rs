@@ -16,7 +16,7 @@ use crate::allocation::BUCKETS;
 const PERIOD_USERS: usize = 2_048;
 const PERIOD_MINUTES: u32 = 24 * 60;
 const MILLION: u64 = 1_000_000;
-/// Bin edges for the chance of being in an arm, in millionths.
+/// Bin edges for the probability of being in an arm, in millionths.
 const BINS: [u64; 7] = [15_000, 40_000, 120_000, 300_000, 600_000, 800_000, 920_000];
 
 /// The current and the previous monitoring period of one experiment.

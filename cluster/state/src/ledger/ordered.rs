@@ -1,47 +1,48 @@
-//! A table kept in the order of its keys: linear probing in which runs rise (Amble & Knuth 1974).
+//! An ordered hash table: linear probing with sorted runs (Amble & Knuth 1974).
 //!
 //! ```text
-//!   home = hash scaled by the number of homes, which need not be a power of two
+//!   home = hash scaled to the number of homes, which need not be a power of two
 //!
 //!   homes  0   1   2   3   4   5   6   7 | slack
-//!         [a] [b] [c]  .  [e] [f]  .  .  |  .        every key stands at its home or right of it, smaller ones before it
+//!         [a] [b] [c]  .  [e] [f]  .  .  |  .        every key is at or after its home, behind all smaller keys
 //! ```
 //!
-//! The home rises with the hash, so the whole table is sorted: walking it gives the form that snapshots and digests use,
-//! and a search for what is not there ends at the first larger key. Unsuccessful probes stay short (5.5 at a load of .9,
-//! where plain probing takes 50), so the load may go up to .9; the table grows by an eighth, which keeps it above .8.
+//! The home increases with the hash, so the whole table is sorted. Iteration gives the canonical order for
+//! snapshots and digests, and an unsuccessful search stops at the first larger key. Such searches stay short
+//! (5.5 probes at a load of .9, versus 50 for plain probing), so the load may reach .9. The table grows by an
+//! eighth, which keeps the load above .8.
 
 use super::pages::Pages;
 
-/// What stands in a place.
+/// The content of a slot.
 pub trait Slot: Copy {
-    /// Nothing.
+    /// The empty slot.
     const EMPTY: Self;
-    /// Whether something stands here.
+    /// Whether the slot is occupied.
     fn is_used(&self) -> bool;
-    /// What the table is ordered by: the hash in the upper bits.
+    /// The sort key, with the hash in its upper bits.
     fn order(&self) -> u64;
-    /// The upper 32 bits of the hash, which say where its home is.
+    /// The upper 32 bits of the hash, which determine the home.
     fn place(order: u64) -> u32;
 }
 
-/// Most places in use, of ten.
+/// Maximum load, in tenths.
 const MAX_LOAD: usize = 9;
 /// Homes of the smallest table.
 const MIN_HOMES: usize = 4;
 
-/// A run is some three places long: it may end in the next line of memory.
+/// A run is about three slots long, so it may end in the next cache line.
 const RUN: usize = 4;
-/// Lines of memory for each place that is asked for, up to which all that lie between them are.
+/// Prefetch the whole range if it has at most this many cache lines per requested slot.
 const DENSE: usize = 8;
 
-/// Where something stands, or where it belongs; good until the next write.
+/// A key's slot, or its insertion point. Valid until the next write.
 pub type Place = Result<usize, usize>;
 
 /// The table.
 #[derive(Debug, Clone)]
 pub struct Ordered<S> {
-    /// Homes, and behind them some slack for a run that begins at the last of them.
+    /// The homes, followed by slack for a run that starts at the last one.
     slots: Pages<S>,
     homes: usize,
     len: usize,
@@ -54,7 +55,7 @@ impl<S> Default for Ordered<S> {
 }
 
 impl<S: Slot> Ordered<S> {
-    /// Places in use.
+    /// Occupied slots.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -64,17 +65,18 @@ impl<S: Slot> Ordered<S> {
         self.slots.bytes()
     }
 
-    /// What has this order.
+    /// The slot with this sort key.
     pub fn get(&self, order: u64) -> Option<&S> {
         self.slots.get(self.find(order).ok()?)
     }
 
-    /// By rising order.
+    /// In ascending order.
     pub fn iter(&self) -> impl Iterator<Item = &S> {
         self.slots.iter().filter(|slot| slot.is_used())
     }
 
-    /// Asks memory for where this order's run begins, and looks at nothing: a look that guesses wrong would wait.
+    /// Prefetches the start of this key's run without branching on its contents, since a misprediction would
+    /// stall.
     pub fn touch(&self, order: u64) {
         let home = self.home(order);
         for at in [home, home + RUN] {
@@ -82,16 +84,16 @@ impl<S: Slot> Ordered<S> {
         }
     }
 
-    /// Asks memory for what leads to the places.
+    /// Prefetches the page table.
     pub fn reach(&self) {
         self.slots.reach();
     }
 
-    /// As [`Self::touch`], of orders that rise.
+    /// As [`Self::touch`], for keys in ascending order.
     pub fn touch_all(&self, orders: impl DoubleEndedIterator<Item = u64> + ExactSizeIterator + Clone) {
         let (Some(first), Some(last)) = (orders.clone().next(), orders.clone().next_back()) else { return };
         let (from, to) = (self.home(first), self.home(last) + RUN);
-        // Memory gives places that follow one another several times as fast as single ones.
+        // Sequential memory access is several times faster than random access.
         if (to - from) / Pages::<S>::PER_LINE <= DENSE * orders.len() {
             self.slots.touch(from, to);
         } else {
@@ -99,17 +101,17 @@ impl<S: Slot> Ordered<S> {
         }
     }
 
-    /// What stands in a place that [`Self::find`] found.
+    /// The content of a slot that [`Self::find`] returned.
     pub fn at(&self, place: Place) -> Option<&S> {
         self.slots.get(place.ok()?)
     }
 
-    /// Writes what is there, or puts it in. Returns whether it is new.
+    /// Inserts or replaces a slot. Returns whether it is new.
     pub fn put(&mut self, slot: S) -> bool {
         self.put_at(self.find(slot.order()), slot)
     }
 
-    /// As [`Self::put`], where [`Self::find`] has just found the place of the slot's order.
+    /// As [`Self::put`], at the position that [`Self::find`] just returned for its key.
     pub fn put_at(&mut self, mut place: Place, slot: S) -> bool {
         if let Ok(at) = place {
             self.slots.set(at, slot);
@@ -124,12 +126,13 @@ impl<S: Slot> Ordered<S> {
         true
     }
 
-    /// Moves what follows in the run one place on, and puts it in between.
+    /// Inserts at `at`, shifting the rest of the run.
     fn insert(&mut self, at: usize, slot: S) {
         let (mut carried, mut next) = (slot, at);
         loop {
             let Some(there) = self.slots.get(next).copied() else {
-                // The last run has used the slack up. More of it, not more homes: all keys may share one.
+                // The last run has used up the slack. Add slack, not homes, because all keys may share one
+                // home.
                 self.slots.extend(self.slack(), S::EMPTY);
                 continue;
             };
@@ -142,11 +145,11 @@ impl<S: Slot> Ordered<S> {
         self.len += 1;
     }
 
-    /// Takes out what has this order.
+    /// Removes the slot with this sort key.
     pub fn remove(&mut self, order: u64) -> Option<S> {
         let at = self.find(order).ok()?;
         let gone = *self.slots.get(at)?;
-        // Whoever behind it in the run is not at home moves up.
+        // Shift back the following slots of the run that are not at their home.
         let mut hole = at;
         while let Some(next) = self.slots.get(hole + 1).copied()
             && next.is_used()
@@ -160,7 +163,7 @@ impl<S: Slot> Ordered<S> {
         Some(gone)
     }
 
-    /// A table of what rises strictly by order, half way between its last growth and its next.
+    /// Builds a table from strictly ascending slots, with a load midway between two growth steps.
     pub fn of(sorted: impl ExactSizeIterator<Item = S>) -> Self {
         let mut table = Self::default();
         let homes = (sorted.len() * 20).div_ceil(17);
@@ -198,11 +201,11 @@ impl<S: Slot> Ordered<S> {
     }
 
     fn home(&self, order: u64) -> usize {
-        // Below 2^32 times below 2^32.
+        // Both factors are below 2^32.
         ((u64::from(S::place(order)) * self.homes as u64) >> 32) as usize
     }
 
-    /// Where it is, or where it belongs.
+    /// The key's slot, or its insertion point.
     pub fn find(&self, order: u64) -> Place {
         let mut at = self.home(order);
         while let Some(slot) = self.slots.get(at).filter(|slot| slot.is_used()) {
@@ -238,7 +241,7 @@ mod tests {
         }
     }
 
-    /// Few homes among many keys, the first and the last home among them.
+    /// Many keys on few homes, including the first and last.
     fn order() -> impl Strategy<Value = u64> {
         prop_oneof![
             0u64..40,

@@ -1,22 +1,22 @@
-//! Rows at rest, bit by bit: what a large shard's part of a snapshot holds.
+//! The bit-packed snapshot encoding of a large shard's rows.
 //!
 //! ```text
-//!   header   rows, Rice parameter k, least minute, bits of a minute, kinds: the distinct (seen, arm, generation, crossed)
-//!   a row    hash less the one before, less 1: quotient by 2^k in ones and a zero, then k bits | minute | number of its kind
+//!   header   rows, Rice parameter k, least minute, bits per minute, kinds: the distinct (seen, arm, generation, crossed)
+//!   a row    gap to the previous hash minus 1: unary quotient by 2^k, then k bits | minute | index of its kind
 //! ```
 //!
-//! Hashes are uniform, so their gaps are geometric and the Rice code (Golomb 1966; Rice 1979) is within .6 bits of the entropy:
-//! at a million units 37.7 bits a gap, where whole bytes take 48. A row takes 6.9 bytes there instead of 11. All gaps
-//! together are below 2^48, so however the hashes lie, the ones are at most two a row.
+//! Hashes are uniform, so their gaps are geometric and the Rice code (Golomb 1966; Rice 1979) is within .6
+//! bits of the entropy. At a million units a gap takes 37.7 bits instead of 48, and a row 6.9 bytes instead
+//! of 11. The gaps sum to less than 2^48, so the unary parts average at most two ones per row for any hashes.
 
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::rows::{HASH_BITS, MAX_MINUTE, Row};
 
-/// Rows from which a shard is packed; smaller ones stay as earlier releases wrote them.
+/// Shards with at least this many rows are packed. Smaller ones keep the earlier releases' format.
 pub const PACKED_FROM: usize = 256;
 
-/// Packs rows that rise by hash.
+/// Packs rows in ascending hash order.
 pub fn pack(rows: &[Row]) -> Vec<u8> {
     let mut kinds: Vec<u32> = rows.iter().map(kind_of).collect();
     kinds.sort_unstable();
@@ -50,7 +50,7 @@ pub fn pack(rows: &[Row]) -> Vec<u8> {
     bits.finish()
 }
 
-/// Reads them back; `None` when the bytes are cut short or say what no row can be.
+/// Unpacks rows; `None` if the bytes are truncated or invalid.
 pub fn unpack(mut bytes: &[u8]) -> Option<Vec<Row>> {
     let count = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
     let rice = u32::try_from(decode_varint(&mut bytes).ok()?).ok()?;
@@ -89,7 +89,7 @@ pub fn unpack(mut bytes: &[u8]) -> Option<Vec<Row>> {
             crossed: kind & 1 == 1,
         });
     }
-    // What is left are the last byte's unused bits.
+    // Only the last byte's padding may remain.
     (bits.bytes.is_empty() && bits.held < 8 && bits.word == 0).then_some(rows)
 }
 
@@ -100,12 +100,12 @@ fn kind_of(row: &Row) -> u32 {
         | u32::from(row.crossed)
 }
 
-/// Bits that hold a value.
+/// Bits needed for a value.
 const fn bits_for(value: u64) -> u32 {
     u64::BITS - value.leading_zeros()
 }
 
-/// Bits that tell so many things apart.
+/// Bits needed to index `count` items.
 const fn index_bits(count: usize) -> u32 {
     bits_for((count as u64).saturating_sub(1))
 }
@@ -183,7 +183,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_packed_is_read_again_and_cut_bytes_are_not(rows in rows(), cut in 1usize..9) {
+        fn packed_rows_round_trip_and_truncated_bytes_are_rejected(rows in rows(), cut in 1usize..9) {
             let bytes = pack(&rows);
             prop_assert_eq!(unpack(&bytes), Some(rows.clone()));
             if !rows.is_empty() {

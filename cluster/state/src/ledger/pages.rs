@@ -1,14 +1,15 @@
-//! A row of places in pages that copies share: a write to one copies its page, not all of them.
+//! A copy-on-write array in pages, so that a write copies only its page.
 //!
-//! While a snapshot is made of ten million units, the facts that go on touch all parts of the table at once; copied by
-//! shards, the first of them would wait for a copy of it all (`featureops bench ledger` says what they take).
+//! While a snapshot of ten million units is taken, new events touch all parts of the table at once. With
+//! per-shard copies, the first events would wait for nearly everything to be copied (measure with
+//! `featureops bench ledger`).
 
 use std::sync::Arc;
 
-/// Places of a page: 6 KiB of rows.
+/// Slots per page: 6 KiB of rows.
 const PAGE: usize = 512;
 
-/// The places.
+/// The slots.
 #[derive(Debug, Clone)]
 pub struct Pages<S>(Vec<Arc<[S]>>);
 
@@ -19,41 +20,41 @@ impl<S> Default for Pages<S> {
 }
 
 impl<S: Copy> Pages<S> {
-    /// Places in a line of memory.
+    /// Slots per cache line.
     pub const PER_LINE: usize = 64 / size_of::<S>();
 
-    /// So many places with that in each.
+    /// Copies a slice into pages.
     pub fn of(places: &[S]) -> Self {
         Self(places.chunks(PAGE).map(Arc::from).collect())
     }
 
-    /// Places.
+    /// Number of slots.
     pub fn len(&self) -> usize {
         // All pages but the last are full.
         self.0.last().map_or(0, |last| (self.0.len() - 1) * PAGE + last.len())
     }
 
-    /// Bytes of all places.
+    /// Bytes of all slots.
     pub fn bytes(&self) -> usize {
-        // A page's counts, and the pointer to it.
+        // Each page's reference counts and pointer.
         self.len() * size_of::<S>() + self.0.capacity() * 32
     }
 
-    /// What stands in a place.
+    /// The content of a slot.
     pub fn get(&self, at: usize) -> Option<&S> {
         self.0.get(at / PAGE)?.get(at % PAGE)
     }
 
-    /// Asks memory for what leads to the places.
+    /// Prefetches the page table.
     pub fn reach(&self) {
         std::hint::black_box(self.0.first().map(|page| page.len()));
     }
 
-    /// Asks memory for the places from one to another.
+    /// Prefetches a range of slots.
     pub fn touch(&self, from: usize, to: usize) {
         for at in from / PAGE..=to / PAGE {
             let Some(page) = self.0.get(at) else { return };
-            // Where a write will look first.
+            // A write reads the reference count first.
             std::hint::black_box(Arc::strong_count(page));
             let within = from.saturating_sub(at * PAGE)..=(to - at * PAGE).min(PAGE - 1);
             for place in page.get(within).into_iter().flat_map(|places| places.iter().step_by(Self::PER_LINE))
@@ -63,7 +64,7 @@ impl<S: Copy> Pages<S> {
         }
     }
 
-    /// Writes to a place that is there.
+    /// Overwrites an existing slot.
     pub fn set(&mut self, at: usize, to: S) {
         if let Some(page) = self.0.get_mut(at / PAGE)
             && let Some(place) = Arc::make_mut(page).get_mut(at % PAGE)
@@ -72,7 +73,7 @@ impl<S: Copy> Pages<S> {
         }
     }
 
-    /// Adds places at the end.
+    /// Appends slots.
     pub fn extend(&mut self, more: usize, with: S) {
         let mut places = self.0.pop().map_or_else(Vec::new, |last| last.to_vec());
         places.resize(places.len() + more, with);
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_added_over_pages() {
+    fn slots_are_appended_across_pages() {
         let mut pages = Pages::default();
         let mut model = Vec::new();
         for (turn, more) in [3, PAGE - 3, 1, 2 * PAGE, 0, 4].into_iter().enumerate() {

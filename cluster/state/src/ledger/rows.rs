@@ -10,11 +10,11 @@ use super::ordered::{Ordered, Slot};
 /// What the ledger knows of one exposed unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
-    /// Of the unit, 48 bits.
+    /// The unit's 48-bit hash.
     pub hash: u64,
-    /// One bit a proportion metric: the unit converted in its present arm.
+    /// One bit per proportion metric, set if the unit converted in its current arm.
     pub seen: u16,
-    /// Of the present arm's first exposure, since the ledger's base; 1 or more.
+    /// Minute of the first exposure to the current arm, since the ledger's base; at least 1.
     pub minute: u32,
     /// Present arm.
     pub arm: u8,
@@ -29,7 +29,7 @@ pub const MAX_MINUTE: u32 = (1 << 21) - 1;
 /// Bits of the unit hash a row keeps.
 pub const HASH_BITS: u32 = 48;
 
-/// A row as it is kept: three words, so that none is lost to alignment.
+/// A row's stored form: three words, which avoids alignment padding.
 #[derive(Debug, Clone, Copy)]
 struct Packed {
     high: u32,
@@ -73,17 +73,17 @@ impl Rows {
         self.0.get(hash).map(unpack)
     }
 
-    /// Brings the row of a hash near the processor.
+    /// Prefetches a hash's row.
     pub fn touch(&self, hash: u64) {
         self.0.touch(hash);
     }
 
-    /// The same of hashes that rise.
+    /// Prefetches for hashes in ascending order.
     pub fn touch_all(&self, hashes: impl DoubleEndedIterator<Item = u64> + ExactSizeIterator + Clone) {
         self.0.touch_all(hashes);
     }
 
-    /// Brings what leads to the rows near the processor.
+    /// Prefetches the page table.
     pub fn reach(&self) {
         self.0.reach();
     }
@@ -93,7 +93,7 @@ impl Rows {
         self.0.put(pack(row));
     }
 
-    /// Takes a row out.
+    /// Removes a row.
     pub fn remove(&mut self, hash: u64) -> Option<Row> {
         self.0.remove(hash).map(|packed| unpack(&packed))
     }
@@ -103,7 +103,7 @@ impl Rows {
         self.0.iter().map(unpack)
     }
 
-    /// Of rows that rise by hash; `None` when they do not.
+    /// Builds a table from rows in ascending hash order; `None` if they are not sorted.
     pub fn of(rows: &[Row]) -> Option<Self> {
         let rise = rows.windows(2).all(|pair| matches!(pair, [a, b] if a.hash < b.hash));
         let in_range = rows.last().is_none_or(|last| last.hash >> HASH_BITS == 0);

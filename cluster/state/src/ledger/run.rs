@@ -1,16 +1,16 @@
-//! A run of outcomes, worked off in the order of the tables.
+//! Applies a run of outcomes in table order, with prefetching.
 //!
 //! ```text
-//!   events sorted by (shard, hash) ──> parts of one shard, 32 events at most:
-//!       the next part's rows and sums are asked of memory, all at once ──> this part's are judged and added
+//!   events sorted by (shard, hash) ──> parts of at most 32 events from one shard:
+//!       prefetch the next part's rows and sums ──> validate and add this part's events
 //! ```
 //!
-//! With 50 experiments a metric their ledgers lie far outside the caches, and an outcome is nothing but waiting for memory:
-//! asked for one after the other it waits 50 times twice. So what leads to a place, the shard and its pages, is looked up once a
-//! part, and the places of a part, which then depend on nothing, are waited for together.
+//! With 50 experiments on a metric, their ledgers far exceed the CPU caches, and an outcome would stall on
+//! two cache misses in each of the 50. So the shard and its page table are looked up once per part. The
+//! part's slots are then independent of each other, and their misses overlap.
 //!
-//! Sums, counters and seen bits commute, so the ledger ends as it would in the events' own order, as long as no sum comes
-//! near its bound: [`Ledger::commutes`] says so, and else events are taken one by one.
+//! Sums, counters and seen bits commute, so the result equals that of the original order as long as no sum is
+//! near its limit. [`Ledger::commutes`] checks that; otherwise events are applied one by one.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use super::shape::SlotKind;
 use super::strata::Cell;
 use super::table::{Ledger, key_of, shard_of};
 
-/// Events of one shard that are worked off together: what they need fits the nearest cache.
+/// Events of one shard that are processed together, few enough for their data to fit the L1 cache.
 const PART: usize = 32;
-/// Magnitude of the run's values together, and of a cluster's sum, up to which no order of them overflows.
+/// Up to this magnitude of a run's total and of a cluster's sum, no order of events overflows.
 const CALM_SUM: u64 = 1 << 61;
-/// The same of moments and products: a run adds at most 2^62 * 2 * 2^61 + 2^122 to one.
+/// The same for moments and products: a run adds at most 2^62 * 2 * 2^61 + 2^122 to one.
 const CALM_MOMENT: u128 = 1 << 125;
 
 /// An outcome of a run.
@@ -44,22 +44,22 @@ pub struct Event {
     pub second: u8,
     /// The metric's window, in minutes.
     pub window: u32,
-    /// Which of the run's metrics it is of.
+    /// Index into the run's metrics.
     pub metric: u32,
-    /// Its place in the run.
+    /// Its index in the run.
     pub place: u32,
 }
 
 impl Event {
-    /// What a run is sorted by for [`Ledger::outcomes`].
+    /// The sort key for [`Ledger::outcomes`].
     pub fn table_order(&self) -> (u64, u32) {
         (((shard_of(self.unit) as u64) << 56) | key_of(self.unit), self.place)
     }
 }
 
 impl Ledger {
-    /// Whether so much in values, in whichever order, leads to the same ledger: nothing capped, which may be full, and no sum that may pass
-    /// its bound.
+    /// Whether values of this total magnitude give the same ledger in any order: no metric is capped, since
+    /// its table may fill up, and no sum can reach its limit.
     pub fn commutes(&self, slots: &[Option<usize>], magnitude: u64) -> bool {
         let kinds = slots.iter().flatten().map(|slot| self.shape.slots.get(*slot));
         let capped = |kind: Option<&(u32, SlotKind)>| kind.is_none_or(|(_, kind)| kind.is_capped());
@@ -74,8 +74,9 @@ impl Ledger {
             && self.strata.all().iter().flat_map(|stratum| &stratum.cells).all(is_calm)
     }
 
-    /// Adds events that [`Self::commutes`] said may be added in any order, sorted by [`Event::table_order`]; `slots` by the run's
-    /// metrics, `None` for those that are not counted here. What each came to goes to `judge`: `None` for a unit without a row.
+    /// Adds events that passed [`Self::commutes`] and are sorted by [`Event::table_order`]. `slots` maps the
+    /// run's metrics to slots, with `None` for metrics not counted here. `judge` gets each event's verdict,
+    /// or `None` for a unit without a row.
     pub fn outcomes(
         &mut self,
         events: &[Event],
@@ -94,7 +95,7 @@ impl Ledger {
         }
     }
 
-    /// Tables of single units' sums that slots are kept in.
+    /// The per-unit sum tables of these slots.
     fn tables_of(&self, slots: &[Option<usize>]) -> Vec<usize> {
         let kinds = slots.iter().flatten().filter_map(|slot| self.shape.slots.get(*slot));
         let table = |kind: &(u32, SlotKind)| match kind.1 {
@@ -104,7 +105,8 @@ impl Ledger {
         kinds.filter_map(table).collect()
     }
 
-    /// Asks memory for what leads to the events' places, a step for all of them after the other: a step waits for the one before it.
+    /// Prefetches the pointers to the events' slots, one level at a time for all events, because each level
+    /// depends on the previous one.
     fn reach(&self, events: &[Event], tables: &[usize]) {
         let runs = || events.chunk_by(|a, b| shard_of(a.unit) == shard_of(b.unit));
         let shards = || runs().filter_map(|run| self.shards.get(shard_of(run.first()?.unit)));
@@ -131,7 +133,7 @@ impl Ledger {
         }
     }
 
-    /// Events of one shard.
+    /// Applies the events of one shard.
     fn part(
         &mut self,
         part: &[Event],

@@ -1,15 +1,15 @@
-//! The sample of an experiment that declares dimensions: units under a hash threshold, each with its values of the
-//! dimensions and its own sums.
+//! The unit sample of an experiment with dimensions: the units below a hash threshold, each with its
+//! dimension values and its own sums.
 //!
 //! ```text
 //!   mix(unit) has `level` leading zeros ──> sampled: tuple ──> dictionary, at most 4,096 tuples, else "other"
-//!                                                    sums by slot, in its present arm and, if it crossed, in its first
-//!   more than 65,536 units ──> level + 1: half of them leave
+//!                                                    sums by slot, for its current arm and, if it crossed, its first
+//!   more than 65,536 units ──> level + 1: half of them are dropped
 //! ```
 //!
-//! It answers who the units are: sizes, means and quantiles by segment. Variances and intervals of the experiment are never
-//! taken from it: intervals from a sample cover too little. Its sums are its own, so that they outlive
-//! whatever becomes of the ledger's.
+//! It provides sizes, means and quantiles by segment. The experiment's own variances and intervals never come
+//! from it, because intervals from a sample undercover. It keeps separate sums so that ledger compaction does
+//! not affect them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,11 +24,11 @@ pub const MAX_DIMENSION_BYTES: usize = 64;
 pub const MAX_SAMPLED: u64 = 65_536;
 /// Tuples of one dictionary.
 pub const MAX_TUPLES: usize = 4_096;
-/// A tuple that found no room.
+/// The index for tuples that did not fit in the dictionary.
 const OTHER: u16 = MAX_TUPLES as u16;
-/// No exposure told the unit's values.
+/// The index for units whose exposures had no dimension values.
 const UNKNOWN: u16 = OTHER + 1;
-/// Parts of the sample that are copied one by one when a snapshot holds them.
+/// Copy-on-write shards of the sample.
 const SHARDS: usize = 64;
 
 type Tuple = Arc<[Box<str>]>;
@@ -46,14 +46,14 @@ pub struct Stay {
 struct Sampled {
     tuple: u16,
     stay: Stay,
-    /// The unit crossed from here.
+    /// Its first arm's sums, if the unit crossed.
     first: Option<Box<Stay>>,
     /// For a contextual bandit: the propensity in basis points, and the encoded context.
     propensity: u16,
     context: Option<Arc<[u8]>>,
 }
 
-/// Tuples by index, with the units that have each.
+/// Tuples by index, with their reference counts.
 #[derive(Debug, Clone, Default)]
 struct Dictionary {
     tuples: BTreeMap<u16, (Tuple, u64)>,
@@ -61,7 +61,7 @@ struct Dictionary {
 }
 
 impl Dictionary {
-    /// The tuple's index for one unit more; [`OTHER`] when there is no room.
+    /// Adds a reference to a tuple and returns its index; [`OTHER`] if the dictionary is full.
     fn take(&mut self, values: Tuple) -> u16 {
         let index = match self.indices.get(&values) {
             Some(index) => *index,
@@ -79,7 +79,7 @@ impl Dictionary {
         index
     }
 
-    /// One unit less; a tuple of no unit goes.
+    /// Drops a reference, and the tuple with its last one.
     fn leave(&mut self, index: u16) {
         let Some((_, units)) = self.tuples.get_mut(&index) else { return };
         *units = units.saturating_sub(1);
@@ -100,18 +100,18 @@ impl Dictionary {
     }
 }
 
-/// Sampled units of equal values.
+/// Sampled units with equal dimension values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// In the order of the dimensions; `None`: they found no room, or are not known.
+    /// In dimension order; `None` if they did not fit in the dictionary or are unknown.
     pub values: Option<Vec<String>>,
-    /// They are not known.
+    /// The values are unknown.
     pub unknown: bool,
-    /// By arm: stays, and their sums by slot.
+    /// By arm: enrollments, and their sums by slot.
     pub arms: Vec<(u64, Vec<i128>)>,
 }
 
-/// The sample of one experiment. Cloning shares what is not changed afterwards.
+/// The sample of one experiment. Clones are copy-on-write.
 #[derive(Debug, Clone, Default)]
 pub struct Sample {
     dimensions: usize,
@@ -127,7 +127,7 @@ pub struct Sample {
     context_bytes: usize,
 }
 
-/// Scatters the keyed hash anew: no bit of it says which bucket, shard or layer slot the unit has.
+/// Remixes the keyed hash, so that sampling is independent of the unit's bucket, shard and layer slot.
 fn mixed(unit: u64) -> u64 {
     let mut x = unit ^ 0x5361_6d70_6c65_2e31;
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -140,7 +140,7 @@ fn shard_of(unit: u64) -> usize {
 }
 
 impl Sample {
-    /// An empty sample of so many dimensions, for sums of so many slots. Without dimensions nothing is ever sampled.
+    /// An empty sample. Without dimensions, nothing is ever sampled.
     pub fn new(dimensions: usize, slots: usize) -> Self {
         let shards = if dimensions == 0 { Vec::new() } else { vec![Arc::default(); SHARDS] };
         Self { dimensions, slots, shards, ..Self::default() }
@@ -189,7 +189,7 @@ impl Sample {
         self.level
     }
 
-    /// Tuples held; units whose values found no room, whose values are not known, and that left.
+    /// Counts of tuples, units that overflowed the dictionary, units with unknown values, and dropped units.
     pub fn counters(&self) -> (u64, u64, u64, u64) {
         (self.dictionary.tuples.len() as u64, self.other, self.unknown, self.thinned)
     }
@@ -199,7 +199,7 @@ impl Sample {
         self.shards.get(shard_of(unit)).is_some_and(|shard| shard.contains_key(&unit))
     }
 
-    /// The unit counts in the arm: for the first time, or it crossed to it.
+    /// Enrolls the unit in an arm, either first or by crossing.
     pub fn expose(&mut self, unit: u64, arm: u8) {
         if mixed(unit).leading_zeros() < self.level {
             return;
@@ -221,7 +221,7 @@ impl Sample {
         }
     }
 
-    /// An exposure told the unit's values; the first that does is kept.
+    /// Records a unit's dimension values. The first exposure that has them wins.
     pub fn describe(&mut self, unit: u64, values: &[String]) {
         if values.len() != self.dimensions || values.iter().any(|value| value.len() > MAX_DIMENSION_BYTES) {
             return;
@@ -239,7 +239,7 @@ impl Sample {
         }
     }
 
-    /// A value was added to the unit's sum in its present arm; a proportion's unit converted once.
+    /// Adds a value to the unit's sum in its current arm. For a proportion, this happens once per unit.
     pub fn outcome(&mut self, unit: u64, slot: usize, value: i64) {
         let Some(shard) = self.shards.get_mut(shard_of(unit)) else { return };
         if value == 0 || !shard.contains_key(&unit) {
@@ -251,7 +251,7 @@ impl Sample {
         }
     }
 
-    /// Takes the unit out. Returns whether it was held.
+    /// Removes the unit, and returns whether it was sampled.
     pub fn remove(&mut self, unit: u64) -> bool {
         let Some(shard) = self.shards.get_mut(shard_of(unit)) else { return false };
         if !shard.contains_key(&unit) {
@@ -262,7 +262,7 @@ impl Sample {
         true
     }
 
-    /// Lets units go that the ledger no longer counts.
+    /// Drops the units that the ledger no longer counts.
     pub fn retain(&mut self, keeps: impl Fn(u64) -> bool) {
         for at in 0..self.shards.len() {
             let Some(shard) = self.shards.get_mut(at) else { continue };
@@ -291,7 +291,7 @@ impl Sample {
         }
     }
 
-    /// The groups of equal values, most units first; of equally many, the lower index.
+    /// The groups with equal values, largest first; the lower index on a tie.
     pub fn groups(&self, arms: usize, most: usize) -> Vec<Group> {
         let mut by_tuple: BTreeMap<u16, (u64, Group)> = BTreeMap::new();
         for (_, sampled) in self.shards.iter().flat_map(|shard| shard.iter()) {
@@ -316,7 +316,7 @@ impl Sample {
         all.into_iter().take(most).map(|(_, group)| group).collect()
     }
 
-    /// Units that never crossed and whose values found room: each with its values and its sums.
+    /// The units that never crossed and whose values are in the dictionary, with their values and sums.
     pub fn units(&self) -> impl Iterator<Item = (u64, &[Box<str>], &Stay)> {
         let all = self.shards.iter().flat_map(|shard| shard.iter());
         all.filter(|(_, sampled)| sampled.first.is_none()).filter_map(|(unit, sampled)| {
@@ -325,7 +325,7 @@ impl Sample {
         })
     }
 
-    /// Bytes held, about.
+    /// Approximate bytes used.
     pub fn bytes(&self) -> usize {
         let unit = 8 + size_of::<Sampled>() + self.slots * 8;
         let tuple =
@@ -335,7 +335,7 @@ impl Sample {
             + self.dictionary.tuples.values().map(tuple).sum::<usize>()
     }
 
-    /// The snapshot's record of it; none while it never held a unit.
+    /// Its snapshot record; `None` if it never had a unit.
     pub fn record(&self) -> Option<SampleRecord> {
         let dictionary = self.dictionary.tuples.iter().map(|(index, (values, _))| TupleRecord {
             index: u32::from(*index),
@@ -349,7 +349,7 @@ impl Sample {
         })
     }
 
-    /// Its units, in parts, each rising.
+    /// Its units in parts, each in ascending order.
     pub fn parts(&self) -> impl Iterator<Item = (usize, Vec<SampledRecord>)> + '_ {
         let full = self.shards.iter().enumerate().filter(|(_, shard)| !shard.is_empty());
         full.map(|(at, shard)| {
@@ -365,7 +365,7 @@ impl Sample {
         })
     }
 
-    /// Takes a record in. `None`: it is malformed.
+    /// Restores from a record; `None` if it is malformed.
     pub fn restore(&mut self, record: SampleRecord) -> Option<()> {
         self.level = (record.level < 64).then_some(record.level)?;
         self.thinned = record.thinned;
@@ -385,7 +385,7 @@ impl Sample {
         Some(())
     }
 
-    /// Takes a unit in, after [`Sample::restore`]. `None`: it is malformed.
+    /// Restores a unit, after [`Sample::restore`]; `None` if it is malformed.
     pub fn restore_unit(&mut self, record: &SampledRecord) -> Option<()> {
         let tuple = u16::try_from(record.tuple).ok()?;
         match tuple {
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn it_halves_when_it_is_full_and_what_stays_depends_on_the_hash_alone() {
+    fn a_full_sample_halves_and_its_members_depend_only_on_the_hash() {
         let mut forward = Sample::new(1, 1);
         let mut backward = Sample::new(1, 1);
         let units: Vec<u64> = (0..200_000u64).map(|n| n.wrapping_mul(0x9E37_79B9_7F4A_7C15)).collect();
@@ -443,13 +443,13 @@ mod tests {
         assert_eq!((forward.level(), backward.level()), (2, 2));
         assert!((MAX_SAMPLED / 2..=MAX_SAMPLED).contains(&forward.len()), "{}", forward.len());
         assert!(units.iter().all(|unit| forward.holds(*unit) == backward.holds(*unit)));
-        // Of what was seen, all that is not held has left; some never came in.
+        // Units that are not held were either dropped or never sampled.
         assert_eq!(forward.record().unwrap(), again(&forward).record().unwrap());
         assert_eq!(forward.counters(), again(&forward).counters());
     }
 
     #[test]
-    fn a_full_dictionary_counts_the_rest_and_finds_room_again() {
+    fn a_full_dictionary_counts_overflow_and_reuses_freed_entries() {
         let mut sample = Sample::new(1, 1);
         for unit in 0..5_000u64 {
             sample.expose(unit, 0);

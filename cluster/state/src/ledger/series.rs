@@ -1,16 +1,16 @@
-//! The sealed series of an experiment: what arrived in each of the last 64 minutes, and in each of the last 168 hours for
-//! what decides and what guards.
+//! An experiment's time series: the events of each of the last 64 minutes, and of the last 168 hours for
+//! primary and guardrail metrics.
 //!
 //! ```text
-//!   event that counts ──> its own minute not sealed yet? ── yes ──> the open minute's cell (arm, slot)
-//!                                                       └── no ───> that cell's `late`, and nothing else of it
-//!   tick into a later minute ──> the open minute is sealed: it never changes again
+//!   counted event ──> is its minute still open? ── yes ──> the open minute's cell (arm, slot)
+//!                                               └── no ───> only that cell's `late` counter
+//!   tick into a later minute ──> the open minute is sealed and never changes again
 //! ```
 //!
-//! The same by hours. A period is open from the tick that enters it to the first tick beyond its end, so the open one is
-//! always that of log time. An event's own period is sealed when it is older than the open one; an event up to five minutes ahead of
-//! log time stands in the open one. What is late counts in the ledger as ever. So a cell says what arrived when it says it
-//! did, and detectors that read it read the same on every replica and after every restart.
+//! Hours work the same way. The open period is always the one that contains log time. An event from an
+//! earlier period is late, and one up to five minutes ahead of log time goes into the open period. Late
+//! events still count in the ledger. A sealed cell thus holds only events that arrived on time, and detectors
+//! read the same values on every replica and after every restart.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,24 +28,24 @@ const HOUR: u32 = 60;
 /// Events of one arm and slot in one period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SeriesCell {
-    /// Those that counted.
+    /// Counted events.
     pub events: u64,
-    /// Of their values.
+    /// Sum of their values.
     pub sum: i128,
-    /// Of their values' squares.
+    /// Sum of their squared values.
     pub squares: i128,
-    /// Units that converted by them; of a proportion only.
+    /// Units that they converted; only for proportions.
     pub converted: u64,
-    /// Events that counted, of a period that was sealed by then; in none of the above.
+    /// Counted events whose period was already sealed. Not included in the fields above.
     pub late: u64,
 }
 
 /// Units counted in one arm for the first time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Newcomers {
-    /// By an exposure of this period.
+    /// With an exposure in this period.
     pub fresh: u64,
-    /// By one of a period that was sealed by then.
+    /// With an exposure in a period that was already sealed.
     pub late: u64,
 }
 
@@ -54,9 +54,9 @@ pub struct Newcomers {
 pub struct Period {
     /// Its first unix minute.
     pub start: u32,
-    /// By arm; empty as long as nothing arrived.
+    /// By arm; empty until something arrives.
     pub units: Vec<Newcomers>,
-    /// By arm and, within it, column; empty as long as nothing arrived.
+    /// By arm, then column; empty until something arrives.
     pub cells: Vec<SeriesCell>,
 }
 
@@ -77,7 +77,7 @@ struct Track {
     /// Columns of an arm.
     per_arm: usize,
     open: Period,
-    /// Oldest first, those in which something arrived.
+    /// The nonempty sealed periods, oldest first.
     sealed: VecDeque<Arc<Period>>,
 }
 
@@ -96,7 +96,7 @@ impl Track {
         Self { width, kept, arms, columns, per_arm, open, sealed: VecDeque::new() }
     }
 
-    /// The open period with room in it.
+    /// The open period, with its cells allocated.
     fn opened(&mut self) -> &mut Period {
         if self.open.is_empty() {
             self.open.units = vec![Newcomers::default(); self.arms];
@@ -188,7 +188,7 @@ impl Track {
         places.zip(&period.cells).map(|((arm, slot), cell)| (arm, slot, cell))
     }
 
-    /// `None`: it contradicts the experiment, or comes out of order.
+    /// `None` if the record is inconsistent with the experiment or out of order.
     fn restore(&mut self, record: &SeriesRecord) -> Option<()> {
         let mut period = Period {
             start: record.start_minute,
@@ -224,7 +224,7 @@ impl Track {
     }
 }
 
-/// The series of one experiment; without arms as long as it has not begun. Cloning shares what is sealed.
+/// The series of one experiment, which has no arms before it starts. Clones share the sealed periods.
 #[derive(Debug, Clone, Default)]
 pub struct Series {
     minutes: Track,
@@ -232,7 +232,7 @@ pub struct Series {
 }
 
 impl Series {
-    /// Of an experiment that begins in, or is restored at, this unix minute of log time.
+    /// The series of an experiment that starts, or is restored, at this Unix minute of log time.
     pub fn begin(record: &ExperimentRecord, minute: u32) -> Self {
         let arms = record.definition.as_ref().map_or(0, |definition| definition.arms.len());
         let slots = record.slots.len();
@@ -249,7 +249,7 @@ impl Series {
         }
     }
 
-    /// A unit counts in the arm for the first time, by an exposure of this unix minute.
+    /// Counts a new unit of the arm, exposed in this Unix minute.
     pub fn unit(&mut self, arm: u8, minute: u32) {
         if self.has_begun() {
             self.minutes.unit(arm, minute);
@@ -257,7 +257,7 @@ impl Series {
         }
     }
 
-    /// An event of this unix minute counted.
+    /// Counts an event from this Unix minute.
     pub fn event(&mut self, arm: u8, slot: usize, value: i64, converted: bool, minute: u32) {
         if self.has_begun() {
             self.minutes.event(arm, slot, value, converted, minute);
@@ -265,7 +265,7 @@ impl Series {
         }
     }
 
-    /// Log time is in this unix minute: what lies before it is sealed.
+    /// Seals all periods before this Unix minute.
     pub fn seal(&mut self, minute: u32) {
         if self.has_begun() {
             self.minutes.seal(minute);
@@ -308,7 +308,7 @@ impl Series {
         records
     }
 
-    /// Takes a record in. `None`: it contradicts the experiment.
+    /// Restores from a record; `None` if it is inconsistent with the experiment.
     pub fn restore(&mut self, record: &SeriesRecord) -> Option<()> {
         let track = match record.width_minutes {
             1 => &mut self.minutes,

@@ -1,11 +1,12 @@
 //! Time strata and their moments.
 //!
-//! Allocation moves with time, and so does behaviour: moments pooled over time are wrong. A unit's values stand in the
-//! stratum of its arm's first exposure. Strata begin as hours, and a generation opens strata of its own.
+//! Both the allocation and user behavior change over time, so moments pooled over time are confounded. A
+//! unit's values belong to the stratum of its first exposure to the arm. Strata start as hours, and each
+//! generation has its own.
 //!
-//! Past 64 of them two neighbours of one generation are merged: those whose arms' shares of units differ least, because
-//! what pooling confounds is exactly that difference. Merging the shortest neighbours instead leaves an any-look error
-//! of 6.8 % where a day swings by half and 250,000 units come in a fortnight; this leaves 3.0 %
+//! Beyond 64 strata, two adjacent ones of the same generation are merged: those whose arm shares differ
+//! least, because that difference is what pooling confounds. With a daily swing of one half and 250,000 units
+//! in two weeks, this gives an error rate of 3.0% across all looks, versus 6.8% for merging the shortest pair
 //! (`FEATUREOPS_LONG=1 cargo test -p featureops-decision swing::many_units -- --nocapture`).
 
 mod cohorts;
@@ -14,7 +15,7 @@ use featureops_proto::v1;
 
 /// Strata kept.
 pub const MAX_STRATA: usize = 64;
-/// Length a stratum begins with.
+/// Initial length of a stratum.
 pub const HOUR_MINUTES: u32 = 60;
 
 /// Sums over the units of one arm in one stratum.
@@ -26,8 +27,8 @@ pub struct Cell {
     pub slots: Vec<(i128, i128)>,
     /// Per declared pair: sum of products.
     pub cross: Vec<i128>,
-    /// Present once the experiment's sums are folded: then squares and products are of clusters' sums, but for
-    /// proportions, which stay exact by unit.
+    /// Present after compaction. Squares and products are then of cluster sums, except for proportions, which
+    /// stay exact per unit.
     pub folded: Option<Box<Folded>>,
     /// As in [`v1::ArmMoments`].
     pub primary_events: u64,
@@ -35,7 +36,7 @@ pub struct Cell {
     pub untrusted: Vec<(i128, i128)>,
 }
 
-/// What the moments of clusters need beside their sums.
+/// The additional sums that cluster moments need.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Folded {
     /// Clusters that have units.
@@ -46,16 +47,16 @@ pub struct Folded {
     pub with_units: Vec<i128>,
 }
 
-/// What opening a stratum did to their list.
+/// A change to the list of strata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// A new one stands here.
+    /// A stratum was inserted at this index.
     Opened(usize),
-    /// The one behind this became part of it.
+    /// The next stratum was merged into this one.
     Merged(usize),
 }
 
-/// One stratum: its span and a cell an arm.
+/// One stratum: its time span and one cell per arm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stratum {
     /// The generation it belongs to.
@@ -82,7 +83,7 @@ pub struct Strata {
 }
 
 impl Strata {
-    /// None yet, for a ledger of so many arms, metric slots and pairs.
+    /// Empty strata for a ledger with these numbers of arms, metric slots and pairs.
     pub fn new(arms: usize, slots: usize, pairs: usize) -> Self {
         Self { all: Vec::new(), arms, slots, pairs }
     }
@@ -108,12 +109,12 @@ impl Strata {
         units
     }
 
-    /// For changes that lose no stratum and add none.
+    /// For changes that neither add nor remove a stratum.
     pub fn all_mut(&mut self) -> &mut [Stratum] {
         &mut self.all
     }
 
-    /// Opens the minute's hour if need be. Returns what that did, in order.
+    /// Opens the minute's hour if needed, and returns the resulting changes in order.
     pub fn open(&mut self, generation: u8, minute: u32) -> Vec<Change> {
         if self.find(generation, minute).is_some() {
             return Vec::new();
@@ -156,8 +157,8 @@ impl Strata {
         (stratum.generation == generation && minute < stratum.start + stratum.minutes).then_some(at)
     }
 
-    /// Merges the two neighbours whose shares differ least, the oldest of equals; a gap between them becomes theirs.
-    /// The newest hour is still filling and is left alone while any other pair can be merged.
+    /// Merges the adjacent pair whose arm shares differ least (the oldest on a tie), including any gap
+    /// between them. The newest hour is still filling, so it is merged only if no other pair can be.
     fn merge_most_alike(&mut self) -> Option<usize> {
         let settled = self.all.len().saturating_sub(1);
         let total = self.all.iter().map(Stratum::units).sum();
@@ -208,8 +209,8 @@ impl Strata {
 }
 
 impl Stratum {
-    /// What pooling two strata would confound: N M / (N + M) times the sum over arms of (n/N - m/M) squared, in 2^-20
-    /// units. Counts are at most 2^28, so nothing here passes 2^125.
+    /// The confounding from pooling two strata: N M / (N + M) times the sum over arms of (n/N - m/M) squared,
+    /// in units of 2^-20. Counts are at most 2^28, so nothing here exceeds 2^125.
     fn apart(&self, other: &Self) -> u128 {
         let total = |stratum: &Self| stratum.cells.iter().map(|cell| u128::from(cell.units)).sum::<u128>();
         let (left, right) = (total(self), total(other));
@@ -228,7 +229,7 @@ impl Stratum {
 }
 
 impl Cell {
-    /// Of clusters it is only a beginning: their part is made anew from the merged clusters.
+    /// Cluster-based moments are only placeholders here, and are recomputed from the merged clusters.
     fn absorb(&mut self, other: &Cell) {
         self.units += other.units;
         self.primary_events = self.primary_events.saturating_add(other.primary_events);
@@ -280,7 +281,7 @@ impl Cell {
         }
     }
 
-    /// From such a message; `folded` when the experiment's sums are.
+    /// Restores a cell from its message. `folded` says whether the experiment's sums are compacted.
     pub fn restore(message: &v1::ArmMoments, folded: bool) -> Self {
         let value = |v: &Option<v1::Int128>| v.as_ref().map_or(0, v1::Int128::get);
         Self {

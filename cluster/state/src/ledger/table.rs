@@ -1,4 +1,4 @@
-//! The ledger itself: exposures, crossings, outcomes, and the moments they change.
+//! The ledger: exposures, crossings between arms, outcomes, and the moments that they update.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use super::strata::{Change, HOUR_MINUTES, Strata};
 /// Rows by the hash's top byte, so that growth and copy-on-write touch a small part.
 pub const SHARDS: usize = 256;
 
-/// A unit's stay in its first arm, kept when it crosses to another.
+/// A unit's enrollment in its first arm, kept when it crosses to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Side {
     /// The first arm.
     pub arm: u8,
-    /// Of its first exposure, since the ledger's base.
+    /// Minute of its first exposure, since the ledger's base.
     pub minute: u32,
     /// Generation of that exposure.
     pub generation: u8,
@@ -41,15 +41,15 @@ pub struct Side {
 /// The rows and sums of one part of the hash space.
 #[derive(Debug, Clone, Default)]
 pub struct Shard {
-    /// A row a unit.
+    /// One row per unit.
     pub rows: Rows,
-    /// A table a sum metric.
+    /// One table per summed metric.
     pub entries: Vec<Entries>,
     /// First arms of units that crossed.
     pub side: BTreeMap<u64, Side>,
 }
 
-/// What an exposure did.
+/// The effect of an exposure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exposed {
     /// The unit is new to the experiment.
@@ -58,7 +58,7 @@ pub enum Exposed {
     Crossed(Crossing),
     /// It was recorded in this arm before.
     Repeated,
-    /// It was recorded in this arm before from a receipt only, and this is its exposure.
+    /// The unit was known in this arm only from a receipt, and this is its exposure.
     Found,
     /// It changed arms more than once.
     CrossedTwice,
@@ -73,7 +73,7 @@ pub struct Crossing {
     pub from: u8,
 }
 
-/// Exact per-unit statistics of one experiment. Cloning shares what is not changed afterwards.
+/// Exact per-unit statistics of one experiment. Clones are copy-on-write.
 #[derive(Debug, Clone)]
 pub struct Ledger {
     /// Minute zero of the rows, in unix minutes.
@@ -82,25 +82,25 @@ pub struct Ledger {
     pub(crate) shards: Vec<Arc<Shard>>,
     pub(crate) strata: Arc<Strata>,
     pub(crate) clusters: Arc<Clusters>,
-    /// What arrived when.
+    /// The time series.
     pub series: Series,
-    /// Who the units are.
+    /// The unit sample.
     pub sample: Sample,
     /// Links, and the latest enrollments.
     pub identity: Identity,
     /// Units recorded.
     pub rows: u64,
-    /// Sums held of single units, but for those of capped metrics.
+    /// Number of per-unit sums, excluding those of capped metrics.
     pub entries: u64,
-    /// Sums held of capped metrics: they are never folded.
+    /// Number of per-unit sums of capped metrics, which are never compacted.
     pub capped: u64,
-    /// One that would be new beyond this many gets [`Verdict::NoRoom`].
+    /// Beyond this many, a new capped sum gets [`Verdict::NoRoom`].
     pub capped_most: u64,
-    /// By covariate: units whose first exposure did not tell it.
+    /// By covariate: units whose first exposure lacked it.
     pub missing: Vec<u64>,
-    /// Shards whose units are counted: those below.
+    /// Only shards below this index are counted.
     pub kept: usize,
-    /// Units that left when fewer shards were kept.
+    /// Units removed by thinning.
     pub thinned: u64,
     /// Units in two arms.
     pub crossed: u64,
@@ -120,13 +120,13 @@ pub struct Ledger {
     pub previous_arms: PreviousArms,
     /// Units whose exposure came from a receipt.
     pub marks: Marks,
-    /// Exposures refused for want of room.
+    /// Exposures rejected because the ledger was full.
     pub lost: u64,
     /// Events by verdict.
     pub verdicts: BTreeMap<i32, u64>,
     /// Something changed since the moments were last frozen.
     pub dirty: bool,
-    /// Rows and sums were let go; moments and counters stay.
+    /// Rows and sums were freed; moments and counters remain.
     pub released: bool,
 }
 
@@ -167,7 +167,7 @@ impl Ledger {
         }
     }
 
-    /// Lets rows, sums and young marks go; what was counted stays.
+    /// Frees the rows, sums and provisional marks, keeping the counts.
     pub fn release(&mut self) {
         if self.released {
             return;
@@ -194,7 +194,7 @@ impl Ledger {
         shard_of(unit) < self.kept
     }
 
-    /// Rows and places for crossed units that recording this exposure takes.
+    /// The rows and crossing records that this exposure would add.
     pub fn takes(&self, unit: u64, arm: u8) -> (u64, u64) {
         match self.row(unit) {
             None => (1, 0),
@@ -213,7 +213,7 @@ impl Ledger {
         self.count_all(verdict, 1);
     }
 
-    /// Counts a verdict on so many events.
+    /// Counts a verdict for several events.
     pub fn count_all(&mut self, verdict: Verdict, events: u64) {
         *self.verdicts.entry(verdict as i32).or_default() += events;
         self.dirty = true;
@@ -224,7 +224,7 @@ impl Ledger {
         self.shards.get(shard_of(unit))?.rows.get(key_of(unit))
     }
 
-    /// The unit's stay in its first arm, if it crossed.
+    /// The unit's enrollment in its first arm, if it crossed.
     pub fn side(&self, unit: u64) -> Option<Side> {
         self.shards.get(shard_of(unit))?.side.get(&key_of(unit)).copied()
     }
@@ -262,7 +262,7 @@ impl Ledger {
                 self.previous_arms.enroll(unit, arm);
                 self.dirty = true;
             }
-            // A mark may be lifted also when its unit has left since.
+            // A mark can be cleared even if its unit has since been thinned out.
             Exposed::Repeated | Exposed::Thinned => {
                 if marked.is_none() && self.marks.lift(unit, arm) {
                     self.dirty = true;
@@ -274,7 +274,7 @@ impl Ledger {
         outcome
     }
 
-    /// Opens the minute's stratum if need be, for the clusters too.
+    /// Opens the minute's stratum if needed, in the clusters too.
     fn open(&mut self, generation: u8, minute: u32) {
         if self.strata.find(generation, minute).is_some() {
             return;
@@ -328,7 +328,7 @@ impl Ledger {
             return Exposed::Repeated;
         }
         if let Some(side) = shared.side.get(&hash).copied() {
-            // A late repeat of the first arm's exposure is not a second change of mind.
+            // A late duplicate of the first arm's exposure is not a second crossing.
             if side.arm == arm && minute <= row.minute {
                 return Exposed::Repeated;
             }
@@ -351,7 +351,7 @@ impl Ledger {
         Exposed::Crossed(Crossing { from: row.arm })
     }
 
-    /// Brings what an outcome of the unit will need near the processor, so that many wait for memory at once.
+    /// Prefetches the data for a unit's outcome, so that several cache misses overlap.
     pub fn touch(&self, unit: u64, slot: usize) {
         let Some(shard) = self.shards.get(shard_of(unit)) else { return };
         let hash = key_of(unit);
@@ -373,7 +373,7 @@ impl Ledger {
         self.add_outcome(row, unit, slot, value, unix_minute, window)
     }
 
-    /// Adds an outcome of the unit whose row that is.
+    /// Adds an outcome for the unit with this row.
     pub(super) fn add_outcome(
         &mut self,
         row: Row,

@@ -1,4 +1,4 @@
-//! Outcomes that came before their exposure: held for a minute of log time, at most 65,536 of them.
+//! Buffers outcomes that arrive before their exposure, for one minute of log time and up to 65,536 of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ pub const HELD_MS: i64 = 60_000;
 /// An exposure implied by an evaluation reaches the log within this time, even across a leader change.
 const IN_FLIGHT_MS: i64 = 5_000;
 
-/// An outcome of a unit that no experiment holds yet.
+/// An outcome of a unit that is not enrolled yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Held {
     /// Hash of the unit.
@@ -20,9 +20,9 @@ pub struct Held {
     pub value: i64,
     /// Event time in unix minutes.
     pub minute: u32,
-    /// Log time when it came.
+    /// Log time of its arrival.
     pub since_ms: i64,
-    /// Where in the log it came: an experiment that started behind it has nothing to do with it.
+    /// Its log position. Experiments that started later ignore it.
     pub position: u64,
     /// It was counted in at least one experiment since.
     pub joined: bool,
@@ -35,13 +35,13 @@ pub struct Held {
     pub untrusted: bool,
 }
 
-/// What waits, oldest first, with an index by unit.
+/// The waiting outcomes, oldest first, with an index by unit.
 ///
-/// An outcome that an experiment took stays, for the other experiments; when there is no room, such ones leave first.
+/// An outcome that one experiment counted stays for the others, but is evicted first when the buffer is full.
 #[derive(Debug, Clone, Default)]
 pub struct Waiting {
     held: BTreeMap<u64, Held>,
-    /// Number of the next.
+    /// The next outcome's number.
     next: u64,
     /// Numbers of those that were joined.
     joined: BTreeSet<u64>,
@@ -64,7 +64,7 @@ impl Waiting {
         self.held.len() < MAX_HELD / 2
     }
 
-    /// Holds an outcome. Returns the one that had to leave for it, if there was no room: the oldest that was joined, or the
+    /// Buffers an outcome. If the buffer is full, evicts and returns the oldest joined outcome, or else the
     /// oldest.
     pub fn hold(&mut self, held: Held) -> Option<Held> {
         let gone = if self.held.len() >= MAX_HELD {
@@ -82,8 +82,8 @@ impl Waiting {
         gone
     }
 
-    /// Frees a place if all are taken. An outcome that some experiment has counted goes first, but not while its
-    /// exposure to another experiment may still be in flight.
+    /// Frees a slot if the buffer is full. An outcome that some experiment has counted goes first, but not
+    /// while its exposure to another experiment may still be in flight.
     pub fn make_room(&mut self, now_ms: i64) -> Option<Held> {
         if self.held.len() < MAX_HELD {
             return None;
@@ -119,7 +119,7 @@ impl Waiting {
         forgotten
     }
 
-    /// Takes the oldest outcome if it has waited its time.
+    /// Removes the oldest outcome if it has expired.
     pub fn expire(&mut self, now_ms: i64) -> Option<Held> {
         let (number, oldest) = self.held.first_key_value()?;
         if now_ms.saturating_sub(oldest.since_ms) < HELD_MS {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outcome_waits_its_minute_and_leaves_in_order() {
+    fn outcomes_expire_in_order_after_a_minute() {
         let mut waiting = Waiting::default();
         waiting.hold(held(1, 0));
         waiting.hold(held(2, 10));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_ring_says_who_left() {
+    fn a_full_buffer_returns_the_evicted_outcome() {
         let mut waiting = Waiting::default();
         for unit in 0..MAX_HELD as u64 {
             assert_eq!(waiting.hold(held(unit, 0)), None);

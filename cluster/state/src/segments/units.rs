@@ -1,23 +1,23 @@
-//! A segment's list: the keyed hashes of its units, sorted, in shards by their first bits.
+//! A segment's list: its units' keyed hashes, sorted and sharded by their leading bits.
 //!
 //! ```text
-//!   shards (a power of two) ── 00.. ─> [rising hashes]   what a change touches is copied, the rest is shared
-//!                           ── 01.. ─> [rising hashes]   with State's copies and with what is published
+//!   shards (a power of two) ── 00.. ─> [sorted hashes]   a change copies only the shards it touches; the rest are
+//!                           ── 01.. ─> [sorted hashes]   shared with clones of State and with published snapshots
 //! ```
 //!
-//! A hash takes 8 bytes and its share of a shard's head. Hashes are evenly spread, so shards are about equally long; their
-//! number follows the length of the list, and means nothing: two lists of equal hashes are equal.
+//! A hash takes 8 bytes plus its share of a shard's header. Hashes are uniform, so shards are about equally
+//! long. The shard count follows the list's length and does not affect equality.
 
 use std::sync::Arc;
 
-/// Hashes of a shard, before there are twice as many shards.
+/// Hashes per shard at which the shard count doubles.
 const SHARD_UNITS: u64 = 4_096;
-/// Hashes of a shard, before there are half as many: far below the half, so that no number is set and taken back in turn.
+/// Hashes per shard at which the shard count halves. Well below half of the above, to avoid flapping.
 const SHARD_UNITS_MIN: u64 = 1_024;
-/// Hashes of one part at rest.
+/// Hashes per snapshot part.
 const PART_UNITS: u64 = 65_536;
 
-/// A list as it is shared with readers: as many shards as a power of two, each rising, by the hashes' first bits.
+/// A list as shared with readers: a power of two of sorted shards, indexed by the hashes' leading bits.
 pub type Shards = Arc<[Arc<[u64]>]>;
 
 /// A segment's list. Cloning shares all of it.
@@ -48,7 +48,7 @@ impl PartialEq for Units {
 }
 
 impl Units {
-    /// A list of these hashes, which rise.
+    /// A list of these hashes, which must be ascending.
     pub fn of(rising: &[u64]) -> Self {
         let len = rising.len() as u64;
         let bits = bits_for(len, 0);
@@ -65,12 +65,13 @@ impl Units {
         Arc::clone(&self.shards)
     }
 
-    /// All hashes, rising.
+    /// All hashes, ascending.
     pub fn iter(&self) -> impl Iterator<Item = u64> + '_ {
         self.shards.iter().flat_map(|shard| shard.iter().copied())
     }
 
-    /// The list with these added and those removed; both rise, and none is in both. Copies the shards that they touch.
+    /// The list after adding and removing hashes, which must be ascending and disjoint. Copies only the
+    /// affected shards.
     pub fn changed(&self, add: &[u64], remove: &[u64]) -> Changed {
         let bits = self.shards.len().trailing_zeros();
         let (mut add, mut remove) = (add, remove);
@@ -102,7 +103,8 @@ impl Units {
         Changed { units, added, removed }
     }
 
-    /// The list at rest: parts by the hashes' first bits, as delta varints. Follows from the hashes alone.
+    /// The snapshot encoding: parts by the hashes' leading bits, as delta varints. It depends only on the
+    /// hashes.
     pub fn parts(&self) -> Vec<(usize, Vec<u8>)> {
         use prost::encoding::encode_varint;
         let mut bits = 0;
@@ -127,7 +129,7 @@ impl Units {
     }
 }
 
-/// The hashes of a part at rest; `None` when it is cut short or does not rise.
+/// Decodes a snapshot part; `None` if it is truncated or not ascending.
 pub fn hashes_of(part: &[u8]) -> Option<Vec<u64>> {
     use prost::encoding::decode_varint;
     let mut bytes = part;
@@ -145,11 +147,11 @@ pub fn hashes_of(part: &[u8]) -> Option<Vec<u64>> {
 }
 
 fn shard_of(hash: u64, bits: u32) -> usize {
-    // At most 16 bits are asked for; no bits leave one shard.
+    // `bits` is at most 16, and 0 means one shard.
     hash.checked_shr(64 - bits).map_or(0, |at| at as usize)
 }
 
-/// How many bits choose a shard, from how many do now.
+/// The number of shard bits for this length, given the current number.
 fn bits_for(len: u64, now: u32) -> u32 {
     let mut bits = now;
     while len >> bits > SHARD_UNITS {
@@ -187,7 +189,7 @@ fn merge(held: &[u64], add: &[u64], remove: &[u64]) -> Merged {
             hashes.push(new);
             added += 1;
         }
-        // Held already.
+        // Already in the list.
         while add.next_if_eq(&hash).is_some() {}
         while remove.next_if(|gone| *gone < hash).is_some() {}
         if remove.next_if_eq(&hash).is_some() {
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_follow_the_length_there_and_back() {
+    fn the_shard_count_grows_and_shrinks_with_the_length() {
         let rising: Vec<u64> = (0..100_000u64).map(|n| n << 47).collect();
         let mut units = Units::default();
         for chunk in rising.chunks(10_000) {
@@ -255,7 +257,7 @@ mod tests {
         let other = units.changed(&[3], &[]).units;
         let same = units.shards.iter().zip(other.shards.iter()).filter(|(a, b)| Arc::ptr_eq(a, b)).count();
         assert_eq!(same, 31);
-        // What is there already copies none.
+        // Adding existing units copies nothing.
         let again = units.changed(&rising[..5_000], &[7]);
         assert_eq!((again.added, again.removed), (0, 0));
         assert!(units.shards.iter().zip(again.units.shards.iter()).all(|(a, b)| Arc::ptr_eq(a, b)));
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_are_cut_short_or_do_not_rise_are_refused() {
+    fn truncated_or_unsorted_parts_are_rejected() {
         assert_eq!(hashes_of(&[5, 1, 3]), Some(vec![5, 6, 9]));
         assert_eq!(hashes_of(&[5, 0]), None);
         assert_eq!(hashes_of(&[5, 0x80]), None);

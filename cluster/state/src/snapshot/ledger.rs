@@ -113,7 +113,7 @@ impl State {
         Ok(())
     }
 
-    /// Counts what the shards hold, and takes the sums of folded ledgers in.
+    /// Recounts the clusters from the shards, and restores the sums of compacted ledgers.
     pub(super) fn restore_clusters(&mut self, sections: &[Section]) -> Result<(), SnapshotError> {
         let most = self.budgets().experiment_sums;
         for (number, ledger) in &mut self.ledgers {
@@ -149,7 +149,8 @@ impl State {
                 }
             }
         }
-        // Its moments say that sums are held by cluster: without them every later one would count from nothing.
+        // The moments say that the ledger is compacted. Without its cluster sums, later updates would start
+        // from zero.
         match folded.first() {
             None => Ok(()),
             Some(number) => {
@@ -212,7 +213,7 @@ pub(super) fn clusters_record(experiment: u32, ledger: &Ledger) -> ClustersRecor
     ClustersRecord { experiment, sums: sums.collect() }
 }
 
-/// Its end has a minute, and its generation a number.
+/// Whether the stratum's end minute and generation are representable.
 fn in_range(base_minute: u32, stratum: &v1::Stratum) -> bool {
     let end = stratum.start_minute.checked_add(stratum.minutes);
     end.and_then(|end| end.checked_add(base_minute)).is_some() && u8::try_from(stratum.generation).is_ok()

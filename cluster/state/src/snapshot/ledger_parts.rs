@@ -1,5 +1,5 @@
-//! Series, samples and erasures at rest, each in sections of its own that are left out while there is nothing in them: a state
-//! that uses none has the bytes it always had.
+//! Snapshot sections for series, samples and erasures. Empty ones are omitted, so a state that uses none
+//! keeps its earlier encoding.
 
 use featureops_proto::log::{ErasuresRecord, SampleRecord, SampledRecord, SeriesRecord};
 

@@ -5,7 +5,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use crate::ledger::{PACKED_FROM, Row, Rows, Shard, Side, pack, unpack};
 
-/// Rows rise by hash, so their differences are short varints; so do sums by (hash, arm).
+/// Rows are sorted by hash and sums by (hash, arm), so their deltas are short varints.
 pub(super) fn shard_record(experiment: u32, at: usize, shard: &Shard) -> ShardRecord {
     let mut rows = Vec::new();
     let mut packed_rows = Vec::new();

@@ -1,5 +1,5 @@
-//! The sections of a state one at a time, for whoever cannot hold all of them: shards, which are most of it, are made when they
-//! are asked for.
+//! Streams a state's sections one at a time, to bound memory. Shards, which are most of the data, are encoded
+//! on demand.
 
 use std::iter::Peekable;
 
@@ -18,7 +18,7 @@ impl SectionDigest {
         self.0.update(&length.to_le_bytes());
     }
 
-    /// Bytes of it, in their order.
+    /// Adds the section's next bytes.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
@@ -30,7 +30,7 @@ impl SectionDigest {
     }
 }
 
-/// How far one state's sections were given.
+/// A cursor over one state's sections.
 pub struct SectionStream {
     others: Peekable<std::vec::IntoIter<Section>>,
     /// Name, kind and start of the aggregates' periods.
@@ -40,7 +40,7 @@ pub struct SectionStream {
 }
 
 impl SectionStream {
-    /// From the first section of a state on.
+    /// Starts at the state's first section.
     #[must_use]
     pub fn of(state: &State) -> Self {
         let others = state.sections_beside_shards().into_iter().peekable();
@@ -71,7 +71,7 @@ impl SectionStream {
     }
 }
 
-/// The first shard that holds anything, from a place on.
+/// The first nonempty shard at or after a position.
 fn shard_from(state: &State, number: u32, first: usize) -> Option<(u32, usize)> {
     state.ledgers.range(number..).find_map(|(ledger, held)| {
         let skip = if *ledger == number { first } else { 0 };
