@@ -1,10 +1,10 @@
-//! Parting: those who are connected now are asked to go elsewhere, and whoever comes later is served.
+//! Connection draining: asks the currently connected clients to move to another node, but serves later ones.
 //!
-//! A member that is drained stays up and answers; a client that knows no other node comes back and is not sent away again.
+//! A drained member stays up, so a client that knows no other node can reconnect and is not sent away again.
 
 use tokio::sync::watch;
 
-/// Asks, any number of times.
+/// A drain signal that can be sent repeatedly.
 #[derive(Debug)]
 pub struct Parting(watch::Sender<u64>);
 
@@ -15,12 +15,12 @@ impl Default for Parting {
 }
 
 impl Parting {
-    /// Asks whoever is connected now.
+    /// Signals the current connections.
     pub fn begin(&self) {
         self.0.send_modify(|asked| *asked = asked.wrapping_add(1));
     }
 
-    /// Waits until it is asked, from this call on; at the end of the node, for ever.
+    /// Waits for the next signal. Never completes after the node has shut down.
     pub fn asked(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut asked = self.0.subscribe();
         async move {
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_is_there_is_asked_and_who_comes_later_is_not() {
+    async fn only_current_connections_are_signaled() {
         let parting = Parting::default();
         let before = parting.asked();
         parting.begin();

@@ -1,4 +1,4 @@
-//! What every part of a node shares, and the one path by which they write to the log.
+//! The state that all parts of a node share, and their single write path to the log.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -32,30 +32,31 @@ use crate::request;
 use crate::sent::Sent;
 use crate::usage::Usage;
 
-/// How long a write waits until evaluations see it. It is applied by then in any case; after that the answer says so.
+/// How long a write waits to become visible to evaluations. After that, the response reports that it is
+/// applied but not yet visible.
 const PUBLISH_PATIENCE: Duration = Duration::from_secs(5);
 
-/// This node holds no state yet that is its cluster's.
+/// This node does not have its cluster's state yet.
 pub const AWAY: u64 = u64::MAX;
 
 /// A node's replica, its published snapshot and its write path.
 #[non_exhaustive]
 pub struct Core {
-    /// The replicated state and the way into its log.
+    /// The replicated state and its log.
     pub replica: Replica,
     /// What evaluations read.
     pub publisher: Arc<Publisher>,
     /// Position of the first state that may be evaluated, or [`AWAY`].
     pub arrival: AtomicU64,
-    /// How log time goes on.
+    /// Extrapolates log time between ticks.
     pub log_clock: LogClock,
-    /// Those who wait until this node knows what is current.
+    /// The read barrier.
     pub barrier: Barrier,
     /// Numbers event batches that arrive without a producer.
     pub anonymous: AnonymousProducer,
     /// Implied exposures.
     pub exposures: Arc<Exposures>,
-    /// By which units are hashed; facts are refused without it. A node that joins gets it later.
+    /// The key for hashing units. Events are rejected without it. A joining node receives it later.
     pub unit_key: OnceLock<UnitKey>,
     /// Where the key is kept.
     pub keys: Arc<dyn UnitKeyStore>,
@@ -63,9 +64,9 @@ pub struct Core {
     pub unit_key_fault: Option<String>,
     /// Wall and monotonic time.
     pub clock: Arc<dyn Clock>,
-    /// Chance, for seeds that the log then carries.
+    /// Randomness for seeds, which are then written to the log.
     pub entropy: Arc<dyn Entropy>,
-    /// What the node counts of its work.
+    /// The node's metrics counters.
     pub observation: Arc<Observation>,
     /// Unsent usage counts and the samples of contexts.
     pub usage: Arc<Usage>,
@@ -73,11 +74,11 @@ pub struct Core {
     pub reports: Arc<Semaphore>,
     /// The bounds.
     pub limits: Limits,
-    /// Who may do what.
+    /// Access control.
     pub access: Arc<Access>,
-    /// True once a drain has begun: nothing new is taken, and streams end.
+    /// True once shutdown draining has begun: new requests are rejected and streams end.
     pub drain: watch::Receiver<bool>,
-    /// Asks those who are connected to go elsewhere, once a person drains this node.
+    /// Asks connected clients to move when an operator drains this node.
     pub parting: Arc<Parting>,
     /// Where heavy work runs.
     pub compute: Arc<dyn Compute>,
@@ -98,19 +99,19 @@ impl AsRef<Self> for Core {
 
 /// A command and how it is to be proposed.
 pub struct Write<'a> {
-    /// Whence it comes, and what was asked for.
+    /// The request's caller and content.
     pub from: &'a Sent,
     /// The caller's request id.
     pub request_id: &'a str,
-    /// Only say what would happen.
+    /// Dry run.
     pub validate_only: bool,
     /// What to do.
     pub command: entry::Command,
 }
 
 impl Core {
-    /// Whether it has nothing yet that could be evaluated: it waits to be let into a cluster, or passes the states of before that for
-    /// the first time.
+    /// Whether it has nothing to evaluate yet, because it is waiting to join or still replaying the states
+    /// from before it joined.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         if self.arrival.load(Ordering::Acquire) == AWAY {
@@ -122,18 +123,19 @@ impl Core {
         self.publisher.load().snapshot.position() < self.arrival.load(Ordering::Acquire)
     }
 
-    /// Why it has no flags, where it has none because it is an emptied member that founded a cluster of its own. Where there are flags it
-    /// takes no lock.
+    /// Why it has no flags, if it is a wiped member that bootstrapped its own cluster. Takes no lock if there
+    /// are flags.
     #[must_use]
     pub fn emptied(&self) -> Option<String> {
         let has_none = self.publisher.load().snapshot.environments().next().is_none();
         has_none.then(|| self.replica.member().strayed()).flatten()
     }
 
-    /// Proposes a command, waits until it is applied and published here, and reads the answer from State.
+    /// Proposes a command, waits until it is applied and published here, and reads the response from State.
     ///
     /// # Errors
-    /// The caller's name or request id is malformed, the fold refused, or there was no answer.
+    /// The caller's name or request id is malformed, the state machine rejected the command, or there was no
+    /// reply.
     pub async fn write<T>(
         &self,
         write: Write<'_>,
@@ -163,7 +165,7 @@ impl Core {
         crate::capture::divert(&entry)?;
         self.accepts_writes()?;
         if write.validate_only {
-            // What would happen now, where nothing can be written, is that.
+            // A dry run fails too if writes are unavailable.
             self.replica.accepts_writes()?;
             return self.rehearse(entry, read).await;
         }
@@ -174,22 +176,22 @@ impl Core {
         self.replica.read(|state| read(state, &done)).ok_or_else(|| vanished(&done))
     }
 
-    /// Waits until evaluations rest on all that this node has applied: a read of the control plane that is answered from them is else of
-    /// some milliseconds ago.
+    /// Waits until everything applied here is published, so that control-plane reads from the snapshot are
+    /// not a few milliseconds stale.
     pub async fn compiled(&self) {
         let position = self.replica.read(State::position);
         self.publisher.reach(position, PUBLISH_PATIENCE).await;
     }
 
-    /// In whose name a command comes: the token's, verified; or, while there is no token, as the caller names itself.
+    /// A command's principal: the verified token's or, while no token exists, the one that the caller claims.
     ///
     /// # Errors
-    /// The caller's name is malformed, or it shows no token where there are some.
+    /// The caller's name is malformed, or a required token is missing.
     pub fn principal(&self, from: &Sent) -> Result<Principal, Status> {
         self.principal_of(from.grant.as_ref(), &from.metadata)
     }
 
-    /// As [`Core::principal`], of what a request was let in as and its metadata.
+    /// As [`Core::principal`], from a request's grant and metadata.
     ///
     /// # Errors
     /// As there.
@@ -205,16 +207,16 @@ impl Core {
         }
     }
 
-    /// Log time, which goes on also while nobody leads: by it tokens end.
+    /// Log time, extrapolated even without a leader so that tokens still expire.
     #[must_use]
     pub fn log_time_ms(&self) -> i64 {
         self.log_clock.now_ms(self.publisher.load().snapshot.log_time_ms(), self.clock.monotonic_ms())
     }
 
-    /// Proposes an entry and waits for the fold's answer.
+    /// Proposes an entry and waits for the state machine's reply.
     ///
     /// # Errors
-    /// The fold refused, or there was no answer.
+    /// The entry was rejected, or there was no reply.
     pub async fn propose(&self, entry: &Entry) -> Result<(u64, Done), Status> {
         // Every release decodes a backup note, and the state machine audits its rejection.
         if let Some(command) = &entry.command
@@ -239,7 +241,7 @@ impl Core {
         Ok((position, outcome?))
     }
 
-    /// Applies an entry to a copy of State: exactly what the fold would say, and nothing stays.
+    /// A dry run: applies an entry to a copy of State and discards the copy.
     async fn rehearse<T>(
         &self,
         entry: Entry,
@@ -254,7 +256,7 @@ impl Core {
                     .and_then(|done| Err(vanished(&done)));
             }
         }
-        // A repeated id would answer the first reply, not say what would happen now.
+        // Drop the request id, or a retry would return the stored reply instead of the current result.
         let entry = Entry { request_id: String::new(), ..entry }.encode_to_vec();
         let replica = self.replica.clone();
         let rehearsed = self.beside(move || {
@@ -268,7 +270,7 @@ impl Core {
             Status::internal(format!("the command would stop the state machine: {}", violation.detail))
         })?;
         let answer = outcome(reply).and_then(|done| read(&state, &done).ok_or_else(|| vanished(&done)));
-        // Letting go of a copy takes as long as making it.
+        // Dropping a copy takes as long as making it.
         self.beside(move || drop(state)).await?;
         answer
     }
@@ -304,27 +306,27 @@ impl Core {
         *self.drain.borrow()
     }
 
-    /// Waits for a drain to begin, of the process or by a person's word.
+    /// Waits until the process starts draining or an operator drains the node.
     pub fn drained(&self) -> impl Future<Output = ()> + Send + use<> {
         drained(self.drain.clone(), &self.parting)
     }
 
-    /// Waits for the drain of the process to begin; a person's is nothing to it.
+    /// Waits until the process starts draining, ignoring an operator's drain.
     pub fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
         ended(self.drain.clone())
     }
 
-    /// Whether a person drains this member of the cluster. It answers, and wants no new clients.
+    /// Whether an operator is draining this member. It still serves, but wants no new clients.
     #[must_use]
     pub fn is_drained_by_person(&self) -> bool {
         let node = self.replica.health().node;
         self.replica.read(|state| state.liveness_of(node).is_some_and(|record| record.draining))
     }
 
-    /// Refuses while a drain is under way.
+    /// Fails while the process is draining.
     ///
     /// # Errors
-    /// It is.
+    /// It is draining.
     pub fn goes_on(&self) -> Result<(), Status> {
         if self.is_draining() {
             return Err(Failure::Halted("this node is draining".to_owned()).into());
@@ -332,10 +334,10 @@ impl Core {
         Ok(())
     }
 
-    /// Refuses while a drain is under way, and where what is written would be lost.
+    /// Fails while the process is draining, or if a write would be lost.
     ///
     /// # Errors
-    /// It is so.
+    /// Either is the case.
     pub fn accepts_writes(&self) -> Result<(), Status> {
         self.goes_on()?;
         match self.replica.member().strayed() {
@@ -344,7 +346,7 @@ impl Core {
         }
     }
 
-    /// How this node's unit key stands to the cluster's.
+    /// Whether this node's unit key matches the cluster's.
     pub fn unit_key_standing(&self) -> Standing {
         match self.publisher.load().unit_key_id {
             Some(wanted) => Standing::of(self.unit_key.get(), wanted),
@@ -352,10 +354,10 @@ impl Core {
         }
     }
 
-    /// The unit key, if it is the cluster's. Reads what is published: no lock stands in a fact's way.
+    /// The unit key, if it is the cluster's. Reads the published state, so event intake takes no lock.
     ///
     /// # Errors
-    /// It is missing or another's; facts are refused then.
+    /// The key is missing or wrong, so events are rejected.
     pub fn unit_key(&self) -> Result<&UnitKey, Status> {
         match (self.unit_key.get(), self.unit_key_standing()) {
             (Some(key), Standing::Good) => Ok(key),
@@ -386,11 +388,11 @@ pub(crate) fn drained(
 
 /// Waits for the drain of the process to begin.
 pub(crate) async fn ended(mut drain: watch::Receiver<bool>) {
-    // Nobody left to begin it is as good as begun.
+    // A dropped sender counts as a drain.
     let _ = drain.wait_for(|drains| *drains).await;
 }
 
-/// The fact log of a node: the replica's coalescer.
+/// A node's event log, which is the replica's coalescer.
 pub struct ReplicaFacts(pub Replica);
 
 impl FactLog for ReplicaFacts {
@@ -410,7 +412,7 @@ fn outcome(reply: log::Reply) -> Result<Done, Status> {
     }
 }
 
-/// A command took effect on something that was gone before it could be read.
+/// The error for a command whose resource was deleted before its result could be read.
 fn vanished(done: &Done) -> Status {
     refusal::not_found("name", &done.name)
 }

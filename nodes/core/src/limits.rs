@@ -1,16 +1,19 @@
-//! What one node takes on from its callers: connections, requests, streams, and what it keeps for them. [`Limits`] can be set; the rest is fixed.
+//! A node's limits on connections, requests, streams and caches. [`Limits`] is configurable; the rest are
+//! constants.
 //!
-//! Rooms below cannot import this file, and bound their own: entries in flight in [`featureops_cluster::Options`], what is evaluated in
-//! [`featureops_evaluation::limits`]. What the replicated state may hold is the fold's, since every node must refuse alike.
+//! Lower crates cannot import this file and define their own limits: entries in flight in
+//! [`featureops_cluster::Options`], and evaluation in [`featureops_evaluation::limits`]. Limits on replicated
+//! state belong to the state machine, because all nodes must reject the same commands.
 
 use std::time::Duration;
 
-/// Bounds of what one node takes on. Each stands for a queue, a map or a buffer somewhere.
+/// A node's configurable limits. Each bounds a queue, a map or a buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Connections served at once; further ones take the place of an idle one, or are served for a moment, or wait in the kernel's backlog.
+    /// Connections served at once. Further ones replace an idle one, are served briefly, or wait in the
+    /// kernel's backlog.
     pub connections: usize,
-    /// A connection without a request for so long may be closed when another wants its place. No setting.
+    /// A connection idle for this long may be closed when another needs its slot. Not a user setting.
     pub connection_idle: Duration,
     /// Streams in flight on one HTTP/2 connection.
     pub streams_per_connection: u32,
@@ -22,13 +25,13 @@ pub struct Limits {
     pub request_bytes_in_flight: usize,
     /// Longest time a unary request may take, whatever its own deadline says.
     pub request_timeout: Duration,
-    /// (experiment, generation, arm, unit) entries that are known to be committed.
+    /// Cached (experiment, generation, arm, unit) entries that are known to be committed.
     pub exposure_cache: usize,
     /// Implied exposures waiting for the log; beyond it they are lost, and counted as lost.
     pub exposure_queue: usize,
-    /// Commands a second of one token.
+    /// Commands per second and token.
     pub writes_per_second: u32,
-    /// Requests with facts a second of one token.
+    /// Event requests per second and token.
     pub fact_requests_per_second: u32,
 }
 
@@ -52,35 +55,36 @@ impl Default for Limits {
 
 // Connections
 
-/// Places beyond [`Limits::connections`], for probes.
+/// Connection slots beyond [`Limits::connections`], for health probes.
 pub const SPARE_PLACES: usize = 16;
-/// A peer that has not said by then which protocol it speaks is hung up on: it would hold a place for nothing.
+/// A client that has not revealed its protocol by then is disconnected to free its slot.
 pub const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the headers of one HTTP/1.1 request.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes that a peer may send before they are read, on one stream and on one connection.
+/// The HTTP/2 flow-control windows of a stream and of a connection.
 ///
-/// Both together decide who is cut off for small frames. h2 (0.4, `DataFrameBudget`) counts each unread DATA frame of
-/// fewer than 256 bytes as 256 less its bytes, and closes the connection at half of its window. A stream of facts that waits for
-/// the log is not read; one event a message is a frame of 21 bytes at the very least (a head of 5, and every name one
-/// letter), and of 50 and more with names as people give them. So a whole stream window counts 32 KiB / 21 * 235 = 358 KiB, or
-/// 132 KiB at 50 bytes: two streams or seven may stand still at once, and as many as there are if they are read.
+/// Together they determine when small frames get a client disconnected. h2 (0.4, `DataFrameBudget`) charges
+/// each unread DATA frame under 256 bytes with 256 minus its size, and closes the connection at half of its
+/// window. An event stream is not read while it waits for the log. With one event per message, a frame has at
+/// least 21 bytes (a 5-byte header and one-letter names), and 50 or more with realistic names. A full stream
+/// window is thus charged 32 KiB / 21 * 235 = 358 KiB, or 132 KiB at 50 bytes. So two or seven streams may
+/// stall at once, and any number may be open while they are read.
 pub const STREAM_WINDOW: u32 = 32 << 10;
 /// See [`STREAM_WINDOW`].
 pub const CONNECTION_WINDOW: u32 = 2 << 20;
-/// TLS greetings of the peer port at once; who comes beyond them waits in the kernel's backlog.
+/// Concurrent TLS handshakes on the peer port. Further ones wait in the kernel's backlog.
 pub const GREETINGS_MAX: usize = 64;
-/// Greetings of one address at once; what it makes beyond them is hung up on, and a node connects again. So no address holds all
-/// of [`GREETINGS_MAX`].
+/// Concurrent handshakes per address, so that no address takes all of [`GREETINGS_MAX`]. Further connections
+/// are closed, and a node reconnects.
 pub const GREETINGS_OF_ONE_MAX: usize = 8;
 
 // Rates
 
-/// Wrong tokens a second that one address may show.
+/// Invalid tokens per second and address.
 pub const WRONG_TOKENS_A_SECOND: u32 = 5;
-/// Addresses that are remembered for them.
+/// Addresses tracked for that limit.
 pub const ADDRESSES_MAX: usize = 4_096;
-/// Seconds' worth of a rate that may come at once.
+/// The burst size, in seconds' worth of a rate.
 pub const BURST_SECONDS: u64 = 2;
 
 // Requests
@@ -106,7 +110,7 @@ pub const TEXT_BYTES_MAX: usize = 2_048;
 /// Longest selector, in bytes.
 pub const SELECTOR_BYTES_MAX: usize = 1_024;
 
-// Facts
+// Events
 
 /// Events of one batch.
 pub const EVENTS_MAX: usize = 4_096;
@@ -120,24 +124,24 @@ pub const ATTRIBUTE_BYTES_MAX: usize = 8 << 10;
 pub const STREAM_IN_FLIGHT_MAX: usize = 64;
 /// Implied exposures of one batch.
 pub const EXPOSURE_BATCH_MAX: usize = 512;
-/// Such batches without an answer at once; far below a producer's window of 4,096.
+/// Such batches in flight; far below a producer's window of 4,096.
 pub const EXPOSURE_BATCHES_MAX: usize = 16;
 
-// Answers and streams
+// Responses and streams
 
-/// Most entries of a page; a larger wish is cut to it.
+/// Maximum page size. Larger requests are clamped.
 pub const PAGE_SIZE_MAX: usize = 1_000;
-/// Encoded bytes after which a page ends. An entry alone may be larger: then it is the page.
+/// Encoded bytes after which a page ends. A larger entry gets a page of its own.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 /// Bytes of the flags of one export.
 pub const EXPORT_BYTES_MAX: usize = 128 << 20;
-/// Frames of a backup that wait for whoever takes them.
+/// Backup frames queued for the client.
 pub const BACKUP_FRAMES_MAX: usize = 4;
-/// Records of the audit that wait for a slow tail.
+/// Audit records queued for a slow tail.
 pub const TAIL_QUEUE_MAX: usize = 256;
-/// Analyses that are watched on one node: beyond them a client hears that it may ask once.
+/// Watched analyses per node. Further clients are told to use a single request.
 pub const WATCHES_MAX: usize = 512;
 /// Scopes of flagd's sync whose documents are kept.
 pub const SYNC_SCOPES_MAX: usize = 64;
-/// Changed keys of one event: clients take 4 MiB of it by default, and a key has 128 bytes at most.
+/// Changed keys per event. Clients accept 4 MiB by default, and a key has at most 128 bytes.
 pub const EVENT_KEYS_MAX: usize = 10_000;

@@ -1,4 +1,4 @@
-//! What the node counts of its own work. Fixed arrays of counters: no label ever comes from a caller.
+//! The node's metrics counters. They are fixed arrays, so callers cannot create labels.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,7 +16,7 @@ const VERDICTS: usize = Verdict::WaitingFull as usize + 1;
 pub enum Proposed {
     /// Applied.
     Done,
-    /// Refused by the fold.
+    /// Rejected by the state machine.
     Refused,
     /// Not proposed.
     Failed,
@@ -39,17 +39,17 @@ pub struct Observation {
     evaluations: PerThread<[AtomicU64; REASONS]>,
     facts: [AtomicU64; VERDICTS],
     proposals: [AtomicU64; 4],
-    /// Exposures implied by evaluations and not known before.
+    /// New exposures implied by evaluations.
     pub exposures_implied: AtomicU64,
     /// Of those, lost: the queue was full or the log refused them.
     pub exposures_lost: AtomicU64,
-    /// Values of covariates that came with exposures and are no numbers that can be kept.
+    /// Covariate values in exposures that were not usable numbers.
     pub covariates_unusable: AtomicU64,
     /// Connections served now.
     pub connections: AtomicU64,
     /// Connections taken since the start.
     pub connections_taken: AtomicU64,
-    /// Requests without a token that does for them, or too many of them.
+    /// Requests rejected for lacking a valid token or exceeding a rate limit.
     pub turned_away: AtomicU64,
 }
 
@@ -86,7 +86,7 @@ impl Observation {
         })
     }
 
-    /// Facts by verdict.
+    /// Events by verdict.
     pub fn facts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let name = |index| i32::try_from(index).ok().and_then(|n| Verdict::try_from(n).ok());
         read(&self.facts, move |index| name(index).map(|verdict| verdict.as_str_name()))

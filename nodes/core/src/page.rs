@@ -1,9 +1,9 @@
-//! Pages of a list: bounded in entries and in bytes, and an opaque token.
+//! Pagination: pages bounded in entries and bytes, with an opaque token.
 //!
-//! Entries are read a few at a time, so that what is read and not shown is bounded too.
+//! Entries are read a few at a time, which also bounds how many are read but not returned.
 //!
-//! A token holds the last key of the page before and a hash of what was listed (collection, parent, filter), so that a
-//! token of another list, or one that was made up, is refused and never silently answers something else.
+//! A token holds the previous page's last key and a hash of the query (collection, parent, filter). A token
+//! from another list or a made-up one is thus rejected instead of silently returning the wrong page.
 
 use prost::Message;
 use tonic::Status;
@@ -24,16 +24,16 @@ const TOKEN_CHARACTERS_MAX: usize = 1_024;
 pub struct Page {
     /// Last key of the page before; empty at the beginning.
     pub after: String,
-    /// Most entries.
+    /// Maximum entries.
     pub size: usize,
     scope: u64,
 }
 
 impl Page {
-    /// The page a request asks for; `scope` names all that the list depends on.
+    /// The page that a request asks for. `scope` is everything that the list depends on.
     ///
     /// # Errors
-    /// The size is negative or the token is not of this list.
+    /// The size is negative, or the token belongs to another list.
     pub fn of(size: i32, token: &str, scope: &[&str]) -> Result<Self, Status> {
         let size = match usize::try_from(size) {
             Ok(0) => SIZE_DEFAULT,
@@ -63,10 +63,10 @@ impl Page {
         Ok(Self { after, size, scope })
     }
 
-    /// The place of a numbered list; 0 at the beginning.
+    /// The cursor of a numbered list; 0 at the beginning.
     ///
     /// # Errors
-    /// The token is of this list and yet holds no number.
+    /// The token belongs to this list but holds no number.
     pub fn before(&self) -> Result<u64, Status> {
         if self.after.is_empty() {
             return Ok(0);
@@ -76,7 +76,8 @@ impl Page {
             .map_err(|_| refusal::invalid("page_token", &self.after, "is not a valid position in this list"))
     }
 
-    /// Reads the page and makes the token of the next one. `read` gives so many entries after a key, or fewer at the end.
+    /// Reads the page and returns the next page's token. `read` returns the requested number of entries after
+    /// a key, or fewer at the end.
     pub fn read<T: Message>(
         &self,
         mut read: impl FnMut(&str, usize) -> Vec<T>,
@@ -120,7 +121,7 @@ impl Page {
         (shown, String::new())
     }
 
-    /// The token of the page behind `key`.
+    /// The token of the page after `key`.
     #[must_use]
     pub fn token(&self, key: &str) -> String {
         hex::encode(self.scope.to_be_bytes()) + &hex::encode(key)
@@ -138,7 +139,7 @@ mod tests {
             assert_eq!(walked(&all, size).concat(), all, "{size}");
         }
         assert_eq!(walked(&[], 5), [[""; 0]]);
-        // Bytes end a page too; what alone is too large is a page.
+        // The byte limit ends a page too, and an oversized entry gets its own page.
         let large = |length: usize| "x".repeat(length);
         let all = [
             large(9),
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_another_list_or_of_nobody_is_refused() {
+    fn a_foreign_or_made_up_token_is_rejected() {
         let page = Page::of(1, "", &["flags", "environments/p"]).unwrap();
         let (_, token) = page.cut(["a", "b"].map(str::to_owned).into_iter(), String::clone);
         assert!(Page::of(1, &token, &["flags", "environments/p"]).is_ok());

@@ -1,4 +1,4 @@
-//! What the front knows of a request by its path alone: whether it streams, brings or holds much, or rests on the cluster's state.
+//! Classifies a request by its path: whether it streams, is large, or depends on the cluster's state.
 
 use crate::replication::freshness::ABOUT_NODE;
 
@@ -37,7 +37,7 @@ pub const SEGMENT: [&str; 15] = [
 ];
 const STREAM_QUERY: &str = "/featureops.v1.HistoryService/StreamQuery";
 
-/// Methods whose answer may take as long as the caller wants: they stream, one way or both.
+/// Streaming methods, which may run for as long as the caller wants.
 const STREAMING: &[&str] = &[
     "/featureops.v1.AdministrationService/TailAudit",
     "/featureops.v1.BackupService/StreamBackup",
@@ -57,7 +57,7 @@ const STREAMING: &[&str] = &[
     "/featureops.v1.OverviewService/WatchRevision",
 ];
 
-/// Those of them whose caller streams.
+/// The client-streaming ones.
 pub const CALLER_STREAMS: &[&str] = &[
     "/featureops.v1.EvaluationService/EvaluateStream",
     STREAM_FACTS,
@@ -66,7 +66,7 @@ pub const CALLER_STREAMS: &[&str] = &[
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
 
-/// Methods that bring much at once, and may wait while others go first.
+/// Bulk methods, which may be queued behind others.
 pub const BULK: &[&str] = &[
     "/featureops.v1.EnvironmentService/ImportFlags",
     "/featureops.v1.FactService/ReportExposures",
@@ -77,10 +77,11 @@ pub const BULK: &[&str] = &[
     STREAM_FACTS,
 ];
 
-/// Its answer takes as long as a backup does, and is worth nothing unless it is whole.
+/// A long stream that is useless unless it completes.
 pub const STREAM_BACKUP: &str = "/featureops.v1.BackupService/StreamBackup";
 
-/// Methods that hold more than their request: batches that wait for the log, and answers about all flags while they are made.
+/// Methods that use more memory than their request: batches waiting for the log, and responses about all
+/// flags.
 pub const HOLDING: &[&str] = &[
     STREAM_FACTS,
     "/featureops.v1.EvaluationService/EvaluateAll",
@@ -100,7 +101,8 @@ pub fn streams(path: &str) -> bool {
     STREAMING.contains(&path)
 }
 
-/// Whether an answer rests on the cluster's state, or lets in by its tokens: all but what is about this node, or lets it into a cluster.
+/// Whether a request depends on the cluster's state or tokens. All do, except those about this node or for
+/// joining a cluster.
 pub fn rests_on_state(path: &str) -> bool {
     match path.strip_prefix("/featureops.v1.") {
         Some(method) => !ABOUT_NODE.contains(&method),
@@ -110,7 +112,7 @@ pub fn rests_on_state(path: &str) -> bool {
     }
 }
 
-/// Whether it asks for flags or their answers, by any protocol.
+/// Whether it fetches or evaluates flags, in any protocol.
 pub fn evaluates(path: &str) -> bool {
     ["/featureops.v1.EvaluationService/", "/flagd.", "/ofrep/"].iter().any(|front| path.starts_with(front))
 }
@@ -139,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_that_streams_is_known_to() {
+    fn every_streaming_method_is_listed() {
         let descriptors = prost_types::FileDescriptorSet::decode(featureops_proto::DESCRIPTORS).unwrap();
         let (mut methods, mut about_node) = (0, 0);
         for file in &descriptors.file {

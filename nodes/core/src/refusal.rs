@@ -1,9 +1,9 @@
-//! Every way a request is turned down, mapped once to a gRPC status with details a program can read.
+//! Maps every kind of rejection to a gRPC status with machine-readable details.
 //!
 //! ```text
-//!   request field   ── invalid()  ──> INVALID_ARGUMENT + BadRequest{field, value, way out} + ErrorInfo
+//!   request field   ── invalid()  ──> INVALID_ARGUMENT + BadRequest{field, value, fix} + ErrorInfo
 //!   replicated data ── refused()  ──> status of its ErrorCode + ErrorInfo{reason = code, domain = featureops}
-//!   no answer       ── Failure    ──> UNAVAILABLE, UNKNOWN ...: whether it is safe to repeat stands in the message
+//!   no reply        ── Failure    ──> UNAVAILABLE, UNKNOWN ...: the message says whether a retry is safe
 //! ```
 
 use std::time::Duration;
@@ -17,16 +17,17 @@ use crate::replication::unit_key::Standing;
 
 /// The domain of every `ErrorInfo`.
 pub const DOMAIN: &str = "featureops";
-/// Characters of a caller's value that are shown back.
+/// Maximum characters of a caller's value echoed in an error.
 const SHOWN_CHARACTERS: usize = 80;
 /// Characters of a field's path, which may hold a caller's names too.
 const FIELD_CHARACTERS: usize = 160;
 /// Characters of a message. A status travels in headers, several times encoded, and clients refuse above 16 KiB of them.
 const MESSAGE_CHARACTERS: usize = 600;
-/// Faults that one answer names.
+/// Maximum field violations per error.
 const FAULTS_MAX: usize = 8;
 
-/// The gRPC code of a refusal by the log. The only place where this is decided; what only one node lacks is UNAVAILABLE there.
+/// The gRPC code of a state machine rejection. This is the only such mapping. Problems specific to one node
+/// are UNAVAILABLE.
 #[must_use]
 pub fn status_code(code: ErrorCode) -> Code {
     match code {
@@ -57,11 +58,11 @@ pub fn status_code(code: ErrorCode) -> Code {
 pub enum Failure {
     /// Another node leads, or none; nothing was proposed.
     NotLeader(String),
-    /// What is asked for cannot be done yet; nothing was proposed.
+    /// The request cannot be handled yet; nothing was proposed.
     NotReady(String),
     /// The proposer's queue is full; nothing was proposed.
     Overloaded(String),
-    /// The fold stopped or the node drains; nothing was proposed.
+    /// The state machine halted or the node is draining; nothing was proposed.
     Halted(String),
     /// The command breaks a bound of the log; nothing was proposed.
     TooLarge(String),
@@ -121,12 +122,12 @@ impl From<Failure> for Status {
     }
 }
 
-/// What a request asks for must not be done now; `why` says what stands against it, and the way out.
+/// The request is not allowed in the current state. `why` gives the reason and the fix.
 pub fn not_now(why: impl Into<String>) -> Status {
     with_reason(Code::FailedPrecondition, "REFUSED_NOW", shortened(&why.into(), MESSAGE_CHARACTERS), &[])
 }
 
-/// A field whose value can never be accepted. `way_out` says what would be.
+/// A field with an invalid value. `way_out` describes what is accepted.
 pub fn invalid(field: &str, value: impl ToString, way_out: impl ToString) -> Status {
     let (field, value) = (&shortened(field, FIELD_CHARACTERS), clip(&value.to_string()));
     let way_out = shortened(&way_out.to_string(), MESSAGE_CHARACTERS);
@@ -142,7 +143,7 @@ pub fn invalid(field: &str, value: impl ToString, way_out: impl ToString) -> Sta
     Status::with_error_details(Code::InvalidArgument, format!("{field}: {description}"), details)
 }
 
-/// Several faults of one request.
+/// Several invalid fields of one request.
 pub fn invalid_fields(faults: impl IntoIterator<Item = (String, String)>) -> Status {
     let mut details = ErrorDetails::new();
     let mut first = String::new();
@@ -158,7 +159,7 @@ pub fn invalid_fields(faults: impl IntoIterator<Item = (String, String)>) -> Sta
     Status::with_error_details(Code::InvalidArgument, first, details)
 }
 
-/// A name of another form.
+/// A malformed name.
 pub fn bad_name(field: &str) -> impl Fn(NameError) -> Status + '_ {
     move |error| invalid(field, "", error)
 }
@@ -178,30 +179,30 @@ pub fn coded(code: ErrorCode, message: impl ToString) -> Status {
     with_reason(status_code(code), code.as_str(), message.to_string(), &[])
 }
 
-/// What rests on the cluster's state, on a node that has none of it yet, and waits for `what`: clients keep what they have, and ask another
-/// node.
+/// The node does not have the cluster's state yet, and is waiting for `what`. Clients keep their data and try
+/// another node.
 pub fn no_state(what: Option<&str>) -> Status {
     let why = what.unwrap_or("it is joining or catching up with its cluster");
     let message = format!("this node has no flags yet and cannot check tokens: {why}; try another node");
     with_reason(Code::Unavailable, "NO_STATE", message, &[])
 }
 
-/// A stream on a connection that has a place for a moment only.
+/// A stream on a connection that has only a temporary slot.
 pub fn no_place() -> Status {
     let message = "this node is at its connection limit and cannot open another stream; try another node, or raise \
      limits.connections";
     Failure::Overloaded(message.to_owned()).into()
 }
 
-/// A question about a segment whose list this node cannot read.
+/// A segment's list cannot be read on this node.
 pub fn no_unit_key() -> Status {
     let message = "this node lacks the cluster's unit key and cannot read segment lists; try another node, or run \
      `featureops doctor`";
     with_reason(Code::Unavailable, "NO_UNIT_KEY", message.to_owned(), &[])
 }
 
-/// What needs the cluster's unit key, on a node that has another or none. Another node can do it, and this one once it has the key: so
-/// clients keep their facts, as they would not for a refusal of the log.
+/// This node's unit key is missing or wrong. Another node can handle the request, so clients keep their
+/// events and retry, unlike after a state machine rejection.
 pub fn wrong_unit_key(standing: &Standing) -> Status {
     let message = format!("{}; try another node, or {}", standing.fault(), Standing::REMEDY);
     with_reason(Code::Unavailable, ErrorCode::WrongUnitKey.as_str(), message, &[])
@@ -224,24 +225,24 @@ pub fn foreign_host(authority: &str) -> Status {
     with_reason(Code::PermissionDenied, "FOREIGN_HOST", message, &[])
 }
 
-/// A caller whose token is missing, unknown or past its time.
+/// The caller's token is missing, unknown or expired.
 pub fn unauthenticated(reason: &str, message: String) -> Status {
     with_reason(Code::Unauthenticated, reason, message, &[])
 }
 
-/// A caller whose token is not for this.
+/// The caller's token does not allow this.
 pub fn permission_denied(reason: &str, message: String) -> Status {
     with_reason(Code::PermissionDenied, reason, message, &[])
 }
 
-/// A token in a URL, which every proxy on the way writes down.
+/// A token in a URL, which proxies log.
 pub fn token_in_query() -> Status {
     let message = "tokens in URLs are rejected; send authorization: Bearer fo_..., and revoke this token, because \
      URLs are often logged";
     with_reason(Code::InvalidArgument, "TOKEN_IN_URL", message.to_owned(), &[])
 }
 
-/// More than somebody may do in a while; how long to wait.
+/// A rate limit was exceeded; includes the time to wait.
 pub fn too_many(what: String, wait: Duration) -> Status {
     let mut details = ErrorDetails::with_retry_info(Some(wait));
     details.set_error_info("TOO_MANY_REQUESTS", DOMAIN, std::collections::HashMap::new());
@@ -249,7 +250,7 @@ pub fn too_many(what: String, wait: Duration) -> Status {
     Status::with_error_details(Code::ResourceExhausted, message, details)
 }
 
-/// What the fold refused.
+/// Converts a state machine rejection.
 pub fn refused(refusal: &Refusal) -> Status {
     let said = shortened(&featureops_text::stored::display(&refusal.message), MESSAGE_CHARACTERS);
     let Some(code) = ErrorCode::parse(&refusal.code) else {
@@ -273,7 +274,7 @@ pub fn refused(refusal: &Refusal) -> Status {
     with_reason(status_code(code), code.as_str(), message, &[("field", &field), ("value", &value)])
 }
 
-/// Whether the fold refused a command because what it was compiled against has changed.
+/// Whether the state machine rejected a command because its compilation inputs changed.
 #[must_use]
 pub fn is_moved(status: &Status) -> bool {
     let info = status.get_details_error_info();
@@ -293,7 +294,7 @@ fn with_reason(code: Code, reason: &str, message: String, metadata: &[(&str, &st
     Status::with_error_details(code, message, ErrorDetails::with_error_info(reason, DOMAIN, metadata))
 }
 
-/// A caller's text, short enough to be shown back.
+/// Truncates a caller's text for echoing in an error.
 pub fn clip(text: &str) -> String {
     shortened(text, SHOWN_CHARACTERS)
 }
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_field_names_itself_its_value_and_the_way_out() {
+    fn an_invalid_field_error_has_the_name_value_and_fix() {
         let status = invalid("page_size", -1, "must be 0 to 1,000");
         assert_eq!(status.message(), "page_size: '-1' must be 0 to 1,000");
         let violations = status.get_details_bad_request().unwrap().field_violations;
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_refused_fits_into_headers() {
+    fn every_error_fits_into_headers() {
         for text in ["x".repeat(20_000), "é".repeat(20_000)] {
             let fold = Refusal {
                 code: "INVALID_ARGUMENT".into(),

@@ -19,7 +19,7 @@ pub fn environment<'a>(text: &'a str, field: &str) -> Result<&'a str, Status> {
     if text.starts_with("environments/") {
         return environment_of(text).map_err(refusal::bad_name(field));
     }
-    // The id's own rule is the name's; it is asked through a whole name, so that there is one rule.
+    // Validate the id as part of a full name, so that there is only one rule.
     match environment_of(&format!("environments/{text}")) {
         Ok(_) => Ok(text),
         Err(error) => Err(refusal::invalid(field, "", error)),
@@ -34,7 +34,7 @@ pub fn name<'a>(text: &'a str, collection: Collection, field: &str) -> Result<Na
     Name::parse(text, collection).map_err(refusal::bad_name(field))
 }
 
-/// Opaque place in the log.
+/// An opaque log position.
 #[must_use]
 pub fn position(position: u64) -> String {
     if position == 0 { String::new() } else { format!("p{position:x}") }
@@ -55,10 +55,10 @@ pub fn request_id(text: &str) -> Result<String, Status> {
     Ok(text.to_owned())
 }
 
-/// A person's words, bounded.
+/// Free text with a length limit.
 ///
 /// # Errors
-/// They are too long.
+/// It is too long.
 pub fn text(words: &str, field: &str) -> Result<String, Status> {
     if words.len() > TEXT_BYTES_MAX {
         return Err(refusal::invalid(
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn request_ids_and_words_are_bounded() {
+    fn request_ids_and_free_text_are_bounded() {
         assert!(request_id("").is_ok() && request_id("8a-1").is_ok());
         assert!(request_id("a b").is_err() && request_id(&"x".repeat(129)).is_err());
         assert!(text(&"x".repeat(2_049), "note").is_err());

@@ -12,8 +12,8 @@ use crate::refusal;
 /// A response that streams.
 pub type Streamed<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
 
-/// The stream until the node drains: then `last`, if any, and UNAVAILABLE. A stream that nobody ends would hold up a drain
-/// for as long as it may take.
+/// Passes the stream on until the node drains, then sends `last`, if any, and UNAVAILABLE. An endless stream
+/// would otherwise delay the drain until its timeout.
 pub fn until_drain<T: Send + Unpin + 'static>(
     core: &Core,
     stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
@@ -22,8 +22,8 @@ pub fn until_drain<T: Send + Unpin + 'static>(
     until(Box::pin(core.drained()), stream, last)
 }
 
-/// As [`until_drain`], until the node itself ends: a person's drain leaves it be. For a stream that ends by itself, and is worth
-/// nothing unless it is whole.
+/// As [`until_drain`], but ignores an operator's drain and ends only at shutdown. For finite streams that are
+/// useless unless complete.
 pub fn until_end<T: Send + Unpin + 'static>(
     core: &Core,
     stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
@@ -83,7 +83,7 @@ mod tests {
     use tokio_stream::wrappers::ReceiverStream;
 
     #[tokio::test]
-    async fn a_persons_drain_ends_what_watches_and_leaves_a_backup_be_and_the_process_ends_both() {
+    async fn an_operator_drain_ends_watches_but_not_backups_and_shutdown_ends_both() {
         let (drain, drains) = watch::channel(false);
         let parting = Parting::default();
         let (sender, watching) = mpsc::channel(4);

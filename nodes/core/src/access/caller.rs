@@ -1,4 +1,5 @@
-//! Who calls: the principal a request names itself by, unverified, while there is no token; then the token is who.
+//! Identifies the caller. While no token exists, a request names its own unverified principal; afterwards the
+//! token determines it.
 
 use featureops_proto::v1::{Principal, principal::Kind};
 use tonic::Status;
@@ -8,17 +9,17 @@ use crate::refusal;
 
 /// The metadata entry by which a caller names itself.
 pub const HEADER: &str = "featureops-principal";
-/// Whom an alarm by webhook comes from when it does not say: a monitor, never a person.
+/// The default principal of a webhook alarm: a monitor, never a person.
 pub const WEBHOOK: &str = "agent:webhook";
 /// Longest id of a principal, in bytes.
 pub const ID_BYTES_MAX: usize = 128;
 
-/// The principal of a request: `human:ID` or `agent:ID`; without the entry `human:local`.
+/// A request's principal: `human:ID` or `agent:ID`, by default `human:local`.
 ///
-/// `system` is the node's own and nobody may claim it.
+/// `system` is reserved for the node.
 ///
 /// # Errors
-/// The entry has another form.
+/// The metadata entry is malformed.
 pub fn principal(metadata: &MetadataMap) -> Result<Principal, Status> {
     let mut named_as = metadata.get_all(HEADER).iter();
     let Some(value) = named_as.next() else {
@@ -33,10 +34,10 @@ pub fn principal(metadata: &MetadataMap) -> Result<Principal, Status> {
     named(text)
 }
 
-/// The principal of its text.
+/// Parses a principal.
 ///
 /// # Errors
-/// The text has another form.
+/// The text is malformed.
 pub fn named(text: &str) -> Result<Principal, Status> {
     let kind = match text.split_once(':') {
         Some(("human", _)) => Kind::Human,
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_is_one() {
+    fn a_request_has_only_one_caller() {
         let mut metadata = MetadataMap::new();
         for text in ["agent:a", "human:b"] {
             metadata.append(HEADER, text.parse().unwrap());

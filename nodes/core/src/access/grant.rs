@@ -1,4 +1,4 @@
-//! What a request was let in as: a token's name, roles and scope; or a stranger's few environments.
+//! A request's authorization: a token's name, roles and scope, or the environments open to anonymous callers.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,28 +16,28 @@ use super::rates::Bucket;
 use super::role_text;
 use crate::refusal::{self, clip};
 
-/// Steps in which the last use is kept.
+/// Resolution of the last-use time.
 const USE_STEP_MS: i64 = 60_000;
 
-/// What was granted.
+/// A caller's permissions.
 pub struct Grant {
-    /// Absent: a stranger.
+    /// `None` for an anonymous caller.
     principal: Option<Principal>,
     roles: Vec<Role>,
-    /// Absent: all of them.
+    /// `None` for all environments.
     environments: Option<Vec<String>>,
     flag_prefix: String,
     expire_ms: Option<i64>,
     key_id: String,
-    /// Log time, to the minute; 0: never, here.
+    /// Log time, to the minute; 0 if it was never used on this node.
     last_use_ms: AtomicI64,
-    /// Writes it may still do now.
+    /// The rate limiter for writes.
     pub(super) writes: Mutex<Bucket>,
-    /// Requests with facts it may still send now.
+    /// The rate limiter for requests with events.
     pub(super) facts: Mutex<Bucket>,
 }
 
-/// Nothing of a secret is in it, and little of it is worth a line.
+/// Prints only a summary, and never a secret.
 impl fmt::Debug for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Grant").field("id", &self.id()).field("key_id", &self.key_id).finish_non_exhaustive()
@@ -45,7 +45,7 @@ impl fmt::Debug for Grant {
 }
 
 impl Grant {
-    /// That of a token; `None` for a record without a definition, as none is kept.
+    /// A token's grant; `None` for a record without a definition, which is never stored.
     #[must_use]
     pub fn of(record: &TokenRecord) -> Option<Self> {
         let definition = record.definition.as_ref()?;
@@ -75,7 +75,7 @@ impl Grant {
         })
     }
 
-    /// That of whoever shows no token.
+    /// The grant of anonymous callers.
     #[must_use]
     pub fn stranger(environments: Vec<String>) -> Self {
         Self {
@@ -91,7 +91,7 @@ impl Grant {
         }
     }
 
-    /// Who acts; absent: a stranger.
+    /// The principal; `None` for an anonymous caller.
     #[must_use]
     pub const fn principal(&self) -> Option<&Principal> {
         self.principal.as_ref()
@@ -142,13 +142,13 @@ impl Grant {
         self.last_use_ms.load(Ordering::Relaxed)
     }
 
-    /// Whether it is of anything less than everything.
+    /// Whether it is limited to some environments or flags.
     #[must_use]
     pub fn is_scoped(&self) -> bool {
         self.environments.is_some() || !self.flag_prefix.is_empty()
     }
 
-    /// Its environments; absent: all of them.
+    /// Its environments; `None` for all.
     #[must_use]
     pub fn environments(&self) -> Option<&[String]> {
         self.environments.as_deref()
@@ -158,30 +158,30 @@ impl Grant {
         self.environments.as_ref().is_none_or(|environments| !environments.is_empty())
     }
 
-    /// What its flags' keys begin with; empty: anything.
+    /// The required prefix of flag keys; empty for any.
     #[must_use]
     pub fn flag_prefix(&self) -> &str {
         &self.flag_prefix
     }
 
-    /// Whether an environment, by its id or as `environments/{id}`, is of its scope.
+    /// Whether an environment, given by id or as `environments/{id}`, is in scope.
     #[must_use]
     pub fn covers(&self, environment: &str) -> bool {
         let id = environment.strip_prefix("environments/").unwrap_or(environment);
         self.environments.as_ref().is_none_or(|own| own.iter().any(|own| own == id))
     }
 
-    /// Whether a flag's key is of its scope.
+    /// Whether a flag key is in scope.
     #[must_use]
     pub fn covers_flag(&self, flag: &str) -> bool {
         let key = flag.rsplit_once('/').map_or(flag, |(_, key)| key);
         key.starts_with(&self.flag_prefix)
     }
 
-    /// Refuses an environment beyond the scope.
+    /// Checks that an environment is in scope.
     ///
     /// # Errors
-    /// It is one.
+    /// It is not.
     pub fn check_environment(&self, environment: &str) -> Result<(), Status> {
         if self.covers(environment) {
             return Ok(());
@@ -200,10 +200,10 @@ impl Grant {
         ))
     }
 
-    /// Refuses a flag beyond the scope.
+    /// Checks that a flag is in scope.
     ///
     /// # Errors
-    /// It is one.
+    /// It is not.
     pub fn check_flag(&self, flag: &str) -> Result<(), Status> {
         if self.covers_flag(flag) {
             return Ok(());
@@ -219,10 +219,10 @@ impl Grant {
         ))
     }
 
-    /// Refuses what concerns more than some flags.
+    /// Checks that all flags are in scope.
     ///
     /// # Errors
-    /// The token is of some flags only.
+    /// The token is limited to some flags.
     pub fn check_all_flags(&self) -> Result<(), Status> {
         if self.flag_prefix.is_empty() {
             return Ok(());
@@ -238,16 +238,16 @@ impl Grant {
     }
 }
 
-/// What a request was let in as; absent: there is nothing to hold it against.
+/// A request's grant; `None` if access is open.
 #[must_use]
 pub fn granted(extensions: &Extensions) -> Option<&Arc<Grant>> {
     extensions.get::<Arc<Grant>>()
 }
 
-/// Refuses an environment, and a flag of it unless empty, beyond what was granted.
+/// Checks that an environment, and `flag` unless it is empty, are in the grant's scope.
 ///
 /// # Errors
-/// It is beyond.
+/// One of them is not.
 pub fn check(grant: Option<&Arc<Grant>>, environment: &str, flag: &str) -> Result<(), Status> {
     let Some(grant) = grant else { return Ok(()) };
     grant.check_environment(environment)?;

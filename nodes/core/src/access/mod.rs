@@ -1,16 +1,16 @@
-//! Who may do what: every request is admitted here, once, before anything of it is read.
+//! Authentication and authorization. Every request is checked here once, before its body is read.
 //!
 //! ```text
-//!   path ──> rules: which roles, and whether without a token          not in the table: not there
-//!   authorization: Bearer fo_..  ──> keys (published by the fold) ──> Grant: name, roles, scope
-//!   no token at all in the cluster, listeners on loopback ──> open: callers name themselves
-//!   none shown ──> evaluation where the node lets strangers evaluate; else UNAUTHENTICATED
+//!   path ──> rules: required roles, and whether anonymous calls are allowed      not in the table: not found
+//!   authorization: Bearer fo_..  ──> keys (published by the state machine) ──> Grant: name, roles, scope
+//!   no token in the cluster, listeners on loopback ──> open: callers name themselves
+//!   no token sent ──> evaluation where anonymous access is allowed; otherwise UNAUTHENTICATED
 //!                                      │
-//!              scope: of a token with one, the request's own names are held against it
+//!              scope: the names in the request are checked against a scoped token
 //! ```
 //!
-//! Nothing waits and nothing locks on the way of an evaluation. A secret is in no log line, no error and no metric: what is shown is
-//! the key id, its public part.
+//! The evaluation path neither waits nor locks. Secrets never appear in logs, errors or metrics; only the
+//! public key id does.
 
 pub mod caller;
 pub mod grant;
@@ -37,9 +37,9 @@ use grant::Grant;
 use rates::{Bucket, Peers, Rate};
 use rules::{Kind, Rule, Strangers};
 
-/// Where OFREP's clients may put a token, beside `authorization`.
+/// An alternative to `authorization` for OFREP clients.
 const API_KEY: &str = "x-api-key";
-/// How often a stream's token is looked at again.
+/// How often a stream's token is rechecked.
 const STANDING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Environments that callers without a token may evaluate in.
@@ -50,7 +50,7 @@ pub enum Anonymous {
     OnLoopback,
     /// All of them.
     Everywhere,
-    /// These; none if there are none.
+    /// Only these, which may be none.
     In(Vec<String>),
 }
 
@@ -63,39 +63,39 @@ struct Key {
 /// By key id.
 type Keys = BTreeMap<String, Key>;
 
-/// How a request goes on.
+/// The result of admitting a request.
 #[derive(Clone)]
 pub enum Admitted {
-    /// There is nothing to hold it against.
+    /// Access is open, with no restrictions to check.
     Open,
-    /// As somebody, or as a stranger who may evaluate somewhere.
+    /// A token's grant, or the anonymous grant for evaluation.
     Granted(Arc<Grant>),
 }
 
-/// When a request comes.
+/// The time of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {
     /// Log time, by which tokens expire.
     pub log_ms: i64,
-    /// Of this process, by which rates are counted.
+    /// Monotonic time, for rate limits.
     pub monotonic_ms: u64,
 }
 
-/// The way past the door.
+/// A node's access control.
 pub struct Access {
     keys: ArcSwap<Keys>,
-    /// Nobody but this machine reaches the node.
+    /// The node is reachable only from this machine.
     loopback: bool,
-    /// What strangers may evaluate; absent: everything.
+    /// What anonymous callers may evaluate; `None` for everything.
     strangers: Option<Arc<Grant>>,
     writes: Rate,
     facts: Rate,
-    /// Tokens that were wrong, by whence they came.
+    /// Rate limits for invalid tokens, by source address.
     wrong: Mutex<Peers>,
 }
 
 impl Access {
-    /// Without tokens yet. `loopback`: every listener is.
+    /// Starts without tokens. `loopback` says whether all listeners are on loopback.
     #[must_use]
     pub fn new(anonymous: &Anonymous, loopback: bool, limits: &Limits) -> Self {
         let strangers = match anonymous {
@@ -114,7 +114,7 @@ impl Access {
         }
     }
 
-    /// Takes the tokens as they stand. What is known of one that stays (its use, its rate) stays.
+    /// Loads the current tokens, keeping the last use and rate limiters of those that remain.
     pub fn publish(&self, state: &State) {
         let before = self.keys.load();
         let keys = state.token_records().filter_map(|record| {
@@ -139,10 +139,11 @@ impl Access {
         !self.keys.load().is_empty()
     }
 
-    /// Lets a request in, or says why not.
+    /// Authenticates and authorizes a request.
     ///
     /// # Errors
-    /// UNAUTHENTICATED, PERMISSION_DENIED, RESOURCE_EXHAUSTED; INVALID_ARGUMENT for a token where it would be written into logs.
+    /// UNAUTHENTICATED, PERMISSION_DENIED or RESOURCE_EXHAUSTED; INVALID_ARGUMENT for a token in a place that
+    /// gets logged.
     pub fn admit(
         &self,
         rule: Option<&Rule>,
@@ -165,8 +166,8 @@ impl Access {
             keys.get(key_id).filter(|key| secret::same(&key.secret_hash, &secret_hash))
         });
         let Some(Key { grant, .. }) = known else {
-            // Where there is no token, as on a node that waits for its cluster, one that is shown is passed over; a proxy's own credentials,
-            // too.
+            // If the node has no tokens, as while it waits to join, ignore a presented one or a proxy's own
+            // credentials.
             let admitted = if keys.is_empty() { self.stranger(rule).ok() } else { None };
             return admitted.ok_or_else(|| self.wrong(peer, now));
         };
@@ -216,7 +217,7 @@ impl Access {
         }
     }
 
-    /// A token nobody has. Whoever tries many has to wait, and is told nothing more.
+    /// The error for an unknown token. Repeated attempts are rate-limited and learn nothing more.
     fn wrong(&self, peer: Option<IpAddr>, now: Now) -> Status {
         if let Some(peer) = peer
             && let Err(wait) = self.wrong.lock().take(peer, now.monotonic_ms)
@@ -235,16 +236,16 @@ impl Access {
         self.keys.load().get(key_id).map_or(0, |key| key.grant.last_use_ms())
     }
 
-    /// Whether what was granted still stands.
+    /// Whether a grant is still valid.
     #[must_use]
     pub fn holds(&self, grant: &Grant, log_ms: i64) -> bool {
         grant.is_stranger() || (!grant.is_expired(log_ms) && self.keys.load().contains_key(grant.key_id()))
     }
 
-    /// Looks once more at who was let in, when this node may have learned of tokens since.
+    /// Rechecks an admitted request after this node may have learned of new tokens.
     ///
     /// # Errors
-    /// What was granted stands no more, or a token is needed by now.
+    /// The grant is no longer valid, or a token is now required.
     pub fn still_admits(
         &self,
         grant: Option<&Grant>,
@@ -258,14 +259,14 @@ impl Access {
         }
     }
 
-    /// Waits until a caller without a token would not be let in any more, as when the first token is made.
+    /// Waits until anonymous callers are no longer admitted, as when the first token is created.
     pub async fn closed(&self, rule: Option<&Rule>) {
         while self.stranger(rule).is_ok() {
             tokio::time::sleep(STANDING_INTERVAL).await;
         }
     }
 
-    /// Waits until what was granted does not stand any more; looked at once a second.
+    /// Waits until a grant is no longer valid, polling once a second.
     pub async fn revoked(&self, grant: &Grant, log_ms: impl Fn() -> i64) {
         while self.holds(grant, log_ms()) {
             tokio::time::sleep(STANDING_INTERVAL).await;
@@ -273,7 +274,7 @@ impl Access {
     }
 }
 
-/// The token that a request shows, whatever its form.
+/// The token that a request presents, in any supported form.
 fn shown<'a>(path: &str, headers: &'a HeaderMap) -> Result<Option<&'a str>, Status> {
     let mut given = headers.get_all(header::AUTHORIZATION).iter();
     let Some(value) = given.next() else {
@@ -289,7 +290,7 @@ fn shown<'a>(path: &str, headers: &'a HeaderMap) -> Result<Option<&'a str>, Stat
     Ok(Some(bearer.map_or(text, |(_, token)| token.trim())))
 }
 
-/// Takes the token out of the headers, so that nothing further on can write it anywhere.
+/// Removes the token from the headers, so that later code cannot leak it.
 pub fn hide(headers: &mut HeaderMap) {
     let is_ours = |value: &HeaderValue| {
         value.as_bytes().windows(secret::PREFIX.len()).any(|part| part == secret::PREFIX.as_bytes())
@@ -301,7 +302,7 @@ pub fn hide(headers: &mut HeaderMap) {
     }
 }
 
-/// URLs are written into logs of every proxy on the way.
+/// Whether a query contains a token. Proxies log URLs.
 fn holds_token(query: &str) -> bool {
     query.split('&').any(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -310,14 +311,14 @@ fn holds_token(query: &str) -> bool {
     })
 }
 
-/// What was granted stands no more.
+/// The error for a revoked or expired grant.
 #[must_use]
 pub fn lapsed(grant: &Grant) -> Status {
     let message = format!("token '{}' was revoked or has expired", grant.id());
     refusal::unauthenticated("TOKEN_UNKNOWN", message)
 }
 
-/// Nothing is shown where something is needed.
+/// The error for a missing token.
 #[must_use]
 pub fn no_token() -> Status {
     refusal::unauthenticated(
@@ -344,7 +345,7 @@ pub fn check_roles(rule: &Rule, grant: &Grant) -> Result<(), Status> {
     Ok(())
 }
 
-/// `edit`.
+/// A role's name, such as `edit`.
 #[must_use]
 pub fn role_text(role: Role) -> String {
     role.as_str_name().to_ascii_lowercase()
@@ -355,7 +356,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_in_a_url_is_seen_by_its_name_and_by_its_form() {
+    fn a_token_in_a_url_is_detected_by_name_and_by_format() {
         let secret = format!("fo_{}_{}", "0".repeat(16), "a".repeat(64));
         for query in ["token=x", "a=1&Access_Token=y", &format!("x={secret}"), "token"] {
             assert!(holds_token(query), "{query}");
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn only_our_token_is_taken_out() {
+    fn only_our_token_is_removed() {
         let mut headers = HeaderMap::new();
         headers.insert("authorization", HeaderValue::from_static("Basic eDp5"));
         headers.insert("x-api-key", HeaderValue::from_static("fo_secret"));

@@ -1,4 +1,4 @@
-//! How often: buckets that fill with time. A bucket holds one second's worth twice over, so that bursts pass and floods do not.
+//! Token-bucket rate limits. A bucket holds two seconds' worth, so bursts pass and floods do not.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::limits::{ADDRESSES_MAX, BURST_SECONDS, WRONG_TOKENS_A_SECOND};
 
-/// So many a second.
+/// A rate per second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate(u32);
 
@@ -17,26 +17,26 @@ impl Rate {
         Self(many.max(1))
     }
 
-    /// How many.
+    /// The rate per second.
     #[must_use]
     pub const fn a_second(self) -> u32 {
         self.0
     }
 }
 
-/// What one caller may still do: thousandths, so that time in milliseconds adds whole numbers.
+/// One caller's bucket, in thousandths so that refills per millisecond are integers.
 #[derive(Debug, Default)]
 pub struct Bucket {
     left: u64,
-    /// Absent: never asked, and full.
+    /// `None` if it is unused and full.
     at_ms: Option<u64>,
 }
 
 impl Bucket {
-    /// Takes one, or says how long to wait for it.
+    /// Takes one token.
     ///
     /// # Errors
-    /// There is none now.
+    /// The bucket is empty; the error is the time to wait.
     pub fn take(&mut self, rate: Rate, now_ms: u64) -> Result<(), Duration> {
         let rate = u64::from(rate.0);
         let most = rate * BURST_SECONDS * 1_000;
@@ -57,19 +57,19 @@ impl Bucket {
     }
 }
 
-/// Buckets by address; one of a whole /64 of IPv6, which one caller may own.
+/// Buckets by address. An IPv6 /64 shares one, because a single caller may own all of it.
 #[derive(Debug, Default)]
 pub struct Peers(BTreeMap<IpAddr, Bucket>);
 
 impl Peers {
-    /// Takes one of an address.
+    /// Takes one token from an address's bucket.
     ///
     /// # Errors
-    /// There is none now.
+    /// The bucket is empty.
     pub fn take(&mut self, peer: IpAddr, now_ms: u64) -> Result<(), Duration> {
         let peer = network(peer);
         if self.0.len() >= ADDRESSES_MAX && !self.0.contains_key(&peer) {
-            // Whose bucket is full again is as good as new.
+            // A full bucket is equivalent to a new one, so drop it.
             self.0.retain(|_, held| {
                 held.at_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < BURST_SECONDS * 1_000)
             });
@@ -101,7 +101,7 @@ mod tests {
         let wait = bucket.take(rate, 1_000).unwrap_err();
         assert_eq!(wait, Duration::from_millis(334));
         assert!(bucket.take(rate, 1_333).is_err() && bucket.take(rate, 1_334).is_ok());
-        // Time that goes back gives nothing and takes nothing.
+        // A clock that goes back neither adds nor removes tokens.
         assert!(bucket.take(rate, 0).is_err());
         for _ in 0..6 {
             bucket.take(rate, 1_000_000).unwrap();

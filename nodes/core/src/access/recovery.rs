@@ -1,11 +1,13 @@
-//! The way back for whoever has no admin token (any more): the owner of the data folder starts the node so, and finds one in it.
+//! Admin token recovery: the owner of the data folder starts the node with an option that writes a new token
+//! there.
 //!
 //! ```text
 //!   serve --recover-admin ──> secret into admin.token (0600) ──> CreateToken in the log, by system:recovery, audited
-//!                                └─ a file that is there is left alone, and no token is made: nobody's is overwritten
+//!                                └─ an existing file is never overwritten, and no token is created
 //! ```
 //!
-//! Whoever can write the folder and start the node could change everything in it anyway. The secret is in that file and nowhere else.
+//! Anyone who can write to the folder and start the node could already change all of its data. The secret is
+//! stored only in that file.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -27,13 +29,13 @@ use crate::replication::replica::Replica;
 
 /// Name of the file in the data folder.
 pub const FILE_NAME: &str = "admin.token";
-/// Times that the log is asked to take it, a second apart: a cluster may have to find its leader first.
+/// Attempts to propose the token, a second apart, since the cluster may need to elect a leader first.
 const ATTEMPTS: usize = 15;
 
-/// Makes an admin token and keeps its secret in a file of the folder.
+/// Creates an admin token and stores its secret in the folder.
 ///
 /// # Errors
-/// What was not done, and why; nothing is left behind then.
+/// What failed and why. Nothing is left behind.
 pub async fn make(folder: &Path, entropy: &dyn Entropy, replica: &Replica) -> Result<(), String> {
     let made = secret::make(entropy).map_err(|error| format!("no entropy for a secret: {error}"))?;
     let path = folder.join(FILE_NAME);
@@ -65,7 +67,7 @@ pub async fn make(folder: &Path, entropy: &dyn Entropy, replica: &Replica) -> Re
             Entry { principal: Some(caller::system("recovery")), command: Some(command), ..Entry::default() };
         match replica.propose(entry.encode_to_vec()).await {
             Ok((_, answered)) => match answered.result {
-                // Refused by an attempt of which no answer had come: it is there by its key.
+                // An earlier unanswered attempt may have created it, so look it up by key id.
                 Some(reply::Result::Refusal(_))
                     if replica.read(|state| state.token_records().any(|held| held.key_id == made.key_id)) =>
                 {
@@ -97,10 +99,10 @@ fn said(path: &Path, id: &str) -> Result<(), String> {
 fn keep(folder: &Path, text: &str) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     let beside = folder.join(format!("{FILE_NAME}.new"));
-    // A link, not a rename: it fails where a token's file is, so that nobody's is overwritten.
+    // Link instead of renaming, so that an existing token file is never overwritten.
     let kept = write_beside(&beside, format!("{text}\n").as_bytes())
         .and_then(|()| std::fs::hard_link(&beside, folder.join(FILE_NAME)));
-    // A part of it would be taken for a token, and keep the next recovery from making one.
+    // A partial file would be mistaken for a token and block the next recovery.
     let removed = std::fs::remove_file(&beside);
     kept?;
     removed?;
@@ -112,13 +114,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_there_whole_or_not_at_all_and_nobodys_is_overwritten() {
+    fn the_file_is_written_atomically_and_never_overwritten() {
         let folder = tempfile::tempdir().unwrap();
         let names = || {
             let read = std::fs::read_dir(folder.path()).unwrap();
             read.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect::<Vec<_>>()
         };
-        // One that a crash left beside it is no hindrance.
+        // A temporary file left by a crash does not get in the way.
         std::fs::write(folder.path().join("admin.token.new"), "fo_ha").unwrap();
         keep(folder.path(), "fo_one").unwrap();
         assert_eq!(names(), [FILE_NAME]);
@@ -127,7 +129,7 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(names(), [FILE_NAME]);
         assert_eq!(std::fs::read_to_string(folder.path().join(FILE_NAME)).unwrap(), "fo_one\n");
-        // A write that fails leaves nothing: here the name beside it is a folder's.
+        // A failed write leaves nothing. Here the temporary name is taken by a folder.
         std::fs::remove_file(folder.path().join(FILE_NAME)).unwrap();
         std::fs::create_dir(folder.path().join("admin.token.new")).unwrap();
         assert!(keep(folder.path(), "fo_three").is_err());

@@ -1,7 +1,7 @@
-//! A token's secret: `fo_`, 16 hexadecimal digits that may be shown, `_`, and 256 bits that only its holder has.
+//! A token's format: `fo_`, a public key id of 16 hex digits, `_`, and a 256-bit secret.
 //!
-//! The cluster keeps SHA-256 of the whole text. A hash without salt and without rounds is right here and wrong for passwords: nobody
-//! can try 2^256 secrets, so there is nothing to slow down.
+//! The cluster stores the SHA-256 of the whole text. Unlike a password, it needs no salt or stretching,
+//! because 2^256 secrets cannot be brute-forced.
 
 use std::io;
 
@@ -10,25 +10,25 @@ use featureops_state::{KEY_ID_DIGITS, SECRET_HASH_BYTES};
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
-/// What every token begins with: searches for leaked secrets find it.
+/// The prefix of every token, which lets secret scanners find leaks.
 pub const PREFIX: &str = "fo_";
 /// Random bytes of a secret.
 const SECRET_BYTES: usize = 32;
 
-/// A secret that was just made. It has no `Debug`: it is shown once, to whoever asked for it.
+/// A new secret. It has no `Debug`, and is shown only once, to its requester.
 pub struct Made {
     /// The whole text.
     pub text: String,
     /// Its public part.
     pub key_id: String,
-    /// Of the whole text.
+    /// The hash of the whole text.
     pub hash: Vec<u8>,
 }
 
-/// Makes a secret.
+/// Generates a secret.
 ///
 /// # Errors
-/// There is no chance that nobody can guess.
+/// No secure randomness is available.
 pub fn make(entropy: &dyn Entropy) -> io::Result<Made> {
     let mut bytes = [0; KEY_ID_DIGITS / 2 + SECRET_BYTES];
     entropy.fill_secret(&mut bytes)?;
@@ -39,7 +39,7 @@ pub fn make(entropy: &dyn Entropy) -> io::Result<Made> {
     Ok(Made { text, key_id, hash })
 }
 
-/// Key id and hash of what may be a token; `None`: it has another form.
+/// A token's key id and hash; `None` if it is malformed.
 #[must_use]
 pub fn read(text: &str) -> Option<(&str, [u8; SECRET_HASH_BYTES])> {
     let (key_id, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
@@ -53,7 +53,7 @@ fn hash(text: &str) -> [u8; SECRET_HASH_BYTES] {
     Sha256::digest(text.as_bytes()).into()
 }
 
-/// Whether two hashes are the same, in a time that does not tell how much of them is.
+/// Compares two hashes in constant time.
 #[must_use]
 pub fn same(kept: &[u8], shown: &[u8]) -> bool {
     kept.ct_eq(shown).into()
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_is_read_back_and_nothing_else_is() {
+    fn generated_tokens_parse_and_malformed_ones_do_not() {
         let entropy = Counting(0.into());
         let (one, two) = (make(&entropy).unwrap(), make(&entropy).unwrap());
         assert_ne!(one.text, two.text);

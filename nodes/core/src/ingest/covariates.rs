@@ -1,5 +1,5 @@
-//! A unit's values of an experiment's covariates, as the log takes them: whole numbers at each covariate's decimal scale. What is
-//! there and is no number, or none that can be kept, is as if it were absent, and counted.
+//! Converts a unit's covariates to integers at each covariate's decimal scale. Non-numeric and
+//! unrepresentable values are treated as missing, and counted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,8 +17,8 @@ pub struct CovariateEntry {
     pub decimal_scale: u32,
 }
 
-/// The values of the covariates, in their order; none of an experiment without any. `unusable` counts what is there and cannot
-/// be kept.
+/// The covariates' values in order; empty if the experiment has none. `unusable` counts the values that had
+/// to be dropped.
 #[must_use]
 pub fn of<'v>(
     covariates: &[CovariateEntry],
@@ -27,10 +27,10 @@ pub fn of<'v>(
 ) -> Vec<CovariateFact> {
     let fact = |covariate: &CovariateEntry| {
         let value = match look(&covariate.attribute).and_then(|value| value.kind.as_ref()) {
-            // Null is how a client says that there is none.
+            // Null means missing.
             None | Some(Kind::NullValue(_)) => None,
             Some(Kind::NumberValue(number)) => Some(scaled(*number, covariate.decimal_scale).ok()),
-            // Files and many clients write numbers as text, with zeros at their end or their beginning.
+            // Files and many clients send numbers as text, possibly with leading or trailing zeros.
             Some(Kind::StringValue(text)) if text.trim().is_empty() => None,
             Some(Kind::StringValue(text)) => {
                 let number = text.trim().parse::<f64>().ok();
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_number_is_missing_and_counted_and_zero_is_a_number() {
+    fn non_numbers_are_missing_and_counted_but_zero_is_a_number() {
         let covariates = [CovariateEntry { attribute: "before".into(), decimal_scale: 2 }];
         let unusable = AtomicU64::new(0);
         let null = Value { kind: Some(Kind::NullValue(0)) };

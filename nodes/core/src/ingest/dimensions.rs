@@ -1,10 +1,10 @@
-//! A unit's values of an experiment's dimensions, as the log takes them: short texts. What is no text, number or boolean, or is
-//! longer than 64 bytes, is as if it were absent.
+//! Converts a unit's dimension values to short strings. Anything other than a string, number or boolean, or
+//! longer than 64 bytes, is treated as missing.
 
 use featureops_state::MAX_DIMENSION_BYTES;
 use prost_types::{Value, value::Kind};
 
-/// The value as the log takes it; empty: absent.
+/// The value as a string; empty if it is missing.
 #[must_use]
 pub fn text(value: Option<&Value>) -> String {
     let text = match value.and_then(|value| value.kind.as_ref()) {
@@ -16,7 +16,7 @@ pub fn text(value: Option<&Value>) -> String {
     if text.len() <= MAX_DIMENSION_BYTES { text } else { String::new() }
 }
 
-/// The values of the dimensions, in their order; none of an experiment without any.
+/// The dimensions' values in order; empty if the experiment has none.
 #[must_use]
 pub fn of<'v>(dimensions: &[Box<str>], look: impl Fn(&str) -> Option<&'v Value>) -> Vec<String> {
     dimensions.iter().map(|name| text(look(name))).collect()

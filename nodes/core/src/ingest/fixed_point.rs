@@ -7,7 +7,7 @@
 
 use std::fmt::Write as _;
 
-/// What one of a metric is in its fixed point.
+/// The fixed-point value of 1 at this scale.
 #[must_use]
 pub fn one(scale: u32) -> f64 {
     10f64.powi(i32::try_from(scale).unwrap_or_default())

@@ -1,6 +1,6 @@
-//! A flag's *face*: a hash over all that can change what a client is answered, and over nothing else: not its owner, its
-//! description or its version. By it the fronts tell those who cache what really changed (see `fronts::changes`); it is the
-//! same on every node, so versions made of faces are too.
+//! A flag's fingerprint (`face`): a hash of everything that can affect evaluation, but not its owner,
+//! description or version. The protocol adapters use it to tell caching clients what really changed (see
+//! `fronts::changes`). It is the same on every node, and so are versions derived from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,19 +10,19 @@ use featureops_proto::v1::{Environment, Flag, Segment, Trip};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// What the flags of an environment show of it.
+/// The environment's contribution to its flags' fingerprints.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Shared {
     /// Log time of the environment's last change.
     update_ms: i64,
-    /// Source, metadata and generation: of all of them.
+    /// A hash of source, metadata and generation, which affect all flags.
     all: u64,
-    /// Shared rules: of those that refer to one.
+    /// A hash of the shared rules, which affect the flags that reference one.
     evaluators: u64,
 }
 
 impl Shared {
-    /// The part of a flag's face that its environment gives.
+    /// Hashes an environment.
     #[must_use]
     pub fn of(environment: &Environment) -> Self {
         let shown = Environment {
@@ -48,7 +48,7 @@ impl Shared {
     }
 }
 
-/// A flag's hash over what clients see of it; 0 when they see none.
+/// A flag's fingerprint; 0 if clients cannot see the flag.
 #[must_use]
 pub fn face(flag: Flag, shared: Shared) -> u64 {
     if flag.archived {
@@ -79,8 +79,8 @@ pub fn face(flag: Flag, shared: Shared) -> u64 {
     xxh3_64(&bytes).max(1)
 }
 
-/// A segment's hash over who is in it: its clauses, and the version of its list, which is the same on every node. What it asks
-/// about has its own.
+/// A segment's fingerprint: its clauses and its list's version, which is the same on every node. Referenced
+/// segments have their own.
 #[must_use]
 pub fn of_segment(segment: Segment, units_version: u64) -> u64 {
     let mut bytes = Segment { clauses: segment.clauses, ..Segment::default() }.encode_to_vec();
@@ -88,14 +88,14 @@ pub fn of_segment(segment: Segment, units_version: u64) -> u64 {
     xxh3_64(&bytes).max(1)
 }
 
-/// What of a flag settles with what it rests on: its face, and the log time of the last change of either.
+/// A flag's fingerprint and last change time, including its dependencies.
 #[derive(Debug, Clone, Copy)]
 struct Settled {
     face: u64,
     update_ms: i64,
 }
 
-/// A flag's own with those of the segments that it asks about, however far down.
+/// Combines a flag's values with those of all segments that it references, directly or indirectly.
 fn with_segments(flag: &CompiledFlag, snapshot: &Snapshot) -> Settled {
     let mut bytes = flag.face().to_le_bytes().to_vec();
     let (face, mut update_ms) = (flag.face(), flag.update_ms());
@@ -115,12 +115,12 @@ fn with_segments(flag: &CompiledFlag, snapshot: &Snapshot) -> Settled {
     Settled { face: xxh3_64(&bytes).max(1), update_ms }
 }
 
-/// Makes what a flag rests on a part of its face, so that a change of that is a change of the flag: clients that evaluate by
-/// themselves hold it compiled in, and others hold its answer. What is not among `flags` has the face that it had before, and
-/// segments are as `before` has them. Its time of change goes the same way, and never back: whoever lets go of what it rested
-/// on has changed the flag itself, later.
+/// Mixes each flag's dependencies into its fingerprint, so that changing one changes the flag: locally
+/// evaluating clients have it inlined, and others cache its result. Flags not in `flags`, and all segments,
+/// are taken from `before`. The change time propagates likewise and never goes back, because removing a
+/// dependency is itself a later change to the flag.
 ///
-/// `position` is the publication's, for those whose face is another than before.
+/// `position` is recorded for the flags whose fingerprint changed.
 pub fn settle(flags: &mut [CompiledFlag], before: &Snapshot, position: u64) {
     settle_faces(flags, before);
     for flag in flags {
@@ -168,7 +168,8 @@ struct Settling<'a> {
 }
 
 impl Settling<'_> {
-    /// A flag under those it rests on. The fold bounds the levels; a circle ends where it began.
+    /// Resolves a flag after its prerequisites. The state machine bounds the depth, and a cycle ends where it
+    /// began.
     fn settle(&mut self, at: usize) -> Settled {
         let (Some(flag), Some(own)) = (self.flags.get(at), self.all.get(at).copied()) else {
             return Settled { face: 0, update_ms: 0 };
@@ -203,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_face_changes_with_answers_and_with_nothing_else() {
+    fn a_fingerprint_changes_only_when_evaluation_can() {
         let flag = Flag { name: "environments/p/flags/f".into(), ..Flag::default() };
         let shared = Shared::of(&Environment::default());
         let first = face(flag.clone(), shared);

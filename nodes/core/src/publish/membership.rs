@@ -1,7 +1,7 @@
-//! Segments on their way from State to evaluations: definitions compiled, lists shared as they are.
+//! Publishes segments for evaluation: compiles their definitions and shares their lists.
 //!
-//! A change of a list publishes that segment alone, without copying a unit; the flags that ask about it, directly, through
-//! other segments or through prerequisites, change with it for those who cache.
+//! Changing a list republishes only that segment, without copying any unit. For caching clients, the flags
+//! that reference it, directly or through other segments or prerequisites, change too.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::publish::fingerprint;
 /// A segment of an environment, by their ids.
 pub type Id = (String, String);
 
-/// A segment as State had it; absent: it is gone.
+/// A segment as read from State; `None` if it was deleted.
 pub type Read = (Id, Option<(Segment, Option<(Shards, u64)>)>);
 
 /// Reads one.
@@ -25,7 +25,7 @@ pub fn read(state: &State, id: &Id) -> Read {
     (id.clone(), segment.map(|segment| (segment, state.segment_units(&id.0, &id.1))))
 }
 
-/// Reads those of an environment, and those of it that `before` has and State has not.
+/// Reads an environment's segments, including those deleted since `before`.
 #[must_use]
 pub fn read_all(state: &State, environment: &str, before: &Snapshot) -> Vec<Read> {
     let there = state.segments(environment, "", MAX_SEGMENTS);
@@ -38,7 +38,7 @@ pub fn read_all(state: &State, environment: &str, before: &Snapshot) -> Vec<Read
     ids.iter().map(|id| read(state, id)).collect()
 }
 
-/// As evaluations read it.
+/// Compiles a segment for evaluation.
 #[must_use]
 pub fn compiled((id, read): Read, unit_key_id: u64) -> (String, String, Option<CompiledSegment>) {
     let (environment, id) = id;

@@ -1,16 +1,18 @@
-//! The publisher: what was applied becomes what is evaluated.
+//! The publisher: compiles applied changes into the snapshot that evaluation reads.
 //!
 //! ```text
 //!   apply ── effects ──> Dirty (a set: repeats coalesce) ── every 10 ms, or sooner ──> read State, compile
-//!                                                                        for who waits   │
+//!                                                                  if a writer waits     │
 //!                              evaluations <── load ── ArcSwap<Published> <── swap ──────┘
 //! ```
 //!
-//! Effects are hints to look again, so what is published is always State as it is then, never an effect's content: two
-//! changes of one flag cost one compilation. The position that is claimed is the one that came with the effects, not the
-//! one State has by now: State may be at an entry before the entry's effects are noted. Positions never go back. A start and a snapshot install mark everything
-//! dirty. A flag is compiled against its environment, so a change of that makes all its flags dirty; and whoever rests on a
-//! flag is dirty with it, as is who asks about a segment. The sink only fills a set and rings a bell: apply never waits for a compilation.
+//! Effects only mark things dirty, and the content is read from State, so two changes to a flag cost one
+//! compilation. The published position is the one that came with the effects, because State may already be at
+//! an entry whose effects have not been recorded yet. Positions never go back.
+//!
+//! Startup and installing a snapshot mark everything dirty. Changing an environment dirties all its flags,
+//! and changing a flag or segment dirties its dependents. The sink only fills a set and signals, so apply
+//! never waits for a compilation.
 
 mod reading;
 
@@ -32,17 +34,17 @@ use crate::publish::fingerprint;
 use crate::publish::membership;
 use crate::publish::registry::Registry;
 
-/// Time between two publications for which nobody waits.
+/// Time between publications when no writer is waiting.
 pub const INTERVAL: Duration = Duration::from_millis(10);
-/// Shortest time between two publications; and the share of it that publishing may take, when writers wait for it.
+/// Minimum time between publications, and the share of time that publishing may take while writers wait.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 const PAUSE_PER_PUBLICATION: u32 = 3;
-/// Names marked dirty one by one; beyond it everything is read again, which is then cheaper too.
+/// Maximum individually dirty names. Beyond it, rereading everything is cheaper.
 const DIRTY_MAX: usize = 4_096;
 /// Flags read from State in one go, so that no read holds it for long.
 pub const READ_MAX: usize = 512;
 
-/// What evaluations and the door of facts read. Never changed once published.
+/// The immutable data that evaluation and event intake read.
 #[derive(Default)]
 pub struct Published {
     /// The compiled flags.
@@ -79,7 +81,7 @@ impl Dirty {
     }
 }
 
-/// What one look at State brought.
+/// The result of one read of State.
 #[derive(Default)]
 struct Seen {
     flags: Vec<CompiledFlag>,
@@ -135,7 +137,8 @@ impl Publisher {
         self.current.load()
     }
 
-    /// Marks what these effects name, and rings. Called by apply, for every entry in its order: never waits.
+    /// Marks these effects' resources dirty and signals the publisher. Apply calls it for every entry in
+    /// order; it never waits.
     pub fn note(&self, position: u64, log_time_ms: i64, effects: &[Effect]) {
         {
             let mut dirty = self.dirty.lock();
@@ -176,13 +179,13 @@ impl Publisher {
         self.bell.notify_one();
     }
 
-    /// Everything is to be read again: a start, or a snapshot that was installed.
+    /// Marks everything dirty, after startup or an installed snapshot.
     pub fn republish(&self) {
         self.dirty.lock().everything = true;
         self.bell.notify_one();
     }
 
-    /// Waits until what is published covers `position`, or the time is over; says whether it does.
+    /// Waits until `position` is published or the timeout passes, and returns whether it was.
     pub async fn reach(&self, position: u64, patience: Duration) -> bool {
         let mut positions = self.position.subscribe();
         if *positions.borrow() >= position {
@@ -209,8 +212,9 @@ impl Publisher {
         }
     }
 
-    /// Between two publications: long, unless somebody waits for the next one. Then a few times as long as the last one
-    /// took, so that a stream of writes leaves most of the processor to evaluations, however many flags there are.
+    /// Pauses between publications. If a writer is waiting, the pause shrinks to a few times the last
+    /// publication's duration, so that a stream of writes leaves most of the CPU to evaluations, however many
+    /// flags there are.
     async fn pause(&self, taken: Duration) {
         let least = (taken * PAUSE_PER_PUBLICATION).clamp(INTERVAL_MIN, INTERVAL);
         tokio::time::sleep(least).await;
@@ -229,8 +233,8 @@ impl Publisher {
         } else {
             self.read_dirty(source, &before.snapshot, &dirty, &mut registry)
         };
-        // Whoever reads everything holds all that State held when he began. Whoever reads what was noted holds no more
-        // than was noted: an entry that State has already applied may not have been noted yet.
+        // A full read covers State's position at its start. A partial read covers only the recorded effects,
+        // because State may have applied an entry whose effects are not recorded yet.
         if !dirty.everything {
             (seen.position, seen.log_time_ms) = (dirty.position, dirty.log_time_ms);
         }
@@ -258,13 +262,13 @@ impl Publisher {
         let position = snapshot.position();
         let unit_key_id = seen.unit_key_id;
         self.current.store(Arc::new(Published { snapshot, registry, receipt_keys, unit_key_id }));
-        // At the start a node waits for its cluster, not for the processor.
+        // The first publication waits for the cluster, so do not count it as lag.
         if let Some(since) = dirty.since.filter(|_| self.publications() > 0) {
             let lag = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
             self.lag_ms.store(lag, Ordering::Relaxed);
         }
         self.publications.fetch_add(1, Ordering::Relaxed);
-        // After the snapshot: who hears of a change and evaluates gets the new answer.
+        // Notify after the swap, so that a notified client evaluates the new snapshot.
         self.position.send_replace(position);
     }
 
@@ -287,7 +291,7 @@ impl Publisher {
     }
 }
 
-/// One writer that waits, for as long as it does.
+/// Registers a waiting writer until it is dropped.
 struct Waiting<'a>(&'a Publisher);
 
 impl<'a> Waiting<'a> {

@@ -1,14 +1,14 @@
-//! Reads of the control plane are of what was acknowledged anywhere before them, whichever node is asked.
+//! Linearizable control-plane reads: any node's response includes everything acknowledged before the request.
 //!
 //! ```text
-//!   request ── about evaluation, facts, this node ──────────────────────────────> served
-//!           └─ about flags, experiments, decisions ... ── barrier, bounded ─────> served
-//!                                                              └ no leader ─────> served, and says that it may be stale
+//!   request ── about evaluation, events, this node ─────────────────────────────> served
+//!           └─ about flags, experiments, decisions ... ── barrier, with timeout > served
+//!                                                              └ no leader ─────> served, marked as possibly stale
 //! ```
 //!
-//! Writes pass it, too: what they are completed with is read here before the log has them, and who sends them is judged by the tokens of
-//! now. So do facts that name something unknown here. A node that is alone in its
-//! cluster is what there is to know, and waits for nothing.
+//! Writes pass the barrier too, because they are completed from local state and authorized against the
+//! current tokens. So do events that name something unknown on this node. A single-node cluster needs no
+//! barrier.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::refusal::Failure;
 /// Metadata of an answer that may lack what was acknowledged elsewhere.
 pub const STALE: (HeaderName, HeaderValue) =
     (HeaderName::from_static("featureops-stale"), HeaderValue::from_static("true"));
-/// Longest wait for a leader that says what is current.
+/// Timeout of the read barrier.
 const PATIENCE: Duration = Duration::from_secs(2);
 const OURS: &str = "/featureops.v1.";
 /// Methods that are about this node, which serves them also before it has the cluster's state.
@@ -34,21 +34,23 @@ pub const ABOUT_NODE: &[&str] = &[
     "ClusterService/JoinCluster",
     "UpgradeService/GetUpgradePlan",
 ];
-/// Services and methods that do not wait here: evaluation never does, the others ask themselves where they must.
+/// Services and methods that skip this barrier. Evaluation never waits, and the others use their own where
+/// needed.
 const OWN_DOOR: &[&str] =
     &["BackupService/StreamBackup", "EvaluationService/", "FactService/", "TrackingService/"];
 
-/// Those who wait for one thing: one asks, and who came before it began goes with it.
+/// Coalesces concurrent barriers: one request asks the leader, and those that arrived before it started share
+/// the result.
 #[derive(Debug, Default)]
 pub struct Barrier {
     came: AtomicU64,
     served: Mutex<u64>,
 }
 
-/// Waits until what is published here holds everything acknowledged anywhere before the call; whether that took asking.
+/// Waits until everything acknowledged before the call is published here. Returns whether it had to ask.
 ///
 /// # Errors
-/// Nobody can say what that is, or this node is short of time.
+/// No leader confirmed the position, or this node timed out.
 pub async fn publish(core: &Core) -> Result<bool, Failure> {
     if core.replica.member().is_alone() {
         return Ok(false);
@@ -74,7 +76,7 @@ fn late() -> Failure {
     Failure::NotReady("this node timed out confirming that its state is current".to_owned())
 }
 
-/// Waits until the state here is current, as far as the method asks for it; whether it is.
+/// Waits until the local state is as current as the method requires, and returns whether it is.
 pub async fn reach(core: &Core, path: &str) -> bool {
     let Some(method) = path.strip_prefix(OURS) else { return true };
     let rests_on_now = !ABOUT_NODE.contains(&method) && !OWN_DOOR.iter().any(|own| method.starts_with(own));

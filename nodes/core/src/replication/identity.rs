@@ -1,8 +1,8 @@
-//! What makes a cluster itself: its id, its unit key and its receipt key, made by the node that founds it. One that joins
-//! takes the id and the receipt key from the log, and the unit key from another node or from a person.
+//! The cluster's identity: its id, unit key and receipt key, which the bootstrapping node creates. A joining
+//! node gets the id and receipt key from the log, and the unit key from another node or an operator.
 //!
-//! The unit key never enters the log. It is handed over between nodes of one machine, or over TLS;
-//! elsewhere a person copies the file, and the node finds it without a restart.
+//! The unit key never enters the log. It is transferred only over loopback or TLS. Otherwise an operator
+//! copies the file, and the node picks it up without a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,21 +29,21 @@ const IDENTITY_ATTEMPTS: usize = 5;
 /// How often a node without a key looks for one.
 const KEY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What this node hands to a member that asks.
+/// The secret that this node gives to a member on request.
 #[must_use]
 pub fn secret_of(keys: &Arc<dyn UnitKeyStore>) -> Secret {
     let keys = Arc::clone(keys);
     Secret(Arc::new(move || keys.bytes().ok().flatten().map(|bytes| bytes.to_vec())))
 }
 
-/// Takes the key from the leader, if it hands it over and there is none here.
+/// Fetches the unit key from a member, if this node has none.
 pub async fn fetch_key(replica: &Replica, keys: &dyn UnitKeyStore) {
     if !matches!(keys.read(), Ok(None)) {
         return;
     }
     match replica.member().secret().await {
         Ok(Some(bytes)) => match <[u8; KEY_BYTES]>::try_from(bytes.as_slice()) {
-            // One that is kept is kept for good.
+            // A stored key is permanent, so verify it first.
             Ok(bytes) if UnitKey::new(bytes).id() != replica.read(State::unit_key_id) => {
                 tracing::error!("the leader sent another cluster's unit key");
             }
@@ -58,7 +58,7 @@ pub async fn fetch_key(replica: &Replica, keys: &dyn UnitKeyStore) {
     }
 }
 
-/// Looks for the key until there is one.
+/// Polls for the key until there is one.
 pub async fn follow_key<H: AsRef<Core>>(handle: Arc<H>) {
     let core = H::as_ref(&handle);
     while core.unit_key.get().is_none() && core.unit_key_fault.is_none() {
@@ -72,7 +72,7 @@ pub async fn follow_key<H: AsRef<Core>>(handle: Arc<H>) {
     supervisor::idle(std::future::pending()).await
 }
 
-/// Takes the key that is kept by now.
+/// Loads the stored key.
 pub fn take_key(core: &Core) {
     if let Ok(Some(key)) = core.keys.read()
         && key.id() == core.replica.read(State::unit_key_id)
@@ -82,10 +82,10 @@ pub fn take_key(core: &Core) {
     }
 }
 
-/// On the first start of a cluster: makes its id, its unit key and its receipt key.
+/// On a cluster's first start, creates its id, unit key and receipt key.
 ///
 /// # Errors
-/// They were not made, or not written.
+/// They could not be created or written.
 pub async fn give_identity(
     clock: &Arc<dyn Clock>,
     entropy: &Arc<dyn Entropy>,
@@ -97,7 +97,7 @@ pub async fn give_identity(
     }
     let health = replica.health();
     if health.waits.is_some() {
-        // Nothing was ever served from here, so there is nothing to serve.
+        // This node never had any state, so there is nothing to serve read-only.
         let why = health.disk_error.unwrap_or_default();
         let way_out = way_out(&why);
         return Err(StartError::new(format!(
@@ -111,12 +111,12 @@ pub async fn give_identity(
     let no_chance =
         |error| StartError::new(format!("no entropy for the cluster's keys: {error}; start again later"));
     let unit_key = match kept {
-        // A start that ended between the key and the log's first entry.
+        // An earlier start was interrupted between storing the key and logging it.
         Some(key) => key,
         None => {
             let mut bytes = [0; KEY_BYTES];
             entropy.fill_secret(&mut bytes).map_err(no_chance)?;
-            // Durable before the log names its id: the other way round a crash would leave a cluster without its key.
+            // Store the key before logging its id. Otherwise a crash could leave a cluster without its key.
             keys.keep(bytes).map_err(|error| StartError::new(format!("unit key: {error}")))?;
             UnitKey::new(bytes)
         }
@@ -128,7 +128,7 @@ pub async fn give_identity(
         unit_key_id: unit_key.id(),
         receipt_key: Some(ReceiptKey { id: 1, key: receipt_key }),
         now_ms: clock.unix_ms(),
-        // Everybody who will ever join knows what it brings; others are told that they do not.
+        // A new cluster starts at this build's level. Older releases are rejected when they try to join.
         feature_level: match replica.read(State::feature_level_max) {
             FIRST_FEATURE_LEVEL => 0,
             level => level,
@@ -144,7 +144,7 @@ pub async fn give_identity(
     for _ in 0..IDENTITY_ATTEMPTS {
         match replica.propose(entry.clone()).await {
             Ok((_, answered)) => match answered.result {
-                // Refused by an attempt of which no answer had come.
+                // An earlier unanswered attempt succeeded.
                 Some(reply::Result::Refusal(_)) if replica.read(State::is_initialized) => break,
                 Some(reply::Result::Refusal(refusal)) => return Err(StartError::new(refusal.message)),
                 _ => break,
@@ -168,7 +168,7 @@ pub async fn give_identity(
     Ok(())
 }
 
-/// The key, or why there is none. What a node without it refuses, [`crate::replication::unit_key`] says.
+/// The key, or why there is none. [`crate::replication::unit_key`] describes what a node rejects without it.
 #[must_use]
 pub fn read_unit_key(keys: &dyn UnitKeyStore) -> (Option<UnitKey>, Option<String>) {
     match keys.read() {

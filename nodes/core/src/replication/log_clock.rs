@@ -1,11 +1,12 @@
-//! Log time as it goes on where nobody writes it.
+//! Extrapolates log time between ticks.
 //!
-//! The leader ticks it twice a second. Without a leader it stands still, and with it whatever ends at a time: a token would stand for as long
-//! as the majority is away. So time goes on from the last tick by this node's own clock; a start has only its wall clock until the first.
+//! The leader ticks twice a second. Without a leader, log time stops, and a token would stay valid for as
+//! long as there is no quorum. So time advances from the last tick by this node's own clock. After startup,
+//! the wall clock is used until the first tick.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// What log time is ahead of the monotonic clock.
+/// The offset of log time from the monotonic clock.
 #[derive(Debug)]
 pub struct LogClock {
     heard_ms: AtomicI64,
@@ -13,14 +14,15 @@ pub struct LogClock {
 }
 
 impl LogClock {
-    /// Of a start that finds `log_ms` in its log.
+    /// The clock of a node that starts with log time `log_ms`.
     #[must_use]
     pub fn new(log_ms: i64, unix_ms: i64, monotonic_ms: u64) -> Self {
         let ahead_ms = log_ms.max(unix_ms).saturating_sub(signed(monotonic_ms));
         Self { heard_ms: AtomicI64::new(log_ms), ahead_ms: AtomicI64::new(ahead_ms) }
     }
 
-    /// The time now, in unix milliseconds, when `log_ms` is what the log says. Ask often enough that a tick is heard soon after it came.
+    /// The current time in Unix milliseconds, given the log's time `log_ms`. Call it often enough to notice
+    /// each tick promptly.
     #[must_use]
     pub fn now_ms(&self, log_ms: i64, monotonic_ms: u64) -> i64 {
         let monotonic_ms = signed(monotonic_ms);

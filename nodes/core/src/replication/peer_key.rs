@@ -1,7 +1,8 @@
-//! The key by which the members of a cluster know each other: 32 bytes in a file beside the unit key, never in the log.
+//! The peer key, which authenticates cluster members: 32 bytes in a file next to the unit key, never in the
+//! log.
 //!
-//! Unlike the unit key it may be replaced, by the cluster room alone: a node that is in no cluster yet takes the key of the one
-//! that lets it in.
+//! Unlike the unit key it can be replaced, but only by the cluster crate: a joining node takes the key of the
+//! cluster that admits it.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -37,25 +38,25 @@ impl PeerKeyStore for KeyFile {
     }
 }
 
-/// Puts a 0600 file in its place, whole or not at all; what is there stays when it cannot be done.
+/// Atomically replaces a file with mode 0600.
 ///
 /// # Errors
-/// It was not written.
+/// The write failed, and the previous file is intact.
 pub fn replace_private(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let beside = folder.join(format!("{name}.new"));
     let written = write_beside(&beside, bytes).and_then(|()| std::fs::rename(&beside, folder.join(name)));
     if let Err(error) = written {
-        // A part of a secret is of no use to anybody who should have it.
+        // Do not leave a partial secret behind.
         let _ = std::fs::remove_file(&beside);
         return Err(error);
     }
     File::open(folder)?.sync_all()
 }
 
-/// Writes a 0600 file anew, durably.
+/// Durably writes a new file with mode 0600.
 ///
 /// # Errors
-/// It was not written; a part of it may be there.
+/// The write failed, and may have left a partial file.
 pub fn write_beside(beside: &Path, bytes: &[u8]) -> io::Result<()> {
     match std::fs::remove_file(beside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -72,7 +73,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn a_key_is_kept_for_its_owner_only_and_replaced_whole() {
+    fn a_key_file_is_private_and_replaced_atomically() {
         let folder = tempfile::tempdir().unwrap();
         let file = KeyFile::new(folder.path().join("data"));
         assert!(file.read_peer_key().unwrap().is_none());

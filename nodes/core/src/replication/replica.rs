@@ -1,7 +1,7 @@
-//! The replica: this node's copy of the state and its way into the log. Alone proposes and reads.
+//! The replica: this node's copy of the state, and its only interface for proposing and reading.
 //!
-//! Futures are boxed and never inlined, so that Raft's deep types are checked and compiled only here. Waiting for the log has
-//! its own deadline, so a supervised task does not count as hung meanwhile.
+//! Futures are boxed and never inlined, so that Raft's deep types are checked and compiled only here. Waiting
+//! for the log has its own deadline, so a supervised task does not count as hung meanwhile.
 
 use std::sync::Arc;
 
@@ -54,10 +54,10 @@ impl Replica {
         Box::pin(async move { idle(self.0.propose(entry.into())).await.map_err(failure) })
     }
 
-    /// The same as the leader, for what only a leader may say: never handed to another.
+    /// Proposes without forwarding, for entries that only the leader may issue.
     ///
     /// # Errors
-    /// There was no answer, or this node does not lead.
+    /// There was no reply, or this node is not the leader.
     #[inline(never)]
     pub fn propose_here(&self, entry: Vec<u8>) -> BoxFuture<'_, Result<(u64, Reply), Failure>> {
         Box::pin(async move { idle(self.0.propose_here(entry.into())).await.map_err(failure) })
@@ -77,10 +77,10 @@ impl Replica {
         check().map_err(|error| crate::refusal::refused(&error))
     }
 
-    /// Refuses as a write would be refused now.
+    /// Checks that this node can accept writes now.
     ///
     /// # Errors
-    /// That of the write.
+    /// The error that a write would get.
     pub fn accepts_writes(&self) -> Result<(), Failure> {
         self.0.check().map_err(failure)
     }
@@ -97,21 +97,21 @@ impl Replica {
         })
     }
 
-    /// Looks at the state. Applying waits meanwhile, so be short.
+    /// Reads the state. This blocks applying entries, so keep it short.
     pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         self.0.read(look)
     }
 
-    /// A copy of the state as it is now, for a look that takes its time.
+    /// A copy of the current state, for long reads.
     #[must_use]
     pub fn copy(&self) -> State {
         State::clone(&self.0.frozen())
     }
 
-    /// Waits until the state here holds everything acknowledged anywhere before the call.
+    /// Waits until the local state includes everything acknowledged anywhere before the call.
     ///
     /// # Errors
-    /// Nobody can say what that is: there is no leader with a majority.
+    /// There is no leader with a quorum.
     #[inline(never)]
     pub fn current(&self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move { idle(self.0.linearizable()).await.map(drop).map_err(failure) })
@@ -123,13 +123,13 @@ impl Replica {
         &self.0
     }
 
-    /// How the log and the fold are.
+    /// The health of the log and the state machine.
     #[must_use]
     pub fn health(&self) -> Health {
         self.0.health()
     }
 
-    /// Ends the replica in order: disk settled, folder unlocked.
+    /// Shuts down gracefully: syncs the disk and unlocks the folder.
     #[inline(never)]
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.0.shutdown())

@@ -1,8 +1,8 @@
-//! The key by which this node hashes units: 16 bytes in a file of their own, never in the log and never in a snapshot.
+//! The key for hashing units: 16 bytes in their own file, never in the log or a snapshot.
 //!
-//! It is made once, before the cluster has an identity, and its id is what `Initialize` puts into the log. A node whose
-//! key is missing or has another id refuses facts, for one under another key would count every unit twice. It goes on evaluating, but
-//! for flags that ask who is on a segment's list: that cannot be told without the key.
+//! It is created once, before the cluster has an identity, and `Initialize` logs its id. A node with a
+//! missing or different key rejects events, because another key would count every unit twice. It still
+//! evaluates flags, except those that need a segment's list, which cannot be read without the key.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -18,15 +18,15 @@ pub const FILE_NAME: &str = "unit.key";
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 16;
 
-/// Where the key is kept. Production keeps it in a file; a simulated machine keeps it as its disk keeps things.
+/// Storage for the key: a file in production, the simulated disk in simulation.
 pub trait UnitKeyStore: Send + Sync + 'static {
-    /// The key, if one was kept.
+    /// The stored key, if any.
     ///
     /// # Errors
-    /// It cannot be read, is not a key, or is open to other people of the machine.
+    /// It is unreadable, malformed, or accessible to other users of the machine.
     fn read(&self) -> io::Result<Option<UnitKey>>;
 
-    /// The key's bytes, for a node that joins; none where they are not handed out.
+    /// The key's bytes, for a joining node; `None` if this store does not share them.
     ///
     /// # Errors
     /// As [`UnitKeyStore::read`].
@@ -34,7 +34,7 @@ pub trait UnitKeyStore: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Where the key is kept by which members know each other; none where there are no peers.
+    /// Storage for the peer key; `None` without peers.
     fn peer_keys(&self) -> Option<PeerKeys> {
         None
     }
@@ -76,10 +76,10 @@ impl KeyFile {
     }
 }
 
-/// What a file of its owner's alone holds, one byte more than `bytes_max` at most; `None`: there is none.
+/// Reads at most `bytes_max` + 1 bytes of an owner-only file; `None` if it does not exist.
 ///
 /// # Errors
-/// It cannot be read, or others may read it, too.
+/// It is unreadable, or other users can read it.
 pub fn read_private(path: &Path, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -120,7 +120,7 @@ impl UnitKeyStore for KeyFile {
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
-        // A link, not a rename: it fails where a key is, so that no second start replaces the first one's key.
+        // Link instead of renaming, so that an existing key is never replaced.
         std::fs::hard_link(&beside, self.path())?;
         std::fs::remove_file(&beside)?;
         File::open(&self.folder)?.sync_all()
@@ -134,7 +134,7 @@ fn damaged(path: &Path) -> io::Error {
     )
 }
 
-/// What this node may do with units.
+/// Whether this node's key matches the cluster's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
     /// The key is the cluster's.
@@ -176,7 +176,7 @@ impl Standing {
         }
     }
 
-    /// The way out.
+    /// The suggested fix.
     pub const REMEDY: &'static str = "copy unit.key (mode 0600) from another node's data folder or from the backup into this node's, and start it again";
 }
 
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_others_may_read_or_that_is_no_key_is_refused() {
+    fn a_malformed_or_non_private_key_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let file = KeyFile::new(folder.path());
         file.keep([3; KEY_BYTES]).unwrap();

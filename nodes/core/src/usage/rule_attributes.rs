@@ -13,7 +13,8 @@ use crate::replication::replica::Replica;
 /// Per environment.
 const MAX_NAMES: usize = 256;
 const MAX_NAME_BYTES: usize = 64;
-/// An attribute whose name has one of these words, or is one of the names, is sampled only if somebody lists it.
+/// An attribute whose name has one of these words, or is one of the names, is sampled only if it is listed
+/// explicitly.
 const PERSONAL_WORDS: [&str; 7] = ["email", "phone", "address", "password", "secret", "token", "birth"];
 const PERSONAL_NAMES: [&str; 9] =
     ["ip", "clientip", "mail", "ssn", "name", "firstname", "lastname", "fullname", "username"];

@@ -220,7 +220,7 @@ impl Environments {
         })
     }
 
-    /// Adds what rules read, unless it is kept anyway or somebody removed it.
+    /// Adds the attributes that rules read, unless they are already kept or were removed explicitly.
     fn follow_rules(&self, environment: &str, day: &Day) {
         let Some(names) = self.read_by_rules.get(environment) else { return };
         let settings = self.settings(environment);
@@ -252,7 +252,7 @@ pub struct Audience {
     pub daily_users: u64,
     /// The relative standard error of `daily_users`.
     pub error: f64,
-    /// Nobody in the sample requested the flag, so these are all users of the environment.
+    /// No sampled user requested the flag, so these are all users of the environment.
     pub whole_environment: bool,
 }
 

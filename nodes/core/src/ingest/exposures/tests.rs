@@ -4,7 +4,7 @@ use super::*;
 use featureops_proto::ErrorCode;
 use featureops_proto::log::{DoorVerdict, Refusal};
 
-/// Answers the n-th attempt as told, and keeps what was recorded by sequence.
+/// Gives each attempt a scripted answer, and keeps the recorded batches by sequence.
 #[derive(Default)]
 struct Recorder {
     refusal: Mutex<Option<Refusal>>,
@@ -80,7 +80,7 @@ async fn an_unanswered_batch_is_sent_again_under_its_sequence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_loses_and_says_so_and_what_was_lost_may_come_again() {
+async fn a_full_queue_reports_lost_exposures_and_accepts_them_again() {
     let recorder = Arc::new(Recorder::default());
     let (exposures, sender) = open(&recorder, 1_000, 4);
     for unit in 0..10 {
@@ -95,20 +95,20 @@ async fn a_full_queue_loses_and_says_so_and_what_was_lost_may_come_again() {
     assert!(exposures.flush(Duration::from_secs(1)).await);
     let recorded: usize = recorder.batches.lock().values().map(|batch| batch.exposures.len()).sum();
     assert_eq!((recorded, lost(&exposures)), (8, 6));
-    // The first batch after the loss told the log, and no other did again.
+    // Only the first batch after the loss reports it.
     let told: Vec<_> = recorder.batches.lock().values().flat_map(|batch| batch.lost.clone()).collect();
     assert_eq!(told, [LostExposures { experiment: 1, count: 6 }]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_what_the_log_holds_is_known_and_the_rest_may_come_again() {
+async fn only_logged_exposures_are_cached() {
     use Verdict::{Counted, CrossedTwice, ExpiredReceipt, Late, NoRoom, NotRunning, Repeated, Thinned};
     // Batches sent and exposures lost, when the same unit is served twice.
     for (verdict, seen) in [
         (Counted, (1, 0)),
         (Repeated, (1, 0)),
         (CrossedTwice, (1, 0)),
-        // Not counted, and never will be: to say it again would cost the log and change nothing.
+        // It will never count, so resending it would only waste log space.
         (Thinned, (1, 0)),
         (NotRunning, (2, 0)),
         (ExpiredReceipt, (2, 0)),
@@ -129,7 +129,7 @@ async fn only_what_the_log_holds_is_known_and_the_rest_may_come_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn why_a_batch_was_refused_is_known_until_one_is_taken() {
+async fn a_batch_rejection_is_reported_until_a_batch_succeeds() {
     let recorder = Arc::new(Recorder::default());
     let (exposures, sender) = open(&recorder, 1_000, 1_000);
     tokio::spawn(sender.run());
@@ -142,7 +142,7 @@ async fn why_a_batch_was_refused_is_known_until_one_is_taken() {
     }
 }
 
-/// Erases the unit while its exposure's answer is on its way.
+/// Erases the unit while its exposure's reply is in flight.
 #[derive(Default)]
 struct Erasing {
     exposures: std::sync::OnceLock<Arc<Exposures>>,
@@ -162,7 +162,7 @@ impl FactLog for Erasing {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_erased_unit_is_not_known_however_late_its_answer_comes() {
+async fn an_erased_unit_is_not_cached_however_late_its_reply() {
     let erasing = Arc::new(Erasing::default());
     let log: Arc<dyn FactLog> = Arc::<Erasing>::clone(&erasing);
     let (exposures, sender) = Exposures::new(1_000, 1_000, "node".into(), 5, log, Arc::default());
@@ -174,7 +174,7 @@ async fn an_erased_unit_is_not_known_however_late_its_answer_comes() {
         assert_eq!(erasing.batches.load(Ordering::Relaxed), batches);
     }
     assert_eq!(lost(&exposures), 0);
-    // Known by now, and forgotten again.
+    // Cached by now, and then forgotten again.
     for forget in [Exposures::forget as fn(&Exposures, u64), |exposures, _| exposures.forget_all()] {
         exposures.imply("p", exposed(1), 9, Told::default);
         let before = erasing.batches.load(Ordering::Relaxed);
@@ -186,7 +186,7 @@ async fn an_erased_unit_is_not_known_however_late_its_answer_comes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_cache_is_bounded_and_never_claims_what_it_has_not_seen() {
+async fn the_cache_is_bounded_and_has_no_false_positives() {
     let recorder = Arc::new(Recorder::default());
     let (exposures, sender) = open(&recorder, 64, 100_000);
     tokio::spawn(sender.run());

@@ -12,7 +12,7 @@ use crate::publish::registry::Registry;
 use crate::publish::{fingerprint, membership};
 
 impl Publisher {
-    /// Compiles a flag against its environment, and notes how clients see it.
+    /// Compiles a flag against its environment and computes its fingerprint.
     fn take(&self, flag: Flag, registry: &Registry, seen: &mut Seen) {
         let Ok(name) = Name::parse(&flag.name, Collection::Flags) else { return };
         let environment = registry.environment(name.environment);
@@ -59,7 +59,7 @@ impl Publisher {
                 }
                 seen.experiments.push(experiment);
             }
-            // Who asks about a segment changes with it, and who rests on a flag.
+            // Flags that depend on a changed segment or flag change too.
             for (environment, id) in &dirty.segments {
                 let asking = state.flags_asking(environment, id).into_iter();
                 named.extend(asking.map(|id| (environment.clone(), id)));
@@ -72,7 +72,7 @@ impl Publisher {
                 whole.extend(named.iter().map(|(environment, _)| environment.clone()));
             }
             for (environment, id) in &named {
-                // The first flag of an environment that was never set brings it, with its defaults.
+                // The first flag of an unconfigured environment publishes it with default settings.
                 if registry.environment(environment).is_none() {
                     registry.put_environment(state.environment(environment));
                 }
@@ -80,7 +80,7 @@ impl Publisher {
                     flags.extend(state.flag(environment, id));
                 }
             }
-            // State may be ahead of what was noted: what a flag asks about is published no later than the flag.
+            // State may be ahead of the recorded effects, so publish a flag's segments together with it.
             let mut segments = dirty.segments.clone();
             for flag in &flags {
                 let Ok(name) = Name::parse(&flag.name, Collection::Flags) else { continue };
@@ -145,7 +145,7 @@ impl Publisher {
     }
 }
 
-/// Part of a look's first read: what changes between two reads of one look is noted and comes with the next.
+/// Part of a pass's first read. Changes between two reads of one pass are picked up by the next pass.
 fn note_clock(seen: &mut Seen, state: &State) {
     seen.position = state.position();
     seen.log_time_ms = state.log_time_ms();
@@ -153,7 +153,7 @@ fn note_clock(seen: &mut Seen, state: &State) {
     seen.receipt_keys = state.receipt_keys().iter().filter_map(|key| bounded(state, key)).collect();
 }
 
-/// A receipt key, for as far as it is this cluster's.
+/// A receipt key, limited to the positions at which it is valid in this cluster.
 fn bounded(state: &State, key: &featureops_proto::log::ReceiptKey) -> Option<Key> {
     let known = Key::from_bytes(key.id, &key.key)?;
     Some(match state.receipts_until(key.id) {
@@ -162,7 +162,7 @@ fn bounded(state: &State, key: &featureops_proto::log::ReceiptKey) -> Option<Key
     })
 }
 
-/// After the flags: what these ask about is among them.
+/// Runs after the flags are read, so that it includes every segment they reference.
 fn read_segments(source: &dyn Source, environment: &str, before: &Snapshot, seen: &mut Seen) {
     source.with(&mut |state| seen.segments.extend(membership::read_all(state, environment, before)));
 }
