@@ -1,7 +1,8 @@
-//! Nanoseconds per evaluation among 10,000 flags, beside a bare lookup in a hash map, and the cost of a publication.
+//! Benchmarks evaluation among 10,000 flags against a bare hash map lookup, and the cost of a publication.
 //!
-//! `cargo bench -p featureops-evaluation` prints the median of 15 rounds. A plain loop: what is measured is far above
-//! the clock's resolution, and a harness would bring more dependencies than this crate has.
+//! `cargo bench -p featureops-evaluation` prints the median of 15 rounds. A plain loop suffices because the
+//! measured time is far above the clock's resolution, and a harness would add more dependencies than this
+//! crate has.
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock; nothing under test does")]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a benchmark may stop on a wrong setup")]
 
@@ -106,7 +107,7 @@ fn main() {
     let snapshot = Snapshot::empty().apply((0..FLAGS).map(|nth| compiled(nth, 1)), 1, 0);
     let map: HashMap<String, usize, BuildHasherDefault<DefaultHasher>> =
         keys.iter().cloned().enumerate().map(|(nth, key)| (key, nth)).collect();
-    // A stride that visits flags of one kind in an order the caches do not foresee.
+    // A stride that visits flags of one kind in an order that defeats prefetching.
     let pick = |kind: usize, n: usize| ((n * 7_919) % (FLAGS / 4)) * 4 + kind;
 
     println!("{FLAGS} flags, {} contexts; median of {ROUNDS} rounds", units.len());

@@ -1,5 +1,5 @@
-//! Nanoseconds per evaluation of rules and of targeting: ten rules and then a rollout, the first rule, each family of
-//! operators. From a decoded context to the evaluation; one flag again and again.
+//! Benchmarks rules and targeting on one flag with a decoded context: ten rules and then a rollout, the first
+//! rule, and each family of operators.
 //!
 //! `cargo bench -p featureops-evaluation --bench targeting` prints the median of 15 rounds.
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock; nothing under test does")]

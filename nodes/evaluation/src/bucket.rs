@@ -34,7 +34,7 @@ pub(crate) fn spread(hash: u32) -> u16 {
     ((u64::from(hash) * u64::from(BUCKETS)) >> 32) as u16
 }
 
-/// A stretch of buckets that are served alike; it ends before `end`.
+/// A range of buckets with the same target, ending before `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stretch {
     pub(crate) end: u16,
@@ -42,7 +42,7 @@ pub(crate) struct Stretch {
     pub(crate) target: u16,
 }
 
-/// What a bucket is served: the target of the first stretch that ends beyond it.
+/// A bucket's target: that of the first range that ends after it.
 pub(crate) fn target_of(stretches: &[Stretch], bucket: u16) -> Option<u16> {
     let at = stretches.partition_point(|stretch| stretch.end <= bucket);
     stretches.get(at).map(|stretch| stretch.target)
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_belongs_to_the_first_stretch_that_ends_beyond_it() {
+    fn a_bucket_belongs_to_the_first_range_that_ends_after_it() {
         let stretches =
             [(0, 7), (3_000, 0), (3_000, 9), (10_000, 1)].map(|(end, target)| Stretch { end, target });
         for (bucket, target) in [(0, 0), (2_999, 0), (3_000, 1), (9_999, 1)] {

@@ -1,14 +1,15 @@
-//! One condition: an attribute, an operator, values resolved when the flag was compiled.
+//! One condition: an attribute, an operator, and values resolved at compile time.
 //!
-//! The rules, the same for every operator:
+//! These rules apply to every operator:
 //!
-//! * Types never convert. `"18"` is not 18, and `"true"` is not true. Only a targeting key equals its own digits.
-//! * A missing attribute, or null, satisfies no comparison. An attribute of another type neither.
-//! * `NOT_EQUALS`, `NOT_IN` and `NOT_EXISTS` are the exact negations of `EQUALS`, `IN` and `EXISTS`: they hold for a
-//!   missing attribute. "Everyone whose country is not DE" includes those without a country; who wants it otherwise
-//!   adds `EXISTS`.
-//! * Order (`LESS` …) is for numbers, and for the versions and dates of [`crate::bound`].
-//! * `CONTAINS` finds text in text, and a scalar in a list.
+//! * Types never convert. `"18"` is not 18, and `"true"` is not true. Only a targeting key equals its own
+//!   digits.
+//! * A missing or null attribute, or one of another type, satisfies no comparison.
+//! * `NOT_EQUALS`, `NOT_IN` and `NOT_EXISTS` are the exact negations of `EQUALS`, `IN` and `EXISTS`, so they
+//!   hold for a missing attribute. "Everyone whose country is not DE" includes users without a country; add
+//!   `EXISTS` to exclude them.
+//! * Order (`LESS` …) applies to numbers, and to the versions and dates of [`crate::bound`].
+//! * `CONTAINS` finds a substring in a string, or a scalar in a list.
 //! * A NaN in a context equals nothing and has no order.
 
 use crate::bound::Bound;
@@ -20,7 +21,7 @@ use crate::murmur::Murmur3;
 
 #[derive(Debug)]
 pub(crate) struct Condition {
-    /// The index of its attribute among the flag's: few are asked about many times.
+    /// Index into the flag's attributes, since a few attributes are usually tested many times.
     pub(crate) attribute: u32,
     pub(crate) test: Test,
 }
@@ -43,7 +44,7 @@ pub(crate) enum Test {
     Any(Box<[Test]>),
     Exists,
     NotExists,
-    /// In one of these, by id; in none. Asked by [`crate::segment`], not here.
+    /// In any of these segments, or in none. [`crate::segment`] evaluates these.
     InSegment(Box<[Box<str>]>),
     NotInSegment(Box<[Box<str>]>),
 }
@@ -85,8 +86,8 @@ impl Scalar {
     }
 }
 
-/// The values of `IN` by type. Texts are found by their hashes, which lie side by side: a search among a thousand
-/// texts would otherwise touch ten places in memory.
+/// The values of `IN` by type. Strings are searched by their contiguous hashes, because a binary search over
+/// a thousand strings would touch ten cache lines.
 #[derive(Debug, Default)]
 pub(crate) struct Set {
     /// Sorted.
@@ -123,7 +124,7 @@ impl Set {
         match seen {
             Seen::Boolean(true) => self.has_true,
             Seen::Boolean(false) => self.has_false,
-            // A NaN is never found: compile lets none in.
+            // A NaN is never found, because compilation rejects it.
             Seen::Number(number) => {
                 let number = one_zero(*number);
                 self.numbers.binary_search_by(|own| own.total_cmp(&number)).is_ok()
@@ -151,7 +152,7 @@ fn one_zero(number: f64) -> f64 {
 }
 
 impl Test {
-    /// Whether the condition holds for what its attribute is.
+    /// Whether the condition holds for this attribute value.
     pub(crate) fn holds(&self, seen: &Seen<'_>) -> bool {
         match (self, seen) {
             (Self::Equals(scalar), seen) => scalar.equals(seen),
@@ -275,9 +276,9 @@ mod tests {
         }
     }
 
-    /// Found by search: two texts with one hash, so that a set tells them apart by more than it.
+    /// Two strings with the same hash, found by search. A set must still distinguish them.
     #[test]
-    fn texts_of_one_hash_are_told_apart() {
+    fn strings_with_the_same_hash_are_distinguished() {
         let mut seen = std::collections::BTreeMap::new();
         let pair = (0..400_000u32).find_map(|n| {
             let own = format!("unit-{n}");

@@ -1,8 +1,7 @@
-//! Minutes in 21 bits, as receipts and unit rows keep them.
+//! The 21-bit minutes in receipts and unit rows.
 //!
-//! Counted from 2026-01-01T00:00Z, 21 bits last until 2029-12-27T08:32Z and then start again. What is compared lies at
-//! most a few weeks apart (an attribution window is at most 30 days), so the round is known from the present minute:
-//! the count may wrap without losing anything.
+//! Counted from 2026-01-01T00:00Z, they wrap at 2029-12-27T08:32Z. Compared times are at most a few weeks
+//! apart (an attribution window is at most 30 days), so the current minute resolves the wraparound.
 
 /// 2026-01-01T00:00Z in minutes since 1970-01-01T00:00Z.
 pub const MINUTE_EPOCH_UNIX_MINUTES: u32 = 29_453_760;
@@ -12,7 +11,7 @@ pub const MINUTE_BITS: u32 = 21;
 
 const MASK: u32 = (1 << MINUTE_BITS) - 1;
 
-/// A minute this far ahead of the present still counts as of this round: clocks differ.
+/// A minute this far in the future is treated as clock skew, not as a wrapped past time.
 const AHEAD_MINUTES: u32 = 24 * 60;
 
 /// The 21-bit minute of a unix time in milliseconds.
@@ -45,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minute_is_found_again_for_years_behind_and_a_day_ahead_across_the_turn() {
+    fn a_minute_is_resolved_for_years_back_and_a_day_ahead_across_the_wraparound() {
         let turn = MINUTE_EPOCH_UNIX_MINUTES + (1 << MINUTE_BITS);
         for now in [MINUTE_EPOCH_UNIX_MINUTES + 3_000_000, turn - 1, turn, turn + 40_000, turn + 5_000_000] {
             for offset in [-1_000_000i64, -43_200, -1, 0, 1, 1_440] {

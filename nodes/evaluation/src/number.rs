@@ -1,8 +1,8 @@
-//! The number contract: what is read back is what was written, or it is refused.
+//! Numbers are stored exactly or rejected.
 //!
-//! Every number travels as an IEEE double. Whole numbers are exact up to 2^53 − 1; beyond that two different integers
-//! become one double, so a flag with such a number is refused when it is written. An integer is handed out only for a
-//! whole number: `0.5` asked for as an integer is another type, never 0.
+//! Every number travels as an IEEE double, in which integers are exact up to 2^53 − 1. A flag with a larger
+//! number is rejected when it is written. Only a whole number is returned as an integer: requesting `0.5` as
+//! one is a type mismatch, never 0.
 
 use prost_types::{Value, value::Kind};
 

@@ -1,9 +1,9 @@
-//! A ramp: a share that grows evenly between two times, in whole numbers, so that every client which knows the second
-//! serves the same.
+//! A timed ramp: a share that grows linearly between two times. It uses integer arithmetic, so all clients
+//! agree for any given second.
 //!
 //! ```text
 //!   weight
-//!     sum ┤- - - - - - - - - - - -   10,000 * (end - start), over the divisor that all weights have in common
+//!     sum ┤- - - - - - - - - - - -   10,000 * (end - start), divided by the weights' common divisor
 //!         │              ╭────────   at the end's share
 //!         │          ╱
 //!         │──────╯                   at the start's share
@@ -11,8 +11,9 @@
 //!              start    end
 //! ```
 //!
-//! The growing variant has the first stretch of the hash, `[0, weight)`: it only ever grows, and the sum never changes, so a
-//! unit that has it keeps it. The arithmetic is flagd's `fractional`, which bounds the sum by 2^31 − 1.
+//! The growing variant has the first range of the hash, `[0, weight)`. That range only grows and the sum is
+//! constant, so a unit that has the variant keeps it. The arithmetic is flagd's `fractional`, which limits
+//! the sum to 2^31 − 1.
 
 use featureops_proto::v1;
 use prost_types::Timestamp;
@@ -24,7 +25,7 @@ use crate::refusal::{CompileError, Outcome, refused};
 
 /// The largest sum of weights that `fractional` knows.
 const MAX_SUM: i64 = i32::MAX as i64;
-/// The first second of the year 10,000: what a timestamp can hold ends before it.
+/// The first second of the year 10,000, which timestamps cannot represent.
 const MAX_SECOND: i64 = 253_402_300_800;
 
 /// The weights of a ramp at any second.
@@ -41,7 +42,7 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    /// Its weights, or what is wrong: field, value and way out.
+    /// Its weights, or an error with the field, value and fix.
     pub(crate) fn of(ramp: &v1::Ramp) -> Outcome<Self> {
         let start = second("start_time", ramp.start_time.as_ref())?;
         let end = second("end_time", ramp.end_time.as_ref())?;
@@ -191,7 +192,7 @@ fn second(field: &str, time: Option<&Timestamp>) -> Outcome<i64> {
     }
 }
 
-/// Euclid's; of zero and a number, the number.
+/// The greatest common divisor, by Euclid's algorithm. That of 0 and n is n.
 const fn divisor(a: i64, b: i64) -> i64 {
     let (mut a, mut b) = (a, b);
     while b != 0 {

@@ -1,13 +1,14 @@
-//! The receipt: proof of an assignment, in 32 characters, that a caller may send back.
+//! A receipt: a 32-character proof of an assignment, which a caller can send back.
 //!
 //! ```text
 //!   body, 16 bytes, most significant bit first                                              tag, 8 bytes
 //!   version 4 | key id 4 | experiment 32 | arm 5 | generation 5 | minute 21 | propensity 14 | position 43 | SipHash-2-4
 //! ```
 //!
-//! The tag covers the body and the unit, and the unit is not in the body: a receipt says nothing about who holds it,
-//! and verifies for nobody else. There is a tag because a receipt sent back selects a variant. As text it is URL-safe
-//! base64; 24 bytes fill 32 characters exactly, so there is one text for a receipt and no padding to disagree about.
+//! A returned receipt selects a variant, so it is authenticated. The tag covers the body and the unit, but
+//! the unit is not in the body. A receipt thus reveals nothing about its holder and is valid for no other
+//! unit. Its text is URL-safe base64: 24 bytes are exactly 32 characters, so the encoding is unique and has
+//! no padding.
 
 use std::fmt;
 use std::hash::Hasher as _;
@@ -35,7 +36,7 @@ const POSITION_BITS: u32 = 43;
 pub struct Key {
     id: u8,
     bytes: [u8; 16],
-    /// Receipts given from a later state are not accepted: another cluster may seal with this key, too.
+    /// Receipts from a later position are rejected, because another cluster may sign with this key too.
     until: u64,
 }
 
@@ -52,7 +53,7 @@ impl Key {
         Self::new(u8::try_from(id).ok()?, bytes.try_into().ok()?)
     }
 
-    /// The same for receipts that were given from states up to a position only.
+    /// Limits the key to receipts issued up to a position.
     #[must_use]
     pub const fn until(self, position: u64) -> Self {
         Self { until: position, ..self }
@@ -79,7 +80,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// What a receipt says.
+/// A receipt's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Receipt {
     /// The experiment's number in the cluster.
@@ -101,7 +102,7 @@ pub struct Receipt {
 pub struct VerifiedReceipt(Receipt);
 
 impl VerifiedReceipt {
-    /// What it says.
+    /// Its contents.
     #[must_use]
     pub const fn fields(&self) -> &Receipt {
         &self.0
@@ -117,7 +118,7 @@ pub enum ReceiptError {
     UnknownKey,
     /// Changed, or given to another unit.
     BadTag,
-    /// Given by the cluster that this one was restored from, after the state that was taken over.
+    /// Issued by the cluster that this one was restored from, after the backup's position.
     OtherCluster,
     /// The context has no unit that it could be verified for.
     NoUnit,
@@ -171,9 +172,9 @@ impl fmt::Display for SealedReceipt {
 }
 
 impl Receipt {
-    /// Seals the receipt for a unit. Allocates nothing.
+    /// Seals the receipt for a unit, without allocating.
     ///
-    /// None when a field does not fit its width: then there is no receipt, rather than one that says something else.
+    /// Returns `None` if a field does not fit its width, rather than an incorrect receipt.
     #[must_use]
     pub fn seal(&self, key: &Key, unit: &[u8]) -> Option<SealedReceipt> {
         let body = self.body(key)?;
@@ -197,7 +198,7 @@ impl Receipt {
             return Err(ReceiptError::Form);
         }
         let key = keys.iter().find(|key| key.id == id).ok_or(ReceiptError::UnknownKey)?;
-        // One comparison of two words: it takes the same time wherever they differ.
+        // A single word comparison takes constant time.
         if key.tag(body, unit) ^ u64::from_be_bytes(*tag) != 0 {
             return Err(ReceiptError::BadTag);
         }
@@ -269,7 +270,7 @@ fn decode(text: &[u8]) -> Option<[u8; BYTES]> {
 mod tests {
     use super::*;
 
-    /// A later release may mean something else by the same bits: even well sealed, another version is not read.
+    /// A later release may reinterpret the bits, so another version is rejected even with a valid tag.
     #[test]
     fn another_version_is_not_read() {
         let key = Key::new(2, [7; 16]).unwrap();

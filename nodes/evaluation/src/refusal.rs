@@ -1,4 +1,4 @@
-//! A refusal: where in the definition, what stands there, and the way out.
+//! The error for an invalid definition: its path, its value and the fix.
 
 use std::fmt;
 
@@ -9,9 +9,9 @@ use prost_types::{Value, value::Kind};
 pub struct CompileError {
     /// Where, as `rules[2].conditions[0].operator`.
     pub path: String,
-    /// What stands there, cut to 80 characters.
+    /// The offending value, truncated to 80 characters.
     pub value: String,
-    /// What is wrong, and the way out.
+    /// The problem and the fix.
     pub message: String,
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn within(path: impl fmt::Display, count: usize, max: usize, what: &s
     refused(path, count, format_args!("at most {max} {what} are allowed; split them or use fewer"))
 }
 
-/// What a value is, in words.
+/// The name of a value's type.
 pub(crate) const fn kind_name(value: &Value) -> &'static str {
     match value.kind {
         None | Some(Kind::NullValue(_)) => "null",

@@ -1,16 +1,16 @@
-//! Segments: groups of units that many flags ask about.
+//! Segments: reusable groups of units that flags can target.
 //!
 //! ```text
-//!   condition IN_SEGMENT beta ──> clauses, each a row of conditions (which may ask about other segments)
+//!   condition IN_SEGMENT beta ──> clauses, each a list of conditions (which may reference other segments)
 //!                             └─> list: is the unit's keyed hash on it?
 //! ```
 //!
-//! A segment is asked at most once an evaluation of a flag, and at most [`limits::MAX_SEGMENTS_ASKED`] are: whatever a
-//! snapshot holds, circles among it, an evaluation ends. The fold lets no circle in and no more levels than are followed here.
-//! What was not come to counts as not being in. A list whose hashes are under another key than the caller's, or the caller has none, cannot be
-//! read: then there is no answer.
+//! Each segment is evaluated at most once per flag evaluation, and at most [`limits::MAX_SEGMENTS_ASKED`]
+//! are, so evaluation terminates even with cycles. The state machine allows neither cycles nor more levels
+//! than are followed here. A segment beyond the limits does not match. Without the right unit key a list
+//! cannot be read, and there is no result.
 //!
-//! A list is shared with whoever made it, never copied: its shape is [`UnitList`]'s contract.
+//! Lists are shared, never copied. [`UnitList`] documents their layout.
 
 use std::sync::Arc;
 
@@ -28,10 +28,10 @@ use crate::refusal::{CompileError, Outcome, refused, within};
 use crate::size::weigh_conditions;
 use crate::snapshot::Snapshot;
 
-/// What a condition about segments has instead of an attribute.
+/// The attribute index of a segment condition.
 const NO_ATTRIBUTE: u32 = u32::MAX;
 
-/// The keyed hashes of a list's units. As many shards as a power of two, by the hashes' first bits; each rises.
+/// The keyed hashes of a list's units: a power of two of sorted shards, indexed by the hashes' leading bits.
 #[derive(Debug, Clone)]
 pub struct UnitList {
     shards: Arc<[Arc<[u64]>]>,
@@ -39,7 +39,7 @@ pub struct UnitList {
 }
 
 impl UnitList {
-    /// Shares a list of hashes that were made with the key of this id. Of another shape it finds nobody, or not everybody.
+    /// Wraps hashes made with the key of this id. If the shards have another layout, lookups may miss.
     #[must_use]
     pub const fn new(shards: Arc<[Arc<[u64]>]>, unit_key_id: u64) -> Self {
         Self { shards, unit_key_id }
@@ -62,7 +62,7 @@ pub struct CompiledSegment {
     id: Box<str>,
     face: u64,
     update_ms: i64,
-    /// How many of the conditions are each clause's own.
+    /// The number of conditions in each clause.
     clauses: Box<[usize]>,
     pub(crate) conditions: Box<[Condition]>,
     pub(crate) attributes: Box<[Path]>,
@@ -76,36 +76,36 @@ impl CompiledSegment {
         &self.id
     }
 
-    /// A digest of who is in it, as its publisher gave it; what it rests on has its own.
+    /// The fingerprint of its membership, set by the publisher. Referenced segments have their own.
     #[must_use]
     pub const fn face(&self) -> u64 {
         self.face
     }
 
-    /// Gives it that digest.
+    /// Sets the fingerprint.
     #[must_use]
     pub fn with_face(self, face: u64) -> Self {
         Self { face, ..self }
     }
 
-    /// Log time of its last change, its list's among them, in unix milliseconds; 0: not known.
+    /// Log time of the last change to it or its list, in Unix milliseconds; 0 if unknown.
     #[must_use]
     pub const fn update_ms(&self) -> i64 {
         self.update_ms
     }
 
-    /// Says when it last changed.
+    /// Sets the time of its last change.
     #[must_use]
     pub fn with_update_ms(self, update_ms: i64) -> Self {
         Self { update_ms, ..self }
     }
 
-    /// The segments that it asks about, by id.
+    /// The ids of the segments that it references.
     pub fn segments(&self) -> impl Iterator<Item = &str> {
         self.conditions.iter().flat_map(Condition::segments)
     }
 
-    /// One whose committed clauses do not compile: only its list counts. For what another release let in.
+    /// A segment whose stored clauses do not compile, as from another release. Only its list applies.
     #[must_use]
     pub fn unusable(id: &str, list: Option<UnitList>) -> Self {
         let (clauses, conditions, attributes) = (Box::default(), Box::default(), Box::default());
@@ -205,7 +205,7 @@ pub(crate) fn condition(given: &v1::Condition, path: &str) -> Outcome<Condition>
 }
 
 impl Condition {
-    /// The segments that it asks about.
+    /// The segments that it references.
     pub(crate) fn segments(&self) -> impl Iterator<Item = &str> {
         let ids = match &self.test {
             Test::InSegment(ids) | Test::NotInSegment(ids) => ids.as_ref(),
@@ -215,13 +215,13 @@ impl Condition {
     }
 }
 
-/// Who answers conditions about segments.
+/// Evaluates segment conditions.
 pub(crate) trait Members {
     /// Whether the condition holds; `None` when it is about an attribute.
     fn ask(&mut self, test: &Test, trace: &mut impl Trace) -> Option<bool>;
 }
 
-/// For flags that ask about none: compiles to nothing.
+/// A no-op for flags without segment conditions.
 pub(crate) struct NobodyAsks;
 
 impl Members for NobodyAsks {
@@ -231,7 +231,7 @@ impl Members for NobodyAsks {
     }
 }
 
-/// The segments that were asked about, as far as they were.
+/// The memoized segment results of one evaluation.
 pub(crate) struct Asking<'s, 'c> {
     snapshot: &'s Snapshot,
     environment: &'s str,
@@ -248,7 +248,7 @@ impl<'s, 'c> Asking<'s, 'c> {
         Self { snapshot, environment, context, found, count: 0, level: 0, is_blind: false }
     }
 
-    /// Whether a list was asked for that cannot be read here: what was found may be wrong.
+    /// Whether an unreadable list was needed, so that the result may be wrong.
     pub(crate) const fn is_blind(&self) -> bool {
         self.is_blind
     }
@@ -266,7 +266,7 @@ impl<'s, 'c> Asking<'s, 'c> {
         if let Some((_, contained)) = known {
             return *contained;
         }
-        // The first is no link yet.
+        // The first level does not count as a link.
         if self.level > limits::MAX_SEGMENT_LEVELS {
             return say(trace, "segments are nested too deeply; treated as not a member");
         }
@@ -274,7 +274,7 @@ impl<'s, 'c> Asking<'s, 'c> {
         if at >= limits::MAX_SEGMENTS_ASKED {
             return say(trace, "too many nested segments; treated as not a member");
         }
-        // Its place is taken before it is asked, so that a circle finds it there, holding nobody.
+        // Reserve its entry before evaluating it, so that a cycle finds it and does not match.
         self.count += 1;
         if let Some(place) = self.found.get_mut(at) {
             *place = Some((segment, false));
@@ -353,7 +353,8 @@ impl Members for Asking<'_, '_> {
     }
 }
 
-/// Whether a context's unit is in a segment (`None`: a list cannot be read here), and how that came about. `None`: there is no such segment.
+/// Whether a context's unit is in a segment, with an explanation. The outer `None` means that the segment
+/// does not exist, the inner that a list cannot be read.
 #[must_use]
 pub fn explain_segment(
     snapshot: &Snapshot,

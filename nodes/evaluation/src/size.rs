@@ -1,5 +1,4 @@
-//! The size of a definition: its bytes, the depth of its values and the numbers in them, bounded before anything of it
-//! is copied.
+//! Checks a definition's size, the depth of its values and its numbers, before anything is copied.
 
 use featureops_proto::v1::{self, rule};
 use prost_types::{Value, value::Kind};
@@ -8,7 +7,7 @@ use crate::limits;
 use crate::number::is_lossless;
 use crate::refusal::{Outcome, refused};
 
-/// Bounds the definition's bytes, and the depth and numbers of every value. Says how many bytes there are.
+/// Checks the definition's size and every value's depth and numbers, and returns the size in bytes.
 pub(crate) fn check_size(flag: &v1::Flag) -> Outcome<usize> {
     let mut bytes = flag.description.len() + flag.owner.len();
     bytes += flag.targeting.len();

@@ -1,15 +1,14 @@
-//! The snapshot: all flags of all environments as of one position, never changed once made.
+//! An immutable snapshot of all flags in all environments at one log position.
 //!
 //! ```text
-//!   Snapshot -> environments (few) -> places: by the key's hash -> place     grows with a new flag only
-//!                                  -> order:  places sorted by key           grows with a new flag only
-//!                                  -> slots:  place -> Arc<CompiledFlag>     what a change replaces
+//!   Snapshot -> environments (few) -> places: key hash -> slot index         changes only for a new flag
+//!                                  -> order:  slot indices sorted by key     changes only for a new flag
+//!                                  -> slots:  index -> Arc<CompiledFlag>     what an update replaces
 //! ```
 //!
-//! A flag keeps its place for ever: archived flags stay as tombstones that carry their version. So a change copies
-//! one block of slots and the pointers to the others, and shares everything else with the snapshot before it, which
-//! readers may hold as long as they like. A flag's version never goes back: a change older than what the snapshot
-//! holds is ignored.
+//! A flag keeps its slot forever, and archived flags remain as tombstones with their version. An update thus
+//! copies one block of slots and the block pointers, and shares everything else with the previous snapshot,
+//! which readers may hold indefinitely. A flag's version never goes back: older changes are ignored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,7 +79,7 @@ impl Environment {
         self.at(self.find(hash_of(key), key).ok()?)
     }
 
-    /// Puts a flag in, unless a newer version of it is there.
+    /// Inserts or replaces a flag, unless a newer version is present.
     fn put(&mut self, flag: CompiledFlag) {
         let hash = flag.key_hash.finish();
         match self.find(hash, flag.key()) {
@@ -192,8 +191,8 @@ impl Snapshot {
             .filter(|flag| !flag.is_archived())
     }
 
-    /// The flags of an environment that were put in since `before`, an earlier snapshot: archived ones too, in no order, and
-    /// also those that were compiled again and came out the same. Costs a look at each block, not at each flag.
+    /// The environment's flags that were written since the earlier snapshot `before`, in no order. Includes
+    /// archived flags and those recompiled without a change. The cost is per block, not per flag.
     pub fn changed_since<'s>(
         &'s self,
         before: &'s Self,
@@ -219,7 +218,7 @@ impl Snapshot {
         self.environments.keys().map(AsRef::as_ref)
     }
 
-    /// The last applied position that this snapshot rests on.
+    /// The last applied position that this snapshot includes.
     #[must_use]
     pub const fn position(&self) -> u64 {
         self.position

@@ -1,4 +1,4 @@
-//! A rule's split as stretches of buckets: cut by its weights, or the map that a sticky one keeps.
+//! Converts a rule's split to bucket ranges, from its weights or from a sticky split's stored map.
 
 use featureops_proto::v1;
 
@@ -17,7 +17,7 @@ pub(crate) fn stretches(split: &v1::Split) -> impl Iterator<Item = (&str, u32)> 
     cut.filter(move |_| !keeps).chain(kept.filter(move |_| keeps))
 }
 
-/// The map of a sticky split, given the stretches that its weights alone would make. `None` when there is no map yet.
+/// A sticky split's stored map, given the ranges from its weights alone. `None` if it has no map yet.
 pub(crate) fn kept(split: &v1::Split, cut: &[Stretch], path: &str) -> Outcome<Option<Vec<Stretch>>> {
     if !split.sticky {
         return Ok(None);

@@ -1,7 +1,7 @@
-//! The unit hash: who a unit is, without saying who it is.
+//! The unit hash, a pseudonym for a targeting key.
 //!
-//! Targeting keys never enter the log. SipHash-2-4 under the cluster's own 16-byte key turns one into 64 bits that
-//! only a holder of the key can recompute; the key's id lets two nodes see that they hash alike without showing the key.
+//! Targeting keys never enter the log. SipHash-2-4 under the cluster's 16-byte key maps each to 64 bits that
+//! only a holder of the key can recompute. The key's id lets nodes compare keys without revealing them.
 
 use std::fmt;
 use std::hash::Hasher as _;
@@ -43,7 +43,8 @@ impl UnitKey {
         hasher.finish()
     }
 
-    /// The key's id, safe to show. The 128-bit form of the hash, so that it is no unit's hash.
+    /// The key's id, which is safe to show. It uses the 128-bit form of the hash, so it is not any unit's
+    /// hash.
     #[must_use]
     pub fn id(&self) -> u64 {
         let mut hasher = SipHasher24Wide::new_with_key(&self.0);
@@ -77,7 +78,8 @@ mod tests {
         }
     }
 
-    /// Whoever reports keys may choose them; a shard is the hash's top byte, and the hash's key is the cluster's secret.
+    /// Clients can choose unit keys, but cannot target a shard (the hash's top byte) without the cluster's
+    /// secret key.
     #[test]
     fn keys_chosen_for_one_shard_are_spread_by_another_key() {
         let shard = |key: &UnitKey, unit: u64| key.hash(unit.to_string().as_bytes()) >> 56;
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_tell_keys_apart_and_do_not_show_them() {
+    fn ids_distinguish_keys_without_revealing_them() {
         let (one, other) = (UnitKey::new([1; 16]), UnitKey::new([2; 16]));
         assert_ne!(one.id(), other.id());
         assert_ne!(one.id(), one.hash(b"featureops unit key"));

@@ -1,4 +1,4 @@
-//! An evaluation allocates nothing: an allocator that counts sees none, on every path through it.
+//! Verifies with a counting allocator that no evaluation path allocates.
 #![allow(unsafe_code, reason = "a global allocator cannot be written without it")]
 
 #[allow(dead_code, reason = "the suite uses the rest of it")]
@@ -60,7 +60,7 @@ fn the_counter_counts() {
 }
 
 #[test]
-fn asking_about_segments_allocates_nothing() {
+fn evaluating_segments_allocates_nothing() {
     use featureops_evaluation::{UnitList, compile_segment};
     use featureops_proto::v1::{Condition, Rule, Segment, SegmentClause, condition::Operator, rule};
     let asks = |operator: Operator, id: &str| Condition {

@@ -1,15 +1,15 @@
-//! Whether targeting has an answer for everybody, so that nothing behind it is ever reached.
+//! Determines whether targeting gives a result for every user, which makes whatever follows it unreachable.
 //!
-//! By its form alone: what may depend on a context counts as undecided, so that whatever is told of a rule is true.
+//! The analysis is static and conservative: anything that may depend on the context counts as undecided.
 
 use featureops_proto::v1;
 use serde_json::Value as Json;
 
 use super::export::parsed;
 
-/// Levels of a rule, and of shared rules in it, that are looked through.
+/// Maximum depth analyzed, including shared rules.
 const DEPTH_MAX: usize = 64;
-/// Rules that are looked at: shared ones that name each other twice would be walked through without end.
+/// Maximum rules visited, which ends cycles between shared rules.
 const LOOKS_MAX: usize = 100_000;
 
 /// Whether targeting of the environment never results in null for a unit.
@@ -43,7 +43,7 @@ impl Look<'_> {
         match (operator.as_str(), given) {
             ("if" | "?:", Json::Array(arguments)) => self.branches(arguments, depth + 1),
             ("fractional", Json::Array(entries)) => self.stretches(entries, depth + 1),
-            // What is true is not null; only the last may be what it is.
+            // A truthy value is not null, so only the last operand can be.
             ("or", Json::Array(parts)) => parts.last().is_some_and(|last| self.decides(last, depth + 1)),
             ("and", Json::Array(parts)) => {
                 !parts.is_empty() && parts.iter().all(|part| self.decides(part, depth + 1))
@@ -75,7 +75,7 @@ impl Look<'_> {
         }
     }
 
-    /// Units have a bucket. By another attribute not all do, unless it is made a text.
+    /// Every unit has a bucket. With another attribute some may not, unless it is converted to a string.
     fn stretches(&mut self, entries: &[Json], depth: usize) -> bool {
         let mut entries = entries;
         if let [hashed, rest @ ..] = entries
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_be_null_is_not_decided() {
+    fn a_possibly_null_result_is_undecided() {
         let evaluators = [
             ("on", r#""on""#),
             ("maybe", r#"{"if":[{"var":"a"},"on"]}"#),

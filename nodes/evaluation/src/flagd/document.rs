@@ -1,7 +1,7 @@
-//! Reading a document: JSON within bounds, and what JSON's own readers keep silent about.
+//! Parses a JSON document within limits, and reports duplicate keys.
 //!
-//! Of two equal keys in an object the later counts, as with every reader in the field; here it is also noted, because
-//! the author meant both. Depth is bounded by the reader itself, 128 levels; the count of values before they are built.
+//! The last duplicate wins, as in other parsers, but it is reported because the author probably meant both.
+//! The parser limits depth to 128 levels, and values are counted before they are built.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use serde_json::{Map, Number, Value};
 use crate::limits;
 use crate::refusal::{Outcome, refused};
 
-/// A path in a document, as `flags.checkout.variants.on`. It ends where a longer one begins.
+/// A path in a document, such as `flags.checkout.variants.on`, linked to its parent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Path<'p> {
     Root(&'p str),
@@ -48,7 +48,7 @@ fn write_key(f: &mut fmt::Formatter<'_>, key: &str) -> fmt::Result {
     key.chars().take(80).try_for_each(|c| fmt::Write::write_char(f, c))
 }
 
-/// What a document says, and the paths of keys that it says twice.
+/// A parsed document, and the paths of its duplicate keys.
 pub(crate) struct Document {
     pub(crate) root: Map<String, Value>,
     pub(crate) duplicates: Vec<String>,
@@ -89,7 +89,7 @@ struct Reader {
     values: usize,
 }
 
-/// A place in the document that is about to be read.
+/// The location in the document that is about to be parsed.
 struct Place<'r, 'p> {
     reader: &'r mut Reader,
     path: Path<'p>,

@@ -1,18 +1,18 @@
-//! A document in: an environment's shared parts, its flags, and warnings with the path of each.
+//! Imports a flagd document: the environment's shared parts, its flags, and warnings with their paths.
 //!
-//! | what stands there | what is done |
+//! | input | result |
 //! |---|---|
-//! | JSON that cannot be read, a default that is no variant | the document is refused |
-//! | a number beyond ±(2^53 − 1) among values or metadata | refused: clients would read another |
-//! | a key that is no resource's name, what is larger than a flag may be | refused |
-//! | no `flags`, or a flag that is no object | refused: a typo would otherwise be an empty set |
-//! | `state` missing or odd | a warning, and enabled, as flagd does |
-//! | `targeting` that is no object, unknown keys, metadata of odd kinds | a warning; kept where a flag has a place for it |
-//! | `targeting` that does not compile | a warning; the flag answers PARSE_ERROR |
-//! | a key written twice | a warning; the later counts |
+//! | invalid JSON, or a default that is not a variant | the document is rejected |
+//! | a number beyond ±(2^53 − 1) in values or metadata | rejected: clients would read another number |
+//! | a key that is not a valid resource name, or an oversized flag | rejected |
+//! | no `flags`, or a flag that is not an object | rejected: a typo would otherwise import an empty set |
+//! | `state` missing or invalid | a warning; the flag is enabled, as in flagd |
+//! | `targeting` that is not an object, unknown keys, unusual metadata types | a warning; kept if the flag has a field for it |
+//! | `targeting` that does not compile | a warning; the flag evaluates to PARSE_ERROR |
+//! | a duplicate key | a warning; the last one wins |
 //!
-//! Targeting and shared rules are kept as text with its whitespace normalized and whole numbers without a point.
-//! What the document does not mention of the environment stays as it is; what it mentions replaces what was there.
+//! Targeting and shared rules are stored as text, with normalized whitespace and integers without a decimal
+//! point. Environment settings that the document mentions are replaced, and the others are kept.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,21 +30,22 @@ use crate::limits;
 use crate::refusal::{CompileError, Outcome, refused, within};
 use crate::size::check_size;
 
-/// What a document says.
+/// The contents of an imported document.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Imported {
-    /// The present environment with what the document says of it.
+    /// The current environment, updated by the document.
     pub environment: v1::Environment,
     /// Sorted by id, each `imported`.
     pub flags: Vec<v1::Flag>,
     /// In the order of the document's parts; at most [`limits::MAX_WARNINGS`], and one that counts the rest.
     pub warnings: Vec<v1::ImportWarning>,
-    /// How many the last of them counts.
+    /// The number of omitted warnings.
     pub more: usize,
 }
 
 impl Imported {
-    /// The warnings themselves, to which others may be added before they are [`bounded`] again, and how many more there were.
+    /// Takes the warnings and the number omitted, so that more can be added before they are [`bounded`]
+    /// again.
     #[must_use]
     pub fn take_warnings(&mut self) -> (Vec<v1::ImportWarning>, usize) {
         let mut warnings = std::mem::take(&mut self.warnings);
@@ -68,12 +69,12 @@ pub fn bounded(mut warnings: Vec<v1::ImportWarning>, mut more: usize) -> Vec<v1:
     warnings
 }
 
-/// Takes in a flagd document for an environment, given its id and what it is at present.
+/// Imports a flagd document into an environment, given its id and current settings.
 ///
 /// # Errors
-/// When the document cannot be kept as it stands, with the path to what is in the way.
+/// When the document cannot be stored unchanged. The error has the offending path.
 pub fn import(text: &str, environment: &str, present: &v1::Environment) -> Outcome<Imported> {
-    // Any flag's name tells whether the environment's id is one.
+    // Validate the environment's id through an arbitrary flag name.
     if let Err(error) = Name::parse(&Name::format(environment, Collection::Flags, "x"), Collection::Flags) {
         return refused("environment", environment, error);
     }
@@ -113,10 +114,10 @@ pub fn import(text: &str, environment: &str, present: &v1::Environment) -> Outco
     Ok(Imported { environment, flags, warnings: bounded(warnings.kept, more), more })
 }
 
-/// Warns about what of a flag answers with an error.
+/// Warns about the parts of a flag that evaluate to an error.
 ///
 /// # Errors
-/// When the flag cannot be served at all, as one with too many variants.
+/// When the flag cannot be served at all, for example with too many variants.
 fn check_served(flag: &v1::Flag, environment: &v1::Environment, warnings: &mut Warnings) -> Outcome<()> {
     let key = Name::parse(&flag.name, Collection::Flags).map_or("", |name| name.id);
     if let Err(error) = compile::check(flag, environment) {
@@ -188,7 +189,7 @@ fn by_key(given: Json, path: Path<'_>, warnings: &mut Warnings) -> Outcome<BTree
     Ok(flags)
 }
 
-/// One flag's entry, without what there is to warn of in it.
+/// Converts one flag's entry, ignoring warnings.
 pub(super) fn entry(key: &str, given: Json, environment: &str) -> Outcome<v1::Flag> {
     flag(key, given, environment, &mut Warnings::default())
 }
@@ -297,7 +298,7 @@ fn default_variant(
         Json::Null => return Ok(None),
         Json::String(name) if name.is_empty() => return Ok(None),
         Json::String(name) => name,
-        // As its text, which is what a boolean result of targeting is.
+        // Use its text, as for a boolean targeting result.
         Json::Bool(name) => {
             warnings.add(path, format_args!("a boolean; treated as \"{name}\""));
             name.to_string()

@@ -1,6 +1,7 @@
-//! What a document leaves out, and so differs in clients that evaluate by themselves.
+//! Reports what an exported document omits, which makes locally evaluating clients differ from the server.
 //!
-//! Told is what a flag's author could not see in it: lists of segments, and prerequisites that the dialect cannot say.
+//! It covers the omissions that a flag's author cannot see: segment lists, and prerequisites that flagd's
+//! rules cannot express.
 
 use featureops_proto::v1;
 
@@ -11,9 +12,9 @@ use crate::limits;
 /// What is left out of a flag's entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum What {
-    /// Who is on a segment's list.
+    /// The members of a segment's list.
     SegmentList,
-    /// A prerequisite: it counts as not held.
+    /// A prerequisite, which then counts as not met.
     Prerequisite,
 }
 
@@ -24,12 +25,12 @@ pub struct LeftOut {
     pub flag: String,
     /// What is left out.
     pub what: What,
-    /// What that means, in words.
+    /// A description of the consequence.
     pub message: String,
 }
 
-/// What the document of these flags leaves out, as much as is told. `flags` holds all of the environment, for they may rest on each
-/// other.
+/// The omissions of these flags' document, up to a limit. `flags` must be the whole environment, because
+/// flags may depend on each other.
 #[must_use]
 pub fn left_out(flags: &[v1::Flag], environment: &v1::Environment, segments: &[v1::Segment]) -> Vec<LeftOut> {
     let by_flag = left_out_of(flags, environment, segments);
@@ -43,7 +44,7 @@ pub fn left_out(flags: &[v1::Flag], environment: &v1::Environment, segments: &[v
     told
 }
 
-/// The same flag by flag: all of it, for whoever asks about some of them.
+/// All omissions per flag, for callers that need only some flags.
 pub fn left_out_of<'a>(
     flags: &'a [v1::Flag],
     environment: &'a v1::Environment,
@@ -63,7 +64,7 @@ pub fn left_out_of<'a>(
             );
             add(What::SegmentList, message);
         }
-        // Without a rule of its own a flag serves its default, whether or not they hold.
+        // Without rules, a flag serves its default whether or not its prerequisites are met.
         let varies = !flag.rules.is_empty() || !flag.targeting.is_empty() || flag.allocation.is_some();
         if varies && !flag.prerequisites.is_empty() {
             for why in prerequisites::lost(flag, &form, &others) {

@@ -1,17 +1,17 @@
-//! The flagd document: flags as the whole field writes them, in and out.
+//! Import and export of flagd documents.
 //!
 //! ```text
 //!   document --read--> JSON, duplicate keys noted --import--> v1::Environment, v1::Flag ..., warnings
-//!   v1::Flag ..., v1::Environment --export----------> document, `$evaluators` and shared metadata apart
+//!   v1::Flag ..., v1::Environment --export----------> document, `$evaluators` and shared metadata separate
 //!                                 --export_for_sync-> document, both merged into the flags
 //! ```
 //!
-//! A document is taken in whole or not at all. What flagd would load is kept, and what its schema does not know is
-//! warned about; refused is only what could not be kept as it stands: a number that would change, a key that is no
-//! resource's name, a default that does not exist.
+//! An import is all or nothing. It keeps whatever flagd would load, and warns about anything outside flagd's
+//! schema. It rejects only what cannot be stored unchanged: a number that would lose precision, an invalid
+//! key, or a nonexistent default.
 //!
-//! What goes out is evaluated by clients on their own, so it must mean there what it means here: [`rules`], [`segments`] and
-//! [`prerequisites`] say how.
+//! Clients evaluate exported documents locally, so they must give the same results as the server. See
+//! [`rules`], [`segments`] and [`prerequisites`].
 
 mod again;
 mod bucketing;
@@ -37,5 +37,5 @@ pub use results::possible_results;
 pub use scope::{confine, flag_set};
 pub use segments::asked;
 
-/// Why a document was refused: the path in it, what stands there, the way out.
+/// Why a document was rejected: the path, the value and the fix.
 pub use crate::refusal::CompileError as ImportError;

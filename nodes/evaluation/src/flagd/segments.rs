@@ -1,13 +1,14 @@
-//! Segments as JsonLogic: a client on its own has no word for them, so their clauses are put where they are asked about.
+//! Exports segments as JsonLogic. Local evaluators have no segments, so their clauses are inlined at each
+//! reference.
 //!
 //! ```text
 //!   IN_SEGMENT beta, staff  ──> {"or": [beta's clause, ..., staff's clause, ...]}     a clause is the "and" of its conditions
 //!   NOT_IN_SEGMENT beta     ──> {"!": [...]}
 //! ```
 //!
-//! A list of units is kept as keyed hashes, which no client could make: nobody counts as being on it, so that IN_SEGMENT does
-//! not hold for those whom only the list names, and NOT_IN_SEGMENT does. The same counts for a segment that would not fit into
-//! a rule's bounds. [`super::left_out`] says of which flags this is so.
+//! A unit list is stored as keyed hashes that clients cannot compute, so it is exported as empty. For units
+//! that are only on the list, IN_SEGMENT is then false and NOT_IN_SEGMENT true. A segment that exceeds a
+//! rule's limits is treated the same way. [`super::left_out`] reports the affected flags.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +22,9 @@ use super::prerequisites::deep;
 use super::rules;
 use crate::limits;
 
-/// Levels of JSON of what is put in: what stands around it needs some too.
+/// Maximum JSON depth of inlined segments, leaving room for the enclosing rule.
 const MAX_DEPTH: usize = 80;
-/// Bytes that are put in for one flag.
+/// Maximum inlined bytes per flag.
 const MAX_BYTES: usize = limits::MAX_TARGETING_BYTES / 4;
 
 /// An environment's segments.
@@ -48,22 +49,21 @@ fn id(segment: &v1::Segment) -> Option<&str> {
     Some(Name::parse(&segment.name, Collection::Segments).ok()?.id)
 }
 
-/// Segments put into the rule of one flag.
+/// Inlines segments into one flag's rule.
 pub(super) struct Inlining<'i, 's> {
     segments: &'i Segments<'s>,
     room: Cell<usize>,
 }
 
 impl Inlining<'_, '_> {
-    /// Whether a condition about segments holds: a condition, or a boolean when that is always the same. `None` when it is
-    /// not well formed.
+    /// A segment condition as JsonLogic, or a boolean if it is constant. `None` if it is malformed.
     pub(super) fn condition(&self, given: &v1::Condition) -> Option<Json> {
         let contained = self.asked(given, 0)?;
         let fits = deep(&contained, 0) <= MAX_DEPTH;
         Some(signed(given, if fits { contained } else { Json::Bool(false) }))
     }
 
-    /// Whether the unit is in one of the segments, whichever is asked for.
+    /// Whether the unit is in any of the segments, ignoring negation.
     fn asked(&self, given: &v1::Condition, level: usize) -> Option<Json> {
         let mut found = Vec::with_capacity(given.values.len());
         for value in &given.values {
@@ -109,7 +109,7 @@ fn signed(given: &v1::Condition, contained: Json) -> Json {
     }
 }
 
-/// Whether all hold; a boolean when that is always the same.
+/// The conjunction of the conditions, or a boolean if it is constant.
 pub(super) fn every(mut conditions: Vec<Json>) -> Json {
     if conditions.contains(&Json::Bool(false)) {
         return Json::Bool(false);
@@ -130,7 +130,7 @@ fn any(mut conditions: Vec<Json>) -> Json {
     }
 }
 
-/// Segments that are asked about, however far down, and have a list.
+/// The directly or indirectly referenced segments that have a list.
 pub(super) fn with_lists<'s>(
     conditions: impl Iterator<Item = &'s v1::Condition>,
     segments: &Segments<'s>,
@@ -146,7 +146,7 @@ pub(super) fn with_lists<'s>(
     seen
 }
 
-/// The segments a condition asks about.
+/// The segments that a condition references.
 pub fn asked(condition: &v1::Condition) -> impl Iterator<Item = &str> {
     let asks = matches!(condition.operator(), Operator::InSegment | Operator::NotInSegment);
     condition.values.iter().filter(move |_| asks).filter_map(|value| match &value.kind {

@@ -1,4 +1,4 @@
-//! Values between JSON and protobuf, without a loss either way.
+//! Lossless conversion of values between JSON and protobuf.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use crate::limits;
 use crate::number::{MAX_SAFE_INTEGER, is_lossless};
 use crate::refusal::{Outcome, refused};
 
-/// The value of a JSON text. A number that a double would change is refused, for clients would be served another.
+/// Converts a JSON value. Rejects a number that a double cannot represent, since clients would be served a
+/// different one.
 pub(super) fn from_json(json: Json, path: Path<'_>, depth: usize) -> Outcome<Value> {
     if depth > limits::MAX_DEPTH {
         let max = limits::MAX_DEPTH;
@@ -58,7 +59,7 @@ fn lossless(number: &Number, path: Path<'_>) -> Outcome<f64> {
     }
 }
 
-/// A value as JSON; what JSON has no word for (not a number, infinities) is null.
+/// Converts a value to JSON. NaN and infinities become null.
 pub(super) fn to_json(value: &Value) -> Json {
     match &value.kind {
         None | Some(Kind::NullValue(_)) => Json::Null,
@@ -75,7 +76,8 @@ pub(super) fn object_to_json(object: &Struct) -> Json {
     object.fields.iter().map(|(key, value)| (key.clone(), to_json(value))).collect()
 }
 
-/// Whole numbers without a point: some clients take `3.0` for no weight at all. −0 keeps its sign, and so its point.
+/// Writes integers without a decimal point, because some clients reject `3.0` as a weight. −0 keeps its sign,
+/// and so its point.
 pub(super) fn number_to_json(number: f64) -> Json {
     let is_whole = number.trunc() == number && number.abs() <= MAX_SAFE_INTEGER as f64;
     if is_whole && !(number == 0.0 && number.is_sign_negative()) {
@@ -84,7 +86,8 @@ pub(super) fn number_to_json(number: f64) -> Json {
     Number::from_f64(number).map_or(Json::Null, Json::Number)
 }
 
-/// The same rule with its whole numbers written without a point. `large` hears of numbers that doubles do not tell apart.
+/// Rewrites a rule's integers without a decimal point. `large` is called for numbers that doubles cannot
+/// distinguish.
 pub(super) fn normalize(rule: &mut Json, path: Path<'_>, large: &mut impl FnMut(Path<'_>, &Number)) {
     match rule {
         Json::Number(number) => {

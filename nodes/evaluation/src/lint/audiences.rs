@@ -10,7 +10,8 @@ use super::shadow;
 /// More audiences are not compared in pairs.
 const MAX_PAIRED: usize = 16;
 
-/// Shares of 1 by variant. The empty name is the default in the caller's code. No entry: it cannot be told.
+/// Shares of 1 by variant. The empty name is the default in the caller's code. Empty if the shares are
+/// unknown.
 pub type Shares = BTreeMap<String, f64>;
 
 /// Users who meet these conditions, and those of no other rule unless that follows from them.

@@ -1,7 +1,7 @@
-//! What is known of conditions and segments before any context: that they never hold, or always do.
+//! Static analysis of conditions and segments: whether they never or always match.
 //!
-//! A segment's nature is that of its clauses and its list, and a condition that asks about segments has theirs, so it is
-//! followed as far down as segments go. What cannot be told is `Sometimes`: everything that is told is true.
+//! A segment's result follows from its clauses and list, and a segment condition's from its segments,
+//! recursively. The analysis is conservative: anything undetermined is `Sometimes`.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use featureops_proto::v1::{Condition, Segment};
 
 use super::{key_of, shadow};
 
-/// Levels of segments that are followed; the fold keeps fewer.
+/// Maximum segment depth followed. The state machine allows less.
 const LEVELS_MAX: usize = 32;
 
-/// Of how many contexts something holds.
+/// Whether something matches never, sometimes or always.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Nature {
-    /// Of none, and why.
+    /// Never, with the reason.
     Never(String),
     Always,
     Sometimes,
@@ -37,7 +37,7 @@ impl<'s> Natures<'s> {
         natures
     }
 
-    /// Those it asks about first. A circle, which the fold refuses, ends where the levels do.
+    /// Resolves referenced segments first. A cycle, which the state machine rejects, ends at the depth limit.
     fn settle(&mut self, id: &'s str, all: &BTreeMap<&'s str, &'s Segment>, levels: usize) {
         let Some(segment) = all.get(id).filter(|_| levels > 0 && !self.0.contains_key(id)) else { return };
         for condition in segment.clauses.iter().flat_map(|clause| &clause.conditions) {
@@ -49,7 +49,7 @@ impl<'s> Natures<'s> {
         self.0.insert(id, nature);
     }
 
-    /// Of one whose id is known.
+    /// The result for a segment id.
     pub fn get(&self, id: &str) -> &Nature {
         self.0.get(id).unwrap_or(&Nature::Sometimes)
     }
@@ -82,7 +82,7 @@ impl<'s> Natures<'s> {
         alone.iter().enumerate().any(|(at, one)| alone.iter().skip(at + 1).any(|other| negates(one, other)))
     }
 
-    /// Of conditions that are to hold together.
+    /// The result for a conjunction of conditions.
     pub fn clause(&self, conditions: &[Condition]) -> Nature {
         for (at, condition) in conditions.iter().enumerate() {
             if let Nature::Never(why) = self.condition(condition) {
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_and_what_everybody_is_in() {
+    fn detects_segments_that_match_no_one_or_everyone() {
         let segments = [
             segment("against", &["x = \"a\" and x = \"b\"", "n > 5 and n < 3"], 0),
             segment("against-listed", &["x = \"a\" and x = \"b\""], 1),
@@ -190,13 +190,13 @@ mod tests {
         for id in ["against-listed", "nearly", "some", "nothing-of-this-name"] {
             assert_eq!(of(id), "sometimes", "{id}");
         }
-        // A circle is told nothing of.
+        // A cycle yields no finding.
         let circle = [segment("a", &["in-segment(b)"], 0), segment("b", &["in-segment(a)"], 0)];
         assert_eq!(*Natures::of(&circle).get("a"), Nature::Sometimes);
     }
 
     #[test]
-    fn a_reason_names_the_place() {
+    fn a_reason_names_the_location() {
         let segments = [segment("bare", &[], 0)];
         let natures = Natures::of(&segments);
         let why = |text: &str| match natures.clause(&parse_clause(text).unwrap()) {

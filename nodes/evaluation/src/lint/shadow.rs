@@ -1,9 +1,8 @@
-//! When one rule leaves nothing to another, and when a rule stands in its own way.
+//! Detects shadowed and self-contradictory rules.
 //!
-//! A rule covers a later one when each of its conditions follows from one of the later rule's: whatever matches the later
-//! one has matched the earlier one. `a = "x"` follows from `a = "x"`, but also `a in ["x","y"]`, `a exists` and
-//! `a != "z"` do. The meaning of operators is that of the evaluation: types never convert, and `!=`, `not in` and
-//! `not exists` hold for what is missing.
+//! A rule shadows a later one if each of its conditions is implied by one of the later rule's. For example,
+//! `a = "x"` implies itself, `a in ["x","y"]`, `a exists` and `a != "z"`. Operators behave as in evaluation:
+//! types never convert, and `!=`, `not in` and `not exists` hold for a missing attribute.
 
 use featureops_proto::v1::Condition;
 use featureops_proto::v1::condition::Operator as Op;
@@ -14,8 +13,8 @@ pub fn covers(earlier: &[Condition], later: &[Condition]) -> bool {
     earlier.iter().all(|wanted| later.iter().any(|given| implies(given, wanted)))
 }
 
-/// Conditions of one rule that cannot hold together, by their places: two, or those that together leave none of the values
-/// that an attribute can have.
+/// The indices of contradictory conditions in one rule: a pair, or a set that excludes every possible value
+/// of an attribute.
 pub fn contradiction(conditions: &[Condition]) -> Option<Vec<usize>> {
     let pair = conditions.iter().enumerate().find_map(|(at, one)| {
         let others = conditions.iter().enumerate().skip(at + 1);
@@ -54,7 +53,8 @@ fn implies(given: &Condition, wanted: &Condition) -> bool {
     match (from, to) {
         (_, Op::Exists) => !matches!(from, Op::NotEquals | Op::NotIn | Op::NotExists | Op::Unspecified),
         (Op::NotExists, Op::NotEquals | Op::NotIn) => true,
-        // In one of fewer is in one of more; in none of more is in none of fewer.
+        // Membership in a subset of the segments implies membership in the set; the negations imply the other
+        // way.
         (Op::InSegment, Op::InSegment) => given.values.iter().all(|value| wanted.values.contains(value)),
         (Op::NotInSegment, Op::NotInSegment) => {
             wanted.values.iter().all(|value| given.values.contains(value))
@@ -93,7 +93,7 @@ fn excludes(one: &Condition, other: &Condition) -> bool {
         {
             return true;
         }
-        // Types never convert: no text is a number, and no list either.
+        // Types never convert, so a string is neither a number nor a list.
         let (of_texts, of_numbers) = (
             is_of_texts(given.operator()),
             is_of_numbers(wanted.operator()) && number(wanted.values.first()).is_some(),
@@ -136,7 +136,7 @@ fn only(condition: &Condition) -> Option<&[Value]> {
     matches!(condition.operator(), Op::Equals | Op::In).then_some(condition.values.as_slice())
 }
 
-/// Whether a condition holds for a scalar. What is not known to hold does not.
+/// Whether a condition is known to hold for a scalar.
 fn holds(operator: Op, values: &[Value], seen: &Value) -> bool {
     let first = values.first();
     match operator {
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_from_what() {
+    fn implications() {
         for (earlier, later) in [
             ("always", "a = 1"),
             ("a = 1", "b = 2 and a = 1"),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_excludes_what() {
+    fn exclusions() {
         for text in [
             "a = 1 and a = 2",
             "a exists and a not exists",

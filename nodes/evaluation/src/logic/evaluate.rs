@@ -1,7 +1,7 @@
-//! Evaluation of a compiled rule: a walk over its tree within a budget of steps.
+//! Evaluates a compiled rule by walking its tree within a step budget.
 //!
-//! Every operator evaluated and every item visited is a step; long texts and objects cost by their length. When the
-//! steps or the arena are spent, evaluation stops, so no rule runs away, whatever it iterates.
+//! Each operator and each visited item costs a step, and long strings and objects cost by their length.
+//! Evaluation stops when the budget or the arena is exhausted, so no rule can run away.
 
 use featureops_proto::v1::ExplainStep;
 
@@ -13,7 +13,8 @@ use crate::context::{Context, Seen, TARGETING_KEY_ATTRIBUTE};
 use crate::explain::{Trace, step};
 use crate::murmur::Murmur3;
 
-/// The key under which a rule finds its flag's key and the time. A caller's own is not seen.
+/// The key under which a rule finds its flag's key and the time. It hides any such key in the caller's
+/// context.
 pub(super) const FLAGD: &str = "$flagd";
 const FLAG_KEY: &str = "flagKey";
 const TIMESTAMP: &str = "timestamp";
@@ -38,7 +39,7 @@ pub(crate) struct Machine<'a, 't, T> {
     pub(super) now_seconds: i64,
     /// What is left of the budget.
     pub(super) steps: u32,
-    /// What attributes were found to be, by slot, and a bit for each that was looked up.
+    /// Cached attribute values by slot, and a bit for each slot that is filled.
     pub(super) kept: [Val<'a>; KEPT],
     pub(super) looked_up: u8,
     pub(super) arena: &'t mut Arena<'a>,
@@ -51,7 +52,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
         Ok(())
     }
 
-    /// Reading a long text costs; a short one is part of its operator's step.
+    /// Charges steps for reading a long string. A short one is included in its operator's step.
     pub(super) fn charge_text(&mut self, bytes: usize) -> Result<(), Stop> {
         if bytes < 256 { Ok(()) } else { self.charge(u32::try_from(bytes / 256).unwrap_or(u32::MAX)) }
     }
@@ -104,7 +105,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
         })
     }
 
-    /// An operand: what most are is found without another call.
+    /// Evaluates an operand, with a fast path for common nodes.
     #[inline(always)]
     pub(super) fn operand(&mut self, node: &'a Node, scope: Scope<'a>) -> Result<Val<'a>, Stop> {
         let value = match node {
@@ -117,7 +118,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
         Ok(value)
     }
 
-    /// Whether a condition holds: what most are is decided without making a value of it.
+    /// Evaluates a condition, for common nodes without building a value.
     fn holds(&mut self, node: &'a Node, scope: Scope<'a>) -> Result<bool, Stop> {
         match node {
             Node::Equal(equality) => {
@@ -150,9 +151,9 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
         }
     }
 
-    // What is in scope.
+    // Variable lookup.
 
-    /// A key of the context: looked up once, then kept.
+    /// Looks up a context key once and caches it.
     #[inline]
     fn attribute(&mut self, key: &str, slot: u8) -> Val<'a> {
         let bit = 1u8.checked_shl(slot.into()).unwrap_or(0);
@@ -249,7 +250,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
     fn look(&mut self, sides: &'a [Node; 2], scope: Scope<'a>) -> Result<Val<'a>, Stop> {
         let [path, default] = sides;
         let path = self.eval(path, scope)?;
-        // The default is an argument like others: its errors are errors.
+        // The default is evaluated like any argument, so its errors propagate.
         let default = self.eval(default, scope)?;
         if path.is_null() || self.arena.text(path).is_some_and(str::is_empty) {
             return self.whole(scope);
@@ -257,7 +258,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
         Ok(self.find(path, scope)?.unwrap_or(default))
     }
 
-    /// What stands at a computed path, unless it is null.
+    /// The non-null value at a computed path.
     #[inline(never)]
     pub(super) fn find(&mut self, path: Val<'a>, scope: Scope<'a>) -> Result<Option<Val<'a>>, Stop> {
         let printed;

@@ -1,15 +1,14 @@
-//! `fractional`: a weighted stretch of the hash, in both living generations.
+//! The `fractional` operator, which splits the hash range by weight, in both supported versions.
 //!
 //! ```text
 //!   hash   = murmur3_32 of   V2: the UTF-8 of the first argument, else of flag key + unit
 //!                            V3: the deterministic CBOR of the first argument, else of [flag key, unit]
-//!   bucket = hash * sum >> 32;  the first entry whose running end lies beyond it
+//!   bucket = hash * sum >> 32;  the first entry whose cumulative weight exceeds it
 //! ```
 //!
-//! Null, and so the default variant, when anything is out of order: no unit, a weight that is no whole number, a sum
-//! of 0 or beyond 2^31 − 1. The arguments count as evaluated before the hash is asked, so an error in any of them is an
-//! error of the whole. Weights that are constants are added up when the rule is compiled; others are computed twice,
-//! because there is no memory to keep them in.
+//! Invalid input gives null, and so the default variant: no unit, a non-integer weight, or a sum of 0 or
+//! above 2^31 − 1. All arguments count as evaluated before hashing, so an error in any of them fails the
+//! operator. Constant weights are summed at compile time. Others are computed twice, to avoid allocating.
 
 use featureops_proto::v1::FractionalVersion;
 
@@ -73,7 +72,7 @@ impl Generation {
     }
 }
 
-/// Where each stretch ends, when all weights are constants and valid.
+/// The cumulative weights, if all are constant and valid.
 pub(crate) fn constant_ends(entries: &[Entry], generation: Generation) -> Option<Box<[u32]>> {
     let mut sum = 0;
     let ends = entries.iter().map(|entry| {
@@ -108,7 +107,7 @@ pub(crate) fn weight_of(value: Val<'_>, generation: Generation) -> Option<u64> {
 /// What the first argument says to hash.
 enum Unit<'a> {
     Hash(u32),
-    /// The argument is a stretch, and the unit is the context's.
+    /// The argument is a weighted entry, and the unit comes from the context.
     Entry(Val<'a>),
     Context,
     Nothing,
@@ -248,7 +247,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
                 cbor::object(&mut hash, object, 0, &mut self.steps)?;
                 Unit::Hash(hash.finish())
             }
-            // The whole context holds the present second: no unit.
+            // The whole context includes the current time, so it cannot be a unit.
             _ => Unit::Nothing,
         })
     }

@@ -1,6 +1,6 @@
-//! The operators that make texts and lists: they work in the arena.
+//! The operators that build strings and lists in the arena.
 //!
-//! A list is made in room that is taken beforehand, because its items may make values of their own.
+//! A list's space is reserved first, because evaluating its items may allocate too.
 
 use super::evaluate::{Machine, Scope};
 use super::node::{Each, Node};
@@ -25,7 +25,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
     /// All arguments as one text.
     #[inline(never)]
     pub(super) fn cat(&mut self, nodes: &'a [Node], scope: Scope<'a>) -> Result<Val<'a>, Stop> {
-        // Arguments first: what they make lies before the text, not in it.
+        // Evaluate the arguments first, so that their allocations precede the string.
         let span = self.evaluated(nodes, scope)?;
         let start = self.arena.text_start();
         for nth in 0..nodes.len() {
@@ -80,7 +80,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
         })
     }
 
-    /// One list of all arguments; lists among them are opened, once.
+    /// Merges all arguments into one list, flattening one level.
     #[inline(never)]
     pub(super) fn merge(&mut self, nodes: &'a [Node], scope: Scope<'a>) -> Result<Val<'a>, Stop> {
         let given = Val::MadeList(self.evaluated(nodes, scope)?);
@@ -174,7 +174,7 @@ impl<'a, T: Trace> Machine<'a, '_, T> {
         }
         Ok(match each {
             Each::Map | Each::Filter => Val::MadeList(span),
-            // Of nothing, not all.
+            // `all` is false for an empty list.
             Each::All => Val::Bool(count > 0),
             Each::None => Val::Bool(true),
             Each::Some => Val::Bool(false),
@@ -210,7 +210,7 @@ pub(super) fn name_of<'v, 'a: 'v>(arena: &'v Arena<'a>, value: Val<'a>) -> Named
         Val::Null => Named::Nothing,
         Val::Bool(true) => Named::Text("true"),
         Val::Bool(false) => Named::Text("false"),
-        // JSON has no word for others but null.
+        // JSON represents non-finite numbers as null.
         Val::Number(number) if !number.is_finite() => Named::Nothing,
         Val::Number(number) => Named::Number(Printed::of(number)),
         Val::Text(_) | Val::MadeText(_) => arena.text(value).map_or(Named::Other, Named::Text),

@@ -1,20 +1,22 @@
-//! Targeting: flagd's dialect of JsonLogic, compiled when the flag is, then evaluated in a budget.
+//! Targeting in flagd's dialect of JsonLogic, compiled with the flag and evaluated within a budget.
 //!
 //! ```text
 //!   text --parse--> tree of operators (+ issues with their paths) --evaluate(context, now)--> the name of a variant
 //! ```
 //!
-//! | file | holds |
+//! | file | contents |
 //! |---|---|
-//! | `parse`, `node` | JSON to a tree: names, paths, constants and shared rules resolved; what cannot work is an issue |
-//! | `evaluate`, `lists` | the walk: scope, logic, comparison, arithmetic; the operators that make texts and lists |
+//! | `parse`, `node` | JSON to a tree with names, paths, constants and shared rules resolved; problems become issues |
+//! | `evaluate`, `lists` | the tree walk: scope, logic, comparison, arithmetic; the string and list operators |
 //! | `value` | values, JavaScript's conversions, the bounded arena |
 //! | `fractional`, `cbor`, `semver` | flagd's own operators |
 //!
-//! Comparing, logic, `var`, `in`, prefixes, versions and `fractional` ask for no memory; the other operators use an arena
-//! whose first part lies on the stack. Where the engines of the field disagree, this is what holds here: lists and objects
-//! equal nothing and are no numbers; an empty object is not true; `var` takes its default also for null; the items of
-//! `map` and its kin see themselves only; `cat` keeps white space; `<` and its kin read null as 0.
+//! Comparisons, logic, `var`, `in`, prefixes, versions and `fractional` do not allocate. The other operators
+//! use an arena that starts on the stack.
+//!
+//! Where other JsonLogic engines disagree, these rules apply: lists and objects equal nothing and are not
+//! numbers; an empty object is falsy; `var` also uses its default for null; the body of `map` and similar
+//! operators sees only the item; `cat` keeps whitespace; `<` and the other comparisons read null as 0.
 
 mod cbor;
 mod evaluate;
@@ -49,16 +51,16 @@ pub(crate) struct Program {
     generation: Generation,
 }
 
-/// Compiles a rule. `None`: the text is `{}` or null, which is no rule. The issues are what cannot work, with its path.
+/// Compiles a rule, or returns `None` for `{}` or null. Also returns each problem with its path.
 ///
 /// # Errors
-/// When the text is no JSON, or nests deeper than any rule.
+/// When the text is not JSON, or is nested too deeply.
 pub(crate) fn compile(text: &str, target: Target<'_>) -> Outcome<(Option<Program>, Vec<CompileError>)> {
     let (root, issues) = parse::parse(text, target)?;
     Ok((root.map(|root| Program { root, generation: target.generation }), issues))
 }
 
-/// What a rule says.
+/// A rule's result.
 pub(crate) enum Decision {
     /// Null: the allocation, else the default.
     Nothing,
@@ -66,7 +68,7 @@ pub(crate) enum Decision {
     Error(EvaluationError),
 }
 
-/// Of which flag, and when.
+/// The flag and time of an evaluation.
 #[derive(Clone, Copy)]
 pub(crate) struct Asked<'a> {
     pub(crate) flag_key: &'a str,
@@ -205,7 +207,7 @@ fn owned<'a>(arena: &Arena<'a>, value: Val<'a>) -> Option<Value> {
         Val::List(values) => copied_list(values, MAX_COPIED_DEPTH)?,
         Val::MadeList(_) => {
             let items = (0..Arena::len(value)).filter_map(|nth| arena.item(value, nth));
-            // A list holds only what was made before it, so this ends.
+            // A list holds only earlier values, so this terminates.
             Kind::ListValue(ListValue {
                 values: items.map(|item| owned(arena, item)).collect::<Option<_>>()?,
             })

@@ -4,7 +4,7 @@ use prost_types::Value;
 
 use crate::condition::Set;
 
-/// Attributes that an evaluation looks up once only, however often they are asked about.
+/// Attributes that an evaluation caches after the first lookup.
 pub(crate) const KEPT: usize = 8;
 pub(crate) const UNKEPT: u8 = u8::MAX;
 
@@ -23,11 +23,11 @@ pub(crate) enum Node {
     Unknown,
     /// Evaluated for its errors only; the answer is null. A custom operator with the wrong number of arguments.
     Void(Box<[Node]>),
-    /// One key of the context, and where an evaluation keeps what it found; `UNKEPT` where it does not.
+    /// A context key and its cache slot, or `UNKEPT`.
     Attribute(Box<str>, u8),
     FlagKey,
     Timestamp,
-    /// All that is in scope.
+    /// The whole current scope.
     Whole,
     Var(Box<Var>),
     /// A path that is computed, and the default.
@@ -135,17 +135,17 @@ pub(crate) struct Fractional {
     /// What is hashed. `None`: the flag's key and the unit.
     pub(crate) by: Option<Node>,
     pub(crate) entries: Box<[Entry]>,
-    /// Where each entry's stretch ends, when all weights are constants and valid.
+    /// The cumulative weights, if all are constant and valid.
     pub(crate) ends: Option<Box<[u32]>>,
 }
 
-/// One stretch of `fractional`.
+/// One weighted entry of `fractional`.
 #[derive(Debug)]
 pub(crate) enum Entry {
     Pair {
         variant: Node,
         weight: Option<Node>,
     },
-    /// A list that is computed as a whole; what is no list makes the operator's answer null.
+    /// An entry that is computed as a whole. If it is not a list, the operator returns null.
     Computed(Node),
 }

@@ -1,9 +1,9 @@
-//! From JSON to a compiled rule.
+//! Compiles JSON into a rule.
 //!
-//! Only text that is no JSON fails. Everything else that cannot work is an issue with its path, and a node that answers
-//! PARSE_ERROR when it is reached: the native door refuses at the first issue, the import door keeps the rule and warns.
-//! Depth and size are bounded after shared rules are put in, so neither deep nests nor rules of rules of rules cost
-//! more than the limits say.
+//! Only invalid JSON fails. Any other problem becomes an issue with its path, and a node that evaluates to
+//! PARSE_ERROR. The native API rejects a rule at its first issue, while an import keeps it and warns. Depth
+//! and size are limited after shared rules are inlined, so neither deep nesting nor nested references can
+//! exceed the limits.
 
 use std::collections::BTreeMap;
 
@@ -34,10 +34,10 @@ pub(crate) struct Target<'e> {
     pub(crate) is_variant: &'e dyn Fn(&str) -> bool,
 }
 
-/// Reads a rule. `None`: it is `{}` or null, which is no rule.
+/// Parses a rule, or returns `None` for `{}` or null.
 ///
 /// # Errors
-/// When the text is no JSON, or nests deeper than any rule.
+/// When the text is not JSON, or is nested too deeply.
 pub(super) fn parse(text: &str, target: Target<'_>) -> Outcome<(Option<Node>, Vec<CompileError>)> {
     let json = json_of("targeting", text)?;
     if json.is_null() || json.as_object().is_some_and(serde_json::Map::is_empty) {
@@ -66,10 +66,10 @@ fn json_of(path: &str, text: &str) -> Outcome<Json> {
     })
 }
 
-/// Where in a rule.
+/// The context of a node in a rule.
 #[derive(Clone, Copy)]
 struct Place {
-    /// What stands here may be the rule's result.
+    /// This node may be the rule's result.
     is_result: bool,
     /// `var` looks into an item, not into the context.
     in_item: bool,
@@ -91,9 +91,9 @@ struct Parser<'e> {
     path: String,
     issues: Vec<CompileError>,
     bytes: usize,
-    /// The shared rules that are being put in.
+    /// The shared rules that are being inlined.
     open: Vec<String>,
-    /// The attributes that an evaluation keeps.
+    /// The attributes that an evaluation caches.
     kept: Vec<String>,
 }
 
@@ -227,7 +227,7 @@ impl Parser<'_> {
         items.iter().enumerate().map(one).collect()
     }
 
-    /// `{"$ref": name}`: the shared rule, put in here.
+    /// Inlines `{"$ref": name}`.
     fn reference(&mut self, name: &Json, place: Place) -> Node {
         let Some(name) = name.as_str() else {
             return self.unknown(name, "$ref takes the name of a shared rule, as text");
@@ -244,7 +244,7 @@ impl Parser<'_> {
                 parser.unknown(name, "a shared rule cannot contain itself")
             });
         }
-        // Reading the text costs, also when little comes of it.
+        // Charge for the text even if it compiles to little.
         if !self.count(text.len()) {
             return Node::Unknown;
         }
@@ -260,7 +260,7 @@ impl Parser<'_> {
         })
     }
 
-    /// An operator and its arguments; one that is no list stands for a list of one.
+    /// An operator and its arguments. A non-list argument is treated as a list of one.
     fn operator(&mut self, operator: &str, arguments: &Json, place: Place) -> Node {
         let Some(arity) = arity(operator) else {
             return self.unknown(operator, format_args!("no such operator; supported: {OPERATORS}"));
@@ -287,7 +287,7 @@ impl Parser<'_> {
         self.compile(operator, arguments, place)
     }
 
-    /// The arguments as nodes, all in the same place.
+    /// Compiles the arguments, all in the same context.
     fn all(&mut self, arguments: &[&Json], place: Place) -> Box<[Node]> {
         let is_list = arguments.len() != 1;
         let one = |(nth, argument): (usize, &&Json)| {
@@ -300,7 +300,7 @@ impl Parser<'_> {
         arguments.iter().enumerate().map(one).collect()
     }
 
-    /// Exactly so many arguments: what is missing is null, what is too much is dropped.
+    /// Exactly `N` arguments: missing ones are null, and extra ones are dropped.
     fn exactly<const N: usize>(&mut self, arguments: &[&Json], place: Place) -> Box<[Node; N]> {
         let mut nodes = self.all(arguments, place).into_vec().into_iter();
         Box::new(std::array::from_fn(|_| nodes.next().unwrap_or(Node::Null)))
@@ -414,7 +414,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Where an evaluation keeps this attribute.
+    /// This attribute's cache slot.
     fn slot(&mut self, key: &str) -> u8 {
         let known = self.kept.iter().position(|kept| kept == key);
         let slot = known.or_else(|| {
@@ -438,7 +438,7 @@ impl Parser<'_> {
     fn order(&mut self, order: Order, arguments: &[&Json], place: Place) -> Node {
         let sides = self.all(arguments.get(..3).unwrap_or(arguments), place);
         if sides.len() < 2 {
-            // What is not there has no order.
+            // A comparison with a missing operand is false.
             return Node::And(sides.into_vec().into_iter().chain([Node::Bool(false)]).collect());
         }
         Node::Order(Box::new(Ordered { order, sides }))
@@ -450,7 +450,7 @@ impl Parser<'_> {
         let Some(Kind::ListValue(list)) = &data.kind else { return Node::In(Box::new([needle, haystack])) };
         let is_null = |value: &Value| matches!(value.kind, None | Some(Kind::NullValue(_)));
         let has_null = list.values.iter().any(is_null);
-        // Lists and objects are found nowhere.
+        // Lists and objects never match.
         let set = Set::new(list.values.iter().filter_map(Scalar::of));
         Node::Among(Box::new(Among { needle, set, has_null }))
     }
@@ -574,7 +574,7 @@ fn is_logic(json: &Json) -> bool {
     }
 }
 
-/// How many arguments can work.
+/// An operator's minimum and maximum number of arguments.
 fn arity(operator: &str) -> Option<(usize, usize)> {
     const ANY: usize = usize::MAX;
     Some(match operator {

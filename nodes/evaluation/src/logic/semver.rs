@@ -1,7 +1,7 @@
-//! `sem_ver`: versions as semver.org orders them.
+//! The `sem_ver` operator, with semver.org's ordering.
 //!
-//! A leading `v` or `V` is allowed; `1` and `1.2` stand for `1.0.0` and `1.2.0`. Build metadata is read and ignored.
-//! What is no version has no answer: the operator then returns null, never false.
+//! A leading `v` or `V` is allowed, and `1` and `1.2` mean `1.0.0` and `1.2.0`. Build metadata is parsed and
+//! ignored. For an invalid version the operator returns null, never false.
 
 use std::cmp::Ordering;
 
@@ -31,7 +31,7 @@ impl<'t> Version<'t> {
             *number = is_number(part).then_some(part)?;
             count += 1;
         }
-        // A short version is a release without build metadata, else `1-2` would be two readings of one text.
+        // A short version cannot have a prerelease or build metadata, because `1-2` would be ambiguous.
         let whole = count == 3 || (prerelease.is_none() && build.is_none());
         let named = |given: Option<&str>, numeric_too: bool| {
             given.is_none_or(|given| given.split('.').all(|part| is_identifier(part, numeric_too)))
@@ -99,7 +99,7 @@ pub(crate) fn is_version(text: &str) -> bool {
     Version::parse(text).is_some()
 }
 
-/// Whether the relation holds; `None` for what is no version or no operator.
+/// Whether the relation holds; `None` for an invalid version or operator.
 pub(crate) fn compare(version: &str, operator: &str, target: &str) -> Option<bool> {
     let (version, target) = (Version::parse(version)?, Version::parse(target)?);
     let order = || version.order(&target);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_version_has_no_answer() {
+    fn an_invalid_version_has_no_result() {
         for text in [
             "",
             "v",

@@ -1,10 +1,11 @@
-//! What a rule computes with: borrowed values, JavaScript's conversions, and the arena of what operators make.
+//! A rule's values: borrowed data, JavaScript's conversions, and the arena for computed values.
 //!
-//! A value borrows from the rule, from the context or from the arena, so that looking up, comparing and hashing copy
-//! nothing. What `cat`, `map` and their kin make lies in the arena, named by its place there; the arena is bounded, and
-//! beyond its bound evaluation stops.
+//! A value borrows from the rule, the context or the arena, so lookups, comparisons and hashing copy nothing.
+//! The results of `cat`, `map` and similar operators are spans in the arena. Evaluation stops when the arena
+//! is full.
 //!
-//! Lists and objects are not numbers and equal nothing, themselves included: the engines disagree on all else.
+//! Lists and objects are not numbers and equal nothing, not even themselves. Other engines disagree on any
+//! further behavior.
 
 use std::fmt::Write as _;
 
@@ -69,7 +70,7 @@ impl<'a> Val<'a> {
     }
 }
 
-/// What operators made: texts in one buffer, items of lists in another. Small rules need no memory of their own.
+/// Computed values: strings in one buffer and list items in another. Small rules need no heap memory.
 #[derive(Debug, Default)]
 pub(crate) struct Arena<'a> {
     text: SmallVec<[u8; 256]>,
@@ -112,7 +113,7 @@ impl<'a> Arena<'a> {
         }
     }
 
-    /// Room for items, all null; a list is filled while other values are made.
+    /// Reserves null items, so that a list can be filled while other values are allocated.
     pub(crate) fn reserve(&mut self, count: usize) -> Result<Span, Stop> {
         let start = self.items.len();
         if start + count > limits::MAX_TARGETING_ITEMS {
@@ -183,7 +184,7 @@ impl<'a> Arena<'a> {
         }
     }
 
-    /// Null, false, 0, not-a-number and everything empty are not true.
+    /// Null, false, 0, NaN and all empty values are falsy.
     pub(crate) fn is_true(value: Val<'a>) -> bool {
         match value {
             Val::Null => false,
@@ -236,7 +237,7 @@ impl<'a> Arena<'a> {
     }
 }
 
-/// A text as a number, as JavaScript reads it: blank is 0, anything that is no number is not-a-number.
+/// Converts a string to a number as JavaScript does: blank is 0, and anything non-numeric is NaN.
 pub(crate) fn number_of_text(text: &str) -> f64 {
     let text = text.trim();
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);

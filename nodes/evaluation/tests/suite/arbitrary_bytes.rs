@@ -1,4 +1,4 @@
-//! Whatever bytes a definition or a receipt is made of, there is an answer: compiled, opened, or why not.
+//! Arbitrary bytes as a definition or receipt give a result or an error, never a panic.
 
 use crate::generated;
 
@@ -44,7 +44,7 @@ proptest! {
     }
 
     #[test]
-    fn good_definitions_gone_bad_never_panic(
+    fn corrupted_definitions_never_panic(
         good in generated::flag(),
         changes in vec((any::<Index>(), any::<u8>()), 1..6),
     ) {

@@ -1,8 +1,9 @@
-//! A native flag, exported: clients that evaluate it by themselves serve what the server serves.
+//! Clients that evaluate an exported native flag locally serve the same as the server.
 //!
-//! Told by the document that is expected, by hand; and by the official in-process engines, which run when they are
-//! there: `FEATUREOPS_PYTHON` names an interpreter with openfeature-flagd-core 2.0, `FEATUREOPS_NODE_MODULES` a folder
-//! with @openfeature/flagd-core 4.0. The cases they are given stay in the target folder.
+//! Checked against explicit expected documents, and against the official in-process engines if they are
+//! available: `FEATUREOPS_PYTHON` names an interpreter with openfeature-flagd-core 2.0, and
+//! `FEATUREOPS_NODE_MODULES` a folder with @openfeature/flagd-core 4.0. Their test cases are kept in the
+//! target folder.
 
 use crate::generated;
 
@@ -105,10 +106,10 @@ fn rules_splits_and_allocations_in_the_document() {
     let rules = vec![rule(vec![german()], halves()), rule(vec![beta()], variant("on"))];
     let half = json!({"fractional": [["on", 5_000], ["off", 5_000]]});
     assert_eq!(given(rules, experiment.clone()), json!({"if": [first, half, second, "on", runs]}));
-    // What always holds ends the rules.
+    // A rule that always matches ends the list.
     let rules = vec![rule(vec![], halves()), rule(vec![german()], variant("on"))];
     assert_eq!(given(rules, experiment.clone()), half);
-    // Targeting first; an experiment gets those whom it leaves to the default.
+    // Targeting comes first, and the experiment gets the users that it leaves to the default.
     let targeting = json!({"if": [{"$ref": "staff"}, "on", null]});
     let both = v1::Flag { targeting: targeting.to_string(), allocation: experiment, ..flag() };
     assert_eq!(exported(both)["targeting"], json!({"if": [{"===": [targeting, null]}, runs, targeting]}));
@@ -175,7 +176,7 @@ fn every_operator_in_the_document() {
     assert_eq!(targeting, &json!({"if": [{"!==": [found, null]}, "on"]}));
 }
 
-/// A context as JSON, when JSON can say it. Clients carry a unit as a text.
+/// A context as JSON, if it is representable. Clients send the unit as a string.
 fn context_json(context: &Struct) -> Option<Json> {
     fn of(value: &Value) -> Option<Json> {
         Some(match value.kind.as_ref() {
@@ -198,7 +199,7 @@ fn context_json(context: &Struct) -> Option<Json> {
     Some(Json::Object(fields.collect::<Option<_>>()?))
 }
 
-/// Where an engine may see something and a native path does not.
+/// Attribute names that an engine might resolve although a native path does not.
 fn attributes() -> impl Strategy<Value = Option<&'static str>> {
     prop::option::weighted(
         0.3,
@@ -260,8 +261,8 @@ fn suite(flags: usize, contexts: usize, generation: v1::FractionalVersion) -> Js
     json!({"document": export_for_sync(&all, &environment), "cases": cases})
 }
 
-/// Flags that rest on each other, and forced units, as [`suite`] does it. In the third generation another flag's bucket
-/// cannot be said, so those that others rest on have none there.
+/// Like [`suite`], with prerequisites and user overrides. Version 3 of `fractional` cannot express another
+/// flag's bucket, so prerequisites have no splits there.
 fn families(families: usize, contexts: usize, generation: v1::FractionalVersion) -> Json {
     let mut runner = TestRunner::deterministic();
     let environment = v1::Environment { fractional: generation.into(), ..v1::Environment::default() };
@@ -302,8 +303,8 @@ fn families(families: usize, contexts: usize, generation: v1::FractionalVersion)
     json!({"document": export_for_sync(&all, &environment), "cases": cases})
 }
 
-/// Ramps that are under way by the machine's clock, which is the engines' own. A unit that changes within a minute of now is
-/// left out: it may change between two looks at the clock.
+/// Ramps in progress by the real clock, which the engines use. Units that change within a minute of now are
+/// omitted, since they could change between two clock reads.
 #[allow(clippy::disallowed_methods, reason = "the official engines have the machine's clock")]
 fn ramps(generation: v1::FractionalVersion) -> Json {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs() as i64;
@@ -467,12 +468,12 @@ fn the_node_engine_serves_what_the_server_serves() {
     run(&crate::holdouts::suite(generation), "exported_holdouts_v2.json", &mut command(), &[&modules]);
 }
 
-/// The cases are worth their time: every reason and many answers occur among them.
+/// The cases are diverse: they include every reason and many results.
 #[test]
 fn the_cases_are_not_all_alike() {
     let generation = v1::FractionalVersion::FractionalVersion2;
     let alone = ["\"if\"", "fractional", "DISABLED", "starts_with", "merge", "some", ".length"];
-    // Of those that rest on others: forced units, and another flag's buckets.
+    // The prerequisite cases include user overrides and another flag's buckets.
     let resting = ["\"if\"", "fractional", "DISABLED", "\"in\":[{\"var\":\"targetingKey\"}", "[\"yes\","];
     for (drawn, cases_min, parts) in [
         (suite(500, 20, generation), 5_000, &alone[..]),
@@ -529,7 +530,7 @@ proptest! {
         }
     }
 
-    /// Flags that rest on others, and forced units: compiled away, they mean the same.
+    /// Prerequisites and user overrides keep their meaning when inlined.
     #[test]
     fn our_own_engine_serves_what_prerequisites_and_forced_units_serve(
         flags in generated::family(),
@@ -561,9 +562,9 @@ proptest! {
     }
 }
 
-/// Another flag's targeting is evaluated under its own key, also where a bucket is asked or a shared rule.
+/// An inlined flag's targeting is evaluated under its own key, including its buckets and shared rules.
 #[test]
-fn another_flags_targeting_is_put_in_as_it_is_evaluated_there() {
+fn inlined_targeting_evaluates_as_in_its_own_flag() {
     let environment = v1::Environment {
         evaluators: [("halves".to_owned(), r#"{"fractional":[["on",50],["off",50]]}"#.to_owned())].into(),
         ..v1::Environment::default()
@@ -625,7 +626,7 @@ fn another_flags_targeting_is_put_in_as_it_is_evaluated_there() {
 }
 
 #[test]
-fn another_flags_bucket_counts_as_not_served_where_it_cannot_be_said() {
+fn an_inexpressible_prerequisite_bucket_counts_as_not_served() {
     let other = |rules, allocation| v1::Flag {
         name: "environments/production/flags/other".to_owned(),
         rules,
@@ -651,15 +652,15 @@ fn another_flags_bucket_counts_as_not_served_where_it_cannot_be_said() {
     let holds = json!({"if": [there, {"===": [bucket, "yes"]}, false]});
     assert_eq!(targeting(other(vec![], Some(allocation())), second), json!({"if": [holds, own]}));
     assert_eq!(targeting(other(vec![], Some(allocation())), third), Json::Null);
-    // Where every stretch is the same, nobody asks for the bucket.
+    // If all ranges serve the same variant, the bucket is not needed.
     let all = vec![rule(vec![], split(&[("on", 10_000)]))];
     assert_eq!(targeting(other(all, None), third), json!({"if": [{"if": [there, true, false]}, own]}));
     assert_eq!(targeting(other(vec![rule(vec![], variant("on"))], None), third), own);
 }
 
-/// A deep chain stays within what readers take, and what does not fit counts as not served.
+/// A deep chain stays within parsers' limits, and whatever does not fit counts as not served.
 #[test]
-fn levels_and_bytes_of_what_is_put_in_are_bounded() {
+fn inlining_is_bounded_in_depth_and_bytes() {
     let id = |at: usize| if at == 0 { "checkout".to_owned() } else { format!("f{at}") };
     let german = || condition("country", Operator::Equals, [Value::from("DE")]);
     let link = |at: usize, below: Vec<String>| v1::Flag {

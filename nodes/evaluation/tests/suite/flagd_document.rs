@@ -1,4 +1,4 @@
-//! The flagd document: what it says is kept, what it cannot say is refused, and it comes out as it went in.
+//! flagd documents round-trip unchanged, and those that cannot be stored are rejected.
 
 use crate::generated;
 
@@ -122,7 +122,7 @@ fn flags_may_be_a_list() {
 }
 
 #[test]
-fn what_cannot_be_kept_is_refused_with_its_path() {
+fn what_cannot_be_stored_is_rejected_with_its_path() {
     let flag = |inner: &str| format!(r#"{{"flags": {{"f": {{"state": "ENABLED", {inner}}}}}}}"#);
     let deep = format!("{}1{}", r#"{"a":"#.repeat(40), "}".repeat(40));
     let cases = [
@@ -219,7 +219,7 @@ fn what_the_schema_does_not_know_only_warns() {
     let many = format!(r#"{{"flags": {{}}, {}"z": 1}}"#, r#""z": 1, "#.repeat(5_000));
     let mut read = taken_in(&many);
     assert_eq!((read.warnings.len(), read.more), (limits::MAX_WARNINGS + 1, 2));
-    // What is found out later counts to the same bound, and the rest is counted once.
+    // Later warnings share the same limit, and the omitted ones are counted once.
     let (mut said, more) = read.take_warnings();
     said.extend((0..5).map(|_| v1::ImportWarning::default()));
     let said = bounded(said, more);
@@ -248,7 +248,7 @@ fn what_a_document_does_not_mention_stays() {
 }
 
 #[test]
-fn shared_rules_are_put_in_within_bounds() {
+fn shared_rules_are_inlined_within_limits() {
     let flag = |targeting: Json| v1::Flag {
         name: "environments/production/flags/f".to_owned(),
         targeting: targeting.to_string(),
@@ -288,7 +288,7 @@ fn shared_rules_are_put_in_within_bounds() {
 
 /// Some clients refuse a whole set for one flag that they cannot read.
 #[test]
-fn a_stream_carries_nothing_that_a_client_stumbles_over() {
+fn a_sync_stream_carries_nothing_that_breaks_a_client() {
     let document = json!({
         "flags": {
             "none": {"state": "ENABLED", "variants": {}},
@@ -356,7 +356,7 @@ fn the_public_suites_flags_come_out_as_they_went_in() {
 
 #[test]
 #[ignore = "run by .ci/long"]
-fn a_hundred_thousand_flags_are_taken_in() {
+fn a_hundred_thousand_flags_are_imported() {
     let flag = r#"{"state": "ENABLED", "variants": {"on": true, "off": false}, "defaultVariant": "off",
         "targeting": {"if": [{"in": [{"var": "country"}, ["DE", "FR"]]}, "on", {"fractional": [["on", 10], ["off", 90]]}]}}"#;
     let flags: Vec<String> =
@@ -455,7 +455,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_taken_in_or_refused(text in ".{0,200}", json in json_value()) {
+    fn any_text_is_imported_or_rejected(text in ".{0,200}", json in json_value()) {
         for text in [text, json.to_string(), json!({"flags": json}).to_string(), json!({"flags": {"f": json}, "$evaluators": json, "metadata": json}).to_string()] {
             if let Ok(imported) = import(&text, "production", &v1::Environment::default()) {
                 let exported = export(&imported.flags, &imported.environment).to_string();
@@ -467,7 +467,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_taken_in_or_refused(
+    fn any_bytes_are_imported_or_rejected(
         bytes in prop::collection::vec(any::<u8>(), 0..64),
         document in document(),
         at in any::<prop::sample::Index>(),
@@ -481,7 +481,7 @@ proptest! {
         let _ = import(&String::from_utf8_lossy(&text), "production", &v1::Environment::default());
     }
 
-    /// Whatever a flag is, imported or not, readable or not, there is a document of it.
+    /// Every flag can be exported, whether or not it was imported or compiles.
     #[test]
     fn any_flag_is_exported(flag in generated::flag(), targeting in prop::option::of(".{0,20}"), operator in any::<i32>()) {
         let mut flag = v1::Flag { targeting: targeting.unwrap_or_default(), ..flag };

@@ -1,4 +1,4 @@
-//! What a document cannot say is told, and nothing else is.
+//! Exactly the parts that a document cannot express are reported.
 
 use featureops_evaluation::flagd::{What, export_for_sync, left_out, left_out_of};
 use featureops_proto::v1::{self, FractionalVersion, rule::Serve};
@@ -34,7 +34,7 @@ fn targeting(rule: &str) -> v1::Flag {
     v1::Flag { rules: vec![], targeting: rule.to_owned(), ..flag("cart") }
 }
 
-/// What is told of `checkout`, which rests on this flag, and whether its entry asks anything.
+/// The omissions reported for `checkout` with this prerequisite, and whether its entry has targeting.
 fn told(cart: v1::Flag, checkout: v1::Flag, generation: FractionalVersion) -> (Vec<String>, bool) {
     let environment = v1::Environment { fractional: generation.into(), ..v1::Environment::default() };
     let flags = [cart, checkout];
@@ -46,7 +46,7 @@ fn told(cart: v1::Flag, checkout: v1::Flag, generation: FractionalVersion) -> (V
 }
 
 #[test]
-fn a_bucket_of_the_third_generation_behind_a_prerequisite_is_told() {
+fn a_version_3_bucket_behind_a_prerequisite_is_reported() {
     let (two, three) = (FractionalVersion::FractionalVersion2, FractionalVersion::FractionalVersion3);
     let split = || v1::Flag { rules: vec![serving(halves())], ..flag("cart") };
     let experiment = || v1::Flag {
@@ -76,7 +76,7 @@ fn a_bucket_of_the_third_generation_behind_a_prerequisite_is_told() {
         assert!(messages[0].contains("FRACTIONAL_VERSION_3 the buckets of flag cart"), "{messages:?}");
         assert!((messages.len(), asks) == (1, false));
     }
-    // What is the same in every bucket asks for none; nor is anything asked of a flag that has one answer.
+    // No bucket is needed if all buckets serve the same, and no prerequisite if the flag has one result.
     assert_eq!(told(flag("cart"), resting("cart"), three), (vec![], true));
     let off = v1::Flag { rules: vec![], ..flag("cart") };
     assert_eq!(told(off, resting("cart"), three), (vec![], false));
@@ -88,7 +88,7 @@ fn a_bucket_of_the_third_generation_behind_a_prerequisite_is_told() {
 }
 
 #[test]
-fn what_no_generation_can_say_behind_a_prerequisite_is_told() {
+fn what_no_version_can_express_behind_a_prerequisite_is_reported() {
     let two = FractionalVersion::FractionalVersion2;
     let messages = |rule: &str| told(targeting(rule), resting("cart"), two).0;
     let whole = messages(r#"{"if":[{"==":[{"var":"$flagd"},1]},"on","off"]}"#);
@@ -102,7 +102,7 @@ fn what_no_generation_can_say_behind_a_prerequisite_is_told() {
 }
 
 #[test]
-fn a_flag_behind_many_others_is_told_of_all_the_same_when_it_is_asked_about() {
+fn a_flag_beyond_the_report_limit_is_still_reported_on_request() {
     let environment = v1::Environment {
         fractional: FractionalVersion::FractionalVersion3.into(),
         ..v1::Environment::default()

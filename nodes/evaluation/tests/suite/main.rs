@@ -1,4 +1,4 @@
-//! Evaluation beside second models, published suites and other engines.
+//! Tests evaluation against reference models, published suites and other engines.
 
 #![allow(
     clippy::disallowed_methods,

@@ -1,4 +1,4 @@
-//! Who is in an experiment: as the exported document says it, and as an explanation tells it.
+//! Experiment eligibility by layer and holdout, in exported documents and in explanations.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,7 @@ fn snapshot(flag: &Flag) -> Snapshot {
 }
 
 #[test]
-fn the_document_says_layer_and_holdouts_before_the_arms() {
+fn the_document_checks_layer_and_holdouts_before_the_arms() {
     let arms = json!({"fractional": [["a", 4_000], ["b", 6_000]]});
     let text = |text: &str| json!({"cat": [text, {"var": "targetingKey"}]});
     let slot = json!({"===": [{"fractional": [
@@ -94,7 +94,7 @@ fn an_explanation_names_the_slots() {
 }
 
 #[test]
-fn a_receipt_of_the_living_generation_comes_first() {
+fn a_receipt_of_the_current_generation_comes_first() {
     let nobody = flag(|given| given.slots.clear());
     let snapshot = snapshot(&nobody);
     let key = Key::new(3, [5; 16]).unwrap();

@@ -1,12 +1,11 @@
-//! Prerequisites and forced units, case by case: what stands over what, what an explanation says, and that an evaluation
-//! ends whatever a snapshot holds.
+//! Prerequisites and user overrides: precedence, explanations, and termination for any snapshot.
 
 use crate::generated::{ENVIRONMENT, EXPERIMENT, unit};
 use featureops_evaluation::{Context, Snapshot, bucket_of, check, compile, evaluate, explain};
 use featureops_proto::v1::{self, Flag, Reason, rule::Serve};
 use prost_types::Value;
 
-/// Serves "on" to everybody.
+/// Serves "on" to all users.
 fn flag(id: &str) -> Flag {
     Flag {
         name: format!("environments/{ENVIRONMENT}/flags/{id}"),
@@ -53,7 +52,7 @@ fn off(reason: Reason) -> (Option<String>, Reason) {
 }
 
 #[test]
-fn a_flag_is_served_its_rules_when_all_others_serve_what_it_names() {
+fn a_flag_uses_its_rules_when_all_prerequisites_are_met() {
     let a = resting("a", &[needs("b", &["on"]), needs("c", &["maybe", "on"])]);
     assert_eq!(served(&[a.clone(), flag("b"), flag("c")]), on(Reason::TargetingMatch));
     let quiet = |id: &str| Flag { rules: vec![], ..flag(id) };
@@ -69,7 +68,7 @@ fn a_flag_is_served_its_rules_when_all_others_serve_what_it_names() {
     ] {
         assert_eq!(served(&[a.clone(), flag("b"), other, quiet("d")]), off(Reason::Default), "{what}");
     }
-    // The safe variant of a tripped flag is what those see that rest on it.
+    // Dependents of a tripped flag see its safe variant.
     let tripped = Flag {
         trip: Some(v1::Trip::default()),
         safe_variant: Some("on".to_owned()),
@@ -80,7 +79,7 @@ fn a_flag_is_served_its_rules_when_all_others_serve_what_it_names() {
 }
 
 #[test]
-fn state_and_forced_units_stand_over_prerequisites_and_these_over_all_else() {
+fn state_and_overrides_precede_prerequisites_which_precede_all_else() {
     let failing = resting("a", &[needs("b", &["on"])]);
     let b = Flag { rules: vec![], ..flag("b") };
     let served = |a: Flag| served(&[a, b.clone()]);
@@ -166,9 +165,9 @@ fn an_explanation_names_each_prerequisite() {
     );
 }
 
-/// 16 levels of 16 flags that each rest on all of the next level: more ways than anything could go.
+/// 16 levels of 16 flags that each depend on the whole next level, giving far too many paths to enumerate.
 #[test]
-fn an_evaluation_ends_whatever_rests_on_what() {
+fn evaluation_terminates_for_any_prerequisite_graph() {
     let id = |level: usize, at: usize| if level == 0 { "a".to_owned() } else { format!("f{level}-{at}") };
     let all = |level: usize| (0..16).map(|at| needs(&id(level, at), &["on"])).collect::<Vec<_>>();
     let mut flags = vec![resting("a", &all(1))];
@@ -180,7 +179,7 @@ fn an_evaluation_ends_whatever_rests_on_what() {
     }
     assert_eq!(flags.len(), 241);
     assert_eq!(served(&flags), on(Reason::TargetingMatch));
-    // Circles, which the fold lets nobody write.
+    // Cycles, which the state machine rejects.
     let circle = [resting("a", &[needs("b", &["on"])]), resting("b", &[needs("a", &["on"])])];
     assert_eq!(served(&circle), off(Reason::Default));
     // One level more than are followed.
@@ -196,7 +195,7 @@ fn an_evaluation_ends_whatever_rests_on_what() {
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused_with_its_path() {
+fn invalid_prerequisites_are_rejected_with_their_path() {
     let refused = |flag: Flag| check(&flag, &v1::Environment::default()).unwrap_err().path;
     let many = |count: usize| (0..count).map(|n| needs(&format!("f{n}"), &["on"])).collect::<Vec<_>>();
     assert_eq!(refused(resting("a", &many(17))), "prerequisites");

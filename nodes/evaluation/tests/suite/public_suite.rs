@@ -25,7 +25,7 @@ fn testbed() -> Option<PathBuf> {
     suites.into_iter().find(|path| path.is_dir())
 }
 
-/// A document's flags, as the import door takes them.
+/// A document's flags, imported and compiled.
 fn compiled(paths: &[PathBuf], version: FractionalVersion) -> Snapshot {
     let mut flags = Vec::<CompiledFlag>::new();
     let read = |path: &PathBuf| serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();

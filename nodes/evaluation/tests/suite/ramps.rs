@@ -1,4 +1,4 @@
-//! Ramps: a share that grows by the second, the same for whoever evaluates, and never back for a unit.
+//! Timed ramps: the share grows every second, all evaluators agree, and no unit ever switches back.
 
 use crate::generated::{ENVIRONMENT, FLAG, unit};
 use featureops_evaluation::flagd::{export, import};
@@ -94,7 +94,7 @@ fn the_document_computes_weights_in_whole_numbers() {
 }
 
 #[test]
-fn what_is_refused_and_the_way_out() {
+fn an_invalid_ramp_is_rejected_with_a_fix() {
     type Wrong = (&'static str, &'static str, &'static str, fn(&mut Ramp));
     let cases: [Wrong; 12] = [
         ("variant", "blue", "this flag has off, on", |r| r.variant = "blue".to_owned()),
@@ -177,7 +177,7 @@ proptest! {
         }
     }
 
-    /// Who evaluates the document by JsonLogic at the same second serves the same.
+    /// Evaluating the document's JsonLogic at the same second gives the same result.
     #[test]
     fn the_document_serves_the_same_at_any_second(
         span in 1i64..200_000,

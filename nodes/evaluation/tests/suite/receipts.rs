@@ -1,4 +1,4 @@
-//! A receipt says what it was sealed with, to the unit it was sealed for, and nothing else to anybody.
+//! A receipt opens unchanged for the unit it was sealed for, and for no other.
 
 use featureops_evaluation::{Context, Key, Receipt, ReceiptError};
 use proptest::prelude::*;

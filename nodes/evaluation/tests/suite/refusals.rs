@@ -1,4 +1,4 @@
-//! What the write door refuses, and how it says so: the path, the value, the way out.
+//! The definitions that a write rejects, and each error's path, value and fix.
 
 use featureops_evaluation::{check, limits};
 use featureops_proto::v1::{
@@ -70,7 +70,7 @@ fn allocated(flag: &mut Flag) -> &mut Allocation {
 type Change = fn(&mut Flag);
 
 #[test]
-fn a_refusal_names_path_value_and_way_out() {
+fn a_rejection_names_path_value_and_fix() {
     assert_eq!(check(&good(), &featureops_proto::v1::Environment::default()), Ok(()));
     let cases: &[(&str, &str, &str, Change)] = &[
         ("name", "checkout", "environments/", |f| f.name = "checkout".to_owned()),
@@ -207,7 +207,7 @@ fn the_bounds_themselves_are_accepted() {
     assert_eq!(check(&objects, &featureops_proto::v1::Environment::default()), Ok(()));
 }
 
-/// A flag may be tripped that names no safe variant: then nobody is served a variant.
+/// A flag without a safe variant can be tripped, and then serves no variant.
 #[test]
 fn a_trip_needs_no_safe_variant() {
     let flag = Flag { safe_variant: None, stale_after_seconds: 0, trip: Some(Default::default()), ..good() };

@@ -1,5 +1,5 @@
-//! Segments: a naive model reads the definitions with all the repetition that evaluation avoids, and both must agree on any
-//! family of segments; so must a client that evaluates the exported document by itself, but for the lists.
+//! Segment evaluation must agree with a naive model on any set of segments. So must a client that evaluates
+//! the exported document, except for lists.
 
 use std::sync::Arc;
 
@@ -102,7 +102,7 @@ fn context(unit: Option<&str>, country: Option<&str>, age: f64) -> Struct {
     Struct { fields: fields.into_iter().collect() }
 }
 
-/// The model: everything again, each time it is asked.
+/// The naive model, without memoization.
 fn in_segment(id: &str, segments: &[Listed], context: &Struct, lists: bool) -> bool {
     let Some(listed) = segments.iter().find(|listed| listed.segment.name == name(id)) else { return false };
     let unit = match context.fields.get("targetingKey").and_then(|value| value.kind.clone()) {
@@ -202,12 +202,12 @@ proptest! {
             prop_assert!(steps.last().is_some_and(|step| Some(step.matched) == contained));
         }
 
-        // A node without the key answers the same, or that it cannot tell.
+        // A node without the key gives the same result, or reports that it cannot evaluate.
         let keyless = Context::new(&attributes);
         let blind = evaluate(&snapshot, ENVIRONMENT, FLAG, &keyless, 0);
         prop_assert!(blind.error == Some(EvaluationError::NotReady) || blind.variant == Some(expected.as_str()));
 
-        // A client on its own knows no lists.
+        // A locally evaluating client has no lists.
         let without_lists = served(&flag, &segments, &attributes, false);
         let definitions: Vec<Segment> = segments.iter().map(|listed| listed.segment.clone()).collect();
         let environment = v1::Environment { name: format!("environments/{ENVIRONMENT}"), ..v1::Environment::default() };
@@ -219,7 +219,7 @@ proptest! {
         let imported = Snapshot::empty().apply([imported], 1, 0);
         let answer = evaluate(&imported, ENVIRONMENT, FLAG, &keyless, 0);
         prop_assert_eq!(answer.variant, Some(without_lists.as_str()), "{}", document);
-        // What differs is said.
+        // Every difference is reported.
         if without_lists != expected {
             prop_assert!(!left_out(&flags, &v1::Environment::default(), &definitions).is_empty());
         }
@@ -260,7 +260,8 @@ fn an_explanation_says_why() {
     said(why(&context(Some("ada"), Some("DE"), 30.0), None), "segment staff: member: clause 0 matches");
 }
 
-/// A segment is looked at once a flag, whatever a snapshot holds: chains, circles, and a web that doubles at each level.
+/// Each segment is evaluated once per flag for any snapshot: chains, cycles, and a graph that doubles at each
+/// level.
 #[test]
 fn an_evaluation_ends_whatever_a_snapshot_holds() {
     let ada = context(Some("ada"), None, 30.0);
@@ -299,7 +300,7 @@ fn an_evaluation_ends_whatever_a_snapshot_holds() {
 }
 
 #[test]
-fn what_cannot_be_asked_is_refused_with_path_and_way_out() {
+fn invalid_segment_conditions_are_rejected_with_path_and_fix() {
     let environment = v1::Environment::default();
     let refused = |condition: v1::Condition| check(&flag(vec![vec![condition]]), &environment).unwrap_err();
     let error = refused(v1::Condition { attribute: "country".into(), ..asks(Operator::InSegment, &["a"]) });

@@ -1,4 +1,5 @@
-//! Targeting in its flag: the two doors, the outcomes, the server's own context, and what is explained.
+//! Targeting within a flag: native writes versus imports, outcomes, the server's own context, and
+//! explanations.
 
 use featureops_evaluation::{
     Context, Evaluation, Snapshot, accept_numeric_key, bucket_of_version, compile, evaluate, explain,
@@ -140,7 +141,7 @@ fn what_cannot_work_is_refused_natively_and_warned_of_when_imported() {
 }
 
 #[test]
-fn what_no_door_takes() {
+fn what_both_native_writes_and_imports_reject() {
     let deep = format!("{}1{}", r#"{"!": ["#.repeat(10_000), "]}".repeat(10_000));
     let long = format!(r#"{{"in": [1, [{}1]]}}"#, "1, ".repeat(100_000));
     for make in [flag, imported] {
@@ -166,7 +167,7 @@ fn what_no_door_takes() {
     }
 }
 
-/// Shared rules that put each other in, 2^20 times the smallest.
+/// Shared rules that inline each other, expanding to 2^20 times the smallest.
 #[test]
 fn shared_rules_cannot_grow_without_bound() {
     let mut environment = v2();

@@ -154,7 +154,7 @@ fn murmur(bytes: &[u8]) -> u32 {
     Murmur3::new().with(bytes).finish()
 }
 
-/// The specification of `fractional`, read out loud.
+/// A literal implementation of the `fractional` specification.
 fn naive_fractional(version: FractionalVersion, arguments: &[Json], unit: &Json) -> Json {
     let third = version == FractionalVersion::FractionalVersion3;
     let of_unit = || {
@@ -227,7 +227,7 @@ proptest! {
         };
         let warned = warnings(&flag, &environment);
         let compiled = compile(&flag, &environment);
-        // The doors agree on what is wrong.
+        // Native writes and imports agree on what is invalid.
         prop_assert_eq!(compiled.is_err(), !imported && !warned.is_empty());
         let Ok(compiled) = compiled else { return Ok(()) };
         let snapshot = Snapshot::empty().apply([compiled], 1, 0);
@@ -238,7 +238,7 @@ proptest! {
         for (_, again) in evaluate_all(&snapshot, "production", &context, now_ms) {
             prop_assert_eq!(&again, &evaluation);
         }
-        // A rule nobody was warned of is never unable to answer: these are too small to spend a budget.
+        // A rule without warnings always evaluates, since these are too small to exhaust the budget.
         prop_assert!(!warned.is_empty() || evaluation.error != Some(EvaluationError::ParseError));
         let applied = apply(&flag.targeting, &environment, "flag", &context, now_ms);
         match (applied, evaluation.variant) {

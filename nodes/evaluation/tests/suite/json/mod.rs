@@ -21,7 +21,7 @@ pub fn struct_of(json: &Json) -> Struct {
     Struct { fields: fields.map(|(key, value)| (key.clone(), value_of(value))).collect() }
 }
 
-/// What JSON has no word for is null.
+/// NaN and infinities become null.
 pub fn json_of(value: &Value) -> Json {
     match &value.kind {
         None | Some(Kind::NullValue(_)) => Json::Null,
