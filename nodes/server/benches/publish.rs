@@ -1,8 +1,8 @@
-//! One change of one flag among 100,000: from the noted effect to the published snapshot, beside the 5 ms that a recompile may
-//! take; and what the published snapshot holds of each flag, beside the kibibyte that it may be.
+//! Measures the latency of publishing one flag change among 100,000 flags (target: 5 ms), and the snapshot's
+//! memory per flag (target: one kibibyte).
 //!
-//! `cargo bench -p featureops-server --bench publish` prints the median and the longest of 101 publications, and the bytes that are
-//! allocated for a snapshot of flags with and without rules, over the bytes of their definitions.
+//! `cargo bench -p featureops-server --bench publish` prints the median and maximum of 101 publications, and
+//! the snapshot's allocated bytes relative to the definitions' size, for flags with and without rules.
 #![allow(clippy::disallowed_methods, reason = "a measurement reads the clock; nothing under test does")]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a benchmark may stop on a wrong setup")]
 
@@ -118,7 +118,7 @@ fn filled(rules: usize) -> Held {
     held
 }
 
-/// What a snapshot holds of each flag.
+/// Reports the snapshot's memory per flag.
 fn size(rules: usize) {
     let held = filled(rules);
     let publisher = Publisher::default();

@@ -1,8 +1,8 @@
-//! What a node is told before it starts: file, then environment, then flags, each overriding the one before.
+//! A node's configuration: the file, then environment variables, then flags, each overriding the previous.
 //!
-//! Every setting is one row of [`KEYS`]: its name in the file (`listen`), from which the environment's name
-//! (`FEATUREOPS_LISTEN`) follows, and one parser for all three sources. A name that is not in the table is an error that
-//! names the nearest one that is; a misspelt setting never silently keeps its default.
+//! Every setting is one row of [`KEYS`], with its name in the file (`listen`), the derived variable
+//! (`FEATUREOPS_LISTEN`), and one parser for all three sources. An unknown name is an error that suggests the
+//! closest known one, so a misspelled setting never silently keeps its default.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -44,16 +44,16 @@ pub enum LogFormat {
 /// A token that lets this node into a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum JoinToken {
-    /// It shows none.
+    /// No token.
     #[default]
     None,
-    /// In this file, read anew at each attempt.
+    /// In this file, which is reread for each attempt.
     File(PathBuf),
-    /// Itself.
+    /// Given directly.
     Text(Hidden),
 }
 
-/// A text that does not print itself.
+/// A string that `Debug` does not print.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Hidden(String);
 
@@ -64,10 +64,10 @@ impl fmt::Debug for Hidden {
 }
 
 impl JoinToken {
-    /// What is shown; empty: nothing.
+    /// The token; empty if there is none.
     ///
     /// # Errors
-    /// The file cannot be read, or holds no token; it is named.
+    /// The named file cannot be read, or holds no token.
     pub fn read(&self) -> Result<String, String> {
         let text = match self {
             Self::None => return Ok(String::new()),
@@ -98,17 +98,17 @@ pub struct NodeConfig {
     pub peer_listen: Option<SocketAddr>,
     /// Where the other nodes reach it; empty: where it listens for them.
     pub advertise: String,
-    /// Peer addresses of nodes that a node outside any cluster asks to let it in; none: it makes its own.
+    /// Peer addresses to join through if the node is not in a cluster. Without any, it bootstraps its own.
     pub join: Vec<String>,
-    /// What it shows to be let in, where the cluster has tokens.
+    /// The token for joining a cluster that requires one.
     pub join_token: JoinToken,
-    /// Longest usual time of a message to another node and back, in milliseconds, the same on all nodes.
+    /// The longest typical round-trip time to a peer, in milliseconds; the same on all nodes.
     pub peer_round_trip_ms: u64,
     /// Certificates between nodes: all three, or plain text on loopback.
     pub peer_tls: peers::Files,
     /// Entries after which a snapshot of the state is taken.
     pub snapshot_every_entries: u64,
-    /// Bytes of entries after which one is taken, too, when the last one is not larger; then after as many as that has.
+    /// Log bytes after which a snapshot is also taken, or the last snapshot's size if that is larger.
     pub snapshot_every_bytes: u64,
     /// Entries that stay in the log behind a snapshot, for nodes that lag a little.
     pub log_keep_entries: u64,
@@ -124,7 +124,7 @@ pub struct NodeConfig {
     pub llm: featureops_llm::Settings,
     /// The bounds.
     pub limits: Limits,
-    /// flagd's and OFREP's fronts.
+    /// The flagd and OFREP endpoints.
     pub fronts: Settings,
     /// The web console and its sign-in.
     pub console: crate::transport::console::Settings,
@@ -134,17 +134,18 @@ pub struct NodeConfig {
     pub connectors: featureops_connectors::Settings,
     /// Certificates of the listeners; absent: plain text.
     pub tls: tls::Files,
-    /// Listens beyond loopback without TLS of its own: another one speaks it before the node.
+    /// Allows listening beyond loopback without TLS, because a proxy terminates it.
     pub plain_text: bool,
-    /// A start that makes an admin token, for whoever lost them all. No setting: a file or a variable that stays would make
-    /// another one at each start after the first was moved away.
+    /// Creates a recovery admin token at startup. Not a setting, because a persistent file or variable would
+    /// create another token at every start after the first was moved away.
     pub recover_admin: bool,
-    /// The highest feature level that it takes part in; absent: that of the build.
+    /// The highest feature level that it supports; by default the build's.
     pub feature_level_max: Option<u32>,
-    /// Beyond loopback TLS and tokens are needed. No setting: only a simulated network, whose hosts have no
-    /// loopback between them, turns it off.
+    /// Requires TLS and tokens beyond loopback. Not a setting: only the simulator, whose hosts share no
+    /// loopback, turns it off.
     pub loopback_only: bool,
-    /// Ask the operating system about the process. No setting: a simulation turns it off, to see the same each time.
+    /// Reads process statistics from the operating system. Not a setting: the simulator turns it off for
+    /// determinism.
     pub observe_process: bool,
 }
 
@@ -166,7 +167,8 @@ impl Default for NodeConfig {
             drain_timeout: Duration::from_secs(10),
             otlp_endpoint: None,
             log_format: LogFormat::Text,
-            // openraft's lines are long, come with every heartbeat to a node that is down, and are nobody's but a developer's.
+            // openraft's lines are long, repeat at every heartbeat to a down node, and are useful only to
+            // developers.
             log_filter: "info,openraft=error,ractor=warn".to_owned(),
             llm: featureops_llm::Settings::default(),
             limits: Limits::default(),
@@ -184,14 +186,14 @@ impl Default for NodeConfig {
     }
 }
 
-/// A setting that could not be taken: where it stood, what it was, what would be accepted.
+/// An invalid setting: its source, its name and what is accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     /// `file`, `environment` or `flag`.
     pub source: &'static str,
     /// The setting's name as it was written.
     pub key: String,
-    /// What is wrong, and the way out.
+    /// The problem and the fix.
     pub message: String,
 }
 
@@ -225,7 +227,7 @@ impl Key {
     }
 }
 
-/// A row: the name and its meaning, the place in [`NodeConfig`], and what reads a text for it.
+/// Defines the rows: name, description, field in [`NodeConfig`], and parser.
 macro_rules! keys {
     ($($name:literal, $meaning:literal => $($place:ident).+ = $read:expr;)* @oidc $($option:literal, $purpose:literal = $check:expr;)*) => {
         &[$(Key {
@@ -471,18 +473,19 @@ fn log_format(text: &str) -> Result<LogFormat, String> {
     }
 }
 
-/// Any text: what it means is looked at where it is used.
+/// Accepts any text, which is validated where it is used.
 fn any(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
 impl NodeConfig {
-    /// Defaults, then the TOML text of a file, then `FEATUREOPS_*` variables, then flags (name in the file's form, value).
+    /// Loads the defaults, then a TOML file's text, then `FEATUREOPS_*` variables, then flags as (name in the
+    /// file, value).
     ///
-    /// `foreign` names the `FEATUREOPS_*` variables that belong to somebody else (the command line's own).
+    /// `foreign` lists the `FEATUREOPS_*` variables that belong to the command line and not the node.
     ///
     /// # Errors
-    /// The first setting that is unknown or has a value that cannot be taken.
+    /// The first unknown or invalid setting.
     pub fn load(
         file: Option<&str>,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -493,7 +496,7 @@ impl NodeConfig {
         if let Some(text) = file {
             config.take_file(text)?;
         }
-        // Sorted, so that of two faults always the same one is named.
+        // Sorted, so that the same error is always reported first.
         let mut variables: Vec<_> = environment.into_iter().collect();
         variables.sort();
         for (name, value) in variables {
@@ -516,7 +519,7 @@ impl NodeConfig {
     /// Sets one setting by its name in the file.
     ///
     /// # Errors
-    /// The name is unknown or the value cannot be taken.
+    /// The name is unknown or the value is invalid.
     pub fn set(&mut self, source: &'static str, name: &str, value: &str) -> Result<(), ConfigError> {
         match KEYS.iter().find(|key| key.name == name) {
             Some(key) => take(self, key, source, name, value),

@@ -1,12 +1,13 @@
-//! The node: one value that is started from an environment and drained in order. Production and simulation run the same.
+//! The node: started from an `Environment` and shut down gracefully. Production and simulation run the same
+//! code.
 //!
 //! ```text
-//!   start     unit key ── replica (log, fold) ── identity, on the first start ── publish ── owners ── listen
-//!   shutdown  not ready ── no new connections ── in flight, bounded ── exposures flushed ── owners ── replica, last sync
+//!   start     unit key ── replica (log, state machine) ── identity, on first start ── publish ── owners ── listen
+//!   shutdown  not ready ── no new connections ── finish requests ── flush exposures ── owners ── replica, last sync
 //! ```
 //!
-//! Time comes from the environment's clock and from tokio's timers, chance from its entropy, connections from its
-//! transport. Nothing here starts a thread.
+//! Time comes from the environment's clock and tokio's timers, randomness from its entropy, and connections
+//! from its transport. Nothing here starts a thread.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
@@ -52,13 +53,14 @@ use crate::usage::{self};
 const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
 /// How often gRPC health is brought up to date.
 const READINESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Why a node does not start where nobody could be let in.
+/// The startup error for a node that could not authenticate any caller.
 const TOKENS_NEEDED: &str = "listen: a non-loopback address requires a token, and none exists. Create one on loopback (start with \
  --listen 127.0.0.1:7400, then run 'featureops token create NAME --role admin'), or start once with \
  --recover-admin to write one to the data folder. To join an existing cluster, use --join";
-/// How long a start waits to be let into a cluster; after that it serves, and goes on asking.
+/// How long startup waits to join a cluster. After that the node serves and keeps trying.
 const JOIN_PATIENCE: Duration = Duration::from_secs(3);
-/// How long flags that are here wait for a unit key that is not; after that they are served, and the key is asked for beside that.
+/// How long startup waits for a missing unit key. After that the node serves its flags and keeps asking for
+/// the key.
 const KEY_PATIENCE: Duration = Duration::from_millis(300);
 
 /// A running node.
@@ -69,7 +71,7 @@ pub struct Node {
     flagd_addresses: Option<Ports>,
     health: HealthReporter,
     drain: watch::Sender<bool>,
-    /// One a port.
+    /// One per port.
     serving: Vec<JoinHandle<()>>,
     /// Ended with the node.
     tasks: Vec<Handle>,
@@ -112,8 +114,8 @@ impl Node {
     /// Starts a node: opens its disk, follows its log, and serves.
     ///
     /// # Errors
-    /// An address is beyond loopback without TLS or tokens, or is taken, a certificate cannot be used, the disk was not opened, or
-    /// the first start could not make an identity.
+    /// An address is in use or is beyond loopback without TLS or tokens, a certificate is unusable, the disk
+    /// could not be opened, or the first start could not create an identity.
     #[inline(never)]
     pub fn start_with(
         environment: Environment,
@@ -138,7 +140,7 @@ impl Node {
         let peer_tls = PeerTls::open(&config.peer_tls).map_err(StartError::new)?.map(Arc::new);
         let connectors = Connectors::open(&config.connectors).await.map_err(StartError::new)?;
         let is_secret = tls.is_some() || config.plain_text;
-        // The ports before the disk: of two nodes started by mistake, the second one touches nothing.
+        // Bind the ports before opening the disk, so that a second node started by mistake touches nothing.
         let (listener, address) = listen(&environment, &config, "listen", config.listen, is_secret).await?;
         let mut flagd = Vec::new();
         for wanted in config.fronts.ports.iter().flat_map(Ports::all) {
@@ -163,7 +165,7 @@ impl Node {
             schedules: Arc::clone(&due),
             automation: OnceLock::new(),
         });
-        // The cluster room hears nothing of it: it gets a transport.
+        // The cluster crate does not know about TLS; it only gets a transport.
         let between = between(&environment, peer_tls.as_ref());
         let (peers, peer_address) = match config.peer_listen {
             Some(wanted) => {
@@ -178,7 +180,7 @@ impl Node {
                 ));
             }
         };
-        // Without peers nobody asks for it.
+        // Without peers the address is unused.
         let advertised = match peer_address {
             Some(_) if !config.advertise.is_empty() => config.advertise.clone(),
             Some(peers) => peers.to_string(),
@@ -193,7 +195,7 @@ impl Node {
                 unspecified.port()
             )));
         }
-        // A cluster that is founded where nobody could be let in would only stand in the way of the next try.
+        // Do not bootstrap a cluster that no caller could access, because it would block the next attempt.
         let lacks_tokens = config.loopback_only && !on_loopback && !config.recover_admin;
         let options = Options {
             snapshot_after_entries: config.snapshot_every_entries,
@@ -223,7 +225,7 @@ impl Node {
             replica.shutdown().await;
             return Err(StartError::new(TOKENS_NEEDED));
         }
-        // A build that met a level which it does not know would serve what was before it for ever.
+        // A build that halted at an unknown feature level would serve the earlier state forever.
         if let Some(why) = replica.read(|state| state.stopped_at_level().map(str::to_owned)) {
             replica.shutdown().await;
             return Err(StartError::new(why));
@@ -235,7 +237,8 @@ impl Node {
         }
         if !config.join.is_empty() {
             if replica.health().arrived {
-                // It has been in and has flags to serve, which do not wait long for a key. Without one, exposures are lost.
+                // A returning member has flags to serve, so it waits only briefly for the key. Without it,
+                // exposures are lost.
                 let _ = tokio::time::timeout(KEY_PATIENCE, fetch_key(&replica, keys.as_ref())).await;
             } else {
                 joined(&replica).await;
@@ -342,7 +345,7 @@ impl Node {
         self.host.replica.health().node
     }
 
-    /// Where flagd's clients are served, beside that.
+    /// The additional flagd ports.
     #[must_use]
     pub fn flagd_addrs(&self) -> Option<Ports> {
         self.flagd_addresses
@@ -366,7 +369,7 @@ impl Node {
         &self.host
     }
 
-    /// What the node counts of its work.
+    /// The node's metrics counters.
     #[must_use]
     pub fn observation(&self) -> &Arc<Observation> {
         &self.host.observation
@@ -378,14 +381,14 @@ impl Node {
         doctor::examine(&self.host)
     }
 
-    /// Position of the last applied entry, and the state's digest there: what two replicas, and two lives of one, must share.
+    /// The last applied position and the state's digest there, which must match across replicas and restarts.
     #[must_use]
     pub fn digest(&self) -> (u64, u64) {
         self.host.replica.read(|state| (state.position(), state.digest()))
     }
 
-    /// Drains and ends the node: nothing that was acknowledged is lost, and what is in flight gets its answer if it is
-    /// there within the drain's time.
+    /// Drains and stops the node. Nothing acknowledged is lost, and in-flight requests are answered if they
+    /// finish within the drain timeout.
     pub async fn shutdown(self) {
         let Self { host, health, drain, serving, tasks, .. } = self;
         http::set_serving(&health, false).await;
@@ -397,7 +400,7 @@ impl Node {
                 }
             }
         };
-        // Its owners go while requests in flight get their answers.
+        // Hand over its owners while in-flight requests finish.
         tokio::join!(served, placement::leave(&host.replica));
         let (flushed, (), ()) = tokio::join!(
             host.exposures.flush(FLUSH_PATIENCE),
@@ -443,8 +446,8 @@ fn own_tasks(host: &Arc<Host>, health: &HealthReporter) -> Vec<Task> {
     tasks
 }
 
-/// Why a node cannot run without a port for its peers: its folder is of a member, whom the others would take for down, or for a leader
-/// that takes no writes of theirs.
+/// Why a node cannot run without a peer port: its folder belongs to a cluster member, which would then appear
+/// down or, as leader, accept no forwarded writes.
 fn needs_peers(health: &Health) -> Option<String> {
     let others = health.members.iter().filter(|member| member.node != health.node).count();
     let own = health.members.iter().find(|member| member.node == health.node);
@@ -458,20 +461,20 @@ fn needs_peers(health: &Health) -> Option<String> {
     })
 }
 
-/// The world as the cluster room sees it: with certificates, its streams are behind TLS.
+/// The cluster crate's environment, whose transport uses TLS if there are certificates.
 fn between(environment: &Environment, tls: Option<&Arc<PeerTls>>) -> Environment {
     let Some(tls) = tls else { return environment.clone() };
     let (inner, clock) = (Arc::clone(&environment.transport), Arc::clone(&environment.clock));
     Environment { transport: Arc::new(Secured { inner, tls: Arc::clone(tls), clock }), ..environment.clone() }
 }
 
-/// The token that this node shows to be let in, read anew at each attempt.
+/// This node's join token, which is reread for each attempt.
 fn shown(config: &NodeConfig) -> JoinToken {
     let token = config.join_token.clone();
     JoinToken(Arc::new(move || token.read()))
 }
 
-/// Who may come in: the tokens as they stand, and the one that a recovery makes.
+/// Sets up access control with the current tokens, and creates the recovery token if requested.
 async fn let_in(
     environment: &Environment,
     config: &NodeConfig,
@@ -484,7 +487,7 @@ async fn let_in(
         made.map_err(|error| StartError::new(format!("recover_admin: {error}")))?;
     }
     replica.read(|state| access.publish(state));
-    // A node that has yet to hear of its cluster lets nobody in until it has.
+    // A node without its cluster's state admits no caller until it has it.
     let bare = config.loopback_only && !on_loopback && replica.read(State::is_initialized);
     let bare = bare && replica.health().arrived;
     if bare && !access.has_tokens() {
@@ -493,7 +496,7 @@ async fn let_in(
     Ok(())
 }
 
-/// Takes an address. Beyond loopback only where what goes there is secret: tokens do.
+/// Binds an address. Beyond loopback the connection must be secure, because it carries tokens.
 async fn listen(
     environment: &Environment,
     config: &NodeConfig,
@@ -523,13 +526,13 @@ async fn listen(
     Ok((listener, address))
 }
 
-/// Keeps gRPC health at what `/readyz` says.
+/// Keeps gRPC health in sync with `/readyz`.
 async fn follow_readiness(host: Arc<Host>, health: HealthReporter) {
     let mut said = None;
-    // One that is drained already when it starts asks nobody to go: whoever comes knows.
+    // A node that starts out drained sends no client away.
     let mut drained = host.is_drained_by_person();
     loop {
-        // Heard soon after it came: time goes on from there.
+        // Poll often, so that log time is extrapolated from soon after each tick.
         let _ = host.log_time_ms();
         let drains = host.is_drained_by_person();
         if drains && !std::mem::replace(&mut drained, drains) {
@@ -545,7 +548,7 @@ async fn follow_readiness(host: Arc<Host>, health: HealthReporter) {
     }
 }
 
-/// Tells of a unit key that is missing, or another one than the cluster's.
+/// Logs a warning if the unit key is missing or not the cluster's.
 fn say_key(own: Option<u64>, needed: u64, has_peers: bool) {
     if own == Some(needed) {
         return;
@@ -568,7 +571,7 @@ fn say_key(own: Option<u64>, needed: u64, has_peers: bool) {
     }
 }
 
-/// Waits until a node that joins is in and knows what its cluster knows, a bounded time.
+/// Waits, with a timeout, until a joining node is a member and has caught up.
 async fn joined(replica: &Replica) {
     let entered = async {
         loop {

@@ -162,18 +162,18 @@ pub async fn set_serving(health: &HealthReporter, serves: bool) {
     }
 }
 
-/// The ways into a node.
+/// A node's request handlers.
 pub struct Ways {
     /// Everything, on the main port.
     pub main: Front,
-    /// flagd's ports, in the order of [`crate::fronts::settings::Ports::all`]: each what its clients look for there.
+    /// flagd's ports, in the order of [`crate::fronts::settings::Ports::all`], each with only its own routes.
     pub flagd: [Front; 4],
 }
 
-/// The ways into a node.
+/// Builds a node's request handlers.
 ///
 /// # Errors
-/// The descriptors of the API cannot be read.
+/// The API's descriptors cannot be read.
 pub fn ways(host: &Arc<Host>, health: &HealthReporter) -> Result<Ways, String> {
     let management = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
@@ -184,8 +184,8 @@ pub fn ways(host: &Arc<Host>, health: &HealthReporter) -> Result<Ways, String> {
     Ok(Ways { main: front(host, health)?, flagd })
 }
 
-/// What the API is made of, for whoever asks. Built once: it is the same of every node of a process, and takes longer than all else of a
-/// start.
+/// gRPC reflection. Built once per process, because it is the same for every node and takes longer than the
+/// rest of startup.
 static REFLECTION: LazyLock<Result<Routes, String>> = LazyLock::new(|| {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -206,7 +206,7 @@ fn alive(host: &Arc<Host>, health: &HealthReporter) -> HealthServer<Healths> {
 
 fn front(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, String> {
     let bytes = host.limits.request_bytes;
-    // Only facts, flags, sets of flags and lists of units are large; nothing else has a reason to be.
+    // Only events, flags, flag sets and unit lists need large messages.
     let small = bytes.min(SMALL_BYTES_MAX);
     let services = REFLECTION
         .clone()?
@@ -276,7 +276,7 @@ async fn readyz(State(host): State<Arc<Host>>, uri: Uri) -> Response {
     (status, text).into_response()
 }
 
-/// As flagd says it.
+/// Readiness in flagd's format.
 async fn readyz_as_flagd(State(host): State<Arc<Host>>) -> StatusCode {
     if doctor::is_ready(&host) { StatusCode::OK } else { StatusCode::PRECONDITION_FAILED }
 }

@@ -1,4 +1,4 @@
-//! A state, cut into pieces: made when they are asked for, and summed on the way.
+//! Encodes a state into backup pieces on demand, computing its digest along the way.
 
 use std::sync::Arc;
 
@@ -7,13 +7,13 @@ use featureops_state::{SectionDigest, SectionStream, State};
 
 use super::PIECE_BYTES;
 
-/// What is left of a state to be given out.
+/// The remaining part of a state to encode.
 pub struct Cutter {
     state: Arc<State>,
     sections: SectionStream,
-    /// Made and not given yet: never more than a piece and one section.
+    /// Encoded bytes, at most one piece plus one section.
     held: Vec<u8>,
-    /// How much of that was given.
+    /// How many of them were already returned.
     given: usize,
     digest: SectionDigest,
     bytes: u64,
@@ -21,7 +21,7 @@ pub struct Cutter {
 }
 
 impl Cutter {
-    /// All of a state. Takes as long as it takes to encode what is no ledger.
+    /// Starts encoding a state. Everything except the ledgers is encoded here.
     #[must_use]
     pub fn new(state: Arc<State>) -> Self {
         let sections = SectionStream::of(&state);
@@ -53,7 +53,7 @@ impl Cutter {
         Some(piece)
     }
 
-    /// Bytes and pieces that were given, and the digest of the sections in them.
+    /// The total bytes and pieces, and the digest of their sections.
     #[must_use]
     pub fn finish(self) -> (u64, u64, u64) {
         (self.bytes, self.pieces, self.digest.finish())

@@ -1,7 +1,8 @@
-//! A backup's file: written beside its name and moved there when it is whole, read a frame at a time, and never believed.
+//! Backup files: written under a temporary name and renamed when complete, read one frame at a time, and
+//! always verified.
 //!
-//! Whatever is not exactly what was written is refused by a sentence that says where: cut off, changed, foreign, or of
-//! another format. Nothing of a file is used before all of it was checked.
+//! A truncated, modified, foreign or unsupported file is rejected with an error that locates the problem. No
+//! part of a file is used before all of it has been verified.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek as _, SeekFrom};
@@ -21,19 +22,20 @@ use crate::replication::unit_key::KEY_BYTES;
 const MAGIC: &[u8; 8] = b"fobackup";
 /// Length and checksum before a frame.
 const PREFIX_BYTES: u64 = 8;
-/// What stands behind the tail: its place, and the magic.
+/// The trailer after the tail frame: its offset, and the magic.
 const TRAILER_BYTES: u64 = 16;
 /// Longest name of a section, in bytes.
 const NAME_BYTES_MAX: u64 = 256;
 
-/// A file that is being written, under another name.
+/// A backup being written under a temporary name.
 pub struct Draft {
     path: PathBuf,
     beside: PathBuf,
     file: File,
     writer: Option<Writer>,
     passphrase: Option<Passphrase>,
-    /// What was taken away for it, locked still: who opened it a moment ago finds that a backup is being written.
+    /// The removed leftover file, kept locked so that a process that just opened it sees a backup in
+    /// progress.
     _before: Option<File>,
     at: u64,
     tail_at: u64,
@@ -41,10 +43,10 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Begins a file that shall be `path`.
+    /// Starts a backup that will be named `path`.
     ///
     /// # Errors
-    /// One is there, another process writes it, or the operating system's.
+    /// The file exists, another process is writing it, or an I/O error.
     pub fn begin(path: &Path) -> io::Result<Self> {
         Self::begin_with(path, None)
     }
@@ -64,7 +66,8 @@ impl Draft {
         beside.push(".part");
         let beside = PathBuf::from(beside);
         let before = left_before(&beside)?;
-        // Never one that was there: whoever made it could read what is written, and it may secretly be another file.
+        // Always create a new file. An existing one could be readable by its creator, or be a link to another
+        // file.
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
         lock(&file)?;
         let mut draft = Self {
@@ -110,10 +113,10 @@ impl Draft {
         self.write(&bytes)
     }
 
-    /// Ends the file: synced, read again and checked, and only then moved to its name.
+    /// Syncs and verifies the file, then moves it to its final name.
     ///
     /// # Errors
-    /// What it holds is no whole backup, or the operating system's. Where the file is there by then, it says so.
+    /// The backup is incomplete, or an I/O error. The message says if the file already has its final name.
     pub fn finish(mut self) -> Result<BackupManifest, String> {
         let ended = (|| {
             let trailer = [&self.tail_at.to_be_bytes()[..], &MAGIC[..]].concat();
@@ -146,13 +149,13 @@ impl Drop for Draft {
     }
 }
 
-/// Gives a file its name, unless there is one of that name by now.
+/// Gives a file its final name, without replacing an existing file.
 fn place(beside: &Path, path: &Path) -> io::Result<()> {
     match std::fs::hard_link(beside, path) {
-        // The backup is there, whether its other name goes or not.
+        // The backup exists even if its temporary name cannot be removed.
         Ok(()) => drop(std::fs::remove_file(beside)),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
-        // A file system without links. A name that nobody had is taken first: a rename would replace any file.
+        // The file system has no hard links. Claim the name first, because a rename would replace any file.
         Err(_) => {
             OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
             if let Err(error) = std::fs::rename(beside, path) {
@@ -164,11 +167,11 @@ fn place(beside: &Path, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes away what an attempt left that was cut off; it is given back locked, so that whoever opened it meanwhile does not take
-/// away what is made in its place.
+/// Removes the leftover of an interrupted attempt. Returns it locked, so that a process that opened it
+/// meanwhile does not remove its replacement.
 ///
 /// # Errors
-/// It is no file of an attempt, another process writes it, or the operating system's.
+/// It is not a backup's temporary file, another process is writing it, or an I/O error.
 fn left_before(beside: &Path) -> io::Result<Option<File>> {
     let seen = match beside.symlink_metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -202,12 +205,12 @@ fn written_elsewhere() -> io::Error {
     io::Error::new(io::ErrorKind::WouldBlock, "another process is writing this backup")
 }
 
-/// CRC-32 as it stands before a frame.
+/// The CRC-32 that precedes a frame.
 fn crc32(bytes: &[u8]) -> u32 {
     featureops_cluster::crc32(bytes)
 }
 
-/// What is read of a file and where it stands.
+/// A reader of a file's frames.
 struct Frames {
     file: Box<dyn Plaintext>,
     /// The size on disk.
@@ -314,10 +317,11 @@ fn check_head(head: &BackupHead) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads a whole file, checks everything that can be checked without holding the state, and gives each frame of it to `each`.
+/// Reads a whole file, verifies everything that does not need the state in memory, and passes each frame to
+/// `each`.
 ///
 /// # Errors
-/// The file is no whole backup, in words; or that of `each`.
+/// Why the file is not a complete backup, or the error of `each`.
 pub fn check(
     path: &Path,
     each: &mut dyn FnMut(Frame) -> Result<(), String>,
@@ -410,19 +414,19 @@ fn checked(
     })
 }
 
-/// Whether it is a file that begins as a backup does, whole or not.
+/// Whether it is a regular file that starts like a backup, complete or not.
 pub fn begins_as_backup(path: &Path) -> bool {
     let mut magic = [0; 8];
-    // Opening a pipe would wait for somebody who writes into it.
+    // Opening a pipe would block until it has a writer.
     path.metadata().is_ok_and(|kind| kind.is_file())
         && File::open(path).is_ok_and(|mut file| file.read_exact(&mut magic).is_ok())
         && [MAGIC, encryption::MAGIC].contains(&&magic)
 }
 
-/// Head and tail of a file; what lies between is not looked at.
+/// Reads only a file's head and tail.
 ///
 /// # Errors
-/// The file does not begin or end as a backup, in words.
+/// Why the file does not start or end like a backup.
 pub fn peek(path: &Path) -> Result<BackupManifest, String> {
     peek_with(path, None)
 }
@@ -455,7 +459,7 @@ pub fn peek_with(path: &Path, passphrase: Option<&Passphrase>) -> Result<BackupM
     })
 }
 
-/// Follows the state's bytes through its sections, to sum them, without holding one.
+/// Parses the state's sections as a stream to compute their digest, without buffering any.
 #[derive(Default)]
 struct Sections {
     bytes: u64,
@@ -546,11 +550,11 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_in_the_way_of_a_draft_is_never_written_to() {
+    fn an_existing_temporary_file_is_never_written_to() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.fobackup");
         let (beside, theirs) = (part_of(&path), folder.path().join("theirs"));
-        // Somebody keeps a file open that everybody may read, and would read the backup in it.
+        // Another user keeps a world-readable file open, and would be able to read the backup in it.
         std::fs::write(&beside, "before").unwrap();
         std::fs::set_permissions(&beside, std::fs::Permissions::from_mode(0o666)).unwrap();
         let kept = File::open(&beside).unwrap();
@@ -559,7 +563,7 @@ mod tests {
         assert_eq!(own.permissions().mode() & 0o777, 0o600);
         assert_ne!(own.ino(), before.ino());
         assert_eq!((before.len(), before.nlink()), (6, 0));
-        // Another process comes meanwhile, also one that opened the file of before.
+        // Another process tries concurrently, including one that opened the old file.
         assert_eq!(Draft::begin(&path).err().unwrap().kind(), io::ErrorKind::WouldBlock);
         assert!(matches!(kept.try_lock(), Err(TryLockError::WouldBlock)));
         assert!(beside.exists(), "the draft is not its to take away");

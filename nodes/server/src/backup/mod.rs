@@ -1,15 +1,15 @@
-//! Backups: a state at one position of the log, as frames that are streamed and kept in a file.
+//! Backups: the state at one log position, as frames that are streamed and stored in a file.
 //!
 //! ```text
-//!   file    magic "fobackup" | frame, frame, ... | where the tail stands, 8 bytes | "fobackup" again
-//!   frame   length, 4 bytes | CRC-32, 4 bytes | a BackupFrame: head, pieces, unit key or none, tail
-//!   pieces  the state as snapshots hold it: layout, then sections, each name and bytes with their lengths
+//!   file    magic "fobackup" | frame, frame, ... | offset of the tail, 8 bytes | "fobackup" again
+//!   frame   length, 4 bytes | CRC-32, 4 bytes | a BackupFrame: head, pieces, optional unit key, tail
+//!   pieces  the state in snapshot format: layout, then sections, each a length-prefixed name and bytes
 //! ```
 //!
-//! The head says what is known before the state is read, the tail what only its end tells: bytes, SHA-256 over every frame
-//! before it, and the digest that every node at this position has. Nothing here holds a whole state: a section at a time
-//! when it is made ([`cut`]), a frame at a time when it is checked ([`file`]). Only a restore holds it, as the node that then
-//! starts on it will ([`restore`]).
+//! The head has what is known before the state is read. The tail has the size, the SHA-256 of all earlier
+//! frames, and the state digest that every node has at this position. Memory stays bounded: one section at a
+//! time when writing ([`cut`]), and one frame when verifying ([`file`]). Only a restore holds the whole
+//! state, as the restored node will ([`restore`]).
 
 pub mod cut;
 pub mod encryption;
@@ -27,24 +27,24 @@ pub const PIECE_BYTES: usize = 256 << 10;
 /// Bytes of one encoded frame, at most.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// The frames before the tail, summed.
+/// The running hash of the frames before the tail.
 #[derive(Default)]
 pub struct Sum(Sha256);
 
 impl Sum {
-    /// The next frame, as it is encoded.
+    /// Adds an encoded frame.
     pub fn add(&mut self, encoded: &[u8]) {
         self.0.update(encoded);
     }
 
-    /// Of all frames so far.
+    /// The hash of all frames so far.
     #[must_use]
     pub fn finish(self) -> Vec<u8> {
         self.0.finalize().to_vec()
     }
 }
 
-/// A frame as it is summed and stored.
+/// A frame's encoding, as hashed and stored.
 #[must_use]
 pub fn encoded(frame: &BackupFrame) -> Vec<u8> {
     frame.encode_to_vec()

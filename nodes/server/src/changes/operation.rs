@@ -30,7 +30,7 @@ use crate::services::segment::Segments;
 
 macro_rules! operations {
     ($($variant:ident, $service:literal, $handler:ident.$method:ident, |$request:ident| $name:expr;)*) => {
-        /// The operation's method and the name of its resource. `None` for what is no request.
+        /// The operation's method and the name of its resource. `None` if it is not a request.
         pub fn target(operation: &Operation) -> Option<(&'static str, &str)> {
             match operation {
                 $(Operation::$variant($request) => Some((concat!($service, "/", stringify!($variant)), $name)),)*

@@ -1,8 +1,8 @@
-//! The doctor: what may be wrong with this node, and the way out of each.
+//! The node's health checks, each with a suggested fix.
 //!
-//! One examination serves `GetNodeHealth`, `/readyz` and the command line's `doctor`. A node is *ready* when it may be
-//! sent new work. Checks that only limit it (facts refused, exposures lost) are shown and leave it ready: evaluation
-//! goes on in every one of these states.
+//! The same checks serve `GetNodeHealth`, `/readyz` and the `doctor` command. A node is *ready* when it can
+//! take new work. Checks that only degrade it (rejected events, lost exposures) are reported but leave it
+//! ready, because evaluation continues in all of those states.
 
 mod around;
 mod certificates;
@@ -28,16 +28,17 @@ use crate::replication::peer_key;
 use crate::replication::unit_key::Standing;
 use crate::services;
 
-/// A state older than this by the node's clock says that ticks do not arrive; one that is younger, that time stands.
+/// The tolerance between log time and the node's clock. An older state means that ticks are missing, and a
+/// newer one that log time is stalled.
 const LOG_TIME_LAG_MS_MAX: i64 = 5_000;
-/// Evaluations that rest on a state this much older than the one applied here are not current any more.
+/// The published snapshot is stale if it lags the applied state by this much.
 const SNAPSHOT_LAG_MS_MAX: i64 = 2_000;
-/// A publication that took longer is worth a look.
+/// A slower publication is reported.
 const PUBLISH_LAG_MS_MAX: u64 = 1_000;
 
 const DAY_MS: i64 = 86_400_000;
 
-/// A check and whether the node is unready without it.
+/// A check, and whether readiness requires it.
 struct Finding {
     name: &'static str,
     fault: Option<String>,
@@ -68,13 +69,13 @@ impl Finding {
     }
 }
 
-/// Examines the node, after it asked its peers.
+/// Runs the checks after querying the peers.
 pub async fn look_around(host: &Host) -> NodeHealth {
     let members = host.replica.member().survey().await;
     examined(host, &members)
 }
 
-/// Examines the node by what it knows.
+/// Runs the checks on local knowledge only.
 #[must_use]
 pub fn examine(host: &Host) -> NodeHealth {
     examined(host, &[])
@@ -84,7 +85,7 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     let health = host.replica.health();
     let (initialized, log_time_ms) = host.replica.read(|state| (state.is_initialized(), state.log_time_ms()));
     let mut findings = findings(host, &health, initialized, log_time_ms);
-    // Readiness does not rest on these, and they look at every ledger.
+    // Readiness does not depend on these, and they scan every ledger.
     let (usage, erasures, shortened) =
         host.replica.read(|state| (state.ledger_usage(), *state.erasures(), state.shortened_histories()));
     findings.push(ledger_finding(&usage));
@@ -146,7 +147,7 @@ fn findings(host: &Host, health: &Health, initialized: bool, log_time_ms: i64) -
     findings
 }
 
-/// What must go on for answers to be current.
+/// The checks that responses are current.
 fn vital_findings(host: &Host, log_time_ms: i64) -> Vec<Finding> {
     let mut ended = if host.is_draining() { Vec::new() } else { host.vital.ended() };
     ended.extend(tasks::essential_failures(&host.owners.supervisor().health()));
@@ -171,15 +172,15 @@ fn vital_findings(host: &Host, log_time_ms: i64) -> Vec<Finding> {
     ]
 }
 
-/// The way out of what follows from being in no cluster.
+/// The fix for every failure caused by not being in a cluster.
 const OUTSIDE: &str = "available once the node has joined; see 'membership'";
 
-/// Whether this node is not let in yet, or not in any more.
+/// Whether this node has not joined yet, or was excluded.
 fn is_outside(health: &Health) -> bool {
     health.excluded.is_some() || (health.cluster == 0 && health.joins.is_some())
 }
 
-/// What the replicated log needs.
+/// The checks of the replicated log.
 fn log_findings(health: &Health, initialized: bool) -> Vec<Finding> {
     let applied = format!("applied {}", health.applied);
     let is_outside = is_outside(health);
@@ -193,7 +194,8 @@ fn log_findings(health: &Health, initialized: bool) -> Vec<Finding> {
                 .map(ToString::to_string)
                 .or_else(|| health.stopped.as_ref().map(|why| format!("raft has stopped: {why}"))),
             applied,
-            // A fold that stopped meets the same entry after a restart; a log that stopped for its disk's sake does not.
+            // A halted state machine reaches the same entry after a restart, unlike a log stopped by a disk
+            // error.
             match health.halted {
                 None => {
                     "evaluation continues from the last good state; see 'disk' and the process log; if \
@@ -234,9 +236,10 @@ fn log_findings(health: &Health, initialized: bool) -> Vec<Finding> {
         ),
         Finding::new(
             "leader",
-            // A node that is cut off, or restarted without a majority, goes on to evaluate for whoever is cut off with it.
+            // A partitioned node, or one restarted without a quorum, keeps evaluating for the clients that
+            // can reach it.
             false,
-            // A node without its disk stands for nothing and hears nobody: that is the disk's fault, not the peers'.
+            // A node without its disk takes no part in Raft, so blame the disk and not the peers.
             health
                 .missing
                 .clone()
@@ -280,12 +283,13 @@ fn log_findings(health: &Health, initialized: bool) -> Vec<Finding> {
     ]
 }
 
-/// What serving needs.
+/// The checks of the serving path.
 fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Finding> {
     let published = host.publisher.load().snapshot.position();
     let standing = host.unit_key_standing();
     let lost = host.observation.exposures_lost.load(Ordering::Relaxed);
-    // By the time that log time follows: 'clock' says how far the wall clock is from that.
+    // Compare with the clock that log time follows. The 'clock' check reports the wall clock's offset from
+    // it.
     let off_ms = health.clock_off_ms.unwrap_or(0);
     let lag_ms = host.clock.unix_ms().saturating_sub(off_ms).saturating_sub(log_time_ms);
     let way = if lag_ms < 0 { "ahead of" } else { "behind" };
@@ -371,7 +375,7 @@ fn serving_findings(host: &Host, health: &Health, log_time_ms: i64) -> Vec<Findi
     ]
 }
 
-/// Histories that are shorter than people may expect.
+/// Reports flag histories that are shorter than users may expect.
 fn history_finding((flags, versions): (u64, u64)) -> Finding {
     let detail = match flags {
         0 => format!("the last {MAX_HISTORY} versions of each flag"),
@@ -405,7 +409,7 @@ fn ledger_finding(usage: &LedgerUsage) -> Finding {
     )
 }
 
-/// Where the owners of all nodes are; nothing to say in a cluster of one.
+/// Reports the placement of owners; `None` in a single-node cluster.
 fn placement_finding(host: &Host) -> Option<Finding> {
     let (owned, marks) = host.replica.read(|state| {
         let marks: Vec<_> = state.liveness().values().cloned().collect();
@@ -440,7 +444,7 @@ fn placement_finding(host: &Host) -> Option<Finding> {
     ))
 }
 
-/// Who is let in.
+/// Reports who has access.
 fn access_finding(host: &Host) -> Finding {
     let detail = match (host.access.has_tokens(), host.access.is_open()) {
         (true, _) => "token authentication is on".to_owned(),
@@ -461,17 +465,17 @@ fn access_finding(host: &Host) -> Finding {
     )
 }
 
-/// Whether this node is in the cluster that others take it to be in. One that is not must get no work: it would answer from a
-/// state of its own.
+/// Whether this node is in the cluster that others expect. If not, it must get no traffic, because it would
+/// answer from a separate state.
 ///
-/// Who calls proves nothing here: it is of another cluster. So it is believed only of a node that is alone in a cluster that
-/// began empty, as one is whose folder was emptied. A cluster that was restored, or that others have joined, is what it should
-/// be, and serves whatever anybody says.
+/// Calls from another cluster are unauthenticated. They are believed only if this node is alone in a cluster
+/// that started empty, as after its folder was wiped. A cluster that was restored or has other members keeps
+/// serving regardless.
 fn membership_finding(health: &Health, restored: bool) -> Finding {
     let members = health.members.len();
     let detail =
         if health.cluster == 0 { "not in a cluster yet".to_owned() } else { format!("{members} members") };
-    // What keeps clients away comes first, whoever found it.
+    // A finding that makes the node unready takes precedence, whatever its source.
     let own = own_finding(health, restored).filter(|(needed, ..)| *needed || health.estranged.is_none());
     if let Some((needed, fault, remedy)) = own {
         return Finding::new("membership", needed, Some(fault), detail, remedy);
@@ -497,7 +501,7 @@ fn membership_finding(health: &Health, restored: bool) -> Finding {
     Finding::new("membership", needed, health.estranged.clone(), detail, remedy)
 }
 
-/// What the node itself finds of its place, whether it must get no work for it, and the way out.
+/// The node's own membership finding: whether it makes the node unready, the description and the fix.
 fn own_finding(health: &Health, restored: bool) -> Option<(bool, String, &'static str)> {
     if let Some(why) = &health.excluded {
         let remedy = "the node serves stale data; send requests elsewhere and fix the reported problem. Other nodes \
@@ -518,13 +522,13 @@ fn own_finding(health: &Health, restored: bool) -> Option<(bool, String, &'stati
     if let Some(why) = &health.ignored_join {
         let remedy = "choose which cluster this node belongs to; it never switches automatically, because its data \
          would be lost";
-        // One that is alone answers from a world of its own to clients that were sent to the other.
+        // A lone node would answer from a separate state to clients that expect the other cluster.
         return Some((!restored && health.members.len() <= 1, why.clone(), remedy));
     }
     None
 }
 
-/// How the nodes of a cluster know each other; nothing where this one has no peers.
+/// Checks how the nodes authenticate each other; empty without peers.
 fn peer_findings(host: &Host, health: &Health) -> Vec<Finding> {
     let Some(advertised) = &host.advertised else { return Vec::new() };
     let lacks = health.cluster != 0 && !health.peer_key;
@@ -544,7 +548,7 @@ fn peer_findings(host: &Host, health: &Health) -> Vec<Finding> {
     std::iter::once(key).chain(own).collect()
 }
 
-/// Whether this node's log and snapshots still hold what came before the last erasure.
+/// Whether this node's log and snapshots still hold data from before the last erasure.
 fn erasure_finding(erasures: &ErasuresRecord, health: &Health) -> Finding {
     let ErasuresRecord { count, position, .. } = *erasures;
     let at = services::position(position);
@@ -569,7 +573,7 @@ fn erasure_finding(erasures: &ErasuresRecord, health: &Health) -> Finding {
     Finding::new("erasures", false, None, detail, "")
 }
 
-/// The way out of lost exposures, by what the newest batch of them was refused with.
+/// The fix for lost exposures, based on the latest batch's rejection.
 fn exposures_remedy(refused: &str) -> &'static str {
     if refused == ErrorCode::TooManyProducers.as_str() {
         return "the limit on producers (65,536, and 1,024 more for nodes) is reached: use stable producer \
@@ -580,7 +584,7 @@ fn exposures_remedy(refused: &str) -> &'static str {
      exposures in batches"
 }
 
-/// Bytes of memory the process holds; 0 where the system does not say.
+/// The process's resident memory in bytes; 0 if unavailable.
 #[must_use]
 pub fn resident_bytes() -> u64 {
     // Pages of 4 KiB: true on every platform this is built for.
@@ -596,7 +600,7 @@ mod tests {
     use featureops_cluster::MemberHealth;
 
     #[test]
-    fn a_call_for_the_node_of_before_unreadies_only_who_is_alone_in_a_cluster_that_began_empty() {
+    fn calls_for_a_previous_node_make_only_a_lone_new_cluster_unready() {
         let health = |members: usize, estranged: Option<&str>| Health {
             cluster: 1,
             arrived: true,
@@ -621,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_removed_is_not_let_in_or_joins_nobody_says_so() {
+    fn removal_a_pending_join_and_ignored_join_addresses_are_reported() {
         let joined = |members: usize, ignored_join: Option<&str>| Health {
             cluster: 1,
             arrived: true,
@@ -649,7 +653,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_outside_is_sent_to_its_membership_and_not_to_a_majority_that_it_is_no_part_of() {
+    fn a_node_outside_a_cluster_is_pointed_to_the_membership_check_not_the_quorum() {
         let outside = [
             Health { joins: Some("a token is asked for".to_owned()), ..Health::default() },
             Health { cluster: 1, excluded: Some("removed".to_owned()), ..Health::default() },
@@ -667,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_exposures_are_told_what_to_raise_by_why_they_were_lost() {
+    fn the_fix_for_lost_exposures_depends_on_the_cause() {
         assert!(exposures_remedy("TOO_MANY_PRODUCERS").contains("limit on producers"));
         for other in ["", "WRONG_UNIT_KEY"] {
             assert!(exposures_remedy(other).contains("limits.exposure_queue"));

@@ -1,14 +1,14 @@
-//! Telemetry: log lines always, traces and metrics by OTLP when an endpoint is configured.
+//! The node's own telemetry: logs always, and OTLP traces and metrics when an endpoint is configured.
 //!
-//! Installed once per process by the command line, never by the node itself: a simulated node has no subscriber of its
-//! own, and two nodes in one process share one.
+//! The command line installs it once per process, never the node itself: a simulated node has no subscriber
+//! of its own, and two nodes in one process share one.
 //!
 //! ```text
-//!   span ends ── queue, bounded; full: the span is lost ──> exporters' threads ── OTLP ──> collector
-//!   counters are read when the next export is due ────────────────┘
+//!   span ends ── bounded queue; dropped if full ──> exporters' threads ── OTLP ──> collector
+//!   counters are read when the next export is due ─────────┘
 //! ```
 //!
-//! Nothing that serves waits for a collector; only a process that ends does, a little.
+//! Requests never wait for a collector. Only shutdown does, briefly.
 
 use std::io::IsTerminal as _;
 use std::sync::Arc;
@@ -32,8 +32,8 @@ use crate::observe::otlp::{self, Collector, Variables};
 /// Spans that are exported: this product's own, down to single evaluations.
 const TRACED: &str = "off,featureops=debug,featureops_cluster=debug,featureops_actors=debug";
 
-/// How long an ending process waits for a collector to take what is left. One that hangs would else hold it for ten
-/// seconds, on top of the drain, and supervisors kill what does not end.
+/// How long shutdown waits for a collector. A hung one would otherwise add ten seconds to the drain, and
+/// process supervisors kill slow processes.
 const END_PATIENCE: Duration = Duration::from_secs(3);
 
 /// The exporters, if there are any. They live as long as the process; [`Telemetry::end`] sends what they still hold.
@@ -51,7 +51,7 @@ impl Telemetry {
     /// Sends what is left, as far as the collector takes it in time.
     pub async fn end(self) {
         let Some(Exporters { traces, metrics }) = self.exporters else { return };
-        // Both block while they send. Side by side, a collector's silence is waited for once.
+        // Both block while sending, so run them concurrently to wait for a silent collector only once.
         let traces = tokio::task::spawn_blocking(move || traces.shutdown_with_timeout(END_PATIENCE));
         let metrics = tokio::task::spawn_blocking(move || metrics.shutdown_with_timeout(END_PATIENCE));
         let sent = tokio::time::timeout(END_PATIENCE, async { (traces.await, metrics.await) }).await;

@@ -217,7 +217,7 @@ impl AdministrationService for Administration {
             from => from,
         };
         let (sender, receiver) = mpsc::channel(TAIL_QUEUE_MAX);
-        // The published position moves with every applied effect, so it rings for new records too.
+        // The published position moves with every applied effect, so it also signals new records.
         let mut positions = host.publisher.positions();
         tokio::spawn(async move {
             loop {
@@ -226,7 +226,7 @@ impl AdministrationService for Administration {
                 let full = records.len() >= AUDIT_READ_MAX;
                 for record in records {
                     next = record.number.saturating_add(1);
-                    // A slow reader makes this task wait, nobody else.
+                    // A slow reader blocks only this task.
                     if sender.send(Ok(record)).await.is_err() {
                         return;
                     }

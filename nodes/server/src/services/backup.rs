@@ -1,8 +1,8 @@
-//! Backups: the state as it stands, streamed a piece at a time, and the note of it in the log.
+//! Streams a backup of the current state piece by piece, and records it in the log.
 //!
-//! The state is frozen for as long as the stream lasts: what changes meanwhile is kept twice. So there is one stream at a time,
-//! and one of which nothing is taken is ended by the front, as every answer is. A person's drain of the node does not end it, that
-//! of the process does.
+//! The state is frozen while the stream lasts, so anything that changes meanwhile is held twice. Only one
+//! stream runs at a time, and the middleware ends a stalled one like any other response. Shutdown ends the
+//! stream, but an operator's drain does not.
 
 use std::sync::Arc;
 
@@ -99,7 +99,7 @@ impl BackupService for Backups {
     }
 }
 
-/// The cluster's unit key, where it may be told.
+/// The cluster's unit key, if it may be disclosed.
 fn unit_key(host: &Host) -> Result<Vec<u8>, Status> {
     if !host.answers_in_secret() {
         return Err(refusal::not_now(
@@ -108,7 +108,7 @@ fn unit_key(host: &Host) -> Result<Vec<u8>, Status> {
              channel (restore --unit-key)",
         ));
     }
-    // Also says why, where the key is another's or not there.
+    // This also reports why the key is missing or wrong.
     host.unit_key()?;
     let bytes = host
         .keys
@@ -118,7 +118,7 @@ fn unit_key(host: &Host) -> Result<Vec<u8>, Status> {
     Ok(bytes.to_vec())
 }
 
-/// Sends every frame, as fast as they are taken.
+/// Sends every frame as fast as the client reads.
 async fn stream(
     host: Arc<Host>,
     state: Arc<State>,
@@ -142,7 +142,7 @@ async fn stream(
             let piece = cutter.piece();
             (cutter, piece)
         });
-        // A stream that ends without its tail is no backup, and its reader says so.
+        // A stream without its tail is incomplete, which its reader reports.
         let Some((back, piece)) = cut.await else { return };
         cutter = back;
         let Some(piece) = piece else { break };
@@ -161,7 +161,7 @@ async fn stream(
     drop(permit);
 }
 
-/// Off the event loop; beside other heavy work, for a piece of it is short.
+/// Runs off the event loop, without queuing behind other heavy work because each piece is short.
 async fn beside<T: Send + 'static>(host: &Host, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (sender, receiver) = oneshot::channel();
     host.compute.run(Box::new(move || drop(sender.send(work())))).await;

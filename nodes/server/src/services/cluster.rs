@@ -1,5 +1,5 @@
-//! The cluster: members, their changes, who leads. What a change may do is the cluster room's to say; here it is asked, and
-//! noted in the log under the name of whoever asked.
+//! The cluster service: members, membership changes and leadership. The cluster crate validates changes; this
+//! requests them and records them in the log under the caller's name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,14 +33,14 @@ use crate::services::{self, person};
 use crate::tasks::placement;
 use featureops_api::rpc::cluster_service_server::ClusterService;
 
-/// How long a node that founds a cluster waits to lead it.
+/// How long a bootstrapping node waits to become leader.
 const LEAD_MS_MAX: u64 = 5_000;
-/// How often, and how many times, it is looked whether a change is known here as committed: a second in all.
+/// The polling interval and count while waiting for a change to be committed here: one second in total.
 const COMMIT_LOOK: Duration = Duration::from_millis(10);
 const COMMIT_LOOKS: usize = 100;
-/// How often the leader looks whether the members are noted.
+/// How often the leader checks that the members are recorded.
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
-/// Moves of owners that an answer tells one by one.
+/// Maximum owner moves listed in a response.
 const MOVES_TOLD_MAX: usize = 1_000;
 
 /// The service.
@@ -67,7 +67,7 @@ fn address(text: &str, field: &str) -> Result<String, Status> {
     Err(refusal::invalid(field, text, "is not a host and a port, e.g. node-2:7401"))
 }
 
-/// Waits until this node knows that the change at `position` is committed, a bounded time.
+/// Waits, with a timeout, until this node knows that the change at `position` is committed.
 async fn committed(host: &Host, position: u64) {
     for _ in 0..COMMIT_LOOKS {
         match host.replica.member().committed_members() {
@@ -77,13 +77,13 @@ async fn committed(host: &Host, position: u64) {
     }
 }
 
-/// Notes the committed members in the log, if they are newer than those noted.
+/// Records the committed members in the log, if they are newer than the last record.
 ///
 /// # Errors
-/// There was no answer, or the fold refused.
+/// There was no reply, or the state machine rejected the entry.
 async fn note(host: &Host, principal: Principal, request_id: String, asked: String) -> Result<(), Status> {
     let Some((index, members)) = host.replica.member().committed_members() else { return Ok(()) };
-    // A start of a node changes the membership, and nobody of it.
+    // A node's restart changes Raft's membership entry, but not the members.
     let is_noted = host.replica.read(|state| {
         let noted = state.members().iter().filter_map(|record| record.member.as_ref());
         index <= state.members_index() || noted.eq(&members)
@@ -94,7 +94,7 @@ async fn note(host: &Host, principal: Principal, request_id: String, asked: Stri
     host.propose(&noted(principal, request_id, NoteMembers { index, members, asked })).await.map(drop)
 }
 
-/// The entry of a note. What was asked for is what its request id stands for.
+/// The entry that records the members. Its request id is bound to the requested change.
 fn noted(principal: Principal, request_id: String, note: NoteMembers) -> Entry {
     Entry {
         principal: Some(principal),
@@ -105,8 +105,8 @@ fn noted(principal: Principal, request_id: String, note: NoteMembers) -> Entry {
     }
 }
 
-/// Whether the change was made before under this request id: repeated, a removal would hit the node that has joined anew since. Refuses an id
-/// that stands for another change.
+/// Whether this request id already made the change. Repeating a removal would hit a node that has since
+/// rejoined. Rejects an id that was used for another change.
 fn was_made(host: &Host, principal: &Principal, request_id: &str, asked: &str) -> Result<bool, Status> {
     if request_id.is_empty() {
         return Ok(false);
@@ -119,7 +119,7 @@ fn was_made(host: &Host, principal: &Principal, request_id: &str, asked: &str) -
     }
 }
 
-/// A change in words, for the audit.
+/// Describes a change for the audit log.
 fn told(change: &Change) -> String {
     match change {
         Change::Admit(Newcomer { node, address, .. }) => format!("admit node {node} at {address}"),
@@ -130,7 +130,8 @@ fn told(change: &Change) -> String {
     }
 }
 
-/// Notes what nobody did: a node that joined by itself, and what was lost on the way. Ends with the node.
+/// Records changes that no caller recorded, such as a node joining on its own or a lost record. Runs until
+/// shutdown.
 pub async fn follow_members(host: Arc<Host>) {
     let mut seen = 0;
     loop {
@@ -139,7 +140,7 @@ pub async fn follow_members(host: Arc<Host>) {
             continue;
         }
         let Some((index, _)) = host.replica.member().committed_members() else { continue };
-        // Whoever asked for it comes first.
+        // Wait one round, so that the requester can record it first.
         if std::mem::replace(&mut seen, index) == index
             && let Err(status) = note(&host, caller::system("membership"), String::new(), String::new()).await
         {
@@ -149,7 +150,7 @@ pub async fn follow_members(host: Arc<Host>) {
 }
 
 impl Clusters {
-    /// Makes a change of the membership for a caller, and answers with what came of it.
+    /// Makes a membership change for a caller and returns the result.
     async fn change<T>(
         &self,
         from: &Request<T>,
@@ -163,10 +164,10 @@ impl Clusters {
         if was_made(&self.0, &principal, &request_id, &asked)? {
             return Ok(Response::new(self.cluster().await));
         }
-        // What came about by itself until now is not of whoever asks.
+        // Record earlier automatic changes first, so that they are not attributed to this caller.
         self.note_rest().await;
-        // Whoever removes the node that answers could not be noted afterwards: it writes no more. The request id stands for what was done,
-        // which this is not yet.
+        // A node that removes itself cannot write afterwards, so record the request first. Omit the request
+        // id, which stands for a completed change.
         let own = self.0.replica.health().node;
         let leaves =
             matches!(change, Change::Remove(node) | Change::Replace { old: node, .. } if node == own);
@@ -184,14 +185,14 @@ impl Clusters {
         if leaves {
             return Ok(Response::new(self.cluster().await));
         }
-        // It is made by now. Should the note fail, the leader makes it a moment later, under its own name.
+        // The change is made. If recording it fails, the leader records it shortly under its own name.
         if let Err(status) = note(&self.0, principal, request_id, asked).await {
             tracing::warn!(why = status.message(), "could not record a cluster change");
         }
         Ok(Response::new(self.cluster().await))
     }
 
-    /// Notes, in nobody's name, what is committed and was not noted yet.
+    /// Records committed but unrecorded changes, without attributing them to a caller.
     async fn note_rest(&self) {
         let noted = note(&self.0, caller::system("membership"), String::new(), String::new()).await;
         if let Err(status) = noted {
@@ -208,13 +209,13 @@ impl Clusters {
         cluster
     }
 
-    /// As raft has it.
+    /// The cluster according to Raft.
     fn shown(&self) -> Cluster {
         let owners_running = u32::try_from(self.0.owners.running()).unwrap_or(u32::MAX);
         Cluster { owners_running, ..cluster_of(&self.0.replica.health()) }
     }
 
-    /// Notes what a person says of a member, and answers with what came of it.
+    /// Records an operator's setting for a member and returns the result.
     async fn mark(
         &self,
         from: Sent,
@@ -258,7 +259,7 @@ impl Clusters {
     }
 }
 
-/// Adds what the log says of the members.
+/// Adds the log's records of the members.
 fn note_of(cluster: &mut Cluster, state: &State) {
     for record in state.members() {
         let node = record.member.as_ref().map_or(0, |member| member.node);
@@ -276,7 +277,7 @@ fn note_of(cluster: &mut Cluster, state: &State) {
     }
 }
 
-/// Adds where owners are.
+/// Adds the placement of owners.
 fn placed(cluster: &mut Cluster, owned: &[Owned], candidates: &[Candidate]) {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let mut by_node = BTreeMap::<u64, u32>::new();
@@ -478,7 +479,7 @@ impl ClusterService for Clusters {
             told.collect()
         });
         if !validate_only {
-            // Without the request's id: a repeat finds what is left to move, and a move that was made is passed over.
+            // Omit the request id. A retry finds the remaining moves and skips completed ones.
             for entry in placement::assignments(&moves, &principal) {
                 self.0.propose(&entry).await?;
             }

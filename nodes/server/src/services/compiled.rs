@@ -1,7 +1,8 @@
-//! Compiled at the door, committed by the log: between the two, what a flag is compiled against may change.
+//! Optimistic concurrency for compiled commands. A flag is compiled before it is proposed, and its inputs may
+//! change in between.
 //!
-//! The fold compiles nothing. So a command says what its door compiled it against, the fold refuses it when that has moved,
-//! and the door looks again. Whoever asked sees none of it.
+//! The state machine compiles nothing. A command states what it was compiled against, the state machine
+//! rejects it if that has changed, and the service retries transparently.
 
 use featureops_proto::log::CompiledAgainst;
 use featureops_proto::v1::Environment;
@@ -9,7 +10,7 @@ use tonic::{Response, Status};
 
 use crate::refusal;
 
-/// Looks at one request. Beyond them it is told to come again: somebody else writes all the time.
+/// Maximum attempts per request. After that, the caller is told to retry.
 const LOOKS_MAX: usize = 8;
 
 /// What a flag was compiled against.
@@ -22,10 +23,10 @@ pub fn compiled_against(environment: &Environment) -> CompiledAgainst {
     }
 }
 
-/// Looks at a request, again while what it was compiled against moves.
+/// Runs a request, retrying while its compilation inputs change.
 ///
 /// # Errors
-/// Those of the last look.
+/// The last attempt's error.
 pub async fn settled<T, F: Future<Output = Result<T, Status>>>(
     look: impl Fn() -> F,
 ) -> Result<Response<T>, Status> {
@@ -38,12 +39,12 @@ pub async fn settled<T, F: Future<Output = Result<T, Status>>>(
     }
 }
 
-/// Counts the looks at one request.
+/// Counts a request's attempts.
 #[derive(Default)]
 struct Looks(usize);
 
 impl Looks {
-    /// Whether it is to be looked at again: what it was compiled against moved, and it did not do so too often.
+    /// Whether to retry: the inputs changed, and attempts remain.
     fn again<T>(&mut self, done: &Result<T, Status>) -> bool {
         self.0 = self.0.saturating_add(1);
         self.0 < LOOKS_MAX && done.as_ref().is_err_and(refusal::is_moved)
@@ -57,7 +58,7 @@ mod tests {
     use featureops_proto::log::Refusal;
 
     #[test]
-    fn it_looks_again_while_things_move_and_not_for_ever() {
+    fn it_retries_a_bounded_number_of_times_while_inputs_change() {
         let refused = |field: &str| -> Result<(), Status> {
             Err(refusal::refused(&Refusal::new(ErrorCode::Fenced, field, 1, "moved")))
         };

@@ -1,7 +1,7 @@
-//! Environments: read, listed, set; and whole sets of flags in flagd's form.
+//! The environment service, including import and export of flag sets in flagd's format.
 //!
-//! A native flag that was accepted keeps compiling: what would stop one (a shared rule that it refers to) is refused here,
-//! and says which flag. Imported flags are kept as flagd would keep them, with warnings.
+//! An accepted native flag must keep compiling, so a change to a shared rule that would break one is
+//! rejected, naming the flag. Imported flags are kept as flagd would keep them, with warnings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ use crate::services::sent::{Sent, sent};
 use crate::services::{promotion, required};
 use featureops_api::rpc::environment_service_server::EnvironmentService;
 
-/// Where a flagd document has its shared rules; no rule is called so.
+/// The key of a flagd document's shared rules, which is not a valid rule name.
 const EVALUATORS: &str = "$evaluators";
 
 /// The service.
@@ -120,7 +120,7 @@ impl EnvironmentService for Environments {
             if bytes > EXPORT_BYTES_MAX {
                 return Err(bytes);
             }
-            // After the flags: what these ask about is among them.
+            // Read after the flags, so that every segment they reference is included.
             let segments = replica.read(|state| state.segments(&id, "", MAX_SEGMENTS));
             let document = flagd::export_with_segments(&flags, &environment, &segments);
             Ok((format!("{document:#}\n"), flagd::left_out(&flags, &environment, &segments)))
@@ -149,9 +149,9 @@ impl EnvironmentService for Environments {
     }
 }
 
-/// What an import did, told to whoever asked for it.
+/// The response to an import.
 ///
-/// `warnings`: those that are told, and how many were left out.
+/// `warnings` holds the listed warnings and the number omitted.
 fn imported(
     done: &Done,
     (mut warnings, more): (Vec<ImportWarning>, usize),
@@ -232,7 +232,8 @@ impl Environments {
         self.0.write_compiled(write, Some(against), read).await
     }
 
-    /// The environment again, and of which flags that was found, if every native flag that rests on its shared rules and is not replaced compiles with it.
+    /// Checks that every native flag that uses the environment's shared rules, and is not being replaced,
+    /// still compiles. Returns the environment and the definitions that were checked.
     async fn keeps_compiling(
         &self,
         id: &str,
@@ -241,7 +242,7 @@ impl Environments {
     ) -> Result<(Environment, CompiledAgainst), Status> {
         let (replica, id) = (self.0.replica.clone(), id.to_owned());
         let checked = self.0.beside(move || {
-            // Before the first flag is read: a change between two pages moves it.
+            // Take this before reading the first flag, so that a change between two pages is detected.
             let against = CompiledAgainst {
                 environment: format!("environments/{id}"),
                 environment_version: None,
@@ -254,7 +255,7 @@ impl Environments {
                     return;
                 }
                 if let Err(error) = featureops_evaluation::check(&flag, &environment) {
-                    // What did not compile before is not stopped by this.
+                    // A flag that did not compile before does not block the change.
                     let was = replica.read(|state| state.environment(&id));
                     if featureops_evaluation::check(&flag, &was).is_ok() {
                         stopped = Some((flag.name.clone(), error));
@@ -270,8 +271,8 @@ impl Environments {
     }
 }
 
-/// A document read, and the names of the flags that it replaces. Flags of which it says what their own export says stand in it
-/// as they are.
+/// Parses a document, and returns the names of the flags that it replaces. A flag whose entry equals its own
+/// export is kept unchanged.
 fn taken_in(
     replica: &Replica,
     document: &str,
@@ -337,7 +338,7 @@ fn taken_in(
         }
         if again.is_none() {
             replaced.insert(flag.name.clone());
-            // Whoever changed an export and brings it back has this in it already.
+            // An edited export that is reimported already has this omission.
             let lost = left_out(&held).into_iter().filter(|lost| lost.what == What::Prerequisite);
             warnings.extend(lost.map(warning_of));
             warnings.extend(goes(flag, &held, &read.environment, &path));
@@ -398,8 +399,9 @@ fn warning_of(left_out: LeftOut) -> ImportWarning {
     ImportWarning { path: format!("flags.{}", left_out.flag), message: left_out.message }
 }
 
-/// What of a flag a document replaces without a word for it. An export says prerequisites and forced units as targeting, and so
-/// does whoever wrote the document, or means to do without.
+/// Warns about the parts of a flag that a document replaces because it cannot express them. An export writes
+/// prerequisites and user overrides as targeting, so the document's author either did the same or means to
+/// drop them.
 fn goes(given: &Flag, held: &Flag, environment: &Environment, path: &str) -> Vec<ImportWarning> {
     let mut warnings = Vec::new();
     if !held.prerequisites.is_empty() || !held.forced.is_empty() {
@@ -430,7 +432,7 @@ fn stops(flag: &str, error: &CompileError) -> Status {
     refusal::invalid(&field, &error.value, way_out)
 }
 
-/// Fronts hand metadata to clients as flat key and value.
+/// Protocol adapters send metadata to clients as flat key-value pairs.
 fn check_metadata(environment: &Environment, field: &str) -> Result<(), Status> {
     let fields = environment.metadata.iter().flat_map(|metadata| &metadata.fields);
     for (key, value) in fields {

@@ -101,7 +101,7 @@ impl FlagService for Flags {
         let name = name(&request.name, Collection::Flags, "name")?;
         let page = Page::of(request.page_size, &request.page_token, &["versions", &request.name])?;
         let before = page.before()?;
-        // Taken as it is stored and decoded here: a version may be large, and applying waits while State is read.
+        // Decode outside the lock, because a version may be large and reading State blocks apply.
         let stored = self.0.replica.read(|state| state.flag_history(name.environment, name.id));
         let Some(stored) = stored else { return Err(refusal::not_found("name", &request.name)) };
         let versions = stored.newest_first().filter(|version| before == 0 || version.flag_version < before);
@@ -116,14 +116,15 @@ impl Flags {
         let mut etag = request.etag;
         let name = name(&flag.name, Collection::Flags, "flag.name")?;
         let environment = self.0.replica.read(|state| state.environment(name.environment));
-        // A mask without paths is no mask, as everywhere in this kind of API: it would write nothing and say OK.
+        // Treat an empty mask as no mask, as is conventional. Otherwise it would write nothing and succeed.
         if let Some(mask) = &request.update_mask
             && !mask.paths.is_empty()
             && mask.paths.iter().all(|path| path != "*")
         {
             let held = self.0.replica.read(|state| state.flag(name.environment, name.id));
             let held = held.ok_or_else(|| refusal::not_found("flag.name", &flag.name))?;
-            // A partial write rests on what it did not name, so it stands only on the flag it was merged with.
+            // A partial write depends on the fields that it omits, so it applies only to the version it was
+            // merged with.
             if etag.is_empty() {
                 etag.clone_from(&held.etag);
             }
@@ -152,8 +153,8 @@ impl Flags {
         self.0.write_compiled(write, Some(against), named_flag).await
     }
 
-    /// Refuses to bring back a native definition that no longer compiles: what it shared with others may be gone. What
-    /// else stands in the way is the fold's to say.
+    /// Refuses to restore a native definition that no longer compiles, for example because a shared rule is
+    /// gone. The state machine makes all other checks.
     fn compiles_still(&self, flag: &str, to_version: u64) -> Result<CompiledAgainst, Status> {
         let name = name(flag, Collection::Flags, "name")?;
         let (history, environment) = self.0.replica.read(|state| {
@@ -175,7 +176,7 @@ impl Flags {
     }
 }
 
-/// An imported flag with what of it cannot work.
+/// Adds warnings about an imported flag's invalid parts.
 fn warned(flag: Flag, environment: &Environment) -> Flag {
     if !flag.imported {
         return flag;

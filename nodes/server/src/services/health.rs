@@ -1,4 +1,4 @@
-//! gRPC health, as orchestrators ask it. A watch ends with the node: it is told so, and does not hold up the drain.
+//! The gRPC health service. At shutdown a watch is notified and ended, so that it does not delay the drain.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::services::{Streamed, until_drain};
 
 /// The service.
 pub struct Healths {
-    /// The node's.
+    /// The node.
     pub host: Arc<Host>,
     /// Holds the statuses.
     pub statuses: HealthService,

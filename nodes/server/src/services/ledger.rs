@@ -22,7 +22,7 @@ use crate::services::sent::sent;
 use crate::services::{self, name};
 use featureops_api::rpc::ledger_service_server::LedgerService;
 
-/// Groups of one answer, and how many when none are asked for.
+/// The maximum and default number of groups per response.
 const GROUPS_MAX: u32 = 1_000;
 const GROUPS_DEFAULT: u32 = 100;
 /// Flags that an answer names.
@@ -71,7 +71,7 @@ impl LedgerService for Ledgers {
             return Err(refusal::invalid("groups", request.groups, way_out));
         }
         let most = if request.groups == 0 { GROUPS_DEFAULT } else { request.groups } as usize;
-        // A look over tens of thousands of units: not under the lock that apply waits for.
+        // This scans tens of thousands of units, so do it outside the lock that apply needs.
         let (replica, environment, id) =
             (self.0.replica.clone(), name.environment.to_owned(), name.id.to_owned());
         let view = self.0.beside(move || replica.copy().sample(&environment, &id, most)).await?;
@@ -100,7 +100,7 @@ impl LedgerService for Ledgers {
         if request.parent != "environments/-" {
             environment_of(&request.parent).map_err(refusal::bad_name("parent"))?;
         }
-        // What a caller sent is not shown back: units are nobody else's business.
+        // Do not echo the value, because unit keys are personal data.
         if request.unit.is_empty() || request.unit.len() > MAX_UNIT_BYTES {
             let way_out = format!("bytes: a unit has 1 to {MAX_UNIT_BYTES}");
             return Err(refusal::invalid("unit", request.unit.len(), way_out));
@@ -114,7 +114,7 @@ impl LedgerService for Ledgers {
                 attribute => key.hash_attribute(attribute, &request.unit),
             },
         };
-        // Eight bits of the unit, as the fold keeps of it: see there.
+        // Use only eight bits of the unit's hash, as the state machine does.
         let from = from.with(&log::EraseUnit { unit_hash: erase.unit_hash & 0xff, ..erase.clone() });
         let command = entry::Command::EraseUnit(erase);
         let write = Write {
@@ -183,7 +183,7 @@ fn group_of(group: Group, scales: &[u32]) -> SampleGroup {
     }
 }
 
-/// What went, and what stays until when.
+/// Reports what was erased, and what remains until when.
 fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitResponse {
     let mut stays_until = vec![
         "merged sums, the sums of an account or a shared device, time series, event counters and recorded decisions remain; they do not identify units"

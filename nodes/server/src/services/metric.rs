@@ -66,7 +66,8 @@ impl MetricService for Metrics {
     }
 }
 
-/// Form only, so that enum numbers of a newer release and values out of bounds are named here and not deep in the fold.
+/// Checks only the form, so that unknown enum numbers and out-of-range values get a clear error before they
+/// reach the state machine.
 fn check(metric: &Metric) -> Result<(), Status> {
     use featureops_proto::v1::metric::{Direction, Kind, LateRule};
     let mut faults: Vec<(String, String)> = Vec::new();

@@ -5,8 +5,8 @@
 //!                                          └─ validate_only: the same entry, applied to a copy of State
 //! ```
 //!
-//! A service checks form and bounds, names the principal, and asks. It decides nothing: what a command may do is the
-//! fold's to say, and its refusals come back as they are.
+//! A service validates the request's form and limits, identifies the principal, and proposes a command. The
+//! state machine decides whether it is allowed, and its rejections are returned unchanged.
 
 pub mod administration;
 pub mod ask;
@@ -58,10 +58,10 @@ use crate::access::grant::granted;
 use crate::host::Host;
 use crate::refusal;
 
-/// In whose name the cluster itself is changed, or copied: no agent's.
+/// The principal for changing or backing up the cluster, which agents may not do.
 ///
 /// # Errors
-/// It is an agent's, or as for [`Host::principal_of`].
+/// The caller is an agent, or as for [`Host::principal_of`].
 pub fn person<T>(host: &Host, from: &Request<T>) -> Result<Principal, Status> {
     let principal = host.principal_of(granted(from.extensions()), from.metadata())?;
     if principal.kind() == principal::Kind::Agent {

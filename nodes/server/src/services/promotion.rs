@@ -1,11 +1,11 @@
-//! Promotion: flags of one environment written into another, as one import that carries what the target can compile.
+//! Promotes flags from one environment to another, as a single import that must compile in the target.
 //!
 //! ```text
-//!   a copy of State ── definitions of `from` ── names, forced units and imports as `to` has them ── compiled against `to`
-//!                  └── differences by field, for whoever asked                    └── one ImportFlags, fenced by what it saw
+//!   a copy of State ── definitions of `from` ── names, overrides and imports as in `to` ── compiled against `to`
+//!                  └── differences by field, for the caller                 └── one ImportFlags, fenced by its inputs
 //! ```
 //!
-//! Everything is read from one copy of State, so that flags which rest on each other come as they stood together.
+//! Everything is read from one copy of State, so that dependent flags are consistent with each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,17 +24,18 @@ use crate::services::sent::Sent;
 /// Flags that one request names at most.
 const NAMED_MAX: usize = 4_096;
 
-/// What a promotion will propose, and what it says of it.
+/// A promotion's command and its report.
 struct Promotion {
     flags: Vec<Flag>,
     differences: Vec<FlagDifference>,
     against: CompiledAgainst,
 }
 
-/// Promotes once, against the target as it is now.
+/// One attempt to promote, against the target's current state.
 ///
 /// # Errors
-/// A name is malformed or unknown, the target could not compile a flag, the fold refused, or there was no answer.
+/// A name is malformed or unknown, a flag does not compile in the target, the state machine rejected the
+/// import, or there was no reply.
 pub async fn promote(
     host: &Host,
     sent: &Sent,
@@ -118,7 +119,7 @@ fn plan(state: &State, from: &str, to: &str, named: &[String]) -> Result<Promoti
                 return Err(refusal::invalid(&field, &needed.flag, way_out));
             }
         }
-        // An import keeps what cannot work as flagd would; a promotion is to work where it arrives.
+        // An import keeps invalid rules as flagd would, but a promoted flag must work in the target.
         let fault = match featureops_evaluation::check(&flag, &environment) {
             Err(error) => Some((error.path, error.value, error.message)),
             Ok(()) => featureops_evaluation::warnings(&flag, &environment)
@@ -159,7 +160,7 @@ fn held(state: &State, from: &str, named: &[String]) -> Result<BTreeMap<String, 
     if !named.is_empty() {
         return Ok(held);
     }
-    // A copy of State, which nobody waits for.
+    // This is a copy of State, so the scan blocks nothing.
     for flag in state.flags(from, "", usize::MAX, false) {
         held.insert(id_of(&flag.name, Collection::Flags).to_owned(), flag);
     }
@@ -171,12 +172,12 @@ fn held(state: &State, from: &str, named: &[String]) -> Result<BTreeMap<String, 
     Ok(held)
 }
 
-/// The flag as the other environment is to have it: its own name, and the forced units that it has there.
+/// The flag for the target environment, with that environment's name and user overrides.
 fn moved(flag: &Flag, to: &str, id: &str, present: Option<&Flag>) -> Flag {
     Flag {
         name: Name::format(to, Collection::Flags, id),
         forced: present.map(|present| present.forced.clone()).unwrap_or_default(),
-        // A flagd document has no word for it, so that an import leaves the one that is there.
+        // A flagd document cannot express it, so an import keeps the existing one.
         safe_variant: match present {
             Some(present) if flag.imported && flag.safe_variant.is_none() => present.safe_variant.clone(),
             _ => flag.safe_variant.clone(),
@@ -185,7 +186,7 @@ fn moved(flag: &Flag, to: &str, id: &str, present: Option<&Flag>) -> Flag {
     }
 }
 
-/// The rules as a person wrote them: the map of a sticky split is each environment's own, once it has one.
+/// The rules without sticky bucket maps, which each environment keeps for itself.
 fn without_maps(rules: &[Rule]) -> Vec<Rule> {
     let mut rules = rules.to_vec();
     clear_maps(&mut rules);

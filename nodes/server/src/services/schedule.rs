@@ -1,4 +1,4 @@
-//! Schedules: created, read, listed, cancelled. Who executes them is `schedules.rs`.
+//! Creates, reads, lists and cancels schedules. `schedules.rs` executes them.
 
 use std::sync::Arc;
 
@@ -103,7 +103,7 @@ impl ScheduleService for Schedules {
 }
 
 impl Schedules {
-    /// Refuses what could not be written so, and says the flag's name.
+    /// Rejects a change that could not be written, and returns the flag's name.
     async fn writable(&self, from: &Sent, schedule: &Schedule) -> Result<String, Status> {
         let parsed = name(&schedule.name, Collection::Schedules, "schedule.name")?;
         let flag = Name::format(parsed.environment, Collection::Flags, &schedule.flag);
@@ -114,7 +114,7 @@ impl Schedules {
             let message = format!("is not {flag}, the flag of the schedule; leave it out");
             return Err(refusal::invalid("schedule.change.flag.name", &given.name, message));
         }
-        // What there is no flag for the fold refuses.
+        // The state machine rejects a schedule for a missing flag.
         if self.0.replica.read(|state| state.flag(named.environment, named.id)).is_none() {
             return Ok(flag);
         }
@@ -126,8 +126,8 @@ impl Schedules {
     }
 }
 
-/// Writes the change over the flag as it stands, after the flag's schedules that come before it, as each would be written. An
-/// experiment, a trip or a right may be another by then, so only what is wrong with the content is refused.
+/// Dry-runs the change on the current flag, after its earlier schedules. Experiments, trips and permissions
+/// may change by then, so only invalid content is rejected.
 fn rehearse(
     mut state: State,
     author: &Principal,
@@ -139,7 +139,7 @@ fn rehearse(
     earlier.retain(|other| place(other) < place(schedule));
     earlier.sort_by_key(place);
     for other in &earlier {
-        // What fails then leaves the flag as it was.
+        // A schedule that fails leaves the flag unchanged.
         let _ = write(&mut state, &other.author.clone().unwrap_or_default(), other, environment);
     }
     write(&mut state, author, schedule, environment)

@@ -1,6 +1,6 @@
-//! Segments: read, listed, written, deleted; their lists changed; and asked whether a unit is in one.
+//! The segment service: definitions, list changes and membership queries.
 //!
-//! Units come in as texts and end here: what goes on, into the log too, are their keyed hashes.
+//! Unit keys go no further than this file. Only their keyed hashes are passed on and logged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -149,7 +149,7 @@ fn bounded(context: &Struct) -> Result<(), Status> {
     Err(refusal::invalid("context", bytes, way_out))
 }
 
-/// The change as the log takes it. What a caller sent is not shown back: units are nobody else's business.
+/// The change with its units hashed. Errors do not echo them, because unit keys are personal data.
 fn hashed(key: &UnitKey, request: &UpdateSegmentUnitsRequest) -> Result<log::UpdateSegmentUnits, Status> {
     let count = request.add.len() + request.remove.len();
     if count == 0 {

@@ -1,4 +1,4 @@
-//! Tokens: made, read, listed, revoked. A secret is made here, shown in this one answer, and kept nowhere.
+//! The token service. A secret is generated here, returned once, and never stored.
 
 use std::sync::Arc;
 

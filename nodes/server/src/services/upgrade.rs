@@ -1,4 +1,5 @@
-//! Upgrades: what each member runs and knows, what is to be done next, and the cluster's feature level.
+//! The upgrade service: each member's release and feature level, the next step, and the cluster's feature
+//! level.
 
 use std::sync::Arc;
 
@@ -27,9 +28,9 @@ const fn role_of(member: &Surveyed) -> Role {
     }
 }
 
-/// A release as it is compared: its numbers (0.10.0 is after 0.9.0), and one with a suffix (0.10.0-rc.1) before the one without.
-/// Semantic Versioning 2.0.0, section 11, as far as releases of this program use it; what follows a plus tells none apart. A text
-/// that is no release is before every one.
+/// A release's sort key, by Semantic Versioning 2.0.0, section 11: numeric parts (0.10.0 is after 0.9.0),
+/// with a prerelease (0.10.0-rc.1) before its release and build metadata ignored. An invalid version sorts
+/// first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Release<'t> {
     numbers: Vec<u64>,
@@ -60,13 +61,13 @@ impl<'t> Release<'t> {
     }
 }
 
-/// How far a member is: what it knows, and what it runs.
+/// A member's progress: its feature level and release.
 fn reach(member: &Surveyed) -> (u32, Release<'_>) {
     (member.feature_level_max, Release::of(&member.release))
 }
 
-/// What is to be done, by what the members said: learners first, for they vote on nothing; the leader last, for whoever leads
-/// next should run the new release already. `is_led`: a majority is there.
+/// Plans the upgrade from the members' responses: non-voting nodes first, and the leader last so that its
+/// successor runs the new release. `is_led` says whether there is a quorum.
 #[must_use]
 pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> UpgradePlan {
     members.sort_by_key(|member| (role_of(member) as i32, member.node));
@@ -83,7 +84,7 @@ pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> Upg
         steps.push(format!("node {} is unreachable ({why}): {way_out}", member.node));
     }
     let next_leader = heard().find(|member| member.voter && !member.leads).map(|member| member.node);
-    // Whoever is stopped while there is no majority is missed by it, too.
+    // Without a quorum, stopping another node would make things worse.
     let behind = |member: &&Surveyed| is_led && newest.is_some_and(|newest| reach(member) < reach(newest));
     for member in heard().filter(behind) {
         let node = member.node;
@@ -135,7 +136,7 @@ pub fn plan(feature_level: u32, mut members: Vec<Surveyed>, is_led: bool) -> Upg
     }
 }
 
-/// Refuses a level that a member does not know, or did not say to know.
+/// Rejects a level that a member does not support or did not confirm.
 fn check(level: u32, members: &[Surveyed]) -> Result<(), Status> {
     if let Some(silent) = members.iter().find(|member| member.fault.is_some()) {
         return Err(refusal::not_now(format!(
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn learners_go_first_the_leader_last_and_the_level_when_all_are_through() {
+    fn non_voters_go_first_the_leader_last_and_then_the_level() {
         let members = vec![
             member(1, (true, true), "0.1", 1),
             member(2, (true, false), "0.1", 1),
@@ -303,7 +304,7 @@ mod tests {
         assert!(planned.steps[0].contains("cluster remove 2"), "{:#?}", planned.steps);
         assert!(check(2, &silent).unwrap_err().message().contains("node 2 is unreachable"));
 
-        // One of three voters is left, with a release that is behind: nobody is told to remove or to stop anything.
+        // Only one of three voters is left, on an old release, so the plan must not remove or stop anything.
         silent[0].release = "0.1".into();
         silent[2].fault = Some("no answer".into());
         let steps = plan(1, silent, false).steps;

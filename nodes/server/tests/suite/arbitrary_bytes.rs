@@ -1,5 +1,5 @@
-//! Whatever bytes a client calls a batch of facts, the door admits it, turns events off, or refuses it as a whole; and whatever it
-//! sends to OFREP, to the webhook, as a selector, a page token or an entity tag is read or refused.
+//! Arbitrary bytes as an event batch are accepted, or rejected per event or as a whole. Arbitrary input to
+//! OFREP or the webhook, or as a selector, page token or entity tag, is parsed or rejected.
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use featureops_evaluation::{Key, UnitKey};
@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn what_the_fronts_read_is_read_or_refused(bytes in vec(any::<u8>(), 0..300)) {
+    fn protocol_inputs_are_parsed_or_rejected(bytes in vec(any::<u8>(), 0..300)) {
         let _ = context(&bytes);
         if let Err(message) = webhook::read(&bytes) {
             prop_assert!(message.starts_with("body: "), "{}", message);
@@ -113,7 +113,7 @@ proptest! {
     }
 
     #[test]
-    fn good_batches_gone_bad_never_panic(changes in vec((any::<Index>(), any::<u8>()), 0..6)) {
+    fn corrupted_batches_never_panic(changes in vec((any::<Index>(), any::<u8>()), 0..6)) {
         let mut bytes = good().encode_to_vec();
         for (at, byte) in changes {
             let at = at.index(bytes.len());

@@ -1,4 +1,5 @@
-//! The loop, end to end over the wire: facts come in, the owner decides, the log applies, evaluations follow, a person reverts.
+//! The whole loop over the network: events arrive, the owner decides, the log applies, evaluations follow,
+//! and a person reverts.
 
 use crate::world;
 

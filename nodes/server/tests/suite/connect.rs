@@ -1,4 +1,4 @@
-//! flagd's evaluation as Connect's JSON, and which web pages may ask: byte for byte over HTTP.
+//! flagd's evaluation over Connect JSON, and CORS, checked byte for byte over HTTP.
 
 use crate::world::{World, body, set};
 use featureops_proto::v1::{Flag, ValueType};
@@ -99,7 +99,7 @@ async fn every_method_answers_in_json_and_writes_what_is_not_set() {
 }
 
 #[tokio::test]
-async fn errors_are_connects() {
+async fn errors_use_the_connect_format() {
     let world = furnished(&[]).await;
     let fault = |code: &str, message: &str| json!({ "code": code, "message": message });
     let nothing = json!({ "flagKey": "nothing" });
@@ -133,7 +133,7 @@ async fn errors_are_connects() {
     world.node.shutdown().await;
 }
 
-/// An exchange from a page of this origin: status, and what the page may.
+/// Sends a request from this origin, and returns the status and the response with its CORS headers.
 async fn from_page(world: &World, method: &str, path: &str, origin: &str, more: &str) -> (u16, String) {
     let (length, content) = if method == "POST" { (2, "{}") } else { (0, "") };
     world
@@ -158,7 +158,7 @@ fn header<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 }
 
 #[tokio::test]
-async fn a_page_may_ask_only_where_and_if_its_origin_is_named() {
+async fn cors_allows_only_listed_origins_and_paths() {
     let world = furnished(&[SHOP]).await;
     for path in OPEN {
         let (status, told) = from_page(&world, "OPTIONS", path, SHOP, PREFLIGHT).await;
@@ -180,7 +180,7 @@ async fn a_page_may_ask_only_where_and_if_its_origin_is_named() {
             let more = if method == "POST" { JSON } else { PREFLIGHT };
             let (_, told) = from_page(&world, method, path, "https://other.example", more).await;
             assert_eq!(header(&told, "access-control-allow-origin"), None, "{told}");
-            // A cache must not hand the named page what this one was told.
+            // A cache must not serve this response to the listed origin.
             assert_eq!(header(&told, "vary"), Some("origin"), "{told}");
         }
     }
@@ -188,12 +188,12 @@ async fn a_page_may_ask_only_where_and_if_its_origin_is_named() {
     let web = "content-type: application/grpc-web+proto\r\n";
     let (_, told) = from_page(&world, "POST", OPEN[1], SHOP, web).await;
     assert_eq!(header(&told, "access-control-allow-origin"), Some(SHOP), "{told}");
-    // What is no evaluation is for no page.
+    // Only evaluation is available cross-origin.
     for path in ["/featureops.v1.FlagService/SetFlag", "/metrics", "/v1/alarms"] {
         let (status, told) = from_page(&world, "OPTIONS", path, SHOP, PREFLIGHT).await;
         assert!(status >= 400 && header(&told, "access-control-allow-origin").is_none(), "{told}");
     }
-    // A name that is not the node's is refused, whoever asks.
+    // A foreign host name is rejected for any origin.
     let foreign = format!(
         "OPTIONS {} HTTP/1.1\r\nhost: node.example\r\nconnection: close\r\norigin: {SHOP}\r\n{PREFLIGHT}\r\n",
         OPEN[0]
@@ -203,7 +203,7 @@ async fn a_page_may_ask_only_where_and_if_its_origin_is_named() {
 }
 
 #[tokio::test]
-async fn no_page_may_ask_unless_it_is_set_and_any_page_if_all_are() {
+async fn cors_is_off_by_default_and_a_wildcard_allows_any_origin() {
     let world = furnished(&[]).await;
     for path in OPEN {
         let (status, told) = from_page(&world, "OPTIONS", path, SHOP, PREFLIGHT).await;
@@ -217,7 +217,7 @@ async fn no_page_may_ask_unless_it_is_set_and_any_page_if_all_are() {
 }
 
 #[tokio::test]
-async fn another_content_type_is_told_which_one_to_send() {
+async fn a_wrong_content_type_error_names_the_right_one() {
     let world = furnished(&[]).await;
     let path = "/flagd.evaluation.v1.Service/ResolveBoolean";
     let asked = json!({ "flagKey": "banner", "context": {} }).to_string();

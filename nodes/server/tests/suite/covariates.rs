@@ -1,4 +1,5 @@
-//! Covariates and caps over the wire: contexts and reported exposures carry the numbers, the status shows what they took.
+//! Covariates and caps over the network: contexts and reported exposures carry the values, and the status
+//! shows the variance reduction.
 
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ fn before(unit: u32) -> f64 {
 }
 
 #[tokio::test]
-async fn an_evaluations_context_carries_the_covariate_and_the_status_shows_what_it_took() {
+async fn an_evaluation_context_carries_the_covariate_and_the_status_shows_its_effect() {
     let world = World::start().await;
     world.flags().set_flag(set(checkout())).await.unwrap();
     world.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();
@@ -52,7 +53,7 @@ async fn an_evaluations_context_carries_the_covariate_and_the_status_shows_what_
         let name = format!("unit-{unit}");
         let mut fields: std::collections::BTreeMap<String, Value> =
             [("targetingKey".to_owned(), Value::from(name.as_str()))].into();
-        // Of the last tenth nothing is known, and one in twenty tells what is no number.
+        // The last tenth has no value, and one in twenty sends a non-number.
         if unit < UNITS * 9 / 10 {
             let visits = if unit % 20 == 0 { Value::from("many") } else { Value::from(f64::from(unit % 3)) };
             fields.extend([("spent".to_owned(), Value::from(before(unit))), ("visits".to_owned(), visits)]);
@@ -83,7 +84,7 @@ async fn an_evaluations_context_carries_the_covariate_and_the_status_shows_what_
     assert!(contrast.standard_error < 0.8 * plain.standard_error, "{contrast:?}");
     assert!(contrast.upper - contrast.lower < plain.upper - plain.lower);
 
-    // Over a restart the log tells the same.
+    // The result is the same after a restart.
     let world = world.restart().await;
     assert_eq!(units_reach(&world, u64::from(UNITS)).await.contrasts, shown.contrasts);
 }

@@ -166,7 +166,7 @@ fn targeted(targeting: &str) -> Flag {
 }
 
 #[tokio::test]
-async fn two_doors_a_person_is_refused_what_an_import_is_warned_about() {
+async fn a_native_write_is_rejected_where_an_import_only_warns() {
     let world = World::start().await;
     let document = r#"{"flags": {"checkout": {"state": "ENABLED", "variants": {"on": true, "off": false},
         "defaultVariant": "off", "targeting": {"if": [{"nonsense": []}, "on"]}}}}"#;
@@ -203,7 +203,7 @@ async fn two_doors_a_person_is_refused_what_an_import_is_warned_about() {
     let answer = world.evaluation().evaluate(staff_only.clone()).await.unwrap().into_inner();
     assert_eq!(answer.variant.as_deref(), Some("on"));
 
-    // The shared rule cannot go while a native flag rests on it, neither by hand nor by a document.
+    // The shared rule cannot be removed while a native flag uses it, either directly or by an import.
     let refused = environments(&world).set_environment(write(environment())).await.unwrap_err();
     assert!(field(&refused).starts_with("flags.checkout.targeting"), "{refused:?}");
     let without = r#"{"$evaluators": {}, "flags": {}}"#;
@@ -249,7 +249,7 @@ async fn a_flag_and_what_it_shares_written_at_one_moment_leave_no_flag_that_does
         let (mut flags, mut other) = (world.flags(), environments(&world));
         let (flag, emptied) =
             tokio::join!(flags.set_flag(resting(round)), other.set_environment(write(environment())));
-        // Either is refused for what the other did, and says what it is; neither is told to try again.
+        // Whichever loses is rejected with the actual cause, not told to retry.
         match (&flag, &emptied) {
             (Ok(_), Err(status)) => {
                 assert_eq!(status.code(), Code::InvalidArgument, "{status}");

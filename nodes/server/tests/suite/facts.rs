@@ -1,4 +1,4 @@
-//! Facts over the wire: verdicts per event, each batch once, exposures implied by evaluations.
+//! Events over the network: per-event verdicts, exactly-once batches, and exposures implied by evaluations.
 
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ async fn an_evaluation_implies_one_exposure_and_its_outcomes_count_once() {
 }
 
 #[tokio::test]
-async fn a_batch_of_which_nothing_could_count_is_answered_at_the_door_and_remembered_nowhere() {
+async fn a_wholly_invalid_batch_is_answered_without_being_logged() {
     let world = World::start().await;
     world.run_experiment().await;
     let unknown = |producer: &str, sequence| {
@@ -180,7 +180,7 @@ async fn exposures_are_reported_by_hand_and_batches_by_stream() {
 }
 
 #[tokio::test]
-async fn a_node_without_the_clusters_unit_key_evaluates_and_refuses_facts() {
+async fn a_node_without_the_clusters_unit_key_evaluates_and_rejects_events() {
     let world = World::start().await;
     world.run_experiment().await;
     let key = world.folder.path().join("data/unit.key");

@@ -1,4 +1,4 @@
-//! A flag's life over the wire: written, read, listed, evaluated, explained, reverted, archived.
+//! A flag's life cycle over the network: write, read, list, evaluate, explain, revert, archive.
 
 use crate::world::{World, checkout, context, evaluate, set};
 use featureops_proto::v1::{
@@ -53,7 +53,7 @@ async fn etags_masks_dry_runs_and_request_ids_guard_a_write() {
     assert_eq!((second.flag_version, second.description.as_str()), (2, "new"));
     let again = world.flags().set_flag(once.clone()).await.unwrap().into_inner();
     assert_eq!(again.flag_version, 2);
-    // Read again before it was repeated: the server's fields and the etag are others, and what is meant is the same.
+    // Reread before the retry: the output fields and etag differ, but the intent is the same.
     let reread = SetFlagRequest { flag: Some(again.clone()), etag: again.etag, ..once.clone() };
     assert_eq!(world.flags().set_flag(reread).await.unwrap().into_inner().flag_version, 2);
     let mut other = checkout();

@@ -1,4 +1,5 @@
-//! flagd's and OFREP's clients: every row of the outcome table in every method of every front, selectors, context, ports.
+//! flagd and OFREP clients: every row of the outcome table in every method of each protocol, plus selectors,
+//! context and ports.
 
 use crate::world;
 
@@ -18,7 +19,7 @@ use serde_json::{Value as Json, json};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// What a front said: value and variant, reason, metadata; or the code of an error.
+/// A protocol's response: value, variant, reason and metadata, or an error code.
 #[derive(Debug, Clone, PartialEq)]
 struct Said {
     served: Option<(Json, String)>,
@@ -280,7 +281,7 @@ async fn the_outcome_table_row_by_row_in_every_method() {
         for key in ["boolean", "string", "float", "int", "object", "largest"] {
             let expected = match own.iter().find(|row| row.0 == method && row.1 == key) {
                 Some((_, _, value, variant)) => said(Some((value.clone(), variant)), "STATIC"),
-                // A float is also asked of whole numbers; half a thing is never an integer.
+                // An integer can be requested as a float, but a fraction is never an integer.
                 None if method == "Float" && key == "largest" => {
                     said(Some((json!(9_007_199_254_740_991.0), "n")), "STATIC")
                 }
@@ -425,7 +426,7 @@ async fn an_answer_is_sent_again_only_when_it_differs() {
 }
 
 #[tokio::test]
-async fn what_is_malformed_is_refused_in_the_protocols_own_words() {
+async fn malformed_requests_get_each_protocols_own_error() {
     let world = World::start().await;
     table(&world).await;
     let invalid = |key: Option<&str>| {
@@ -600,7 +601,7 @@ async fn an_experiments_arm_implies_an_exposure_and_carries_its_receipt() {
     let exposed = || world.node.observation().exposures_implied.load(std::sync::atomic::Ordering::Relaxed);
     let clients = Clients::new(world.channel.clone()).await;
     let ada = context(&[("targetingKey", "ada")]);
-    // A mismatch serves nothing, and all at once show nothing yet.
+    // A type mismatch serves nothing, and a bulk evaluation is not an exposure.
     clients.v2("Int", "checkout", &ada).await.unwrap_err();
     let mut all = V1::new(world.channel.clone());
     all.resolve_all(v1::ResolveAllRequest { context: Some(ada.clone()) }).await.unwrap();
@@ -617,7 +618,7 @@ async fn an_experiments_arm_implies_an_exposure_and_carries_its_receipt() {
     assert_eq!(receipt.len(), 32);
     assert_eq!(clients.v1("Boolean", "checkout", &ada).await.unwrap().reason, "SPLIT");
     let (_, said) = ofrep(&world, "checkout", json!({"targetingKey": "bob"})).await;
-    // What ada was shown was shown once.
+    // ada was exposed only once.
     assert_eq!((said["reason"].as_str(), exposed()), (Some("SPLIT"), 2));
     assert_eq!(said["metadata"]["featureopsReceipt"].as_str().unwrap().len(), 32);
     // Sent back, it is honoured, and comes back as it was.

@@ -1,4 +1,4 @@
-//! What no client should send, and what a node answers to it: an error that names the fault, and then the next request.
+//! Malformed requests get an error that names the problem, and the node keeps serving.
 
 use crate::raw;
 
@@ -180,7 +180,7 @@ async fn unknown_enum_values_and_long_names_are_named_in_the_answer() {
 }
 
 #[tokio::test]
-async fn the_straight_way_is_as_strict_as_the_router() {
+async fn the_fast_path_is_as_strict_as_the_router() {
     let world = World::start().await;
     world.run_experiment().await;
     let message = evaluate("checkout", "ada").encode_to_vec();
@@ -211,7 +211,7 @@ async fn the_straight_way_is_as_strict_as_the_router() {
 }
 
 #[tokio::test]
-async fn a_unit_that_no_fact_could_name_is_in_no_experiment() {
+async fn a_unit_that_no_event_could_name_is_in_no_experiment() {
     let world = World::start().await;
     world.run_experiment().await;
     for (bytes, is_in) in [(1_024, true), (1_025, false)] {

@@ -1,5 +1,5 @@
-//! The rows of the outcome table that only a document can bring in: rules that cannot be read, variants that are not there,
-//! values without a type, hostile weights; over every front.
+//! The outcome-table rows that only an import can produce, in every protocol: invalid rules, missing
+//! variants, untyped values and hostile weights.
 
 use crate::world::{World, context, ofrep};
 use featureops_api::flagd::evaluation::v1::service_client::ServiceClient as V1;

@@ -1,4 +1,5 @@
-//! The analysis of a running experiment over the wire: at once, again when its numbers change, and an end that is said.
+//! Watching a running experiment's analysis: an immediate response, updates when the numbers change, and an
+//! explicit end.
 
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ async fn a_watch_answers_at_once_and_again_when_numbers_change_and_ends_with_the
     }
     let paid: Vec<Outcome> = (0..40).map(|unit| outcome(&format!("u{unit}"), f64::from(unit % 7))).collect();
     world.facts().report_outcomes(outcomes("shop", 1, paid)).await.unwrap();
-    // Latest wins: however many answers lie between, one holds everybody.
+    // Latest wins: after any number of updates, one includes all units.
     let units = |analysis: &ExperimentAnalysis| analysis.arms.iter().map(|arm| arm.units).sum::<u64>();
     let mut seen = empty;
     while units(&seen) < 40 || seen.results[0].control_mean == 0.0 {
@@ -101,7 +102,7 @@ async fn a_watch_answers_at_once_and_again_when_numbers_change_and_ends_with_the
 }
 
 #[tokio::test]
-async fn a_wrong_question_is_told_its_field_and_many_watches_have_a_bound() {
+async fn an_invalid_request_names_its_field_and_watches_are_limited() {
     let world = World::start().await;
     world.run_experiment().await;
     for (wrong, field) in [
@@ -136,7 +137,7 @@ async fn a_wrong_question_is_told_its_field_and_many_watches_have_a_bound() {
     };
     assert_eq!((refused.code(), open.len()), (Code::ResourceExhausted, 512), "{refused:?}");
     assert_eq!(once(&world, request()).await.name, EXPERIMENT, "who asks once is answered");
-    // Whoever goes makes room.
+    // Closing a watch frees its slot.
     drop(open);
     for _ in 0..200 {
         if analyze(&world, AnalyzeExperimentRequest { watch: true, ..request() }).await.is_ok() {
@@ -148,7 +149,7 @@ async fn a_wrong_question_is_told_its_field_and_many_watches_have_a_bound() {
 }
 
 #[tokio::test]
-async fn segments_are_looked_for_where_there_is_a_sample_and_told_with_a_design() {
+async fn segment_discovery_uses_the_sample_and_suggests_a_design() {
     let world = World::start().await;
     world.flags().set_flag(set(checkout())).await.unwrap();
     world.metrics().set_metric(metric("revenue", metric::Kind::Mean)).await.unwrap();

@@ -1,4 +1,4 @@
-//! Layers, holdouts and sticky splits over a real node: who is in which experiment, and who hears of a change.
+//! Layers, holdouts and sticky splits on a real node: experiment membership and change notifications.
 
 use crate::world;
 
@@ -85,7 +85,7 @@ async fn members(world: &World, flag: &str) -> BTreeSet<usize> {
     members
 }
 
-/// What a client on its own serves all units.
+/// What a locally evaluating client serves each unit.
 async fn alone(world: &World, flag: &str) -> BTreeMap<usize, String> {
     let request = ExportFlagsRequest { parent: "environments/test".to_owned() };
     let mut environments = EnvironmentServiceClient::new(world.channel.clone());
@@ -111,7 +111,7 @@ async fn served(world: &World, flag: &str) -> BTreeMap<usize, String> {
 }
 
 #[tokio::test]
-async fn experiments_of_a_layer_share_nobody_and_a_share_grows_without_losing_anybody() {
+async fn experiments_of_a_layer_share_no_unit_and_a_share_grows_without_losing_any() {
     let world = World::start().await;
     world.metrics().set_metric(world::metric("revenue", metric::Kind::Mean)).await.unwrap();
     layers(&world).set_layer(layer("page")).await.unwrap();
@@ -246,7 +246,7 @@ async fn a_sticky_split_keeps_who_has_what_over_its_writes() {
             weight_basis_points: weight,
         };
         let variants = ["on", "off"].into_iter().zip(weights).map(entry).collect();
-        // What a client sends as a map is not its to say.
+        // A map sent by the client is ignored.
         let runs = vec![featureops_proto::v1::Run { arm: 9, length: 1 }];
         let serve = Some(rule::Serve::Split(Split { variants, sticky, runs }));
         Flag { rules: vec![Rule { id: "rollout".to_owned(), serve, ..Rule::default() }], ..flag("banner") }

@@ -81,7 +81,7 @@ async fn an_erased_unit_is_gone_and_its_next_evaluation_is_an_exposure_again() {
 }
 
 #[tokio::test]
-async fn bad_erasures_and_reads_are_told_which_field() {
+async fn invalid_erasures_and_reads_name_their_field() {
     let world = World::start().await;
     world.run_experiment().await;
     let mut client = ledgers(&world);

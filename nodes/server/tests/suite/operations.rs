@@ -1,4 +1,5 @@
-//! What operators do: backups, levels and the doctor over gRPC, and a start with an address that leads nowhere.
+//! Operator tasks over gRPC: backups, feature levels and health checks, and starting with an unreachable
+//! address.
 
 use crate::world::{self, World};
 use featureops_api::rpc::backup_service_client::BackupServiceClient;
@@ -135,7 +136,7 @@ async fn a_level_is_raised_by_what_the_members_say() {
     assert_eq!(again.feature_level, FEATURE_LEVEL);
 }
 
-/// Bytes as a file would hold them around a frame: the readers come as far as the frame itself.
+/// Wraps bytes in a valid file frame, so that the readers reach the frame's content.
 fn framed(bytes: &[u8], length: u32) -> Vec<u8> {
     let checksum = featureops_cluster::crc32(bytes);
     let mut file = b"fobackup".to_vec();
@@ -150,7 +151,7 @@ fn framed(bytes: &[u8], length: u32) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn any_bytes_are_no_backup_and_no_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600), lie in any::<u32>()) {
+    fn arbitrary_bytes_are_rejected_as_a_backup_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600), lie in any::<u32>()) {
         let file = tempfile::NamedTempFile::new().unwrap();
         let honest = bytes.len() as u32;
         for content in [bytes.clone(), framed(&bytes, honest), framed(&bytes, lie)] {
@@ -162,7 +163,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn a_node_names_no_address_that_leads_the_others_nowhere() {
+async fn a_node_does_not_advertise_an_unreachable_address() {
     let folder = tempfile::tempdir().unwrap();
     let refused = async |peers: &str, advertised: &str| {
         let set = |config: &mut NodeConfig| {
@@ -179,7 +180,7 @@ async fn a_node_names_no_address_that_leads_the_others_nowhere() {
 }
 
 #[tokio::test]
-async fn a_start_that_lets_nobody_in_founds_nothing() {
+async fn a_start_that_could_admit_no_caller_bootstraps_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let beyond = |config: &mut NodeConfig| {
         config.listen = "0.0.0.0:0".parse().unwrap();
@@ -187,7 +188,7 @@ async fn a_start_that_lets_nobody_in_founds_nothing() {
     };
     let said = world::start_set(&folder, beyond).await.map(drop).unwrap_err().to_string();
     assert!(said.contains("a non-loopback address requires a token") && said.contains("--join"), "{said}");
-    // The same folder is still as good as empty: it founds a cluster where it may, or could join one.
+    // The folder is still effectively empty, so it can bootstrap or join a cluster.
     let node = world::start(&folder).await.unwrap();
     let host = world::channel(node.local_addr()).await;
     let mut cluster = featureops_api::rpc::cluster_service_client::ClusterServiceClient::new(host);

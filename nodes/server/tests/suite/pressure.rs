@@ -1,4 +1,4 @@
-//! Peers that hold what they were given: memory, streams, places. Others must not notice.
+//! Clients that hold on to memory, streams or connection slots must not affect other clients.
 
 use crate::raw;
 use crate::world;
@@ -37,7 +37,7 @@ async fn held(world: &World) -> usize {
 }
 
 #[tokio::test]
-async fn messages_that_stay_half_sent_deny_nobody_and_end() {
+async fn half_sent_messages_block_no_one_and_time_out() {
     let world = World::start_set(|config| {
         config.limits.request_bytes_in_flight = 16 << 20;
         config.limits.request_timeout = Duration::from_secs(3);
@@ -156,7 +156,7 @@ async fn a_page_ends_at_a_mebibyte_and_the_walk_sees_all() {
 
 #[tokio::test]
 #[ignore = "run by .ci/long"]
-async fn answers_that_nobody_takes_are_bounded_and_dropped() {
+async fn unread_responses_are_bounded_and_dropped() {
     let world = World::start_set(|config| {
         config.limits.request_bytes_in_flight = 16 << 20;
         config.limits.request_timeout = Duration::from_secs(2);
@@ -310,7 +310,8 @@ fn laborious(id: usize) -> Flag {
     Flag { name: format!("environments/test/flags/slow-{id:03}"), rules, ..checkout() }
 }
 
-/// Flags at first, doubled until all of them take [`LABOUR_MIN`]: a quarter of it is a deadline that one walk misses.
+/// The initial number of flags, doubled until evaluating all takes [`LABOUR_MIN`]. A quarter of that is a
+/// deadline that the evaluation misses.
 const FLAGS_LABORIOUS_MIN: usize = 60;
 const FLAGS_LABORIOUS_MAX: usize = 960;
 const LABOUR_MIN: Duration = Duration::from_millis(60);
@@ -327,7 +328,7 @@ async fn evaluating_all_flags_keeps_no_one_waiting_and_hears_its_deadline() {
         context: Some(context.clone()),
         ..EvaluateAllRequest::default()
     };
-    // As many flags as are a labour for this machine; the text is already as long as a context may be.
+    // Add flags until evaluation is slow on this machine. The text is already at the context's size limit.
     let (mut flags, mut wanted) = (0, FLAGS_LABORIOUS_MIN);
     let alone = loop {
         for id in flags..wanted {
@@ -390,7 +391,7 @@ async fn evaluating_all_flags_keeps_no_one_waiting_and_hears_its_deadline() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_makes_room_politely_and_a_busy_one_stays() {
+async fn an_idle_connection_is_closed_gracefully_to_make_room_and_a_busy_one_stays() {
     let idle = Duration::from_millis(600);
     let world = World::start_set(|config| {
         config.limits.connections = 4;
@@ -398,7 +399,7 @@ async fn an_idle_connection_makes_room_politely_and_a_busy_one_stays() {
     })
     .await;
     world.flags().set_flag(set(checkout())).await.unwrap();
-    // The world's own, one with a stream, one that is idle, and one that is used again and again.
+    // Four connections: the fixture's own, one with a stream, an idle one, and one in constant use.
     let mut busy = Peer::connect(&world).await;
     let mut tail = busy.open("/featureops.v1.AdministrationService/TailAudit").await;
     tail.send_last(&[]);
@@ -411,7 +412,7 @@ async fn an_idle_connection_makes_room_politely_and_a_busy_one_stays() {
     while !idlest.connection.is_finished() {
         world.flags().set_flag(set(checkout())).await.unwrap();
         assert_eq!(asked(&mut recent, EVALUATE, &message).await.status().await, Some(0));
-        // Whoever comes is served, whether there is room or not.
+        // A new client is served even when all slots are taken.
         assert_eq!(timeout(PATIENCE, world.get("/livez")).await.expect("a place in time").0, 200);
         assert!(used.elapsed() < PATIENCE, "nobody made room");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -423,12 +424,12 @@ async fn an_idle_connection_makes_room_politely_and_a_busy_one_stays() {
 }
 
 #[tokio::test]
-async fn a_node_whose_places_are_all_taken_by_streams_still_answers_a_probe() {
+async fn a_node_whose_slots_are_all_taken_by_streams_still_answers_a_probe() {
     const TAIL: &str = "/featureops.v1.AdministrationService/TailAudit";
     let world = World::start_set(|config| config.limits.connections = 4).await;
     world.flags().set_flag(set(checkout())).await.unwrap();
     let mut streams = Vec::new();
-    // The world's own connection has the fourth place.
+    // The fixture's own connection has the fourth slot.
     for _ in 0..3 {
         let mut peer = Peer::connect(&world).await;
         let mut tail = peer.open(TAIL).await;
@@ -436,7 +437,7 @@ async fn a_node_whose_places_are_all_taken_by_streams_still_answers_a_probe() {
         tail.head().await.unwrap();
         streams.push((peer, tail));
     }
-    // Were each to keep its spare place for the two seconds that it may, they would take fifty.
+    // If each kept its spare slot for the allowed two seconds, they would take fifty.
     let crowd = async {
         let mut refused = Vec::new();
         for _ in 0..400 {

@@ -39,7 +39,7 @@ fn told(done: &PromoteFlagsResponse) -> Vec<(String, bool, String)> {
 }
 
 #[tokio::test]
-async fn flags_come_as_they_are_elsewhere_with_the_differences_named() {
+async fn flags_are_copied_and_their_differences_listed() {
     let world = World::start().await;
     let resting = Flag {
         prerequisites: vec![Prerequisite { flag: "cart".into(), variants: vec!["on".into()] }],
@@ -56,7 +56,7 @@ async fn flags_come_as_they_are_elsewhere_with_the_differences_named() {
         TripFlagRequest { name: of("test", "checkout").name, reason: "no".into(), ..Default::default() };
     world.administration().trip_flag(trip).await.unwrap();
 
-    // One that rests on another does not come without it.
+    // A flag is not promoted without its prerequisite.
     let refused = promote(&world, request(&["checkout"])).await.unwrap_err();
     let violations = refused.get_details_bad_request().unwrap().field_violations;
     assert_eq!(violations[0].field, "flags.checkout.prerequisites");
@@ -92,7 +92,7 @@ async fn flags_come_as_they_are_elsewhere_with_the_differences_named() {
 }
 
 #[tokio::test]
-async fn what_could_not_work_there_is_refused_and_nothing_comes() {
+async fn a_flag_that_cannot_work_in_the_target_rejects_the_whole_promotion() {
     let world = World::start().await;
     let shared = Environment {
         name: "environments/dev".into(),

@@ -1,4 +1,5 @@
-//! A stepped ramp over a real node: it climbs by itself, asks where it must, and is done when a person promotes.
+//! A stepped ramp on a real node: it advances automatically, asks for approval where needed, and ends when a
+//! person promotes it.
 
 use crate::world;
 
@@ -110,7 +111,7 @@ async fn it_climbs_asks_and_is_promoted() {
     let world = started().await;
     let ramp = reaches(&world, 1_000).await.ramp.unwrap();
     assert_eq!((ramp.step, ramp.steps, ramp.next_basis_points, ramp.approval), (1, 3, 2_500, false));
-    // Held for a second, and nobody has seen it yet.
+    // The hold has elapsed, but no unit has been exposed yet.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     let waiting = status(&world).await;
     assert_eq!(waiting.arms[1].weight_basis_points, 1_000);
@@ -140,7 +141,7 @@ async fn it_climbs_asks_and_is_promoted() {
     approve(&world, &asked.name).await;
     reaches(&world, 5_000).await;
 
-    // The hold ends with no further fact.
+    // The hold ends without any further event.
     let promotion = proposed(&world).await;
     assert_eq!((promotion.action(), promotion.variant.as_str()), (decision::Action::Promote, "on"));
     approve(&world, &promotion.name).await;

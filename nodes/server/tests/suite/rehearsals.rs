@@ -1,4 +1,4 @@
-//! Every request that changes something can be repeated under its id, and can be rehearsed: then it changes nothing.
+//! Every mutating request can be retried with its id, and has a dry run that changes nothing.
 
 use crate::world::{World, checkout};
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
@@ -12,7 +12,7 @@ use featureops_proto::v1::{
 use prost_types::{FileDescriptorSet, MethodDescriptorProto};
 use tonic_types::StatusExt as _;
 
-/// What a method that changes nothing begins with. Facts name their batches, and a rehearsed fact would be none.
+/// Name prefixes of the exempt methods. Event batches have their own sequence numbers and no dry run.
 const READS: &[&str] = &[
     "Analyze", "Ask", "Assess", "Check", "Get", "List", "Tail", "Export", "Explain", "Evaluate", "Replay",
     "Verify", "Report", "Stream", "Test", "Watch", "Search", "Find", "Design", "Generate", "Query", "Hash",
@@ -20,12 +20,13 @@ const READS: &[&str] = &[
 ];
 
 #[test]
-fn every_request_that_changes_something_has_an_id_and_can_be_rehearsed() {
+fn every_mutating_request_has_an_id_and_a_dry_run() {
     let set: FileDescriptorSet = prost::Message::decode(featureops_proto::DESCRIPTORS).unwrap();
     let files: Vec<_> = set.file.iter().filter(|file| file.package() == "featureops.v1").collect();
     let messages: std::collections::BTreeMap<_, _> =
         files.iter().flat_map(|file| &file.message_type).map(|message| (message.name(), message)).collect();
-    // Who is a member is raft's, not the fold's: a change is made once, and its repeat is refused by what it finds.
+    // Raft owns the membership, not the state machine. A change is made once, and a retry is rejected based
+    // on the current members.
     let services =
         files.iter().flat_map(|file| &file.service).filter(|service| service.name() != "ClusterService");
     let methods = services.flat_map(|service| &service.method);
@@ -41,7 +42,7 @@ fn every_request_that_changes_something_has_an_id_and_can_be_rehearsed() {
     assert!(seen >= 20, "only {seen} methods change something");
 }
 
-/// What a person would notice of the node.
+/// The node's user-visible state.
 async fn shown(world: &World) -> String {
     let flag = world.flags().get_flag(GetFlagRequest { name: checkout().name }).await.unwrap().into_inner();
     let mut administration = world.administration();
@@ -70,7 +71,7 @@ macro_rules! rehearse {
 }
 
 #[tokio::test]
-async fn a_rehearsal_says_what_would_be_and_changes_nothing() {
+async fn a_dry_run_reports_the_result_and_changes_nothing() {
     let world = World::start().await;
     world.run_experiment().await;
     let name = checkout().name;
@@ -104,7 +105,7 @@ async fn a_rehearsal_says_what_would_be_and_changes_nothing() {
     administration.set_budgets(set).await.unwrap();
     let read = administration.get_budgets(GetBudgetsRequest {}).await.unwrap().into_inner();
     assert_eq!(read.budgets.unwrap(), Budgets { experiment_units: 2_000_000, ..read.budgets.unwrap() });
-    // A rehearsal under an id that was used says whether the write would be taken for a repeat.
+    // A dry run with a used id reports whether the write would count as a retry.
     let budgets = |experiment_units, request_id: &str, validate_only| SetBudgetsRequest {
         budgets: Some(Budgets { experiment_units, ..Budgets::default() }),
         request_id: request_id.to_owned(),

@@ -1,4 +1,4 @@
-//! Schedules over a real node: what is scheduled happens by itself, also after a restart, and refusals name the way out.
+//! Schedules on a real node: they run automatically, even after a restart, and rejections suggest a fix.
 
 use std::time::{Duration, SystemTime};
 
@@ -70,7 +70,7 @@ async fn variant(world: &World) -> Option<String> {
 }
 
 #[tokio::test]
-async fn a_change_happens_by_itself_once_its_time_has_come() {
+async fn a_change_runs_automatically_when_it_is_due() {
     let world = World::start().await;
     world.flags().set_flag(set(checkout())).await.unwrap();
     let at = after(1_500);
@@ -95,7 +95,7 @@ async fn a_change_happens_by_itself_once_its_time_has_come() {
     let flag = world.flags().get_flag(featureops_proto::v1::GetFlagRequest { name: checkout().name }).await;
     assert_eq!(flag.unwrap().into_inner().description, "edited");
 
-    // What cannot be then fails, and says why: its variant was taken away.
+    // A change whose variant was removed meanwhile fails with the reason.
     let request = change("late", after(1_200), default("off"), "default_variant");
     schedules(&world).create_schedule(request).await.unwrap();
     let mut smaller =
@@ -150,7 +150,7 @@ async fn refused_listed_and_cancelled() {
     let request = CreateScheduleRequest { validate_only: false, request_id: "r-1".to_owned(), ..rehearsed };
     let created = schedules(&world).create_schedule(request.clone()).await.unwrap().into_inner();
     assert_eq!(schedules(&world).create_schedule(request).await.unwrap().into_inner(), created, "once");
-    // A second rests on the first, so what the first brings may be in it.
+    // A second schedule builds on the first, so it can use what the first adds.
     let variants = Flag {
         variants: [("on", true), ("off", false), ("beta", true)]
             .map(|(n, v)| (n.to_owned(), v.into()))
@@ -217,7 +217,7 @@ async fn a_change_that_names_what_is_not_there_is_refused_when_it_is_scheduled()
         assert_eq!((status.code(), field(&status)), (Code::InvalidArgument, expected), "{status:?}");
     };
     for (request, path) in refusals {
-        // A rehearsal says the same.
+        // A dry run gives the same error.
         let rehearsal = CreateScheduleRequest { validate_only: true, ..request.clone() };
         refused(rehearsal, path).await;
         refused(request, path).await;

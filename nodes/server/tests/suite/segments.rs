@@ -29,7 +29,7 @@ fn units(id: &str, add: &[&str], remove: &[&str]) -> UpdateSegmentUnitsRequest {
     UpdateSegmentUnitsRequest { name: name(id), add: texts(add), remove: texts(remove), ..Default::default() }
 }
 
-/// The flag of the world, "on" for a segment.
+/// The fixture's flag, "on" for a segment.
 fn asking(segment: &str) -> Flag {
     let rule = Rule {
         id: "r".into(),
@@ -52,7 +52,7 @@ async fn served(world: &World, unit: &str) -> (String, Reason) {
 async fn a_segment_is_served_from_its_write_on_and_after_a_restart() {
     let world = World::start().await;
     let mut client = segments(&world);
-    // What is not there cannot be asked about.
+    // A missing segment cannot be referenced.
     let refused = world.flags().set_flag(set(asking("beta"))).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     assert!(refused.message().contains("flag.rules[0].conditions[0].values[0]"), "{}", refused.message());
@@ -139,7 +139,7 @@ async fn a_node_without_the_unit_key_has_no_answer_where_a_list_matters() {
     let refused = segments(&world).test_segment(ask(&[("targetingKey", "ada")])).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
     assert_eq!(refused.get_details_error_info().unwrap().reason, "NO_UNIT_KEY");
-    // Who could not be on a list is not, and other flags are answered as ever.
+    // A context that cannot be on a list does not match, and other flags are unaffected.
     assert!(!segments(&world).test_segment(ask(&[])).await.unwrap().into_inner().contained);
     world
         .flags()
@@ -157,7 +157,7 @@ async fn a_node_without_the_unit_key_has_no_answer_where_a_list_matters() {
 }
 
 #[tokio::test]
-async fn why_a_unit_is_in_it_and_what_clients_on_their_own_see() {
+async fn membership_is_explained_and_exported_for_local_evaluation() {
     let world = World::start().await;
     let mut client = segments(&world);
     client.set_segment(define("staff", vec![condition("country", Operator::Equals, "DE")])).await.unwrap();
@@ -202,7 +202,7 @@ async fn why_a_unit_is_in_it_and_what_clients_on_their_own_see() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_is_refused_with_field_and_way_out() {
+async fn invalid_requests_are_rejected_with_field_and_fix() {
     let world = World::start().await;
     let mut client = segments(&world);
     client.set_segment(define("a", vec![])).await.unwrap();

@@ -63,7 +63,7 @@ fn expected(changes: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 #[tokio::test]
-async fn a_client_is_ready_at_once_and_hears_every_change() {
+async fn a_client_is_ready_at_once_and_gets_every_change() {
     let world = World::start().await;
     let mut stream = events(&world.channel).await;
     assert_eq!(next(&mut stream).await.unwrap().r#type, "provider_ready");
@@ -103,10 +103,10 @@ async fn of_two_hundred_rapid_changes_none_is_missed() {
     }
     let mut stream = events(&world.channel).await;
     assert_eq!(next(&mut stream).await.unwrap().r#type, "provider_ready");
-    // A client that connects hears what changed before it came: it may have been here before.
+    // A new connection gets the earlier changes, because the client may be reconnecting.
     assert_eq!(changes(&next(&mut stream).await.unwrap()).len(), 20);
 
-    // As a client with a cache: it asks what it does not hold, and drops what it hears of.
+    // Like a caching client: fetch what is missing, and evict what is reported as changed.
     let writer = {
         let mut flags = world.flags();
         tokio::spawn(async move {
@@ -151,7 +151,7 @@ async fn of_two_hundred_rapid_changes_none_is_missed() {
 }
 
 #[tokio::test]
-async fn a_drain_says_goodbye_and_who_comes_back_hears_what_it_may_have_missed() {
+async fn a_drain_sends_shutdown_and_a_reconnecting_client_gets_what_it_may_have_missed() {
     let world = World::start().await;
     world.flags().set_flag(set(flag("a"))).await.unwrap();
     let mut stream = events(&world.channel).await;
@@ -171,7 +171,7 @@ async fn a_drain_says_goodbye_and_who_comes_back_hears_what_it_may_have_missed()
 
 #[tokio::test]
 #[ignore = "run by .ci/long"]
-async fn silence_is_broken_and_pings_are_answered() {
+async fn idle_streams_get_keepalives_and_pings_are_answered() {
     let world = World::start().await;
     let address = world.node.local_addr();
     // Much more often than any client does, and while no call is under way.

@@ -16,7 +16,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 #[tokio::test]
-async fn a_node_says_that_it_is_well_in_every_dialect() {
+async fn a_node_reports_health_in_every_protocol() {
     let world = World::start().await;
     let mut health = HealthClient::new(world.channel.clone());
     for service in ["", "featureops.v1.EvaluationService", "featureops.v1.FactService"] {
@@ -117,7 +117,7 @@ async fn an_outside_monitor_trips_a_flag_until_a_person_resumes() {
     assert!(status == 200 && text.contains("\"tripped\":true"), "{text}");
     let answer = world.evaluation().evaluate(evaluate("checkout", "ada")).await.unwrap().into_inner();
     assert_eq!((answer.variant.as_deref(), answer.reason().as_str_name()), (Some("off"), "TRIPPED"));
-    // Who did not say who it is was a machine.
+    // An unnamed caller is recorded as an agent.
     let name = "environments/test/flags/checkout".to_owned();
     let flag = world.flags().get_flag(GetFlagRequest { name }).await.unwrap().into_inner();
     let principal = flag.trip.unwrap().principal.unwrap();

@@ -1,4 +1,4 @@
-//! Tokens at the door: who is let in, as whom, for what; and what the hostile get.
+//! Token authentication and authorization: identities, roles, scopes, and invalid credentials.
 
 use crate::world;
 
@@ -44,7 +44,7 @@ impl tonic::service::Interceptor for Show {
             let value: MetadataValue<_> = format!("Bearer {}", self.0).parse().unwrap();
             request.metadata_mut().insert("authorization", value);
         }
-        // What it says of itself must not count.
+        // The self-declared principal must be ignored.
         request.metadata_mut().insert("featureops-principal", "human:somebody-else".parse().unwrap());
         Ok(request)
     }
@@ -59,7 +59,7 @@ fn token(id: &str, roles: &[Role]) -> Token {
     Token { name: format!("tokens/{id}"), roles, ..Token::default() }
 }
 
-/// Makes a token in the name of another; its secret.
+/// Creates a token using another one, and returns its secret.
 async fn create(world: &World, admin: &str, token: Token) -> Result<String, Status> {
     let request = CreateTokenRequest { token: Some(token), ..Default::default() };
     let made = TokenServiceClient::new(shown(world, admin)).create_token(request).await?;
@@ -88,7 +88,7 @@ async fn list(world: &World, secret: &str) -> Result<(), Status> {
 }
 
 #[tokio::test]
-async fn from_the_first_token_on_everybody_needs_one() {
+async fn from_the_first_token_on_every_caller_needs_one() {
     let world = World::start_set(closed).await;
     list(&world, "").await.unwrap();
     let root = create(&world, "", token("root", &[Role::Admin])).await.unwrap();
@@ -96,10 +96,10 @@ async fn from_the_first_token_on_everybody_needs_one() {
     let turned_away = list(&world, "").await.unwrap_err();
     assert_eq!((turned_away.code(), reason(&turned_away).as_str()), (Code::Unauthenticated, "TOKEN_MISSING"));
     list(&world, &root).await.unwrap();
-    // Health needs none; the rest of HTTP neither, as far as nothing is told.
+    // Health checks need no token, nor do other HTTP endpoints that reveal nothing.
     assert_eq!(world.get("/livez").await.0, 200);
     assert_eq!(world.get("/readyz").await.0, 200);
-    // Not what it said, but what it showed.
+    // The principal comes from the token, not from the header.
     FlagServiceClient::new(shown(&world, &root)).set_flag(set(checkout())).await.unwrap();
     let mut administration = AdministrationServiceClient::new(shown(&world, &root));
     let records = administration.list_audit(ListAuditRequest::default()).await.unwrap().into_inner().records;
@@ -110,7 +110,7 @@ async fn from_the_first_token_on_everybody_needs_one() {
 }
 
 #[tokio::test]
-async fn a_wrong_an_expired_and_a_foreign_token_are_turned_away() {
+async fn wrong_expired_and_foreign_tokens_are_rejected() {
     let (world, root) = started(closed).await;
     let (other, foreign) = started(closed).await;
     let log_ms = |world: &World| featureops_proto::unix_ms(&world.node.examine().log_time.unwrap());
@@ -141,7 +141,7 @@ async fn a_wrong_an_expired_and_a_foreign_token_are_turned_away() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     assert_eq!((expired.code(), reason(&expired).as_str()), (Code::Unauthenticated, "TOKEN_EXPIRED"));
-    // Whoever goes on trying has to wait, and a good token still passes.
+    // Repeated failures are rate-limited, while a valid token still passes.
     let mut held = Code::Ok;
     for _ in 0..40 {
         let status = list(&world, "fo_x").await.unwrap_err();
@@ -179,7 +179,7 @@ async fn a_token_in_a_url_and_headers_without_end_are_refused() {
 }
 
 #[tokio::test]
-async fn roles_are_what_they_say() {
+async fn each_role_grants_exactly_its_permissions() {
     let (world, root) = started(closed).await;
     let make = async |id: &str, roles: &[Role]| create(&world, &root, token(id, roles)).await.unwrap();
     let viewer = make("viewer", &[Role::View]).await;
@@ -349,7 +349,7 @@ async fn call(world: &World, secret: &str, path: &str, message: Vec<u8>) -> Resu
     }
 }
 
-/// Walks the API: whatever names an environment, named another than the token's, is refused, and so is what concerns all.
+/// Walks the API: every request for another environment is rejected, and so is every cluster-wide one.
 #[tokio::test]
 async fn no_method_lets_a_token_out_of_its_environment() {
     let (world, root) = started(|config| {
@@ -472,7 +472,7 @@ async fn root_experiment(world: &World, root: &str) {
 }
 
 #[tokio::test]
-async fn strangers_evaluate_where_they_may_and_tokens_where_theirs_is() {
+async fn anonymous_callers_and_tokens_evaluate_only_in_their_environments() {
     let (world, root) = started(|config| {
         config.set("flag", "anonymous_evaluation", "test").unwrap();
         config.set("flag", "flagd_environments", "test").unwrap();
@@ -538,7 +538,7 @@ async fn writes_have_a_rate_and_reads_have_none() {
 }
 
 #[tokio::test]
-async fn a_lost_admin_comes_back_by_the_data_folder() {
+async fn a_lost_admin_token_is_recovered_through_the_data_folder() {
     let (world, _lost) = started(closed).await;
     let World { node, folder, .. } = world;
     node.shutdown().await;

@@ -1,6 +1,6 @@
-//! What is around the node: its disk's pace, its peers as they answer when they are asked, what is stored, and the last backup.
+//! Checks of the node's surroundings: disk latency, peers, stored data and the last backup.
 //!
-//! None of it makes a node unready: each limits it, or will.
+//! None of these makes a node unready, but each degrades it now or later.
 
 use featureops_cluster::{Health, Surveyed};
 use featureops_proto::unix_ms;
@@ -11,16 +11,16 @@ use crate::host::Host;
 
 /// A median sync longer than this makes every write wait, in milliseconds.
 const SYNC_MS_MAX: u64 = 100;
-/// A single one of the last that took longer stood in the way of elections, in milliseconds.
+/// A recent sync slower than this interfered with elections, in milliseconds.
 const SYNC_LONGEST_MS_MAX: u64 = 2_000;
-/// Clocks of members may differ by so much, beside half the time to the answer, in milliseconds.
+/// The allowed clock difference between members, in addition to half the response time, in milliseconds.
 const CLOCK_MS_MAX: u64 = 1_000;
-/// A member that lacks more entries does not follow.
+/// A member that lags by more entries is not keeping up.
 const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Days after which a backup is old.
 const BACKUP_DAYS_MAX: i64 = 7;
 
-/// What is looked at here, of a node and the members that it asked; empty: it was not asked to ask.
+/// Runs these checks. `members` is empty if the peers were not queried.
 pub fn findings(host: &Host, health: &Health, log_time_ms: i64, members: &[Surveyed]) -> Vec<Finding> {
     let (level, level_max, backup) = host
         .replica
@@ -60,7 +60,7 @@ fn stored_finding(health: &Health, every_entries: u64) -> Finding {
         Some(index) => format!("snapshot at {index}, {behind} entries behind the state"),
         None => format!("no snapshot yet, {behind} entries"),
     };
-    // Some more come while one is written.
+    // Allow for entries that arrive while a snapshot is being written.
     let old = behind > every_entries.saturating_mul(2).saturating_add(10_000);
     Finding::new(
         "stored snapshot",
@@ -130,7 +130,7 @@ fn pace_finding(own: u64, members: &[Surveyed]) -> Finding {
     let heard = || members.iter().filter(|member| member.fault.is_none() && member.heartbeat_ms > 0);
     let others = heard().filter(|member| member.node != own).count();
     let other = heard().find(|member| member.heartbeat_ms != heartbeat_ms);
-    // One answer may wait for a processor: half as much again is the way's.
+    // Allow 50% extra for CPU delays; anything beyond that is network latency.
     let slow = heard().find(|member| member.answer_ms > heartbeat_ms.saturating_mul(3) / 2);
     let fault = match (other, slow) {
         (Some(other), _) => Some(format!(
@@ -184,7 +184,7 @@ fn clock_finding(members: &[Surveyed]) -> Finding {
     )
 }
 
-/// Only the leader knows; a follower knows how far it is itself.
+/// Only the leader knows every member's lag; a follower knows only its own.
 fn lag_finding(health: &Health) -> Finding {
     let last = health.last_log.unwrap_or_default();
     let own = last.saturating_sub(health.applied);
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_slow_old_silent_or_far_off_is_a_fault_and_says_which() {
+    fn slow_old_silent_and_skewed_components_are_each_reported() {
         assert_eq!(fault(sync_finding(None)), None);
         assert_eq!(fault(sync_finding(Some((3, 900)))), None);
         assert!(fault(sync_finding(Some((101, 120)))).unwrap().contains("101 ms"));

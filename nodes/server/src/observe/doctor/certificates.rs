@@ -1,4 +1,4 @@
-//! The node's certificates: whether they are used, of whom they are, and when they end.
+//! Checks the node's certificates: whether they are in use, their names and their expiry.
 
 use featureops_proto::timestamp_if_set;
 
@@ -9,7 +9,8 @@ use crate::transport::tls::peers::PeerTls;
 /// Days that a certificate should still be good for.
 const DAYS_MIN: i64 = 14;
 
-/// Whether this node's certificate is of the name under which others dial it, and when it and those that it was shown end.
+/// Checks that this node's certificate matches its advertised name, and when it and its peers' certificates
+/// expire.
 pub fn between_nodes(tls: &PeerTls, advertised: &str, now_ms: i64) -> Finding {
     let own = ("this node's".to_owned(), tls.expires_ms());
     let shown = tls.shown().into_iter().map(|(address, end_ms)| (format!("that of {address}"), Some(end_ms)));
@@ -39,7 +40,7 @@ pub fn between_nodes(tls: &PeerTls, advertised: &str, now_ms: i64) -> Finding {
     )
 }
 
-/// In how many days that is, and in words.
+/// The days until expiry, and a description.
 fn ends_text(end_ms: i64, now_ms: i64) -> (i64, String) {
     let days = end_ms.saturating_sub(now_ms).div_euclid(DAY_MS);
     let text = timestamp_if_set(end_ms).map(|time| time.to_string()).unwrap_or_default();
@@ -52,7 +53,7 @@ fn ends_text(end_ms: i64, now_ms: i64) -> (i64, String) {
     )
 }
 
-/// When the listeners' certificate ends.
+/// When the listeners' certificate expires.
 pub fn of_listeners(tls: &Tls, now_ms: i64) -> Finding {
     let ends = tls.expires_ms().map(|end_ms| ends_text(end_ms, now_ms));
     let fault = tls

@@ -1,4 +1,4 @@
-//! A real node on a temporary folder and a real loopback port, and the calls the stories make.
+//! The test fixture: a real node with a temporary folder and a loopback port, and shared calls.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
